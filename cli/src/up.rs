@@ -156,7 +156,7 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
     let remembered = layout.load_plan()?;
     for port in remembered
         .iter()
-        .flat_map(Plan::ports)
+        .flat_map(LocalClusterPlan::ports)
         .filter(|port| *port != 0)
     {
         // If the port is in use, the process that needs it reports that.
@@ -166,7 +166,13 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
         remembered,
         args.replicas,
         args.agents,
-        |preferred, taken| ports.pick(if taken.contains(&wish) { 0 } else { wish }),
+        |preferred, taken| {
+            ports.pick(if taken.contains(&preferred) {
+                0
+            } else {
+                preferred
+            })
+        },
     )?;
     layout.save_plan(&plan)?;
     // The replicas start together, so they need a shared CA beforehand.

@@ -23,7 +23,7 @@ pub use topology_counts::AffinityViolation;
 pub(crate) use topology_counts::TopologyCounts;
 
 pub use crate::model::is_within;
-pub(crate) use crate::model::lineage;
+pub use crate::model::lineage;
 
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold, TaskShape};
 use crate::object_cache::ObjectCache;

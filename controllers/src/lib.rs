@@ -63,8 +63,6 @@ pub mod outbox;
 
 pub mod edge;
 
-pub mod sim;
-
-mod ops;
+pub mod ops;
 
 pub use edge::{Error, Options, Service};

@@ -17,7 +17,7 @@ use std::fmt::Debug;
 use kube::Resource;
 use serde::de::DeserializeOwned;
 
-pub(crate) use amount::plus;
+pub use amount::plus;
 pub use framework::{CachedFramework, OfferDemand, OfferRequirements};
 pub use key::{CacheKey, ObjectKey, ObjectName};
 pub use namespace_contents::{NamespaceContents, RemainingObjects};
@@ -27,7 +27,7 @@ pub use object::{
 };
 pub use object_ref::{ObjectRef, OwnerRef, PartialObject, ResourceType, group};
 pub use pool_tree::is_within;
-pub(crate) use pool_tree::lineage;
+pub use pool_tree::lineage;
 pub use raw_object::RawObject;
 pub use shape::{PlacementRules, ShapeInterner, TaskShape};
 

@@ -175,12 +175,14 @@ pub(crate) fn unchanged(meta: &CachedMeta) -> Value {
 }
 
 /// Formats a `MicroTime`: RFC 3339 with microseconds.
-pub(crate) fn micro_time(ms: u64) -> String {
+#[must_use]
+pub fn micro_time(ms: u64) -> String {
     stamp(ms).strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
 }
 
 /// Formats a `Time`: RFC 3339 in whole seconds.
-pub(crate) fn time(ms: u64) -> String {
+#[must_use]
+pub fn time(ms: u64) -> String {
     stamp(ms).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 

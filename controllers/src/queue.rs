@@ -11,6 +11,7 @@
 //! starving it, [`SchedulingQueue::starved_classes`] returns the classes for which capacity should
 //! be held.
 
+mod blocking;
 mod framework_queue;
 mod pool_choice;
 mod queries;
@@ -205,63 +206,6 @@ impl SchedulingQueue {
         }
     }
 
-    /// Returns the frameworks that have a class worth trying.
-    pub fn active_frameworks(&self) -> impl Iterator<Item = &ObjectKey> {
-        self.active.iter()
-    }
-
-    /// Deactivates the framework until one of its tasks is added or removed, or classes are
-    /// unblocked.
-    pub fn deactivate(&mut self, framework: &ObjectKey) {
-        self.active.remove(framework);
-    }
-
-    /// Returns the framework's next unit, skipping blocked classes.
-    pub fn head(&mut self, cache: &ObjectCache, framework: &ObjectKey) -> Option<SchedulingUnit> {
-        let line = self.frameworks.get_mut(framework)?;
-        while let Some(spot) = line.first_active() {
-            let unit = line.unit(cache, &spot.class);
-            if let Some(unit) = unit.filter(|unit| !is_early(cache, &self.entries, unit)) {
-                return Some(unit);
-            }
-            line.block(&spot.class, None);
-        }
-        self.active.remove(framework);
-        None
-    }
-
-    /// Marks the class as blocked at this ledger stamp. If `lacked_capacity`, it is retried as soon
-    /// as an agent frees capacity. Otherwise it was blocked by a limit, a guarantee or similar.
-    pub fn block(
-        &mut self,
-        framework: &ObjectKey,
-        class: &TaskClass,
-        stamp: u64,
-        lacked_capacity: bool,
-    ) {
-        if let Some(line) = self.frameworks.get_mut(framework) {
-            line.block(class, lacked_capacity.then_some(stamp));
-            self.refresh_framework(framework);
-        }
-    }
-
-    /// Returns the ledger stamp at which the class last failed for lack of capacity. Only agents
-    /// that freed capacity since then need checking.
-    #[must_use]
-    pub fn tried(&self, framework: &ObjectKey, class: &TaskClass) -> Option<u64> {
-        self.frameworks.get(framework)?.tried(class)
-    }
-
-    /// Unblocks all classes, or with `capacity_only` just those that were blocked by capacity.
-    pub fn unblock(&mut self, capacity_only: bool) {
-        for (framework, line) in &mut self.frameworks {
-            line.unblock(capacity_only);
-            if line.has_active_class() {
-                self.active.insert(framework.clone());
-            }
-        }
-    }
-
     /// Sets the cluster total. Bidding tasks are compared by the share of it that they request.
     pub fn set_total(&mut self, total: &Resources) {
         if self.total != *total {
@@ -269,16 +213,6 @@ impl SchedulingQueue {
             for line in self.frameworks.values_mut() {
                 line.set_total(total);
             }
-        }
-    }
-
-    /// Unblocks the task's colocated group members, after its pending binding was confirmed or
-    /// failed.
-    fn wake_colocated(&mut self, task: &CachedTask) {
-        let Some(group) = &task.group else { return };
-        if let Some(line) = self.frameworks.get_mut(&task.framework) {
-            line.wake_colocated(group);
-            self.refresh_framework(&task.framework);
         }
     }
 
@@ -425,19 +359,6 @@ fn class_id(task: &CachedTask) -> u64 {
 fn is_claimed(entries: &BTreeMap<ObjectKey, QueuedTask>, key: &ObjectKey) -> bool {
     let entry = entries.get(key);
     entry.is_some_and(|entry| matches!(entry.state, QueueEntryState::Claimed))
-}
-
-/// Whether a colocated member must wait because another member's binding is pending.
-fn is_early(
-    cache: &ObjectCache,
-    entries: &BTreeMap<ObjectKey, QueuedTask>,
-    unit: &SchedulingUnit,
-) -> bool {
-    let TaskClass::Pinned(group, _) = &unit.class else {
-        return false;
-    };
-    let mut colocated = cache.members_of(group);
-    unit.pin.is_none() && colocated.any(|mate| is_claimed(entries, &mate.key))
 }
 
 /// Whether all fields that determine the task's class and rank are unchanged.

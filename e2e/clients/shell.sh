@@ -50,8 +50,8 @@ api() {
   curl -sS --max-time 20 --cacert "$HOME/ca.crt" --cert "$HOME/admin.crt" --key "$HOME/admin.key" "$@" "$SERVER$path"
 }
 
-# Prints the response's status code, then its body: `ask METHOD PATH ...`.
-ask() {
+# Prints the response's status code, then its body: `call_api METHOD PATH ...`.
+call_api() {
   local method=$1 path=$2
   shift 2
   [ "$method" = HEAD ] && set -- -I "$@" || set -- -X "$method" "$@"
@@ -61,11 +61,11 @@ ask() {
   rm -f body.$$
 }
 
-# Like `ask`, with a request body: `send METHOD PATH MEDIA BODY ...`.
+# Like `call_api`, with a request body: `send METHOD PATH MEDIA BODY ...`.
 send() {
   local method=$1 path=$2 media=$3 body=$4
   shift 4
-  ask "$method" "$path" -H "Content-Type: $media" --data-binary "$body" "$@"
+  call_api "$method" "$path" -H "Content-Type: $media" --data-binary "$body" "$@"
 }
 
 # Prints one response header of a GET: `header NAME PATH ...`.

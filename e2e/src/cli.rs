@@ -1,17 +1,17 @@
 //! The subcommands of `stoa-e2e`, one per file, each with its flags, output and exit code.
 
-pub mod allocation;
-pub mod bench;
-pub mod bench_agent;
-pub mod bench_allocator;
-pub mod bench_api;
-pub mod bench_mesos;
-pub mod bench_store;
-pub mod campaign;
-pub mod containers;
-pub mod mesos;
-pub mod multi_host;
-pub mod node;
-pub mod store;
+pub(crate) mod allocation;
+pub(crate) mod bench;
+pub(crate) mod bench_agent;
+pub(crate) mod bench_allocator;
+pub(crate) mod bench_api;
+pub(crate) mod bench_mesos;
+pub(crate) mod bench_store;
+pub(crate) mod campaign;
+pub(crate) mod containers;
+pub(crate) mod mesos;
+pub(crate) mod multi_host;
+pub(crate) mod node;
+pub(crate) mod store;
 
 mod scenarios;

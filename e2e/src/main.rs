@@ -1,9 +1,15 @@
 //! `stoa-e2e`: benchmarks and fault tests.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "end-to-end tests use real processes and clocks"
+)]
+
+mod cli;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use e2e::{TestResult, cli, host};
+use harness::{TestResult, host};
 
 /// The allocator with which the store is benchmarked (docs/decisions/013-allocator.md).
 #[global_allocator]
@@ -88,6 +94,9 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         E2eCommand::Campaign(args) => run_exclusive(cli::campaign::run(&args)),
         E2eCommand::Machines(args) => match cli::multi_host::outside(&args)? {
             Some(code) => Ok(code),
+            None if args.untimed => {
+                run_with(host::HostLock::shared()?, cli::multi_host::run(&args))
+            }
             None => run_exclusive(cli::multi_host::run(&args)),
         },
         E2eCommand::Containers(args) => match cli::containers::outside(&args)? {
@@ -104,9 +113,15 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
     }
 }
 
-/// Runs a command while holding the host lock.
+/// Runs a command while no test or benchmark runs on this host.
 fn run_exclusive(command: impl Future<Output = TestResult<ExitCode>>) -> TestResult<ExitCode> {
-    let _turn = host::HostLock::acquire()?;
+    run_with(host::HostLock::exclusive()?, command)
+}
+
+fn run_with(
+    _lock: host::HostLock,
+    command: impl Future<Output = TestResult<ExitCode>>,
+) -> TestResult<ExitCode> {
     let runtime = tokio::runtime::Runtime::new()?;
     runtime.block_on(Box::pin(command))
 }

@@ -1,6 +1,8 @@
 //! `ExecutorManager`: all executors of this agent. Events in; effects and batched status writes
 //! out.
 
+mod status_writes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
@@ -10,7 +12,7 @@ use super::context::{
     DirtyTargets, Effect, EventTime, ExecutorContext, ExecutorRecord, ExecutorReply, ExecutorTarget,
 };
 use super::event::LocalAgentInfo;
-use super::executor_task::{ExecutorTask, WriteDue};
+use super::executor_task::ExecutorTask;
 use super::instance::ExecutorInstance;
 use super::object::{MesosTaskKey, MesosTaskVersion};
 use crate::task::{ReportResponse, RunId};
@@ -71,13 +73,6 @@ pub(crate) struct ExecutorManager {
     /// Whether the initial list has arrived. Until then only the journal is known.
     is_synced: bool,
 }
-
-/// Maximum number of status writes in one transaction.
-const BATCH_MAX: usize = 256;
-
-/// A transaction takes no more writes once it reaches this size. A single status may carry 700 KiB
-/// of data.
-const BATCH_BYTES_MAX: usize = 1 << 20;
 
 impl ExecutorManager {
     pub(crate) fn new(agent_info: LocalAgentInfo) -> Self {
@@ -235,91 +230,6 @@ impl ExecutorManager {
     /// Returns when the next [`Event::Tick`] is due, in milliseconds.
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         self.timers.first().map(|(at_ms, _)| *at_ms)
-    }
-
-    /// Returns the next batch of status writes, unless there is none or one is in flight. The batch
-    /// is in flight until [`Event::WriteResponses`].
-    pub(crate) fn take_writes(&mut self, now: EventTime) -> Option<Vec<ExecutorStatusWrite>> {
-        if self.in_flight || !self.is_synced {
-            return None;
-        }
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while batch.len() < BATCH_MAX
-            && bytes < BATCH_BYTES_MAX
-            && let Some(target) = self.marked.pop()
-        {
-            match self.due(&target, now) {
-                WriteDue::Now(write) => {
-                    bytes += write.status.to_string().len();
-                    batch.push(write);
-                }
-                WriteDue::Later(at_ms) => _ = self.timers.insert((at_ms, target)),
-                WriteDue::Nothing => {}
-            }
-        }
-        self.in_flight = !batch.is_empty();
-        self.in_flight.then_some(batch)
-    }
-
-    fn due(&self, target: &ExecutorTarget, now: EventTime) -> WriteDue<ExecutorStatusWrite> {
-        let Some(host) = self.executors.get(&target.executor) else {
-            return WriteDue::Nothing;
-        };
-        let write = |object: &MesosTaskVersion, status: Value, last_message: Option<String>| {
-            WriteDue::Now(ExecutorStatusWrite {
-                target: target.clone(),
-                last_message,
-                key: object.key(),
-                run: object.run.clone(),
-                version: object.version,
-                status,
-            })
-        };
-        let Some(id) = &target.task_id else {
-            return match (host.due(now), host.object()) {
-                (WriteDue::Now((status, last_message)), Some(object)) => {
-                    write(object, status, last_message)
-                }
-                (WriteDue::Later(at_ms), _) => WriteDue::Later(at_ms),
-                (WriteDue::Now(_) | WriteDue::Nothing, _) => WriteDue::Nothing,
-            };
-        };
-        let Some(executor_task) = host.executor_tasks.get(id) else {
-            return WriteDue::Nothing;
-        };
-        match executor_task.due(&host.liveness(), &self.agent_info.agent, now) {
-            WriteDue::Now(status) => write(&executor_task.object, status, None),
-            WriteDue::Later(at_ms) => WriteDue::Later(at_ms),
-            WriteDue::Nothing => WriteDue::Nothing,
-        }
-    }
-
-    fn on_write_responses(
-        &mut self,
-        responses: Vec<(ExecutorStatusWrite, ReportResponse)>,
-        now: EventTime,
-    ) {
-        self.in_flight = false;
-        for (write, response) in responses {
-            if let Some(host) = self.executors.get_mut(&write.target.executor) {
-                match &write.target.task_id {
-                    None => host.on_response(
-                        write.version,
-                        write.last_message.as_deref(),
-                        &response,
-                        now,
-                    ),
-                    Some(id) => {
-                        if let Some(executor_task) = host.executor_tasks.get_mut(id) {
-                            executor_task
-                                .backoff
-                                .on_response(write.version, &response, now.ms);
-                        }
-                    }
-                }
-            }
-            self.marked.push(write.target);
-        }
     }
 
     /// Returns the executors that a call may come from, each with its run. Frameworks choose their

@@ -101,9 +101,9 @@ impl FakeCluster {
         let ca = params.self_signed(&key).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let cluster = Arc::new(Self {
-            store: Mutex::new(Store {
+            store: Mutex::new(FakeStore {
                 uid_suffix: RandomState::new().hash_one(()),
-                ..Store::default()
+                ..FakeStore::default()
             }),
             changed: watch::Sender::new(0),
             down: AtomicBool::new(false),

@@ -133,7 +133,7 @@ mod tests {
     use std::sync::Arc;
 
     use controllers::defrag::DefragMove;
-    use controllers::sim::{ControllerSimulation, SimScenario};
+    use simulator::{ControllerSimulation, SimScenario};
 
     use super::*;
 

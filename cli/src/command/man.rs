@@ -15,13 +15,13 @@ pub(crate) struct Args {
     /// Directory to write one page per command to: stoa.1, stoa-server.1, ... If omitted, prints
     /// the main page: `stoa man | man -l -`
     #[arg(value_name = "DIR")]
-    folder: Option<PathBuf>,
+    dir: Option<PathBuf>,
 }
 
 /// Runs `man`.
 pub(crate) fn run(args: &Args) -> CliResult {
     let command = Cli::command();
-    let Some(dir) = &args.folder else {
+    let Some(dir) = &args.dir else {
         let mut page = Vec::new();
         Man::new(command).render(&mut page)?;
         return output::raw(&page);

@@ -6,11 +6,11 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use controllers::sim::replay::{self, HostTrace, ReplayPlan, TaskTrace};
 use flate2::read::MultiGzDecoder;
 use manifests::decode;
 use manifests::duration::Span;
 use serde_json::json;
+use simulator::replay::{self, HostTrace, ReplayPlan, TaskTrace};
 
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, OutputFormat};

@@ -84,7 +84,7 @@ async fn follow(address: &str) -> CliResult<Vec<u8>> {
 async fn get(uri: &Uri) -> Result<Response<Body>, Box<dyn std::error::Error + Send + Sync>> {
     let server = Uri::builder()
         .scheme(uri.scheme_str().unwrap_or("https"))
-        .authority(uri.authority().map_or("", |ca| ca.as_str()))
+        .authority(uri.authority().map_or("", |host| host.as_str()))
         .path_and_query("/")
         .build()?;
     let proxy = of_environment(&server);

@@ -2,35 +2,29 @@
 //! becomes pending, when its timer fires, and when its explanation changes. An idle cluster costs
 //! nothing, however many tasks are pending.
 
+mod status_writes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::explain::{Cause, Explanation};
-use serde_json::json;
+use manifests::explain::Explanation;
 
 use super::agent_scan::AgentScan;
 use super::class_explanations::{ClassExplanations, ClassKey, is_about};
 use super::reasons::{self, Precheck};
-use super::summary::simple;
-use crate::effect::{EventRecord, QueuedWrite, WriteTag};
+use crate::effect::{EventRecord, QueuedWrite};
 use crate::model::{CachedTask, ObjectKey};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
 use crate::offers::Allocator;
 use crate::preempt::Preemptor;
 use crate::queue::{QueuePosition, SchedulingQueue};
-use crate::{ops, task_events};
+use crate::task_events;
 
 /// Delay before the first explanation. Most tasks are placed sooner.
 const INITIAL_DELAY_MS: u64 = 300;
 
 /// Minimum interval between passes.
 const PASS_INTERVAL_MS: u64 = 250;
-
-/// Maximum explanations written per pass, which is 200 per second.
-const WRITES_MAX: usize = 50;
-
-/// Maximum explanation writes in flight. If the server is slower, the rest wait.
-const IN_FLIGHT_MAX: usize = 500;
 
 /// Maximum tasks and classes examined per pass, a few milliseconds of work. The rest wait for the
 /// next pass.
@@ -41,9 +35,6 @@ const AGENTS_MAX: usize = 4_000;
 
 /// A task that is pending for this long gets an Event. Most waits for free capacity are shorter.
 const EVENT_DELAY_MS: u64 = 3_000;
-
-/// Delay before a written explanation is verified, since the write may have been rejected.
-const CHECK_MS: u64 = 10_000;
 
 /// Minimum interval between recomputations for one class. It grows with the number of agents.
 const RECOMPUTE_INTERVAL_MS: u64 = 1_000;
@@ -361,86 +352,6 @@ impl Explainer {
         self.classes
             .update(subject, why, self.changes, view.now_ms, next_ms);
     }
-
-    /// Writes the end of the backoff to the status of tasks in retry backoff.
-    fn write_backoffs(&mut self, view: ExplainContext<'_>, writes: &mut Vec<QueuedWrite>) {
-        // Leave half of the write budget for tasks that wait for capacity.
-        while writes.len() < WRITES_MAX / 2 && self.in_flight.len() < IN_FLIGHT_MAX {
-            let Some(key) = self.in_backoff.pop_first() else {
-                return;
-            };
-            self.steps += 1;
-            let Some(QueuePosition::Parked(at)) = view.queue.position(&key) else {
-                continue;
-            };
-            let text = format!(
-                "in backoff: its next run starts no earlier than {}",
-                ops::time(at)
-            );
-            let why = simple(Cause::Backoff, text, None);
-            let task = view.cache.tasks.get(&key);
-            if let Some(task) = task.filter(|task| task.waiting != Some(why.fingerprint())) {
-                self.send(task, &why, writes);
-                self.schedule_visit(&key, view.now_ms + CHECK_MS);
-            }
-        }
-    }
-
-    /// Writes each class's explanation to its outdated tasks, round-robin across classes.
-    fn write_outdated(&mut self, view: ExplainContext<'_>, writes: &mut Vec<QueuedWrite>) {
-        let mut idle = 0;
-        for _ in 0..STEPS_MAX {
-            let full = writes.len() >= WRITES_MAX || self.in_flight.len() >= IN_FLIGHT_MAX;
-            if full || idle >= self.classes.outdated_count() {
-                return;
-            }
-            let Some(subject) = self.classes.next_outdated() else {
-                return;
-            };
-            self.steps += 1;
-            // A write would change the task's resourceVersion and make the imminent binding
-            // conflict.
-            if self.suspended.is_none() && reasons::is_next(view.cache, view.queue, &subject) {
-                idle += 1;
-                continue;
-            }
-            idle = 0;
-            let Some((key, said)) = self.classes.pop_outdated(&subject) else {
-                continue;
-            };
-            let task = view.cache.tasks.get(&key);
-            let Some(task) = task.filter(|task| task.waiting != Some(said.mark)) else {
-                continue;
-            };
-            let stays = matches!(
-                view.queue.position(&key),
-                Some(QueuePosition::Queued { .. })
-            );
-            if stays && !self.in_flight.contains(&key) {
-                self.send(task, &said.text, writes);
-                self.schedule_visit(&key, view.now_ms + CHECK_MS);
-            } else {
-                self.schedule_visit(&key, view.now_ms + INITIAL_DELAY_MS);
-            }
-        }
-    }
-
-    fn send(&mut self, task: &CachedTask, why: &Explanation, writes: &mut Vec<QueuedWrite>) {
-        self.in_flight.insert(task.key.clone());
-        writes.push(write(task, why));
-    }
-
-    /// Handles the completion of an explanation write.
-    pub fn settled(&mut self, task: &ObjectKey) {
-        self.in_flight.remove(task);
-    }
-
-    /// Whether an explanation write for the task is in flight, so that its resourceVersion is about
-    /// to change.
-    #[must_use]
-    pub fn is_writing(&self, task: &ObjectKey) -> bool {
-        self.in_flight.contains(task)
-    }
 }
 
 /// Whether the task was recreated under the same name, or moved on to another attempt.
@@ -457,18 +368,4 @@ fn is_changed(delta: &ObjectDelta<CachedTask>) -> bool {
             || old.expected_ms != new.expected_ms
             || old.not_before_ms != new.not_before_ms
     })
-}
-
-fn write(task: &CachedTask, explanation: &Explanation) -> QueuedWrite {
-    // A merge patch keeps omitted fields, so send empty ones as explicit nulls.
-    let waiting = json!({
-        "summary": explanation.summary,
-        "waitsFor": explanation.waits_for,
-        "refusals": explanation.refusals,
-    });
-    let body = json!({ "metadata": ops::guarded(task), "status": { "waiting": waiting } });
-    QueuedWrite::background(
-        WriteTag::Explain(task.key.clone()),
-        vec![ops::patch_status("tasks", &task.key, body)],
-    )
 }

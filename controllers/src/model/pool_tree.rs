@@ -1,7 +1,7 @@
 //! Pools form a tree by their dotted names: `eng.batch` is a child of `eng`.
 
 /// Returns the pool and its ancestors: `eng.batch.night`, `eng.batch`, `eng`.
-pub(crate) fn lineage(pool: &str) -> impl Iterator<Item = &str> {
+pub fn lineage(pool: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(pool), |name| {
         name.rsplit_once('.').map(|(parent, _)| parent)
     })

@@ -1,4 +1,4 @@
-//! Feeds the target `apply` of `e2e::fuzz`.
+//! Feeds the target `apply` of `harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| e2e::fuzz::feed("apply", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("apply", data));

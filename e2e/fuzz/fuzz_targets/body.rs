@@ -1,4 +1,4 @@
-//! Feeds the target `body` of `e2e::fuzz`.
+//! Feeds the target `body` of `harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| e2e::fuzz::feed("body", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("body", data));

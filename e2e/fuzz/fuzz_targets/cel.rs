@@ -1,4 +1,4 @@
-//! Feeds the target `cel` of `e2e::fuzz`.
+//! Feeds the target `cel` of `harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| e2e::fuzz::feed("cel", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("cel", data));

@@ -1,4 +1,4 @@
-//! Feeds the target `http2` of `e2e::fuzz`.
+//! Feeds the target `http2` of `harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| e2e::fuzz::feed("http2", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("http2", data));

@@ -1,4 +1,4 @@
-//! Feeds the target `manifest` of `e2e::fuzz`.
+//! Feeds the target `manifest` of `harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| e2e::fuzz::feed("manifest", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("manifest", data));

@@ -1,4 +1,4 @@
-//! Feeds the target `protobuf` of `e2e::fuzz`.
+//! Feeds the target `protobuf` of `harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| e2e::fuzz::feed("protobuf", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("protobuf", data));

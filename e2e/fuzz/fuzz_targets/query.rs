@@ -1,4 +1,4 @@
-//! Feeds the target `query` of `e2e::fuzz`.
+//! Feeds the target `query` of `harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| e2e::fuzz::feed("query", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("query", data));

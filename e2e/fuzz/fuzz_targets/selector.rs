@@ -1,4 +1,4 @@
-//! Feeds the target `selector` of `e2e::fuzz`.
+//! Feeds the target `selector` of `harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| e2e::fuzz::feed("selector", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("selector", data));

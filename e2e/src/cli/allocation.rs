@@ -9,13 +9,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use controllers::sim::random::{play, script, shrink};
-
-use crate::{TestError, TestResult};
+use harness::{TestError, TestResult};
+use simulator::random::{play, script, shrink};
 
 /// Flags of `stoa-e2e allocation`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Range of seeds to run, excluding the upper bound.
     #[arg(long, value_name = "FROM..TO", default_value = "0..100000")]
     seeds: String,
@@ -32,7 +31,7 @@ pub struct Args {
 ///
 /// # Errors
 /// Fails if `--seeds` is invalid or the mutation tests cannot run.
-pub fn run(args: &Args) -> TestResult<ExitCode> {
+pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     if args.mutants {
         return mutants::run();
     }

@@ -3,11 +3,11 @@
 
 use std::process::ExitCode;
 
-use crate::{TestResult, bench, host};
+use harness::{TestResult, host};
 
 /// Flags of `stoa-e2e bench`.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of servers.
     #[arg(long, default_value_t = 3)]
     replicas: usize,
@@ -32,8 +32,8 @@ pub struct Args {
 ///
 /// # Errors
 /// Fails if a measured operation fails.
-pub async fn run(args: &Args) -> TestResult<ExitCode> {
-    let options = bench::Options {
+pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
+    let options = benchmarks::Options {
         replicas: args.replicas,
         agents: args.agents,
         backlog: args.backlog,
@@ -45,7 +45,7 @@ pub async fn run(args: &Args) -> TestResult<ExitCode> {
         "{} servers, {} agents, all on this host",
         args.replicas, args.agents
     );
-    let measurements = bench::run(&options).await?;
+    let measurements = benchmarks::run(&options).await?;
     for measurement in &measurements {
         println!("{measurement}");
     }

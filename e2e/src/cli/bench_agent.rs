@@ -3,12 +3,12 @@
 
 use std::process::ExitCode;
 
-use crate::bench::agent::{self, Options};
-use crate::{TestResult, host};
+use benchmarks::agent::{self, Options};
+use harness::{TestResult, host};
 
 /// Flags of `stoa-e2e bench-agent`.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of servers.
     #[arg(long, default_value_t = Options::default().replicas)]
     replicas: usize,
@@ -30,7 +30,7 @@ pub struct Args {
 ///
 /// # Errors
 /// Fails if a measured operation fails.
-pub async fn run(args: &Args) -> TestResult<ExitCode> {
+pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = Options {
         replicas: args.replicas,
         launches: args.launches,

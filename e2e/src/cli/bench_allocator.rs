@@ -3,12 +3,12 @@
 
 use std::process::ExitCode;
 
-use crate::bench::allocator::{self, AllocatorBenchPart, BindingRound, Options};
-use crate::{TestError, TestResult, host};
+use benchmarks::allocator::{self, AllocatorBenchPart, BindingRound, Options};
+use harness::{TestError, TestResult, host};
 
 /// Flags of `stoa-e2e bench-allocator`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Parts to run.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Options::default().parts)]
     parts: Vec<AllocatorBenchPart>,
@@ -77,7 +77,7 @@ impl Args {
 ///
 /// # Errors
 /// Fails if a measured operation fails or the audit finds a violation.
-pub async fn run(args: &Args) -> TestResult<ExitCode> {
+pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = args.options()?;
     if options.parts.contains(&AllocatorBenchPart::Api) {
         println!("{}", host::stoa_binary()?.display());

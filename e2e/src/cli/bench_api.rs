@@ -4,14 +4,15 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::bench::api::{
+use benchmarks::api::{
     self, ApiBenchPart, ApiBenchRow, ApiResults, KubeBinaries, Options, SIZES, TargetReplicas,
 };
-use crate::{TestError, TestResult, etcd, host};
+use benchmarks::etcd;
+use harness::{TestError, TestResult, host};
 
 /// Flags of `stoa-e2e bench-api`.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Parts to run.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [ApiBenchPart::Limits, ApiBenchPart::Objects, ApiBenchPart::Fan])]
     parts: Vec<ApiBenchPart>,
@@ -91,13 +92,13 @@ fn resolve_program(program: &Path) -> TestResult<PathBuf> {
 ///
 /// # Errors
 /// Fails if a measured operation fails.
-pub fn run(args: &Args) -> TestResult<ExitCode> {
+pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     if let Some(other) = args.replicas.iter().find(|size| !SIZES.contains(size)) {
         return Err(TestError::new(format!(
             "--replicas {other}: must be 1 or 3, the sizes for which kube-apiserver was measured"
         )));
     }
-    let _turn = host::HostLock::acquire()?;
+    let _lock = host::HostLock::exclusive()?;
     // Use one thread: a client that migrates between cores slows the servers more than it gains.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

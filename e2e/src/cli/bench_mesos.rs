@@ -3,12 +3,12 @@
 
 use std::process::ExitCode;
 
-use crate::mesos::load::{self, Options};
-use crate::{TestResult, host};
+use benchmarks::mesos_api::{self, Options};
+use harness::{TestResult, host};
 
 /// Flags of `stoa-e2e bench-mesos`.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of servers.
     #[arg(long, default_value_t = Options::default().replicas)]
     replicas: usize,
@@ -36,7 +36,7 @@ pub struct Args {
 ///
 /// # Errors
 /// Fails if a measured operation fails.
-pub async fn run(args: &Args) -> TestResult<ExitCode> {
+pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = Options {
         replicas: args.replicas,
         launches: args.launches,
@@ -47,7 +47,7 @@ pub async fn run(args: &Args) -> TestResult<ExitCode> {
         seconds: args.seconds,
     };
     println!("{}", host::stoa_binary()?.display());
-    for measurement in load::run(&options).await? {
+    for measurement in mesos_api::run(&options).await? {
         println!("{measurement}");
     }
     Ok(ExitCode::SUCCESS)

@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::bench::store::{self, ComparisonRow, Options, StoreProtocol, cost, environment, memory};
-use crate::{TestError, TestResult, command, etcd, host};
+use benchmarks::etcd;
+use benchmarks::store::{self, ComparisonRow, Options, StoreProtocol, cost, environment, memory};
+use harness::{TestError, TestResult, command, host};
 
 /// Flags of `stoa-e2e bench-store`.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// A directory on the disk to measure. Must not be on tmpfs.
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     dir: PathBuf,
@@ -69,11 +70,11 @@ impl Args {
 ///
 /// # Errors
 /// Fails if etcd is not installed or a measured operation fails.
-pub fn run(args: &Args) -> TestResult<ExitCode> {
+pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     if !command::is_installed(etcd::PROGRAM) {
         return Err(TestError::new(etcd::NOT_INSTALLED));
     }
-    let _turn = host::HostLock::acquire()?;
+    let _lock = host::HostLock::exclusive()?;
     // Use one thread: a client that migrates between cores would slow both systems more than it
     // gains.
     let runtime = tokio::runtime::Builder::new_current_thread()

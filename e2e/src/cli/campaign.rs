@@ -4,11 +4,11 @@
 
 use std::process::ExitCode;
 
-use crate::{TestError, TestResult, campaign};
+use harness::{TestError, TestResult, campaign};
 
 /// Flags of `stoa-e2e campaign`.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of tasks, each of which must run exactly once.
     #[arg(long, default_value_t = 300)]
     tasks: usize,
@@ -30,7 +30,7 @@ pub struct Args {
 ///
 /// # Errors
 /// Fails if a guarantee is violated. The error includes the command to reproduce it.
-pub async fn run(args: &Args) -> TestResult<ExitCode> {
+pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     for seed in args.seed..args.seed + args.repeat {
         if args.contended {
             contended(args.rounds, seed).await?;

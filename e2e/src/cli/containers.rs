@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use harness::containers::{ContainerScenario, Options, make_debian};
+use harness::{TestResult, host};
+
 use super::scenarios;
-use crate::containers::{ContainerScenario, Options, make_debian};
-use crate::{TestResult, host};
 
 /// Flags of `stoa-e2e containers`.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Scenarios to run [default: all]
     #[arg(value_enum, value_name = "SCENARIO")]
     scenarios: Vec<ContainerScenario>,
@@ -33,7 +34,7 @@ pub struct Args {
 ///
 /// # Errors
 /// Fails if the process cannot be re-executed.
-pub fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
+pub(crate) fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
     if args.list {
         scenarios::list::<ContainerScenario>();
         return Ok(Some(ExitCode::SUCCESS));
@@ -48,7 +49,7 @@ pub fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
 ///
 /// # Errors
 /// Fails if the path of a binary is invalid.
-pub async fn run(args: &Args) -> TestResult<ExitCode> {
+pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = args.options()?;
     let chosen = scenarios::chosen(&args.scenarios);
     let held = async |scenario: ContainerScenario| {

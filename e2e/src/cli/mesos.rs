@@ -3,17 +3,16 @@
 use std::process::ExitCode;
 
 use ::mesos::wire::MesosWireFormat;
-
-use crate::mesos::executor;
-use crate::mesos::flink::{self, Flink};
-use crate::mesos::pymesos::{self, PYTHONS, Python};
-use crate::mesos::spark::{self, Spark};
-use crate::{TestError, TestResult};
+use harness::mesos::executor;
+use harness::mesos::flink::{self, Flink};
+use harness::mesos::pymesos::{self, PYTHONS, Python};
+use harness::mesos::spark::{self, Spark};
+use harness::{TestError, TestResult};
 
 /// The framework to run. Each installs its dependencies once into STOA_E2E_CACHE (default: under
 /// the user's cache directory).
 #[derive(Debug, clap::Subcommand)]
-pub enum MesosCommand {
+pub(crate) enum MesosCommand {
     /// pymesos 0.3.15 on Python 2.7 and 3.10, where installed: runs a batch through a custom
     /// executor and kills the scheduler halfway.
     Pymesos(PymesosArgs),
@@ -26,7 +25,7 @@ pub enum MesosCommand {
 
 /// Flags of the pymesos run.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct PymesosArgs {
+pub(crate) struct PymesosArgs {
     /// Number of tasks per batch.
     #[arg(long, default_value_t = 500)]
     tasks: usize,
@@ -36,7 +35,7 @@ pub struct PymesosArgs {
 
 /// The `--keep` flag.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct KeepArgs {
+pub(crate) struct KeepArgs {
     /// Keep the files of the cluster and of its clients.
     #[arg(long)]
     keep: bool,
@@ -46,7 +45,7 @@ pub struct KeepArgs {
 ///
 /// # Errors
 /// Fails if a dependency cannot be installed or the cluster does not start.
-pub async fn run(command: &MesosCommand) -> TestResult<ExitCode> {
+pub(crate) async fn run(command: &MesosCommand) -> TestResult<ExitCode> {
     let report = match command {
         MesosCommand::Pymesos(batch) => {
             pymesos::run(&pythons().await?, batch.tasks, batch.keep.keep).await?
@@ -77,7 +76,7 @@ async fn pythons() -> TestResult<Vec<Python>> {
 
 /// Flags of the executor.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct ExecutorArgs {
+pub(crate) struct ExecutorArgs {
     /// Use protobuf instead of JSON.
     #[arg(long)]
     protobuf: bool,
@@ -87,7 +86,7 @@ pub struct ExecutorArgs {
 ///
 /// # Errors
 /// Fails if it was not started by an agent, or the agent rejects a call.
-pub fn execute(args: &ExecutorArgs) -> TestResult<ExitCode> {
+pub(crate) fn execute(args: &ExecutorArgs) -> TestResult<ExitCode> {
     let format = if args.protobuf {
         MesosWireFormat::Protobuf
     } else {

@@ -4,13 +4,14 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use harness::multi_host::{MultiHostScenario, Options};
+use harness::{TestResult, host};
+
 use super::scenarios;
-use crate::multi_host::{MultiHostScenario, Options};
-use crate::{TestResult, host};
 
 /// Flags of the multi-host scenarios.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Scenarios to run [default: all]
     #[arg(value_enum, value_name = "SCENARIO")]
     scenarios: Vec<MultiHostScenario>,
@@ -28,7 +29,7 @@ pub struct Args {
     keep: bool,
     /// Print timings but do not enforce their targets. Use this on a busy host.
     #[arg(long)]
-    untimed: bool,
+    pub(crate) untimed: bool,
 }
 
 /// Handles `--list`, or re-executes this program in new namespaces and returns its exit code.
@@ -36,7 +37,7 @@ pub struct Args {
 ///
 /// # Errors
 /// Fails if the process cannot be re-executed.
-pub fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
+pub(crate) fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
     if args.list {
         scenarios::list::<MultiHostScenario>();
         return Ok(Some(ExitCode::SUCCESS));
@@ -48,7 +49,7 @@ pub fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
 ///
 /// # Errors
 /// Fails if the path of a binary is invalid.
-pub async fn run(args: &Args) -> TestResult<ExitCode> {
+pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = args.options()?;
     let chosen = scenarios::chosen(&args.scenarios);
     let lacks = |scenario: MultiHostScenario| scenario.skip_reason(&options).map(str::to_owned);

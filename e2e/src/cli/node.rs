@@ -4,12 +4,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::TestResult;
-use crate::node::{self, options};
+use harness::TestResult;
+use harness::node::{self, options};
 
 /// Flags of a node.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Name of the replica.
     #[arg(long)]
     name: String,
@@ -52,7 +52,7 @@ pub struct Args {
 ///
 /// # Errors
 /// Fails if the node cannot start or the store stops unexpectedly.
-pub fn run(args: Args) -> TestResult<ExitCode> {
+pub(crate) fn run(args: Args) -> TestResult<ExitCode> {
     tracing_subscriber::fmt().with_ansi(false).init();
     let bootstrap = match (args.join, args.initial) {
         (Some(id), _) => options::joining(id, &args.cluster_id.unwrap_or_default(), &args.peers)?,

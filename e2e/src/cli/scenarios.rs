@@ -6,10 +6,9 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::ValueEnum;
-
-use crate::fault_test::TestReport;
-use crate::multi_host::namespaces;
-use crate::{TestError, TestResult};
+use harness::fault_test::TestReport;
+use harness::multi_host::namespaces;
+use harness::{TestError, TestResult};
 
 /// Returns the requested scenarios, or all of them if none was named.
 pub(super) fn chosen<S: ValueEnum + Copy>(requested: &[S]) -> Vec<S> {

@@ -15,13 +15,12 @@ mod votes;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-
-use crate::fault_test::TestReport;
-use crate::{TestError, TestResult};
+use harness::fault_test::TestReport;
+use harness::{TestError, TestResult};
 
 /// The store's fault tests.
 #[derive(Debug, Subcommand)]
-pub enum StoreCommand {
+pub(crate) enum StoreCommand {
     /// Kill the leader repeatedly under load.
     Kills(kills::Args),
     /// Restart every node in turn under load.
@@ -47,7 +46,7 @@ pub enum StoreCommand {
 ///
 /// # Errors
 /// Fails if the test fails. The error includes the command to reproduce it.
-pub async fn run(command: &StoreCommand) -> TestResult<ExitCode> {
+pub(crate) async fn run(command: &StoreCommand) -> TestResult<ExitCode> {
     let again = match command {
         StoreCommand::Kills(args) => args.to_string(),
         StoreCommand::Rolling(args) => args.to_string(),

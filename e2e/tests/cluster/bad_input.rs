@@ -7,7 +7,9 @@ mod wire;
 
 use std::time::Duration;
 
-use e2e::{ClusterConfig, TestCluster, TestResult, connect, error, host, members, objects, wait};
+use harness::{
+    ClusterConfig, TestCluster, TestResult, connect, error, host, members, objects, wait,
+};
 use kube::Client;
 
 /// Every collection that could have changed.
@@ -63,7 +65,7 @@ async fn at_rest(client: &Client) -> TestResult<Contents> {
 
 #[test]
 fn bad_input_is_refused_and_changes_nothing() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "honest", 1.0).await?;

@@ -1,10 +1,10 @@
 //! Every task runs exactly once, whichever process is killed or disk is lost.
 
-use e2e::{campaign, host};
+use harness::{campaign, host};
 
 #[test]
 fn every_task_runs_exactly_once_whatever_is_killed() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let report = campaign::run(campaign::Options::default()).await?;
         assert_eq!(report.tasks, 300);
         println!("{report:#?}");
@@ -14,7 +14,7 @@ fn every_task_runs_exactly_once_whatever_is_killed() {
 
 #[test]
 fn gangs_preemptions_reservations_and_drains_outlive_their_leader() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let runs = campaign::contention::run(1, 1).await?;
         assert!(runs > 17, "no service was stopped: {runs} runs");
         Ok(())

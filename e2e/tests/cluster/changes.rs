@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use e2e::{ClusterConfig, TestCluster, error, host, objects, wait};
+use harness::{ClusterConfig, TestCluster, error, host, objects, wait};
 use kube::api::{Patch, PatchParams};
 use manifests::lifecycle::TaskState::{Finished, Running};
 use serde_json::json;
@@ -12,7 +12,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_changed_task_does_what_its_object_says() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=2;mem=1Gi")).await?;
         let client = cluster.client("s1").await?;

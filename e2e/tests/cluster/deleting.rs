@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use e2e::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use manifests::lifecycle::TaskState::{Running, Unreachable};
@@ -13,7 +13,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_task_deleted_on_a_lost_agent_is_gone_and_stops_when_the_agent_returns() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let plan = ClusterConfig::new(1, 1)
             .resources("cpus=4;mem=4Gi")
             .server_flags(&["--agent-timeout", "3s"])
@@ -55,7 +55,7 @@ fn a_task_deleted_on_a_lost_agent_is_gone_and_stops_when_the_agent_returns() {
 
 #[test]
 fn a_namespace_that_cannot_end_names_what_holds_it() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
         let client = cluster.client("s1").await?;
         let namespaces: Api<Namespace> = Api::all(client.clone());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use client::channel::{self, ChannelFrame, ExecResult, STDIN, STDOUT};
 use client::edge::socket;
-use e2e::{ClusterConfig, TestCluster, TestError, TestResult, error, host, objects, wait};
+use harness::{ClusterConfig, TestCluster, TestError, TestResult, error, host, objects, wait};
 use manifests::lifecycle::TaskState::Running;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -25,7 +25,7 @@ const UNREACHABLE: &[&str] = &[
 
 #[test]
 fn a_task_is_looked_into_from_outside() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let mut cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
         cluster.add_agent("a1", UNREACHABLE)?;
         cluster.agents_ready().await?;

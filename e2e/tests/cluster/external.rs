@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use e2e::{ClusterConfig, TestCluster, TestError, TestResult, connect, error, host, objects, wait};
+use harness::{
+    ClusterConfig, TestCluster, TestError, TestResult, connect, error, host, objects, wait,
+};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use manifests::kinds::{Demand, Offer, OfferPhase};
@@ -13,7 +15,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn an_offer_accepted_twice_is_won_once() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=2;mem=4Gi")).await?;
         let clients = cluster.clients().await?;
@@ -49,7 +51,7 @@ fn an_offer_accepted_twice_is_won_once() {
 
 #[test]
 fn more_than_is_offered_is_refused() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=2;mem=4Gi")).await?;
         let client = cluster.client("s1").await?;
@@ -76,7 +78,7 @@ fn more_than_is_offered_is_refused() {
 
 #[test]
 fn a_shared_offer_is_won_by_one_of_its_frameworks() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=2;mem=4Gi")).await?;
         let client = cluster.client("s1").await?;

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use e2e::process::{self, ProcessSpec, TestProcess};
-use e2e::{TestResult, connect, error, host, objects, wait};
+use harness::process::{self, ProcessSpec, TestProcess};
+use harness::{TestResult, connect, error, host, objects, wait};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DynamicObject, ListParams};
 use kube::discovery::Discovery;

@@ -10,8 +10,8 @@ mod mesos;
 mod tenant;
 mod transport;
 
-use e2e::cluster::{ClusterConfig, TestCluster};
-use e2e::{TestResult, error, host};
+use harness::cluster::{ClusterConfig, TestCluster};
+use harness::{TestResult, error, host};
 
 use self::tenant::IsolationTenant;
 
@@ -26,7 +26,7 @@ const OWN: &str = "marker-of-b";
 
 #[test]
 fn a_tenant_neither_reads_nor_changes_another() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let plan = ClusterConfig::new(3, 1).mesos().resources("cpus=4;mem=4Gi");
         let cluster = TestCluster::start(plan).await?;
         let leader = cluster.leader().await?;

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use e2e::{ClusterConfig, TestCluster, command, error, host, objects, wait};
+use harness::{ClusterConfig, TestCluster, command, error, host, objects, wait};
 use manifests::lifecycle::TaskState::{Finished, Running};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn logs_are_followed_through_any_replica() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi")).await?;
         let client = cluster.client("s1").await?;
@@ -33,12 +33,12 @@ fn logs_are_followed_through_any_replica() {
             let api = cluster.client(follower).await?;
             let path = "/apis/stoa.dev/v1/namespaces/default/tasks/writer/log";
             wait::until("the first lines", LIMIT, async || {
-                let text = e2e::connect::get_text(&api, path).await?;
+                let text = harness::connect::get_text(&api, path).await?;
                 let both = text.contains("first") && text.contains("aside");
                 error::ensure(both && !text.contains("last"), || text)
             })
             .await?;
-            e2e::process::touch(&gate)
+            harness::process::touch(&gate)
         };
         let (followed, opened) = tokio::join!(follow, gatekeeper);
         opened?;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use e2e::{ClusterConfig, TestCluster, error, host, objects, wait};
+use harness::{ClusterConfig, TestCluster, error, host, objects, wait};
 use kube::Api;
 use manifests::kinds::{Agent, AgentPhase};
 use manifests::lifecycle::TaskState::{Finished, Running, Unreachable};
@@ -12,7 +12,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_lost_agent_returns_with_its_tasks() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let plan = ClusterConfig::new(1, 1)
             .resources("cpus=4;mem=4Gi")
             .server_flags(&["--agent-timeout", "3s"])
@@ -50,7 +50,7 @@ fn a_lost_agent_returns_with_its_tasks() {
         }
 
         // One of the two tasks exits while the agent is away. Both must be reported correctly.
-        e2e::process::touch(&gate)?;
+        harness::process::touch(&gate)?;
         cluster.restart("a1")?;
         cluster.agents_ready().await?;
         let after = objects::reaches(&client, "ends", Finished, LIMIT).await?;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use e2e::command::{self, CommandOutput};
-use e2e::{ClusterConfig, TestCluster, TestResult, error, host, members, objects, wait};
+use harness::command::{self, CommandOutput};
+use harness::{ClusterConfig, TestCluster, TestResult, error, host, members, objects, wait};
 use kube::Api;
 use manifests::kinds::ResourcePool;
 
@@ -14,7 +14,7 @@ const LEFT: i32 = 4;
 
 #[test]
 fn one_server_of_three_is_made_a_cluster() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let mut cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
         let client = cluster.client("s1").await?;
         for n in 0..20 {

@@ -7,7 +7,6 @@
 )]
 
 mod bad_input;
-mod bench;
 mod campaign;
 mod changes;
 mod deleting;

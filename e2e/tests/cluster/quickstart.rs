@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use e2e::command::{self, CommandOutput};
-use e2e::{TestResult, host, process};
+use harness::command::{self, CommandOutput};
+use harness::{TestResult, host, process};
 
 async fn up(example: &str) -> TestResult<CommandOutput> {
     let dir = tempfile::Builder::new().prefix("stoa-e2e-up-").tempdir()?;
@@ -42,7 +42,7 @@ fn leftovers(dir: &Path) -> Vec<String> {
 
 #[test]
 fn the_quickstart_succeeds_and_prints_its_paths() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let said = up("quickstart.yaml").await?;
         let all = format!("{}{}", said.stdout, said.stderr);
         said.ok()?;
@@ -54,8 +54,8 @@ fn the_quickstart_succeeds_and_prints_its_paths() {
 }
 
 #[test]
-fn a_task_that_fails_for_good_is_named_with_the_reason() {
-    host::run_exclusive(async || {
+fn a_task_that_fails_permanently_is_named_with_the_reason() {
+    host::run_test(async || {
         let said = up("fails.yaml").await?.refused()?;
         let file = host::repository().join("manifests/examples/fails.yaml");
         let name = first_task(&std::fs::read_to_string(file)?);

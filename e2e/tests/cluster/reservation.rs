@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use e2e::{ClusterConfig, TestCluster, TestError, error, host, objects, wait};
+use harness::{ClusterConfig, TestCluster, TestError, error, host, objects, wait};
 use kube::{Api, ResourceExt};
 use manifests::explain::Cause;
 use manifests::kinds::Reservation;
@@ -13,7 +13,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_reservation_keeps_its_resources_for_its_pool() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let mut cluster =
             TestCluster::start(ClusterConfig::new(1, 0).resources("cpus=4;mem=8Gi")).await?;
         cluster.add_agent("a1", &["--attribute", "rack=r1"])?;

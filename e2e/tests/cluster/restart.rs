@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use e2e::process::{ProcessSpec, TestProcess};
-use e2e::{TestResult, connect, error, host, objects, process, wait};
+use harness::process::{ProcessSpec, TestProcess};
+use harness::{TestResult, connect, error, host, objects, process, wait};
 use kube::Client;
 use manifests::kinds::{RestartPolicy, Task, TaskStatus};
 use manifests::lifecycle::TaskState::{Killed, Running};
@@ -14,7 +14,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn what_should_run_runs_again_after_a_night() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let dir = tempfile::Builder::new()
             .prefix("stoa-e2e-night-")
             .tempdir()?;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use e2e::{ClusterConfig, TestCluster, host, objects, process, wait};
+use harness::{ClusterConfig, TestCluster, host, objects, process, wait};
 use kube::Api;
 use kube::api::DeleteParams;
 use manifests::kinds::{Agent, Task};
@@ -13,7 +13,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn after_a_restore_the_agents_report_what_the_snapshot_lacks() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let plan = ClusterConfig::new(1, 1)
             .resources("cpus=4;mem=4Gi")
             .server_flags(&["--agent-timeout", "20s"])
@@ -56,7 +56,7 @@ fn after_a_restore_the_agents_report_what_the_snapshot_lacks() {
         objects::reaches(&client, "stays", Running, LIMIT).await?;
         wait::until("an event about the unknown task", LIMIT, async || {
             let events = cluster.stoa(&["events"]).await?.ok()?;
-            e2e::error::ensure(events.contains("default/newer"), || events)
+            harness::error::ensure(events.contains("default/newer"), || events)
         })
         .await?;
         let agents: Api<Agent> = Api::all(client.clone());
@@ -76,7 +76,7 @@ fn after_a_restore_the_agents_report_what_the_snapshot_lacks() {
         }
         wait::until("all deleted tasks to be gone", LIMIT, async || {
             let left = objects::list_tasks(&client).await?.len();
-            e2e::error::ensure(left == 1, || format!("{left} are left"))
+            harness::error::ensure(left == 1, || format!("{left} are left"))
         })
         .await?;
         let mut lines: Vec<String> = std::fs::read_to_string(&runs)?

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use e2e::{ClusterConfig, TestCluster, host, objects};
+use harness::{ClusterConfig, TestCluster, host, objects};
 use manifests::duration::Span;
 use manifests::kinds::{RestartPolicy, Retry};
 use manifests::lifecycle::TaskState::{Failed, Finished};
@@ -11,7 +11,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_failing_task_is_retried_within_its_bounds() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi")).await?;
         let client = cluster.client("s1").await?;
@@ -42,12 +42,12 @@ fn a_failing_task_is_retried_within_its_bounds() {
         assert_eq!(third.status.unwrap_or_default().attempt, 2);
         // `stoa wait` waits for the last attempt, not for one that will be retried.
         let lines = || std::fs::read_to_string(&file).unwrap_or_default();
-        let all_ran = e2e::wait::until("three runs of `never`", LIMIT, async || {
+        let all_ran = harness::wait::until("three runs of `never`", LIMIT, async || {
             let runs = lines()
                 .lines()
                 .filter(|line| line.starts_with("never "))
                 .count();
-            e2e::error::ensure(runs >= 3, lines)
+            harness::error::ensure(runs >= 3, lines)
         });
         all_ran.await?;
         let never = objects::reaches(&client, "never", Failed, LIMIT).await?;
@@ -74,7 +74,7 @@ fn a_failing_task_is_retried_within_its_bounds() {
 
 #[test]
 fn the_retry_example_succeeds_in_the_end() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi")).await?;
         let example = host::repository().join("manifests/examples/retry.yaml");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use e2e::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use kube::api::DeleteParams;
 use kube::{Client, ResourceExt};
 use manifests::lifecycle::TaskState::Running;
@@ -11,7 +11,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn shares_settle_at_one_to_three() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         // Of sixteen slots, one pool gets four and the other twelve.
         let mut cluster =
             TestCluster::start(ClusterConfig::new(1, 0).resources("cpus=8;mem=8Gi")).await?;

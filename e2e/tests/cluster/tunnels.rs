@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apiserver::pki::ClusterCa;
-use e2e::{
+use futures::future::try_join_all;
+use harness::{
     ClusterConfig, TestCluster, TestResult, certificates, connect, error, host, objects, process,
     wait,
 };
-use futures::future::try_join_all;
 use http_body_util::BodyExt;
 use manifests::lifecycle::TaskState::{Finished, Running};
 use rustls::{ClientConfig, RootCertStore};
@@ -82,7 +82,7 @@ impl LogFollowClient {
 
 #[test]
 fn an_unreachable_agent_gives_logs_through_every_server() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let mut cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
         cluster.add_agent("a1", UNREACHABLE)?;
         cluster.agents_ready().await?;
@@ -166,7 +166,7 @@ async fn open_tunnel(
 #[test]
 fn a_thousand_lines_cost_a_server_little() {
     const TUNNELS: u64 = 1_000;
-    host::run_exclusive(async || {
+    host::run_test(async || {
         host::raise_open_file_limit();
         let cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
         let ca = certificates::shared_ca(&cluster.pki_dir())?;

@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use e2e::{ClusterConfig, TestCluster, host};
+use harness::{ClusterConfig, TestCluster, host};
 
 use crate::session::{self, SessionTools};
 
 pub(crate) fn sees_the_protocol_as_kubernetes_speaks_it(_: &Path) {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let sessions = session::load("curl")?;
         let cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
         session::play(&cluster, &SessionTools::default(), sessions).await?;

@@ -8,17 +8,17 @@ pub(crate) mod tenant;
 
 use std::path::{Path, PathBuf};
 
-use e2e::{ClusterConfig, TestCluster, TestError, TestResult, host};
+use harness::{ClusterConfig, TestCluster, TestError, TestResult, host};
 use serde_json::Value;
 
 use crate::session::{self, SessionTools};
 
 pub(crate) fn the_installed_one_works_unmodified(_: &Path) {
-    host::run_exclusive(async || drive(None).await);
+    host::run_test(async || drive(None).await);
 }
 
 pub(crate) fn a_later_one_works_unmodified(dir: &Path) {
-    host::run_exclusive(async || drive(Some(&dir.join("kubectl"))).await);
+    host::run_test(async || drive(Some(&dir.join("kubectl"))).await);
 }
 
 /// Runs all sessions with the installed kubectl, or with `program`.

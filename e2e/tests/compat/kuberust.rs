@@ -7,7 +7,7 @@ mod owners;
 use std::path::Path;
 use std::time::Duration;
 
-use e2e::{ClusterConfig, TestCluster, TestResult, host, wait};
+use harness::{ClusterConfig, TestCluster, TestResult, host, wait};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::discovery::{Discovery, Scope, verbs};
@@ -30,7 +30,7 @@ const LIMIT: Duration = Duration::from_secs(40);
     shortname = "shp"
 )]
 pub(crate) struct ShipSpec {
-    crew: i64,
+    size: i64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -39,7 +39,7 @@ pub(crate) struct ShipStatus {
 }
 
 pub(crate) fn a_controller_works_unmodified(_: &Path) {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
         let client = cluster.client("s1").await?;
         install(&client).await?;
@@ -85,7 +85,7 @@ async fn calls(client: &Client) -> TestResult<()> {
     let ships: Api<Ship> = Api::default_namespaced(client.clone());
     let params = PostParams::default();
     let made = ships
-        .create(&params, &Ship::new("argo", ShipSpec { crew: 1 }))
+        .create(&params, &Ship::new("argo", ShipSpec { size: 1 }))
         .await?;
     assert_eq!(made.metadata.generation, Some(1));
     let conflict = ships.create(&params, &made_again()).await.unwrap_err();
@@ -93,25 +93,25 @@ async fn calls(client: &Client) -> TestResult<()> {
         matches!(&conflict, kube::Error::Api(status) if status.is_already_exists()),
         "{conflict}"
     );
-    let merge = Patch::Merge(json!({"spec": {"crew": 2}}));
+    let merge = Patch::Merge(json!({"spec": {"size": 2}}));
     let patched = ships.patch("argo", &PatchParams::default(), &merge).await?;
     assert_eq!(
-        (patched.spec.crew, patched.metadata.generation),
+        (patched.spec.size, patched.metadata.generation),
         (2, Some(2))
     );
     let mut stale = made;
-    stale.spec.crew = 9;
+    stale.spec.size = 9;
     let conflict = ships.replace("argo", &params, &stale).await.unwrap_err();
     assert!(
         matches!(&conflict, kube::Error::Api(status) if status.is_conflict()),
         "{conflict}"
     );
-    let status = Patch::Merge(json!({"status": {"aboard": 2}, "spec": {"crew": 7}}));
+    let status = Patch::Merge(json!({"status": {"aboard": 2}, "spec": {"size": 7}}));
     ships
         .patch_status("argo", &PatchParams::default(), &status)
         .await?;
     let seen = ships.get_status("argo").await?;
-    assert_eq!((seen.status.unwrap().aboard, seen.spec.crew), (2, 2));
+    assert_eq!((seen.status.unwrap().aboard, seen.spec.size), (2, 2));
     assert_eq!(ships.get_metadata("argo").await?.name_any(), "argo");
     assert!(ships.get_opt("nobody").await?.is_none());
 
@@ -120,7 +120,7 @@ async fn calls(client: &Client) -> TestResult<()> {
     assert!(gone.is_right(), "{gone:?}");
     for name in ["one", "two"] {
         ships
-            .create(&params, &Ship::new(name, ShipSpec { crew: 1 }))
+            .create(&params, &Ship::new(name, ShipSpec { size: 1 }))
             .await?;
     }
     let all = ListParams::default();
@@ -133,5 +133,5 @@ async fn calls(client: &Client) -> TestResult<()> {
 }
 
 fn made_again() -> Ship {
-    Ship::new("argo", ShipSpec { crew: 1 })
+    Ship::new("argo", ShipSpec { size: 1 })
 }

@@ -16,7 +16,7 @@ mod stoa;
 
 use std::process::ExitCode;
 
-use e2e::prerequisite::Prerequisite;
+use harness::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {

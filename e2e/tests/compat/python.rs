@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
-use e2e::{ClusterConfig, TestCluster, TestResult, host, objects};
+use harness::{ClusterConfig, TestCluster, TestResult, host, objects};
 use manifests::lifecycle::TaskState::Finished;
 
 pub(crate) fn the_client_works_unmodified(dir: &Path) {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         script(dir, "python.py", ClusterConfig::new(3, 0))
             .await?
             .finish();
@@ -16,7 +16,7 @@ pub(crate) fn the_client_works_unmodified(dir: &Path) {
 }
 
 pub(crate) fn an_operator_of_kopf_works_unmodified(dir: &Path) {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let plan = ClusterConfig::new(3, 0);
         script(dir, "kopf_drive.py", plan).await?.finish();
         Ok(())
@@ -24,7 +24,7 @@ pub(crate) fn an_operator_of_kopf_works_unmodified(dir: &Path) {
 }
 
 pub(crate) fn a_framework_runs_two_tasks(dir: &Path) {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let plan = ClusterConfig::new(3, 1).resources("cpus=2;mem=4Gi");
         let cluster = script(dir, "framework.py", plan).await?;
         let tasks = objects::list_tasks(&cluster.client("s1").await?).await?;

@@ -9,8 +9,8 @@ mod run;
 
 use std::path::PathBuf;
 
-use e2e::{TestCluster, TestError, TestResult, host};
 use futures::StreamExt;
+use harness::{TestCluster, TestError, TestResult, host};
 
 pub(crate) use lines::{json_matches_by_subset, lines_match_with_wildcards};
 pub(crate) use parse::{SessionFile, files_are_read_as_their_notation_says};

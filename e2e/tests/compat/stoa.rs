@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use e2e::{ClusterConfig, TestCluster, host};
+use harness::{ClusterConfig, TestCluster, host};
 
 use crate::session::{self, SessionTools};
 
 pub(crate) fn says_what_it_did_and_ends_accordingly(_: &Path) {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let sessions = session::load("stoa")?;
         let cluster =
             TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi")).await?;

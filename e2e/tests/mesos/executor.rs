@@ -1,9 +1,9 @@
-//! Tests tasks on a custom executor: `e2e::mesos::executor`, started by an agent.
+//! Tests tasks on a custom executor: `harness::mesos::executor`, started by an agent.
 
 use ::mesos::wire::MesosWireFormat;
-use e2e::mesos::executor::{base64, text};
-use e2e::mesos::scheduler::{self, TestScheduler};
-use e2e::{TestResult, host};
+use harness::mesos::executor::{base64, text};
+use harness::mesos::scheduler::{self, TestScheduler};
+use harness::{TestResult, host};
 use serde_json::{Value, json};
 
 use crate::lifecycle::small;
@@ -12,7 +12,7 @@ use crate::lifecycle::small;
 const ID: &str = "own";
 
 pub(crate) fn runs_tasks_and_talks() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let (mut cluster, address) = small().await?;
         for format in [MesosWireFormat::Json, MesosWireFormat::Protobuf] {
             works(&address, format).await?;
@@ -110,7 +110,7 @@ async fn launch(
 
 /// Checks the agent's responses to invalid executor calls.
 pub(crate) fn gets_the_same_responses_as_from_mesos() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let (cluster, address) = small().await?;
         let info = scheduler::framework("table", 600.0);
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use ::mesos::wire::MesosWireFormat;
-use e2e::mesos::scheduler::{self, TestScheduler};
-use e2e::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use harness::mesos::scheduler::{self, TestScheduler};
+use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use kube::Client;
 use manifests::lifecycle::TaskState;
 use serde_json::json;
@@ -15,7 +15,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const OFFERS_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) fn forgets_nothing() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let plan = ClusterConfig::new(3, 1).mesos().resources("cpus=4;mem=4Gi");
         let mut cluster = TestCluster::start(plan).await?;
         cluster.all_voters_ready().await?;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use ::mesos::wire::MesosWireFormat;
-use e2e::mesos::client::MesosEndpoint;
-use e2e::mesos::http;
-use e2e::mesos::scheduler::{self, TestScheduler};
-use e2e::{ClusterConfig, TestCluster, TestResult, error, host, objects};
+use harness::mesos::client::MesosEndpoint;
+use harness::mesos::http;
+use harness::mesos::scheduler::{self, TestScheduler};
+use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects};
 use serde_json::{Value, json};
 
 /// Starts one server and one agent with ample capacity.
@@ -19,11 +19,11 @@ pub(crate) async fn small() -> TestResult<(TestCluster, String)> {
 }
 
 pub(crate) fn in_json() {
-    host::run_exclusive(async || run_lifecycle(MesosWireFormat::Json).await);
+    host::run_test(async || run_lifecycle(MesosWireFormat::Json).await);
 }
 
 pub(crate) fn in_protobuf() {
-    host::run_exclusive(async || run_lifecycle(MesosWireFormat::Protobuf).await);
+    host::run_test(async || run_lifecycle(MesosWireFormat::Protobuf).await);
 }
 
 async fn run_lifecycle(format: MesosWireFormat) -> TestResult<()> {
@@ -165,7 +165,7 @@ async fn is_left_alone(framework: &mut TestScheduler) -> TestResult<()> {
 
 /// A task group starts and stops atomically.
 pub(crate) fn of_a_group() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let (cluster, address) = small().await?;
         let info = scheduler::framework("group", 600.0);
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
@@ -204,7 +204,7 @@ pub(crate) fn of_a_group() {
 
 /// Maintenance appears in offers, and as an inverse offer to a framework with a task on the agent.
 pub(crate) fn with_maintenance() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let (cluster, address) = small().await?;
         let info = scheduler::framework("warned", 600.0);
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Protobuf, info).await?;

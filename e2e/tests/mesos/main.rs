@@ -15,7 +15,7 @@ mod table;
 
 use std::process::ExitCode;
 
-use e2e::prerequisite::Prerequisite;
+use harness::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {
@@ -24,7 +24,7 @@ fn main() -> ExitCode {
 
 /// All tests.
 fn trials() -> Vec<Trial> {
-    let own: [(&str, fn()); 12] = [
+    let own: [(&str, fn()); 11] = [
         ("lifecycle::in_json", lifecycle::in_json),
         ("lifecycle::in_protobuf", lifecycle::in_protobuf),
         ("lifecycle::of_a_group", lifecycle::of_a_group),
@@ -45,10 +45,6 @@ fn trials() -> Vec<Trial> {
             strangers::a_task_is_no_local_client,
         ),
         ("strangers::harm_nobody", strangers::harm_nobody),
-        (
-            "others::the_benchmark_measures",
-            others::the_benchmark_measures,
-        ),
     ];
     let need = Prerequisite::nothing();
     let own = own.into_iter();

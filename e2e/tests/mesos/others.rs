@@ -1,12 +1,11 @@
-//! Runs third-party clients, if they can be installed, and a small benchmark.
+//! Runs third-party clients, if they can be installed.
 
-use e2e::mesos::flink::{self, Flink};
-use e2e::mesos::installer::InstallCache;
-use e2e::mesos::load::{self, Options};
-use e2e::mesos::pymesos::{self, PYTHONS, Python};
-use e2e::mesos::spark::{self, Spark};
-use e2e::prerequisite::Prerequisite;
-use e2e::{TestError, TestResult, host};
+use harness::mesos::flink::{self, Flink};
+use harness::mesos::installer::InstallCache;
+use harness::mesos::pymesos::{self, PYTHONS, Python};
+use harness::mesos::spark::{self, Spark};
+use harness::prerequisite::Prerequisite;
+use harness::{TestError, TestResult, host};
 use libtest_mimic::Trial;
 
 /// Tasks per batch. The `stoa-e2e` command uses 500.
@@ -20,10 +19,10 @@ pub(crate) fn trials() -> Vec<Trial> {
         Err(fault) => Prerequisite::missing(&fault.to_string()),
     };
     trials.push(large.trial("others::spark_gets_right_results", |_| {
-        host::run_exclusive(async || spark::run(&Spark::install().await?, false).await?.outcome());
+        host::run_test(async || spark::run(&Spark::install().await?, false).await?.outcome());
     }));
     trials.push(large.trial("others::flink_gets_right_results", |_| {
-        host::run_exclusive(async || flink::run(&Flink::install().await?, false).await?.outcome());
+        host::run_test(async || flink::run(&Flink::install().await?, false).await?.outcome());
     }));
     trials
 }
@@ -38,7 +37,7 @@ fn of_pymesos(version: &'static str) -> Trial {
         Err(fault) => (Prerequisite::missing(&fault.to_string()), None),
     };
     need.trial(&name, move |_| {
-        host::run_exclusive(async || {
+        host::run_test(async || {
             pymesos::run(python.as_slice(), TASKS, false)
                 .await?
                 .outcome()
@@ -62,24 +61,4 @@ fn has_spark_and_flink() -> TestResult<()> {
     Err(TestError::new(
         "`stoa-e2e mesos flink` installs Flink and Spark",
     ))
-}
-
-pub(crate) fn the_benchmark_measures() {
-    host::run_exclusive(async || {
-        let options = Options {
-            replicas: 1,
-            launches: 60,
-            launch_agents: 3,
-            per_offer: 10,
-            agents: 5,
-            tasks: 50,
-            seconds: 1,
-        };
-        let measurements = load::run(&options).await?;
-        for measurement in &measurements {
-            assert!(measurement.value > 0.0, "{measurement}");
-        }
-        assert_eq!(measurements.len(), 8);
-        Ok(())
-    });
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use ::mesos::wire::MesosWireFormat;
-use e2e::mesos::client::MesosEndpoint;
-use e2e::mesos::http::{RawHttpConnection, RawHttpRequest};
-use e2e::mesos::scheduler::{self, TestScheduler};
-use e2e::{TestError, TestResult, connect, error, host, process, wait};
+use harness::mesos::client::MesosEndpoint;
+use harness::mesos::http::{RawHttpConnection, RawHttpRequest};
+use harness::mesos::scheduler::{self, TestScheduler};
+use harness::{TestError, TestResult, connect, error, host, process, wait};
 use serde_json::{Value, json};
 
 use crate::lifecycle::small;
@@ -24,7 +24,7 @@ const TIMES: usize = 200;
 const OVERSIZED: usize = 40 << 20;
 
 pub(crate) fn harm_nobody() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let (cluster, address) = small().await?;
         let info = scheduler::framework("bystander", 600.0);
         let mut bystander = TestScheduler::start(&address, MesosWireFormat::Protobuf, info).await?;
@@ -67,7 +67,7 @@ pub(crate) fn harm_nobody() {
 /// A task is not trusted as a local client, although it runs as the same user as the framework,
 /// which needs no credentials.
 pub(crate) fn a_task_is_no_local_client() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let (cluster, address) = small().await?;
         let info = scheduler::framework("local", 600.0);
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ::mesos::wire::MesosWireFormat;
-use e2e::mesos::scheduler::{self, TestScheduler};
-use e2e::mesos::table::{CallTable, TableContext, change_field};
-use e2e::{TestCluster, TestResult, error, host, wait};
+use harness::mesos::scheduler::{self, TestScheduler};
+use harness::mesos::table::{CallTable, TableContext, change_field};
+use harness::{TestCluster, TestResult, error, host, wait};
 use kube::Api;
 use manifests::kinds::Framework;
 use serde_json::{Value, json};
@@ -63,7 +63,7 @@ fn file(name: &str) -> PathBuf {
 }
 
 pub(crate) fn of_schedulers() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let (cluster, address) = small().await?;
         let start = async |name: &str| {
             let info = scheduler::framework(name, 600.0);
@@ -125,7 +125,7 @@ async fn is_away(cluster: &TestCluster, framework: &str) -> TestResult<()> {
 
 /// An invalid launch is accepted, and a status update reports the problem.
 pub(crate) fn of_launches() {
-    host::run_exclusive(async || {
+    host::run_test(async || {
         let (cluster, address) = small().await?;
         let info = scheduler::framework("launches", 600.0);
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;

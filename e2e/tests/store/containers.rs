@@ -2,8 +2,8 @@
 
 use std::ffi::OsString;
 
-use e2e::multi_host::namespaces;
-use e2e::prerequisite::Prerequisite;
+use harness::multi_host::namespaces;
+use harness::prerequisite::Prerequisite;
 use libtest_mimic::Trial;
 
 pub(crate) fn trial() -> Trial {

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use e2e::error;
-use e2e::fault_test::linearizability::{self, FaultMode};
-use e2e::fault_test::mutants::{StoreMutant, test_mutant};
-use e2e::fault_test::{bit_rot, catchup, disk_full, kills, power, rolling, votes};
-use e2e::host::run_exclusive;
+use harness::error;
+use harness::fault_test::linearizability::{self, FaultMode};
+use harness::fault_test::mutants::{StoreMutant, test_mutant};
+use harness::fault_test::{bit_rot, catchup, disk_full, kills, power, rolling, votes};
+use harness::host::run_test;
 
 pub(crate) fn kills_of_the_leader_lose_nothing() {
-    run_exclusive(async || {
+    run_test(async || {
         let options = kills::Options {
             kills: 4,
             rate: 200,
@@ -21,7 +21,7 @@ pub(crate) fn kills_of_the_leader_lose_nothing() {
 }
 
 pub(crate) fn a_rolling_restart_fails_nobody() {
-    run_exclusive(async || {
+    run_test(async || {
         let options = rolling::Options {
             rounds: 1,
             rate: 200,
@@ -31,14 +31,14 @@ pub(crate) fn a_rolling_restart_fails_nobody() {
 }
 
 pub(crate) fn flipped_bits_are_found_or_harmless() {
-    run_exclusive(async || {
+    run_test(async || {
         let options = bit_rot::Options { flips: 60, seed: 1 };
         bit_rot::run(&options).await.map(drop)
     });
 }
 
 pub(crate) fn acknowledged_writes_outlive_the_power() {
-    run_exclusive(async || {
+    run_test(async || {
         let options = power::Options {
             trials: 4,
             nodes: power::PowerLossScope::Both,
@@ -51,7 +51,7 @@ pub(crate) fn acknowledged_writes_outlive_the_power() {
 }
 
 pub(crate) fn full_disks_lose_nothing_and_recover() {
-    run_exclusive(async || {
+    run_test(async || {
         let options = disk_full::Options {
             rounds: 2,
             rate: 500,
@@ -61,7 +61,7 @@ pub(crate) fn full_disks_lose_nothing_and_recover() {
 }
 
 pub(crate) fn a_wiped_replica_catches_up_under_load() {
-    run_exclusive(async || {
+    run_test(async || {
         let options = catchup::Options {
             items: 5_000,
             value: 256,
@@ -73,7 +73,7 @@ pub(crate) fn a_wiped_replica_catches_up_under_load() {
 }
 
 pub(crate) fn votes_are_not_forgotten() {
-    run_exclusive(async || {
+    run_test(async || {
         let options = votes::Options {
             elections: 2,
             faults: String::new(),
@@ -83,7 +83,7 @@ pub(crate) fn votes_are_not_forgotten() {
 }
 
 pub(crate) fn a_random_history_is_linearizable() {
-    run_exclusive(async || {
+    run_test(async || {
         let options = linearizability::Options {
             seed: 1,
             seconds: 10,
@@ -95,7 +95,7 @@ pub(crate) fn a_random_history_is_linearizable() {
 }
 
 pub(crate) fn bugs_that_are_put_in_are_caught() {
-    run_exclusive(async || {
+    run_test(async || {
         for mutant in StoreMutant::ALL {
             let outcome = test_mutant(mutant, 1, 3).await?;
             println!("{outcome}");

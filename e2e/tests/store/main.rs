@@ -6,7 +6,6 @@
     reason = "a test that cannot go on has failed; what a benchmark measures is shown"
 )]
 
-mod bench;
 mod containers;
 mod fault_tests;
 mod multi_host;
@@ -14,8 +13,7 @@ mod store_cluster;
 
 use std::process::ExitCode;
 
-use e2e::etcd;
-use e2e::prerequisite::Prerequisite;
+use harness::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {
@@ -25,12 +23,11 @@ fn main() -> ExitCode {
 /// Returns all tests with their prerequisites.
 fn trials() -> Vec<Trial> {
     let (nothing, nemesis) = (&Prerequisite::nothing(), &Prerequisite::nemesis());
-    let etcd = &Prerequisite::program(etcd::PROGRAM);
     let linearizable = nemesis.name(
         "fault_tests::a_random_history_is_linearizable",
         "partitions",
     );
-    let all: [(&Prerequisite, &str, fn()); 11] = [
+    let all: [(&Prerequisite, &str, fn()); 10] = [
         (
             nothing,
             "rig::nodes_serve_and_come_back",
@@ -80,11 +77,6 @@ fn trials() -> Vec<Trial> {
             nemesis,
             "fault_tests::bugs_that_are_put_in_are_caught",
             fault_tests::bugs_that_are_put_in_are_caught,
-        ),
-        (
-            etcd,
-            "bench::both_systems_are_measured",
-            bench::both_systems_are_measured,
         ),
     ];
     let trials = all.into_iter();

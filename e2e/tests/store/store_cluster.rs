@@ -2,11 +2,11 @@
 //! fault that the harness can inject.
 
 use bytes::Bytes;
-use e2e::host::run_exclusive;
-use e2e::node::CallError;
-use e2e::node::wire::NodeReadMode;
-use e2e::store_cluster::{StoreCluster, StoreClusterConfig};
-use e2e::{TestResult, error};
+use harness::host::run_test;
+use harness::node::CallError;
+use harness::node::wire::NodeReadMode;
+use harness::store_cluster::{StoreCluster, StoreClusterConfig};
+use harness::{TestResult, error};
 use store::{Txn, TxnOp, TxnOutcome};
 
 fn put(key: &'static str, value: &'static str) -> Txn {
@@ -31,7 +31,7 @@ async fn value(stores: &StoreCluster, name: &str, key: &'static str) -> TestResu
 }
 
 pub(crate) fn nodes_serve_and_come_back() {
-    run_exclusive(async || {
+    run_test(async || {
         let root = tempfile::tempdir()?;
         let mut stores = StoreCluster::start(StoreClusterConfig::new(3, root.path())).await?;
         let mut watch = stores.client("b")?.watch(0).await?;

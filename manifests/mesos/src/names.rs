@@ -234,8 +234,8 @@ mod tests {
 
     #[test]
     fn ids() {
-        for good in ["0", "a b", "ä", "x:y"] {
-            assert_eq!(id_problem(good), None, "{good}");
+        for valid in ["0", "a b", "ä", "x:y"] {
+            assert_eq!(id_problem(valid), None, "{valid}");
         }
         for bad in ["", ".", "..", "a/b", "a\\b", "a\n", &"x".repeat(256)] {
             assert!(id_problem(bad).is_some(), "{bad:?}");

@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
 
 use crate::disk_space::{
-    DiskShortage, DiskThreshold, FilesystemStats, condition as told, shortage,
+    DiskShortage, DiskThreshold, FilesystemStats, condition as pressure_condition, shortage,
 };
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::files::disk_space::{measure, reclaim};
@@ -90,7 +90,7 @@ impl DiskMonitor {
         sender: &watch::Sender<Option<Condition>>,
     ) {
         let place = self.home.root().display().to_string();
-        let now = told(lack, usage, self.min_free, &place, Timestamp::now());
+        let now = pressure_condition(lack, usage, self.min_free, &place, Timestamp::now());
         sender.send_if_modified(|present| {
             if present.as_ref().is_some_and(|old| old.reason == now.reason) {
                 return false;

@@ -15,8 +15,8 @@ use client::edge::join::server_host_port;
 use client::{Backoff, SharedServerList, pin};
 use http::{Request, StatusCode, header};
 use hyper::body::Incoming;
-use hyper::client::conn::http1 as asking;
-use hyper::server::conn::http1 as answering;
+use hyper::client::conn::http1 as http1_client;
+use hyper::server::conn::http1 as http1_server;
 use hyper::service::service_fn;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
@@ -141,7 +141,7 @@ impl TunnelDialer {
         keep_alive(&stream)?;
         let connector = TlsConnector::from(Arc::clone(&self.tls.borrow()));
         let stream = connector.connect(pin::server_name(), stream).await?;
-        let handshake = asking::handshake(TokioIo::new(stream)).await;
+        let handshake = http1_client::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(io::Error::other)?;
         // This task finishes once the upgrade succeeds or is rejected.
         tokio::spawn(connection.with_upgrades());
@@ -182,7 +182,7 @@ async fn serve_tunnel(
         }
         router.clone().oneshot(request.map(Body::new))
     });
-    let mut http = answering::Builder::new();
+    let mut http = http1_server::Builder::new();
     let connection = http.keep_alive(false).serve_connection(tunnel, service);
     if let Err(error) = connection.with_upgrades().await {
         debug!(%error, "tunnel closed with an error");

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_server_sends_ends_when_it_is_left_for_good() {
+    async fn responses_of_an_abandoned_server_end() {
         let urls = ["https://a:1", "https://b:1"].map(str::to_owned);
         let servers = SharedServerList::new("a1", &urls);
         let first = servers.in_use();

@@ -177,16 +177,3 @@ pub async fn close_gracefully(mut writer: WebSocketWriter, mut reader: WebSocket
     // The peer may already have disconnected.
     let _gone = tokio::time::timeout(CLOSE_TIMEOUT, handshake).await;
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_key_of_the_standard() {
-        assert_eq!(
-            accept(b"dGhlIHNhbXBsZSBub25jZQ=="),
-            "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
-        );
-    }
-}

@@ -1,6 +1,6 @@
 //! Formats a simulation report as text tables.
 
-use controllers::sim::replay::{ReplayReport, WaitStats};
+use simulator::replay::{ReplayReport, WaitStats};
 
 use crate::output::Grid;
 

@@ -84,7 +84,7 @@ fn a_failure_that_is_retried_is_not_the_end() {
 }
 
 #[test]
-fn a_failure_for_good_says_why() {
+fn a_permanent_failure_says_why() {
     let mut board = board(&["t", "u"]);
     board.observe(task("t", TaskState::Failed, 0, RestartPolicy::Never), 0);
     assert!(!board.done(), "u has not been seen");

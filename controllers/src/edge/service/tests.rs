@@ -145,9 +145,9 @@ async fn a_run_whose_wall_clock_was_set_ends_and_the_next_begins_by_the_new_time
 #[tokio::test]
 async fn a_panic_in_a_background_task_ends_the_term() {
     let (client, _seen) = server();
-    let (clock, now) = (Clock::start(), crate::ops::micro_time(0));
-    let raised = Fence::raise(&client, 4, request_id(1, 4, Batch(0)), &now).await;
-    let mut runner = Runner::start(Options::new(client, 4), clock, 1, raised.ok().unwrap());
+    let (clock, now) = (MonotonicClock::start(), crate::ops::micro_time(0));
+    let raised = Fence::acquire(&client, 4, request_id(1, 4, BatchId(0)), &now).await;
+    let mut runner = ControllerLoop::start(Options::new(client, 4), clock, 1, raised.ok().unwrap());
     runner.tasks.spawn(async { panic!("a bug in a watch") });
     let shutdown = CancellationToken::new();
     let ended = tokio::time::timeout(Duration::from_secs(20), runner.run(&shutdown)).await;

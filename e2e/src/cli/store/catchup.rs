@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use crate::TestResult;
-use crate::fault_test::{TestReport, catchup};
+use harness::TestResult;
+use harness::fault_test::{TestReport, catchup};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of items in the store.
     #[arg(long, default_value_t = 1_000_000)]
     items: u64,

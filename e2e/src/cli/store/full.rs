@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use crate::fault_test::{TestReport, disk_full};
-use crate::{TestError, TestResult, nemesis};
+use harness::fault_test::{TestReport, disk_full};
+use harness::{TestError, TestResult, nemesis};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of times to fill disks, alternating between the leader's and all of them.
     #[arg(long, default_value_t = 20)]
     rounds: usize,

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use crate::TestResult;
-use crate::fault_test::{TestReport, kills};
+use harness::TestResult;
+use harness::fault_test::{TestReport, kills};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of times to kill the leader.
     #[arg(long, default_value_t = 200)]
     kills: usize,

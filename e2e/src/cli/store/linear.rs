@@ -3,15 +3,14 @@
 use std::fmt;
 
 use clap::ValueEnum;
-
-use crate::TestResult;
-use crate::fault_test::TestReport;
-use crate::fault_test::linearizability::{self, FaultMode};
-use crate::fault_test::mutants::StoreMutant;
+use harness::TestResult;
+use harness::fault_test::TestReport;
+use harness::fault_test::linearizability::{self, FaultMode};
+use harness::fault_test::mutants::StoreMutant;
 
 /// Flags.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Seed for the requests and faults.
     #[arg(long, default_value_t = 1)]
     seed: u64,

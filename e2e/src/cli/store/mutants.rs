@@ -3,14 +3,13 @@
 use std::fmt;
 
 use clap::ValueEnum;
-
-use crate::fault_test::TestReport;
-use crate::fault_test::mutants::{MutantResult, StoreMutant, test_mutant};
-use crate::{TestError, TestResult};
+use harness::fault_test::TestReport;
+use harness::fault_test::mutants::{MutantResult, StoreMutant, test_mutant};
+use harness::{TestError, TestResult};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Seed of the first round.
     #[arg(long, default_value_t = 1)]
     seed: u64,

@@ -3,14 +3,13 @@
 use std::fmt;
 
 use clap::ValueEnum;
-
-use crate::fault_test::TestReport;
-use crate::fault_test::power::{self, PowerLossScope};
-use crate::{TestError, TestResult, nemesis};
+use harness::fault_test::TestReport;
+use harness::fault_test::power::{self, PowerLossScope};
+use harness::{TestError, TestResult, nemesis};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of power failures.
     #[arg(long, default_value_t = 200)]
     trials: usize,

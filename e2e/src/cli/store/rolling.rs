@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use crate::TestResult;
-use crate::fault_test::{TestReport, rolling};
+use harness::TestResult;
+use harness::fault_test::{TestReport, rolling};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of rolling restarts of all nodes.
     #[arg(long, default_value_t = 5)]
     rounds: usize,

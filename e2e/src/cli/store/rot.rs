@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use crate::TestResult;
-use crate::fault_test::{TestReport, bit_rot};
+use harness::TestResult;
+use harness::fault_test::{TestReport, bit_rot};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of bits to flip, one at a time.
     #[arg(long, default_value_t = 1000)]
     flips: usize,

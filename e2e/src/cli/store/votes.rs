@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use crate::TestResult;
-use crate::fault_test::{TestReport, votes};
+use harness::TestResult;
+use harness::fault_test::{TestReport, votes};
 
 /// Flags.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Number of elections to interrupt.
     #[arg(long, default_value_t = 20)]
     elections: usize,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use e2e::{TestCluster, TestResult, connect};
 use futures::{StreamExt, stream};
+use harness::{TestCluster, TestResult, connect};
 use kube::Client;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};

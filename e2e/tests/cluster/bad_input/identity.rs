@@ -1,6 +1,6 @@
 //! Clients with an expired certificate, one from another CA, or none at all.
 
-use e2e::{TestCluster, TestResult, certificates, connect};
+use harness::{TestCluster, TestResult, certificates, connect};
 use kube::Client;
 
 const TASKS: &str = "/apis/stoa.dev/v1/tasks";

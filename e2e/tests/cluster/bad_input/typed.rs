@@ -1,6 +1,6 @@
 //! Invalid manifests: `stoa apply` and kubectl must report the location and the problem.
 
-use e2e::{TestCluster, TestResult, command};
+use harness::{TestCluster, TestResult, command};
 
 const GOOD: &str = "apiVersion: stoa.dev/v1
 kind: Task

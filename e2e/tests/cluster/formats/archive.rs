@@ -7,8 +7,8 @@ use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use e2e::{TestError, TestResult};
 use flate2::read::GzDecoder;
+use harness::{TestError, TestResult};
 
 /// The tar block size.
 const BLOCK: usize = 512;

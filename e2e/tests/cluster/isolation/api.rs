@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use e2e::{TestResult, connect, error};
 use futures::{StreamExt, TryStreamExt, stream};
+use harness::{TestResult, connect, error};
 use objects::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
 use serde_json::{Value, json};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use e2e::mesos::http::{RawHttpConnection, RawHttpRequest};
-use e2e::{TestResult, error};
 use futures::{StreamExt, TryStreamExt, stream};
+use harness::mesos::http::{RawHttpConnection, RawHttpRequest};
+use harness::{TestResult, error};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use e2e::{TestResult, connect, error, wait};
+use harness::{TestResult, connect, error, wait};
 use kube::Client;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use e2e::cluster::TestCluster;
-use e2e::{TestResult, wait};
+use harness::cluster::TestCluster;
+use harness::{TestResult, wait};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};

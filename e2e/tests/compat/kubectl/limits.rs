@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use e2e::{ClusterConfig, TestResult};
+use harness::{ClusterConfig, TestResult};
 
 use super::runner::KubectlRunner;
 

@@ -1,7 +1,7 @@
 //! Runs kubectl commands and checks their output for expected text.
 
-use e2e::command::CommandOutput;
-use e2e::{ClusterConfig, TestCluster, TestResult, host};
+use harness::command::CommandOutput;
+use harness::{ClusterConfig, TestCluster, TestResult, host};
 
 /// Runs kubectl as a cluster's administrator.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ impl KubectlRunner {
         plan: ClusterConfig,
         test: impl AsyncFnOnce(&Self) -> TestResult<()>,
     ) {
-        host::run_exclusive(async || {
+        host::run_test(async || {
             let cluster = TestCluster::start(plan).await?;
             let kubectl = Self { cluster };
             test(&kubectl).await?;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use e2e::{TestError, TestResult, error, wait};
 use futures::StreamExt;
+use harness::{TestError, TestResult, error, wait};
 use k8s_openapi::api::core::v1::Event as CoreEvent;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::runtime::controller::Action;
@@ -36,12 +36,12 @@ pub(super) async fn lifecycle(client: &Client, other: &Client) -> TestResult<()>
     let listed = ShipReflector::start(client, watcher::Config::default());
     let streamed = ShipReflector::start(client, watcher::Config::default().streaming_lists());
     let ships: Api<Ship> = Api::default_namespaced(client.clone());
-    let ship = Ship::new("beagle", ShipSpec { crew: 3 });
+    let ship = Ship::new("beagle", ShipSpec { size: 3 });
     let made = ships.create(&PostParams::default(), &ship).await?;
     for mirror in [&listed, &streamed] {
         mirror.shows("beagle", Some(3)).await?;
     }
-    let merge = Patch::Merge(json!({"spec": {"crew": 5}}));
+    let merge = Patch::Merge(json!({"spec": {"size": 5}}));
     ships
         .patch("beagle", &PatchParams::default(), &merge)
         .await?;
@@ -94,7 +94,7 @@ async fn apply_ship(
     ship: &Ship,
     context: &ShipContext,
 ) -> Result<Action, ShipReconcileError> {
-    let status = Patch::Merge(json!({"status": {"aboard": ship.spec.crew}}));
+    let status = Patch::Merge(json!({"status": {"aboard": ship.spec.size}}));
     ships
         .patch_status(&ship.name_any(), &PatchParams::default(), &status)
         .await?;
@@ -110,7 +110,7 @@ async fn record_event(
     let event = Event {
         type_: EventType::Normal,
         reason: reason.to_owned(),
-        note: Some(format!("a crew of {}", ship.spec.crew)),
+        note: Some(format!("a size of {}", ship.spec.size)),
         action: "Fitting".to_owned(),
         secondary: None,
     };
@@ -153,14 +153,14 @@ impl ShipReflector {
 
     /// Waits until the Ship's spec and status both have this value, or, for `None`, until it is
     /// gone.
-    async fn shows(&self, name: &str, crew: Option<i64>) -> TestResult<()> {
+    async fn shows(&self, name: &str, size: Option<i64>) -> TestResult<()> {
         wait::at_most("the reflector", LIMIT, self.store.wait_until_ready()).await??;
         wait::until("the reflector's store", LIMIT, async || {
             let found = self.store.find(|ship| ship.name_any() == name);
             let aboard = found
                 .as_ref()
                 .map(|ship| ship.status.as_ref().map_or(0, |status| status.aboard));
-            if aboard == crew {
+            if aboard == size {
                 Ok(())
             } else {
                 Err(TestError::new(format!("{found:?}")))

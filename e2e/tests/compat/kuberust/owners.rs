@@ -1,7 +1,7 @@
 //! Tests server-side apply through kube-rs: several field managers, conflicts, and removal of
 //! unowned fields.
 
-use e2e::TestResult;
+use harness::TestResult;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
@@ -15,29 +15,29 @@ const NAME: &str = "victory";
 pub(super) async fn are_kept_apart(client: &Client, other: &Client) -> TestResult<()> {
     let one: Api<Ship> = Api::default_namespaced(client.clone());
     let two: Api<Ship> = Api::default_namespaced(other.clone());
-    let made = apply(&one, "one", &json!({"crew": 1})).await?;
-    assert_eq!((made.spec.crew, owners(&made)), (1, vec!["one"]));
-    let same = apply(&one, "one", &json!({"crew": 1})).await?;
+    let made = apply(&one, "one", &json!({"size": 1})).await?;
+    assert_eq!((made.spec.size, owners(&made)), (1, vec!["one"]));
+    let same = apply(&one, "one", &json!({"size": 1})).await?;
     assert_eq!(same.resource_version(), made.resource_version());
 
-    let refused = apply(&two, "two", &json!({"crew": 2})).await.unwrap_err();
+    let refused = apply(&two, "two", &json!({"size": 2})).await.unwrap_err();
     let kube::Error::Api(status) = &refused else {
         panic!("not an API error: {refused}");
     };
     assert_eq!((status.code, status.reason.as_str()), (409, "Conflict"));
-    let text = "Apply failed with 1 conflict: conflict with \"one\": .spec.crew";
+    let text = "Apply failed with 1 conflict: conflict with \"one\": .spec.size";
     assert_eq!(status.message, text);
     let causes = &status.details.as_ref().unwrap().causes;
     assert_eq!(causes[0].reason, "FieldManagerConflict");
-    assert_eq!(causes[0].field, ".spec.crew");
+    assert_eq!(causes[0].field, ".spec.size");
 
-    let shared = apply(&two, "two", &json!({"crew": 1})).await?;
+    let shared = apply(&two, "two", &json!({"size": 1})).await?;
     assert_eq!(owners(&shared), ["one", "two"]);
     let force = PatchParams::apply("two").force();
     let taken = two
-        .patch(NAME, &force, &Patch::Apply(ship(&json!({"crew": 2}))))
+        .patch(NAME, &force, &Patch::Apply(ship(&json!({"size": 2}))))
         .await?;
-    assert_eq!((taken.spec.crew, owners(&taken)), (2, vec!["two"]));
+    assert_eq!((taken.spec.size, owners(&taken)), (2, vec!["two"]));
 
     // The status subresource has separate managers, which do not affect those of the spec.
     let status =
@@ -47,7 +47,7 @@ pub(super) async fn are_kept_apart(client: &Client, other: &Client) -> TestResul
         .patch_status(NAME, &params, &Patch::Apply(status))
         .await?;
     assert_eq!(owners(&seen), ["bosun", "two"]);
-    assert_eq!((seen.spec.crew, seen.status.unwrap().aboard), (2, 2));
+    assert_eq!((seen.spec.size, seen.status.unwrap().aboard), (2, 2));
     one.delete(NAME, &DeleteParams::default()).await?;
     Ok(())
 }

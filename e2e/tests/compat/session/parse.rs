@@ -14,7 +14,7 @@
 
 use std::path::Path;
 
-use e2e::{TestError, TestResult};
+use harness::{TestError, TestResult};
 
 /// The kubectl versions to which a step applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

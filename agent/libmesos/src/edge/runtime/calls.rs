@@ -1,0 +1,92 @@
+//! The thread that sends a driver's calls: delivery, completion and backoff.
+
+use std::time::Duration;
+
+use super::{DriverRuntime, RuntimeState, SubscriptionSession, outcome};
+use crate::driver::{CallOutcome, DriverCall, DriverProtocol};
+use crate::edge::connection::{MasterConnection, hang_up};
+use crate::edge::system;
+
+/// Backoff range for retrying a call to a busy server.
+const BUSY_MS: std::ops::Range<u64> = 100..2_000;
+
+impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
+    pub(super) fn send(&self) {
+        let mut open: Option<(SubscriptionSession, MasterConnection)> = None;
+        let mut backoff_ms = BUSY_MS.start;
+        let next = |state: &mut RuntimeState<P>| {
+            let session = state.session.clone()?;
+            let (call, bytes) = state.driver.next_call()?;
+            Some((session, call, bytes))
+        };
+        while let Some((session, call, bytes)) = self.find(next) {
+            let outcome = self.deliver(&session, &mut open, &bytes);
+            if self.complete_call(&session, call, outcome) {
+                backoff_ms = BUSY_MS.start;
+            } else {
+                drop(self.wait(Duration::from_millis(backoff_ms), |state| {
+                    !state.driver.is_finished() && session.is(state.session.as_ref())
+                }));
+                backoff_ms = (backoff_ms * 2).min(BUSY_MS.end);
+            }
+        }
+    }
+
+    /// Reports the outcome of a call to the driver. Returns true if the call is complete.
+    ///
+    /// The lock is held from the session check to the end. Otherwise a stream opened in between
+    /// would be marked broken, and no call would be sent on it.
+    fn complete_call(
+        &self,
+        session: &SubscriptionSession,
+        call: DriverCall,
+        mut outcome: CallOutcome,
+    ) -> bool {
+        self.change(|state| {
+            let is_current = session.is(state.session.as_ref());
+            match outcome {
+                CallOutcome::Accepted
+                | CallOutcome::Failed(_)
+                | CallOutcome::Unknown
+                | CallOutcome::Busy => {}
+                // The response concerns an earlier stream. The current server may accept the call.
+                CallOutcome::Unreachable | CallOutcome::Stale(_) | CallOutcome::Refused(_)
+                    if !is_current =>
+                {
+                    outcome = CallOutcome::Busy;
+                }
+                CallOutcome::Unreachable | CallOutcome::Stale(_) => hang_up(&session.socket),
+                CallOutcome::Refused(_) => {}
+            }
+            let is_done = matches!(outcome, CallOutcome::Accepted | CallOutcome::Refused(_));
+            state.driver.complete_call(call, outcome, system::now());
+            is_done
+        })
+    }
+
+    fn deliver(
+        &self,
+        session: &SubscriptionSession,
+        open: &mut Option<(SubscriptionSession, MasterConnection)>,
+        call: &[u8],
+    ) -> CallOutcome {
+        let kept = open
+            .take()
+            .filter(|(owner, wire)| owner.is(Some(session)) && wire.is_idle());
+        let wire = kept.map_or_else(
+            || MasterConnection::open(&session.address),
+            |(_, wire)| Ok(wire),
+        );
+        let Ok(mut wire) = wire else {
+            return CallOutcome::Unreachable;
+        };
+        let headers = self.headers(session.id.as_deref());
+        let Ok(response) = wire.call(P::PATH, &headers, call) else {
+            return CallOutcome::Unknown;
+        };
+        if !response.head.closes() {
+            *open = Some((session.clone(), wire));
+        }
+        outcome(response)
+    }
+}

@@ -1,0 +1,135 @@
+//! The next status patch of an `ExecutorTask`: a pending update, or a transition inferred from the
+//! state of its executor.
+
+use manifests::lifecycle::{KILL_REQUESTED, TaskEvent};
+use serde_json::Value;
+
+use super::{ExecutorLiveness, ExecutorTask, LaunchLoss, WriteDue, is_terminal_status};
+use crate::executor::call::string_at;
+use crate::executor::context::EventTime;
+use crate::executor::status::{self, InferredTransition, exited};
+
+/// A task and its executor are bound in one write, but may arrive this far apart.
+const EXECUTOR_ARRIVAL_MS: u64 = 10_000;
+
+impl ExecutorTask {
+    /// Returns the status patch to write, if any.
+    pub(in crate::executor) fn due(
+        &self,
+        liveness: &ExecutorLiveness,
+        agent: &str,
+        now: EventTime,
+    ) -> WriteDue<Value> {
+        let shown = self.object.status();
+        if shown.state.is_terminal() {
+            return WriteDue::Nothing;
+        }
+        if let Some(at_ms) = self.backoff.blocked_until(self.object.version, now.ms) {
+            return WriteDue::Later(at_ms);
+        }
+        if let Some(next) = self.pending.front() {
+            // If there is no space, wait for acknowledgements, which arrive as a new version.
+            let is_ending = !matches!(
+                liveness,
+                ExecutorLiveness::Alive | ExecutorLiveness::Unknown
+            ) || self
+                .pending
+                .back()
+                .is_some_and(|last| is_terminal_status(&last.status));
+            return if status::has_space(&shown.updates, next.bytes, is_ending, self.budget_bytes) {
+                WriteDue::Now(status::patch_from_update(shown, agent, &next.status, now))
+            } else {
+                WriteDue::Nothing
+            };
+        }
+        match self.ending(liveness, now.ms) {
+            WriteDue::Now(ending) => {
+                WriteDue::Now(status::patch_from_transition(shown, agent, &ending, now))
+            }
+            WriteDue::Later(at_ms) => WriteDue::Later(at_ms),
+            WriteDue::Nothing => WriteDue::Nothing,
+        }
+    }
+
+    /// Derives the task's state change from the state of its executor.
+    fn ending(&self, liveness: &ExecutorLiveness, now_ms: u64) -> WriteDue<InferredTransition> {
+        let is_stopped = self.object.should_stop();
+        if let Some(ending) = self.unknown(is_stopped) {
+            return WriteDue::Now(ending);
+        }
+        let how = match liveness {
+            ExecutorLiveness::Alive => {
+                let back = self.reconnect_event();
+                let ending = |event| {
+                    InferredTransition::new(event, "AgentReregistered", "the agent has reconnected")
+                };
+                return back.map_or(WriteDue::Nothing, |event| WriteDue::Now(ending(event)));
+            }
+            ExecutorLiveness::Unknown => return WriteDue::Nothing,
+            ExecutorLiveness::TimedOut => {
+                let message = "its executor did not subscribe within a minute of its start";
+                let event = exited(Some(1), is_stopped);
+                return WriteDue::Now(InferredTransition::new(
+                    event,
+                    "ExecutorRegistrationTimeout",
+                    message,
+                ));
+            }
+            ExecutorLiveness::Terminated(how) => how.as_str(),
+            ExecutorLiveness::Missing => "there is no such executor on this agent",
+        };
+        let message = format!("its executor has ended: {how}");
+        let at_ms = self.since_ms + EXECUTOR_ARRIVAL_MS;
+        let event = if self.is_launched {
+            exited(Some(1), is_stopped)
+        } else if now_ms < at_ms {
+            return WriteDue::Later(at_ms);
+        } else {
+            TaskEvent::Refused
+        };
+        WriteDue::Now(InferredTransition::new(
+            event,
+            "ExecutorTerminated",
+            message,
+        ))
+    }
+
+    /// Returns the terminal state of a task that its executor does not know and will not be sent.
+    fn unknown(&self, is_stopped: bool) -> Option<InferredTransition> {
+        let killed = exited(None, true);
+        if is_stopped && !self.is_launched {
+            let message = "stopped on request before it was sent to its executor";
+            return Some(InferredTransition::new(killed, KILL_REQUESTED, message));
+        }
+        Some(match self.loss? {
+            LaunchLoss::NotDelivered => {
+                let message =
+                    "its executor never received it: the connection broke during the launch";
+                let event = if is_stopped {
+                    killed
+                } else {
+                    TaskEvent::Refused
+                };
+                InferredTransition::new(event, "AgentRestarted", message)
+            }
+            LaunchLoss::ExecutorRestarted => {
+                let message =
+                    "its executor has ended, and the executor's next run does not know the task";
+                let event = exited(Some(1), is_stopped);
+                InferredTransition::new(event, "ExecutorTerminated", message)
+            }
+        })
+    }
+
+    /// Returns the event that restores an unreachable task to the state that its executor last
+    /// reported.
+    fn reconnect_event(&self) -> Option<TaskEvent> {
+        let report = self.object.status().report.as_ref();
+        let last = report.filter(|_| self.object.is_unreachable() && self.has_updates())?;
+        Some(if string_at(last, "/state") == Some("TASK_STARTING") {
+            TaskEvent::AgentStarting
+        } else {
+            TaskEvent::AgentRunning
+        })
+    }
+}

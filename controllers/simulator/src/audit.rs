@@ -1,0 +1,330 @@
+//! The auditor: sums the allocations in the objects and compares them with the allocator's
+//! accounting. It uses none of the allocator's arithmetic.
+//!
+//! Rules:
+//!
+//! 1. A new offer or binding fits alongside all other claims: on its agent, in its reservation, and
+//!    within its pools' limits.
+//! 2. The allocator never charges less than is claimed. While its cache lags, it may only
+//!    overcharge. Until then, frameworks that share offers are checked per pool.
+//! 3. At quiescence, when the core has seen everything, the charges equal the claims exactly.
+//! 4. A task has one attempt at a time, and none is replaced early (`runs.rs`).
+//! 5. A round gives no framework or pool more than one task above its water-filling share
+//!    (`fair.rs`).
+
+mod fair;
+mod runs;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use manifests::kinds::AgentPhase;
+use manifests::lifecycle::TaskState;
+use manifests::resources::{Milli, Ranges, Resources};
+use serde_json::Value;
+
+pub(super) use fair::{fairness_violations, in_flight};
+pub(super) use runs::attempt_violation;
+
+use super::server::{exact, key_of, spec, state, taken};
+use controllers::core::ControllerCore;
+use controllers::model::{CachedAgent, ObjectKey, ObjectName};
+
+/// Resources of an agent that are in use or could be taken: an active task, an open offer, or an
+/// in-flight offer or binding.
+#[derive(Clone, Debug)]
+pub struct ResourceClaim {
+    key: ObjectKey,
+    agent: ObjectName,
+    framework: ObjectKey,
+    /// The pool that is charged. `None` means the framework's default pool.
+    pool: Option<ObjectName>,
+    reservation: Option<ObjectKey>,
+    resources: Resources,
+}
+
+impl ResourceClaim {
+    /// Returns a task's claim, which is what it was bound with, or `None` if it is not active.
+    #[must_use]
+    pub fn of_task(task: &Value) -> Option<Self> {
+        let claim = Self::new(task).filter(|_| state(task).is_active())?;
+        let process = &task["status"]["process"];
+        if process.is_null() {
+            return Some(claim);
+        }
+        let resources = exact(&process["resources"]).ok()?;
+        Some(Self { resources, ..claim })
+    }
+
+    /// Returns an offer's claim, or `None` if it is no longer open.
+    #[must_use]
+    pub fn of_offer(offer: &Value) -> Option<Self> {
+        let phase = offer["status"]["phase"].as_str().unwrap_or("Open");
+        Self::new(offer).filter(|_| phase == "Open")
+    }
+
+    /// Returns the claim that this binding would create, or `None` if it will be rejected.
+    #[must_use]
+    pub fn of_binding(task: &Value, binding: &Value) -> Option<Self> {
+        if binding["resourceVersion"] != task["metadata"]["resourceVersion"] {
+            return None;
+        }
+        let mut bound = task.clone();
+        for field in ["agent", "reservation", "pool"] {
+            bound["spec"][field] = binding[field].clone();
+        }
+        let taken = taken(&spec(task).ok()?, binding).ok()?;
+        let claim = Self::new(&bound).filter(|_| state(task) == TaskState::Pending)?;
+        Some(Self {
+            resources: taken.resources,
+            ..claim
+        })
+    }
+
+    fn new(object: &Value) -> Option<Self> {
+        let (key, spec) = (key_of(object), &object["spec"]);
+        Some(Self {
+            agent: spec["agent"].as_str()?.into(),
+            framework: key.sibling(spec["framework"].as_str()?),
+            pool: spec["pool"].as_str().map(ObjectName::from),
+            reservation: spec["reservation"].as_str().and_then(ObjectKey::parse),
+            resources: exact(&spec["resources"]).ok()?,
+            key,
+        })
+    }
+}
+
+/// Checks a core's accounting against all claims. `fresh` lists the offers and bindings that were
+/// just planned. `rest` means that nothing is in flight and the core has seen everything.
+///
+/// # Errors
+/// Returns a message for each violation.
+pub fn audit<'a>(
+    core: &'a ControllerCore,
+    claims: impl IntoIterator<Item = &'a ResourceClaim>,
+    fresh: &BTreeSet<ObjectKey>,
+    rest: bool,
+) -> Result<(), Vec<String>> {
+    let mut auditor = AccountingAuditor {
+        core,
+        rest,
+        agents: BTreeMap::new(),
+        frameworks: BTreeMap::new(),
+        payers: BTreeMap::new(),
+        faults: Vec::new(),
+    };
+    let mut offers = Vec::new();
+    for claim in claims {
+        let claims = auditor.agents.entry(&claim.agent).or_default();
+        claims.push(claim);
+        let sums = auditor.frameworks.entry(&claim.framework).or_default();
+        add(sums, &claim.resources);
+        let payer = (&claim.framework, claim.pool.as_ref());
+        add(auditor.payers.entry(payer).or_default(), &claim.resources);
+        offers.extend(fresh.contains(&claim.key).then_some(claim));
+    }
+    for offer in offers {
+        auditor.offer(offer);
+    }
+    auditor.accounts();
+    auditor.shares();
+    match auditor.faults {
+        faults if faults.is_empty() => Ok(()),
+        faults => Err(faults),
+    }
+}
+
+/// Thousandths by resource. Ports are excluded, since they cannot be summed across agents.
+type ClaimTotals = BTreeMap<String, i64>;
+
+fn add(sums: &mut ClaimTotals, resources: &Resources) {
+    for (name, amount) in resources.scalars() {
+        *sums.entry(name.to_owned()).or_default() += amount.get();
+    }
+}
+
+fn of(sums: &ClaimTotals, name: &str) -> i64 {
+    sums.get(name).copied().unwrap_or(0)
+}
+
+/// Whether `pool` is `above` or one of its descendants.
+fn is_below(pool: &str, above: &str) -> bool {
+    pool == above || pool.starts_with(&format!("{above}."))
+}
+
+struct AccountingAuditor<'a> {
+    core: &'a ControllerCore,
+    rest: bool,
+    agents: BTreeMap<&'a ObjectName, Vec<&'a ResourceClaim>>,
+    frameworks: BTreeMap<&'a ObjectKey, ClaimTotals>,
+    /// By framework and the pool that is charged.
+    payers: BTreeMap<(&'a ObjectKey, Option<&'a ObjectName>), ClaimTotals>,
+    faults: Vec<String>,
+}
+
+impl<'a> AccountingAuditor<'a> {
+    /// Rule 1. Exempts an offer that is already marked for rescinding because its agent or pool
+    /// changed while it was queued.
+    fn offer(&mut self, offer: &'a ResourceClaim) {
+        let entry = self.core.allocator.offers.get(&offer.key);
+        if entry.is_some_and(|entry| entry.must_rescind) {
+            return;
+        }
+        let fault = match self.core.cache.agents.get(&offer.agent) {
+            None => Some("of an unknown agent".to_owned()),
+            Some(agent)
+                if agent.phase != AgentPhase::Ready
+                    || agent.unschedulable
+                    || agent.has_disk_pressure() =>
+            {
+                Some(format!("of {}, which takes no tasks", agent.name))
+            }
+            Some(agent) => self.excess(agent, offer).or_else(|| self.limit(offer)),
+        };
+        let fault = fault.map(|fault| format!("offer {} is {fault}", offer.key));
+        self.faults.extend(fault);
+    }
+
+    /// Reports an offer that exceeds the agent's capacity, given all claims and reservations.
+    fn excess(&self, agent: &CachedAgent, offer: &ResourceClaim) -> Option<String> {
+        let ports = agent.allocatable.ports().union(&self.named(offer));
+        if !ports.contains(offer.resources.ports()) {
+            return Some(format!("of ports that {} does not have", agent.name));
+        }
+        let (mut taken, mut from) = (
+            ClaimTotals::new(),
+            BTreeMap::<&Option<ObjectKey>, ClaimTotals>::new(),
+        );
+        for claim in &self.agents[&agent.name] {
+            add(&mut taken, &claim.resources);
+            add(
+                from.entry(&claim.reservation).or_default(),
+                &claim.resources,
+            );
+        }
+        let reservations = self.core.cache.reservations.iter();
+        let here = reservations.filter(|r| r.status.agents.iter().any(|a| **a == *agent.name));
+        for reservation in here {
+            let source = Some(reservation.key.clone());
+            let used = from.remove(&source).unwrap_or_default();
+            for (name, held) in reservation.resources.scalars() {
+                let unused = held.get() - of(&used, name);
+                if offer.reservation == source && unused < 0 {
+                    return Some(format!("of more {name} than {} holds", reservation.key));
+                }
+                // Unused reserved resources are available only to the reservation's own offers.
+                if offer.reservation.is_none() && unused > 0 {
+                    *taken.entry(name.to_owned()).or_default() += unused;
+                }
+            }
+        }
+        let over = |(name, _): &(&str, Milli)| of(&taken, name) > agent.allocatable.get(name).get();
+        let (name, _) = offer.resources.scalars().find(over)?;
+        Some(format!("of more {name} than {} has left", agent.name))
+    }
+
+    /// Returns a task's static ports, which need not be in the agent's advertised range.
+    fn named(&self, offer: &ResourceClaim) -> Ranges {
+        let task = self.core.cache.tasks.get(&offer.key);
+        task.map_or_else(Ranges::default, |task| task.shape.ports.named.clone())
+    }
+
+    /// Reports an offer that exceeds a limit of its pool or an ancestor.
+    fn limit(&self, offer: &ResourceClaim) -> Option<String> {
+        let first = self.core.cache.frameworks.get(&offer.framework);
+        let charged = offer.pool.as_ref().or_else(|| Some(&first?.pool))?;
+        let mut pools = self.core.cache.pools.iter();
+        pools.find_map(|pool| {
+            let has = is_below(charged, &pool.name).then(|| self.pool(&pool.name))?;
+            let mut limits = pool.limits.iter();
+            let over = |(name, limit): &(&String, &i64)| {
+                !offer.resources.get(name).is_zero() && of(&has, name) > **limit
+            };
+            let (name, _) = limits.find(over)?;
+            Some(format!("of more {name} than {} may have", pool.name))
+        })
+    }
+
+    /// Returns the total claims of a pool and its descendants. Claims on a pool that does not exist
+    /// are ignored.
+    fn pool(&self, above: &str) -> ClaimTotals {
+        let cache = &self.core.cache;
+        let mut sums = ClaimTotals::new();
+        for ((framework, named), claimed) in &self.payers {
+            let framework = cache.frameworks.get(*framework);
+            let pool = named.or(framework.map(|framework| &framework.pool));
+            let pool = pool.filter(|pool| cache.pools.get(*pool).is_some());
+            if pool.is_some_and(|pool| is_below(pool, above)) {
+                for (name, amount) in claimed {
+                    *sums.entry(name.clone()).or_default() += amount;
+                }
+            }
+        }
+        sums
+    }
+
+    /// Rules 2 and 3 for agents, in total and per reservation.
+    fn accounts(&mut self) {
+        let ledger = &self.core.allocator.ledger;
+        let known = ledger.iter().map(|(agent, _)| agent);
+        let names: BTreeSet<&ObjectName> = self.agents.keys().copied().chain(known).collect();
+        for name in names {
+            let claims = self.agents.get(name).cloned().unwrap_or_default();
+            let mut sources: BTreeMap<&Option<ObjectKey>, Resources> = BTreeMap::new();
+            let mut all = Resources::default();
+            for claim in claims {
+                for sum in [&mut all, sources.entry(&claim.reservation).or_default()] {
+                    match sum.checked_add(&claim.resources) {
+                        Ok(more) => *sum = more,
+                        Err(twice) => self
+                            .faults
+                            .push(format!("{} on {name}: {twice}", claim.key)),
+                    }
+                }
+            }
+            let account = ledger.get(name).cloned().unwrap_or_default();
+            self.compare(&format!("agent {name}"), &account.total_charged(), &all);
+            for (source, claimed) in sources {
+                let from = source
+                    .as_ref()
+                    .map_or("nothing".to_owned(), ObjectKey::to_string);
+                let whose = format!("agent {name}, reserved by {from},");
+                self.compare(&whose, &account.charged(source), &claimed);
+            }
+        }
+    }
+
+    /// Rules 2 and 3 for frameworks and pools.
+    fn shares(&mut self) {
+        let (cache, usage) = (&self.core.cache, &self.core.allocator.shares);
+        let known = cache.frameworks.iter().map(|framework| &framework.key);
+        let keys: BTreeSet<&ObjectKey> = self.frameworks.keys().copied().chain(known).collect();
+        for key in keys {
+            let framework = cache.frameworks.get(key);
+            if !self.rest && framework.is_some_and(|of| of.demand.terms.shared) {
+                continue;
+            }
+            let claimed = total(self.frameworks.get(key).unwrap_or(&ClaimTotals::new()));
+            self.compare(&format!("framework {key}"), &usage.framework(key), &claimed);
+        }
+        for pool in cache.pools.iter() {
+            let claimed = total(&self.pool(&pool.name));
+            self.compare(
+                &format!("pool {}", pool.name),
+                &usage.subtree(&pool.name),
+                &claimed,
+            );
+        }
+    }
+
+    fn compare(&mut self, whose: &str, charged: &Resources, claimed: &Resources) {
+        if !charged.contains(claimed) || self.rest && charged != claimed {
+            let fault = format!("{whose} is charged {charged}, and {claimed} is claimed");
+            self.faults.push(fault);
+        }
+    }
+}
+
+fn total(sums: &ClaimTotals) -> Resources {
+    let amounts = sums.iter().filter(|(_, sum)| **sum > 0);
+    Resources::new(amounts.map(|(name, sum)| (name, Milli::new(*sum).unwrap_or(Milli::MAX))))
+}

@@ -1,0 +1,53 @@
+//! Simulates the writes that servers make for Mesos frameworks.
+
+use controllers::effect::WriteRejection;
+use controllers::model::ObjectKey;
+use controllers::ops;
+use serde_json::json;
+
+use super::server::ServerModel;
+
+/// An event of a Mesos framework, or of the server that holds its stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MesosSimEvent {
+    /// The framework connects through this server.
+    Connected(ObjectKey, String),
+    /// The framework disconnects.
+    Disconnected(ObjectKey),
+    /// The framework is torn down.
+    Ended(ObjectKey),
+    /// A server renews its Lease.
+    Renewed(String),
+}
+
+impl MesosSimEvent {
+    /// Applies the event to the server model.
+    pub(super) fn write(&self, server: &mut ServerModel) -> Result<(), WriteRejection> {
+        let now = ops::micro_time(server.now_ms);
+        let (framework, status) = match self {
+            Self::Connected(framework, through) => {
+                let stream = format!("{through}-{now}");
+                let connection = json!({
+                    "stream": stream, "server": through, "connected": true, "since": now,
+                });
+                (framework, json!({ "connection": connection }))
+            }
+            Self::Disconnected(framework) => {
+                let connection = json!({ "connected": false, "since": now });
+                (framework, json!({ "connection": connection }))
+            }
+            Self::Ended(framework) => (framework, json!({ "endedAt": now })),
+            Self::Renewed(name) => {
+                let name = format!("stoa-mesos-{name}");
+                let lease = json!({
+                    "apiVersion": "coordination.k8s.io/v1",
+                    "kind": "Lease",
+                    "metadata": { "namespace": "kube-system", "name": name },
+                    "spec": { "leaseDurationSeconds": 10, "renewTime": now },
+                });
+                return server.put("leases", lease);
+            }
+        };
+        server.patch("frameworks", framework, &json!({ "status": status }))
+    }
+}

@@ -1,0 +1,224 @@
+//! `ReplayAgents`: models what agents do with their tasks. They start them instantly, run them for
+//! their duration, and stop them instantly on request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use controllers::evict::is_stopping;
+use controllers::model::{CachedTask, ObjectKey, ObjectName};
+use controllers::object_cache::ObjectCache;
+use controllers::ops;
+use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
+use manifests::resources::Resources;
+use serde_json::{Value, json};
+
+use super::job::ReplayJob;
+use super::meter::{MeteredState, ReplayMeter};
+
+/// A pending or running task.
+#[derive(Debug)]
+struct SimulatedTask {
+    standing: MeteredState,
+    since_ms: u64,
+    pool: ObjectName,
+    amount: Resources,
+}
+
+/// The plan's class and duration for a task or group.
+#[derive(Clone, Debug)]
+struct TaskProfile {
+    class: ObjectName,
+    lasts_ms: Option<u64>,
+}
+
+/// Simulates all agents.
+#[derive(Debug, Default)]
+pub(super) struct ReplayAgents {
+    pub(super) meter: ReplayMeter,
+    profiles: BTreeMap<ObjectKey, TaskProfile>,
+    tracked: BTreeMap<ObjectKey, SimulatedTask>,
+    /// When each run ends, with its attempt.
+    ends: BTreeSet<(u64, ObjectKey, u32)>,
+}
+
+impl ReplayAgents {
+    /// Registers a task that is about to be created.
+    pub(super) fn expect(&mut self, job: &ReplayJob) {
+        let profile = TaskProfile {
+            class: job.model.class.clone(),
+            lasts_ms: job.lasts_ms,
+        };
+        self.profiles.insert(job.key.clone(), profile);
+    }
+
+    /// Returns when the next run ends.
+    pub(super) fn next_ms(&self) -> Option<u64> {
+        self.ends.first().map(|(at_ms, ..)| *at_ms)
+    }
+
+    /// Handles a task change. Returns the status patch that its agent reports, if any.
+    pub(super) fn on_task_change(
+        &mut self,
+        cache: &ObjectCache,
+        key: &ObjectKey,
+        now_ms: u64,
+    ) -> Option<Value> {
+        let Some(task) = cache.tasks.get(key) else {
+            self.settle(cache, key, None, now_ms);
+            self.profiles.remove(key);
+            return None;
+        };
+        let standing = if task.is_active() {
+            Some(MeteredState::Running)
+        } else if task.is_waiting() || task.retry_at_ms.is_some() {
+            Some(MeteredState::Pending)
+        } else {
+            None
+        };
+        self.settle(
+            cache,
+            key,
+            standing.map(|standing| (&**task, standing)),
+            now_ms,
+        );
+        if !task.is_active() {
+            return None;
+        }
+        if is_stopping(task) {
+            return Some(self.stop(task, now_ms));
+        }
+        if task.state != TaskState::Staging {
+            return None;
+        }
+        let lasts_ms = self.profile(task).lasts_ms;
+        if let Some(lasts_ms) = lasts_ms {
+            let end = (now_ms.saturating_add(lasts_ms), key.clone(), task.attempt);
+            self.ends.insert(end);
+        }
+        let started = ops::micro_time(now_ms);
+        Some(json!({ "status": { "state": TaskState::Running, "startedAt": started } }))
+    }
+
+    fn stop(&mut self, task: &CachedTask, now_ms: u64) -> Value {
+        let by_person = task.killed || task.meta.deleting;
+        let eviction = task.eviction.as_ref().filter(|_| !by_person);
+        if let Some(eviction) = eviction {
+            let since_ms = self
+                .tracked
+                .get(&task.key)
+                .map_or(now_ms, |entry| entry.since_ms);
+            let ran_ms = now_ms.saturating_sub(since_ms);
+            self.meter.evicted(&eviction.reason, ran_ms);
+        }
+        let reason = if by_person {
+            KILL_REQUESTED
+        } else {
+            SPEC_CHANGED
+        };
+        let at = ops::micro_time(now_ms);
+        json!({ "status": { "state": TaskState::Killed, "reason": reason, "finishedAt": at } })
+    }
+
+    /// Returns the status patches for the runs that finish now.
+    pub(super) fn ended(&mut self, cache: &ObjectCache, now_ms: u64) -> Vec<(ObjectKey, Value)> {
+        let mut ended = Vec::new();
+        while self
+            .ends
+            .first()
+            .is_some_and(|(at_ms, ..)| *at_ms <= now_ms)
+        {
+            let Some((_, key, attempt)) = self.ends.pop_first() else {
+                break;
+            };
+            let Some(task) = cache.tasks.get(&key) else {
+                continue;
+            };
+            // It may have been evicted and restarted since.
+            if !task.is_active() || task.attempt != attempt || is_stopping(task) {
+                continue;
+            }
+            self.meter.tasks.finished += 1;
+            let at = ops::micro_time(now_ms);
+            let report = json!({
+                // Prevent a restart, regardless of the restart policy.
+                "spec": { "killed": true },
+                "status": { "state": TaskState::Finished, "exitCode": 0, "finishedAt": at },
+            });
+            ended.push((key, report));
+        }
+        ended
+    }
+
+    /// Ends the replay, and records the waits of tasks that are still pending.
+    pub(super) fn close(mut self, now_ms: u64) -> ReplayMeter {
+        let tracked = std::mem::take(&mut self.tracked);
+        for (key, entry) in tracked {
+            if entry.standing == MeteredState::Pending {
+                let class = self.profiles.get(&key).map(|profile| profile.class.clone());
+                let class = class.unwrap_or_default();
+                let waited_ms = now_ms.saturating_sub(entry.since_ms);
+                self.meter.waits.note(&entry.pool, &class, waited_ms);
+            }
+        }
+        self.meter
+    }
+
+    /// Records the task's new state in the meter. `None` means that it has terminated.
+    fn settle(
+        &mut self,
+        cache: &ObjectCache,
+        key: &ObjectKey,
+        now: Option<(&CachedTask, MeteredState)>,
+        now_ms: u64,
+    ) {
+        let before = self.tracked.get(key).map(|entry| entry.standing);
+        if before == now.map(|(_, standing)| standing) {
+            return;
+        }
+        let entry = self.tracked.remove(key);
+        if let Some(entry) = &entry {
+            self.meter.leave(&entry.pool, &entry.amount, entry.standing);
+        }
+        let Some((task, standing)) = now else { return };
+        if entry.is_none() && task.attempt == 0 {
+            self.meter.tasks.arrived += 1;
+        }
+        let profile = self.profile(task);
+        let pool = pool(cache, task);
+        let waited = entry.filter(|entry| entry.standing == MeteredState::Pending);
+        if standing == MeteredState::Running {
+            let waited_ms = waited.map_or(0, |entry| now_ms.saturating_sub(entry.since_ms));
+            self.meter.waits.note(&pool, &profile.class, waited_ms);
+        }
+        // A task created by its group has no profile of its own yet.
+        self.profiles.entry(key.clone()).or_insert(profile);
+        let amount = task.charged_resources().without_ports();
+        self.meter.enter(&pool, &amount, standing);
+        let entry = SimulatedTask {
+            standing,
+            since_ms: now_ms,
+            pool,
+            amount,
+        };
+        self.tracked.insert(key.clone(), entry);
+    }
+
+    /// Returns the profile of the task or its group, or else derives one from the task.
+    fn profile(&self, task: &CachedTask) -> TaskProfile {
+        let group = task
+            .group
+            .as_ref()
+            .and_then(|group| self.profiles.get(group));
+        let known = self.profiles.get(&task.key).or(group);
+        known.cloned().unwrap_or_else(|| TaskProfile {
+            class: task.framework.name.clone(),
+            lasts_ms: task.expected_ms,
+        })
+    }
+}
+
+/// Returns the pool that is charged for the task.
+fn pool(cache: &ObjectCache, task: &CachedTask) -> ObjectName {
+    let first = || Some(cache.frameworks.get(&task.framework)?.pool.clone());
+    let pool = task.pool.clone().or_else(first);
+    pool.unwrap_or_default()
+}

@@ -1,0 +1,277 @@
+//! `ReplayDriver`: executes a plan as a discrete-event simulation. Time jumps to the next event: a
+//! task arrives or ends, a host changes, or a controller timer fires.
+
+use std::collections::BTreeSet;
+
+use controllers::core::{ControllerCore, CoreSettings};
+use controllers::effect::{BatchResponse, Effect};
+use controllers::event::Event;
+use controllers::model::{NamespaceContents, ObjectKey, OwnerRef};
+use controllers::object_cache::{ListWatchEvent, WatchedEvent};
+use manifests::bundle::TransactionOperation;
+use manifests::duration::Span;
+use serde_json::{Value, json};
+
+use super::agents::ReplayAgents;
+use super::plan::ReplayPlan;
+use super::{ReplayError, ReplayReport};
+use crate::server::{ServerModel, key_of};
+use crate::stream::resources;
+
+/// The start time of every simulation, 2026-01-01 00:00 UTC. Maintenance windows and reservations
+/// may use later times.
+const START_MS: u64 = 1_767_225_600_000;
+
+/// Controller timers are rounded up to whole seconds. Most only drive status updates, and a
+/// simulated day has many.
+const TIMER_MS: u64 = 1_000;
+
+/// After the last planned event, how long the controllers may keep placing pending tasks.
+const QUIET_MS: u64 = 60_000;
+
+/// Steps at one instant after which the controllers are considered not to converge.
+const ROUNDS_MAX: usize = 100_000;
+
+/// Replays the plan and returns the report.
+///
+/// # Errors
+/// Fails if the plan has no agents or no tasks, or one of its objects is invalid.
+pub fn run(mut plan: ReplayPlan) -> Result<ReplayReport, ReplayError> {
+    plan.complete()?;
+    let mut driver = ReplayDriver::new();
+    for (resource, object) in std::mem::take(&mut plan.objects) {
+        driver.write(resource, object)?;
+    }
+    driver.settle()?;
+    driver.play(&plan)?;
+    let meter = driver.agents.close(driver.now_ms);
+    Ok(meter.report(&driver.core.cache, plan.notes))
+}
+
+/// The controllers, the server model and the simulated agents.
+#[derive(Debug)]
+struct ReplayDriver {
+    core: ControllerCore,
+    server: ServerModel,
+    agents: ReplayAgents,
+    now_ms: u64,
+    wake_ms: Option<u64>,
+    responses: Vec<Event>,
+}
+
+impl ReplayDriver {
+    fn new() -> Self {
+        let settings = CoreSettings {
+            epoch: 1,
+            run: 1,
+            agent_timeout_ms: 75_000,
+            offer_timeout_ms: 30_000,
+        };
+        let mut server = ServerModel::default();
+        server.now_ms = START_MS;
+        Self {
+            core: ControllerCore::new(settings),
+            server,
+            agents: ReplayAgents::default(),
+            now_ms: START_MS,
+            wake_ms: None,
+            responses: Vec::new(),
+        }
+    }
+
+    fn play(&mut self, plan: &ReplayPlan) -> Result<(), ReplayError> {
+        let mut jobs = plan.jobs.iter().peekable();
+        let mut host_events = plan.host_events.iter().peekable();
+        let end_ms = plan.until_ms.map(|ms| START_MS.saturating_add(ms));
+        let mut quiet_ms = self.now_ms;
+        loop {
+            let comes_ms = jobs.peek().map(|job| job.at_ms);
+            let changes_ms = host_events.peek().map(|(at_ms, ..)| *at_ms);
+            let planned = [comes_ms, changes_ms].into_iter().flatten();
+            let planned = planned.map(|ms| START_MS.saturating_add(ms));
+            let next_ms = planned.chain(self.agents.next_ms()).min();
+            let timer_ms = self.wake_ms.map(|at_ms| at_ms.next_multiple_of(TIMER_MS));
+            if next_ms.is_some() {
+                quiet_ms = self.now_ms;
+            }
+            let last_ms = match end_ms {
+                Some(end_ms) => end_ms,
+                None if next_ms.is_some() => u64::MAX,
+                None => quiet_ms.saturating_add(QUIET_MS),
+            };
+            let due_ms = next_ms.into_iter().chain(timer_ms).min();
+            let due_ms = due_ms.filter(|due_ms| *due_ms <= last_ms);
+            let Some(due_ms) = due_ms else {
+                // Tasks without a duration keep running until the plan's end.
+                self.pass(end_ms.unwrap_or(self.now_ms));
+                return Ok(());
+            };
+            self.pass(due_ms);
+            let past_ms = self.now_ms - START_MS;
+            while let Some((_, key, agent)) = host_events.next_if(|(at_ms, ..)| *at_ms <= past_ms) {
+                self.apply_host_event(key, agent.as_ref())?;
+            }
+            while let Some(job) = jobs.next_if(|job| job.at_ms <= past_ms) {
+                self.agents.expect(job);
+                let (resource, object) = job.object();
+                self.write(resource, object)?;
+            }
+            self.end();
+            self.core.handle(Event::Tick, self.now_ms);
+            self.settle()?;
+        }
+    }
+
+    /// Advances the clock to `at_ms`. It never goes backwards.
+    fn pass(&mut self, at_ms: u64) {
+        let passed_ms = at_ms.saturating_sub(self.now_ms);
+        let total = self.core.allocator.ledger.total();
+        self.agents.meter.pass(passed_ms, &self.core.cache, total);
+        self.now_ms += passed_ms;
+        self.server.now_ms = self.now_ms;
+    }
+
+    fn write(&mut self, resource: &'static str, object: Value) -> Result<(), ReplayError> {
+        let what = format!(
+            "{} {}",
+            object["kind"].as_str().unwrap_or_default(),
+            key_of(&object)
+        );
+        let written = self.server.put(resource, object);
+        written.map_err(|refusal| ReplayError::Refused {
+            what,
+            why: refusal.message,
+        })
+    }
+
+    /// Adds, updates or removes an agent.
+    fn apply_host_event(
+        &mut self,
+        key: &ObjectKey,
+        agent: Option<&Value>,
+    ) -> Result<(), ReplayError> {
+        self.agents.meter.invalidate();
+        match agent {
+            Some(agent) => self.write("agents", agent.clone()),
+            None => {
+                // A trace may remove the same host twice.
+                self.server.delete("agents", key).ok();
+                Ok(())
+            }
+        }
+    }
+
+    /// Finishes the runs that are due and deletes their tasks. Group members are kept, because
+    /// their group counts them.
+    fn end(&mut self) {
+        for (key, mut report) in self.agents.ended(&self.core.cache, self.now_ms) {
+            let task = self.core.cache.tasks.get(&key);
+            let grouped = task.is_some_and(|task| task.group.is_some());
+            if !grouped {
+                report["metadata"] = json!({ "finalizers": [] });
+            }
+            self.report(&key, &report);
+            if !grouped {
+                self.server.delete("tasks", &key).ok();
+            }
+        }
+    }
+
+    /// Applies an agent's status report. Ignored if the task no longer exists.
+    fn report(&mut self, task: &ObjectKey, report: &Value) {
+        self.server.patch("tasks", task, report).ok();
+    }
+
+    /// Delivers events, steps the core and applies writes until nothing is left to do at this
+    /// instant.
+    fn settle(&mut self) -> Result<(), ReplayError> {
+        for _ in 0..ROUNDS_MAX {
+            let mut busy = self.deliver_events();
+            for response in std::mem::take(&mut self.responses) {
+                busy = true;
+                self.core.handle(response, self.now_ms);
+            }
+            let step = self.core.step(self.now_ms);
+            // A wake-up time in the past means the next millisecond.
+            self.wake_ms = step.wake_ms.map(|at_ms| at_ms.max(self.now_ms + 1));
+            for effect in step.effects {
+                busy = true;
+                self.perform(effect);
+            }
+            if !busy {
+                return Ok(());
+            }
+        }
+        Err(ReplayError::NotConverging {
+            after: Span::from_ms(self.now_ms - START_MS),
+        })
+    }
+
+    /// Delivers watch events to the controllers and lets the agents react. Returns false if there
+    /// were none.
+    fn deliver_events(&mut self) -> bool {
+        let (mut busy, mut touched) = (false, BTreeSet::new());
+        for resource in resources() {
+            while let Some(event) = self.server.deliver(resource) {
+                busy = true;
+                touched.extend(task(&event));
+                self.core.handle(event, self.now_ms);
+            }
+        }
+        for key in touched {
+            let report = self
+                .agents
+                .on_task_change(&self.core.cache, &key, self.now_ms);
+            if let Some(report) = report {
+                self.report(&key, &report);
+            }
+        }
+        busy
+    }
+
+    fn perform(&mut self, effect: Effect) {
+        let response = match effect {
+            Effect::Submit(batch, operations) => Event::Done(batch, self.transact(&operations)),
+            Effect::Verify(owners) => {
+                let exists = |of: &OwnerRef| {
+                    let object = self
+                        .server
+                        .get(&of.object.resource_type.plural, &of.object.key);
+                    object.is_some_and(|object| object["metadata"]["uid"] == *of.uid)
+                };
+                let verified = owners.into_iter().map(|owner| {
+                    let there = exists(&owner);
+                    (owner, Some(there))
+                });
+                Event::Verified(verified.collect())
+            }
+            Effect::PurgeNamespace(namespace) => {
+                Event::NamespacePurged(namespace, NamespaceContents::default())
+            }
+            // Heartbeats are not simulated: agents are always reachable.
+            Effect::SetHeartbeatInterval(_) => return,
+        };
+        self.responses.push(response);
+    }
+
+    /// Applies a transaction. Events are acknowledged but not stored, since nothing reads them.
+    fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
+        if operations.iter().all(|one| one.target.resource == "events") {
+            let bodies = operations.iter().map(|one| one.body.clone());
+            return BatchResponse::Applied(bodies.collect());
+        }
+        self.server.transact(operations)
+    }
+}
+
+/// Returns the task that a watch event concerns.
+fn task(event: &Event) -> Option<ObjectKey> {
+    let Event::Watched(WatchedEvent::Task(ListWatchEvent::Item(task) | ListWatchEvent::Gone(task))) =
+        event
+    else {
+        return None;
+    };
+    let metadata = &task.metadata;
+    let namespace = metadata.namespace.as_deref().unwrap_or_default();
+    Some(ObjectKey::new(namespace, metadata.name.as_deref()?))
+}

@@ -1,0 +1,199 @@
+//! The ideal fair share of each pool: the resources in use, divided by weight among the pools with
+//! demand, level by level (weighted max-min fairness).
+//!
+//! It ignores guarantees, priorities and agent sizes, so that the report shows what those cost.
+
+use std::collections::BTreeMap;
+
+use controllers::ledger::lineage;
+use controllers::model::ObjectName;
+
+/// The allocation and demand of a pool's own frameworks, as shares of the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct PoolUsage {
+    /// Current allocation.
+    pub(super) has: f64,
+    /// Allocation plus pending requests.
+    pub(super) wants: f64,
+}
+
+/// A pool's weight and limit.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct PoolShareSettings {
+    pub(super) weight: f64,
+    /// The limit, as a share of the cluster.
+    pub(super) most: f64,
+}
+
+/// The actual and fair share of a pool, including its descendants.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct PoolFairShare {
+    pub(super) has: f64,
+    pub(super) due: f64,
+}
+
+#[derive(Debug, Default)]
+struct FairShareNode {
+    own: PoolUsage,
+    has: f64,
+    wants: f64,
+    due: f64,
+}
+
+/// Returns each pool's actual and fair share, and a fairness index: 1 if all pools have their fair
+/// share, 0 if none has any of it.
+pub(super) fn divide(
+    usages: &BTreeMap<ObjectName, PoolUsage>,
+    terms: impl Fn(&str) -> PoolShareSettings,
+) -> (BTreeMap<ObjectName, PoolFairShare>, f64) {
+    // A pool sorts after its ancestors. The root's name is empty.
+    let mut nodes: BTreeMap<&str, FairShareNode> = BTreeMap::from([("", FairShareNode::default())]);
+    for (pool, usage) in usages {
+        for level in lineage(pool) {
+            nodes.entry(level).or_default();
+        }
+        nodes.entry(pool).or_default().own = *usage;
+    }
+    let names: Vec<&str> = nodes.keys().copied().collect();
+    let mut children: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for name in names.iter().rev().copied() {
+        let Some(node) = nodes.get_mut(name) else {
+            continue;
+        };
+        node.has += node.own.has;
+        node.wants += node.own.wants;
+        if name.is_empty() {
+            continue;
+        }
+        node.wants = node.wants.min(terms(name).most);
+        let (has, wants) = (node.has, node.wants);
+        let parent = name.rsplit_once('.').map_or("", |(parent, _)| parent);
+        if let Some(above) = nodes.get_mut(parent) {
+            above.has += has;
+            above.wants += wants;
+        }
+        children.entry(parent).or_default().push(name);
+    }
+    let mut gap = 0.0;
+    let all = nodes.get("").map_or(0.0, |root| root.has);
+    for name in names {
+        let Some(node) = nodes.get_mut(name) else {
+            continue;
+        };
+        if name.is_empty() {
+            node.due = node.has;
+        }
+        let (own, amount) = (node.own, node.due);
+        let below = children.remove(name).unwrap_or_default().into_iter();
+        let wanting = below.map(|child| {
+            let wants = nodes.get(child).map_or(0.0, |node| node.wants);
+            (Some(child), terms(child).weight, wants)
+        });
+        // A pool's own frameworks compete with its children as one child of weight 1.
+        let wanting = wanting.chain([(None, 1.0, own.wants)]).collect();
+        for (child, part) in fill(amount, wanting) {
+            let Some(child) = child else {
+                gap += (own.has - part).abs();
+                continue;
+            };
+            if let Some(node) = nodes.get_mut(child) {
+                node.due = part;
+            }
+        }
+    }
+    let fair = if all > 0.0 {
+        (1.0 - gap / all / 2.0).max(0.0)
+    } else {
+        1.0
+    };
+    let dues = nodes.into_iter().filter(|(name, _)| !name.is_empty());
+    let due = |node: FairShareNode| PoolFairShare {
+        has: node.has,
+        due: node.due,
+    };
+    (
+        dues.map(|(name, node)| (name.into(), due(node))).collect(),
+        fair,
+    )
+}
+
+/// Water-filling: divides `amount` in proportion to the weights, capped by each demand.
+fn fill<T>(mut amount: f64, mut wanting: Vec<(T, f64, f64)>) -> Vec<(T, f64)> {
+    wanting.sort_by(|(_, weight, wants), (_, other_weight, other_wants)| {
+        (wants / weight).total_cmp(&(other_wants / other_weight))
+    });
+    let mut weights: f64 = wanting.iter().map(|(_, weight, _)| weight).sum();
+    let parts = wanting.into_iter().map(|(who, weight, wants)| {
+        let part = (amount * weight / weights).min(wants).max(0.0);
+        amount -= part;
+        weights -= weight;
+        (who, part)
+    });
+    parts.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks the fair share of each pool, given (pool, allocation, demand).
+    #[track_caller]
+    fn check(usages: &[(&str, f64, f64)], heavy: &str, expected: &str, fair: f64) {
+        let usages = usages.iter().map(|(pool, has, wants)| {
+            let usage = PoolUsage {
+                has: *has,
+                wants: *wants,
+            };
+            ((*pool).into(), usage)
+        });
+        let terms = |pool: &str| PoolShareSettings {
+            weight: if pool == heavy { 3.0 } else { 1.0 },
+            most: if pool == "limited" { 0.1 } else { f64::MAX },
+        };
+        let (dues, found) = divide(&usages.collect(), terms);
+        let dues = dues
+            .iter()
+            .map(|(pool, due)| format!("{pool} {:.2}", due.due));
+        assert_eq!(dues.collect::<Vec<_>>().join(", "), expected);
+        assert!((found - fair).abs() < 0.001, "{found}");
+    }
+
+    #[test]
+    fn what_is_in_use_is_due_by_weight_to_those_who_want_it() {
+        check(
+            &[("a", 0.8, 1.0), ("b", 0.0, 1.0)],
+            "",
+            "a 0.40, b 0.40",
+            0.5,
+        );
+        check(
+            &[("a", 0.4, 1.0), ("b", 0.4, 1.0)],
+            "a",
+            "a 0.60, b 0.20",
+            0.75,
+        );
+        check(
+            &[("a", 0.7, 1.0), ("b", 0.1, 0.1)],
+            "",
+            "a 0.70, b 0.10",
+            1.0,
+        );
+        check(
+            &[("a", 0.5, 1.0), ("limited", 0.1, 1.0)],
+            "",
+            "a 0.50, limited 0.10",
+            1.0,
+        );
+        check(&[], "", "", 1.0);
+    }
+
+    #[test]
+    fn a_pool_shares_with_those_below_it() {
+        check(
+            &[("a", 0.2, 1.0), ("a.x", 0.2, 1.0), ("b", 0.4, 1.0)],
+            "",
+            "a 0.40, a.x 0.20, b 0.40",
+            1.0,
+        );
+    }
+}

@@ -1,0 +1,70 @@
+//! `ReplayJob`: a task or task group with an arrival time and a duration.
+
+use std::sync::Arc;
+
+use controllers::model::{ObjectKey, ObjectName};
+use manifests::duration::Span;
+use manifests::kinds::API_VERSION;
+use serde_json::{Value, json};
+
+/// A planned task or group. There may be a million, so identical ones share a template.
+#[derive(Clone, Debug)]
+pub(super) struct ReplayJob {
+    /// Arrival time, relative to the start of the simulation.
+    pub(super) at_ms: u64,
+    /// Namespace and name.
+    pub(super) key: ObjectKey,
+    /// Duration of a run. `None` means until the simulation ends.
+    pub(super) lasts_ms: Option<u64>,
+    pub(super) model: Arc<JobTemplate>,
+}
+
+/// The fields that identical jobs share.
+#[derive(Clone, Debug, Default)]
+pub(super) struct JobTemplate {
+    /// The name under which the report aggregates them.
+    pub(super) class: ObjectName,
+    /// Labels and annotations.
+    pub(super) metadata: Value,
+    /// The task spec, as in a manifest.
+    pub(super) spec: Value,
+    /// Whether to give the scheduler the duration, as `expectedDuration`.
+    pub(super) declares_duration: bool,
+    /// Gang size, or 0 for single tasks.
+    pub(super) gang: u32,
+}
+
+impl ReplayJob {
+    /// Returns the resource name and the object to apply.
+    pub(super) fn object(&self) -> (&'static str, Value) {
+        let mut spec = self.model.spec.clone();
+        if self.model.declares_duration
+            && let Some(ms) = self.lasts_ms
+        {
+            spec["expectedDuration"] = json!(Span::from_ms(ms));
+        }
+        let (resource, kind, spec) = match self.model.gang {
+            0 => ("tasks", "Task", spec),
+            size => {
+                let members = (1..=size).map(|n| json!({ "name": n.to_string(), "spec": spec }));
+                let members: Vec<Value> = members.collect();
+                let framework = &spec["framework"];
+                let group =
+                    json!({ "framework": framework, "placement": "Spread", "tasks": members });
+                ("taskgroups", "TaskGroup", group)
+            }
+        };
+        let mut metadata = self.model.metadata.clone();
+        metadata["namespace"] = Value::from(&*self.key.namespace);
+        metadata["name"] = Value::from(&*self.key.name);
+        let object = json!({
+            "apiVersion": API_VERSION, "kind": kind, "metadata": metadata, "spec": spec,
+        });
+        (resource, object)
+    }
+
+    /// Returns the number of tasks.
+    pub(super) fn size(&self) -> usize {
+        usize::try_from(self.model.gang.max(1)).unwrap_or(usize::MAX)
+    }
+}

@@ -1,0 +1,205 @@
+//! `ReplayMeter`: integrates each pool's allocation and demand over time.
+
+use std::collections::BTreeMap;
+
+use controllers::model::{ObjectName, plus};
+use controllers::object_cache::ObjectCache;
+use manifests::duration::Span;
+use manifests::resources::{Ratio, Resources};
+
+use super::fair_share::{PoolShareSettings, PoolUsage, divide};
+use super::real;
+use super::report::{
+    FairnessIndex, PoolReport, ReplayReport, ReportSample, ReportTaskCounts, ResourceUtilisation,
+    TaskClassReport,
+};
+use super::series::TimeSeries;
+use super::waits::WaitTimes;
+
+/// Whether a task is pending or running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MeteredState {
+    /// Runnable but not placed.
+    Pending,
+    /// Placed on an agent.
+    Running,
+}
+
+/// The resources of a pool's running and pending tasks.
+#[derive(Debug, Default)]
+struct PoolTotals {
+    has: Resources,
+    waits: Resources,
+}
+
+/// Collects the measurements of a simulation.
+#[derive(Debug, Default)]
+pub(super) struct ReplayMeter {
+    pub(super) waits: WaitTimes,
+    pub(super) tasks: ReportTaskCounts,
+    evictions: BTreeMap<String, u64>,
+    lost_ms: u64,
+    totals: BTreeMap<ObjectName, PoolTotals>,
+    series: TimeSeries,
+    /// The cached current sample. `None` if it must be recomputed.
+    snapshot: Option<ReportSample>,
+    lasted_ms: u64,
+}
+
+impl ReplayMeter {
+    /// Records that a task of the pool entered this state.
+    pub(super) fn enter(&mut self, pool: &ObjectName, amount: &Resources, standing: MeteredState) {
+        let (sum, count) = self.entry(pool, standing);
+        *sum = plus(sum, amount);
+        *count += 1;
+    }
+
+    /// Records that a task of the pool left this state.
+    pub(super) fn leave(&mut self, pool: &ObjectName, amount: &Resources, standing: MeteredState) {
+        let (sum, count) = self.entry(pool, standing);
+        *sum = sum.saturating_sub(amount);
+        *count = count.saturating_sub(1);
+    }
+
+    fn entry(&mut self, pool: &ObjectName, standing: MeteredState) -> (&mut Resources, &mut u64) {
+        self.snapshot = None;
+        let book = self.totals.entry(pool.clone()).or_default();
+        match standing {
+            MeteredState::Pending => (&mut book.waits, &mut self.tasks.waiting),
+            MeteredState::Running => (&mut book.has, &mut self.tasks.running),
+        }
+    }
+
+    /// Records an eviction, with its reason and the run time lost.
+    pub(super) fn evicted(&mut self, reason: &str, ran_ms: u64) {
+        *self.evictions.entry(reason.to_owned()).or_default() += 1;
+        self.lost_ms = self.lost_ms.saturating_add(ran_ms);
+    }
+
+    /// Invalidates the current sample after hosts or pools changed.
+    pub(super) fn invalidate(&mut self) {
+        self.snapshot = None;
+    }
+
+    /// Records that the current state lasted for `ms`.
+    pub(super) fn pass(&mut self, ms: u64, cache: &ObjectCache, total: &Resources) {
+        if ms == 0 {
+            return;
+        }
+        self.lasted_ms += ms;
+        let snapshot = self.snapshot.take();
+        let snapshot = snapshot.unwrap_or_else(|| self.recompute(cache, total));
+        self.series.add(&snapshot, ms);
+        self.snapshot = Some(snapshot);
+    }
+
+    fn recompute(&self, cache: &ObjectCache, total: &Resources) -> ReportSample {
+        let totals = self.totals.values();
+        let used = totals.fold(Resources::default(), |sum, book| plus(&sum, &book.has));
+        let usages = self.totals.iter().map(|(pool, book)| {
+            let usage = PoolUsage {
+                has: share(&book.has, total),
+                wants: share(&plus(&book.has, &book.waits), total),
+            };
+            (pool.clone(), usage)
+        });
+        let (pools, fairness) = divide(&usages.collect(), |pool| terms(cache, pool, total));
+        let part = |name: &str| fraction(used.get(name).wide(), total.get(name).wide());
+        let used = total
+            .scalars()
+            .map(|(name, _)| (name.to_owned(), part(name)));
+        ReportSample {
+            at: Span::default(),
+            used: used.collect(),
+            shares: pools
+                .iter()
+                .map(|(pool, it)| (pool.to_string(), it.has))
+                .collect(),
+            dues: pools
+                .iter()
+                .map(|(pool, it)| (pool.to_string(), it.due))
+                .collect(),
+            fairness,
+            running: real(self.tasks.running),
+            waiting: real(self.tasks.waiting),
+        }
+    }
+
+    /// Builds the report.
+    pub(super) fn report(self, cache: &ObjectCache, notes: Vec<String>) -> ReplayReport {
+        let (course, mean) = (self.series.moments(), self.series.mean());
+        let resources = mean.used.iter().map(|(name, mean)| {
+            let moments = course.iter().filter_map(|moment| moment.used.get(name));
+            ResourceUtilisation {
+                name: name.clone(),
+                mean: *mean,
+                peak: moments.copied().fold(0.0, f64::max),
+            }
+        });
+        let pools = mean.shares.iter().map(|(name, share)| PoolReport {
+            name: name.clone(),
+            weight: weight(cache, name),
+            share: *share,
+            due: mean.dues.get(name).copied().unwrap_or(0.0),
+            waits: self.waits.of_pool(name),
+        });
+        let classes = self
+            .waits
+            .by_class()
+            .into_iter()
+            .map(|(name, waits)| TaskClassReport {
+                name: name.to_string(),
+                waits,
+            });
+        let fairness = course.iter().map(|moment| moment.fairness);
+        ReplayReport {
+            lasted: Span::from_ms(self.lasted_ms),
+            tasks: self.tasks,
+            resources: resources.collect(),
+            fairness: FairnessIndex {
+                mean: mean.fairness,
+                lowest: fairness.fold(1.0, f64::min),
+            },
+            waits: self.waits.all(),
+            pools: pools.collect(),
+            classes: classes.collect(),
+            evictions: self.evictions,
+            lost: Span::from_ms(self.lost_ms),
+            course,
+            notes,
+        }
+    }
+}
+
+fn share(amount: &Resources, total: &Resources) -> f64 {
+    let share = amount.dominant_share(total);
+    share.map_or(0.0, |(_, share)| share.to_f64())
+}
+
+/// Returns `part / all`, or zero if `all` is zero.
+fn fraction(part: u128, all: u128) -> f64 {
+    Ratio::new(part, all).map_or(0.0, Ratio::to_f64)
+}
+
+fn weight(cache: &ObjectCache, pool: &str) -> f64 {
+    let milli = cache
+        .pools
+        .get(pool)
+        .map_or(1_000, |pool| pool.weight_milli);
+    real(milli.max(1)) / 1_000.0
+}
+
+/// Returns a pool's weight and limit. The pool's dominant resource may change, so the highest limit
+/// is used.
+fn terms(cache: &ObjectCache, pool: &str, total: &Resources) -> PoolShareSettings {
+    let limits = cache.pools.get(pool).map(|pool| &pool.limits);
+    let limits = limits.into_iter().flatten();
+    let limits = limits.map(|(name, limit)| {
+        let limit = u128::from(limit.unsigned_abs());
+        fraction(limit, total.get(name).wide())
+    });
+    PoolShareSettings {
+        weight: weight(cache, pool),
+        most: limits.reduce(f64::max).unwrap_or(f64::MAX),
+    }
+}

@@ -1,0 +1,259 @@
+//! `ReplayPlan`: the hosts, pools and frameworks of a simulation, and which tasks arrive when.
+//!
+//! It is read from manifests, as `kubectl apply` accepts and `kubectl get -o yaml` prints them, and
+//! from `Simulation` documents, a kind that only the simulator knows:
+//!
+//! ```yaml
+//! apiVersion: stoa.dev/v1
+//! kind: Simulation
+//! metadata: {name: day}
+//! spec:
+//!   until: 24h
+//!   agents: [{name: node, count: 20, resources: {cpus: 16, mem: 64Gi}, attributes: {rack: r1}}]
+//!   tasks:
+//!   - {name: report, count: 500, at: 8h, every: 1m..3m, lasts: 5m..20m, spec: {framework: f, resources: {cpus: 2}}}
+//! ```
+
+mod entry;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use controllers::model::ObjectKey;
+use controllers::object_cache::RESOURCE_TYPES;
+use manifests::decode::{self, ManifestDocument, ManifestProblem};
+use manifests::duration::Span;
+use manifests::kinds::API_VERSION;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::ReplayError;
+use super::job::{JobTemplate, ReplayJob};
+
+pub(super) use entry::agent;
+use entry::{AgentSetSpec, ImportedKind, TaskSetSpec};
+
+/// Maximum number of tasks. This many fit in the memory of a small host.
+const TASKS_MAX: usize = 1_000_000;
+
+/// Maximum number of agents: the supported cluster size plus a margin.
+const AGENTS_MAX: usize = 100_000;
+
+/// The complete input of a simulation.
+#[derive(Clone, Debug, Default)]
+pub struct ReplayPlan {
+    /// The initial objects, each with its resource name.
+    pub(super) objects: Vec<(&'static str, Value)>,
+    /// Hosts that are added, changed or removed over time. `None` means removed.
+    pub(super) host_events: Vec<(u64, ObjectKey, Option<Value>)>,
+    /// The jobs, sorted by arrival once the plan is complete.
+    pub(super) jobs: Vec<ReplayJob>,
+    /// When to stop. `None` means after the last event.
+    pub(super) until_ms: Option<u64>,
+    /// Messages about input that was ignored.
+    pub notes: Vec<String>,
+}
+
+/// The spec of a `Simulation` document.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct SimulationSpec {
+    #[serde(default)]
+    until: Option<Span>,
+    #[serde(default)]
+    agents: Vec<Value>,
+    #[serde(default)]
+    tasks: Vec<Value>,
+}
+
+impl ReplayPlan {
+    /// Adds a document to the plan.
+    ///
+    /// # Errors
+    /// Returns all problems in the document, each with its line.
+    pub fn add(&mut self, document: &ManifestDocument) -> Result<(), Vec<ManifestProblem>> {
+        if document.object["kind"] == "Simulation" {
+            return self.simulation(document);
+        }
+        let found = decode::check(document);
+        if found.iter().any(|problem| !problem.warning) {
+            return Err(found.into_iter().filter(|one| !one.warning).collect());
+        }
+        self.manifest(&document.object);
+        Ok(())
+    }
+
+    /// Sets the end time, overriding the documents.
+    pub fn stop_at(&mut self, until: Span) {
+        self.until_ms = Some(until.ms());
+    }
+
+    fn simulation(&mut self, document: &ManifestDocument) -> Result<(), Vec<ManifestProblem>> {
+        let spec = document.object.get("spec").unwrap_or(&Value::Null);
+        let spec = Option::<SimulationSpec>::deserialize(spec);
+        let spec = spec.map_err(|error| vec![problem(document, "spec", error.to_string())])?;
+        let spec = spec.unwrap_or_default();
+        let mut problems = Vec::new();
+        for (index, value) in spec.agents.iter().enumerate() {
+            let path = format!("spec.agents[{index}]");
+            match AgentSetSpec::read(value) {
+                Ok(nodes) if self.objects.len() + nodes.count() <= AGENTS_MAX => {
+                    self.objects.extend(nodes.objects());
+                }
+                Ok(_) => {
+                    let text =
+                        format!("this entry brings the total to more than {AGENTS_MAX} agents");
+                    problems.push(problem(document, &path, text));
+                }
+                Err(text) => problems.push(problem(document, &path, text)),
+            }
+        }
+        for (index, value) in spec.tasks.iter().enumerate() {
+            let path = format!("spec.tasks[{index}]");
+            match TaskSetSpec::read(value) {
+                Ok(batch) if self.size() + batch.size() <= TASKS_MAX => {
+                    self.jobs.extend(batch.jobs());
+                }
+                Ok(_) => {
+                    let text =
+                        format!("this entry brings the total to more than {TASKS_MAX} tasks");
+                    problems.push(problem(document, &path, text));
+                }
+                Err(faults) => {
+                    let faults = faults.into_iter();
+                    problems.extend(
+                        faults.map(|(inner, text)| {
+                            problem(document, &format!("{path}{inner}"), text)
+                        }),
+                    );
+                }
+            }
+        }
+        if let Some(until) = spec.until {
+            self.stop_at(until);
+        }
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(problems)
+        }
+    }
+
+    fn size(&self) -> usize {
+        self.jobs.iter().map(ReplayJob::size).sum()
+    }
+
+    /// Adds a manifest. An object exported from a server is reset to its initial state.
+    fn manifest(&mut self, object: &Value) {
+        let Some(kind) = ImportedKind::of(object) else {
+            let (kind, name) = (&object["kind"], &object["metadata"]["name"]);
+            let (kind, name) = (kind.as_str(), name.as_str());
+            self.notes.push(format!(
+                "{} {} has nothing to do with allocation and is left out",
+                kind.unwrap_or_default(),
+                name.unwrap_or_default()
+            ));
+            return;
+        };
+        let object = kind.fresh(object);
+        if kind.plural != "tasks" {
+            self.objects.push((kind.plural, object));
+            return;
+        }
+        let expected = object["spec"]
+            .get("expectedDuration")
+            .map(Span::deserialize);
+        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+        let key = ObjectKey::new(text("namespace"), text("name"));
+        let framework = object["spec"]["framework"].as_str();
+        let model = JobTemplate {
+            class: framework.unwrap_or_default().into(),
+            metadata: object["metadata"].clone(),
+            spec: object["spec"].clone(),
+            declares_duration: false,
+            gang: 0,
+        };
+        self.jobs.push(ReplayJob {
+            at_ms: 0,
+            key,
+            lasts_ms: expected.and_then(Result::ok).map(Span::ms),
+            model: Arc::new(model),
+        });
+    }
+
+    /// Creates the frameworks and pools that are referenced but not defined, and sorts the jobs.
+    pub(super) fn complete(&mut self) -> Result<(), ReplayError> {
+        let has_hosts = self.host_events.iter().any(|(_, _, agent)| agent.is_some());
+        let has = |plan: &Self, plural: &str| plan.objects.iter().any(|(of, _)| *of == plural);
+        if !has_hosts && !has(self, "agents") {
+            return Err(ReplayError::NoAgents);
+        }
+        if self.jobs.is_empty() && !has(self, "taskgroups") {
+            return Err(ReplayError::NoTasks);
+        }
+        self.jobs.sort_by_key(|job| job.at_ms);
+        self.host_events.sort_by_key(|(at_ms, ..)| *at_ms);
+        let known = self.names("frameworks");
+        let named = self.jobs.iter().filter_map(|job| {
+            let framework = job.model.spec["framework"].as_str()?;
+            Some(job.key.sibling(framework))
+        });
+        let missing: BTreeSet<ObjectKey> = named.filter(|key| !known.contains(key)).collect();
+        for key in missing {
+            let spec = json!({ "pool": &*key.name });
+            self.objects
+                .push(("frameworks", object("Framework", &key, &spec)));
+        }
+        let known = self.names("resourcepools");
+        let frameworks = self.objects.iter().filter(|(of, _)| *of == "frameworks");
+        let pools = frameworks.filter_map(|(_, object)| object["spec"]["pool"].as_str());
+        let pools = pools.map(|pool| ObjectKey::new("", pool));
+        let missing: BTreeSet<ObjectKey> = pools.filter(|key| !known.contains(key)).collect();
+        for key in missing {
+            self.objects
+                .push(("resourcepools", object("ResourcePool", &key, &json!({}))));
+        }
+        Ok(())
+    }
+
+    fn names(&self, plural: &str) -> BTreeSet<ObjectKey> {
+        let objects = self.objects.iter().filter(|(of, _)| *of == plural);
+        let text = |object: &Value, field: &str| {
+            let text = object["metadata"][field].as_str();
+            text.unwrap_or_default().to_owned()
+        };
+        let names = objects.map(|(_, object)| (text(object, "namespace"), text(object, "name")));
+        names
+            .map(|(namespace, name)| ObjectKey::new(&namespace, &name))
+            .collect()
+    }
+}
+
+/// Builds a generated object.
+pub(super) fn object(kind: &str, key: &ObjectKey, spec: &Value) -> Value {
+    let mut object = json!({
+        "apiVersion": API_VERSION, "kind": kind, "metadata": { "name": &*key.name }, "spec": spec,
+    });
+    if !key.namespace.is_empty() {
+        object["metadata"]["namespace"] = Value::from(&*key.namespace);
+    }
+    object
+}
+
+fn problem(document: &ManifestDocument, path: &str, message: String) -> ManifestProblem {
+    ManifestProblem {
+        document: document.index,
+        line: document.line_of(path),
+        path: path.to_owned(),
+        message,
+        warning: false,
+    }
+}
+
+/// Returns the resource name of a kind that the controllers watch.
+fn plural(kind: &str) -> Option<&'static str> {
+    let resource_type = RESOURCE_TYPES
+        .iter()
+        .find(|resource_type| resource_type.kind == kind)?;
+    Some(resource_type.plural.as_str())
+}

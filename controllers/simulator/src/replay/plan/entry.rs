@@ -1,0 +1,228 @@
+//! Plan entries: sets of identical agents, sets of identical tasks, and objects exported from a
+//! server.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use controllers::model::{ObjectKey, ObjectName};
+use manifests::decode::{ManifestDocument, check};
+use manifests::duration::Span;
+use manifests::lifecycle::TaskState;
+use manifests::resources::ResourceList;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::super::duration_range::DurationRange;
+use super::super::job::{JobTemplate, ReplayJob};
+use super::{object, plural};
+
+/// Default namespace for tasks.
+const NAMESPACE: &str = "default";
+
+/// A set of identical agents.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct AgentSetSpec {
+    name: String,
+    #[serde(default)]
+    count: Option<u32>,
+    resources: ResourceList,
+    #[serde(default)]
+    attributes: BTreeMap<String, String>,
+    #[serde(default)]
+    taints: Vec<Value>,
+}
+
+impl AgentSetSpec {
+    pub(super) fn read(value: &Value) -> Result<Self, String> {
+        let nodes = Self::deserialize(value).map_err(|error| error.to_string())?;
+        let faults = nodes.resources.exact().err().unwrap_or_default();
+        match faults.first() {
+            None => Ok(nodes),
+            Some(fault) => Err(format!("resources.{}: {}", fault.key, fault.message)),
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        usize::try_from(self.count.unwrap_or(1)).unwrap_or(usize::MAX)
+    }
+
+    pub(super) fn objects(self) -> impl Iterator<Item = (&'static str, Value)> {
+        let spec = json!({ "attributes": self.attributes, "taints": self.taints });
+        let names = names(&self.name, self.count);
+        names.map(move |name| ("agents", agent(&name, &spec, &json!(self.resources))))
+    }
+}
+
+/// Builds a Ready agent.
+pub(in crate::replay) fn agent(name: &str, spec: &Value, resources: &Value) -> Value {
+    let mut agent = object("Agent", &ObjectKey::new("", name), spec);
+    agent["status"] = json!({ "phase": "Ready", "allocatable": resources });
+    agent
+}
+
+/// Returns `NAME`, or `NAME-1`, `NAME-2` and so on if a count is given.
+fn names(name: &str, count: Option<u32>) -> impl Iterator<Item = String> + use<> {
+    let name = name.to_owned();
+    let numbered = count.is_some();
+    (1..=count.unwrap_or(1)).map(move |n| {
+        if numbered {
+            format!("{name}-{n}")
+        } else {
+            name.clone()
+        }
+    })
+}
+
+/// A set of identical tasks that arrive one after another.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct TaskSetSpec {
+    name: String,
+    #[serde(default)]
+    namespace: Option<String>,
+    #[serde(default)]
+    labels: BTreeMap<String, String>,
+    #[serde(default)]
+    count: Option<u32>,
+    /// Arrival time of the first task.
+    #[serde(default)]
+    at: Option<Span>,
+    /// Interval between arrivals. If absent, all arrive at once.
+    #[serde(default)]
+    every: Option<DurationRange>,
+    /// Duration of each task. If absent, they run until the simulation ends.
+    #[serde(default)]
+    lasts: Option<DurationRange>,
+    /// Whether to set `expectedDuration` to the actual duration.
+    #[serde(default)]
+    #[serde(rename = "told")]
+    declares_duration: bool,
+    /// If not zero, each arrival is a gang of this many tasks.
+    #[serde(default)]
+    gang: u32,
+    /// The task spec, as in a manifest. The command may be omitted.
+    spec: Value,
+}
+
+impl TaskSetSpec {
+    /// Parses an entry. Each error is a path within the entry and a message.
+    pub(super) fn read(value: &Value) -> Result<Self, Vec<(String, String)>> {
+        let batch = Self::deserialize(value);
+        let mut batch = batch.map_err(|error| vec![(String::new(), error.to_string())])?;
+        if !batch.spec.is_object() {
+            let text = "must be an object, for example {framework: f, resources: {cpus: 1}}";
+            return Err(vec![(".spec".to_owned(), text.to_owned())]);
+        }
+        let runs = ["command", "args", "image", "containers", "executor"];
+        if runs.iter().all(|field| batch.spec[*field].is_null()) {
+            batch.spec["command"] = json!(["true"]);
+        }
+        let document = ManifestDocument {
+            object: object("Task", &ObjectKey::new(NAMESPACE, &batch.name), &batch.spec),
+            ..ManifestDocument::default()
+        };
+        let problems = check(&document).into_iter().filter(|one| !one.warning);
+        let faults: Vec<(String, String)> = problems
+            .map(|one| (format!(".{}", one.path), one.message))
+            .collect();
+        if faults.is_empty() {
+            Ok(batch)
+        } else {
+            Err(faults)
+        }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        let tasks = u64::from(self.count.unwrap_or(1)) * u64::from(self.gang.max(1));
+        usize::try_from(tasks).unwrap_or(usize::MAX)
+    }
+
+    pub(super) fn jobs(self) -> impl Iterator<Item = ReplayJob> {
+        let namespace: ObjectName = self.namespace.as_deref().unwrap_or(NAMESPACE).into();
+        let model = Arc::new(JobTemplate {
+            class: self.name.as_str().into(),
+            metadata: json!({ "labels": self.labels }),
+            spec: self.spec,
+            declares_duration: self.declares_duration,
+            gang: self.gang,
+        });
+        let (every, lasts) = (self.every.unwrap_or_default(), self.lasts);
+        let mut at_ms = self.at.map_or(0, Span::ms);
+        let names = names(&self.name, self.count);
+        (0_u32..).zip(names).map(move |(number, name)| {
+            if number > 0 {
+                at_ms = at_ms.saturating_add(every.gap_ms(number));
+            }
+            ReplayJob {
+                at_ms,
+                key: ObjectKey {
+                    namespace: namespace.clone(),
+                    name: name.into(),
+                },
+                lasts_ms: lasts.map(|lasts| lasts.length_ms(number)),
+                model: Arc::clone(&model),
+            }
+        })
+    }
+}
+
+/// A kind whose objects a simulation imports.
+pub(super) struct ImportedKind {
+    pub(super) plural: &'static str,
+    is_cluster_wide: bool,
+}
+
+impl ImportedKind {
+    /// Returns `None` for a kind that does not affect allocation, and for a terminated task.
+    pub(super) fn of(object: &Value) -> Option<Self> {
+        let plural = plural(object["kind"].as_str()?)?;
+        let is_cluster_wide = match plural {
+            "resourcepools" | "agents" => true,
+            "frameworks" | "tasks" | "taskgroups" | "reservations" | "poddisruptionbudgets" => {
+                false
+            }
+            _other => return None,
+        };
+        let state = &object["status"]["state"];
+        let state = TaskState::deserialize(state).unwrap_or_default();
+        (plural != "tasks" || !state.is_terminal()).then_some(Self {
+            plural,
+            is_cluster_wide,
+        })
+    }
+
+    /// Returns the object without its server-populated fields.
+    pub(super) fn fresh(&self, object: &Value) -> Value {
+        let before = &object["metadata"];
+        let mut metadata = json!({ "name": before["name"], "labels": before["labels"] });
+        if !self.is_cluster_wide {
+            let namespace = before["namespace"].as_str().unwrap_or(NAMESPACE);
+            metadata["namespace"] = namespace.into();
+        }
+        let mut fresh = json!({
+            "apiVersion": object["apiVersion"], "kind": object["kind"],
+            "metadata": metadata, "spec": object["spec"],
+        });
+        match self.plural {
+            "agents" => {
+                let resources = &object["status"]["allocatable"];
+                fresh["status"] = json!({ "phase": "Ready", "allocatable": resources });
+            }
+            // External schedulers are not simulated; the built-in scheduler replaces them.
+            "frameworks" => forget(&mut fresh, &["scheduler", "mesos", "demand"]),
+            "tasks" => forget(
+                &mut fresh,
+                &["agent", "reservation", "pool", "mesos", "group"],
+            ),
+            _as_written => {}
+        }
+        fresh
+    }
+}
+
+fn forget(object: &mut Value, fields: &[&str]) {
+    if let Some(spec) = object["spec"].as_object_mut() {
+        spec.retain(|field, _| !fields.contains(&field.as_str()));
+    }
+}

@@ -1,0 +1,432 @@
+//! The scenario language. Each line has a command, a name and `field=value` pairs. `#` starts a
+//! comment.
+//!
+//! | line | effect |
+//! |---|---|
+//! | `pool NAME weight= policy= ageing=1m reserve=2 placement=Pack limits=cpus:4 guarantees=cpus:2` | writes a pool; `reserve` is its reserve price |
+//! | `agent NAME cpus= mem= cordoned full phase= cluster= rack=r1` | writes an agent; `full` is disk pressure; `cluster` is the cluster it reported its runs to, `1` being the current one; other fields are attributes |
+//! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2 can=Images` | an agent with a drain, a maintenance window (Unix seconds; scenarios start at 1000), a taint, a static reservation, or only these abilities |
+//! | `framework NAME pool= policy= external pools=a,b suppressed suppress=a revived=1 total=cpus:2 timeout=5s shared` | writes a framework |
+//! | `framework NAME pool= external mesos=GPU_RESOURCES failover=10s` | a Mesos framework with these capabilities |
+//! | `connect NAME server=s1`, `disconnect NAME`, `end NAME` | a Mesos framework connects, disconnects or is torn down |
+//! | `renew SERVER` | a server renews the Lease for its streams |
+//! | `task NAME framework= cpus= count= priority= bid= lasts=30s constraint=rack:r1 restart= replace=30s` | writes tasks; `replace` is how long they wait for an unreachable agent, or `never` |
+//! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | placement rules: affinity, anti-affinity, spread and tolerations; without `@`, the topology key is the agent; `everywhere` applies `apart` to all namespaces |
+//! | `group NAME framework= size= same cpus=` | writes a task group; `same` puts all members on one agent |
+//! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | writes a reservation |
+//! | `pool NAME preempts lend defrag` | enables preemption by priority, lending of the guarantee, or defragmentation |
+//! | `task NAME revocable` | a task that uses revocable resources |
+//! | `budget NAME min=1 max=50% select=app:web` | writes a disruption budget |
+//! | `namespace NAME pools=a,b` | writes a namespace that is confined to these pools. Objects are in `default` unless named `NAMESPACE/NAME` |
+//! | `pool NAME namespaces=a,b` | only these namespaces may use the pool |
+//! | `delete NAME kind=agents` | deletes an object, by default a task |
+//! | `run NAME`, `finish NAME`, `fail NAME`, `killed NAME` | the agent reports the task's state |
+//! | `accept AGENT tasks=a,b cpus= refuse=5 pool=p all by=e`, `decline AGENT refuse=5` | accepts or declines the agent's offer; `pool` selects the offer, `all` includes all matching offers, and `by` accepts as a framework that it is shared with |
+//! | `beat a,b`, `silence a,b` | these agents sent a heartbeat just now, or ten seconds ago; all other Ready agents just now |
+//! | `pass MS` | advances time |
+//! | `leader EPOCH` | a new leader takes over |
+//! | `show tasks`, `offers`, `shares`, `why`, `events` | prints a view |
+//! | `show status kind= name= fields=a,b` | prints fields of one object's status |
+
+use std::str::FromStr;
+
+use controllers::model::ObjectKey;
+use controllers::object_cache::RESOURCE_TYPES;
+use controllers::ops;
+use manifests::kinds::agent::DISK_PRESSURE;
+use manifests::lifecycle::TaskState;
+use serde_json::{Value, json};
+
+use super::budget::budget;
+use super::fields::{CommandFields, number, value};
+use super::mesos::MesosSimEvent;
+use super::placement_rules::{placement_rules, taints};
+use super::pools::{namespace, pool};
+use super::problem::{Error, ScenarioProblem};
+use super::view::ShowView;
+
+/// Default namespace for names without a `NAMESPACE/` prefix.
+const NAMESPACE: &str = "default";
+
+/// The heartbeat age that `silence` reports.
+const SILENCE_MS: u64 = 10_000;
+
+/// The commands of a scenario, each with its line number.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SimScenario {
+    /// In order.
+    pub commands: Vec<(usize, ScenarioCommand)>,
+}
+
+/// One parsed scenario line.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ScenarioCommand {
+    /// Applies objects, as a user would.
+    Write {
+        /// Their resource name.
+        resource: &'static str,
+        /// The objects.
+        objects: Vec<Value>,
+    },
+    /// Deletes an object.
+    Delete(String, ObjectKey),
+    /// An agent reports a task's state.
+    Report(ObjectKey, TaskState),
+    /// An external framework accepts or declines an agent's open offer.
+    Reply(OfferReply),
+    /// An event of a Mesos framework.
+    Mesos(MesosSimEvent),
+    /// These agents sent their last heartbeat this many milliseconds ago.
+    Heartbeats(Vec<String>, u64),
+    /// Advances time by this many milliseconds.
+    Pass(u64),
+    /// A new leader takes over with this epoch.
+    Lead(u64),
+    /// Prints a view.
+    Show(ShowView),
+}
+
+/// An external framework's response to an offer.
+#[derive(Clone, Debug, PartialEq)]
+pub struct OfferReply {
+    /// The agent whose offer it is.
+    pub agent: String,
+    /// The offer's pool. `None` matches any.
+    pub pool: Option<String>,
+    /// Whether to include all offers with the same framework, pool and reservation.
+    pub all: bool,
+    /// `accept` or `decline`.
+    pub verb: &'static str,
+    /// The request body.
+    pub body: Value,
+}
+
+impl FromStr for SimScenario {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let mut commands = Vec::new();
+        for (index, line) in text.lines().enumerate() {
+            let line = line.split('#').next().unwrap_or_default();
+            let mut words = line.split_whitespace();
+            let Some(word) = words.next() else { continue };
+            let command = command(word, words.next(), CommandFields::new(words));
+            let command = command.map_err(|problem| Error::new(index + 1, problem))?;
+            commands.push((index + 1, command));
+        }
+        Ok(Self { commands })
+    }
+}
+
+fn command(
+    word: &str,
+    name: Option<&str>,
+    mut fields: CommandFields<'_>,
+) -> Result<ScenarioCommand, ScenarioProblem> {
+    let name = name.ok_or_else(|| ScenarioProblem::Missing(format!("the word after `{word}`")))?;
+    let from = &mut fields;
+    let command = match word {
+        "pool" => write("resourcepools", "ResourcePool", name, &pool(from)?),
+        "agent" => agent(name, from)?,
+        "framework" => write("frameworks", "Framework", name, &framework(from)?),
+        "task" => tasks(name, from)?,
+        "group" => write("taskgroups", "TaskGroup", name, &group(from)?),
+        "reservation" => write("reservations", "Reservation", name, &reservation(from)?),
+        "budget" => ScenarioCommand::Write {
+            resource: "poddisruptionbudgets",
+            objects: vec![budget(NAMESPACE, name, from)?],
+        },
+        "namespace" => namespace(name, from),
+        "delete" => {
+            let resource = from.text("kind").unwrap_or("tasks");
+            ScenarioCommand::Delete(resource.to_owned(), key(resource, name))
+        }
+        "run" => ScenarioCommand::Report(key("tasks", name), TaskState::Running),
+        "finish" => ScenarioCommand::Report(key("tasks", name), TaskState::Finished),
+        "fail" => ScenarioCommand::Report(key("tasks", name), TaskState::Failed),
+        "killed" => ScenarioCommand::Report(key("tasks", name), TaskState::Killed),
+        "accept" => offer_reply("accept", name, from)?,
+        "decline" => offer_reply("decline", name, from)?,
+        "connect" => {
+            let server = from.text("server").unwrap_or("s1").to_owned();
+            ScenarioCommand::Mesos(MesosSimEvent::Connected(key("frameworks", name), server))
+        }
+        "disconnect" => {
+            ScenarioCommand::Mesos(MesosSimEvent::Disconnected(key("frameworks", name)))
+        }
+        "end" => ScenarioCommand::Mesos(MesosSimEvent::Ended(key("frameworks", name))),
+        "renew" => ScenarioCommand::Mesos(MesosSimEvent::Renewed(name.to_owned())),
+        "beat" => ScenarioCommand::Heartbeats(names(name), 0),
+        "silence" => ScenarioCommand::Heartbeats(names(name), SILENCE_MS),
+        "pass" => ScenarioCommand::Pass(number(name)?),
+        "leader" => ScenarioCommand::Lead(number(name)?),
+        "show" => ScenarioCommand::Show(view(name, from)?),
+        _unknown => {
+            return Err(ScenarioProblem::Word {
+                word: word.to_owned(),
+                known: "pool, agent, framework, task, group, reservation, budget, namespace, delete, run, \
+                        finish, fail, killed, accept, decline, connect, disconnect, end, renew, beat, \
+                        silence, pass, leader, show"
+                    .to_owned(),
+            });
+        }
+    };
+    fields.end()?;
+    Ok(command)
+}
+
+fn names(list: &str) -> Vec<String> {
+    list.split(',').map(str::to_owned).collect()
+}
+
+/// Builds the key for a name, with an empty namespace for cluster-scoped kinds such as agents.
+fn key(resource: &str, name: &str) -> ObjectKey {
+    let mut resource_types = RESOURCE_TYPES
+        .iter()
+        .filter(|resource_type| resource_type.plural == resource);
+    let global = resource_types.any(|resource_type| !resource_type.namespaced);
+    ObjectKey::parse(name)
+        .unwrap_or_else(|| ObjectKey::new(if global { "" } else { NAMESPACE }, name))
+}
+
+fn object(resource: &str, kind: &str, name: &str, spec: &Value) -> Value {
+    let key = key(resource, name);
+    let mut metadata = json!({ "name": &*key.name });
+    if !key.namespace.is_empty() {
+        metadata["namespace"] = (*key.namespace).into();
+    }
+    json!({ "apiVersion": "stoa.dev/v1", "kind": kind, "metadata": metadata, "spec": spec })
+}
+
+fn write(resource: &'static str, kind: &str, name: &str, spec: &Value) -> ScenarioCommand {
+    let objects = vec![object(resource, kind, name, spec)];
+    ScenarioCommand::Write { resource, objects }
+}
+
+fn agent(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, ScenarioProblem> {
+    let (resources, cordoned) = (from.resources()?, from.flag("cordoned"));
+    let phase = from.text("phase").unwrap_or("Ready");
+    let cluster = from.text("cluster");
+    let abilities = from.text("can").map(names);
+    let full = from
+        .flag("full")
+        .then(|| json!({ "type": DISK_PRESSURE, "status": "True" }));
+    let drain = from.flag("drain");
+    let drain = drain.then(|| json!({ "deadline": from.text("deadline") }));
+    let away = from.text("away").map(away).transpose()?;
+    let taints = taints(from);
+    let reserved = from.text("reserve").map(reserved).transpose()?;
+    let mut spec = json!({
+        "unschedulable": cordoned,
+        "maintenance": away.into_iter().collect::<Vec<_>>(),
+        "taints": taints,
+        "reserved": reserved.into_iter().collect::<Vec<_>>(),
+        "attributes": from.rest(),
+    });
+    if let Some(drain) = drain {
+        spec["drain"] = drain;
+    }
+    let mut agent = object("agents", "Agent", name, &spec);
+    agent["status"] = json!({ "phase": phase, "allocatable": resources, "cluster": cluster });
+    agent["status"]["abilities"] = json!(abilities);
+    agent["status"]["conditions"] = full.into_iter().collect();
+    Ok(ScenarioCommand::Write {
+        resource: "agents",
+        objects: vec![agent],
+    })
+}
+
+/// Parses `away=1010..1060`, in Unix seconds.
+fn away(text: &str) -> Result<Value, ScenarioProblem> {
+    let pair = text.split_once("..");
+    let (from, until) = pair.ok_or_else(|| value(text, "two times, as in `1010..1060`"))?;
+    Ok(json!({ "from": second(from)?, "until": second(until)? }))
+}
+
+/// Converts Unix seconds to an RFC 3339 time.
+fn second(text: &str) -> Result<String, ScenarioProblem> {
+    let seconds: u64 = number(text)?;
+    Ok(ops::time(seconds.saturating_mul(1_000)))
+}
+
+/// Parses `reserve=eng:cpus:2`.
+fn reserved(text: &str) -> Result<Value, ScenarioProblem> {
+    let mut parts = text.splitn(3, ':');
+    let (pool, name, amount) = (parts.next(), parts.next(), parts.next());
+    let amount = amount.ok_or_else(|| value(text, "a pool and an amount, as in `eng:cpus:2`"))?;
+    let resources = json!({ name.unwrap_or_default(): amount });
+    Ok(json!({ "pool": pool, "resources": resources }))
+}
+
+fn framework(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
+    let scheduler = if from.flag("external") {
+        "External"
+    } else {
+        "Builtin"
+    };
+    let list = |text: Option<&str>| -> Vec<String> {
+        let words = text.into_iter().flat_map(|text| text.split(','));
+        let words = words.filter(|word| !word.is_empty());
+        words.map(str::to_owned).collect()
+    };
+    let mesos = from.text("mesos").map(|capabilities| {
+        let capabilities = list(Some(capabilities)).into_iter();
+        let capabilities = capabilities.map(|capability| json!({ "type": capability }));
+        json!({ "capabilities": capabilities.collect::<Vec<_>>() })
+    });
+    Ok(json!({
+        "pool": from.needed("pool")?,
+        "pools": list(from.text("pools")),
+        "scheduler": scheduler,
+        "policy": from.text("policy"),
+        "offerTimeout": from.text("timeout"),
+        "failoverTimeout": from.text("failover"),
+        "mesos": mesos,
+        "demand": {
+            "suppressed": from.flag("suppressed"),
+            "suppressedPools": list(from.text("suppress")),
+            "shared": from.flag("shared"),
+            "revived": from.number("revived", 0)?,
+            "total": from.amounts("total")?,
+        },
+    }))
+}
+
+fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
+    let constraint = from.text("constraint").map(constraint).transpose()?;
+    let unreachable = from.text("replace").map(|after| match after {
+        "never" => json!({ "wait": true }),
+        after => json!({ "replaceAfter": after }),
+    });
+    Ok(json!({
+        "framework": from.text("framework").unwrap_or_default(),
+        "command": ["true"],
+        "image": from.text("image"),
+        "resources": from.resources()?,
+        "priority": from.number("priority", 0)?,
+        "bid": from.text("bid").map(number::<f64>).transpose()?,
+        "expectedDuration": from.text("lasts"),
+        "revocable": from.flag("revocable"),
+        "constraints": constraint.into_iter().collect::<Vec<_>>(),
+        "restartPolicy": from.text("restart").unwrap_or("Never"),
+        "unreachable": unreachable,
+    }))
+}
+
+/// Parses a constraint: `rack:r1,r2` means `In`, and `rack!:r1` means `NotIn`.
+fn constraint(text: &str) -> Result<Value, ScenarioProblem> {
+    let (attribute, values) = text
+        .split_once(':')
+        .ok_or_else(|| value(text, "an attribute and its values, as in `rack:r1,r2`"))?;
+    let (attribute, operator) = match attribute.strip_suffix('!') {
+        Some(attribute) => (attribute, "NotIn"),
+        None => (attribute, "In"),
+    };
+    let values: Vec<&str> = values.split(',').collect();
+    Ok(json!({ "attribute": attribute, "operator": operator, "values": values }))
+}
+
+/// With `count=` the names are `NAME-1`, `NAME-2`, and so on.
+fn tasks(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, ScenarioProblem> {
+    let (count, mut spec) = (from.number("count", 0_u32)?, task(from)?);
+    let labels = placement_rules(from, &mut spec)?;
+    let names = match count {
+        0 => vec![name.to_owned()],
+        _many => (1..=count).map(|n| format!("{name}-{n}")).collect(),
+    };
+    let one = |name: &String| {
+        let mut task = object("tasks", "Task", name, &spec);
+        task["metadata"]["labels"] = labels.clone();
+        task
+    };
+    Ok(ScenarioCommand::Write {
+        resource: "tasks",
+        objects: names.iter().map(one).collect(),
+    })
+}
+
+fn group(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
+    let size: u32 = number(from.needed("size")?)?;
+    let placement = if from.flag("same") {
+        "SameAgent"
+    } else {
+        "Spread"
+    };
+    let member = task(from)?;
+    let members = (1..=size).map(|n| json!({ "name": n.to_string(), "spec": member }));
+    Ok(json!({
+        "framework": member["framework"],
+        "placement": placement,
+        "tasks": members.collect::<Vec<_>>(),
+    }))
+}
+
+fn reservation(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
+    Ok(json!({
+        "pool": from.needed("pool")?,
+        "count": from.number("count", 1_u32)?,
+        "exclusive": from.flag("exclusive"),
+        "drain": from.flag("drain"),
+        "from": from.text("from"),
+        "expiresAt": from.text("expires").map(second).transpose()?,
+        "agentSelector": { "matchAttributes": selector(from)? },
+        "resources": from.resources()?,
+    }))
+}
+
+/// Parses `select=rack:r1`.
+fn selector(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
+    let Some(text) = from.text("select") else {
+        return Ok(json!({}));
+    };
+    let pair = text.split_once(':');
+    let (name, wanted) =
+        pair.ok_or_else(|| value(text, "an attribute and its value, as in `rack:r1`"))?;
+    Ok(json!({ name: wanted }))
+}
+
+fn offer_reply(
+    verb: &'static str,
+    agent: &str,
+    from: &mut CommandFields<'_>,
+) -> Result<ScenarioCommand, ScenarioProblem> {
+    let refuse_s = from.number("refuse", 5.0_f64)?;
+    let names = from.text("tasks").unwrap_or_default();
+    let names = names.split(',').filter(|name| !name.is_empty());
+    let (pool, all) = (from.text("pool").map(str::to_owned), from.flag("all"));
+    let by = from.text("by");
+    let spec = task(from)?;
+    let tasks = names.map(|name| json!({ "metadata": { "name": name }, "spec": spec }));
+    Ok(ScenarioCommand::Reply(OfferReply {
+        agent: agent.to_owned(),
+        pool,
+        all,
+        verb,
+        body: json!({ "tasks": tasks.collect::<Vec<_>>(), "refuseSeconds": refuse_s, "framework": by }),
+    }))
+}
+
+fn view(what: &str, from: &mut CommandFields<'_>) -> Result<ShowView, ScenarioProblem> {
+    Ok(match what {
+        "tasks" => ShowView::Tasks,
+        "offers" => ShowView::Offers,
+        "shares" => ShowView::Shares,
+        "why" => ShowView::Why,
+        "events" => ShowView::Events,
+        "status" => {
+            let (resource, name) = (from.needed("kind")?, from.needed("name")?);
+            let fields = from.needed("fields")?.split(',');
+            ShowView::Status {
+                resource: resource.to_owned(),
+                key: key(resource, name),
+                fields: fields.map(str::to_owned).collect(),
+            }
+        }
+        _unknown => {
+            return Err(ScenarioProblem::Word {
+                word: what.to_owned(),
+                known: "tasks, offers, shares, why, events, status".to_owned(),
+            });
+        }
+    })
+}

@@ -1,0 +1,330 @@
+//! `ControllerSimulation`: a controller core and a server model in virtual time, connected by
+//! streams that the caller may deliver in any order.
+
+mod commands;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use controllers::core::{ControllerCore, CoreSettings};
+use controllers::effect::{BatchId, Effect};
+use controllers::event::Event;
+use controllers::model::{NamespaceContents, ObjectKey, OwnerRef, PartialObject};
+use controllers::object_cache::RESOURCE_TYPES;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use manifests::bundle::{TransactionOperation, TransactionVerb};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::audit::{ResourceClaim, audit, fairness_violations, in_flight};
+use super::problem::ScenarioProblem;
+use super::server::{ServerModel, key_of};
+use super::stream::resources;
+
+/// Start time of scenarios. Not zero, so that unset timestamps stand out.
+const START_MS: u64 = 1_000_000;
+
+/// How long the first leader has led at the start: long enough to detect unreachable agents.
+const LED_MS: u64 = 50_000;
+
+/// Delivery rounds at one instant after which the controllers are considered not to converge.
+const ROUNDS_MAX: usize = 2_000;
+
+/// A controller core and its server model.
+#[derive(Debug)]
+pub struct ControllerSimulation {
+    /// The current leader's controllers.
+    pub core: ControllerCore,
+    /// The server model.
+    pub server: ServerModel,
+    settings: CoreSettings,
+    now_ms: u64,
+    /// When the current leader's term started.
+    led_since_ms: u64,
+    wake_ms: Option<u64>,
+    sent: VecDeque<(BatchId, Vec<TransactionOperation>)>,
+    responses: VecDeque<Event>,
+    served: usize,
+}
+
+/// Uses timeouts that suit a short scenario.
+impl Default for ControllerSimulation {
+    fn default() -> Self {
+        Self::new(CoreSettings {
+            epoch: 1,
+            run: 1,
+            agent_timeout_ms: 5_000,
+            offer_timeout_ms: 30_000,
+        })
+    }
+}
+
+impl ControllerSimulation {
+    /// Creates a simulation of an empty cluster.
+    #[must_use]
+    pub fn new(settings: CoreSettings) -> Self {
+        let mut server = ServerModel::default();
+        server.now_ms = START_MS;
+        Self {
+            core: ControllerCore::new(settings),
+            server,
+            settings,
+            now_ms: START_MS,
+            led_since_ms: START_MS - LED_MS,
+            wake_ms: None,
+            sent: VecDeque::new(),
+            responses: VecDeque::new(),
+            served: 0,
+        }
+    }
+
+    /// Returns the virtual time.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Returns the number of controller transactions that the server has processed.
+    #[must_use]
+    pub fn served(&self) -> usize {
+        self.served
+    }
+
+    /// Simulates a leader change: all in-memory state and in-flight requests are lost.
+    pub fn depose(&mut self, epoch: u64) {
+        self.settings = CoreSettings {
+            epoch,
+            run: epoch,
+            ..self.settings
+        };
+        self.core = ControllerCore::new(self.settings);
+        self.led_since_ms = self.now_ms;
+        self.sent.clear();
+        self.responses.clear();
+        for resource in resources() {
+            self.server.relist(resource);
+        }
+    }
+
+    /// Delivers the next watch event of a resource. Returns false if there is none.
+    pub fn deliver(&mut self, resource: &str) -> bool {
+        let event = self.server.deliver(resource);
+        event
+            .map(|event| self.core.handle(event, self.now_ms))
+            .is_some()
+    }
+
+    /// Applies the next transaction on the server. Returns false if there is none.
+    pub fn serve(&mut self) -> bool {
+        let Some((batch, operations)) = self.sent.pop_front() else {
+            return false;
+        };
+        self.served += 1;
+        let response = self.server.transact(&operations);
+        self.responses.push_back(Event::Done(batch, response));
+        true
+    }
+
+    /// Delivers the next response to the core. Returns false if there is none.
+    pub fn deliver_response(&mut self) -> bool {
+        let event = self.responses.pop_front();
+        event
+            .map(|event| self.core.handle(event, self.now_ms))
+            .is_some()
+    }
+
+    /// Runs one step of the core and audits it. Returns false if it had no effects.
+    ///
+    /// # Errors
+    /// Returns the audit violations.
+    pub fn step(&mut self) -> Result<bool, ScenarioProblem> {
+        let before = in_flight(&self.core);
+        let step = self.core.step(self.now_ms);
+        let unfair = fairness_violations(&self.core, &before);
+        if !unfair.is_empty() {
+            return Err(ScenarioProblem::Audit(unfair));
+        }
+        self.wake_ms = step.wake_ms;
+        let busy = !step.effects.is_empty();
+        let mut fresh = BTreeSet::new();
+        for effect in step.effects {
+            match effect {
+                Effect::Submit(batch, operations) => {
+                    fresh.extend(offers(&operations).map(|offer| key_of(&offer.body)));
+                    // The rest of a rejected transaction is resent. It was audited when it was
+                    // first planned.
+                    let tasks = bindings(&operations).map(bound);
+                    fresh.extend(tasks.filter(|task| !before.contains(task)));
+                    self.sent.push_back((batch, operations));
+                }
+                Effect::Verify(owners) => {
+                    let verified = owners.into_iter().map(|owner| self.verify(owner));
+                    self.responses
+                        .push_back(Event::Verified(verified.collect()));
+                }
+                // Heartbeats come only from the scenario.
+                Effect::SetHeartbeatInterval(_) => {}
+                Effect::PurgeNamespace(namespace) => {
+                    let left = self.purge_namespace(&namespace);
+                    self.responses
+                        .push_back(Event::NamespacePurged(namespace, left));
+                }
+            }
+        }
+        self.audit(&fresh, false)?;
+        Ok(busy)
+    }
+
+    /// Delivers all events, transactions and responses until nothing is left to do at this instant.
+    ///
+    /// # Errors
+    /// Fails if the audit fails or the controllers do not converge.
+    pub fn settle(&mut self) -> Result<(), ScenarioProblem> {
+        let mut last = String::new();
+        for _ in 0..ROUNDS_MAX {
+            let mut busy = false;
+            for resource in resources() {
+                while self.deliver(resource) {
+                    busy = true;
+                }
+            }
+            while self.deliver_response() {
+                busy = true;
+            }
+            busy |= self.step()?;
+            if let Some((_, operations)) = self.sent.back() {
+                last = describe(operations);
+            }
+            while self.serve() {
+                busy = true;
+            }
+            if !busy {
+                return self.audit(&BTreeSet::new(), true);
+            }
+        }
+        Err(ScenarioProblem::NotConverging(last))
+    }
+
+    /// Advances time, firing the timers on the way.
+    ///
+    /// # Errors
+    /// As [`ControllerSimulation::settle`].
+    pub fn pass(&mut self, ms: u64) -> Result<(), ScenarioProblem> {
+        let end = self.now_ms.saturating_add(ms);
+        self.settle()?;
+        while let Some(at) = self.wake_ms.filter(|at| *at <= end) {
+            self.jump(at.max(self.now_ms + 1));
+            self.core.handle(Event::Tick, self.now_ms);
+            self.settle()?;
+        }
+        self.jump(end);
+        self.settle()
+    }
+
+    /// Sets the clock without firing timers. It never goes backwards.
+    pub fn jump(&mut self, now_ms: u64) {
+        self.now_ms = self.now_ms.max(now_ms);
+        self.server.now_ms = self.now_ms;
+    }
+
+    /// Checks whether the owner exists.
+    fn verify(&self, owner: OwnerRef) -> (OwnerRef, Option<bool>) {
+        let object = self
+            .server
+            .get(&owner.object.resource_type.plural, &owner.object.key);
+        let live = object.is_some_and(|object| object["metadata"]["uid"] == *owner.uid);
+        (owner, Some(live))
+    }
+
+    /// Deletes everything in a namespace and returns what remains.
+    fn purge_namespace(&mut self, namespace: &str) -> NamespaceContents {
+        let mut left = NamespaceContents::default();
+        for resource_type in RESOURCE_TYPES.iter() {
+            let inside = self.server.all(&resource_type.plural).map(key_of);
+            let inside: Vec<ObjectKey> =
+                inside.filter(|key| *key.namespace == *namespace).collect();
+            for key in inside {
+                if let Err(refusal) = self.server.delete(&resource_type.plural, &key) {
+                    left.failures.push(refusal.message);
+                }
+                let found = self.server.get(&resource_type.plural, &key);
+                if let Some(metadata) = found.and_then(metadata) {
+                    let resource = format!("{}.{}", resource_type.plural, resource_type.group());
+                    let heap = left.by_resource.entry(resource).or_default();
+                    heap.count += 1;
+                    heap.items.push(PartialObject::of(&metadata));
+                }
+            }
+        }
+        if left.is_empty() {
+            self.server.finalize(namespace);
+        }
+        left
+    }
+
+    fn audit(&self, fresh: &BTreeSet<ObjectKey>, rest: bool) -> Result<(), ScenarioProblem> {
+        let faults = self.server.faults();
+        if !faults.is_empty() {
+            return Err(ScenarioProblem::Audit(faults.to_vec()));
+        }
+        if !self.core.cache.is_complete() {
+            return Ok(());
+        }
+        let sent = self
+            .sent
+            .iter()
+            .flat_map(|(_, operations)| offers(operations));
+        let promised = sent.filter_map(|operation| ResourceClaim::of_offer(&operation.body));
+        let sent = self
+            .sent
+            .iter()
+            .flat_map(|(_, operations)| bindings(operations));
+        let departed = sent.filter_map(|operation| {
+            let task = self.server.get("tasks", &bound(operation))?;
+            ResourceClaim::of_binding(task, &operation.body)
+        });
+        let promised: Vec<ResourceClaim> = promised.chain(departed).collect();
+        let claims = self.server.claims().chain(&promised);
+        audit(&self.core, claims, fresh, rest).map_err(ScenarioProblem::Audit)
+    }
+}
+
+fn metadata(object: &Value) -> Option<ObjectMeta> {
+    ObjectMeta::deserialize(&object["metadata"]).ok()
+}
+
+/// Returns the operations that create offers.
+fn offers(operations: &[TransactionOperation]) -> impl Iterator<Item = &TransactionOperation> {
+    operations.iter().filter(|operation| {
+        operation.target.resource == "offers"
+            && operation.verb == TransactionVerb::Create
+            && operation.subresource.is_none()
+    })
+}
+
+/// Returns the operations that bind tasks.
+fn bindings(operations: &[TransactionOperation]) -> impl Iterator<Item = &TransactionOperation> {
+    let binding =
+        |operation: &&TransactionOperation| operation.subresource.as_deref() == Some("binding");
+    operations.iter().filter(binding)
+}
+
+/// Returns the task that an operation binds.
+fn bound(operation: &TransactionOperation) -> ObjectKey {
+    let target = &operation.target;
+    ObjectKey::new(
+        target.namespace.as_deref().unwrap_or_default(),
+        &target.name,
+    )
+}
+
+/// Summarises a transaction for error messages.
+fn describe(operations: &[TransactionOperation]) -> String {
+    let one =
+        |o: &TransactionOperation| format!("{:?} {} {}", o.verb, o.target.resource, o.target.name);
+    operations
+        .iter()
+        .take(4)
+        .map(one)
+        .collect::<Vec<_>>()
+        .join(", ")
+}

@@ -1,0 +1,151 @@
+//! Executes scenario commands: object writes, task reports, replies to offers and heartbeats.
+
+use controllers::effect::BatchResponse;
+use controllers::event::Event;
+use controllers::model::ObjectKey;
+use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
+use manifests::kinds::API_VERSION;
+use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
+use manifests::wire::{HeartbeatAge, HeartbeatAges};
+use serde_json::{Value, json};
+
+use super::ControllerSimulation;
+use crate::audit::ResourceClaim;
+use crate::problem::ScenarioProblem;
+use crate::script::{OfferReply, ScenarioCommand};
+use crate::server::key_of;
+
+impl ControllerSimulation {
+    /// Executes one command and returns its output lines.
+    ///
+    /// # Errors
+    /// Fails if the server rejects it or the audit fails.
+    pub fn execute(&mut self, command: &ScenarioCommand) -> Result<Vec<String>, ScenarioProblem> {
+        match command {
+            ScenarioCommand::Write { resource, objects } => {
+                for object in objects {
+                    let written = self.server.put(resource, object.clone());
+                    written.map_err(ScenarioProblem::Refused)?;
+                }
+            }
+            ScenarioCommand::Delete(resource, key) => {
+                let deleted = self.server.delete(resource, key);
+                deleted.map_err(ScenarioProblem::Refused)?;
+            }
+            ScenarioCommand::Report(task, state) => {
+                let mut status = json!({ "status": { "state": state } });
+                if *state == TaskState::Running {
+                    status["status"]["startedAt"] =
+                        controllers::ops::micro_time(self.now_ms).into();
+                }
+                if *state == TaskState::Killed {
+                    // Report the reason as an agent would: a requested kill, or an outdated run.
+                    let known = self.server.get("tasks", task);
+                    let killed = known.is_some_and(|task| task["spec"]["killed"] == true);
+                    status["status"]["reason"] =
+                        if killed { KILL_REQUESTED } else { SPEC_CHANGED }.into();
+                }
+                let reported = self.server.patch("tasks", task, &status);
+                reported.map_err(ScenarioProblem::Refused)?;
+            }
+            ScenarioCommand::Reply(response) => {
+                self.settle()?;
+                self.reply_to_offer(response)?;
+            }
+            ScenarioCommand::Mesos(event) => event
+                .write(&mut self.server)
+                .map_err(ScenarioProblem::Refused)?,
+            ScenarioCommand::Heartbeats(agents, ago_ms) => {
+                self.settle()?;
+                self.deliver_heartbeats(agents, *ago_ms);
+                self.settle()?;
+            }
+            ScenarioCommand::Pass(ms) => self.pass(*ms)?,
+            ScenarioCommand::Lead(epoch) => self.depose(*epoch),
+            ScenarioCommand::Show(view) => {
+                self.settle()?;
+                return Ok(view.of(&self.server));
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Sends an external framework's `accept` or `decline` for an offer.
+    ///
+    /// # Errors
+    /// Fails if the server rejects the request.
+    pub fn reply(
+        &mut self,
+        offer: &ObjectKey,
+        verb: &str,
+        body: Value,
+    ) -> Result<(), ScenarioProblem> {
+        let operation = TransactionOperation {
+            target: TransactionTarget {
+                api_version: API_VERSION.to_owned(),
+                resource: "offers".to_owned(),
+                namespace: Some(offer.namespace.to_string()),
+                name: offer.name.to_string(),
+            },
+            subresource: Some(verb.to_owned()),
+            verb: TransactionVerb::Create,
+            body,
+        };
+        match self.server.transact(&[operation]) {
+            BatchResponse::Applied(_) => Ok(()),
+            BatchResponse::Refused(refusal) => Err(ScenarioProblem::Refused(refusal)),
+        }
+    }
+
+    fn reply_to_offer(&mut self, response: &OfferReply) -> Result<(), ScenarioProblem> {
+        let mut offers = self.open_offers(response).into_iter();
+        let missing = || ScenarioProblem::NoOffer(response.agent.clone());
+        let (offer, mut body) = (offers.next().ok_or_else(missing)?, response.body.clone());
+        if response.all {
+            body["offers"] = offers.map(|further| further.name.to_string()).collect();
+        }
+        self.reply(&offer, response.verb, body)
+    }
+
+    /// Returns the first open offer that the reply selects, and all that can be accepted with it.
+    fn open_offers(&self, response: &OfferReply) -> Vec<ObjectKey> {
+        let open = |offer: &&Value| {
+            let spec = &offer["spec"];
+            let pool = response.pool.as_ref();
+            spec["agent"] == response.agent
+                && pool.is_none_or(|pool| spec["pool"] == *pool)
+                && ResourceClaim::of_offer(offer).is_some()
+        };
+        let open: Vec<&Value> = self.server.all("offers").filter(open).collect();
+        let like = |offer: &&&Value| {
+            let same = |field: &&str| offer["spec"][*field] == open[0]["spec"][*field];
+            ["framework", "pool", "reservation"].iter().all(same)
+        };
+        open.iter()
+            .filter(like)
+            .map(|offer| key_of(offer))
+            .collect()
+    }
+
+    /// Delivers a heartbeat report: `age_ms` for these agents, and zero for all other Ready agents.
+    fn deliver_heartbeats(&mut self, agents: &[String], age_ms: u64) {
+        let item = |agent: &str, age_ms| HeartbeatAge {
+            agent: agent.to_owned(),
+            age_ms,
+            boot_id: String::new(),
+        };
+        let ready = |agent: &&Value| agent["status"]["phase"] == "Ready";
+        let others = self.server.all("agents").filter(ready);
+        let others = others.filter_map(|agent| agent["metadata"]["name"].as_str());
+        let others = others.filter(|other| !agents.iter().any(|named| named == other));
+        let named = agents.iter().map(|agent| item(agent, age_ms));
+        let items = named.chain(others.map(|agent| item(agent, 0))).collect();
+        let beats = HeartbeatAges {
+            epoch: self.settings.epoch,
+            leading_ms: self.now_ms.saturating_sub(self.led_since_ms),
+            cluster: "1".to_owned(),
+            items,
+        };
+        self.core.handle(Event::Heartbeats(beats), self.now_ms);
+    }
+}

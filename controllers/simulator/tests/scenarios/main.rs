@@ -1,0 +1,37 @@
+//! Scenarios for `simulator` with expected outputs, and tests with random event orders.
+#![expect(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
+
+mod accounting;
+mod changes;
+mod chaos;
+mod defrag;
+mod deletions;
+mod drains;
+mod external;
+mod gangs;
+mod language;
+mod lost;
+mod mesos;
+mod placement;
+mod policies;
+mod ports;
+mod preemption;
+mod quota;
+mod random;
+mod refusals;
+mod reservations;
+mod rules;
+mod stories;
+mod tenants;
+mod why;
+
+/// Runs a scenario and compares its output, ignoring blank lines and indentation.
+#[track_caller]
+fn check(script: &str, expected: &str) {
+    let shown = simulator::run(script).unwrap_or_else(|error| panic!("{error}\n{script}"));
+    let lines = |text: &str| -> Vec<String> {
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        lines.map(str::to_owned).collect()
+    };
+    assert_eq!(lines(&shown), lines(expected), "\n{shown}");
+}

@@ -1,0 +1,125 @@
+//! Writes explanations to the status of pending tasks, within the write budget of one pass.
+
+use manifests::explain::{Cause, Explanation};
+use serde_json::json;
+
+use super::{ExplainContext, Explainer, INITIAL_DELAY_MS, STEPS_MAX};
+use crate::effect::{QueuedWrite, WriteTag};
+use crate::explain::reasons;
+use crate::explain::summary::simple;
+use crate::model::{CachedTask, ObjectKey};
+use crate::ops;
+use crate::queue::QueuePosition;
+
+/// Maximum explanations written per pass, which is 200 per second.
+const WRITES_MAX: usize = 50;
+
+/// Maximum explanation writes in flight. If the server is slower, the rest wait.
+const IN_FLIGHT_MAX: usize = 500;
+
+/// Delay before a written explanation is verified, since the write may have been rejected.
+const CHECK_MS: u64 = 10_000;
+
+impl Explainer {
+    /// Writes the end of the backoff to the status of tasks in retry backoff.
+    pub(super) fn write_backoffs(
+        &mut self,
+        view: ExplainContext<'_>,
+        writes: &mut Vec<QueuedWrite>,
+    ) {
+        // Leave half of the write budget for tasks that wait for capacity.
+        while writes.len() < WRITES_MAX / 2 && self.in_flight.len() < IN_FLIGHT_MAX {
+            let Some(key) = self.in_backoff.pop_first() else {
+                return;
+            };
+            self.steps += 1;
+            let Some(QueuePosition::Parked(at)) = view.queue.position(&key) else {
+                continue;
+            };
+            let text = format!(
+                "in backoff: its next run starts no earlier than {}",
+                ops::time(at)
+            );
+            let why = simple(Cause::Backoff, text, None);
+            let task = view.cache.tasks.get(&key);
+            if let Some(task) = task.filter(|task| task.waiting != Some(why.fingerprint())) {
+                self.send(task, &why, writes);
+                self.schedule_visit(&key, view.now_ms + CHECK_MS);
+            }
+        }
+    }
+
+    /// Writes each class's explanation to its outdated tasks, round-robin across classes.
+    pub(super) fn write_outdated(
+        &mut self,
+        view: ExplainContext<'_>,
+        writes: &mut Vec<QueuedWrite>,
+    ) {
+        let mut idle = 0;
+        for _ in 0..STEPS_MAX {
+            let full = writes.len() >= WRITES_MAX || self.in_flight.len() >= IN_FLIGHT_MAX;
+            if full || idle >= self.classes.outdated_count() {
+                return;
+            }
+            let Some(subject) = self.classes.next_outdated() else {
+                return;
+            };
+            self.steps += 1;
+            // A write would change the task's resourceVersion and make the imminent binding
+            // conflict.
+            if self.suspended.is_none() && reasons::is_next(view.cache, view.queue, &subject) {
+                idle += 1;
+                continue;
+            }
+            idle = 0;
+            let Some((key, said)) = self.classes.pop_outdated(&subject) else {
+                continue;
+            };
+            let task = view.cache.tasks.get(&key);
+            let Some(task) = task.filter(|task| task.waiting != Some(said.mark)) else {
+                continue;
+            };
+            let stays = matches!(
+                view.queue.position(&key),
+                Some(QueuePosition::Queued { .. })
+            );
+            if stays && !self.in_flight.contains(&key) {
+                self.send(task, &said.text, writes);
+                self.schedule_visit(&key, view.now_ms + CHECK_MS);
+            } else {
+                self.schedule_visit(&key, view.now_ms + INITIAL_DELAY_MS);
+            }
+        }
+    }
+
+    fn send(&mut self, task: &CachedTask, why: &Explanation, writes: &mut Vec<QueuedWrite>) {
+        self.in_flight.insert(task.key.clone());
+        writes.push(write(task, why));
+    }
+
+    /// Handles the completion of an explanation write.
+    pub fn settled(&mut self, task: &ObjectKey) {
+        self.in_flight.remove(task);
+    }
+
+    /// Whether an explanation write for the task is in flight, so that its resourceVersion is about
+    /// to change.
+    #[must_use]
+    pub fn is_writing(&self, task: &ObjectKey) -> bool {
+        self.in_flight.contains(task)
+    }
+}
+
+fn write(task: &CachedTask, explanation: &Explanation) -> QueuedWrite {
+    // A merge patch keeps omitted fields, so send empty ones as explicit nulls.
+    let waiting = json!({
+        "summary": explanation.summary,
+        "waitsFor": explanation.waits_for,
+        "refusals": explanation.refusals,
+    });
+    let body = json!({ "metadata": ops::guarded(task), "status": { "waiting": waiting } });
+    QueuedWrite::background(
+        WriteTag::Explain(task.key.clone()),
+        vec![ops::patch_status("tasks", &task.key, body)],
+    )
+}

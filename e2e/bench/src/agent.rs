@@ -1,0 +1,229 @@
+//! Benchmark of task start-up on one agent, with and without an image, compared with `crun` and
+//! `runc` on the same host.
+
+mod runtime;
+mod supervisor;
+
+use std::path::{Path, PathBuf};
+
+use harness::measurement::{Measurement, PerfTarget, milliseconds, number, percentile};
+use harness::{
+    ClusterConfig, TestCluster, TestResult, command, error, host, objects, process, wait,
+};
+use jiff::Timestamp;
+use kube::{Client, ResourceExt};
+use manifests::kinds::Task;
+use manifests::lifecycle::TaskState;
+
+use super::{binding, latency};
+
+/// Parameters of the agent benchmark.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Number of servers.
+    pub replicas: usize,
+    /// Number of tasks that are pending when the agent is uncordoned.
+    pub launches: usize,
+    /// Number of tasks created sequentially to measure latency.
+    pub singles: usize,
+    /// Number of containers to start with each reference runtime.
+    pub containers: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            replicas: 3,
+            launches: 1_000,
+            singles: 200,
+            containers: 200,
+        }
+    }
+}
+
+/// An image built from this host's binaries.
+struct BenchImage {
+    /// The image reference for task specs.
+    name: String,
+    /// The unpacked root file system.
+    root: PathBuf,
+}
+
+/// Measures the reference runtimes while the host is idle, then an agent.
+///
+/// # Errors
+/// Fails if a measured operation fails.
+pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
+    let dir = tempfile::tempdir()?;
+    let image = make_image(dir.path()).await?;
+    let mut measurements = Vec::new();
+    let mut crun = None;
+    for runtime in runtime::ALL
+        .into_iter()
+        .filter(|name| command::is_installed(name))
+    {
+        let rate = runtime::rate(runtime, &image.root, dir.path(), options.containers).await?;
+        crun = crun.or((runtime == runtime::CRUN).then_some(rate));
+        let name = format!("{runtime}: containers per second, four at a time");
+        measurements.push(Measurement::new(name, rate, "/s", PerfTarget::None));
+    }
+    let bar = crun.map_or(PerfTarget::None, |rate| {
+        PerfTarget::AtLeast((2.0 * rate).ceil())
+    });
+    // Ample capacity, so that only the agent limits the rate.
+    let plan = ClusterConfig::new(options.replicas, 1)
+        .resources("cpus=100000;mem=100Ti;disk=100Ti;ports=[31000-32000]");
+    let cluster = TestCluster::start(plan).await?;
+    tokio::time::sleep(super::memory::SETTLE).await;
+    let kib = process::memory_kib(cluster.pid("a1")?, "VmRSS")?;
+    let idle = number(usize::try_from(kib)?) * 1_024.0 / 1_000_000.0;
+    measurements.push(Measurement::new(
+        "idle agent, resident",
+        idle,
+        "MB",
+        PerfTarget::AtMost(12.0),
+    ));
+    let client = cluster.client(&cluster.leader().await?).await?;
+    objects::create_tenant(&client, "bench", 1.0).await?;
+    let own = supervisor::private_mb(&client).await?;
+    measurements.push(Measurement::new(
+        "supervisor, private memory",
+        own,
+        "MB",
+        PerfTarget::AtMost(1.0),
+    ));
+    let plain = TaskWorkload {
+        name: "command",
+        image: None,
+        running_ms: 15.0,
+    };
+    let packed = TaskWorkload {
+        name: "image",
+        image: Some(image.name),
+        running_ms: 40.0,
+    };
+    for kind in [plain, packed] {
+        measurements.extend(kind.measure(&client, options, bar).await?);
+    }
+    cluster.finish();
+    Ok(measurements)
+}
+
+async fn make_image(dir: &Path) -> TestResult<BenchImage> {
+    let script = host::repository().join("e2e/image.sh");
+    let (layout, root) = (dir.join("layout"), dir.join("root"));
+    let (layout, unpacked) = (layout.display().to_string(), root.display().to_string());
+    let made = command::run(&script, &[&layout, &unpacked], &[], dir, "").await?;
+    made.ok()?;
+    let name = format!("oci:{layout}:latest");
+    Ok(BenchImage { name, root })
+}
+
+/// A kind of task to measure, with or without an image.
+struct TaskWorkload {
+    name: &'static str,
+    image: Option<String>,
+    /// Target for the median latency from create to Running.
+    running_ms: f64,
+}
+
+impl TaskWorkload {
+    fn task(&self, what: &str, number: usize, words: &[&str]) -> Task {
+        let name = format!("{}-{what}-{number:05}", self.name);
+        let mut task = objects::task(&name, "bench", "", "1");
+        task.spec.command = words.iter().map(|word| (*word).to_owned()).collect();
+        task.spec.image.clone_from(&self.image);
+        // A node that starts many containers from one image has the image cached.
+        task.spec.image_pull_policy = self.image.as_ref().map(|_| "IfNotPresent".to_owned());
+        task
+    }
+
+    async fn measure(
+        &self,
+        client: &Client,
+        options: &Options,
+        bar: PerfTarget,
+    ) -> TestResult<Vec<Measurement>> {
+        let name = self.name;
+        // Warm-up: the first task unpacks the image.
+        objects::create(client, &self.task("first", 0, &["/bin/true"])).await?;
+        self.all_finished(client, "first", 1).await?;
+        let single = |number| self.task("single", number, &["/bin/sleep", "1"]);
+        let samples = latency::sample(client, (0..options.singles).map(single)).await?;
+        let ms = |percent| milliseconds(percentile(&samples, percent));
+        let rate = self.launches(client, options.launches).await?;
+        let median = PerfTarget::AtMost(self.running_ms);
+        Ok(vec![
+            Measurement::new(
+                format!("{name}: create to Running, p50"),
+                ms(50),
+                "ms",
+                median,
+            ),
+            Measurement::new(
+                format!("{name}: create to Running, p99"),
+                ms(99),
+                "ms",
+                PerfTarget::None,
+            ),
+            Measurement::new(format!("{name}: tasks run per second"), rate, "/s", bar),
+        ])
+    }
+
+    /// Returns how many tasks per second are bound, started, finished and reported after the agent
+    /// is uncordoned.
+    async fn launches(&self, client: &Client, count: usize) -> TestResult<f64> {
+        binding::cordon(client, true).await?;
+        for first in (0..count).step_by(binding::BATCH) {
+            let numbers = first..count.min(first + binding::BATCH);
+            let tasks = numbers.map(|number| self.task("many", number, &["/bin/true"]));
+            binding::create(client, tasks).await?;
+        }
+        let opened = Timestamp::now();
+        binding::cordon(client, false).await?;
+        let last = self.all_finished(client, "many", count).await?;
+        // The 1 ms floor guards against a clock step.
+        Ok(number(count) / last.duration_since(opened).as_secs_f64().max(0.001))
+    }
+
+    /// Waits until the tasks have finished and returns the latest finish time.
+    async fn all_finished(
+        &self,
+        client: &Client,
+        what: &str,
+        count: usize,
+    ) -> TestResult<Timestamp> {
+        let prefix = format!("{}-{what}-", self.name);
+        let waited = format!("{count} tasks {prefix}* to finish");
+        let ends = wait::until(&waited, binding::DONE_MAX, async || {
+            let mut tasks = objects::list_tasks(client).await?;
+            tasks.retain(|task| task.name_any().starts_with(&prefix));
+            let is_over = |task: &&Task| objects::state(task).is_terminal();
+            let over = tasks.iter().filter(is_over).count();
+            error::ensure(over == count, || {
+                let behind = tasks.iter().find(|task| !is_over(task));
+                let status = behind.and_then(|task| task.status.as_ref());
+                let message = status.and_then(|status| status.message.clone());
+                format!("{over} have ended; {}", message.unwrap_or_default())
+            })?;
+            Ok(tasks)
+        });
+        let tasks = ends.await?;
+        if let Some(failed) = tasks
+            .iter()
+            .find(|task| objects::state(task) != TaskState::Finished)
+        {
+            let name = failed.name_any();
+            return Err(harness::TestError::new(format!(
+                "{name}: {:?}",
+                failed.status
+            )));
+        }
+        let ends = tasks.iter().filter_map(|task| {
+            let finished = task.status.as_ref()?.finished_at.as_ref()?;
+            Some(finished.0)
+        });
+        ends.max()
+            .ok_or_else(|| harness::TestError::new("no task has status.finishedAt"))
+    }
+}

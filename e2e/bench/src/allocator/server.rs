@@ -1,0 +1,400 @@
+//! A cheap fake API server: it applies the controllers' writes and emits watch events. It checks
+//! resourceVersions and states as the real server does, and validates nothing else.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::iter::once_with;
+
+use controllers::effect::{BatchResponse, WriteRejection};
+use controllers::event::Event;
+use controllers::model::{AGENT_FINALIZER, ObjectKey};
+use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
+use harness::{TestError, TestResult, error};
+use kube::ResourceExt;
+use manifests::bundle::{TransactionOperation, TransactionVerb};
+use manifests::kinds::{Agent, Offer, OfferPhase, Task};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::audit::{AllocationAudit, exact};
+
+/// An object as JSON text, which takes a tenth of the memory of a `Value` tree.
+type JsonBytes = Box<[u8]>;
+
+/// The creationTimestamp of every object.
+pub(super) const CREATED: &str = "2027-01-15T08:00:00Z";
+
+/// Memory overhead per object: the map entry, the name and allocator padding.
+const ENTRY_BYTES: usize = 144;
+
+/// The stored objects and the undelivered watch events.
+#[derive(Debug, Default)]
+pub(super) struct FakeApiServer {
+    objects: BTreeMap<&'static str, BTreeMap<ObjectKey, JsonBytes>>,
+    revision: u64,
+    pending_events: VecDeque<PendingWatchEvent>,
+    /// Undo log of the current transaction.
+    replaced: Vec<(&'static str, ObjectKey, Option<JsonBytes>)>,
+    /// Tasks that the controllers tried to bind a second time.
+    bound_twice: Vec<ObjectKey>,
+}
+
+/// An undelivered change to an object.
+#[derive(Debug)]
+struct PendingWatchEvent {
+    resource: &'static str,
+    key: ObjectKey,
+    /// The object's last content, if it was deleted.
+    gone: Option<JsonBytes>,
+}
+
+impl FakeApiServer {
+    /// Writes a whole object on behalf of an external client.
+    pub(super) fn write(&mut self, resource: &str, object: Value) -> TestResult<()> {
+        let followed = watched_resource(resource);
+        let followed = followed
+            .ok_or_else(|| TestError::new(format!("the controllers do not watch {resource}")))?;
+        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+        let key = ObjectKey::new(text("namespace"), text("name"));
+        let stored = self.store(followed, &key, object);
+        self.replaced.clear();
+        stored
+            .map(drop)
+            .map_err(|refusal| TestError::new(refusal.message))
+    }
+
+    /// Applies a transaction on behalf of an external client.
+    pub(super) fn commit(&mut self, operations: &[TransactionOperation]) -> TestResult<()> {
+        match self.transact(operations) {
+            BatchResponse::Applied(_) => Ok(()),
+            BatchResponse::Refused(refusal) => Err(TestError::new(refusal.message)),
+        }
+    }
+
+    /// Returns the keys of all objects of a resource.
+    pub(super) fn keys(&self, resource: &str) -> impl Iterator<Item = &ObjectKey> {
+        self.objects
+            .get(resource)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
+    }
+
+    /// Returns the approximate memory use of all objects.
+    pub(super) fn bytes(&self) -> usize {
+        let texts = self.objects.values().flat_map(BTreeMap::values);
+        texts.map(|text| text.len() + ENTRY_BYTES).sum()
+    }
+
+    /// Returns the initial list of a resource, as a new leader receives it.
+    pub(super) fn list(&self, resource: &'static str) -> impl Iterator<Item = TestResult<Event>> {
+        let texts = self.objects.get(resource).into_iter();
+        let items = texts.flat_map(BTreeMap::values).map(move |text| {
+            let object: Value = serde_json::from_slice(text)?;
+            event(resource, ListWatchEvent::Item(Box::new(&object)))
+        });
+        let revision = self.revision;
+        once_with(move || event(resource, ListWatchEvent::Reset))
+            .chain(items)
+            .chain(once_with(move || {
+                event(resource, ListWatchEvent::Synced(revision))
+            }))
+    }
+
+    /// Discards pending watch events, which the initial lists already reflect.
+    pub(super) fn discard_events(&mut self) {
+        self.pending_events = VecDeque::new();
+    }
+
+    /// Returns the next watch event.
+    pub(super) fn next_event(&mut self) -> TestResult<Option<Event>> {
+        while let Some(PendingWatchEvent {
+            resource,
+            key,
+            gone,
+        }) = self.pending_events.pop_front()
+        {
+            let present = self
+                .objects
+                .get(resource)
+                .and_then(|objects| objects.get(&key));
+            let Some(text) = gone.as_ref().or(present) else {
+                // The object has since been deleted; a later event reports that.
+                continue;
+            };
+            let object: Value = serde_json::from_slice(text)?;
+            let seen = match gone {
+                Some(_) => ListWatchEvent::Gone(Box::new(&object)),
+                None => ListWatchEvent::Item(Box::new(&object)),
+            };
+            return event(resource, seen).map(Some);
+        }
+        Ok(None)
+    }
+
+    /// Applies all operations, or none of them.
+    pub(super) fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
+        let (revision, events) = (self.revision, self.pending_events.len());
+        let mut results = Vec::with_capacity(operations.len());
+        for (at, operation) in operations.iter().enumerate() {
+            match self.run(operation) {
+                Ok(result) => results.push(result),
+                Err(refusal) => {
+                    for (resource, key, text) in
+                        std::mem::take(&mut self.replaced).into_iter().rev()
+                    {
+                        self.set(resource, &key, text);
+                    }
+                    self.pending_events.truncate(events);
+                    self.revision = revision;
+                    let at = Some(at);
+                    return BatchResponse::Refused(WriteRejection { at, ..refusal });
+                }
+            }
+        }
+        self.replaced.clear();
+        BatchResponse::Applied(results)
+    }
+
+    fn run(&mut self, operation: &TransactionOperation) -> Result<Value, WriteRejection> {
+        let (target, body) = (&operation.target, &operation.body);
+        // The controllers do not watch some resources, such as Events.
+        let Some(resource) = watched_resource(&target.resource) else {
+            return Ok(body.clone());
+        };
+        let namespace = target.namespace.as_deref().unwrap_or_default();
+        let key = ObjectKey::new(namespace, &target.name);
+        match (operation.verb, operation.subresource.as_deref()) {
+            (TransactionVerb::Create, None) => {
+                if self.read(resource, &key).is_ok() {
+                    return Err(refusal(409, format!("{resource} {key} exists")));
+                }
+                let mut object = body.clone();
+                object["status"] = Value::Null;
+                self.store(resource, &key, object)
+            }
+            (TransactionVerb::Create, Some("binding")) => self.bind(&key, body),
+            (TransactionVerb::Create, Some("accept")) => self.accept(&key, body),
+            (TransactionVerb::Create, Some("decline")) => {
+                let mut offer = self.read(resource, &key)?;
+                let refuse_s = body["refuseSeconds"].clone();
+                offer["status"] = json!({ "phase": "Declined", "refuseSeconds": refuse_s });
+                self.store(resource, &key, offer)
+            }
+            (TransactionVerb::Patch, _) => {
+                let mut object = self.read(resource, &key)?;
+                expect(&object, &body["metadata"])?;
+                merge(&mut object, body);
+                self.store(resource, &key, object)
+            }
+            (TransactionVerb::Delete, _) => {
+                let object = self.read(resource, &key)?;
+                expect(&object, &body["preconditions"])?;
+                self.remove(resource, &key);
+                Ok(object)
+            }
+            (TransactionVerb::Create | TransactionVerb::Update | TransactionVerb::Apply, _) => {
+                let text = format!("the fake server does not support this operation on {resource}");
+                Err(refusal(405, text))
+            }
+        }
+    }
+
+    /// Applies a binding to a task.
+    fn bind(&mut self, key: &ObjectKey, body: &Value) -> Result<Value, WriteRejection> {
+        let mut task = self.read("tasks", key)?;
+        if task["spec"]["agent"].is_string() {
+            self.bound_twice.push(key.clone());
+            return Err(refusal(409, format!("task {key} is bound")));
+        }
+        expect(&task, body)?;
+        for field in ["agent", "pool", "reservation"] {
+            if body[field].is_string() {
+                task["spec"][field] = body[field].clone();
+            }
+        }
+        let attempt = task["status"]["attempt"].as_u64().unwrap_or(0);
+        task["metadata"]["finalizers"] = json!([AGENT_FINALIZER]);
+        task["status"] = json!({ "state": "Staging", "attempt": attempt });
+        self.store("tasks", key, task)
+    }
+
+    /// Binds the tasks that the body names to the offer's agent.
+    fn accept(&mut self, key: &ObjectKey, body: &Value) -> Result<Value, WriteRejection> {
+        let mut offer = self.read("offers", key)?;
+        let mut launched = Vec::new();
+        for wanted in body["tasks"].as_array().into_iter().flatten() {
+            let name = wanted["name"].as_str().unwrap_or_default();
+            let binding = json!({
+                "agent": offer["spec"]["agent"],
+                "reservation": offer["spec"]["reservation"],
+                "resourceVersion": wanted["resourceVersion"],
+            });
+            let task = self.bind(&key.sibling(name), &binding)?;
+            let uid = &task["metadata"]["uid"];
+            let attempt = &task["status"]["attempt"];
+            launched.push(json!({ "name": name, "uid": uid, "attempt": attempt }));
+        }
+        offer["status"] = json!({
+            "phase": "Accepted", "launched": launched, "refuseSeconds": body["refuseSeconds"],
+        });
+        self.store("offers", key, offer)
+    }
+
+    fn read(&self, resource: &str, key: &ObjectKey) -> Result<Value, WriteRejection> {
+        let text = self
+            .objects
+            .get(resource)
+            .and_then(|objects| objects.get(key));
+        let text = text.ok_or_else(|| refusal(404, format!("{resource} {key} not found")))?;
+        serde_json::from_slice(text).map_err(|error| refusal(500, error.to_string()))
+    }
+
+    /// Stores the object with the next resourceVersion and returns the stored object.
+    fn store(
+        &mut self,
+        resource: &'static str,
+        key: &ObjectKey,
+        mut object: Value,
+    ) -> Result<Value, WriteRejection> {
+        self.revision += 1;
+        let metadata = &mut object["metadata"];
+        // Names are never reused here, so the name can serve as the UID.
+        metadata["uid"] = format!("{resource}-{}", key.name).into();
+        metadata["creationTimestamp"] = CREATED.into();
+        metadata["resourceVersion"] = self.revision.to_string().into();
+        let text = serde_json::to_vec(&object).map_err(|error| refusal(500, error.to_string()))?;
+        let before = self.set(resource, key, Some(text.into_boxed_slice()));
+        self.replaced.push((resource, key.clone(), before));
+        self.announce(resource, key, None);
+        Ok(object)
+    }
+
+    fn remove(&mut self, resource: &'static str, key: &ObjectKey) {
+        let before = self.set(resource, key, None);
+        self.replaced.push((resource, key.clone(), before.clone()));
+        self.announce(resource, key, before);
+    }
+
+    fn announce(&mut self, resource: &'static str, key: &ObjectKey, gone: Option<JsonBytes>) {
+        let key = key.clone();
+        self.pending_events.push_back(PendingWatchEvent {
+            resource,
+            key,
+            gone,
+        });
+    }
+
+    fn set(
+        &mut self,
+        resource: &'static str,
+        key: &ObjectKey,
+        text: Option<JsonBytes>,
+    ) -> Option<JsonBytes> {
+        let objects = self.objects.entry(resource).or_default();
+        match text {
+            Some(text) => objects.insert(key.clone(), text),
+            None => objects.remove(key),
+        }
+    }
+
+    fn all<K: DeserializeOwned>(&self, resource: &str) -> impl Iterator<Item = TestResult<K>> {
+        let objects = self.objects.get(resource).into_iter();
+        let texts = objects.flat_map(BTreeMap::values);
+        texts.map(|text| serde_json::from_slice(text).map_err(TestError::from))
+    }
+
+    /// Returns the number of unbound tasks.
+    pub(super) fn waiting(&self) -> TestResult<usize> {
+        let mut waiting = 0;
+        for task in self.all::<Task>("tasks") {
+            waiting += usize::from(task?.spec.agent.is_none());
+        }
+        Ok(waiting)
+    }
+
+    /// Audits the allocated resources of every agent.
+    ///
+    /// # Errors
+    /// Fails if an agent is overcommitted or the controllers tried to bind a task twice.
+    pub(super) fn audit(&self) -> TestResult<()> {
+        let mut audit = AllocationAudit::default();
+        for agent in self.all::<Agent>("agents") {
+            let agent = agent?;
+            let all = agent.status.as_ref().map(|status| &status.allocatable);
+            let all = all.map(exact).transpose()?.unwrap_or_default();
+            audit.add_agent(&agent.name_any(), all);
+        }
+        for task in self.all::<Task>("tasks") {
+            let task = task?;
+            if let Some(agent) = &task.spec.agent {
+                audit.allocate(agent, &exact(&task.spec.resources)?, &task.name_any());
+            }
+        }
+        for offer in self.all::<Offer>("offers") {
+            let offer = offer?;
+            let phase = offer.status.as_ref().map(|status| status.phase);
+            if phase.unwrap_or_default() == OfferPhase::Open {
+                let amount = exact(&offer.spec.resources)?;
+                audit.allocate(&offer.spec.agent, &amount, &offer.name_any());
+            }
+        }
+        error::ensure(self.bound_twice.is_empty(), || {
+            let first = self.bound_twice.first().map(ToString::to_string);
+            let (count, first) = (self.bound_twice.len(), first.unwrap_or_default());
+            format!("the controllers tried to bind {count} tasks twice, starting with {first}")
+        })?;
+        audit.finish()
+    }
+}
+
+/// Returns the resource's static plural name if the controllers watch it.
+fn watched_resource(resource: &str) -> Option<&'static str> {
+    let mut sorts = RESOURCE_TYPES.iter();
+    let sort = sorts.find(|sort| sort.plural == resource)?;
+    Some(sort.plural.as_str())
+}
+
+fn event(resource: &str, seen: ListWatchEvent<&Value>) -> TestResult<Event> {
+    let watched = WatchedEvent::read(resource, seen);
+    let watched = watched
+        .ok_or_else(|| TestError::new(format!("the controllers do not watch {resource}")))?;
+    Ok(Event::Watched(watched?))
+}
+
+fn refusal(code: u16, message: String) -> WriteRejection {
+    WriteRejection {
+        code,
+        message,
+        at: None,
+    }
+}
+
+/// Checks the UID and resourceVersion preconditions.
+fn expect(object: &Value, wanted: &Value) -> Result<(), WriteRejection> {
+    for field in ["uid", "resourceVersion"] {
+        if !wanted[field].is_null() && wanted[field] != object["metadata"][field] {
+            return Err(refusal(
+                409,
+                format!("precondition failed: {field} does not match"),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// A merge patch (RFC 7396).
+fn merge(into: &mut Value, patch: &Value) {
+    let Value::Object(changes) = patch else {
+        *into = patch.clone();
+        return;
+    };
+    if !into.is_object() {
+        *into = json!({});
+    }
+    for (name, change) in changes {
+        if !change.is_null() {
+            merge(&mut into[name.as_str()], change);
+        } else if let Some(fields) = into.as_object_mut() {
+            fields.remove(name);
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! API server benchmark with one and three replicas, driven over HTTPS by a lightweight HTTP/2
+//! client. Results are compared with recorded kube-apiserver results from a similar host, with a
+//! live kube-apiserver if one is available, and with the hardware limits.
+//!
+//! Client and servers share the host. Each client waits for a response before it sends the next
+//! request. Requests are cheap to encode, and responses are discarded once their status is known.
+
+mod agents;
+mod fan_out;
+mod http2_client;
+mod kube;
+mod limits;
+mod load;
+mod objects;
+mod table;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use apiserver::pki::CertSubject;
+use harness::{ClusterConfig, TestCluster, TestError, TestResult, host};
+use http::{Method, StatusCode};
+
+pub use kube::KubeBinaries;
+pub use table::{ApiBenchRow, rows};
+
+use http2_client::{BenchDialer, BenchRequest, JSON};
+use kube::KubeApiServer;
+
+/// Benchmark results, keyed by row name.
+pub type ApiResults = BTreeMap<&'static str, f64>;
+
+/// Progress callback, since a full benchmark takes minutes.
+pub type BenchProgress<'a> = &'a mut dyn FnMut(&str);
+
+/// The replica counts to compare, one table column each.
+pub const SIZES: [usize; 2] = [1, 3];
+
+/// A part of the benchmark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub enum ApiBenchPart {
+    /// Raw disk writes and raw TLS, without a Stoa server.
+    Limits,
+    /// Create, get, update and list, with memory use before and after.
+    Objects,
+    /// Watch fan-out: one change delivered to many watchers.
+    Fan,
+    /// Agents that watch their own tasks while statuses change.
+    Agents,
+}
+
+/// Which replicas the client connects to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum TargetReplicas {
+    /// The leader.
+    Leader,
+    /// A follower, if there is one.
+    Follower,
+    /// All replicas, round robin by connection.
+    All,
+}
+
+/// Parameters of the API benchmark.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Parts to run.
+    pub parts: Vec<ApiBenchPart>,
+    /// Which replicas receive the requests.
+    pub endpoints: TargetReplicas,
+    /// Data directory. Raw writes are measured on the same disk.
+    pub root: PathBuf,
+    /// Number of objects to create: an eleventh by one client, the rest by 64 and 256 clients.
+    pub objects: usize,
+    /// Number of requests in each get and update measurement.
+    pub requests: usize,
+    /// Number of full lists. The median is reported.
+    pub lists: usize,
+    /// Numbers of watchers and events for each fan-out measurement.
+    pub fans: [(usize, usize); 2],
+    /// Number of agents, each watching its own tasks.
+    pub agents: usize,
+    /// Numbers of connections that those watches share, one run each. Real agents use one
+    /// connection each.
+    pub agent_connections: Vec<usize>,
+    /// Status updates per second.
+    pub updates_per_s: usize,
+    /// Duration of the status updates, in seconds.
+    pub agents_s: usize,
+    /// Number of raw writes, and MiB sent over raw TLS.
+    pub limit_rounds: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            parts: vec![
+                ApiBenchPart::Limits,
+                ApiBenchPart::Objects,
+                ApiBenchPart::Fan,
+            ],
+            endpoints: TargetReplicas::Leader,
+            root: std::env::temp_dir(),
+            objects: 22_000,
+            requests: 30_000,
+            lists: 7,
+            fans: [(100, 1_000), (1_000, 300)],
+            agents: 10_000,
+            agent_connections: vec![10_000, 32],
+            updates_per_s: 2_000,
+            agents_s: 10,
+            limit_rounds: 2_000,
+        }
+    }
+}
+
+impl Options {
+    fn has(&self, part: ApiBenchPart) -> bool {
+        self.parts.contains(&part)
+    }
+}
+
+/// Measures the hardware limits of this host, without a Stoa server.
+///
+/// # Errors
+/// Fails on a disk or network error.
+pub async fn limits(options: &Options) -> TestResult<ApiResults> {
+    if options.has(ApiBenchPart::Limits) {
+        limits::measure(options).await
+    } else {
+        Ok(ApiResults::new())
+    }
+}
+
+/// Runs all other parts on clusters with this many replicas.
+///
+/// # Errors
+/// Fails if a measured operation fails.
+pub async fn measure(
+    options: &Options,
+    replicas: usize,
+    progress: BenchProgress<'_>,
+) -> TestResult<ApiResults> {
+    let mut measurements = ApiResults::new();
+    if options.has(ApiBenchPart::Objects) || options.has(ApiBenchPart::Fan) {
+        let (cluster, bench) = ApiUnderTest::of_cluster(options, replicas).await?;
+        if options.has(ApiBenchPart::Objects) {
+            measurements.extend(objects::measure(&bench, options, progress).await?);
+        }
+        if options.has(ApiBenchPart::Fan) {
+            fan_out::measure(&bench, options, &mut measurements, progress).await?;
+        }
+        cluster.finish();
+    }
+    if options.has(ApiBenchPart::Agents) {
+        for &connections in &options.agent_connections {
+            // Use a new cluster each time: reuse of freed memory would hide the growth.
+            let (cluster, bench) = ApiUnderTest::of_cluster(options, replicas).await?;
+            let endpoints = all_endpoints(&cluster);
+            let measured =
+                agents::measure(&bench, &endpoints, options, connections, progress).await?;
+            cluster.finish();
+            measurements.extend(measured);
+        }
+    }
+    Ok(measurements)
+}
+
+/// Runs the applicable parts against kube-apiserver with this many etcd members.
+///
+/// # Errors
+/// Fails if a measured operation fails.
+pub async fn measure_kube(
+    programs: &KubeBinaries,
+    options: &Options,
+    members: usize,
+    progress: BenchProgress<'_>,
+) -> TestResult<ApiResults> {
+    if !options.has(ApiBenchPart::Objects) && !options.has(ApiBenchPart::Fan) {
+        return Ok(ApiResults::new());
+    }
+    host::raise_open_file_limit();
+    let (mut kube, admin) = KubeApiServer::start(programs, members, &options.root).await?;
+    let bench = ApiUnderTest {
+        dialer: admin.clone(),
+        admin,
+        endpoints: vec![kube.address().to_owned()],
+        pids: kube.pids(),
+        memory_scope: MemoryScope::Sum,
+    };
+    let mut measurements = ApiResults::new();
+    if options.has(ApiBenchPart::Objects) {
+        measurements.extend(objects::measure(&bench, options, progress).await?);
+    }
+    if options.has(ApiBenchPart::Fan) {
+        let fanned = fan_out::measure(&bench, options, &mut measurements, progress).await;
+        kube.ensure_alive()?;
+        if let Err(fault) = fanned {
+            // kube-apiserver drops slow watchers, which can happen when client and server share
+            // this host.
+            progress(&format!(
+                "  skipping the remaining fan-out runs of kube-apiserver: {fault}"
+            ));
+        }
+    }
+    kube.stop().await?;
+    Ok(measurements)
+}
+
+/// Returns the median of each result over several runs.
+#[must_use]
+pub fn medians(runs: &[ApiResults]) -> ApiResults {
+    let mut samples: BTreeMap<&'static str, Vec<f64>> = BTreeMap::new();
+    for (name, value) in runs.iter().flatten() {
+        samples.entry(name).or_default().push(*value);
+    }
+    let median = |(name, values)| (name, super::store::median(values));
+    samples.into_iter().map(median).collect()
+}
+
+/// Connection details and PIDs of the API servers under test.
+struct ApiUnderTest {
+    dialer: BenchDialer,
+    admin: BenchDialer,
+    /// `host:port` of the servers that receive requests.
+    endpoints: Vec<String>,
+    pids: Vec<u32>,
+    memory_scope: MemoryScope,
+}
+
+/// Which processes count towards memory use.
+#[derive(Clone, Copy)]
+enum MemoryScope {
+    /// The largest process, if each process is a complete replica.
+    Largest,
+    /// The sum, if the processes only work together (kube-apiserver and etcd).
+    Sum,
+}
+
+impl ApiUnderTest {
+    async fn of_cluster(options: &Options, replicas: usize) -> TestResult<(TestCluster, Self)> {
+        host::raise_open_file_limit();
+        let cluster = TestCluster::start(ClusterConfig::new(replicas, 0)).await?;
+        if replicas > 1 {
+            cluster.all_voters_ready().await?;
+        }
+        let names = cluster.server_names();
+        let targets = match options.endpoints {
+            TargetReplicas::All => names.clone(),
+            TargetReplicas::Leader => vec![cluster.leader().await?],
+            TargetReplicas::Follower => {
+                let leader = cluster.leader().await?;
+                let other = names.iter().find(|name| **name != leader);
+                vec![other.cloned().unwrap_or(leader)]
+            }
+        };
+        let pids = names.iter().map(|name| cluster.pid(name));
+        let bench = Self {
+            // Use a server certificate: only servers may bind a task to an agent directly.
+            dialer: BenchDialer::new(&cluster.pki_dir(), &CertSubject::Server("bench".to_owned()))?,
+            admin: BenchDialer::new(&cluster.pki_dir(), &CertSubject::Admin)?,
+            endpoints: targets
+                .iter()
+                .map(|name| cluster.api_address(name))
+                .collect(),
+            pids: pids.collect::<TestResult<_>>()?,
+            memory_scope: MemoryScope::Largest,
+        };
+        Ok((cluster, bench))
+    }
+
+    async fn create_namespace(&self, name: &str) -> TestResult<()> {
+        let endpoint = self
+            .endpoints
+            .first()
+            .ok_or_else(|| TestError::new("no server to send requests to"))?;
+        let body = format!("{{\"metadata\":{{\"name\":\"{name}\"}}}}");
+        let path = "/api/v1/namespaces".to_owned();
+        let create = BenchRequest::new(Method::POST, path, JSON, body.into());
+        let lane = self.admin.dial(endpoint).await?;
+        lane.call(create, StatusCode::CREATED).await?;
+        Ok(())
+    }
+
+    /// Returns a server's resident memory in MB.
+    fn resident_mb(&self) -> TestResult<f64> {
+        let each = self.pids.iter().map(|pid| resident_kib(*pid));
+        let each: Vec<_> = each.collect::<TestResult<_>>()?;
+        let kib: usize = match self.memory_scope {
+            MemoryScope::Largest => each.into_iter().max().unwrap_or(0),
+            MemoryScope::Sum => each.into_iter().sum(),
+        };
+        Ok(harness::measurement::number(kib) * 1_024.0 / 1_000_000.0)
+    }
+}
+
+/// Returns the addresses of all replicas, since agents spread their connections over them.
+fn all_endpoints(cluster: &TestCluster) -> Vec<String> {
+    let names = cluster.server_names();
+    names.iter().map(|name| cluster.api_address(name)).collect()
+}
+
+fn resident_kib(pid: u32) -> TestResult<usize> {
+    Ok(usize::try_from(harness::process::memory_kib(
+        pid, "VmRSS",
+    )?)?)
+}

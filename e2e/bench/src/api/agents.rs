@@ -1,0 +1,353 @@
+//! Measures watch delivery to many agents, each watching its own tasks by field selector while
+//! statuses change.
+//!
+//! No agent process runs. Each agent is only a connection and a watch, with a realistic client
+//! certificate and pings. Its one task is in a state that the controllers ignore, so only this
+//! benchmark updates it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use harness::measurement::{milliseconds, number, percentile};
+use harness::{TestError, TestResult, error, wait};
+use http::{Method, StatusCode};
+use tokio::task::JoinSet;
+
+use super::http2_client::{BenchConnection, BenchRequest, JSON, MERGE_PATCH, WatchLineCounter};
+use super::load::{self, RequestFactory};
+use super::{ApiResults, ApiUnderTest, BenchProgress, Options, resident_kib, table};
+use crate::usage;
+
+const NAMESPACE: &str = "default";
+
+/// Interval at which agents ping an idle server.
+const PING: Duration = Duration::from_secs(5);
+
+/// Concurrent TLS handshakes.
+const DIALING: usize = 64;
+
+/// Connections used for status updates, and concurrent writes during task creation.
+const WRITERS: usize = 8;
+const CREATORS: usize = 64;
+
+/// Time for the servers to release the memory used by handshakes.
+const SETTLE: Duration = Duration::from_secs(10);
+
+/// Interval between batches of updates. The batch size follows from the rate.
+const TICK: Duration = Duration::from_millis(5);
+
+/// Timeout for a change to be delivered.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Row names for one connection mode (dedicated or shared).
+struct AgentRowNames {
+    rate: &'static str,
+    p50: &'static str,
+    p99: &'static str,
+    memory: &'static str,
+}
+
+const DEDICATED: AgentRowNames = AgentRowNames {
+    rate: table::AGENTS_RATE,
+    p50: table::AGENTS_P50,
+    p99: table::AGENTS_P99,
+    memory: table::AGENTS_MEMORY,
+};
+
+const SHARED: AgentRowNames = AgentRowNames {
+    rate: table::SHARED_RATE,
+    p50: table::SHARED_P50,
+    p99: table::SHARED_P99,
+    memory: table::SHARED_MEMORY,
+};
+
+/// Tracks the delivery latency of each agent's last update.
+struct DeliveryTracker {
+    start: Instant,
+    /// Time of each agent's last update, in microseconds since `start`. Reset to 0 on delivery.
+    sent: Vec<AtomicU64>,
+    delivered: Vec<AtomicU64>,
+}
+
+pub(super) async fn measure(
+    bench: &ApiUnderTest,
+    endpoints: &[String],
+    options: &Options,
+    connections: usize,
+    progress: BenchProgress<'_>,
+) -> TestResult<ApiResults> {
+    let agents = options.agents;
+    let names = if connections < agents {
+        SHARED
+    } else {
+        DEDICATED
+    };
+    tokio::time::sleep(SETTLE).await;
+    let before = total_kib(&bench.pids)?;
+    let start = Instant::now();
+    let conns = dial(bench, endpoints, connections.min(agents)).await?;
+    let tracker = Arc::new(DeliveryTracker {
+        start,
+        sent: (0..agents).map(|_| AtomicU64::new(0)).collect(),
+        delivered: (0..agents).map(|_| AtomicU64::new(0)).collect(),
+    });
+    let mut watches = watch(&conns, &tracker).await?;
+    progress(&format!(
+        "  {agents} watches over {} connections after {:?}",
+        conns.len(),
+        start.elapsed()
+    ));
+    tokio::time::sleep(SETTLE).await;
+    let grown = total_kib(&bench.pids)?.saturating_sub(before);
+    let mut measurements = ApiResults::new();
+    measurements.insert(names.memory, number(grown) * 1.024 / number(agents.max(1)));
+    let writers = bench.dialer.dial_all(&bench.endpoints, WRITERS).await?;
+    load::drive(
+        &writers,
+        CREATORS,
+        0..agents,
+        StatusCode::CREATED,
+        &created(),
+    )
+    .await?;
+    all_delivered(&tracker, &mut watches).await?;
+    load::drive(
+        &writers,
+        CREATORS,
+        0..agents,
+        StatusCode::OK,
+        &set_unknown(),
+    )
+    .await?;
+    all_delivered(&tracker, &mut watches).await?;
+    let before = usage::times(&bench.pids)?;
+    let (samples, rate) = update(&writers, &tracker, options, &mut watches).await?;
+    let used = usage::since(&before, &bench.pids)?.each(samples.len());
+    measurements.insert(names.rate, rate);
+    measurements.insert(names.p50, milliseconds(percentile(&samples, 50)));
+    measurements.insert(names.p99, milliseconds(percentile(&samples, 99)));
+    progress(&format!("  {measurements:?}; {used}"));
+    Ok(measurements)
+}
+
+fn total_kib(pids: &[u32]) -> TestResult<usize> {
+    pids.iter().map(|pid| resident_kib(*pid)).sum()
+}
+
+async fn dial(
+    bench: &ApiUnderTest,
+    endpoints: &[String],
+    count: usize,
+) -> TestResult<Vec<BenchConnection>> {
+    let dialer = bench.dialer.clone().pinging(PING);
+    let addresses: Vec<String> = endpoints.iter().cycle().take(count).cloned().collect();
+    let dialing = futures::stream::iter(addresses).map(|address| {
+        let dialer = dialer.clone();
+        async move { dialer.dial(&address).await }
+    });
+    let dialed: Vec<TestResult<BenchConnection>> =
+        dialing.buffer_unordered(DIALING).collect().await;
+    dialed.into_iter().collect()
+}
+
+/// Starts every agent's watch. The tasks run until the connections close.
+async fn watch(
+    connections: &[BenchConnection],
+    tracker: &Arc<DeliveryTracker>,
+) -> TestResult<JoinSet<TestResult<()>>> {
+    let all = connections
+        .iter()
+        .cycle()
+        .take(tracker.sent.len())
+        .enumerate();
+    let opening = futures::stream::iter(all).map(|(agent, connection)| async move {
+        let path = format!(
+            "/apis/stoa.dev/v1/tasks?watch=1&allowWatchBookmarks=true&fieldSelector=spec.agent%3D{}",
+            name(agent)
+        );
+        Ok::<_, TestError>((agent, WatchLineCounter::open(connection, path).await?))
+    });
+    let mut opening = opening.buffer_unordered(DIALING);
+    let mut watches = JoinSet::new();
+    while let Some(opened) = opening.next().await {
+        let (agent, lines) = opened?;
+        watches.spawn(follow(agent, lines, Arc::clone(tracker)));
+    }
+    Ok(watches)
+}
+
+async fn follow(
+    agent: usize,
+    mut lines: WatchLineCounter,
+    tracker: Arc<DeliveryTracker>,
+) -> TestResult<()> {
+    while let Some(count) = lines.next().await? {
+        if count > 0 {
+            tracker.record_delivery(agent);
+        }
+    }
+    Err(TestError::new("a watch ended"))
+}
+
+impl DeliveryTracker {
+    fn now_us(&self) -> u64 {
+        u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    fn send(&self, agent: usize) {
+        self.sent[agent].store(self.now_us(), Ordering::Relaxed);
+    }
+
+    /// Records the delivery of a change and its latency.
+    fn record_delivery(&self, agent: usize) {
+        let sent = self.sent[agent].swap(0, Ordering::Relaxed);
+        // A change by another writer counts only if no delivery is recorded yet.
+        if sent > 0 || !self.is_delivered(agent) {
+            let took = if sent == 0 { 1 } else { self.now_us() - sent };
+            self.delivered[agent].store(took.max(1), Ordering::Relaxed);
+        }
+    }
+
+    fn is_delivered(&self, agent: usize) -> bool {
+        self.delivered[agent].load(Ordering::Relaxed) > 0
+    }
+
+    fn take(&self, agent: usize) -> Duration {
+        Duration::from_micros(self.delivered[agent].swap(0, Ordering::Relaxed))
+    }
+}
+
+/// Waits until every agent has received an event, then resets the tracker.
+async fn all_delivered(
+    tracker: &DeliveryTracker,
+    watches: &mut JoinSet<TestResult<()>>,
+) -> TestResult<()> {
+    wait_for_all(tracker, watches).await?;
+    for agent in 0..tracker.delivered.len() {
+        tracker.take(agent);
+    }
+    Ok(())
+}
+
+async fn wait_for_all(
+    tracker: &DeliveryTracker,
+    watches: &mut JoinSet<TestResult<()>>,
+) -> TestResult<()> {
+    wait::until(
+        "every agent to receive an event for its task",
+        DELIVERY_TIMEOUT,
+        async || {
+            none_ended(watches)?;
+            let silent = (0..tracker.delivered.len()).filter(|agent| !tracker.is_delivered(*agent));
+            match silent.count() {
+                0 => Ok(()),
+                silent => Err(TestError::new(format!("{silent} received nothing"))),
+            }
+        },
+    )
+    .await
+}
+
+fn none_ended(watches: &mut JoinSet<TestResult<()>>) -> TestResult<()> {
+    match watches.try_join_next() {
+        Some(ended) => ended?,
+        None => Ok(()),
+    }
+}
+
+/// Builds the requests that create one bound task per agent.
+fn created() -> RequestFactory {
+    Arc::new(|agent| {
+        let name = name(agent);
+        let text = format!(
+            "{{\"metadata\":{{\"name\":\"{name}\"}},\"spec\":{{\"framework\":\"bench\",\"command\":[\"/bin/true\"],\
+             \"resources\":{{\"cpus\":\"1\",\"mem\":\"16Mi\"}},\"agent\":\"{name}\"}}}}"
+        );
+        let path = format!("/apis/stoa.dev/v1/namespaces/{NAMESPACE}/tasks");
+        BenchRequest::new(Method::POST, path, JSON, text.into())
+    })
+}
+
+/// Builds the requests that put the tasks in a state that the controllers ignore.
+fn set_unknown() -> RequestFactory {
+    Arc::new(|agent| patch(agent, "{\"status\":{\"state\":\"Unknown\"}}"))
+}
+
+/// Updates the statuses round robin at the configured rate. Returns the delivery latencies and the
+/// achieved rate.
+async fn update(
+    connections: &[BenchConnection],
+    tracker: &Arc<DeliveryTracker>,
+    options: &Options,
+    watches: &mut JoinSet<TestResult<()>>,
+) -> TestResult<(Vec<Duration>, f64)> {
+    let agents = options.agents;
+    let total = options.updates_per_s * options.agents_s;
+    let start = Instant::now();
+    let mut writes = JoinSet::new();
+    let mut samples = Vec::with_capacity(total);
+    let mut ticks = tokio::time::interval(TICK);
+    let mut sent = 0;
+    while sent < total {
+        ticks.tick().await;
+        let due = options.updates_per_s * start.elapsed().as_millis() as usize / 1_000;
+        while sent < due.min(total) {
+            let agent = sent % agents;
+            if sent >= agents {
+                samples.push(delivery_latency(tracker, agent).await?);
+            }
+            tracker.send(agent);
+            let connection = connections[sent % connections.len()].clone();
+            let request = patch(agent, &format!("{{\"status\":{{\"message\":\"{sent}\"}}}}"));
+            writes.spawn(async move { connection.call(request, StatusCode::OK).await });
+            sent += 1;
+        }
+        while let Some(written) = writes.try_join_next() {
+            written??;
+        }
+        none_ended(watches)?;
+    }
+    let rate = number(total) / start.elapsed().as_secs_f64();
+    for written in writes.join_all().await {
+        written?;
+    }
+    let last = sent.saturating_sub(agents)..sent;
+    for n in last {
+        samples.push(delivery_latency(tracker, n % agents).await?);
+    }
+    error::ensure(samples.len() == total, || {
+        format!("{} of {total} updates were delivered", samples.len())
+    })?;
+    Ok((samples, rate))
+}
+
+/// Returns the delivery latency of the last change to this agent's task, waiting for it if
+/// necessary.
+async fn delivery_latency(tracker: &DeliveryTracker, agent: usize) -> TestResult<Duration> {
+    if !tracker.is_delivered(agent) {
+        let what = format!("{} to receive its update", name(agent));
+        wait::until(&what, DELIVERY_TIMEOUT, async || {
+            error::ensure(tracker.is_delivered(agent), || {
+                "not delivered yet".to_owned()
+            })
+        })
+        .await?;
+    }
+    Ok(tracker.take(agent))
+}
+
+fn patch(agent: usize, body: &str) -> BenchRequest {
+    let path = format!(
+        "/apis/stoa.dev/v1/namespaces/{NAMESPACE}/tasks/{}/status",
+        name(agent)
+    );
+    let body = Bytes::copy_from_slice(body.as_bytes());
+    BenchRequest::new(Method::PATCH, path, MERGE_PATCH, body)
+}
+
+fn name(agent: usize) -> String {
+    format!("agent-{agent:05}")
+}

@@ -1,0 +1,91 @@
+//! Watch fan-out benchmark: every create is delivered to every watcher.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use harness::measurement::number;
+use harness::{TestError, TestResult, wait};
+use http::StatusCode;
+use tokio::task::JoinSet;
+
+use super::http2_client::{BenchConnection, WatchLineCounter};
+use super::load::{self, RequestFactory};
+use super::{ApiResults, ApiUnderTest, BenchProgress, Options, objects, table};
+use crate::usage;
+
+/// Connections that the watchers share.
+const CONNECTIONS: usize = 32;
+
+/// Concurrent clients that create objects.
+const CREATORS: usize = 64;
+
+/// Timeout for the last watcher to receive all events.
+const DELIVERED_MAX: Duration = Duration::from_secs(300);
+
+/// Adds results to `measurements` as it goes, so that they survive a later failure.
+pub(super) async fn measure(
+    bench: &ApiUnderTest,
+    options: &Options,
+    measurements: &mut ApiResults,
+    progress: BenchProgress<'_>,
+) -> TestResult<()> {
+    let names = [table::FAN_FEW, table::FAN_MANY];
+    for (turn, ((watchers, events), name)) in options.fans.into_iter().zip(names).enumerate() {
+        let namespace = format!("fan-{turn}");
+        bench.create_namespace(&namespace).await?;
+        let before = usage::times(&bench.pids)?;
+        let rate = run(bench, &namespace, watchers, events).await?;
+        let used = usage::since(&before, &bench.pids)?.each(watchers * events);
+        progress(&format!(
+            "  {watchers} watchers, {events} events: {rate:.0}/s; {used}"
+        ));
+        measurements.insert(name, rate);
+    }
+    measurements.insert(table::FANNED, bench.resident_mb()?);
+    Ok(())
+}
+
+/// Returns deliveries per second, from the first create until the last watcher has all events.
+async fn run(
+    bench: &ApiUnderTest,
+    namespace: &str,
+    watchers: usize,
+    events: usize,
+) -> TestResult<f64> {
+    let connections = bench.dialer.dial_all(&bench.endpoints, CONNECTIONS).await?;
+    let creators = bench.dialer.dial_all(&bench.endpoints, CONNECTIONS).await?;
+    let mut watches = JoinSet::new();
+    for connection in connections.iter().cycle().take(watchers) {
+        let lines = open(connection, namespace).await?;
+        watches.spawn(follow(lines, events));
+    }
+    let create: RequestFactory = Arc::new({
+        let namespace = namespace.to_owned();
+        move |n| objects::post(&namespace, n)
+    });
+    let start = Instant::now();
+    load::drive(&creators, CREATORS, 0..events, StatusCode::CREATED, &create).await?;
+    while let Some(one) = watches.join_next().await {
+        one??;
+    }
+    Ok(number(watchers * events) / start.elapsed().as_secs_f64())
+}
+
+async fn open(connection: &BenchConnection, namespace: &str) -> TestResult<WatchLineCounter> {
+    let path = format!("/api/v1/namespaces/{namespace}/configmaps?watch=1");
+    WatchLineCounter::open(connection, path).await
+}
+
+async fn follow(mut lines: WatchLineCounter, events: usize) -> TestResult<()> {
+    let all = async {
+        let mut seen = 0;
+        while seen < events {
+            match lines.next().await? {
+                Some(more) => seen += more,
+                None => return Err(TestError::new(format!("a watch ended after {seen} events"))),
+            }
+        }
+        Ok(())
+    };
+    wait::at_most("the delivery of all events", DELIVERED_MAX, all).await?
+}

@@ -1,0 +1,69 @@
+//! The benchmarks of `stoa-e2e bench*`, one module each. This file has the cluster benchmark:
+//! binding rate, latency from create to Running, idle memory use and failover time.
+//!
+//! `cargo test` runs only this crate's unit tests, never a benchmark.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "benchmarks use real processes and clocks"
+)]
+
+pub mod agent;
+pub mod allocator;
+pub mod api;
+pub mod binding;
+pub mod etcd;
+pub mod failover;
+pub mod latency;
+pub mod memory;
+pub mod mesos_api;
+pub mod store;
+mod usage;
+
+use harness::{ClusterConfig, Measurement, TestCluster, TestResult, objects};
+
+/// Parameters of the cluster benchmark.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Number of servers.
+    pub replicas: usize,
+    /// Number of agents.
+    pub agents: usize,
+    /// Number of tasks that are pending when the agents are uncordoned.
+    pub backlog: usize,
+    /// Number of tasks created sequentially to measure latency.
+    pub singles: usize,
+    /// Number of times the leader is killed.
+    pub kills: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            replicas: 3,
+            agents: 3,
+            backlog: 3_000,
+            singles: 200,
+            kills: 5,
+        }
+    }
+}
+
+/// Runs all measurements on one cluster, ordered so that none disturbs a later one.
+///
+/// # Errors
+/// Fails if a measured operation fails.
+pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
+    // Ample capacity, so that only the scheduler limits the rate.
+    let plan = ClusterConfig::new(options.replicas, options.agents)
+        .resources("cpus=100000;mem=100Ti;disk=100Ti;ports=[31000-32000]");
+    let mut cluster = TestCluster::start(plan).await?;
+    let mut measurements = memory::idle(&cluster).await?;
+    objects::create_tenant(&cluster.client("s1").await?, "bench", 1.0).await?;
+    measurements.extend(latency::measure(&cluster, options.singles).await?);
+    measurements.extend(binding::measure(&cluster, options.backlog).await?);
+    if options.replicas > 1 {
+        measurements.extend(failover::measure(&mut cluster, options.kills).await?);
+    }
+    cluster.finish();
+    Ok(measurements)
+}

@@ -1,0 +1,145 @@
+//! Measures the launch rate of tiny tasks through the Mesos API and through the built-in scheduler.
+
+use std::time::Instant;
+
+use ::mesos::wire::MesosWireFormat;
+use harness::Measurement;
+use harness::measurement::{PerfTarget, number};
+use harness::mesos::scheduler::{self, TestScheduler};
+use harness::{TestCluster, TestResult, error, objects};
+use serde_json::{Value, json};
+
+use super::simulated_agents::InstantAgents;
+use super::{Options, commit, operation};
+
+/// Tasks created by one transaction.
+const BATCH: usize = 250;
+
+/// Counts of the benchmark framework.
+#[derive(Debug, Default)]
+struct LaunchCounts {
+    offers: usize,
+    launched: usize,
+    ended: usize,
+    /// Seconds until the last launch was accepted.
+    launched_s: f64,
+}
+
+pub(super) async fn measure(
+    cluster: &TestCluster,
+    agents: &InstantAgents,
+    options: &Options,
+) -> TestResult<Vec<Measurement>> {
+    let leader = cluster.leader().await?;
+    let address = cluster.mesos_address(&leader)?;
+    let start = Instant::now();
+    let seen = framework(&address, options).await?;
+    let wall = start.elapsed().as_secs_f64();
+    let client = cluster.client(&leader).await?;
+    objects::create_tenant(&client, "builtin", 1.0).await?;
+    let before = agents.ended();
+    let start = Instant::now();
+    builtin(&client, options.launches).await?;
+    agents.all_ended(before + options.launches).await?;
+    let beside = start.elapsed().as_secs_f64();
+    let rate = |name: &str, count: usize, seconds: f64| {
+        Measurement::new(
+            name,
+            number(count) / seconds.max(0.001),
+            "/s",
+            PerfTarget::None,
+        )
+    };
+    Ok(vec![
+        rate("Mesos: offers per second", seen.offers, wall),
+        rate(
+            "Mesos: tasks launched per second",
+            seen.launched,
+            seen.launched_s,
+        ),
+        rate(
+            "Mesos: tasks ended and acknowledged per second",
+            seen.ended,
+            wall,
+        ),
+        rate(
+            "built-in scheduler: tasks ended per second",
+            options.launches,
+            beside,
+        ),
+    ])
+}
+
+/// Launches on every offer and acknowledges every update until all tasks are terminal.
+async fn framework(address: &str, options: &Options) -> TestResult<LaunchCounts> {
+    let info = scheduler::framework("bench", 600.0);
+    let mut framework = TestScheduler::start(address, MesosWireFormat::Protobuf, info).await?;
+    let start = Instant::now();
+    let mut seen = LaunchCounts::default();
+    while seen.ended < options.launches {
+        let event = framework.event("an offer or an update", |_| true).await?;
+        let status = &event["update"]["status"];
+        if event["type"] == "OFFER" {
+            seen.offers += 1;
+            let left = options.launches - seen.launched;
+            let count = left.min(options.per_offer).min(fits(&event["offer"]));
+            if count == 0 {
+                continue;
+            }
+            let tasks = seen.launched..seen.launched + count;
+            let tasks: Vec<_> = tasks.map(|n| tiny(n, &event["offer"])).collect();
+            framework.launch(&event["offer"], &tasks).await?;
+            seen.launched += count;
+            seen.launched_s = start.elapsed().as_secs_f64();
+        } else if event["type"] == "UPDATE" {
+            framework.acknowledge(status).await?;
+            seen.ended += usize::from(scheduler::is_terminal(status));
+            let good = status["state"] == "TASK_FINISHED" || !scheduler::is_terminal(status);
+            error::ensure(good, || status.to_string())?;
+        }
+    }
+    framework.call("TEARDOWN", Value::Null).await?;
+    Ok(seen)
+}
+
+/// CPUs and MB of memory per task.
+const TINY: (f64, f64) = (0.001, 1.0);
+
+/// Returns how many tiny tasks fit in the offer. Some offers hold only what a few finished tasks
+/// freed.
+fn fits(offer: &Value) -> usize {
+    let has = |name: &str| {
+        let mut resources = offer["resources"].as_array().into_iter().flatten();
+        let found = resources.find(|one| one["name"] == name);
+        found.and_then(|one| one["scalar"]["value"].as_f64())
+    };
+    let times = |name: &str, each: f64| (has(name).unwrap_or(0.0) / each + 0.001).floor();
+    let count = times("cpus", TINY.0).min(times("mem", TINY.1));
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "a float cast saturates, and offers are never negative"
+    )]
+    let count = count as usize;
+    count
+}
+
+fn tiny(number: usize, offer: &Value) -> Value {
+    let mut task = scheduler::command(&format!("tiny-{number}"), offer, "true");
+    task["resources"] = scheduler::resources(TINY.0, TINY.1);
+    task
+}
+
+async fn builtin(client: &kube::Client, count: usize) -> TestResult<()> {
+    let names: Vec<_> = (0..count).map(|n| format!("tiny-{n:06}")).collect();
+    for batch in names.chunks(BATCH) {
+        let operations = batch.iter().map(|name| {
+            let resources = json!({"cpus": "0.001", "mem": "1Mi"});
+            let spec = json!({"framework": "builtin", "command": ["true"], "resources": resources});
+            let task = json!({"metadata": {"name": name}, "spec": spec});
+            operation("tasks", name, None, task)
+        });
+        commit(client, operations.collect()).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! Measures GET_STATE on a large cluster, and its effect on concurrent writes.
+
+use std::time::{Duration, Instant};
+
+use harness::Measurement;
+use harness::measurement::{PerfTarget, milliseconds, number, percentile};
+use harness::mesos::http::{self, RawHttpRequest};
+use harness::{TestCluster, TestResult, error, objects};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::PostParams;
+use kube::{Api, Client};
+use serde_json::json;
+
+use super::{Options, commit, operation, simulated_agents};
+
+/// Tasks written by one transaction.
+const BATCH: usize = 500;
+
+pub(super) async fn measure(
+    cluster: &TestCluster,
+    options: &Options,
+) -> TestResult<Vec<Measurement>> {
+    let leader = cluster.leader().await?;
+    let client = cluster.client(&leader).await?;
+    let address = cluster.mesos_address(&leader)?;
+    simulated_agents::register(&client, options.agents).await?;
+    objects::create_tenant(&client, "crowd", 1.0).await?;
+    fill(&client, options).await?;
+
+    let length = Duration::from_secs(options.seconds);
+    let alone = writes(&client, "alone", length).await?;
+    let (beside, states) =
+        tokio::join!(writes(&client, "beside", length), states(&address, length));
+    let (beside, (times, bytes)) = (beside?, states?);
+    let p99 = |name: &str, samples: &[Duration]| {
+        let value = milliseconds(percentile(samples, 99));
+        Measurement::new(name, value, "ms", PerfTarget::None)
+    };
+    let median = milliseconds(percentile(&times, 50));
+    Ok(vec![
+        Measurement::new("GET_STATE, p50", median, "ms", PerfTarget::None),
+        Measurement::new(
+            "GET_STATE, size",
+            number(bytes) / 1e6,
+            "MB",
+            PerfTarget::None,
+        ),
+        p99("writes through the leader, p99", &alone),
+        p99(
+            "writes while one client repeats GET_STATE there, p99",
+            &beside,
+        ),
+    ])
+}
+
+/// Creates running tasks, spread over the agents.
+async fn fill(client: &Client, options: &Options) -> TestResult<()> {
+    let numbers: Vec<_> = (0..options.tasks).collect();
+    for batch in numbers.chunks(BATCH) {
+        let operations = batch.iter().flat_map(|number| {
+            let name = format!("crowd-{number:06}");
+            let spec = json!({
+                "framework": "crowd", "command": ["sleep", "600"],
+                "resources": {"cpus": "0.1", "mem": "16Mi"},
+            });
+            let task = json!({"metadata": {"name": name}, "spec": spec});
+            // Only accepting an offer binds a task, so set just `status.agent`, which is all that
+            // matters here.
+            let agent = simulated_agents::name(number % options.agents);
+            let running =
+                json!({"status": {"state": "Running", "source": "Agent", "agent": agent}});
+            [
+                operation("tasks", &name, None, task),
+                operation("tasks", &name, Some("status"), running),
+            ]
+        });
+        commit(client, operations.collect()).await?;
+    }
+    Ok(())
+}
+
+/// Creates small objects sequentially and returns the latencies.
+async fn writes(client: &Client, name: &str, length: Duration) -> TestResult<Vec<Duration>> {
+    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), objects::NAMESPACE);
+    let start = Instant::now();
+    let mut samples = Vec::new();
+    while start.elapsed() < length {
+        let mut map = ConfigMap::default();
+        map.metadata.name = Some(format!("{name}-{}", samples.len()));
+        let before = Instant::now();
+        maps.create(&PostParams::default(), &map).await?;
+        samples.push(before.elapsed());
+    }
+    Ok(samples)
+}
+
+/// Calls GET_STATE repeatedly. Returns the latencies and the size of the last response.
+async fn states(address: &str, length: Duration) -> TestResult<(Vec<Duration>, usize)> {
+    let request = RawHttpRequest::new("POST", "/api/v1", br#"{"type":"GET_STATE"}"#.to_vec());
+    let request = request.with("Content-Type", "application/json");
+    let start = Instant::now();
+    let (mut samples, mut size) = (Vec::new(), 0);
+    while start.elapsed() < length {
+        let before = Instant::now();
+        let response = http::round_trip(address, &request).await?.expect(200)?;
+        samples.push(before.elapsed());
+        size = response.body.len();
+        error::ensure(size > 100, || response.text())?;
+    }
+    Ok((samples, size))
+}

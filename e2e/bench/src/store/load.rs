@@ -1,0 +1,321 @@
+//! Closed-loop load generator for the store: each client waits for a response before its next
+//! request.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use harness::grpc::Consistency;
+use harness::measurement::{milliseconds, number, percentile};
+use harness::{TestError, TestResult, wait};
+use rand::rngs::StdRng;
+use rand::{Rng, RngCore, SeedableRng};
+use tokio::task::JoinSet;
+
+use crate::store::protocol::{MemberEndpoint, StoreBenchClient};
+use crate::usage::{self, ProcessUsage};
+
+/// Maximum number of shared connections, as in etcd's own benchmark.
+const CONNECTIONS_MAX: usize = 100;
+
+/// Size of the key space for puts.
+const KEYS: u64 = 100_000;
+
+/// Size of a value.
+pub(super) const VALUE_BYTES: usize = 256;
+
+/// The key that all reads fetch.
+const SHARED_KEY: &[u8] = b"the-key!";
+
+/// Request timeout. A system that exceeds it is considered stuck.
+const CALL_MAX: Duration = Duration::from_secs(10);
+
+/// Backoff after a failed request, so that a client does not spin on a dead member.
+const FAILURE_BACKOFF: Duration = Duration::from_millis(20);
+
+/// Attempts per key when filling a store: enough to survive an election, but not an outage.
+const ATTEMPTS_MAX: usize = 200;
+
+/// Concurrent clients when filling a store.
+pub(super) const FILLERS: usize = 256;
+
+/// The operation that each client repeats. Values differ between runs, since a store may skip a put
+/// that changes nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StoreBenchOp {
+    /// Put a random value under a random key.
+    Put,
+    /// Get the same key.
+    Get(Consistency),
+}
+
+/// An operation, its concurrency and its duration.
+#[derive(Clone, Debug)]
+pub(super) struct StoreWorkload {
+    pub(super) work: StoreBenchOp,
+    pub(super) clients: usize,
+    pub(super) warm_up: Duration,
+    pub(super) window: Duration,
+}
+
+impl fmt::Display for StoreWorkload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let work = match self.work {
+            StoreBenchOp::Put => "put",
+            StoreBenchOp::Get(Consistency::Linearizable) => "linearizable get",
+            StoreBenchOp::Get(Consistency::Serializable) => "serializable get",
+        };
+        let plural = if self.clients == 1 { "" } else { "s" };
+        write!(f, "{work}, {} client{plural}", self.clients)
+    }
+}
+
+/// Results of one workload.
+#[derive(Clone, Debug, Default)]
+pub(super) struct StoreLoadResult {
+    /// Latency of each request that succeeded within the window.
+    pub(super) samples: Vec<Duration>,
+    /// Calls that failed within the window.
+    pub(super) errors: usize,
+    /// The last error.
+    last_error: Option<String>,
+    window: Duration,
+    usage: ProcessUsage,
+}
+
+impl StoreLoadResult {
+    /// Calls per second.
+    pub(super) fn rate(&self) -> f64 {
+        number(self.samples.len()) / self.window.as_secs_f64()
+    }
+
+    /// Returns the latency at this percentile.
+    pub(super) fn milliseconds(&self, percent: usize) -> f64 {
+        milliseconds(percentile(&self.samples, percent))
+    }
+
+    /// Returns the CPU time per request, summed over all members.
+    pub(super) fn server_us(&self) -> f64 {
+        self.per_call_us(self.usage.servers)
+    }
+
+    /// Returns the client's CPU time per request.
+    pub(super) fn client_us(&self) -> f64 {
+        self.per_call_us(self.usage.client)
+    }
+
+    /// Memory of the largest member at the end.
+    pub(super) fn resident_mb(&self) -> f64 {
+        self.usage.resident_mb
+    }
+
+    fn per_call_us(&self, time: Duration) -> f64 {
+        time.as_secs_f64() * 1_000_000.0 / number(self.samples.len().max(1))
+    }
+
+    fn absorb(&mut self, other: Self) {
+        self.samples.extend(other.samples);
+        self.errors += other.errors;
+        self.last_error = other.last_error.or(self.last_error.take());
+    }
+
+    fn count(&mut self, outcome: TestResult<()>, took: Duration) {
+        match outcome {
+            Ok(()) => self.samples.push(took),
+            Err(fault) => {
+                self.errors += 1;
+                self.last_error = Some(fault.to_string());
+            }
+        }
+    }
+}
+
+impl fmt::Display for StoreLoadResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{:.0}/s, p50 {:.2} ms, p99 {:.2} ms, {} errors",
+            self.rate(),
+            self.milliseconds(50),
+            self.milliseconds(99),
+            self.errors
+        )?;
+        match &self.last_error {
+            Some(fault) => write!(f, " (the last: {fault})"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The connections of each client.
+pub(super) struct LoadClients(Vec<RoundRobinClient>);
+
+/// The connections that one client uses round robin. A single client connects to every member,
+/// because requests to the leader are cheaper and any member may be the leader.
+#[derive(Clone)]
+struct RoundRobinClient {
+    connections: Vec<StoreBenchClient>,
+    next: usize,
+}
+
+impl RoundRobinClient {
+    fn client(&mut self) -> &mut StoreBenchClient {
+        let turn = self.next % self.connections.len();
+        self.next += 1;
+        &mut self.connections[turn]
+    }
+}
+
+impl LoadClients {
+    /// Spreads connections over all members, and clients over all connections.
+    pub(super) async fn connect(endpoints: &[MemberEndpoint], clients: usize) -> TestResult<Self> {
+        let count = clients.clamp(endpoints.len(), CONNECTIONS_MAX);
+        let mut connections = Vec::new();
+        for endpoint in endpoints.iter().cycle().take(count) {
+            connections.push(endpoint.connect().await?);
+        }
+        let rotation = |client: usize| RoundRobinClient {
+            connections: connections
+                .iter()
+                .skip(client % count)
+                .step_by(clients)
+                .cloned()
+                .collect(),
+            next: 0,
+        };
+        Ok(Self((0..clients).map(rotation).collect()))
+    }
+
+    /// Runs the workload and measures the resource usage of the `servers` processes.
+    pub(super) async fn drive(
+        &mut self,
+        shape: &StoreWorkload,
+        servers: &[u32],
+    ) -> TestResult<StoreLoadResult> {
+        self.0[0]
+            .client()
+            .put(SHARED_KEY, &[7; VALUE_BYTES])
+            .await?;
+        let start = Instant::now() + shape.warm_up;
+        let window = start..start + shape.window;
+        let mut clients = JoinSet::new();
+        for rotation in &self.0 {
+            let source = StdRng::from_os_rng();
+            clients.spawn(run(rotation.clone(), shape.work, source, window.clone()));
+        }
+        tokio::time::sleep_until(window.start.into()).await;
+        let before = usage::times(servers)?;
+        tokio::time::sleep_until(window.end.into()).await;
+        let used = usage::since(&before, servers)?;
+        let mut load = StoreLoadResult {
+            window: shape.window,
+            usage: used,
+            ..StoreLoadResult::default()
+        };
+        for one in clients.join_all().await {
+            load.absorb(one);
+        }
+        Ok(load)
+    }
+
+    /// Writes `keys` distinct keys, retrying each until it is acknowledged.
+    pub(super) async fn fill(&self, keys: usize) -> TestResult<()> {
+        let next = Arc::new(AtomicU64::new(0));
+        let mut clients = JoinSet::new();
+        for rotation in &self.0 {
+            let source = StdRng::from_os_rng();
+            clients.spawn(write(
+                rotation.clone(),
+                source,
+                Arc::clone(&next),
+                keys as u64,
+            ));
+        }
+        clients.join_all().await.into_iter().collect()
+    }
+}
+
+/// Runs one client until the measurement window ends.
+async fn run(
+    mut rotation: RoundRobinClient,
+    work: StoreBenchOp,
+    mut source: StdRng,
+    window: std::ops::Range<Instant>,
+) -> StoreLoadResult {
+    let mut load = StoreLoadResult::default();
+    let mut value = [0; VALUE_BYTES];
+    loop {
+        let key = source.random_range(0..KEYS).to_be_bytes();
+        source.fill_bytes(&mut value);
+        let sent_at = Instant::now();
+        if sent_at >= window.end {
+            return load;
+        }
+        let outcome = call(rotation.client(), work, &key, &value).await;
+        let received_at = Instant::now();
+        let failed = outcome.is_err();
+        if window.contains(&received_at) {
+            load.count(outcome, received_at - sent_at);
+        }
+        if failed {
+            tokio::time::sleep(FAILURE_BACKOFF).await;
+        }
+    }
+}
+
+async fn call(
+    client: &mut StoreBenchClient,
+    work: StoreBenchOp,
+    key: &[u8],
+    value: &[u8],
+) -> TestResult<()> {
+    match work {
+        StoreBenchOp::Put => wait::at_most("a put", CALL_MAX, client.put(key, value)).await?,
+        StoreBenchOp::Get(consistency) => {
+            let found = client.get(SHARED_KEY, consistency);
+            let found = wait::at_most("a get", CALL_MAX, found).await??;
+            match found {
+                Some(VALUE_BYTES) => Ok(()),
+                Some(_) | None => Err(TestError::new(
+                    "the shared key is missing or has the wrong length",
+                )),
+            }
+        }
+    }
+}
+
+/// Runs one client that fills the store, retrying failed writes.
+async fn write(
+    mut rotation: RoundRobinClient,
+    mut source: StdRng,
+    next: Arc<AtomicU64>,
+    keys: u64,
+) -> TestResult<()> {
+    let mut value = [0; VALUE_BYTES];
+    loop {
+        let number = next.fetch_add(1, Ordering::Relaxed);
+        if number >= keys {
+            return Ok(());
+        }
+        source.fill_bytes(&mut value);
+        let key = number.to_be_bytes();
+        put_with_retry(&mut rotation, &key, &value).await?;
+    }
+}
+
+async fn put_with_retry(
+    rotation: &mut RoundRobinClient,
+    key: &[u8],
+    value: &[u8],
+) -> TestResult<()> {
+    let mut attempts = 1;
+    loop {
+        match call(rotation.client(), StoreBenchOp::Put, key, value).await {
+            Err(fault) if attempts == ATTEMPTS_MAX => return Err(fault),
+            Err(_passing) => tokio::time::sleep(FAILURE_BACKOFF).await,
+            Ok(()) => return Ok(()),
+        }
+        attempts += 1;
+    }
+}

@@ -1,0 +1,91 @@
+//! Measures each member's idle memory after many keys have been written.
+
+use std::time::{Duration, Instant};
+
+use harness::TestResult;
+use harness::measurement::{PerfTarget, number};
+
+use crate::store::load::{FILLERS, LoadClients};
+use crate::store::system::RunningSystem;
+use crate::store::{ComparisonRow, Options, PerSystem, StoreBenchProgress, StoreSystem};
+use crate::usage;
+
+/// Allocators and garbage collectors release memory only after a delay.
+const SETTLE: Duration = Duration::from_secs(20);
+
+/// Fill rate and memory use of one system.
+#[derive(Clone, Debug, Default)]
+struct FillResult {
+    /// Keys written per second.
+    rate: f64,
+    /// `VmRSS` of each member.
+    resident: Vec<f64>,
+    /// `RssAnon` of each member. It excludes mapped files, which the kernel can reclaim.
+    anonymous: Vec<f64>,
+}
+
+/// Fills each system in turn with the same keys.
+///
+/// # Errors
+/// Fails if a system cannot be started or a write keeps failing.
+pub async fn measure(
+    options: &Options,
+    progress: StoreBenchProgress<'_>,
+) -> TestResult<Vec<ComparisonRow>> {
+    let mut filled = PerSystem::<FillResult>::default();
+    for system in StoreSystem::BOTH {
+        *filled.of(system) = fill(options, system).await?;
+        progress(&format!(
+            "{system} with {} keys: {:?}",
+            options.keys,
+            filled.of(system)
+        ));
+    }
+    let row = |what: &str, unit, target, of: &dyn Fn(&FillResult) -> f64| {
+        let name = format!("{} keys: {what}", options.keys);
+        ComparisonRow::new(name, unit, filled.map(of), target)
+    };
+    let sum = |values: &[f64]| values.iter().sum();
+    Ok(vec![
+        row("filled", "/s", PerfTarget::None, &|f| f.rate),
+        row(
+            "largest member, resident",
+            "MB",
+            PerfTarget::AtMost(1.0 / 3.0),
+            &|f| usage::largest(&f.resident),
+        ),
+        row(
+            "largest member, without mapped files",
+            "MB",
+            PerfTarget::None,
+            &|f| usage::largest(&f.anonymous),
+        ),
+        row("all members, resident", "MB", PerfTarget::None, &|f| {
+            sum(&f.resident)
+        }),
+        row(
+            "all members, without mapped files",
+            "MB",
+            PerfTarget::None,
+            &|f| sum(&f.anonymous),
+        ),
+    ])
+}
+
+async fn fill(options: &Options, system: StoreSystem) -> TestResult<FillResult> {
+    let dir = options.dir(system)?;
+    let running = RunningSystem::start(system, dir.path()).await?;
+    let clients = LoadClients::connect(&running.endpoints(options.wire)?, FILLERS).await?;
+    let start = Instant::now();
+    clients.fill(options.keys).await?;
+    let rate = number(options.keys) / start.elapsed().as_secs_f64();
+    drop(clients);
+    tokio::time::sleep(SETTLE.min(options.window * 4)).await;
+    let filled = FillResult {
+        rate,
+        resident: usage::memory_mb(&running.pids(), "VmRSS")?,
+        anonymous: usage::memory_mb(&running.pids(), "RssAnon")?,
+    };
+    running.stop().await?;
+    Ok(filled)
+}

@@ -1,0 +1,102 @@
+//! Reads the CPU time and memory use of processes from `/proc`.
+
+use std::fs;
+use std::time::Duration;
+
+use harness::measurement::number;
+use harness::{TestError, TestResult, process};
+
+/// `/proc` reports CPU time in units of 10 ms (`USER_HZ`), whatever the kernel's tick rate.
+const TICK: Duration = Duration::from_millis(10);
+
+/// Resource usage over an interval.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ProcessUsage {
+    /// Total CPU time of all members.
+    pub(super) servers: Duration,
+    /// CPU time of this process.
+    pub(super) client: Duration,
+    /// Memory of the largest member at the end.
+    pub(super) resident_mb: f64,
+}
+
+impl ProcessUsage {
+    /// Formats the CPU time of servers and client per operation, in microseconds.
+    pub(super) fn each(&self, count: usize) -> String {
+        let us = |time: Duration| time.as_secs_f64() * 1e6 / number(count.max(1));
+        let (servers, client) = (us(self.servers), us(self.client));
+        format!("CPU time per operation: servers {servers:.2} us, client {client:.2} us")
+    }
+}
+
+/// Cumulative CPU time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CpuTimes {
+    servers: Duration,
+    client: Duration,
+}
+
+/// Returns the CPU time of the servers and of this process.
+pub(super) fn times(servers: &[u32]) -> TestResult<CpuTimes> {
+    Ok(CpuTimes {
+        servers: servers
+            .iter()
+            .map(|pid| time(*pid))
+            .sum::<TestResult<_>>()?,
+        client: time(std::process::id())?,
+    })
+}
+
+/// Returns the CPU time used since `before`, and the current resident memory.
+pub(super) fn since(before: &CpuTimes, servers: &[u32]) -> TestResult<ProcessUsage> {
+    let now = times(servers)?;
+    Ok(ProcessUsage {
+        servers: now.servers.saturating_sub(before.servers),
+        client: now.client.saturating_sub(before.client),
+        resident_mb: largest(&memory_mb(servers, "VmRSS")?),
+    })
+}
+
+/// Returns a process's user plus system CPU time.
+fn time(pid: u32) -> TestResult<Duration> {
+    let text = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let ticks = ticks(&text);
+    ticks
+        .map(|ticks| TICK * ticks)
+        .ok_or_else(|| TestError::new(format!("cannot parse /proc/{pid}/stat")))
+}
+
+/// Sums fields 14 and 15 (utime, stime). Field 2 is in parentheses and may contain any character.
+fn ticks(stat: &str) -> Option<u32> {
+    let (_, rest) = stat.rsplit_once(')')?;
+    let mut fields = rest.split_whitespace().skip(11);
+    let user: u32 = fields.next()?.parse().ok()?;
+    let system: u32 = fields.next()?.parse().ok()?;
+    Some(user + system)
+}
+
+/// Returns one field of `/proc/PID/status` for each process, in MB.
+pub(super) fn memory_mb(pids: &[u32], name: &str) -> TestResult<Vec<f64>> {
+    let one = |pid: &u32| {
+        let kib = process::memory_kib(*pid, name)?;
+        Ok(number(usize::try_from(kib)?) * 1_024.0 / 1_000_000.0)
+    };
+    pids.iter().map(one).collect()
+}
+
+/// Returns the maximum, or zero if there are no values.
+pub(super) fn largest(values: &[f64]) -> f64 {
+    values.iter().copied().fold(0.0, f64::max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticks_stand_behind_any_name() {
+        let stat = "7 (a b) c) S 1 7 7 0 -1 4194560 10 0 0 0 31 11 0 0 20 0 1 0";
+        assert_eq!(ticks(stat), Some(42));
+        assert_eq!(ticks("7 (x) S 1"), None);
+    }
+}

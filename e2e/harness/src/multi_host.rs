@@ -1,0 +1,132 @@
+//! Multi-host tests of operator procedures. Three servers and two agents on five hosts are set up
+//! as in `docs/operations.md`, then restarted, upgraded, lost, partitioned and restored while
+//! clients write objects and run tasks.
+//!
+//! Each host is a network namespace with its own directories. All are nested in namespaces owned by
+//! this process (`namespaces.rs`), so nothing outlives it. `cluster.rs` starts the hosts and
+//! injects faults, `load.rs` generates load, and `verify.rs` checks that nothing acknowledged is
+//! lost. The other files are the scenarios.
+
+mod cluster;
+mod load;
+mod lost_agent;
+mod lost_leader;
+mod lost_majority;
+pub mod namespaces;
+mod partition;
+mod restore;
+mod rolling;
+mod verify;
+
+use std::path::PathBuf;
+
+use crate::Measurement;
+use crate::TestResult;
+use crate::fault_test::TestReport;
+use crate::measurement::{PerfTarget, milliseconds};
+use cluster::MultiHostCluster;
+use load::BackgroundLoad;
+
+/// Target for the longest write outage after the loss of one server.
+const OUTAGE_MAX_MS: f64 = 2_000.0;
+
+/// A multi-host scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum MultiHostScenario {
+    /// Start three servers and two agents with the commands from the operations guide, and run a
+    /// workload
+    BringUp,
+    /// Restart every server and agent, one at a time
+    Rolling,
+    /// Rolling upgrade from an older binary, then rolling downgrade; needs --old
+    Upgrade,
+    /// Kill the leader, then disconnect the next leader from the network
+    LostServer,
+    /// Freeze the leader for ten seconds
+    FrozenServer,
+    /// Lose two of three servers permanently, recover from the third, and join new servers to it
+    LostMajority,
+    /// Partition a server from the others, in both directions and in one
+    Cut,
+    /// Disconnect an agent; its restartable tasks move elsewhere, and it reconnects
+    LostAgent,
+    /// Lose all servers and restore a snapshot while the agents keep running
+    Restore,
+}
+
+/// Options of the multi-host scenarios.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The `stoa` binary under test.
+    pub stoa: PathBuf,
+    /// An older binary to upgrade from.
+    pub old: Option<PathBuf>,
+    /// Whether to keep the hosts' files.
+    pub keep: bool,
+}
+
+impl MultiHostScenario {
+    /// Returns why the scenario cannot run with these options, or `None` if it can.
+    #[must_use]
+    pub fn skip_reason(self, options: &Options) -> Option<&'static str> {
+        match self {
+            Self::Upgrade if options.old.is_none() => Some("needs an older binary: pass --old"),
+            Self::BringUp
+            | Self::Rolling
+            | Self::Upgrade
+            | Self::LostServer
+            | Self::FrozenServer
+            | Self::LostMajority
+            | Self::Cut
+            | Self::LostAgent
+            | Self::Restore => None,
+        }
+    }
+
+    /// Sets up the hosts, runs the scenario and verifies the final state.
+    ///
+    /// # Errors
+    /// Fails with the details if a check fails.
+    pub async fn run(self, options: &Options) -> TestResult<TestReport> {
+        match self {
+            Self::BringUp => Box::pin(bring_up(options)).await,
+            Self::Rolling => Box::pin(rolling::restart(options)).await,
+            Self::Upgrade => Box::pin(rolling::upgrade(options)).await,
+            Self::LostServer => Box::pin(lost_leader::lost(options)).await,
+            Self::FrozenServer => Box::pin(lost_leader::frozen(options)).await,
+            Self::LostMajority => Box::pin(lost_majority::run(options)).await,
+            Self::Cut => Box::pin(partition::run(options)).await,
+            Self::LostAgent => Box::pin(lost_agent::run(options)).await,
+            Self::Restore => Box::pin(restore::run(options)).await,
+        }
+    }
+}
+
+async fn bring_up(options: &Options) -> TestResult<TestReport> {
+    let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
+    let load = BackgroundLoad::start(&cluster, "first").await?;
+    load.reaches(100, 5).await?;
+    let taken = Measurement::new(
+        "until servers and agents were ready",
+        milliseconds(cluster.started_in()),
+        "ms",
+        PerfTarget::None,
+    );
+    let summary = verify::all(&mut cluster, &load.stop().await).await?;
+    cluster.finish();
+    let measurements = vec![taken];
+    Ok(TestReport {
+        summary,
+        measurements,
+    })
+}
+
+/// Reports the longest write outage since the previous call, with its target.
+fn write_outage(load: &BackgroundLoad, when: &str) -> Measurement {
+    Measurement::new(
+        format!("{when}: longest write outage"),
+        milliseconds(load.take_longest_outage()),
+        "ms",
+        PerfTarget::AtMost(OUTAGE_MAX_MS),
+    )
+}

@@ -1,0 +1,120 @@
+//! Disconnects an agent's host. Its services must be replaced after their `replaceAfter` time, and
+//! exactly one run of each must remain when it reconnects.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use manifests::duration::Span;
+use manifests::kinds::{AgentPhase, RestartPolicy, Task, Unreachable};
+use manifests::lifecycle::TaskState;
+
+use super::cluster::{MultiHostCluster, TENANT, create_once};
+use super::load::BackgroundLoad;
+use super::{Options, verify};
+use crate::Measurement;
+use crate::fault_test::TestReport;
+use crate::measurement::{PerfTarget, milliseconds};
+use crate::{TestError, TestResult, error, objects, wait};
+
+/// Service numbers. Each appears in one service's command line.
+const SERVICES: std::ops::Range<u32> = 860_001..860_005;
+
+/// How long an agent may be unreachable before its services are replaced.
+const REPLACE_AFTER: Span = Span::from_secs(10);
+
+/// Target for services to run elsewhere: the agent timeout, `REPLACE_AFTER` and start-up.
+const MOVED_MAX_MS: f64 = 25_000.0;
+
+/// Timeout for services to reach the expected state.
+const WAIT_MAX: Duration = Duration::from_secs(90);
+
+pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
+    let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
+    let (_, client) = cluster.serving().await?;
+    for number in SERVICES {
+        create_once(&client, &service(number)).await?;
+    }
+    let lost = all_run(&cluster, None).await?;
+    let load = BackgroundLoad::start(&cluster, "work").await?;
+    load.reaches(50, 5).await?;
+
+    cluster.plug(&lost, false)?;
+    let started = Instant::now();
+    all_run(&cluster, Some(&lost)).await?;
+    let moved = started.elapsed();
+    cluster.agent_is(&lost, AgentPhase::Unreachable).await?;
+    cluster.plug(&lost, true)?;
+    cluster.agents_ready().await?;
+    one_run_each().await?;
+
+    let summary = verify::all(&mut cluster, &load.stop().await).await?;
+    // Check again, now that the agents have had time to start a duplicate.
+    one_run_each().await?;
+    cluster.finish();
+    let name = format!("until services of {lost} ran elsewhere");
+    let target = PerfTarget::AtMost(MOVED_MAX_MS);
+    let measurements = vec![Measurement::new(name, milliseconds(moved), "ms", target)];
+    Ok(TestReport {
+        summary,
+        measurements,
+    })
+}
+
+/// Returns a long-running, restartable task that can be found in `/proc` by its number.
+fn service(number: u32) -> Task {
+    let mut task = objects::task(&format!("service-{number}"), TENANT, "", "0.5");
+    task.spec.command = vec!["sleep".to_owned(), number.to_string()];
+    task.spec.restart_policy = RestartPolicy::OnFailure;
+    task.spec.unreachable = Some(Unreachable {
+        replace_after: Some(REPLACE_AFTER),
+        ..Unreachable::default()
+    });
+    task
+}
+
+/// Waits until every service is running on an agent other than `lost`. Returns the first service's
+/// agent.
+async fn all_run(cluster: &MultiHostCluster, lost: Option<&str>) -> TestResult<String> {
+    wait::until("every service to run", WAIT_MAX, async || {
+        let (_, client) = cluster.serving().await?;
+        let tasks = objects::list_tasks(&client).await?;
+        let services = tasks
+            .iter()
+            .filter(|task| task.spec.restart_policy == RestartPolicy::OnFailure);
+        let mut agents = Vec::new();
+        for task in services {
+            let agent = task.spec.agent.as_deref();
+            let runs = objects::state(task) == TaskState::Running && agent != lost;
+            error::ensure(runs, || format!("one is on {agent:?}: {:?}", task.status))?;
+            agents.extend(agent.map(str::to_owned));
+        }
+        let first = agents.into_iter().next();
+        first.ok_or_else(|| TestError::new("there are no services"))
+    })
+    .await
+}
+
+/// Waits until each service has exactly one process across all hosts.
+async fn one_run_each() -> TestResult<()> {
+    wait::until("one run of each service", WAIT_MAX, async || {
+        for number in SERVICES {
+            let count = processes(&format!("sleep\0{number}\0"))?;
+            error::ensure(count == 1, || {
+                format!("service-{number} runs {count} times")
+            })?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Counts processes on all hosts by command line suffix, since the program name may include its
+/// directory.
+fn processes(line: &str) -> TestResult<usize> {
+    let entries = fs::read_dir("/proc")?.flatten();
+    // A process may exit during the scan.
+    let lines = entries.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
+    Ok(lines
+        .filter(|found| found.ends_with(line.as_bytes()))
+        .count())
+}

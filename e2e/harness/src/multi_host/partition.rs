@@ -1,0 +1,196 @@
+//! Partitions one server from the other two, in both directions and in one, while agents and
+//! clients can still reach all three. The server must fail fast, and the agents must switch to the
+//! others.
+
+use std::time::{Duration, Instant};
+
+use http::header::{CONTENT_TYPE, RETRY_AFTER};
+use http::{Request, StatusCode};
+use http_body_util::BodyExt;
+use kube::Client;
+use kube::client::Body;
+
+use super::cluster::{AGENTS, MultiHostCluster, SERVERS};
+use super::load::BackgroundLoad;
+use super::{Options, verify, write_outage};
+use crate::Measurement;
+use crate::fault_test::TestReport;
+use crate::measurement::{PerfTarget, milliseconds};
+use crate::{TestResult, connect, error, wait};
+
+/// Target for a partitioned server to start rejecting writes: 2 s to detect the partition, plus a
+/// request in flight.
+const REFUSAL_MAX_MS: f64 = 2_500.0;
+
+/// A slower rejection does not count as failing fast: the client could have tried another server.
+const FAIL_FAST_MAX: Duration = Duration::from_millis(500);
+
+/// Target for an agent to switch servers and run a task.
+const MOVED_MAX_MS: f64 = 6_000.0;
+
+/// Timeout for the first rejection.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// Which server is partitioned.
+#[derive(Clone, Copy, Debug)]
+enum PartitionedServer {
+    Leader,
+    Follower,
+}
+
+/// Which direction of its traffic is dropped.
+#[derive(Clone, Copy, Debug)]
+enum PartitionDirection {
+    /// Both directions.
+    Both,
+    /// Outgoing traffic.
+    Sent,
+    /// Incoming traffic.
+    Received,
+}
+
+const PARTITIONS: [(PartitionedServer, PartitionDirection, &str); 6] = [
+    (
+        PartitionedServer::Leader,
+        PartitionDirection::Both,
+        "leader partitioned",
+    ),
+    (
+        PartitionedServer::Follower,
+        PartitionDirection::Both,
+        "follower partitioned",
+    ),
+    (
+        PartitionedServer::Leader,
+        PartitionDirection::Sent,
+        "leader cannot send",
+    ),
+    (
+        PartitionedServer::Leader,
+        PartitionDirection::Received,
+        "leader cannot receive",
+    ),
+    (
+        PartitionedServer::Follower,
+        PartitionDirection::Sent,
+        "follower cannot send",
+    ),
+    (
+        PartitionedServer::Follower,
+        PartitionDirection::Received,
+        "follower cannot receive",
+    ),
+];
+
+pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
+    let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
+    let load = BackgroundLoad::start(&cluster, "work").await?;
+    load.reaches(50, 3).await?;
+    let mut measurements = Vec::new();
+    for (whom, way, summary) in PARTITIONS {
+        let step = run_partition(&mut cluster, &load, whom, way, summary).await;
+        measurements.extend(step.map_err(|fault| fault.context(summary))?);
+    }
+    let summary = verify::all(&mut cluster, &load.stop().await).await?;
+    cluster.finish();
+    Ok(TestReport {
+        summary,
+        measurements,
+    })
+}
+
+/// Runs one partition, starting and ending with a healthy cluster.
+async fn run_partition(
+    cluster: &mut MultiHostCluster,
+    load: &BackgroundLoad,
+    whom: PartitionedServer,
+    way: PartitionDirection,
+    words: &str,
+) -> TestResult<[Measurement; 3]> {
+    let (leader, [follower, _]) = cluster.roles().await?;
+    let name = match whom {
+        PartitionedServer::Leader => leader,
+        PartitionedServer::Follower => follower,
+    };
+    let client = cluster.client(&name).await?;
+    load.take_longest_outage();
+    cut(cluster, &name, way)?;
+    let started = Instant::now();
+    refuses(&client, &name).await?;
+    let refused = started.elapsed();
+    reads(&client).await?;
+    let mut moved = Duration::ZERO;
+    for agent in AGENTS {
+        moved = moved.max(cluster.probe(agent).await?);
+    }
+    load.resumes().await?;
+    cluster.heal()?;
+    cluster.all_voters_ready(SERVERS.len()).await?;
+    let measurement = |what: &str, taken, target| {
+        let name = format!("{words}: {what}");
+        Measurement::new(name, milliseconds(taken), "ms", PerfTarget::AtMost(target))
+    };
+    Ok([
+        write_outage(load, words),
+        measurement("until it refused writes", refused, REFUSAL_MAX_MS),
+        measurement("until agents ran a task", moved, MOVED_MAX_MS),
+    ])
+}
+
+fn cut(cluster: &MultiHostCluster, name: &str, way: PartitionDirection) -> TestResult<()> {
+    for other in SERVERS.into_iter().filter(|other| *other != name) {
+        match way {
+            PartitionDirection::Both => {
+                cluster.cut(name, other)?;
+                cluster.cut(other, name)?;
+            }
+            PartitionDirection::Sent => cluster.cut(name, other)?,
+            PartitionDirection::Received => cluster.cut(other, name)?,
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the server rejects a write immediately with 503, `Retry-After` and the names of the
+/// unreachable peers.
+async fn refuses(client: &Client, name: &str) -> TestResult<()> {
+    let what = format!("{name} to refuse a write");
+    wait::until(&what, WAIT_MAX, async || {
+        let response = wait::at_most("a response", FAIL_FAST_MAX, write(client)).await?;
+        let (status, has_retry_after, text) = response?;
+        let mut others = SERVERS.into_iter().filter(|other| *other != name);
+        let names_others = others.any(|other| text.contains(other));
+        let is_refusal =
+            status == StatusCode::SERVICE_UNAVAILABLE && has_retry_after && names_others;
+        error::ensure(is_refusal, || {
+            format!("the response is {status}, Retry-After: {has_retry_after}, {text}")
+        })
+    })
+    .await
+}
+
+/// Sends one write. Returns the status, whether `Retry-After` is set, and the body.
+async fn write(client: &Client) -> TestResult<(StatusCode, bool, String)> {
+    let map = br#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"generateName":"cut-off-"}}"#;
+    let request = Request::post(MAPS).header(CONTENT_TYPE, "application/json");
+    let response = client.send(request.body(Body::from(map.to_vec()))?).await?;
+    let status = response.status();
+    let has_retry_after = response.headers().contains_key(RETRY_AFTER);
+    let body = response.into_body().collect().await?.to_bytes();
+    Ok((
+        status,
+        has_retry_after,
+        String::from_utf8_lossy(&body).into_owned(),
+    ))
+}
+
+/// Checks that a partitioned server still serves reads with `resourceVersion=0`.
+async fn reads(client: &Client) -> TestResult<()> {
+    let path = format!("{MAPS}?resourceVersion=0&limit=1");
+    let read = connect::get_text(client, &path);
+    wait::at_most("a read of any version", FAIL_FAST_MAX * 2, read)
+        .await?
+        .map(drop)
+}
