@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, ExitCode, Output};
 
-use crate::{TestResult, error};
+use harness::{TestResult, error};
 
 /// A mutation: description, file under `controllers/src`, original text and replacement.
 type AllocatorMutant = (&'static str, &'static str, &'static str, &'static str);
@@ -43,7 +43,7 @@ const MUTANTS: [AllocatorMutant; 10] = [
     ),
     (
         "a gang that does not fit keeps its partial placement",
-        "offers/seat.rs",
+        "offers/binding.rs",
         "unit.tasks.iter().take(index)",
         "unit.tasks.iter().take(index).skip(1)",
     ),
@@ -62,12 +62,12 @@ const MUTANTS: [AllocatorMutant; 10] = [
     (
         "reserved resources are available to any pool",
         "ledger/account.rs",
-        "self.idle().saturating_sub(&self.kept(None))",
+        "self.idle().saturating_sub(&self.unused_holds(None))",
         "self.idle()",
     ),
     (
         "more tasks are preempted than necessary",
-        "preempt/deal.rs",
+        "preempt/candidate.rs",
         "if !self.fits(&chosen) {",
         "if index < chosen.len() + 1 {",
     ),
@@ -83,9 +83,9 @@ pub(super) fn run() -> TestResult<ExitCode> {
     for mutant in &MUTANTS {
         mutated(mutant, &code)?;
     }
-    let honest = build_and_test(&sources, &target)?;
-    error::ensure(honest.status.success(), || {
-        let output = String::from_utf8_lossy(&honest.stdout);
+    let baseline = build_and_test(&sources, &target)?;
+    error::ensure(baseline.status.success(), || {
+        let output = String::from_utf8_lossy(&baseline.stdout);
         format!("the scenarios fail without a mutation:\n{output}")
     })?;
     let mut escaped = 0_usize;
@@ -124,19 +124,14 @@ fn build_and_test(sources: &Path, target: &Path) -> TestResult<Output> {
     let cargo = |last: &[&str]| {
         Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
             .current_dir(sources)
-            .args([
-                "test",
-                "--offline",
-                "-p",
-                "stoa-controllers",
-                "--test",
-                "scenarios",
-            ])
+            .args(["test", "--offline", "-p", "stoa-simulator"])
+            .args(["--test", "scenarios"])
             // With eleven builds, optimisation costs more time than it saves.
             .args([
                 "--config",
                 "profile.dev.package.stoa-controllers.opt-level=0",
             ])
+            .args(["--config", "profile.dev.package.stoa-simulator.opt-level=0"])
             .args(last)
             .env("CARGO_TARGET_DIR", target)
             .env("CARGO_PROFILE_DEV_DEBUG", "false")
@@ -148,9 +143,9 @@ fn build_and_test(sources: &Path, target: &Path) -> TestResult<Output> {
         format!("it does not compile:\n{output}")
     })?;
     // Run the random tests last: they are slow, and most mutations are caught without them.
-    let stories = cargo(&["--", "--skip", "random::", "--skip", "chaos::"])?;
-    if !stories.status.success() {
-        return Ok(stories);
+    let scripted = cargo(&["--", "--skip", "random::", "--skip", "chaos::"])?;
+    if !scripted.status.success() {
+        return Ok(scripted);
     }
     Ok(cargo(&["--", "random::", "chaos::"])?)
 }
@@ -179,4 +174,18 @@ fn copy_some(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> TestResult<()
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_pattern_matches_exactly_once() -> TestResult<()> {
+        let code = Path::new(env!("CARGO_MANIFEST_DIR")).join("../controllers/src");
+        for mutant in &MUTANTS {
+            mutated(mutant, &code)?;
+        }
+        Ok(())
+    }
 }
