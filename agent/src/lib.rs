@@ -31,10 +31,9 @@ mod pressure;
 mod probe;
 mod volume;
 
-pub use client::JoinError;
 pub use edge::kernel::signals::unblock_signals;
 pub use edge::network::NetworkManager;
 pub use edge::process::supervise::supervise;
 pub use edge::runner::{AgentRunError, AgentStartError, Handle, Service};
-pub use network::{NetworkOptions, NotASubnet, Subnet};
+pub use network::{NetworkOptions, Subnet};
 pub use options::Options;

@@ -26,7 +26,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-pub use subnet::{NotASubnet, Subnet};
+pub use subnet::Subnet;
 
 /// The operator's network settings.
 #[derive(Clone, Debug, PartialEq, Eq)]

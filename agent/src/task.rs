@@ -11,7 +11,7 @@ mod limits;
 mod mesos;
 mod observed;
 mod process_set;
-pub mod program;
+pub(crate) mod program;
 mod recover;
 mod requests;
 mod run;
@@ -25,25 +25,26 @@ mod task_manager;
 #[cfg(test)]
 mod tests;
 
-pub use confine::{
-    HostFeatures, IsolationStep, ProcessIdentity, RlimitResource, UnsharedNamespace, rootfs,
-    seccomp,
-};
-pub use containers_report::{ContainersReport, Readiness};
-pub use exit::{ExitCause, RunExit, TerminalStatus};
+pub use confine::{HostFeatures, IsolationStep};
+pub(crate) use confine::{ProcessIdentity, RlimitResource, UnsharedNamespace, rootfs, seccomp};
+pub(crate) use containers_report::{ContainersReport, Readiness};
+pub use exit::{ExitCause, RunExit};
 pub use id::RunId;
-pub use limits::{
-    CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, OomScope, oom_scope, settings,
-};
-pub use mesos::MesosEnvironment;
-pub use observed::ObservedTask;
-pub use process_set::{ProcessAction, ProcessSet};
-pub use recover::{DowntimeCause, RunDiskState, lost, recover, reinterpret_exit};
-pub use requests::RunRequests;
-pub use run::{RunAction, RunEvent, RunState, Started};
-pub use run_entry::{ReportResponse, StatusReport};
-pub use spec::{FetchSpec, LogRotation, NamespaceUser, RunSpec};
-pub use start_blocker::StartBlocker;
-pub use status::RunNote;
-pub use stop::{Kill, KillStage, StopReason};
-pub use task_manager::{Effect, Event, LAUNCHES_MAX, RunFailure, TaskManager, TaskManagerSettings};
+pub use limits::settings;
+pub(crate) use limits::{CgroupController, CgroupLimits, CgroupVersion, OomScope, oom_scope};
+pub(crate) use mesos::MesosEnvironment;
+pub(crate) use observed::ObservedTask;
+pub(crate) use process_set::{ProcessAction, ProcessSet};
+pub(crate) use recover::{DowntimeCause, RunDiskState, reinterpret_exit};
+pub use recover::{lost, recover};
+pub(crate) use requests::RunRequests;
+pub use run::Started;
+pub(crate) use run::{RunEvent, RunState};
+pub(crate) use run_entry::{ReportResponse, StatusReport};
+pub(crate) use spec::{FetchSpec, NamespaceUser};
+pub use spec::{LogRotation, RunSpec};
+pub(crate) use start_blocker::StartBlocker;
+pub(crate) use status::RunNote;
+pub use stop::{Kill, StopReason};
+pub use task_manager::Event;
+pub(crate) use task_manager::{Effect, LAUNCHES_MAX, RunFailure, TaskManager, TaskManagerSettings};

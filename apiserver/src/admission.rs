@@ -5,30 +5,30 @@ pub mod expression;
 
 pub mod inputs;
 
-pub mod evaluation;
+pub(crate) mod evaluation;
 
-pub mod labels;
+pub(crate) mod labels;
 
-pub mod limits;
+pub(crate) mod limits;
 
-pub mod matching;
+pub(crate) mod matching;
 
-pub mod audit_annotations;
+pub(crate) mod audit_annotations;
 
-pub mod policy;
+pub(crate) mod policy;
 
-pub mod quota;
+pub(crate) mod quota;
 
-pub mod review;
+pub(crate) mod review;
 
-pub mod cel_authorizer;
+pub(crate) mod cel_authorizer;
 
-pub mod webhook_calls;
+pub(crate) mod webhook_calls;
 
-pub mod snapshot;
+pub(crate) mod snapshot;
 
-pub mod type_checking;
+pub(crate) mod type_checking;
 
-pub mod variables;
+pub(crate) mod variables;
 
-pub mod webhooks;
+pub(crate) mod webhooks;

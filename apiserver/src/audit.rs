@@ -2,9 +2,11 @@
 //! format of a record (`event.rs`). Both follow Kubernetes' `audit.k8s.io/v1`, so its policies and
 //! tools work here.
 
-pub mod event;
+pub(crate) mod event;
 
-pub mod policy;
+pub(crate) mod policy;
 
-pub use event::{AuditData, Event};
-pub use policy::{AuditLevel, AuditPolicy};
+pub(crate) use event::AuditData;
+pub use event::Event;
+pub(crate) use policy::AuditLevel;
+pub use policy::AuditPolicy;

@@ -2,21 +2,21 @@
 //! `pki` handles certificates. Nothing here does I/O: `edge/token_auth.rs` supplies the clock, the
 //! store and the static token file.
 
-pub mod bootstrap;
+pub(crate) mod bootstrap;
 
-pub mod cache;
+pub(crate) mod cache;
 
-pub mod claims;
+pub(crate) mod claims;
 
-pub mod static_tokens;
+pub(crate) mod static_tokens;
 
 pub mod issuer;
 
 pub mod jws;
 
-pub mod request;
+pub(crate) mod request;
 
-pub mod revoked;
+pub(crate) mod revoked;
 
 use std::collections::BTreeMap;
 
@@ -28,13 +28,13 @@ use ring::hmac;
 use crate::pki::ClusterCa;
 
 /// The group of all authenticated users.
-pub const AUTHENTICATED: &str = "system:authenticated";
+pub(crate) const AUTHENTICATED: &str = "system:authenticated";
 
 /// Allowed clock skew for the issue time of a join token.
 const SKEW_S: u64 = 5 * 60;
 
 /// Longer tokens are rejected without being parsed. A service account token is under 1 KiB.
-pub const TOKEN_BYTES_MAX: usize = 16 << 10;
+pub(crate) const TOKEN_BYTES_MAX: usize = 16 << 10;
 
 /// The content of a verified token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub fn bearer(header: &str) -> Option<&str> {
 
 /// Verifies a join token.
 #[must_use]
-pub fn verify_join_token(token: &str, ca: &ClusterCa, now_s: u64) -> Option<VerifiedToken> {
+pub(crate) fn verify_join_token(token: &str, ca: &ClusterCa, now_s: u64) -> Option<VerifiedToken> {
     let token = ca.verify_token(token, now_s)?;
     let name = format!("stoa:joiner:{}", token.role.as_str());
     // Ignore an issue time in the future.
@@ -90,7 +90,7 @@ pub fn verify_join_token(token: &str, ca: &ClusterCa, now_s: u64) -> Option<Veri
 
 /// The role that a join token grants.
 #[must_use]
-pub fn joiner_role(user: &User) -> Option<JoinRole> {
+pub(crate) fn joiner_role(user: &User) -> Option<JoinRole> {
     let word = user
         .name
         .strip_prefix("stoa:joiner:")
@@ -100,7 +100,7 @@ pub fn joiner_role(user: &User) -> Option<JoinRole> {
 
 /// The user as `UserInfo` of authentication.k8s.io, which certificate requests also use.
 #[must_use]
-pub fn user_info(user: &User) -> serde_json::Map<String, serde_json::Value> {
+pub(crate) fn user_info(user: &User) -> serde_json::Map<String, serde_json::Value> {
     let mut info = serde_json::Map::new();
     info.insert("username".into(), user.name.as_str().into());
     if !user.uid.is_empty() {

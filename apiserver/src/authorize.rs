@@ -190,7 +190,7 @@ impl Authorizer {
     ///
     /// # Errors
     /// 401 for anonymous clients, 403 for others.
-    pub fn authorize_path(
+    pub(crate) fn authorize_path(
         &self,
         user: Option<&User>,
         verb: &str,
@@ -209,7 +209,7 @@ impl Authorizer {
 
     /// Returns the reason why the user may access this path, or `None` if it is forbidden.
     #[must_use]
-    pub fn why_path(&self, user: &User, verb: &str, path: &str) -> Option<String> {
+    pub(crate) fn why_path(&self, user: &User, verb: &str, path: &str) -> Option<String> {
         self.decide_path(user, verb, path).map(AllowReason::text)
     }
 
@@ -244,7 +244,7 @@ impl Authorizer {
 
     /// Returns true if hard-wired rules apply to this user.
     #[must_use]
-    pub fn is_hard_wired(user: &User) -> bool {
+    pub(crate) fn is_hard_wired(user: &User) -> bool {
         [AGENTS, JOINERS, SERVERS, CONTROLLERS]
             .into_iter()
             .any(|group| user.is_in(group))
@@ -252,7 +252,7 @@ impl Authorizer {
 
     /// The effective rules of a ClusterRole.
     #[must_use]
-    pub fn cluster_role(&self, name: &str) -> Option<Arc<[PolicyRule]>> {
+    pub(crate) fn cluster_role(&self, name: &str) -> Option<Arc<[PolicyRule]>> {
         self.roles().cluster_role(name).cloned()
     }
 
@@ -308,7 +308,7 @@ fn owns(user: &User, object: &Value) -> bool {
 
 /// The agent's name, if the user is an agent.
 #[must_use]
-pub fn agent_name(user: &User) -> Option<&str> {
+pub(crate) fn agent_name(user: &User) -> Option<&str> {
     user.name
         .strip_prefix("stoa:agent:")
         .filter(|_| user.is_in(AGENTS))
@@ -316,7 +316,7 @@ pub fn agent_name(user: &User) -> Option<&str> {
 
 /// Returns true if the user is in a group that may do everything.
 #[must_use]
-pub fn is_superuser(user: &User) -> bool {
+pub(crate) fn is_superuser(user: &User) -> bool {
     [MASTERS, SERVERS, CONTROLLERS]
         .into_iter()
         .any(|group| user.is_in(group))

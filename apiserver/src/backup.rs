@@ -5,10 +5,8 @@
 use std::path::{Path, PathBuf};
 
 use store::backup::RestoreOptions;
-pub use store::backup::{
-    ArchiveCorruption, BackupSummary, REVISION_BUMP, RecoverError, RecoveredCluster, RestoreError,
-    SurvivingMember,
-};
+pub(crate) use store::backup::{ArchiveCorruption, RestoreError};
+pub use store::backup::{BackupSummary, REVISION_BUMP, RecoverError, SurvivingMember};
 
 /// The path at which a running server sends a snapshot to administrators.
 pub const PATH: &str = "/stoa/v1/snapshot";

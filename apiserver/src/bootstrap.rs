@@ -1,7 +1,7 @@
 //! The objects that every cluster starts with: Stoa's CustomResourceDefinitions, the standard
 //! namespaces, and the default roles.
 
-pub mod roles;
+pub(crate) mod roles;
 
 use jiff::Timestamp;
 use objects::body::{Media, RawBody};
@@ -23,7 +23,7 @@ use crate::special::namespace::PROTECTED;
 ///
 /// # Errors
 /// The store cannot commit.
-pub async fn ensure_system_objects(
+pub(crate) async fn ensure_system_objects(
     engine: &ApiEngine,
     now: Timestamp,
     seed: u128,

@@ -15,7 +15,7 @@ use store::KvItem;
 
 /// The verb of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestVerb {
+pub(crate) enum RequestVerb {
     /// GET of a name.
     Get,
     /// GET of a collection.
@@ -35,7 +35,7 @@ pub enum RequestVerb {
 impl RequestVerb {
     /// The verb's name in discovery and authorisation.
     #[must_use]
-    pub const fn as_str(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Get => "get",
             Self::List => "list",
@@ -71,7 +71,7 @@ impl Annotations {
 
 /// A request on a resource, with any verb but watch.
 #[derive(Clone, Debug)]
-pub struct ResourceCall {
+pub(crate) struct ResourceCall {
     /// Its verb.
     pub verb: RequestVerb,
     /// Its resource.
@@ -99,7 +99,7 @@ pub struct ResourceCall {
 
 /// `POST /apis/stoa.dev/v1/transactions`.
 #[derive(Clone, Debug)]
-pub struct TransactionCall {
+pub(crate) struct TransactionCall {
     /// The user.
     pub user: User,
     /// The body, `manifests::bundle::Transaction`.
@@ -116,7 +116,7 @@ pub struct TransactionCall {
 
 /// The engine's response. The HTTP layer encodes it as JSON, YAML, Table or PartialObjectMetadata.
 #[derive(Clone, Debug)]
-pub enum EngineReply {
+pub(crate) enum EngineReply {
     /// One object.
     Object {
         /// 200 or 201.

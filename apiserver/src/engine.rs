@@ -8,15 +8,15 @@ pub(crate) mod write;
 
 mod commit;
 
-pub mod results;
+pub(crate) mod results;
 
 mod version_conversion;
 
-pub mod data_keys;
+pub(crate) mod data_keys;
 
-pub mod field_indexes;
+pub(crate) mod field_indexes;
 
-pub mod quota_locks;
+pub(crate) mod quota_locks;
 
 pub(crate) mod webhooks;
 
@@ -51,14 +51,14 @@ use write::WriteRequest;
 const WAIT: Duration = Duration::from_secs(3);
 
 /// Largest body of one object.
-pub const BODY_BYTES_MAX: usize = 3 << 20;
+pub(crate) const BODY_BYTES_MAX: usize = 3 << 20;
 
 /// Largest body of a transaction.
-pub const TRANSACTION_BYTES_MAX: usize = 16 << 20;
+pub(crate) const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 
 /// Serves resource calls. Cloning is cheap.
 #[derive(Clone, Debug)]
-pub struct ApiEngine {
+pub(crate) struct ApiEngine {
     store: ReplicatedStore,
     policy: AuthorizationMode,
     vault: Arc<Vault>,
@@ -74,7 +74,7 @@ pub struct ApiEngine {
 impl ApiEngine {
     /// An engine over a store.
     #[must_use]
-    pub fn new(store: ReplicatedStore, policy: AuthorizationMode) -> Self {
+    pub(crate) fn new(store: ReplicatedStore, policy: AuthorizationMode) -> Self {
         Self {
             store,
             policy,
@@ -91,25 +91,25 @@ impl ApiEngine {
 
     /// Sets the vault that encrypts Secrets at rest. Without one, they are stored in plaintext.
     #[must_use]
-    pub fn with_vault(self, vault: Arc<Vault>) -> Self {
+    pub(crate) fn with_vault(self, vault: Arc<Vault>) -> Self {
         Self { vault, ..self }
     }
 
     /// Returns the vault, which encrypts and decrypts Secrets.
     #[must_use]
-    pub fn vault(&self) -> &Arc<Vault> {
+    pub(crate) fn vault(&self) -> &Arc<Vault> {
         &self.vault
     }
 
     /// The resources that this replica serves now.
     #[must_use]
-    pub fn registry(&self) -> Arc<ResourceRegistry> {
+    pub(crate) fn registry(&self) -> Arc<ResourceRegistry> {
         self.served.at(&self.store.view())
     }
 
     /// Returns the authorizer for the current state.
     #[must_use]
-    pub fn authorizer(&self) -> Authorizer {
+    pub(crate) fn authorizer(&self) -> Authorizer {
         self.authorizer_at(&self.store.view())
     }
 
@@ -127,13 +127,13 @@ impl ApiEngine {
 
     /// The credentials that are revoked now.
     #[must_use]
-    pub fn revoked(&self) -> Arc<RevocationList> {
+    pub(crate) fn revoked(&self) -> Arc<RevocationList> {
         self.revoked.at(&self.store.view())
     }
 
     /// Returns the underlying store.
     #[must_use]
-    pub fn store(&self) -> &ReplicatedStore {
+    pub(crate) fn store(&self) -> &ReplicatedStore {
         &self.store
     }
 
@@ -141,7 +141,7 @@ impl ApiEngine {
     ///
     /// # Errors
     /// A client error, or a server-side failure.
-    pub async fn call(&self, call: ResourceCall) -> Result<EngineReply, StatusError> {
+    pub(crate) async fn call(&self, call: ResourceCall) -> Result<EngineReply, StatusError> {
         let mut reply = self.dispatch(&call).await?;
         if let (EngineReply::Object { warnings, .. }, Some(text)) =
             (&mut reply, &call.resource.deprecation)
@@ -239,7 +239,7 @@ impl ApiEngine {
     /// # Errors
     /// 410 if it has been compacted, 504 if this replica does not reach it in time, 503 without a
     /// leader.
-    pub async fn view(&self, at: ReadRevision) -> Result<StoreView, StatusError> {
+    pub(crate) async fn view(&self, at: ReadRevision) -> Result<StoreView, StatusError> {
         match at {
             ReadRevision::Any => Ok(self.store.view()),
             ReadRevision::Latest => {
@@ -301,7 +301,10 @@ impl ApiEngine {
     ///
     /// # Errors
     /// As for `call`; `details.causes[].field` names the operation or guard.
-    pub async fn transaction(&self, call: TransactionCall) -> Result<EngineReply, StatusError> {
+    pub(crate) async fn transaction(
+        &self,
+        call: TransactionCall,
+    ) -> Result<EngineReply, StatusError> {
         let input = parse_body(&call.body, TRANSACTION_BYTES_MAX)?;
         let has_id = input.value["requestId"].is_string();
         let named = has_id.then(|| ids::seed_of(&call.user.name, &input.value));

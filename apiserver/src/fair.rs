@@ -70,7 +70,7 @@ impl FairQueue {
     }
 
     /// Admits, queues or rejects a new request of this flow.
-    pub fn arrive(&mut self, name: &str) -> FairQueueDecision {
+    pub(crate) fn arrive(&mut self, name: &str) -> FairQueueDecision {
         let shape = self.shape;
         let (working, queued) = self
             .flows

@@ -17,7 +17,7 @@ const GAP_MS_MAX: u64 = 5_000;
 /// A request from another replica to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum LeaderRequest {
+pub(crate) enum LeaderRequest {
     /// An agent's heartbeat.
     #[serde(rename_all = "camelCase")]
     Beat {
@@ -32,7 +32,7 @@ pub enum LeaderRequest {
 
 /// The heartbeats received during one leadership epoch.
 #[derive(Clone, Debug, Default)]
-pub struct Heartbeats {
+pub(crate) struct Heartbeats {
     epoch: u64,
     since_ms: u64,
     /// When the table was last updated or read.
@@ -45,7 +45,7 @@ impl Heartbeats {
     /// older heartbeats are stale. It also clears it after a partition within one epoch, so that
     /// agents are not penalized for heartbeats that could not be received. `now_ms` comes from any
     /// monotonic clock.
-    pub fn enter(&mut self, epoch: u64, now_ms: u64) {
+    pub(crate) fn enter(&mut self, epoch: u64, now_ms: u64) {
         if self.epoch != epoch || now_ms.saturating_sub(self.used_ms) > GAP_MS_MAX {
             *self = Self {
                 epoch,
@@ -57,7 +57,7 @@ impl Heartbeats {
     }
 
     /// Records a heartbeat.
-    pub fn beat(&mut self, agent: &str, boot_id: &str, now_ms: u64) {
+    pub(crate) fn beat(&mut self, agent: &str, boot_id: &str, now_ms: u64) {
         if self.last.len() < AGENTS_MAX || self.last.contains_key(agent) {
             self.last
                 .insert(agent.to_owned(), (now_ms, boot_id.to_owned()));
@@ -66,7 +66,7 @@ impl Heartbeats {
 
     /// The time since each agent's last heartbeat.
     #[must_use]
-    pub fn ages(&self, now_ms: u64) -> HeartbeatAges {
+    pub(crate) fn ages(&self, now_ms: u64) -> HeartbeatAges {
         let items = self
             .last
             .iter()

@@ -5,9 +5,9 @@
 //! queue and earlier ones are replayed, so none is lost or repeated. Queues are bounded: a watch
 //! with a full queue is closed, and its client resumes from the last resourceVersion that it saw.
 
-pub mod event;
-pub mod index;
-pub mod mailbox;
+pub(crate) mod event;
+pub(crate) mod index;
+pub(crate) mod mailbox;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,9 +17,10 @@ use std::time::Duration;
 use store::{Compacted, ReplicatedStore, Revision};
 
 use crate::vault::Vault;
-pub use event::{Event, WatchEventType};
-pub use index::{WatchFilter, WatchIndex};
-pub use mailbox::WatchCloseReason;
+pub(crate) use event::Event;
+pub(crate) use event::WatchEventType;
+pub(crate) use index::{WatchFilter, WatchIndex};
+pub(crate) use mailbox::WatchCloseReason;
 
 use mailbox::WatchMailbox;
 
@@ -41,7 +42,7 @@ const CATCH_UP_BATCH: usize = mailbox::QUEUE / 2;
 
 /// Distributes changes to watches. Cloning is cheap.
 #[derive(Clone, Debug)]
-pub struct WatchHub {
+pub(crate) struct WatchHub {
     state: Arc<Mutex<WatchHubState>>,
     vault: Arc<Vault>,
 }
@@ -64,7 +65,7 @@ struct HubWatcher {
 
 /// The receiving end of a watch's queue. Dropping it unsubscribes.
 #[derive(Debug)]
-pub struct HubSubscription {
+pub(crate) struct HubSubscription {
     /// Later changes come through the queue.
     pub at: Revision,
     /// The matching changes up to `at`, if they are still in memory. If `None`, read them from the
@@ -77,7 +78,7 @@ pub struct HubSubscription {
 
 /// Follows the store and feeds the hub.
 #[derive(Debug)]
-pub struct WatchHubFeeder {
+pub(crate) struct WatchHubFeeder {
     state: Arc<Mutex<WatchHubState>>,
     store: ReplicatedStore,
     vault: Arc<Vault>,
@@ -89,7 +90,7 @@ type PendingWakers = Vec<Waker>;
 impl WatchHub {
     /// A hub that starts at the store's present revision. The feeder must run.
     #[must_use]
-    pub fn new(store: ReplicatedStore, vault: Arc<Vault>) -> (Self, WatchHubFeeder) {
+    pub(crate) fn new(store: ReplicatedStore, vault: Arc<Vault>) -> (Self, WatchHubFeeder) {
         let state = WatchHubState::at(store.view().revision());
         let state = Arc::new(Mutex::new(state));
         let feeder = WatchHubFeeder {
@@ -102,13 +103,17 @@ impl WatchHub {
 
     /// Returns the vault, for watches that read encrypted objects from the store themselves.
     #[must_use]
-    pub fn vault(&self) -> &Arc<Vault> {
+    pub(crate) fn vault(&self) -> &Arc<Vault> {
         &self.vault
     }
 
     /// Adds a watch. With `after`, later changes are replayed from memory if possible.
     #[must_use]
-    pub fn subscribe(&self, interest: WatchFilter, after: Option<Revision>) -> HubSubscription {
+    pub(crate) fn subscribe(
+        &self,
+        interest: WatchFilter,
+        after: Option<Revision>,
+    ) -> HubSubscription {
         let watcher = Arc::new(HubWatcher {
             interest,
             mailbox: WatchMailbox::default(),
@@ -133,18 +138,18 @@ impl WatchHub {
     /// The revision up to which all changes are in the queues. Read it before taking a queue's
     /// events: then these include every change up to it.
     #[must_use]
-    pub fn progress(&self) -> Revision {
+    pub(crate) fn progress(&self) -> Revision {
         lock(&self.state).dispatched
     }
 
     /// Number of watchers.
     #[must_use]
-    pub fn watchers(&self) -> usize {
+    pub(crate) fn watchers(&self) -> usize {
         lock(&self.state).index.iter().count()
     }
 
     /// Ends all present and future watches.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         let mut wakers = PendingWakers::new();
         let mut state = lock(&self.state);
         state.closed = true;
@@ -159,7 +164,7 @@ impl HubSubscription {
     ///
     /// # Errors
     /// The reason why the watch was closed, after its last event.
-    pub fn poll_take(
+    pub(crate) fn poll_take(
         &mut self,
         cx: &mut Context<'_>,
         into: &mut VecDeque<Arc<Event>>,
@@ -168,13 +173,13 @@ impl HubSubscription {
     }
 
     /// Moves the waiting events, if any, to the end of `into`.
-    pub fn take(&mut self, into: &mut VecDeque<Arc<Event>>) {
+    pub(crate) fn take(&mut self, into: &mut VecDeque<Arc<Event>>) {
         self.watcher.mailbox.take(into);
     }
 
     /// What this watch covers.
     #[must_use]
-    pub fn interest(&self) -> &WatchFilter {
+    pub(crate) fn interest(&self) -> &WatchFilter {
         &self.watcher.interest
     }
 }
@@ -265,7 +270,7 @@ fn removed_resource(event: &Event) -> Option<(String, String)> {
 
 impl WatchHubFeeder {
     /// Tails the store forever.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         loop {
             let from = lock(&self.state).dispatched;
             let Compacted { oldest } = self.follow(from).await;

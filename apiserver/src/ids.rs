@@ -57,7 +57,7 @@ impl IdSequence {
 /// The seed for a transaction with a `requestId`. It depends on the user and on the whole body, id included, so
 /// that a repeated id only ever returns the outcome of the same operations of the same user.
 #[must_use]
-pub fn seed_of(user: &str, body: &Value) -> u128 {
+pub(crate) fn seed_of(user: &str, body: &Value) -> u128 {
     let hash = Sha256::new()
         .chain_update(user.len().to_be_bytes())
         .chain_update(user)

@@ -17,7 +17,7 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// A requested impersonation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Impersonation {
+pub(crate) struct Impersonation {
     /// The user to act as.
     pub user: User,
     /// The permissions that the caller needs, all of them.
@@ -30,7 +30,7 @@ pub struct Impersonation {
 /// 400 for a value that is not ASCII; 403 for an unknown header, because ignoring it would use the
 /// caller's own, possibly greater, permissions; 500, as in Kubernetes, for groups or extras without
 /// a user.
-pub fn parse(headers: &HeaderMap) -> Result<Option<Impersonation>, StatusError> {
+pub(crate) fn parse(headers: &HeaderMap) -> Result<Option<Impersonation>, StatusError> {
     let mut parsed = Vec::new();
     for (name, value) in headers {
         let name = name.as_str();

@@ -17,17 +17,17 @@
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
 )]
 
-pub mod call;
+mod call;
 
 pub mod write;
 
-pub mod vault;
+mod vault;
 
-pub mod table;
+mod table;
 
-pub mod render;
+mod render;
 
-pub mod engine;
+mod engine;
 
 pub mod verbs;
 
@@ -35,15 +35,15 @@ pub mod read;
 
 mod scope;
 
-pub mod staged_txn;
+mod staged_txn;
 
 pub mod admission;
 
-pub mod ids;
+mod ids;
 
-pub mod special;
+mod special;
 
-pub mod bootstrap;
+mod bootstrap;
 
 pub mod pki;
 
@@ -57,32 +57,32 @@ pub mod rate;
 
 pub mod audit;
 
-pub mod rbac;
+mod rbac;
 
-pub mod impersonation;
+mod impersonation;
 
-pub mod review;
+mod review;
 
-pub mod hub;
+mod hub;
 
-pub mod heartbeats;
+mod heartbeats;
 
 mod cluster_counts;
 
-pub mod members;
+mod members;
 
 pub(crate) mod ambient;
 
-pub mod edge;
+mod edge;
 
 mod reconcilers;
 
-pub mod service;
+mod service;
 
 pub mod backup;
 
 pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
 pub use service::{
-    ApiLimits, AuditOptions, Handle, Options, ServerBootstrap, ServerJoinError, ServerLeadership,
-    ServerRunError, ServerStartError, Service,
+    ApiLimits, AuditOptions, Handle, Options, ServerBootstrap, ServerLeadership, ServerRunError,
+    ServerStartError, Service,
 };

@@ -6,7 +6,7 @@ use store::{RaftMember, RaftRole};
 
 /// `GET /apis/stoa.dev/v1/members`.
 #[must_use]
-pub fn list(members: &[RaftMember]) -> Value {
+pub(crate) fn list(members: &[RaftMember]) -> Value {
     let items: Vec<Value> = members.iter().map(member).collect();
     json!({"kind": "MemberList", "apiVersion": "stoa.dev/v1", "metadata": {}, "items": items})
 }
@@ -36,14 +36,17 @@ fn role(role: RaftRole) -> &'static str {
 ///
 /// # Errors
 /// 404 if there is none.
-pub fn find<'a>(members: &'a [RaftMember], name: &str) -> Result<&'a RaftMember, StatusError> {
+pub(crate) fn find<'a>(
+    members: &'a [RaftMember],
+    name: &str,
+) -> Result<&'a RaftMember, StatusError> {
     let found = members.iter().find(|member| member.name == name);
     found.ok_or_else(|| StatusError::not_found(&GroupResource::new("stoa.dev", "members"), name))
 }
 
 /// `https://host:port` of every replica's API.
 #[must_use]
-pub fn urls(members: &[RaftMember]) -> Vec<String> {
+pub(crate) fn urls(members: &[RaftMember]) -> Vec<String> {
     let known = members.iter().filter(|member| !member.api_addr.is_empty());
     known
         .map(|member| format!("https://{}", member.api_addr))

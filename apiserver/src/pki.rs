@@ -16,18 +16,17 @@ mod rotation;
 pub(crate) mod tls;
 mod verifier;
 
-pub use self::client::{CsrSubject, check_certificates};
-pub use ca::{CertAndKey, CertSubject, CertUsage, ClusterCa};
-pub use ca_set::CaSet;
-pub use credential_files::{CredentialFiles, token_lifetime_s};
-pub use files::write_secret;
+pub(crate) use self::client::{CsrSubject, check_certificates};
+pub use ca::{CertAndKey, CertSubject, ClusterCa};
+pub(crate) use ca_set::CaSet;
+pub(crate) use credential_files::{CredentialFiles, token_lifetime_s};
+pub(crate) use files::write_secret;
 pub use kubeconfig::{SERVERS, kubeconfig, with_servers};
-pub use reloadable_tls::ReloadableTls;
-pub use rotation::{CaRotation, CaRotationProgress, CaRotationStage, TrustState, lagging_servers};
-pub use tls::{
-    CertIdentity, agent_client, api_server, certified, peer_client, peer_server, serial_of,
-    serial_of_pem, user_of,
-};
+pub(crate) use reloadable_tls::ReloadableTls;
+pub use rotation::{CaRotation, CaRotationStage};
+pub(crate) use rotation::{CaRotationProgress, TrustState, lagging_servers};
+pub(crate) use tls::{CertIdentity, user_of};
+pub use tls::{api_server, certified, peer_client, peer_server, serial_of, serial_of_pem};
 
 /// Why a certificate, key or token cannot be made, read or trusted.
 #[derive(Debug, thiserror::Error)]

@@ -4,34 +4,34 @@
 //!
 //! Rules follow `plugin/pkg/auth/authorizer/rbac` and `pkg/registry/rbac` of Kubernetes.
 
-pub mod rule;
+pub(crate) mod rule;
 
-pub mod cover;
+pub(crate) mod cover;
 
-pub mod parse;
+pub(crate) mod parse;
 
-pub mod aggregate;
+pub(crate) mod aggregate;
 
-pub mod grants;
+pub(crate) mod grants;
 
 mod granted;
 
-pub use grants::{BindingGrant, RbacIndex};
-pub use objects::registry::builtin::rbac::GROUP;
-pub use rule::PolicyRule;
+pub(crate) use grants::RbacIndex;
+pub(crate) use objects::registry::builtin::rbac::GROUP;
+pub(crate) use rule::PolicyRule;
 
 /// Prefix of service accounts' user names.
 const SERVICE_ACCOUNT: &str = "system:serviceaccount:";
 
 /// The user name of a service account.
 #[must_use]
-pub fn service_account(namespace: &str, name: &str) -> String {
+pub(crate) fn service_account(namespace: &str, name: &str) -> String {
     format!("{SERVICE_ACCOUNT}{namespace}:{name}")
 }
 
 /// Namespace and name, if the user is a service account.
 #[must_use]
-pub fn as_service_account(user: &str) -> Option<(&str, &str)> {
+pub(crate) fn as_service_account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix(SERVICE_ACCOUNT)?.split_once(':')?;
     let legal = manifests::names::dns_label(namespace).is_none()
         && manifests::names::dns_subdomain(name).is_none();

@@ -14,7 +14,7 @@ use crate::call::ListPage;
 
 /// Encodes one object as JSON, with a trailing newline like Go's encoder.
 #[must_use]
-pub fn object(resource: &ResourceDescriptor, form: &ResponseObject) -> Bytes {
+pub(crate) fn object(resource: &ResourceDescriptor, form: &ResponseObject) -> Bytes {
     let mut out = Vec::new();
     append(&mut out, resource, form);
     out.push(b'\n');
@@ -22,7 +22,7 @@ pub fn object(resource: &ResourceDescriptor, form: &ResponseObject) -> Bytes {
 }
 
 /// Appends one object as JSON, in the requested version.
-pub fn append(out: &mut Vec<u8>, resource: &ResourceDescriptor, form: &ResponseObject) {
+pub(crate) fn append(out: &mut Vec<u8>, resource: &ResourceDescriptor, form: &ResponseObject) {
     match form {
         ResponseObject::Stored(item) if is_plain(resource, item) => object::append_to(out, item),
         ResponseObject::Stored(item) if resource.view.is_some() => {
@@ -56,7 +56,7 @@ const PIECE: usize = 64 << 10;
 /// A list encoded as JSON chunk by chunk while it is sent, so that a large one is never in memory
 /// as a whole.
 #[derive(Debug)]
-pub struct ListChunks {
+pub(crate) struct ListChunks {
     resource: Arc<ResourceDescriptor>,
     items: std::vec::IntoIter<KvItem>,
     /// The start of the next chunk.
@@ -67,7 +67,7 @@ pub struct ListChunks {
 impl ListChunks {
     /// Starts encoding a list.
     #[must_use]
-    pub fn new(resource: &Arc<ResourceDescriptor>, list: ListPage) -> Self {
+    pub(crate) fn new(resource: &Arc<ResourceDescriptor>, list: ListPage) -> Self {
         let mut piece = Vec::with_capacity(PIECE.min(256 + 2 * size(&list)));
         open_list(
             &mut piece,
@@ -110,13 +110,13 @@ impl Iterator for ListChunks {
 
 /// The approximate size of a list's objects in bytes.
 #[must_use]
-pub fn size(list: &ListPage) -> usize {
+pub(crate) fn size(list: &ListPage) -> usize {
     list.items.iter().map(|item| item.value.len() + 48).sum()
 }
 
 /// Encodes a list as JSON in one buffer.
 #[must_use]
-pub fn list(resource: &ResourceDescriptor, list: &ListPage) -> Bytes {
+pub(crate) fn list(resource: &ResourceDescriptor, list: &ListPage) -> Bytes {
     let mut out = Vec::with_capacity(size(list) + 256);
     open_list(&mut out, &resource.list_kind, &resource.api_version(), list);
     for (n, item) in list.items.iter().enumerate() {
@@ -131,7 +131,7 @@ pub fn list(resource: &ResourceDescriptor, list: &ListPage) -> Bytes {
 
 /// A list as a PartialObjectMetadataList.
 #[must_use]
-pub fn partial_list(list: &ListPage) -> Bytes {
+pub(crate) fn partial_list(list: &ListPage) -> Bytes {
     let mut out = Vec::new();
     open_list(
         &mut out,
@@ -151,7 +151,7 @@ pub fn partial_list(list: &ListPage) -> Bytes {
 
 /// One object as PartialObjectMetadata.
 #[must_use]
-pub fn partial(form: &ResponseObject) -> Bytes {
+pub(crate) fn partial(form: &ResponseObject) -> Bytes {
     match form {
         ResponseObject::Stored(item) => {
             let mut out = Vec::new();

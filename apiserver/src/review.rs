@@ -15,15 +15,13 @@ use crate::rbac::PolicyRule;
 
 /// An access review, and the authorizer that evaluates it.
 #[derive(Debug)]
-pub struct AccessReview<'a> {
+pub(crate) struct AccessReview<'a> {
     /// The authorizer.
     pub authorizer: &'a Authorizer,
     /// The user who sent the review.
     pub user: &'a User,
     /// The kind of the review.
     pub resource: &'a ResourceDescriptor,
-    /// The namespace of the URL.
-    pub namespace: Option<&'a str>,
     /// The review, valid by its schema.
     pub object: &'a Value,
 }
@@ -69,7 +67,7 @@ struct ReviewNonResourceAttributes {
 ///
 /// # Errors
 /// 422 for an invalid review.
-pub fn access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
+pub(crate) fn access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
     let spec = spec(review)?;
     let mut causes: Vec<StatusCause> = one_of(&spec, review.object).into_iter().collect();
     causes.extend(named(&spec));
@@ -83,7 +81,7 @@ pub fn access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
 ///
 /// # Errors
 /// 422 for an invalid review.
-pub fn own_access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
+pub(crate) fn own_access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
     let spec = spec(review)?;
     let mut causes: Vec<StatusCause> = one_of(&spec, review.object).into_iter().collect();
     causes.extend(bare(review.object, false));
@@ -95,7 +93,7 @@ pub fn own_access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
 ///
 /// # Errors
 /// 422 for an invalid review, or one about another namespace.
-pub fn local_access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
+pub(crate) fn local_access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
     let spec = spec(review)?;
     let mut causes: Vec<StatusCause> = one_of(&spec, review.object).into_iter().collect();
     causes.extend(named(&spec));
@@ -111,7 +109,7 @@ pub fn local_access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
 ///
 /// # Errors
 /// 400 without a namespace.
-pub fn own_rules(review: &AccessReview<'_>) -> Result<Value, StatusError> {
+pub(crate) fn own_rules(review: &AccessReview<'_>) -> Result<Value, StatusError> {
     let namespace = review.object.pointer("/spec/namespace");
     let namespace = namespace.and_then(Value::as_str).unwrap_or_default();
     if namespace.is_empty() {

@@ -21,7 +21,7 @@ pub use crate::edge::context::ApiLimits;
 use crate::edge::context::{ApiContext, leader_handler};
 use crate::edge::pipeline::ApiHandler;
 use crate::edge::transport::in_process_client::InProcessClient;
-pub use crate::edge::transport::join_client::ServerJoinError;
+pub(crate) use crate::edge::transport::join_client::ServerJoinError;
 use crate::edge::transport::listener::ApiListener;
 use crate::engine::ApiEngine;
 use crate::hub::{WatchHub, WatchHubFeeder};

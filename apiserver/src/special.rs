@@ -1,42 +1,42 @@
 //! Kind-specific defaulting and validation (Kubernetes' registry strategies), one file per kind.
 
-pub mod account;
+pub(crate) mod account;
 
-pub mod admission;
+pub(crate) mod admission;
 
-pub mod agent;
+pub(crate) mod agent;
 
-pub mod author;
+pub(crate) mod author;
 
-pub mod config;
+pub(crate) mod config;
 
-pub mod csr;
+pub(crate) mod csr;
 
-pub mod definition;
+pub(crate) mod definition;
 
-pub mod event;
+pub(crate) mod event;
 
-pub mod lease;
+pub(crate) mod lease;
 
-pub mod namespace;
+pub(crate) mod namespace;
 
-pub mod naming;
+pub(crate) mod naming;
 
-pub mod pool;
+pub(crate) mod pool;
 
-pub mod pool_access;
+pub(crate) mod pool_access;
 
-pub mod rbac;
+pub(crate) mod rbac;
 
-pub mod secret;
+pub(crate) mod secret;
 
-pub mod service;
+pub(crate) mod service;
 
-pub mod task;
+pub(crate) mod task;
 
-pub mod time;
+pub(crate) mod time;
 
-pub mod token;
+pub(crate) mod token;
 
 use objects::registry::{ResourceDescriptor, SpecialKind};
 use objects::status::{StatusCause, StatusError};
@@ -47,7 +47,7 @@ use serde_json::{Value, json};
 ///
 /// # Errors
 /// The kind's rules reject the object.
-pub fn on_create(
+pub(crate) fn on_create(
     resource: &ResourceDescriptor,
     object: &mut Value,
     user: &User,
@@ -75,7 +75,7 @@ pub fn on_create(
 ///
 /// # Errors
 /// The kind's rules reject the update.
-pub fn on_update(
+pub(crate) fn on_update(
     resource: &ResourceDescriptor,
     object: &mut Value,
     old: &Value,
@@ -100,7 +100,7 @@ pub fn on_update(
 
 /// Validates an object by its kind's own rules.
 #[must_use]
-pub fn check(
+pub(crate) fn check(
     resource: &ResourceDescriptor,
     object: &Value,
     old: Option<&Value>,

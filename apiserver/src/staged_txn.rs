@@ -16,7 +16,7 @@ use crate::vault::Vault;
 use crate::vault::seal::DataKey;
 
 /// Largest stored object: etcd's limit.
-pub const OBJECT_BYTES_MAX: usize = 1_572_864;
+pub(crate) const OBJECT_BYTES_MAX: usize = 1_572_864;
 
 /// A view, and the changes staged on top of it.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl StagedTxn {
 
     /// Sets the vault that encrypts objects.
     #[must_use]
-    pub fn with_vault(mut self, vault: &Arc<Vault>) -> Self {
+    pub(crate) fn with_vault(mut self, vault: &Arc<Vault>) -> Self {
         self.vault = Arc::clone(vault);
         self
     }
@@ -73,7 +73,7 @@ impl StagedTxn {
     }
 
     /// Returns true if an object must be encrypted and no data key exists yet.
-    pub fn lacks_key(&mut self) -> bool {
+    pub(crate) fn lacks_key(&mut self) -> bool {
         let seals = self.seals();
         seals && self.touch(&keys::data_keys()).before.is_none()
     }
@@ -152,7 +152,7 @@ impl StagedTxn {
     }
 
     /// Guards the commit by the leader's epoch.
-    pub fn require_epoch(&mut self, epoch: u64) {
+    pub(crate) fn require_epoch(&mut self, epoch: u64) {
         self.epochs.push(epoch);
     }
 
@@ -193,7 +193,7 @@ impl StagedTxn {
 
     /// Returns the object for the response to a dry run.
     #[must_use]
-    pub fn preview(&self, key: &Bytes) -> ResponseObject {
+    pub(crate) fn preview(&self, key: &Bytes) -> ResponseObject {
         match self
             .touched
             .get(key)
@@ -313,7 +313,7 @@ pub struct PreparedCommit {
 impl PreparedCommit {
     /// True if the guard that failed was the one on the leader's epoch.
     #[must_use]
-    pub fn is_epoch(&self, guard: usize) -> bool {
+    pub(crate) fn is_epoch(&self, guard: usize) -> bool {
         guard < self.epochs
     }
 
@@ -325,7 +325,12 @@ impl PreparedCommit {
 
     /// The object with this key after the commit, given the revisions of the operations.
     #[must_use]
-    pub fn committed(&self, ops: &[TxnOp], key: &Bytes, revisions: &[u64]) -> Option<KvItem> {
+    pub(crate) fn committed(
+        &self,
+        ops: &[TxnOp],
+        key: &Bytes,
+        revisions: &[u64],
+    ) -> Option<KvItem> {
         let before = self.before.get(key);
         let Some(&place) = self.places.get(key) else {
             return before.cloned();

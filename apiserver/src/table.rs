@@ -12,7 +12,7 @@ use crate::special::{csr, rbac, service};
 
 /// How much of each object a row contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum IncludeObject {
+pub(crate) enum IncludeObject {
     /// Nothing.
     None,
     /// Its PartialObjectMetadata.
@@ -25,7 +25,7 @@ pub enum IncludeObject {
 impl IncludeObject {
     /// From the query parameter `includeObject`, which `Params` has checked.
     #[must_use]
-    pub fn of(parameter: &str) -> Self {
+    pub(crate) fn of(parameter: &str) -> Self {
         match parameter {
             "None" => Self::None,
             "Object" => Self::Object,
@@ -36,7 +36,7 @@ impl IncludeObject {
 
 /// A list as a Table.
 #[must_use]
-pub fn list(
+pub(crate) fn list(
     resource: &ResourceDescriptor,
     list: &ListPage,
     include: IncludeObject,
@@ -52,7 +52,7 @@ pub fn list(
 
 /// One object as a Table with one row. A watch sends the columns only with its first event.
 #[must_use]
-pub fn single(
+pub(crate) fn single(
     resource: &ResourceDescriptor,
     object: Value,
     include: IncludeObject,
@@ -201,7 +201,7 @@ fn typed(column: &Column, value: &Value, now: Timestamp) -> Value {
 
 /// The age in kubectl's form: `5s`, `3m12s`, `7h`, `2d`.
 #[must_use]
-pub fn age(stamp: &str, now: Timestamp) -> String {
+pub(crate) fn age(stamp: &str, now: Timestamp) -> String {
     match stamp.parse::<Timestamp>() {
         Ok(then) => human(now.as_second() - then.as_second()),
         Err(_) => "<unknown>".to_owned(),
@@ -210,7 +210,7 @@ pub fn age(stamp: &str, now: Timestamp) -> String {
 
 /// `duration.HumanDuration` of k8s.io/apimachinery.
 #[must_use]
-pub fn human(seconds: i64) -> String {
+pub(crate) fn human(seconds: i64) -> String {
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
     let two = |big: i64, unit: &str, small: i64, part: &str| {
         if small == 0 {

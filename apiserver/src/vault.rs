@@ -5,11 +5,11 @@
 //! For other kinds, a read costs one byte comparison and a write one prefix comparison. Random
 //! numbers are drawn only here, for new data keys.
 
-pub mod ring;
+pub(crate) mod ring;
 
-pub mod roots;
+pub(crate) mod roots;
 
-pub mod seal;
+pub(crate) mod seal;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -25,7 +25,7 @@ use roots::RootKeys;
 use seal::{DataKey, SECRET_BYTES};
 
 /// Kinds that can be encrypted. All their readers go through this module.
-pub const KINDS: [&str; 2] = ["secrets", "configmaps"];
+pub(crate) const KINDS: [&str; 2] = ["secrets", "configmaps"];
 
 /// Encrypts and decrypts objects (envelope encryption). The store contains the data keys, wrapped
 /// by root keys that only replicas have.
@@ -72,7 +72,7 @@ impl Vault {
 
     /// The key prefixes of the encrypted kinds.
     #[must_use]
-    pub fn prefixes(&self) -> &[Bytes] {
+    pub(crate) fn prefixes(&self) -> &[Bytes] {
         &self.prefixes
     }
 
@@ -135,7 +135,7 @@ impl Vault {
     ///
     /// # Errors
     /// 500 if this replica cannot unwrap it.
-    pub fn primary(&self, ring: &KvItem) -> Result<Arc<DataKey>, StatusError> {
+    pub(crate) fn primary(&self, ring: &KvItem) -> Result<Arc<DataKey>, StatusError> {
         let found = |known: &UnwrappedKeys| known.keys.get(&known.primary).cloned();
         {
             let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
@@ -153,7 +153,7 @@ impl Vault {
     ///
     /// # Errors
     /// 500 if the random source fails, or the current ring cannot be unwrapped.
-    pub fn next_ring(&self, present: Option<&KvItem>) -> Result<KeyRing, StatusError> {
+    pub(crate) fn next_ring(&self, present: Option<&KvItem>) -> Result<KeyRing, StatusError> {
         let mut secret = [0; SECRET_BYTES];
         let no_randomness = |_unspecified| StatusError::internal("no randomness for a data key");
         SystemRandom::new()
@@ -171,7 +171,7 @@ impl Vault {
 
     /// Returns true unless the stored value is encrypted with this key.
     #[must_use]
-    pub fn is_stale(&self, value: &[u8], primary: &DataKey) -> bool {
+    pub(crate) fn is_stale(&self, value: &[u8], primary: &DataKey) -> bool {
         value.first() != Some(&seal::LAYOUT) || seal::key_id(value) != Some(primary.id())
     }
 

@@ -3,39 +3,39 @@
 
 pub mod validation;
 
-pub mod hooks;
+pub(crate) mod hooks;
 
-pub mod readmit;
+pub(crate) mod readmit;
 
-pub mod create;
+pub(crate) mod create;
 
-pub mod update;
+pub(crate) mod update;
 
 pub mod patch;
 
-pub mod apply;
+pub(crate) mod apply;
 
-pub mod fields;
+pub(crate) mod fields;
 
-pub mod delete;
+pub(crate) mod delete;
 
-pub mod collection;
+pub(crate) mod collection;
 
-pub mod sweep;
+pub(crate) mod sweep;
 
-pub mod accept;
+pub(crate) mod accept;
 
-pub mod inventory;
+pub(crate) mod inventory;
 
-pub mod scale;
+pub(crate) mod scale;
 
-pub mod transaction;
+pub(crate) mod transaction;
 
-pub mod versions;
+pub(crate) mod versions;
 
-pub mod escalation;
+pub(crate) mod escalation;
 
-pub mod redact;
+pub(crate) mod redact;
 
 use std::sync::Arc;
 

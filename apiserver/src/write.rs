@@ -95,7 +95,7 @@ impl ObjectWrite {
     ///
     /// # Errors
     /// 404 when the resource is no longer served.
-    pub fn looked_up(&self, registry: &ResourceRegistry) -> Result<Self, StatusError> {
+    pub(crate) fn looked_up(&self, registry: &ResourceRegistry) -> Result<Self, StatusError> {
         let ResourceDescriptor {
             group,
             version,
@@ -150,7 +150,7 @@ impl WriteContext<'_> {
     ///
     /// # Errors
     /// 403.
-    pub fn may_create(
+    pub(crate) fn may_create(
         &self,
         resource: &ResourceDescriptor,
         namespace: Option<&str>,
@@ -173,7 +173,7 @@ impl WriteContext<'_> {
     ///
     /// # Errors
     /// 403.
-    pub fn check_owner(
+    pub(crate) fn check_owner(
         &self,
         staged: &mut StagedTxn,
         resource: &ResourceDescriptor,
@@ -194,7 +194,7 @@ impl WriteContext<'_> {
 ///
 /// # Errors
 /// 403.
-pub fn check_own(
+pub(crate) fn check_own(
     authorizer: &Authorizer,
     user: &User,
     resource: &ResourceDescriptor,
@@ -297,7 +297,7 @@ impl Options {
 
     /// True for a dry run.
     #[must_use]
-    pub fn is_dry_run(&self) -> bool {
+    pub(crate) fn is_dry_run(&self) -> bool {
         self.dry_run
             .as_ref()
             .is_some_and(|values| !values.is_empty())

@@ -16,14 +16,14 @@ use rule::BudgetRule;
 /// A snapshot of all disruption budgets. Build a new one for each pass: it scans the tasks of each
 /// namespace that has budgets, and is free if there are none.
 #[derive(Debug, Default)]
-pub struct DisruptionBudgets {
+pub(crate) struct DisruptionBudgets {
     by_namespace: BTreeMap<ObjectName, Vec<DisruptionBudget>>,
     stopping: AssumedEvictions,
 }
 
 /// One disruption budget and the counts of the tasks it selects.
 #[derive(Debug)]
-pub struct DisruptionBudget {
+pub(crate) struct DisruptionBudget {
     key: ObjectKey,
     rule: BudgetRule,
     /// Number of tasks that should be running.
@@ -44,13 +44,13 @@ impl DisruptionBudget {
 
     /// Returns the minimum number of healthy tasks.
     #[must_use]
-    pub fn desired(&self) -> i32 {
+    pub(crate) fn desired(&self) -> i32 {
         self.rule.desired(self.expected)
     }
 
     /// Returns how many healthy tasks may be evicted now.
     #[must_use]
-    pub fn allowed(&self) -> i32 {
+    pub(crate) fn allowed(&self) -> i32 {
         (self.healthy - self.desired()).max(0)
     }
 
@@ -66,7 +66,7 @@ impl DisruptionBudget {
 impl DisruptionBudgets {
     /// Counts the tasks of every budget.
     #[must_use]
-    pub fn of(cache: &ObjectCache) -> Self {
+    pub(crate) fn of(cache: &ObjectCache) -> Self {
         let stopping = cache.stopping.clone();
         stopping.refresh(cache);
         let mut by_namespace: BTreeMap<ObjectName, Vec<DisruptionBudget>> = BTreeMap::new();
@@ -98,7 +98,7 @@ impl DisruptionBudgets {
 
     /// Returns the budget with this key.
     #[must_use]
-    pub fn get(&self, key: &ObjectKey) -> Option<&DisruptionBudget> {
+    pub(crate) fn get(&self, key: &ObjectKey) -> Option<&DisruptionBudget> {
         let mut budgets = self.by_namespace.get(&key.namespace)?.iter();
         budgets.find(|budget| budget.key == *key)
     }
@@ -107,7 +107,7 @@ impl DisruptionBudgets {
     ///
     /// # Errors
     /// Returns the key of the budget that forbids the eviction.
-    pub fn may_stop(&self, task: &CachedTask) -> Result<(), ObjectKey> {
+    pub(crate) fn may_stop(&self, task: &CachedTask) -> Result<(), ObjectKey> {
         self.may_stop_all(&[task])
     }
 
@@ -115,7 +115,7 @@ impl DisruptionBudgets {
     ///
     /// # Errors
     /// Returns the key of the budget that forbids the eviction.
-    pub fn may_stop_all(&self, tasks: &[&CachedTask]) -> Result<(), ObjectKey> {
+    pub(crate) fn may_stop_all(&self, tasks: &[&CachedTask]) -> Result<(), ObjectKey> {
         for task in tasks {
             for budget in self.selecting(task) {
                 let others = tasks.iter().filter(|other| {
@@ -133,7 +133,7 @@ impl DisruptionBudgets {
 
     /// Records that the task is being evicted. The eviction counts immediately, also in later
     /// snapshots, until the cache shows it.
-    pub fn record_eviction(&mut self, task: &CachedTask) {
+    pub(crate) fn record_eviction(&mut self, task: &CachedTask) {
         let healthy = is_healthy(task, &self.stopping);
         self.stopping.note(task);
         let budgets = self.by_namespace.get_mut(&task.key.namespace);
@@ -153,7 +153,7 @@ impl DisruptionBudgets {
 
 /// Whether the budget's selector matches the task.
 #[must_use]
-pub fn selects_task(budget: &PodDisruptionBudget, task: &CachedTask) -> bool {
+pub(crate) fn selects_task(budget: &PodDisruptionBudget, task: &CachedTask) -> bool {
     let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     selector.is_some_and(|selector| rule::selects(selector, &task.labels))
 }

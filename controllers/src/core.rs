@@ -89,12 +89,6 @@ impl ControllerCore {
         }
     }
 
-    /// Whether no write is queued or in flight.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
-        self.outbox.is_idle()
-    }
-
     /// Applies an event. [`ControllerCore::step`] then decides what to do about it.
     pub fn handle(&mut self, event: Event, now_ms: u64) {
         match event {

@@ -93,7 +93,7 @@ pub fn is_stopping(task: &CachedTask) -> bool {
 /// Returns the task and all tasks that must move with it: the active members of its `SameAgent`
 /// group.
 #[must_use]
-pub fn colocated_tasks<'a>(
+pub(crate) fn colocated_tasks<'a>(
     cache: &'a ObjectCache,
     task: &'a Arc<CachedTask>,
 ) -> Vec<&'a Arc<CachedTask>> {

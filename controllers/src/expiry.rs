@@ -15,7 +15,7 @@ const COUNT_MAX: usize = 20_000;
 
 /// The fields that determine when an Event expires. Sorts oldest first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EventAge {
+pub(crate) struct EventAge {
     /// When the Event was last seen, in Unix milliseconds.
     pub seen_ms: i64,
     /// Namespace and name of the Event.
@@ -30,7 +30,7 @@ pub struct EventAge {
 impl EventAge {
     /// Extracts the fields from an Event written by any client.
     #[must_use]
-    pub fn of(event: &Event) -> Self {
+    pub(crate) fn of(event: &Event) -> Self {
         let meta = &event.metadata;
         let series = event
             .series
@@ -55,7 +55,7 @@ impl EventAge {
 
 /// Returns delete operations for the expired Events, oldest first.
 #[must_use]
-pub fn due(mut events: Vec<EventAge>, now_ms: u64) -> Vec<TransactionOperation> {
+pub(crate) fn due(mut events: Vec<EventAge>, now_ms: u64) -> Vec<TransactionOperation> {
     events.sort();
     let now_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
     let old = events.partition_point(|event| event.seen_ms < now_ms - KEEP_MS);

@@ -14,8 +14,8 @@ mod offered;
 mod reasons;
 mod summary;
 
-pub use explainer::Explainer;
-pub use offered::offered;
+pub(crate) use explainer::Explainer;
+pub(crate) use offered::offered;
 
 #[cfg(test)]
 mod tests;

@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use manifests::resources::{Ratio, Resources};
 
-pub use quota::LimitExceeded;
+pub(crate) use quota::LimitExceeded;
 
 use crate::ledger::{ChargeTarget, lineage};
 use crate::model::{CachedPool, ObjectKey, ObjectName};
@@ -125,13 +125,6 @@ impl Shares {
         node.map_or_else(Resources::default, |node| node.subtree.resources())
     }
 
-    /// Returns the allocation of a pool's own frameworks, excluding child pools.
-    #[must_use]
-    pub fn direct(&self, pool: &str) -> Resources {
-        let node = self.pools.get(pool);
-        node.map_or_else(Resources::default, |node| node.direct.resources())
-    }
-
     /// Returns the unweighted dominant share of the pool's subtree, for display.
     #[must_use]
     pub fn share(&self, pool: &str) -> Ratio {
@@ -145,13 +138,13 @@ impl Shares {
     }
 
     /// Releases a charge.
-    pub fn sub(&mut self, place: &ChargeTarget, amount: &Resources) {
+    pub(crate) fn sub(&mut self, place: &ChargeTarget, amount: &Resources) {
         self.change(place, amount, false);
     }
 
     /// Sets the framework's default pool. `None` means that the framework no longer exists: it is
     /// deactivated, and only charges that name a pool explicitly remain.
-    pub fn set_default_pool(&mut self, framework: &ObjectKey, home: Option<&ObjectName>) {
+    pub(crate) fn set_default_pool(&mut self, framework: &ObjectKey, home: Option<&ObjectName>) {
         let known = self.frameworks.get(framework);
         if known.and_then(|member| member.default_pool.as_ref()) == home {
             return;
@@ -171,7 +164,7 @@ impl Shares {
     }
 
     /// Updates a pool, or removes it if `pool` is `None`.
-    pub fn set_pool(&mut self, name: &ObjectName, pool: Option<&Arc<CachedPool>>) {
+    pub(crate) fn set_pool(&mut self, name: &ObjectName, pool: Option<&Arc<CachedPool>>) {
         if pool.is_none() && !self.pools.contains_key(name) {
             return;
         }
@@ -193,7 +186,7 @@ impl Shares {
     }
 
     /// Excludes these resources from shares, like Mesos's `--fair_sharing_excluded_resource_names`.
-    pub fn exclude(&mut self, resources: BTreeSet<String>) {
+    pub(crate) fn exclude(&mut self, resources: BTreeSet<String>) {
         self.scale.exclude(resources);
         self.review();
     }
@@ -210,7 +203,7 @@ impl Shares {
     }
 
     /// Marks the framework as having demand in this pool, which adds it to the DRF order.
-    pub fn activate(&mut self, framework: &ObjectKey, pool: &ObjectName) {
+    pub(crate) fn activate(&mut self, framework: &ObjectKey, pool: &ObjectName) {
         if self.is_active(framework, pool) {
             return;
         }
@@ -226,7 +219,7 @@ impl Shares {
 
     /// Removes the framework from the pool's DRF order, because it has no demand or cannot get
     /// more.
-    pub fn deactivate(&mut self, framework: &ObjectKey, pool: &ObjectName) {
+    pub(crate) fn deactivate(&mut self, framework: &ObjectKey, pool: &ObjectName) {
         let member = self.frameworks.get_mut(framework);
         if !member.is_some_and(|member| member.active_pools.remove(pool)) {
             return;

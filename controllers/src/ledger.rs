@@ -17,12 +17,12 @@ use std::sync::Arc;
 
 use manifests::resources::{Ratio, Resources};
 
-pub use account::{AgentAccount, ChargeOwner};
+pub(crate) use account::{AgentAccount, ChargeOwner};
 pub(crate) use load_index::LoadBucket;
-pub use topology_counts::AffinityViolation;
+pub(crate) use topology_counts::AffinityViolation;
 pub(crate) use topology_counts::TopologyCounts;
 
-pub use crate::model::is_within;
+pub(crate) use crate::model::is_within;
 pub use crate::model::lineage;
 
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold, TaskShape};
@@ -105,7 +105,7 @@ impl Ledger {
     }
 
     /// Charges a task or offer. A payer with ports may have only one charge at a time.
-    pub fn charge(
+    pub(crate) fn charge(
         &mut self,
         agent: &ObjectName,
         payer: &ChargeOwner,
@@ -193,20 +193,20 @@ impl Ledger {
 
     /// Returns a counter that increases with every change that may free capacity.
     #[must_use]
-    pub fn stamp(&self) -> u64 {
+    pub(crate) fn stamp(&self) -> u64 {
         self.journal.stamp()
     }
 
     /// Returns the agents that may have gained free capacity after `stamp`, each once. `None` means
     /// that the journal overflowed and the caller must check all agents.
     #[must_use]
-    pub fn freed_since(&self, stamp: u64) -> Option<impl Iterator<Item = &ObjectName>> {
+    pub(crate) fn freed_since(&self, stamp: u64) -> Option<impl Iterator<Item = &ObjectName>> {
         self.journal.since(stamp)
     }
 
     /// Returns the open agents, least loaded first, then by name. Load is the largest fraction of
     /// any resource that is charged or reserved.
-    pub fn by_load(&self) -> impl DoubleEndedIterator<Item = (Ratio, &ObjectName)> {
+    pub(crate) fn by_load(&self) -> impl DoubleEndedIterator<Item = (Ratio, &ObjectName)> {
         let ranks = self.order.levels().flat_map(LoadBucket::rising);
         ranks.map(|(load, agent)| (*load, agent))
     }
@@ -229,14 +229,14 @@ impl Ledger {
 
     /// Records that a task is, or is being, bound to this agent, for inter-task affinity and
     /// topology spread. Idempotent.
-    pub fn add_task(&mut self, agent: &ObjectName, task: &CachedTask) {
+    pub(crate) fn add_task(&mut self, agent: &ObjectName, task: &CachedTask) {
         if self.affinity.add(agent, task) {
             self.mark_changed(agent);
         }
     }
 
     /// Removes the task with this uid from the affinity index.
-    pub fn remove_task(&mut self, agent: &ObjectName, uid: &str) {
+    pub(crate) fn remove_task(&mut self, agent: &ObjectName, uid: &str) {
         if self.affinity.leave(agent, uid) {
             self.mark_changed(agent);
         }

@@ -29,39 +29,39 @@ pub mod object_cache;
 
 pub mod model;
 
-pub mod select;
+mod select;
 
 pub mod ledger;
 
 pub mod queue;
 
-pub mod fairness;
+mod fairness;
 
-pub mod placement;
+mod placement;
 
 pub mod defrag;
 
-pub mod offers;
+mod offers;
 
-pub mod explain;
+mod explain;
 
 pub mod evict;
 
-pub mod budgets;
+mod budgets;
 
-pub mod preempt;
+mod preempt;
 
-pub mod reconcile;
+mod reconcile;
 
-pub mod task_events;
+mod task_events;
 
-pub mod recorder;
+mod recorder;
 
-pub mod expiry;
+mod expiry;
 
-pub mod outbox;
+mod outbox;
 
-pub mod edge;
+mod edge;
 
 pub mod ops;
 

@@ -18,27 +18,31 @@ use kube::Resource;
 use serde::de::DeserializeOwned;
 
 pub use amount::plus;
-pub use framework::{CachedFramework, OfferDemand, OfferRequirements};
-pub use key::{CacheKey, ObjectKey, ObjectName};
-pub use namespace_contents::{NamespaceContents, RemainingObjects};
-pub use object::{
-    CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPool, CachedReservation, CachedTask,
-    MesosAckState, ReservationHold,
+pub use framework::CachedFramework;
+pub(crate) use framework::OfferRequirements;
+pub(crate) use key::CacheKey;
+pub use key::{ObjectKey, ObjectName};
+pub use namespace_contents::NamespaceContents;
+pub(crate) use namespace_contents::RemainingObjects;
+pub use object::{CachedAgent, CachedPool, CachedTask};
+pub(crate) use object::{
+    CachedGroup, CachedMeta, CachedOffer, CachedReservation, MesosAckState, ReservationHold,
 };
-pub use object_ref::{ObjectRef, OwnerRef, PartialObject, ResourceType, group};
-pub use pool_tree::is_within;
+pub(crate) use object_ref::ObjectRef;
+pub use object_ref::{OwnerRef, PartialObject, ResourceType, group};
+pub(crate) use pool_tree::is_within;
 pub use pool_tree::lineage;
-pub use raw_object::RawObject;
-pub use shape::{PlacementRules, ShapeInterner, TaskShape};
+pub(crate) use raw_object::RawObject;
+pub(crate) use shape::{PlacementRules, ShapeInterner, TaskShape};
 
 /// Finalizer on a bound task. The task is not deleted until its agent has reported.
 pub const AGENT_FINALIZER: &str = "stoa.dev/agent";
 
 /// Finalizer for foreground deletion: dependents are deleted first.
-pub const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
+pub(crate) const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 
 /// Finalizer for orphaning deletion: the dependents' owner references are removed first.
-pub const ORPHAN_FINALIZER: &str = "orphan";
+pub(crate) const ORPHAN_FINALIZER: &str = "orphan";
 
 /// An object with a key and metadata.
 pub trait HasMeta: Debug {

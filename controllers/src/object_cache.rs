@@ -15,13 +15,12 @@ mod nested_reservations;
 
 mod pool_access;
 
-pub use assumed_evictions::AssumedEvictions;
-pub use kind_cache::{KindCache, ListWatchEvent, ObjectDelta};
-pub use kinds::{
-    CacheChange, KindVisitor, ObjectCache, RESOURCE_TYPES, WatchedEvent, follow_all, object_ref,
-};
-pub use pool_access::PoolDenied;
-pub use victim_index::VictimRank;
+pub(crate) use assumed_evictions::AssumedEvictions;
+pub use kind_cache::ListWatchEvent;
+pub(crate) use kind_cache::{KindCache, ObjectDelta};
+pub(crate) use kinds::{CacheChange, KindVisitor, follow_all, object_ref};
+pub use kinds::{ObjectCache, RESOURCE_TYPES, WatchedEvent};
+pub(crate) use victim_index::VictimRank;
 
 impl ObjectCache {
     /// Applies a watch event and returns the resulting changes.

@@ -26,10 +26,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::resources::Resources;
 
-pub use entry::{OfferState, TrackedOffer};
-pub use filters::{DeclineFilters, FilterKey};
-pub use offer_index::OfferIndex;
-pub use pending_bindings::{PendingBinding, PendingBindings};
+pub(crate) use entry::{OfferState, TrackedOffer};
+pub(crate) use filters::DeclineFilters;
+pub(crate) use offer_index::OfferIndex;
+pub(crate) use pending_bindings::PendingBindings;
 
 use self::externals::ExternalOfferState;
 use crate::fairness::Shares;
@@ -112,7 +112,7 @@ impl Allocator {
 
     /// Whether capacity may have been freed since the last round.
     #[must_use]
-    pub fn has_freed_capacity(&self) -> bool {
+    pub(crate) fn has_freed_capacity(&self) -> bool {
         self.freed || self.last_stamp < self.ledger.stamp()
     }
 

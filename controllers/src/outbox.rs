@@ -23,7 +23,7 @@ const TOGETHER_MAX: usize = 16;
 
 /// Queued and in-flight writes. Every write produces exactly one [`CompletedWrite`].
 #[derive(Debug, Default)]
-pub struct WriteOutbox {
+pub(crate) struct WriteOutbox {
     next: u64,
     lanes: BTreeMap<WriteLane, LaneQueue>,
     in_flight: BTreeMap<BatchId, (WriteLane, Vec<QueuedWrite>)>,
@@ -39,7 +39,7 @@ struct LaneQueue {
 
 /// The result of one write.
 #[derive(Clone, Debug, PartialEq)]
-pub struct CompletedWrite {
+pub(crate) struct CompletedWrite {
     /// Identifies the write.
     pub token: WriteTag,
     /// The resulting objects, or the rejection.
@@ -58,7 +58,7 @@ fn in_flight_max(lane: WriteLane) -> usize {
 
 impl WriteOutbox {
     /// Queues a write.
-    pub fn push(&mut self, write: QueuedWrite) {
+    pub(crate) fn push(&mut self, write: QueuedWrite) {
         self.lanes
             .entry(write.lane)
             .or_default()
@@ -68,7 +68,7 @@ impl WriteOutbox {
 
     /// Whether the lane could start another transaction immediately.
     #[must_use]
-    pub fn has_capacity(&self, lane: WriteLane) -> bool {
+    pub(crate) fn has_capacity(&self, lane: WriteLane) -> bool {
         self.lanes.get(&lane).is_none_or(|queue| {
             queue.waiting.is_empty()
                 && queue.parts.is_empty()
@@ -76,20 +76,15 @@ impl WriteOutbox {
         })
     }
 
-    /// Returns the number of queued writes in the lane.
-    #[must_use]
-    pub fn backlog(&self, lane: WriteLane) -> usize {
-        self.lanes.get(&lane).map_or(0, |queue| queue.waiting.len())
-    }
-
     /// Whether no write is queued or in flight.
     #[must_use]
-    pub fn is_idle(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && self.lanes.values().all(LaneQueue::is_idle)
     }
 
     /// Returns the transactions that can start now.
-    pub fn flush(&mut self) -> Vec<Effect> {
+    pub(crate) fn flush(&mut self) -> Vec<Effect> {
         let mut effects = Vec::new();
         for (lane, queue) in &mut self.lanes {
             while queue.in_flight < in_flight_max(*lane) {
@@ -111,7 +106,11 @@ impl WriteOutbox {
     }
 
     /// Handles a transaction's response. Returns the writes that it completes.
-    pub fn settle(&mut self, batch: BatchId, response: BatchResponse) -> Vec<CompletedWrite> {
+    pub(crate) fn settle(
+        &mut self,
+        batch: BatchId,
+        response: BatchResponse,
+    ) -> Vec<CompletedWrite> {
         let Some((lane, writes)) = self.in_flight.remove(&batch) else {
             return Vec::new();
         };
@@ -125,6 +124,7 @@ impl WriteOutbox {
 }
 
 impl LaneQueue {
+    #[cfg(test)]
     fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.parts.is_empty()
     }

@@ -10,7 +10,7 @@ use manifests::kinds::{Ability, AgentPhase, Constraint, Strategy};
 use manifests::ports::HostPortRequest;
 use manifests::resources::{PORTS, Ranges, ResourceShortfall, Resources};
 
-pub use choose::choose;
+pub(crate) use choose::choose;
 
 use crate::ledger::{AffinityViolation, AgentAccount, ResourceSource, is_within};
 use crate::model::{CachedAgent, ObjectKey, ObjectName, TaskShape};
@@ -19,7 +19,7 @@ use crate::select::{matches_agent, required, tolerates};
 
 /// A request for resources on one agent.
 #[derive(Clone, Debug)]
-pub struct PlacementRequest<'a> {
+pub(crate) struct PlacementRequest<'a> {
     /// The shapes of the tasks that must share the agent, usually one. The rules of all of them
     /// apply.
     pub shapes: Vec<&'a TaskShape>,
@@ -58,7 +58,7 @@ impl<'a> PlacementRequest<'a> {
 
     /// Returns each resource that is insufficient for the request.
     #[must_use]
-    pub fn shorts(&self, capacity: &Resources) -> Vec<ResourceShortfall> {
+    pub(crate) fn shorts(&self, capacity: &Resources) -> Vec<ResourceShortfall> {
         let mut shorts = self.resources.fits_in(capacity).err().unwrap_or_default();
         let spare = self.spare(capacity.ports());
         if spare < self.ports.any {
@@ -74,7 +74,7 @@ impl<'a> PlacementRequest<'a> {
 
 /// Why a request cannot be placed on an agent. Variants are in the order of the checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PlacementObstacle {
+pub(crate) enum PlacementObstacle {
     /// The agent is not ready.
     NotReady,
     /// The agent is under disk pressure.
@@ -111,7 +111,7 @@ impl PlacementObstacle {
     /// tolerate`. Returns `None` for the obstacles that the explainer describes itself: amounts,
     /// reservations and agent state.
     #[must_use]
-    pub fn message(&self) -> Option<String> {
+    pub(crate) fn message(&self) -> Option<String> {
         match self {
             Self::MissingAbility(ability) => Some(format!("cannot {ability}")),
             Self::Affinity => Some("meets none of the terms of its node affinity".to_owned()),
@@ -138,7 +138,7 @@ impl PlacementObstacle {
 ///
 /// # Errors
 /// Returns the first obstacle.
-pub fn check_fit(
+pub(crate) fn check_fit(
     cache: &ObjectCache,
     agent: &CachedAgent,
     account: &AgentAccount,

@@ -62,7 +62,7 @@ pub struct ReadyNomination {
 
 /// Evicts tasks for pending units and holds the freed capacity for them.
 #[derive(Debug, Default)]
-pub struct Preemptor {
+pub(crate) struct Preemptor {
     sequence: u64,
     nominations: BTreeMap<ObjectKey, Nomination>,
     /// Classes whose last search found no victims.
@@ -99,14 +99,14 @@ struct PreemptionPass<'a> {
 
 /// Whether a ledger hold belongs to a preemption nomination instead of a reservation.
 #[must_use]
-pub fn is_nomination(hold: &ObjectKey) -> bool {
+pub(crate) fn is_nomination(hold: &ObjectKey) -> bool {
     hold.namespace.is_empty() && hold.name.starts_with("promise-")
 }
 
 impl Preemptor {
     /// Runs one pass, searching for victims for units that are blocked by capacity. Returns the
     /// evictions and Events.
-    pub fn run_pass(
+    pub(crate) fn run_pass(
         &mut self,
         cache: &ObjectCache,
         ledger: &mut Ledger,
@@ -235,7 +235,7 @@ impl Preemptor {
 
     /// Backs off preemption for the class, because its unit did not fit in the freed capacity after
     /// all.
-    pub fn record_failed_nomination(&mut self, nomination: &ReadyNomination, now_ms: u64) {
+    pub(crate) fn record_failed_nomination(&mut self, nomination: &ReadyNomination, now_ms: u64) {
         let id = (nomination.framework.clone(), nomination.unit.class.clone());
         self.give_up(id, (0, 0), now_ms);
     }
@@ -282,7 +282,7 @@ impl Preemptor {
 
     /// Returns the nominations whose capacity is now free, and releases their holds. The caller
     /// must place these units before allocating anything else.
-    pub fn take_ready(
+    pub(crate) fn take_ready(
         &mut self,
         cache: &ObjectCache,
         ledger: &mut Ledger,
@@ -303,7 +303,7 @@ impl Preemptor {
 
     /// Handles the result of an eviction. If it was rejected, the victim keeps running and the
     /// nomination fails.
-    pub fn settled(&mut self, token: &WriteTag, ok: bool) {
+    pub(crate) fn settled(&mut self, token: &WriteTag, ok: bool) {
         if let WriteTag::Evict(victim) = token
             && !ok
         {
@@ -315,19 +315,19 @@ impl Preemptor {
 
     /// Returns when the next pass is due or a nomination expires.
     #[must_use]
-    pub fn next_ms(&self) -> Option<u64> {
+    pub(crate) fn next_ms(&self) -> Option<u64> {
         let ends = self.nominations.values().map(Nomination::next_ms);
         ends.chain(self.due_ms).min()
     }
 
     /// Whether a timer has expired.
     #[must_use]
-    pub fn is_due(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
         self.next_ms().is_some_and(|at| at <= now_ms)
     }
 
     /// Returns the tasks being evicted for this class, for its explanation.
-    pub fn victims_of(
+    pub(crate) fn victims_of(
         &self,
         framework: &ObjectKey,
         class: &TaskClass,

@@ -16,6 +16,13 @@ mod framework_queue;
 mod pool_choice;
 mod queries;
 mod rank;
+#[cfg_attr(
+    not(test),
+    expect(
+        dead_code,
+        reason = "the allocator does not hold capacity for starved classes (docs/limits.md)"
+    )
+)]
 mod starvation;
 #[cfg(test)]
 mod tests;
@@ -28,7 +35,6 @@ use manifests::kinds::GroupPlacement;
 use manifests::resources::Resources;
 pub use queries::QueuePosition;
 use rank::{QueueOrder, TaskRank};
-pub use starvation::StarvedClass;
 
 use crate::model::{CachedGroup, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::{ObjectCache, ObjectDelta};
@@ -207,7 +213,7 @@ impl SchedulingQueue {
     }
 
     /// Sets the cluster total. Bidding tasks are compared by the share of it that they request.
-    pub fn set_total(&mut self, total: &Resources) {
+    pub(crate) fn set_total(&mut self, total: &Resources) {
         if self.total != *total {
             self.total = total.clone();
             for line in self.frameworks.values_mut() {
@@ -278,7 +284,7 @@ impl SchedulingQueue {
     }
 
     /// Re-sorts the framework's tasks if a pool or framework change altered their ordering.
-    pub fn reorder(&mut self, cache: &ObjectCache, framework: &ObjectKey, now_ms: u64) {
+    pub(crate) fn reorder(&mut self, cache: &ObjectCache, framework: &ObjectKey, now_ms: u64) {
         let order = QueueOrder::of(cache, framework);
         if self
             .frameworks
@@ -297,7 +303,7 @@ impl SchedulingQueue {
 
     /// Reclassifies a group's tasks after the group changed. Its gang may now be complete, or
     /// already started.
-    pub fn regroup(&mut self, cache: &ObjectCache, group: &CachedGroup, now_ms: u64) {
+    pub(crate) fn regroup(&mut self, cache: &ObjectCache, group: &CachedGroup, now_ms: u64) {
         let framework = group.key.sibling(&group.spec.framework);
         let line = self.frameworks.get(&framework);
         let standing = line.map(|line| line.members(&group.key));

@@ -32,7 +32,7 @@ mod namespaces;
 
 mod reservations;
 
-pub mod restored;
+pub(crate) mod restored;
 
 mod stranded;
 
@@ -44,7 +44,7 @@ use manifests::bundle::TransactionOperation;
 use serde::Serialize;
 use serde_json::json;
 
-pub use work_queue::WorkQueue;
+pub(crate) use work_queue::WorkQueue;
 
 use crate::effect::{Effect, EventRecord, WriteOutcome};
 use crate::event::Event;
@@ -57,7 +57,7 @@ use crate::ops;
 
 /// Returns all reconcilers, in the order in which they run.
 #[must_use]
-pub fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
+pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
     vec![
         Box::new(tasks::TaskReconciler::default()),
         Box::new(liveness::AgentLivenessReconciler::new(agent_timeout_ms)),
@@ -77,7 +77,7 @@ pub fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
 }
 
 /// A control loop with one responsibility.
-pub trait Reconciler: Debug + Send {
+pub(crate) trait Reconciler: Debug + Send {
     /// Called after a change has been applied to the cache. It should only mark objects: the cache
     /// is incomplete until every kind has been listed.
     fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64);
@@ -95,7 +95,7 @@ pub trait Reconciler: Debug + Send {
 
 /// The state that a reconciler may use.
 #[derive(Debug)]
-pub struct ReconcileContext<'a> {
+pub(crate) struct ReconcileContext<'a> {
     /// The latest observed version of every object.
     pub cache: &'a ObjectCache,
     /// Each agent's charges, reservations and free resources.
@@ -108,7 +108,7 @@ pub struct ReconcileContext<'a> {
 
 /// The actions that a reconciler requests.
 #[derive(Debug, Default)]
-pub struct ReconcileResult {
+pub(crate) struct ReconcileResult {
     /// Writes to submit.
     pub writes: Vec<ReconcileWrite>,
     /// Events to record.
@@ -121,7 +121,7 @@ pub struct ReconcileResult {
 
 /// An atomic write issued by a reconciler.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ReconcileWrite {
+pub(crate) struct ReconcileWrite {
     /// The object that is passed back to the reconciler with the result.
     pub about: ObjectRef,
     /// What to write.
@@ -131,7 +131,7 @@ pub struct ReconcileWrite {
 impl ReconcileWrite {
     /// Builds a status patch with a precondition on the uid.
     #[must_use]
-    pub fn status<T: Cacheable>(of: &T, status: &impl Serialize) -> Self {
+    pub(crate) fn status<T: Cacheable>(of: &T, status: &impl Serialize) -> Self {
         let about = object_ref(of);
         let body = json!({ "metadata": { "uid": of.meta().uid }, "status": status });
         let operations = vec![ops::status(&about, body)];
@@ -140,7 +140,7 @@ impl ReconcileWrite {
 
     /// Builds a status patch with a precondition on the resourceVersion.
     #[must_use]
-    pub fn status_if_unchanged<T: Cacheable>(of: &T, status: &impl Serialize) -> Self {
+    pub(crate) fn status_if_unchanged<T: Cacheable>(of: &T, status: &impl Serialize) -> Self {
         let about = object_ref(of);
         let body = json!({ "metadata": ops::unchanged(of.meta()), "status": status });
         let operations = vec![ops::status(&about, body)];

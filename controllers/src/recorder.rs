@@ -43,7 +43,7 @@ type EventDedupKey = (String, &'static str);
 
 /// Queues, rate-limits and deduplicates Events.
 #[derive(Debug)]
-pub struct EventRecorder {
+pub(crate) struct EventRecorder {
     run: u64,
     sequence: u64,
     /// Available tokens, in thousandths of an Event.
@@ -62,7 +62,7 @@ pub struct EventRecorder {
 impl EventRecorder {
     /// Creates a recorder. The controller run's id becomes part of Event names.
     #[must_use]
-    pub fn new(run: u64) -> Self {
+    pub(crate) fn new(run: u64) -> Self {
         Self {
             run,
             sequence: 0,
@@ -79,7 +79,7 @@ impl EventRecorder {
     }
 
     /// Queues an Event, or only counts it if the rate limit is exceeded.
-    pub fn note(&mut self, record: EventRecord, now_ms: u64) {
+    pub(crate) fn note(&mut self, record: EventRecord, now_ms: u64) {
         let gained = now_ms
             .saturating_sub(self.filled_ms)
             .saturating_mul(PER_SECOND);
@@ -106,7 +106,7 @@ impl EventRecorder {
     /// Returns when the next batch is due. `None` while one is in flight, since its response wakes
     /// the core.
     #[must_use]
-    pub fn next_ms(&self) -> Option<u64> {
+    pub(crate) fn next_ms(&self) -> Option<u64> {
         let batch = (!self.waiting.is_empty()).then_some(self.next_ms);
         let sums = (!self.sums.is_empty()).then_some(self.next_ms.max(self.next_sum_ms));
         [batch, sums]
@@ -117,7 +117,7 @@ impl EventRecorder {
     }
 
     /// Returns the Event writes that are due.
-    pub fn flush(&mut self, cache: &ObjectCache, now_ms: u64) -> Vec<QueuedWrite> {
+    pub(crate) fn flush(&mut self, cache: &ObjectCache, now_ms: u64) -> Vec<QueuedWrite> {
         if self.in_flight > 0 || now_ms < self.next_ms {
             return Vec::new();
         }
@@ -139,7 +139,7 @@ impl EventRecorder {
 
     /// Handles a write result. After a failure the Event may have expired, so the next one is
     /// created instead of patched.
-    pub fn settled(&mut self, uid: &str, reason: &'static str, succeeded: bool) {
+    pub(crate) fn settled(&mut self, uid: &str, reason: &'static str, succeeded: bool) {
         self.in_flight = self.in_flight.saturating_sub(1);
         if !succeeded {
             self.known.remove(&(uid.to_owned(), reason));

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 use crate::model::{CachedAgent, ObjectName, PlacementRules, TaskShape};
 
 /// Labels of a task.
-pub type TaskLabels = BTreeMap<String, String>;
+pub(crate) type TaskLabels = BTreeMap<String, String>;
 
 /// Topology keys whose domain is the agent itself instead of an attribute.
 const SELF: [&str; 2] = ["agent", "kubernetes.io/hostname"];
@@ -19,7 +19,7 @@ const SELF: [&str; 2] = ["agent", "kubernetes.io/hostname"];
 /// Whether the selector matches these labels. `None` matches nothing, and an empty selector matches
 /// everything.
 #[must_use]
-pub fn matches_labels(selector: Option<&LabelSelector>, labels: &TaskLabels) -> bool {
+pub(crate) fn matches_labels(selector: Option<&LabelSelector>, labels: &TaskLabels) -> bool {
     let Some(selector) = selector else {
         return false;
     };
@@ -43,7 +43,7 @@ fn holds(one: &LabelSelectorRequirement, labels: &TaskLabels) -> bool {
 
 /// Returns the agent's topology domain for the key, such as its rack or zone.
 #[must_use]
-pub fn domain<'a>(agent: &'a CachedAgent, key: &str) -> Option<&'a str> {
+pub(crate) fn domain<'a>(agent: &'a CachedAgent, key: &str) -> Option<&'a str> {
     if SELF.contains(&key) {
         return Some(&agent.name);
     }
@@ -52,7 +52,7 @@ pub fn domain<'a>(agent: &'a CachedAgent, key: &str) -> Option<&'a str> {
 
 /// Whether the node selector term matches the agent. An empty term matches nothing.
 #[must_use]
-pub fn matches_agent(term: &NodeSelectorTerm, agent: &CachedAgent) -> bool {
+pub(crate) fn matches_agent(term: &NodeSelectorTerm, agent: &CachedAgent) -> bool {
     let attributes = term.match_expressions.iter().flatten();
     let fields = term.match_fields.iter().flatten();
     let mut wants = attributes
@@ -86,7 +86,7 @@ fn compares(one: &NodeSelectorRequirement, value: Option<&str>) -> bool {
 
 /// Returns the required node affinity terms, one of which must match. `None` means any agent.
 #[must_use]
-pub fn required(rules: &PlacementRules) -> Option<&[NodeSelectorTerm]> {
+pub(crate) fn required(rules: &PlacementRules) -> Option<&[NodeSelectorTerm]> {
     let affinity = rules.affinity.as_ref()?.node_affinity.as_ref()?;
     let required = affinity
         .required_during_scheduling_ignored_during_execution
@@ -96,7 +96,7 @@ pub fn required(rules: &PlacementRules) -> Option<&[NodeSelectorTerm]> {
 
 /// Whether the shape's constraints and node affinity allow the agent.
 #[must_use]
-pub fn allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
+pub(crate) fn allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
     let constraints = shape.constraints.iter();
     let mut broken = constraints.filter(|one| !one.holds(&agent.name, &agent.attributes));
     let terms = shape.rules.as_deref().and_then(required);
@@ -106,7 +106,7 @@ pub fn allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
 
 /// Whether any of the tolerations matches the taint.
 #[must_use]
-pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
+pub(crate) fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
     let blank = |text: &Option<String>| text.as_deref().is_none_or(str::is_empty);
     tolerations.iter().any(|one| {
         let exists = one.operator.as_deref() == Some("Exists");
@@ -119,7 +119,7 @@ pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
 
 /// Selects the tasks that an affinity term or spread constraint applies to.
 #[derive(Clone, Debug, PartialEq)]
-pub struct TaskSelector {
+pub(crate) struct TaskSelector {
     /// The namespaces to match in. `None` means all.
     namespaces: Option<Vec<String>>,
     selector: Option<LabelSelector>,
@@ -134,7 +134,11 @@ impl TaskSelector {
     /// Builds the selector for an affinity term of a task with this namespace and labels. Any
     /// `namespaceSelector` is treated as all namespaces.
     #[must_use]
-    pub fn of_term(term: &PodAffinityTerm, namespace: &ObjectName, labels: &TaskLabels) -> Self {
+    pub(crate) fn of_term(
+        term: &PodAffinityTerm,
+        namespace: &ObjectName,
+        labels: &TaskLabels,
+    ) -> Self {
         let listed = term.namespaces.clone().unwrap_or_default();
         let namespaces = match (&term.namespace_selector, listed.is_empty()) {
             (Some(_), _) => None,
@@ -151,7 +155,7 @@ impl TaskSelector {
 
     /// Builds the selector for a spread constraint of a task with this namespace and labels.
     #[must_use]
-    pub fn of_spread(
+    pub(crate) fn of_spread(
         of: &TopologySpreadConstraint,
         namespace: &ObjectName,
         labels: &TaskLabels,
@@ -166,7 +170,7 @@ impl TaskSelector {
 
     /// Whether a task with this namespace and labels is selected.
     #[must_use]
-    pub fn includes(&self, namespace: &str, labels: &TaskLabels) -> bool {
+    pub(crate) fn includes(&self, namespace: &str, labels: &TaskLabels) -> bool {
         let namespaces = self.namespaces.as_ref();
         let has = |(key, value): &(String, String)| labels.get(key) == Some(value);
         namespaces.is_none_or(|some| some.iter().any(|one| one == namespace))

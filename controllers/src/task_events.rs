@@ -11,7 +11,7 @@ use crate::ops;
 /// Returns the Events for a task change. An agent may skip states, so a task that terminated with
 /// an exit code also gets `Started`, even if it was never observed running.
 #[must_use]
-pub fn for_change(delta: &ObjectDelta<CachedTask>) -> Vec<EventRecord> {
+pub(crate) fn for_change(delta: &ObjectDelta<CachedTask>) -> Vec<EventRecord> {
     let Some(new) = &delta.new else {
         return Vec::new();
     };
@@ -124,7 +124,7 @@ fn agent(task: &CachedTask) -> &str {
 /// Returns the Event for a task that has been pending for long. `None` for a retry backoff, which
 /// the `Retried` Event already covers.
 #[must_use]
-pub fn waits(task: &CachedTask, why: &Explanation) -> Option<EventRecord> {
+pub(crate) fn waits(task: &CachedTask, why: &Explanation) -> Option<EventRecord> {
     if why
         .refusals
         .iter()

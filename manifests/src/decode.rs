@@ -33,7 +33,7 @@ use tree::YamlDiagnostic;
 
 /// Maximum document size. Servers accept only far smaller objects; this limit bounds the parsing
 /// work.
-pub const DOCUMENT_BYTES_MAX: usize = 16 << 20;
+pub(crate) const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 
 /// The result of decoding a file.
 #[derive(Clone, Debug, Default, PartialEq)]

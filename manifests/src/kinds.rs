@@ -8,25 +8,25 @@ pub mod pool;
 
 pub mod framework;
 
-pub mod task;
+pub(crate) mod task;
 
-pub mod constraint;
+pub(crate) mod constraint;
 
-pub mod container;
+pub(crate) mod container;
 
 pub mod group;
 
-pub mod reservation;
+pub(crate) mod reservation;
 
-pub mod offer;
+pub(crate) mod offer;
 
 pub mod agent;
 
-pub mod ability;
+pub(crate) mod ability;
 
-pub mod revocation;
+pub(crate) mod revocation;
 
-pub mod mesos;
+pub(crate) mod mesos;
 
 mod kubernetes;
 
@@ -48,13 +48,13 @@ pub use group::{
     Author, GroupMember, GroupPlacement, MemberStatus, TaskGroup, TaskGroupSpec, TaskGroupStatus,
 };
 pub use mesos::{Connection, Letter, MesosTask};
-pub use offer::{
-    Acceptance, AcceptedTask, Launched, Offer, OfferPhase, OfferSpec, OfferStatus, Refusal,
-};
+pub use offer::OfferStatus;
+pub use offer::{Acceptance, AcceptedTask, Launched, Offer, OfferPhase, OfferSpec, Refusal};
 pub use pool::{
     Preemption, QueuePolicy, Quota, ResourcePool, ResourcePoolSpec, ResourcePoolStatus, Strategy,
 };
-pub use reservation::{AgentSelector, Reservation, ReservationSpec, ReservationStatus};
+pub use reservation::AgentSelector;
+pub use reservation::{Reservation, ReservationSpec, ReservationStatus};
 pub use revocation::{Revocation, RevocationSpec};
 pub use task::{
     Eviction, KillPolicy, Process, RestartPolicy, Retry, Task, TaskSpec, TaskStatus, Unreachable,

@@ -16,7 +16,7 @@ pub use evicted::{EVICTED, is_evicted};
 pub use lost::{AGENT_LOST, UnreachableTimeout, counts_from};
 pub use process::{bound, is_outdated, outdated};
 pub use retry::{not_before, overlong_backoff, should_retry};
-pub use transitions::{IllegalTaskTransition, TaskEvent, next, state_after_exit};
+pub use transitions::{TaskEvent, next, state_after_exit};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

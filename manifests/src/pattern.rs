@@ -74,7 +74,7 @@ thread_local! {
 
 /// Returns true if the pattern matches the whole text. An invalid pattern matches nothing.
 #[must_use]
-pub fn matches_whole(pattern: &str, text: &str) -> bool {
+pub(crate) fn matches_whole(pattern: &str, text: &str) -> bool {
     let matches = |regex: &Option<Regex>| regex.as_ref().is_some_and(|regex| regex.is_match(text));
     CACHE.with_borrow_mut(|kept| {
         if let Some(known) = kept.get(pattern) {

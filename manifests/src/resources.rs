@@ -10,11 +10,13 @@ mod quantity;
 mod ranges;
 mod ratio;
 
-pub use bytes::suspicious_amount_warning;
-pub use exact::{ResourceArithmeticError, ResourceShortfall, Resources, amount_text, position};
-pub use list::{Amount, ResourceEntryError, ResourceList};
+pub(crate) use bytes::suspicious_amount_warning;
+pub use exact::{ResourceShortfall, Resources, amount_text, position};
+pub(crate) use list::Amount;
+pub use list::{ResourceEntryError, ResourceList};
 pub use quantity::{Milli, QuantityError};
-pub use ranges::{RangeError, Ranges};
+pub(crate) use ranges::RangeError;
+pub use ranges::Ranges;
 pub use ratio::Ratio;
 
 /// CPU cores.

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 pub use check::{validate, validate_at};
 pub use defaults::apply_defaults;
-pub use error::{FieldError, FieldErrorReason};
+pub use error::FieldError;
 pub use known::{prune, strip, unknown_fields};
 
 /// Returns the schema of one version of a CRD as JSON, or `None` if the version does not exist or
@@ -34,13 +34,13 @@ pub fn structural(definition: &CustomResourceDefinition, version: &str) -> Optio
 
 /// Returns the schema of an object with arbitrary fields.
 #[must_use]
-pub fn any_object(_: &mut SchemaGenerator) -> Schema {
+pub(crate) fn any_object(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
 }
 
 /// Returns the schema of a list of objects with arbitrary fields.
 #[must_use]
-pub fn any_objects(generator: &mut SchemaGenerator) -> Schema {
+pub(crate) fn any_objects(generator: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "array", "items": any_object(generator) })
 }
 

@@ -48,7 +48,7 @@ fn total(spec: &TaskSpec, of: fn(&Container) -> Resources) -> Resources {
 
 /// Returns true for an init container that keeps running alongside the others.
 #[must_use]
-pub fn is_sidecar(container: &Container) -> bool {
+pub(crate) fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 

@@ -1,8 +1,8 @@
 //! The store's I/O layer: disk, network, clock and runtime. The logic is in the pure modules.
 
 pub mod backup;
-pub mod handle;
-pub mod options;
+pub(crate) mod handle;
+pub(crate) mod options;
 
 pub(crate) mod consensus;
 pub(crate) mod core;

@@ -21,9 +21,9 @@
 extern crate self as store;
 
 // In reading order.
-pub mod item;
+mod item;
 
-pub mod txn;
+mod txn;
 
 mod command;
 mod dedupe;
@@ -33,8 +33,8 @@ mod slot;
 mod state;
 mod values;
 
-pub mod history;
-pub mod snapshot;
+mod history;
+mod snapshot;
 
 mod divergence;
 mod image;
@@ -46,12 +46,12 @@ mod wal;
 mod raft;
 mod wire;
 
-pub mod error;
+mod error;
 pub mod faults;
-pub mod health;
-pub mod member;
+mod health;
+mod member;
 
-pub mod edge;
+mod edge;
 
 pub use edge::backup;
 #[doc(hidden)]
@@ -60,11 +60,9 @@ pub use edge::handle::{ChangeCursor, LeaderHandler, ReplicatedStore, Service};
 pub use edge::options::{Options, PEER_SERVER_NAME, PeerTls, StoreBootstrap, StoreLimits};
 pub use error::{StartError, TooNew, TxnError};
 pub use faults::Faults;
-pub use health::{StoreHealth, StoreHealthCheck};
+pub use health::StoreHealthCheck;
 pub use history::{Compacted, KeyChange};
 pub use item::{KvItem, NodeId, Revision};
-pub use member::{
-    NewMember, RaftLeadership, RaftMember, RaftNode, RaftRole, Reachability, ReplicaStatus,
-};
+pub use member::{NewMember, RaftLeadership, RaftMember, RaftRole, Reachability, ReplicaStatus};
 pub use snapshot::StoreView;
 pub use txn::{Txn, TxnGuard, TxnOp, TxnOutcome};

@@ -17,8 +17,8 @@ use self::rootfs::MountTree;
 use self::seccomp::SeccompPolicy;
 
 pub(crate) mod capability;
-pub mod rootfs;
-pub mod seccomp;
+pub(crate) mod rootfs;
+pub(crate) mod seccomp;
 mod syscalls;
 
 /// One isolation step that a process applies to itself before it execs the command.
@@ -168,7 +168,7 @@ impl HostFeatures {
     /// Whether commands can run as their namespace's user. This needs mounts, which hide the
     /// agent's files from them.
     #[must_use]
-    pub const fn has_namespace_users(&self) -> bool {
+    pub(crate) const fn has_namespace_users(&self) -> bool {
         self.users && self.mounts && self.namespace_user_ids
     }
 
@@ -254,7 +254,7 @@ impl IsolationStep {
     /// Whether the step affects only the process itself. The other steps set up its environment,
     /// and also apply to every process that joins it.
     #[must_use]
-    pub const fn is_per_process(&self) -> bool {
+    pub(crate) const fn is_per_process(&self) -> bool {
         match self {
             Self::Session
             | Self::Limit { .. }
@@ -279,7 +279,7 @@ impl IsolationStep {
     /// Whether the step is shared by all containers of a run, as in a Pod. The supervisor applies
     /// such steps before it starts the first container.
     #[must_use]
-    pub fn is_per_run(&self) -> bool {
+    pub(crate) fn is_per_run(&self) -> bool {
         match self {
             Self::Namespaces { of } => of.iter().all(|kind| *kind == UnsharedNamespace::Ipc),
             Self::Network { .. } | Self::Hostname { .. } => true,

@@ -61,7 +61,7 @@ impl RunContainers {
     /// Returns the `localhostProfile` names, for [`PreparedResources::profiles`]. They are paths in
     /// the agent's seccomp directory. Names that would escape it are skipped.
     #[must_use]
-    pub fn profiles(&self) -> BTreeSet<&str> {
+    pub(crate) fn profiles(&self) -> BTreeSet<&str> {
         let own = self.containers.iter().filter_map(|container| {
             let security = container.spec.security_context.as_ref()?;
             security.seccomp_profile.as_ref()
@@ -77,7 +77,7 @@ impl RunContainers {
 
     /// Whether its containers need only the standard devices.
     #[must_use]
-    pub fn has_few_devices(&self) -> bool {
+    pub(crate) fn has_few_devices(&self) -> bool {
         let whole = self.security.privileged;
         self.containers.iter().all(|container| {
             let own = container.spec.security_context.as_ref();
@@ -245,7 +245,7 @@ pub struct ProcessPlan {
 impl ProcessPlan {
     /// True if the process runs as the user of its namespace.
     #[must_use]
-    pub fn runs_as_namespace_user(&self) -> bool {
+    pub(crate) fn runs_as_namespace_user(&self) -> bool {
         self.steps
             .iter()
             .any(|step| matches!(step, IsolationStep::NamespaceUser { .. }))

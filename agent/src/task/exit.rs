@@ -103,7 +103,7 @@ pub enum ExitCause {
 
 /// The task's terminal state, and its explanation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TerminalStatus {
+pub(crate) struct TerminalStatus {
     /// The terminal state.
     pub state: TaskState,
     /// The reason, as one CamelCase word.
@@ -134,7 +134,7 @@ impl RunExit {
 
     /// Creates the exit of a command that never started.
     #[must_use]
-    pub const fn without_start(cause: ExitCause, now_us: i64) -> Self {
+    pub(crate) const fn without_start(cause: ExitCause, now_us: i64) -> Self {
         Self::new(cause, None, now_us)
     }
 
@@ -150,7 +150,7 @@ impl RunExit {
     /// ([`lifecycle::state_after_exit`]). If it only exited because its agent stopped, its work is
     /// incomplete whatever its exit code.
     #[must_use]
-    pub fn terminal_status(&self, killed: Option<StopReason>) -> TerminalStatus {
+    pub(crate) fn terminal_status(&self, killed: Option<StopReason>) -> TerminalStatus {
         let verdict = self.cause.terminal_status(self.host_out_of_memory);
         let Some(stop) = killed.or_else(|| self.interruption()) else {
             return verdict;

@@ -214,7 +214,7 @@ fn memory(
 
 /// Which memory was exhausted in an OOM kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OomScope {
+pub(crate) enum OomScope {
     /// The run had reached its limit.
     Limit,
     /// The host, or the parent cgroup of all runs, was out of memory.
@@ -226,7 +226,7 @@ pub enum OomScope {
 /// `events` is the content of `memory.events` (v2) or `memory.oom_control` (v1). v1 has no `oom`
 /// counter, so there `hits` says how often the cgroup reached its limit.
 #[must_use]
-pub fn oom_scope(events: &str, hits: u64) -> Option<OomScope> {
+pub(crate) fn oom_scope(events: &str, hits: u64) -> Option<OomScope> {
     let count = |name: &str| {
         let mut lines = events.lines().filter_map(|line| line.split_once(' '));
         let count = lines.find_map(|(key, count)| (key == name).then_some(count));

@@ -11,7 +11,7 @@ use super::id::RunId;
 
 /// The values that are the same for every run of this agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MesosEnvironment {
+pub(crate) struct MesosEnvironment {
     /// `ip:port` of the executor API.
     pub endpoint: String,
     /// The path of `libmesos.so` for Java programs, if this agent has it.
@@ -32,7 +32,7 @@ const GRACE_NS: i64 = 5_000_000_000;
 impl MesosEnvironment {
     /// Returns the secret with which an executor's processes authenticate as this run.
     #[must_use]
-    pub fn secret(&self, id: &RunId) -> String {
+    pub(crate) fn secret(&self, id: &RunId) -> String {
         // Hash twice to prevent length extension attacks.
         let inner = Sha256::digest(format!("{} {id}", self.key));
         format!("{:x}", Sha256::digest(inner))

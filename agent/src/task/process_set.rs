@@ -22,7 +22,7 @@ const KILL_RETRY_MS: u64 = 1_000;
 
 /// An action for the supervisor. The process is given by its index in the list of plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProcessAction {
+pub(crate) enum ProcessAction {
     /// Start it.
     Start(usize),
     /// Send it its stop signal.
@@ -33,7 +33,7 @@ pub enum ProcessAction {
 
 /// The processes of one run.
 #[derive(Clone, Debug)]
-pub struct ProcessSet {
+pub(crate) struct ProcessSet {
     slots: Vec<ProcessSlot>,
     grace_ms: u64,
     /// The deadline for all processes to exit, once the run is being stopped.
@@ -75,7 +75,7 @@ impl ProcessSet {
     /// Creates the set for these plans, with nothing started. `grace_ms` is the grace period when
     /// the run stops on its own.
     #[must_use]
-    pub fn new(plans: &[ProcessPlan], grace_ms: Option<u64>) -> Self {
+    pub(crate) fn new(plans: &[ProcessPlan], grace_ms: Option<u64>) -> Self {
         let slot = |plan: &ProcessPlan| ProcessSlot {
             role: plan.role,
             restart: plan.restart,
@@ -93,14 +93,14 @@ impl ProcessSet {
     }
 
     /// Records that the process has exec'd its command.
-    pub fn on_started(&mut self, index: usize) {
+    pub(crate) fn on_started(&mut self, index: usize) {
         if let Some(slot) = self.slots.get_mut(index) {
             slot.has_started = true;
         }
     }
 
     /// Records that the process has exited or failed to exec.
-    pub fn on_exited(&mut self, index: usize, is_success: bool, now_ms: u64) {
+    pub(crate) fn on_exited(&mut self, index: usize, is_success: bool, now_ms: u64) {
         let is_stopping = self.stop_ms.is_some();
         let Some(slot) = self.slots.get_mut(index) else {
             return;
@@ -119,7 +119,7 @@ impl ProcessSet {
 
     /// Records that the supervisor itself sent this process its stop signal. The process may be
     /// restarted.
-    pub fn on_terminating(&mut self, index: usize, now_ms: u64) {
+    pub(crate) fn on_terminating(&mut self, index: usize, now_ms: u64) {
         let at_ms = now_ms.saturating_add(self.grace_ms);
         if let Some(slot) = self.slots.get_mut(index) {
             slot.kill_at(at_ms);
@@ -127,7 +127,7 @@ impl ProcessSet {
     }
 
     /// Stops the run by this deadline. Later calls can only move the deadline earlier.
-    pub fn stop(&mut self, by_ms: u64) {
+    pub(crate) fn stop(&mut self, by_ms: u64) {
         let by_ms = self.stop_ms.map_or(by_ms, |earlier| earlier.min(by_ms));
         self.stop_ms = Some(by_ms);
         for slot in &mut self.slots {
@@ -145,12 +145,12 @@ impl ProcessSet {
     }
 
     /// Stops the run within its own grace period.
-    pub fn stop_gracefully(&mut self, now_ms: u64) {
+    pub(crate) fn stop_gracefully(&mut self, now_ms: u64) {
         self.stop(now_ms.saturating_add(self.grace_ms));
     }
 
     /// Returns the actions that are due. Each is returned once.
-    pub fn actions(&mut self, now_ms: u64) -> Vec<ProcessAction> {
+    pub(crate) fn actions(&mut self, now_ms: u64) -> Vec<ProcessAction> {
         if self.stop_ms.is_none() && self.is_done() {
             self.stop_gracefully(now_ms);
         }
@@ -171,7 +171,7 @@ impl ProcessSet {
 
     /// Returns when the next timed action may be due.
     #[must_use]
-    pub fn wake_ms(&self) -> Option<u64> {
+    pub(crate) fn wake_ms(&self) -> Option<u64> {
         let times = self.slots.iter().filter_map(|slot| match slot.state {
             SlotState::Alive { kill_ms, .. } => kill_ms.or(self.stop_ms),
             SlotState::BackingOff { until_ms } => Some(until_ms),
@@ -182,14 +182,14 @@ impl ProcessSet {
 
     /// Whether no process is left and none will start.
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.stop_ms.is_some() && !self.slots.iter().any(ProcessSlot::is_alive)
     }
 
     /// Returns the process whose exit status is the run's: the first that failed, or else the last
     /// to exit. Returns `None` if none started.
     #[must_use]
-    pub fn deciding_process(&self) -> Option<usize> {
+    pub(crate) fn deciding_process(&self) -> Option<usize> {
         self.failed.or(self.last)
     }
 

@@ -1,15 +1,15 @@
 //! `PATH` lookup, and diagnosis of a failed exec as a message and a shell-style exit code.
 
 /// The exit code if the program, or its interpreter or loader, does not exist.
-pub const NOT_FOUND: u8 = 127;
+pub(crate) const NOT_FOUND: u8 = 127;
 
 /// The exit code if the program exists but cannot be executed.
-pub const NOT_EXECUTABLE: u8 = 126;
+pub(crate) const NOT_EXECUTABLE: u8 = 126;
 
 /// Returns the paths that a shell would try for this program, in order. `path` is the value of
 /// `PATH`.
 #[must_use]
-pub fn candidates(program: &str, path: &str) -> Vec<String> {
+pub(crate) fn candidates(program: &str, path: &str) -> Vec<String> {
     if program.contains('/') {
         return vec![program.to_owned()];
     }
@@ -23,7 +23,7 @@ pub fn candidates(program: &str, path: &str) -> Vec<String> {
 
 /// A file that failed to exec, with the facts needed to explain why.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ExecFailure {
+pub(crate) struct ExecFailure {
     /// Its path.
     pub file: String,
     /// The OS error.
@@ -54,13 +54,13 @@ enum ExecutableFormat<'a> {
 
 /// Whether the file is text without a shebang, which a shell runs as a script.
 #[must_use]
-pub fn is_plain_text(head: &[u8]) -> bool {
+pub(crate) fn is_plain_text(head: &[u8]) -> bool {
     matches!(format(head), ExecutableFormat::Text)
 }
 
 /// Returns the error message for a script with CRLF line endings, if it is one.
 #[must_use]
-pub fn windows_script(program: &str, file: &str, head: &[u8]) -> Option<String> {
+pub(crate) fn windows_script(program: &str, file: &str, head: &[u8]) -> Option<String> {
     let ExecutableFormat::Script(line) = format(head) else {
         return None;
     };
@@ -76,7 +76,7 @@ pub fn windows_script(program: &str, file: &str, head: &[u8]) -> Option<String> 
 /// Returns the exit code and message for a program that could not be started. `refused` is the
 /// first candidate that exists. `path` and `sandbox` say where it was searched for.
 #[must_use]
-pub fn explain(
+pub(crate) fn explain(
     program: &str,
     path: &str,
     sandbox: &str,

@@ -99,7 +99,7 @@ const SHUTDOWN_SIGNALS: [i32; 2] = [9, 15];
 /// Reinterprets an exit that was written while the agent was down. A run killed by a shutdown
 /// counts as stopped, not failed.
 #[must_use]
-pub fn reinterpret_exit(end: RunExit, absence: DowntimeCause) -> RunExit {
+pub(crate) fn reinterpret_exit(end: RunExit, absence: DowntimeCause) -> RunExit {
     let is_stopped = end.stopped.is_some()
         || matches!(end.cause, ExitCause::Signaled { signal, out_of_memory: false }
             if SHUTDOWN_SIGNALS.contains(&signal) && !end.host_out_of_memory);

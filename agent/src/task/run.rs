@@ -173,7 +173,7 @@ impl RunState {
 
     /// Whether the run has ended, so that none of its processes exists or will start.
     #[must_use]
-    pub const fn is_over(&self) -> bool {
+    pub(crate) const fn is_over(&self) -> bool {
         match self {
             Self::Ended { .. } | Self::Reported { .. } => true,
             Self::Waiting { .. }

@@ -90,7 +90,7 @@ pub struct NamespaceUser {
 
 impl NamespaceUser {
     /// Files in `/etc` that name users and groups. Programs such as `whoami` and Hadoop fail without an entry.
-    pub const ACCOUNT_FILES: [&str; 2] = ["passwd", "group"];
+    pub(crate) const ACCOUNT_FILES: [&str; 2] = ["passwd", "group"];
 
     /// The user's name, and that of its group.
     #[must_use]
@@ -233,7 +233,7 @@ impl RunSpec {
 
     /// Whether anything must be fetched or prepared before the run can start.
     #[must_use]
-    pub fn lacks_files(&self) -> bool {
+    pub(crate) fn lacks_files(&self) -> bool {
         !self.files.is_empty() || self.container_spec.is_some()
     }
 

@@ -38,7 +38,7 @@ impl StopReason {
     /// Whether the stop is the run's own fault. The run then fails whatever its exit code, and the
     /// restart policy applies.
     #[must_use]
-    pub const fn is_failure(self) -> bool {
+    pub(crate) const fn is_failure(self) -> bool {
         match self {
             Self::Unhealthy | Self::DeadlineExceeded | Self::Evicted => true,
             Self::Requested | Self::SpecChanged | Self::AgentStopped | Self::AgentRebooted => false,

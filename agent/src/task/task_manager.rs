@@ -22,11 +22,11 @@ use super::status::{RunNote, RunNotes, STARTING_AFTER_MS};
 use super::stop::{Kill, StopReason};
 use launch_queue::LaunchQueue;
 
-pub use launch_queue::LAUNCHES_MAX;
+pub(crate) use launch_queue::LAUNCHES_MAX;
 
 /// Settings that apply to every run of this agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TaskManagerSettings {
+pub(crate) struct TaskManagerSettings {
     /// Name of the agent.
     pub agent: String,
     /// The directory that holds the sandboxes.
@@ -80,7 +80,7 @@ pub struct RunFailure {
 
 /// An action for the I/O layer.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// Create the directories and cgroups, and write the checkpoint. Reply with `Prepared`, or with
     /// `Ended` on failure.
     Checkpoint(RunId, RunSpec),
@@ -105,7 +105,7 @@ pub enum Effect {
 
 /// All runs of this agent.
 #[derive(Debug)]
-pub struct TaskManager {
+pub(crate) struct TaskManager {
     settings: TaskManagerSettings,
     runs: BTreeMap<RunId, RunEntry>,
     timers: BTreeSet<(u64, RunId)>,
@@ -120,7 +120,7 @@ pub struct TaskManager {
 impl TaskManager {
     /// Creates a manager without runs.
     #[must_use]
-    pub fn new(settings: TaskManagerSettings) -> Self {
+    pub(crate) fn new(settings: TaskManagerSettings) -> Self {
         Self {
             settings,
             runs: BTreeMap::new(),
@@ -134,7 +134,7 @@ impl TaskManager {
 
     /// Adopts a run found on disk. A claimed run that has not ended has a live supervisor, which
     /// the I/O layer watches from now on.
-    pub fn adopt(
+    pub(crate) fn adopt(
         &mut self,
         id: &RunId,
         spec: RunSpec,
@@ -153,7 +153,7 @@ impl TaskManager {
     }
 
     /// Handles one event and returns its effects.
-    pub fn handle(&mut self, event: Event, now_ms: u64) -> Vec<Effect> {
+    pub(crate) fn handle(&mut self, event: Event, now_ms: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
             Event::Synced(all) => self.synced(&all, now_ms, &mut effects),
@@ -187,13 +187,13 @@ impl TaskManager {
 
     /// Returns when the next [`Event::Tick`] is due, in milliseconds.
     #[must_use]
-    pub fn wake_ms(&self) -> Option<u64> {
+    pub(crate) fn wake_ms(&self) -> Option<u64> {
         self.timers.first().map(|(at_ms, _)| *at_ms)
     }
 
     /// Whether any command is running or about to, or any terminal status is unreported.
     #[must_use]
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.runs.values().any(|entry| match entry.run {
             RunState::Held | RunState::Reported { .. } => false,
             RunState::Ended { .. } => !entry.gone && entry.stored_state().is_some(),
@@ -209,7 +209,7 @@ impl TaskManager {
 
     /// Returns the state of a run.
     #[must_use]
-    pub fn run(&self, id: &RunId) -> Option<&RunState> {
+    pub(crate) fn run(&self, id: &RunId) -> Option<&RunState> {
         self.runs.get(id).map(|entry| &entry.run)
     }
 

@@ -11,6 +11,8 @@ use std::fmt::Write;
 
 use serde_json::json;
 
+use super::run::RunAction;
+use super::stop::KillStage;
 use super::*;
 
 const STARTED: Started = Started {

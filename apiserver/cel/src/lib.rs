@@ -41,12 +41,10 @@ mod signatures;
 mod types;
 mod value;
 
-pub use eval::{CostMeter, Error, VariableResolver};
+pub use eval::{Error, VariableResolver};
 pub use functions::regexes::compiles;
 pub use kinds::authz::{CelAuthorizer, CelAuthzDecision, CelResourceAttributes};
-pub use program::{
-    CALL_COST_MAX, CelProgram, CelResultType, CostBudget, EvaluationError, OBJECT_COST_MAX,
-};
+pub use program::{CALL_COST_MAX, CelProgram, CostBudget, EvaluationError, OBJECT_COST_MAX};
 pub use shape::{ValueShape, entries, flag};
 pub use types::CelType;
-pub use value::{CelString, Value};
+pub use value::Value;

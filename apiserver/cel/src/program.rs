@@ -38,12 +38,6 @@ impl CostBudget {
         Self(steps)
     }
 
-    /// Returns true if the budget is exhausted.
-    #[must_use]
-    pub fn is_spent(&self) -> bool {
-        self.0 == 0
-    }
-
     /// Runs an evaluation against the remaining budget, capped at the per-call limit.
     ///
     /// # Errors

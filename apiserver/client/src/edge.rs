@@ -4,9 +4,9 @@
     reason = "this module reads the clock and generates random ids"
 )]
 
-pub mod ambient;
+pub(crate) mod ambient;
 
-pub mod connect;
+pub(crate) mod connect;
 
 pub mod exchange;
 
@@ -20,7 +20,7 @@ pub mod objects;
 
 pub mod proxy;
 
-pub mod servers;
+pub(crate) mod servers;
 
 pub mod socket;
 

@@ -16,7 +16,7 @@
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
 )]
 
-pub mod error;
+mod error;
 
 pub mod clock;
 
@@ -24,20 +24,20 @@ pub mod transaction;
 
 pub mod list_watch;
 
-pub mod servers;
+mod servers;
 
 pub mod pin;
 
 pub mod proxy;
 
-pub mod backoff;
+mod backoff;
 
 pub mod channel;
 
 pub mod edge;
 
 pub use backoff::Backoff;
-pub use edge::ambient::{fresh_id, random_u64};
+pub use edge::ambient::random_u64;
 pub use edge::connect::{RequestRouting, connect, connect_with};
 pub use edge::join::{JoinError, join};
 pub use edge::list_watch::ListWatcher;

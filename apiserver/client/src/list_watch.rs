@@ -53,7 +53,7 @@ pub enum ListWatchCursor {
 impl ListWatchCursor {
     /// Advances past a page and returns its updates.
     #[must_use]
-    pub fn paged<T>(&mut self, page: ListedPage<T>) -> Vec<ListWatchUpdate<T>> {
+    pub(crate) fn paged<T>(&mut self, page: ListedPage<T>) -> Vec<ListWatchUpdate<T>> {
         let mut changes = Vec::with_capacity(page.items.len() + 2);
         if *self == Self::Unlisted {
             changes.push(ListWatchUpdate::Reset);

@@ -170,7 +170,7 @@ impl ProxyEnv {
 
     /// Returns the proxy for a server, if any. An invalid value is ignored, as in Go.
     #[must_use]
-    pub fn proxy_for(&self, server: &Uri) -> Option<Proxy> {
+    pub(crate) fn proxy_for(&self, server: &Uri) -> Option<Proxy> {
         let (variable, usual) = match server.scheme_str()? {
             "https" => (&self.https, 443),
             "http" => (&self.http, 80),

@@ -83,7 +83,7 @@ impl ServerList {
 
     /// Returns each server that failed and has not responded since, with the reason.
     #[must_use]
-    pub fn failed_servers(&self) -> Vec<(&str, &str)> {
+    pub(crate) fn failed_servers(&self) -> Vec<(&str, &str)> {
         let failed = self.all.iter().filter_map(|known| {
             let failure = known.failure.as_ref()?;
             Some((known.url.as_str(), failure.why.as_str()))

@@ -79,7 +79,7 @@ impl FailureStatus {
     /// it. A 500 that names an operation, for example after a webhook timeout, is also final:
     /// nothing was written.
     #[must_use]
-    pub fn is_final_rejection(&self) -> bool {
+    pub(crate) fn is_final_rejection(&self) -> bool {
         match self.code {
             401 | 408 | 429 => false,
             500 => self.operation().is_some() || self.is_guard_failure(),

@@ -39,7 +39,7 @@ pub const END_HEADERS: u8 = 4;
 /// The payload begins with the length of its padding.
 pub const PADDED: u8 = 8;
 /// The header block begins with a priority.
-pub const PRIORITIZED: u8 = 0x20;
+pub(crate) const PRIORITIZED: u8 = 0x20;
 
 /// The highest stream ID, and the largest window size.
 pub const MAX: u32 = (1 << 31) - 1;
@@ -190,7 +190,7 @@ pub fn number(payload: &[u8]) -> Result<u32, Http2ErrorCode> {
 ///
 /// # Errors
 /// The padding is longer than the payload.
-pub fn unpadded(head: Http2FrameHeader, payload: &[u8]) -> Result<&[u8], Http2ErrorCode> {
+pub(crate) fn unpadded(head: Http2FrameHeader, payload: &[u8]) -> Result<&[u8], Http2ErrorCode> {
     if !head.has(PADDED) {
         return Ok(payload);
     }

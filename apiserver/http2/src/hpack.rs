@@ -1,7 +1,7 @@
 //! HPACK header compression, RFC 7541. The decoder maintains the peer's dynamic table. The encoder
 //! uses none, which saves its memory on every connection.
 
-pub mod huffman;
+pub(crate) mod huffman;
 
 pub mod table;
 

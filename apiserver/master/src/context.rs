@@ -8,11 +8,12 @@ use kube::Client;
 use serde_json::Value;
 
 /// Creates a client that impersonates a user with these groups.
-pub type ImpersonateFn = Arc<dyn Fn(&str, &[String]) -> Client + Send + Sync>;
+pub(crate) type ImpersonateFn = Arc<dyn Fn(&str, &[String]) -> Client + Send + Sync>;
 
 /// Returns whether a user with these groups may use a verb on a `stoa.dev` resource, given by
 /// plural, namespace and name. An empty namespace or name means all. Works without a leader.
-pub type Authorize = Arc<dyn Fn(&str, &[String], &str, &str, (&str, &str)) -> bool + Send + Sync>;
+pub(crate) type Authorize =
+    Arc<dyn Fn(&str, &[String], &str, &str, (&str, &str)) -> bool + Send + Sync>;
 
 /// Server state shared by all requests.
 #[derive(Clone)]
@@ -46,7 +47,7 @@ impl MasterContext {
     /// Returns the context for a client that connected to the local address `at`. A wildcard listen
     /// address is replaced with that address.
     #[must_use]
-    pub fn for_local_address(&self, at: SocketAddr) -> Self {
+    pub(crate) fn for_local_address(&self, at: SocketAddr) -> Self {
         let mut context = self.clone();
         if context.address.ip().is_unspecified() {
             context.address.set_ip(at.ip().to_canonical());

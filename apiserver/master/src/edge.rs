@@ -6,23 +6,23 @@
 
 mod maintenance_cache;
 
-pub mod calls;
+pub(crate) mod calls;
 
-pub mod launch;
+pub(crate) mod launch;
 
-pub mod framework_stream;
+pub(crate) mod framework_stream;
 
 pub mod subresources;
 
-pub mod lease;
+pub(crate) mod lease;
 
-pub mod scheduler;
+pub(crate) mod scheduler;
 
-pub mod service;
+pub(crate) mod service;
 
-pub mod subscribe;
+pub(crate) mod subscribe;
 
-pub mod zk;
+pub(crate) mod zk;
 
 use jiff::Timestamp;
 

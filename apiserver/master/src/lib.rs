@@ -11,15 +11,15 @@
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
 )]
 
-pub mod context;
+mod context;
 
 pub mod auth;
 
-pub mod scheduler;
+mod scheduler;
 
 pub mod operator;
 
-pub mod zk;
+mod zk;
 
 pub mod edge;
 

@@ -3,12 +3,12 @@
 //! `check.rs` validates a call, `accept.rs` plans what an ACCEPT launches, and `session.rs` turns
 //! changes of a framework's objects into Mesos events.
 
-pub mod accept;
+pub(crate) mod accept;
 
-pub mod check;
+pub(crate) mod check;
 
-pub mod events;
+pub(crate) mod events;
 
-pub mod framework;
+pub(crate) mod framework;
 
-pub mod session;
+pub(crate) mod session;

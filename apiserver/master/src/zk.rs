@@ -15,7 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde_json::Value;
 
-pub use jute::MalformedZkRequest;
+pub(crate) use jute::MalformedZkRequest;
 use jute::{JuteReader, JuteWriter};
 
 /// Name prefix of the sequential znodes that Mesos masters create.
@@ -65,7 +65,7 @@ enum ZkErrorCode {
 
 /// A response to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ZkReply {
+pub(crate) struct ZkReply {
     /// The frame to send.
     pub frame: Vec<u8>,
     /// Whether to close the connection afterwards.
@@ -74,7 +74,7 @@ pub struct ZkReply {
 
 /// The protocol state of one client connection.
 #[derive(Debug)]
-pub struct ZkSession {
+pub(crate) struct ZkSession {
     /// Name of the only child znode.
     child: String,
     /// Its data: a `MasterInfo` as JSON.
@@ -88,7 +88,7 @@ pub struct ZkSession {
 impl ZkSession {
     /// Creates a session that reports `master` at this address.
     #[must_use]
-    pub fn new(address: SocketAddr, master: &Value) -> Self {
+    pub(crate) fn new(address: SocketAddr, master: &Value) -> Self {
         let number = number(address);
         Self {
             child: format!("{LABEL}{number:010}"),
@@ -100,7 +100,7 @@ impl ZkSession {
 
     /// Returns the session timeout in milliseconds.
     #[must_use]
-    pub fn timeout_ms(&self) -> u64 {
+    pub(crate) fn timeout_ms(&self) -> u64 {
         let timeout_ms = self.timeout_ms.unwrap_or(*TIMEOUTS_MS.end());
         u64::try_from(timeout_ms).unwrap_or_default()
     }
@@ -109,7 +109,7 @@ impl ZkSession {
     ///
     /// # Errors
     /// The frame is malformed. ZooKeeper closes the connection in that case.
-    pub fn handle(&mut self, frame: &[u8]) -> Result<ZkReply, MalformedZkRequest> {
+    pub(crate) fn handle(&mut self, frame: &[u8]) -> Result<ZkReply, MalformedZkRequest> {
         let mut input = JuteReader(frame);
         if self.timeout_ms.is_none() {
             return self.handshake(&mut input);

@@ -242,7 +242,7 @@ fn subresources(resource: &ResourceDescriptor) -> Vec<DiscoverySubresource<'_>> 
 
 /// The verbs of a subresource that is neither status nor scale.
 #[must_use]
-pub fn extra_verbs(name: &str) -> &'static [&'static str] {
+pub(crate) fn extra_verbs(name: &str) -> &'static [&'static str] {
     if let Some(question) = task_subresources::stream_subresource(name) {
         return std::slice::from_ref(&question.verb);
     }

@@ -51,7 +51,7 @@ pub mod strategic;
 
 pub mod managed;
 
-pub mod rules;
+mod rules;
 
 pub mod task_subresources;
 

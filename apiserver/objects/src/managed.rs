@@ -6,33 +6,33 @@
 //! [`compare`] turn objects into a [`set::FieldSet`] of field paths. [`managers`] tracks the owners
 //! of each path, and [`apply`] merges a configuration into an object.
 
-pub mod literal;
+pub(crate) mod literal;
 
-pub mod element;
+pub(crate) mod element;
 
-pub mod set;
+pub(crate) mod set;
 
 pub mod fields;
 
-pub mod lists;
+pub(crate) mod lists;
 
-pub mod types;
+pub(crate) mod types;
 
-pub mod entries;
+pub(crate) mod entries;
 
-pub mod walk;
+pub(crate) mod walk;
 
-pub mod compare;
+pub(crate) mod compare;
 
-pub mod merge;
+pub(crate) mod merge;
 
-pub mod prune;
+pub(crate) mod prune;
 
 pub mod validate;
 
-pub mod scope;
+pub(crate) mod scope;
 
-pub mod entry;
+pub(crate) mod entry;
 
 pub mod managers;
 
@@ -40,7 +40,7 @@ pub mod conflict;
 
 pub mod apply;
 
-pub mod last_applied;
+pub(crate) mod last_applied;
 
 pub mod field_manager;
 

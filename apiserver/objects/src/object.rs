@@ -237,7 +237,7 @@ pub fn decode(item: &KvItem) -> Value {
 
 /// Parses a stored value without a resourceVersion; `null` if this server did not write it.
 #[must_use]
-pub fn decode_bare(value: &[u8]) -> Value {
+pub(crate) fn decode_bare(value: &[u8]) -> Value {
     parts(value)
         .and_then(|(json, ..)| serde_json::from_slice(json).ok())
         .unwrap_or_default()
@@ -254,7 +254,7 @@ pub fn read<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
 
 /// The Go type of a JSON value, as Kubernetes' error texts name it.
 #[must_use]
-pub fn go_type(value: &Value) -> &'static str {
+pub(crate) fn go_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "<nil>",
         Value::Bool(_) => "bool",

@@ -5,11 +5,11 @@ pub mod builtin;
 
 pub mod definition;
 
-pub mod crd_versions;
+pub(crate) mod crd_versions;
 
-pub mod structural;
+pub(crate) mod structural;
 
-pub mod view;
+pub(crate) mod view;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

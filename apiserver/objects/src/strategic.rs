@@ -73,9 +73,7 @@ impl PatchContext<'_> {
     fn secondary_keys(&self) -> &'static [&'static str] {
         match lists::at(self.kind, &self.path).and_then(|fact| fact.list) {
             Some(ListMergeType::Keyed([_, further @ ..])) => further,
-            Some(ListMergeType::Keyed([]) | ListMergeType::Atomic | ListMergeType::Set) | None => {
-                &[]
-            }
+            Some(ListMergeType::Keyed([]) | ListMergeType::Set) | None => &[],
         }
     }
 }

@@ -19,7 +19,7 @@ const ENTRIES_MAX: usize = 100;
 /// A failed validation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ValidationFailure {
+pub(crate) struct ValidationFailure {
     /// Its message.
     pub message: String,
     /// The policy's name.
@@ -34,7 +34,7 @@ pub struct ValidationFailure {
 
 /// The audit annotations of one request.
 #[derive(Clone, Debug, Default)]
-pub struct AuditAnnotations {
+pub(crate) struct AuditAnnotations {
     values: BTreeMap<String, Vec<String>>,
     failures: Vec<ValidationFailure>,
 }
@@ -42,7 +42,7 @@ pub struct AuditAnnotations {
 impl AuditAnnotations {
     /// Adds a policy's annotation. Different values under one key, from several bindings or
     /// objects, are joined.
-    pub fn publish(&mut self, policy: &str, key: &str, value: &str) {
+    pub(crate) fn publish(&mut self, policy: &str, key: &str, value: &str) {
         let value = shortened(value);
         let values = self.values.entry(format!("{policy}/{key}")).or_default();
         if values.len() < ENTRIES_MAX && !values.iter().any(|own| own == value) {
@@ -51,7 +51,7 @@ impl AuditAnnotations {
     }
 
     /// Adds a failed validation.
-    pub fn fail(&mut self, failure: ValidationFailure) {
+    pub(crate) fn fail(&mut self, failure: ValidationFailure) {
         if self.failures.len() < ENTRIES_MAX {
             self.failures.push(failure);
         }
@@ -59,7 +59,7 @@ impl AuditAnnotations {
 
     /// The annotations for the audit log.
     #[must_use]
-    pub fn annotations(&self) -> BTreeMap<String, String> {
+    pub(crate) fn annotations(&self) -> BTreeMap<String, String> {
         let values = self.values.iter();
         let mut made: BTreeMap<String, String> = values
             .map(|(key, values)| (key.clone(), values.join(", ")))

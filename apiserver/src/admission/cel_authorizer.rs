@@ -11,7 +11,7 @@ use crate::rbac;
 
 /// A user, and the authorizer to check their permissions with.
 #[derive(Debug)]
-pub struct AdmissionAuthorizer {
+pub(crate) struct AdmissionAuthorizer {
     /// The user.
     pub user: User,
     /// The authorizer.

@@ -143,7 +143,7 @@ impl Expression {
     /// checked only when a policy is written: a policy that an older release accepted keeps
     /// enforcing its other expressions.
     #[must_use]
-    pub fn broken_pattern(&self) -> Option<String> {
+    pub(crate) fn broken_pattern(&self) -> Option<String> {
         let problem = self.program.broken_pattern()?;
         Some(format!("program instantiation failed: {problem}"))
     }
@@ -216,7 +216,7 @@ fn check(wanted: ExpectedType, given: &str) -> Result<(), String> {
 
 /// True if CEL accepts the name as an identifier.
 #[must_use]
-pub fn is_identifier(name: &str) -> bool {
+pub(crate) fn is_identifier(name: &str) -> bool {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     name.starts_with(|c: char| word(c) && !c.is_ascii_digit())
         && name.chars().all(word)

@@ -157,7 +157,7 @@ impl<'a> Inputs<'a> {
     }
 
     /// Sets the budget of the next evaluations.
-    pub fn set_budget(&mut self, steps: u64) {
+    pub(crate) fn set_budget(&mut self, steps: u64) {
         self.budget = CostBudget::new(steps);
     }
 

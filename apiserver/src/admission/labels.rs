@@ -7,7 +7,7 @@ use serde_json::Value;
 ///
 /// # Errors
 /// The selector is invalid.
-pub fn requirements(selector: &Value) -> Result<Vec<LabelRequirement>, String> {
+pub(crate) fn requirements(selector: &Value) -> Result<Vec<LabelRequirement>, String> {
     let labels = selector.get("matchLabels").and_then(Value::as_object);
     let mut found = Vec::new();
     for (key, value) in labels.into_iter().flatten() {

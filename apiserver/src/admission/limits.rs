@@ -12,11 +12,11 @@ use store::StoreView;
 
 /// The LimitRange item type that applies to tasks. Items of other types are stored but have no
 /// effect.
-pub const TASK: &str = "Task";
+pub(crate) const TASK: &str = "Task";
 
 /// Returns the `Task` items of a namespace's LimitRanges, ordered by object name.
 #[must_use]
-pub fn items(view: &StoreView, namespace: &str) -> Vec<Value> {
+pub(crate) fn items(view: &StoreView, namespace: &str) -> Vec<Value> {
     let prefix = keys::object("", RANGES, Some(namespace), "");
     let ranges = view.prefix(&prefix).map(|item| object::decode(&item));
     let mut found = Vec::new();
@@ -35,7 +35,7 @@ pub fn items(view: &StoreView, namespace: &str) -> Vec<Value> {
 }
 
 /// Fills in the requests and limits that a task leaves out. The first range with a value wins.
-pub fn fill(items: &[Value], task: &mut Value) {
+pub(crate) fn fill(items: &[Value], task: &mut Value) {
     for item in items {
         for (list, field) in [("default", "limits"), ("defaultRequest", "resources")] {
             if let Some(defaults) = item.get(list).and_then(Value::as_object) {
@@ -66,7 +66,7 @@ fn fill_one(defaults: &Map<String, Value>, field: &str, task: &mut Value) {
 
 /// Returns one message for each limit that the task's resources violate.
 #[must_use]
-pub fn problems(items: &[Value], task: &Value) -> Vec<String> {
+pub(crate) fn problems(items: &[Value], task: &Value) -> Vec<String> {
     let requests = amounts(task.pointer("/spec/resources"));
     let mut limits = amounts(task.pointer("/spec/limits"));
     // Without an explicit limit, the agent limits memory to the request.
@@ -170,7 +170,7 @@ fn ratio_violation(
 
 /// Joins several messages the way Kubernetes formats an aggregate error.
 #[must_use]
-pub fn aggregate(problems: &[String]) -> String {
+pub(crate) fn aggregate(problems: &[String]) -> String {
     match problems {
         [one] => one.clone(),
         many => format!("[{}]", many.join(", ")),

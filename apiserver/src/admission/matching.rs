@@ -90,7 +90,7 @@ impl AdmissionMatcher {
 
     /// True if there is no rule. Such a binding matches everything that its policy matches.
     #[must_use]
-    pub fn has_no_rule(&self) -> bool {
+    pub(crate) fn has_no_rule(&self) -> bool {
         self.rules.is_empty()
     }
 
@@ -141,7 +141,7 @@ impl AdmissionMatcher {
 
     /// True if the selector matches the new or the old object.
     #[must_use]
-    pub fn selects_object(&self, request: &AdmissionRequest<'_>) -> bool {
+    pub(crate) fn selects_object(&self, request: &AdmissionRequest<'_>) -> bool {
         let selected =
             |object: Option<&Value>| object.is_some_and(|object| holds(&self.objects, object));
         self.objects.is_empty() || selected(request.object) || selected(request.old)
@@ -150,7 +150,7 @@ impl AdmissionMatcher {
     /// True if the selector matches the request's namespace. For cluster-scoped resources it only
     /// matters for Namespace objects.
     #[must_use]
-    pub fn selects_namespace(
+    pub(crate) fn selects_namespace(
         &self,
         request: &AdmissionRequest<'_>,
         namespace: impl FnOnce(&str) -> Option<Arc<Value>>,
@@ -225,7 +225,7 @@ impl MatchRule {
 
 /// Returns a copy of the object with the `apiVersion` and `kind` of `resource`, or null.
 #[must_use]
-pub fn with_type_meta(object: Option<&Value>, resource: &ResourceDescriptor) -> Value {
+pub(crate) fn with_type_meta(object: Option<&Value>, resource: &ResourceDescriptor) -> Value {
     let Some(object) = object else {
         return Value::Null;
     };
@@ -237,7 +237,7 @@ pub fn with_type_meta(object: Option<&Value>, resource: &ResourceDescriptor) -> 
 
 /// The name of the new or the old object.
 #[must_use]
-pub fn name_of<'a>(object: Option<&'a Value>, old: Option<&'a Value>) -> &'a str {
+pub(crate) fn name_of<'a>(object: Option<&'a Value>, old: Option<&'a Value>) -> &'a str {
     object
         .or(old)
         .map_or("", |object| metadata::text(object, "name"))

@@ -53,7 +53,7 @@ pub(super) struct Annotation {
 
 /// A binding of a policy.
 #[derive(Debug)]
-pub struct PolicyBinding {
+pub(crate) struct PolicyBinding {
     name: String,
     matching: AdmissionMatcher,
     /// `paramRef`, or null.
@@ -131,7 +131,7 @@ impl AdmissionPolicy {
 
     /// True if the policy has no binding.
     #[must_use]
-    pub fn is_unbound(&self) -> bool {
+    pub(crate) fn is_unbound(&self) -> bool {
         self.bindings.is_empty()
     }
 }
@@ -189,7 +189,7 @@ impl PolicyBinding {
 ///
 /// # Errors
 /// Returns the first denial.
-pub fn validate(
+pub(crate) fn validate(
     staged: &mut StagedTxn,
     policies: &[AdmissionPolicy],
     registry: &ResourceRegistry,

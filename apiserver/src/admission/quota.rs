@@ -4,7 +4,7 @@
 //! clients cannot both take the last unit. Usage is never decremented. A recount picks up what was
 //! released, so nothing can be released twice (docs/decisions/017-admission.md).
 
-pub mod measure;
+pub(crate) mod measure;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use manifests::resources::Milli;
 use serde_json::{Map, Value, json};
 use store::StoreView;
 
-pub use measure::{QuotaMeasure, TaskQuotaUsage};
+pub(crate) use measure::{QuotaMeasure, TaskQuotaUsage};
 use objects::registry::builtin::admission::QUOTAS;
 use objects::{keys, metadata, object};
 
@@ -22,7 +22,7 @@ use crate::staged_txn::StagedTxn;
 
 /// A write: the resource, and the object before and after.
 #[derive(Clone, Copy, Debug)]
-pub struct QuotaChange<'a> {
+pub(crate) struct QuotaChange<'a> {
     /// API group.
     pub group: &'a str,
     /// Plural.
@@ -45,7 +45,7 @@ impl QuotaChange<'_> {
 ///
 /// # Errors
 /// Returns the text that follows `is forbidden: ` in the response.
-pub fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result<(), String> {
+pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result<(), String> {
     // Objects are counted when they are created. Later changes matter only for a task's resources.
     if change.old.is_some() && !change.is_task() {
         return Ok(());
@@ -178,13 +178,13 @@ fn set(quota: &mut Value, field: &str, name: &str, text: String) {
 
 /// Task usage cached from the last recount, so that the next one parses only changed objects.
 #[derive(Debug, Default)]
-pub struct QuotaUsageCache {
+pub(crate) struct QuotaUsageCache {
     tasks: BTreeMap<Bytes, (u64, TaskQuotaUsage)>,
 }
 
 /// The status of a quota for the objects in a view.
 #[must_use]
-pub fn status(
+pub(crate) fn status(
     view: &StoreView,
     quota: &Value,
     namespace: &str,
@@ -258,7 +258,7 @@ impl QuotaUsageCache {
 
 /// Recounts the quotas of a namespace. Every charged creation modifies its quota, so if the quota
 /// is unchanged since the view was taken, the count has missed no creation.
-pub fn recount(staged: &mut StagedTxn, namespace: &str, tally: &mut QuotaUsageCache) {
+pub(crate) fn recount(staged: &mut StagedTxn, namespace: &str, tally: &mut QuotaUsageCache) {
     let prefix = keys::object("", QUOTAS, Some(namespace), "");
     let found: Vec<Bytes> = staged.view().keys(&prefix).map(|(key, _)| key).collect();
     for key in found {
@@ -276,7 +276,7 @@ pub fn recount(staged: &mut StagedTxn, namespace: &str, tally: &mut QuotaUsageCa
 
 /// True if the namespace has a quota.
 #[must_use]
-pub fn is_limited(view: &StoreView, namespace: &str) -> bool {
+pub(crate) fn is_limited(view: &StoreView, namespace: &str) -> bool {
     let prefix = keys::object("", QUOTAS, Some(namespace), "");
     view.keys(&prefix).next().is_some()
 }

@@ -28,7 +28,7 @@ const WARNINGS_MAX: usize = 16;
 /// The `request` without a uid. `matched` is the version of the resource that the webhook's rules
 /// name.
 #[must_use]
-pub fn request(attrs: &AdmissionRequest<'_>, matched: &ResourceDescriptor) -> Value {
+pub(crate) fn request(attrs: &AdmissionRequest<'_>, matched: &ResourceDescriptor) -> Value {
     let kind =
         |d: &ResourceDescriptor| json!({"group": d.group, "version": d.version, "kind": d.kind});
     let resource = |d: &ResourceDescriptor| json!({"group": d.group, "version": d.version, "resource": d.plural});
@@ -57,7 +57,7 @@ pub fn request(attrs: &AdmissionRequest<'_>, matched: &ResourceDescriptor) -> Va
 
 /// The user as `authentication.k8s.io/v1` UserInfo.
 #[must_use]
-pub fn user(user: &User) -> Value {
+pub(crate) fn user(user: &User) -> Value {
     let mut info = json!({"username": user.name, "groups": user.groups});
     if !user.uid.is_empty() {
         info["uid"] = user.uid.as_str().into();
@@ -70,7 +70,7 @@ pub fn user(user: &User) -> Value {
 
 /// The AdmissionReview for a request.
 #[must_use]
-pub fn review(request: &Value, uid: &str) -> Value {
+pub(crate) fn review(request: &Value, uid: &str) -> Value {
     let mut request = request.clone();
     request["uid"] = uid.into();
     json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "request": request})
@@ -80,7 +80,7 @@ pub fn review(request: &Value, uid: &str) -> Value {
 ///
 /// # Errors
 /// The response is invalid. The text matches Kubernetes.
-pub fn read(bytes: &[u8], uid: &str, mutating: bool) -> Result<AdmissionResponse, String> {
+pub(crate) fn read(bytes: &[u8], uid: &str, mutating: bool) -> Result<AdmissionResponse, String> {
     let review: Value = serde_json::from_slice(bytes)
         .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
     let word = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();

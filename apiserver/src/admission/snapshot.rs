@@ -77,7 +77,7 @@ impl Derive for AdmissionSnapshot {
 impl AdmissionSnapshot {
     /// Returns false if no webhook or policy matches this resource, which is the common case.
     #[must_use]
-    pub fn applies_to(&self, resource: &ResourceDescriptor) -> bool {
+    pub(crate) fn applies_to(&self, resource: &ResourceDescriptor) -> bool {
         let named = self.watched.named.get(&resource.group);
         (self.watched.all || named.is_some_and(|plurals| plurals.contains(&resource.plural)))
             && !is_exempt(resource)

@@ -21,7 +21,7 @@ const EXPRESSIONS_MAX: usize = 256;
 
 /// `status.typeChecking.expressionWarnings` of a policy.
 #[must_use]
-pub fn warnings(spec: &Json, registry: &ResourceRegistry) -> Vec<Json> {
+pub(crate) fn warnings(spec: &Json, registry: &ResourceRegistry) -> Vec<Json> {
     let validations = items(spec, "validations");
     if validations.len() + items(spec, "variables").len() > EXPRESSIONS_MAX {
         return Vec::new();

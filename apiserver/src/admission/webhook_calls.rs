@@ -28,7 +28,7 @@ pub struct AdmissionContext<'a> {
 }
 
 /// Identifies a webhook call and its result.
-pub type WebhookCallKey = [u8; 32];
+pub(crate) type WebhookCallKey = [u8; 32];
 
 /// A pending call to a webhook.
 #[derive(Clone, Debug)]
@@ -88,7 +88,7 @@ struct WebhookCallsState {
 
 impl WebhookCalls {
     /// Returns the cached result, or queues the call and returns `None`.
-    pub fn get_or_queue(&self, call: WebhookCall) -> Option<Arc<WebhookResult>> {
+    pub(crate) fn get_or_queue(&self, call: WebhookCall) -> Option<Arc<WebhookResult>> {
         let mut state = self.state();
         let known = state.known.get(&call.key).cloned();
         if known.is_none() {
@@ -122,19 +122,19 @@ impl WebhookCalls {
 
     /// Takes the pending conversions.
     #[must_use]
-    pub fn take_conversions(&self) -> Vec<PendingConversion> {
+    pub(crate) fn take_conversions(&self) -> Vec<PendingConversion> {
         std::mem::take(&mut self.state().pending_conversions)
             .into_values()
             .collect()
     }
 
     /// Starts a new run of the verb by dropping the previous run's audit annotations.
-    pub fn start_run(&self) {
+    pub(crate) fn start_run(&self) {
         self.state().notes = AuditAnnotations::default();
     }
 
     /// Runs `find` with the request's audit annotations.
-    pub fn with_annotations<T>(&self, find: impl FnOnce(&mut AuditAnnotations) -> T) -> T {
+    pub(crate) fn with_annotations<T>(&self, find: impl FnOnce(&mut AuditAnnotations) -> T) -> T {
         let mut notes = std::mem::take(&mut self.state().notes);
         let found = find(&mut notes);
         self.state().notes = notes;
@@ -142,7 +142,7 @@ impl WebhookCalls {
     }
 
     /// Records the result of a conversion.
-    pub fn record_conversion(
+    pub(crate) fn record_conversion(
         &self,
         key: conversion::ConversionKey,
         outcome: Result<Value, StatusError>,

@@ -128,7 +128,7 @@ fn outcome_of<'a>(
 }
 
 /// The state needed to call webhooks.
-pub struct WebhookDispatch<'a> {
+pub(crate) struct WebhookDispatch<'a> {
     /// The webhooks.
     pub hooks: &'a [Arc<AdmissionWebhook>],
     /// The request's completed and pending calls.
@@ -151,7 +151,7 @@ impl std::fmt::Debug for WebhookDispatch<'_> {
 ///
 /// # Errors
 /// The first denial, or an "undecided" failure if a response is still pending.
-pub fn validate(
+pub(crate) fn validate(
     dispatch: &mut WebhookDispatch<'_>,
     attrs: &AdmissionRequest<'_>,
 ) -> Result<Vec<String>, StatusError> {
@@ -184,7 +184,7 @@ pub fn validate(
 ///
 /// # Errors
 /// The first denial, or an "undecided" failure at the first response that is still pending.
-pub fn mutate(
+pub(crate) fn mutate(
     dispatch: &mut WebhookDispatch<'_>,
     request: &AdmissionRequest<'_>,
     apply: &dyn Fn(&Value, &Value) -> Result<Value, StatusError>,

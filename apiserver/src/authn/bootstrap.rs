@@ -12,14 +12,14 @@ use serde_json::Value;
 use super::{AUTHENTICATED, VerifiedToken, constant_time_eq};
 
 /// Type of their Secrets.
-pub const TYPE: &str = "bootstrap.kubernetes.io/token";
+pub(crate) const TYPE: &str = "bootstrap.kubernetes.io/token";
 
 /// The group of all bootstrap users, and the required prefix of extra groups.
 const GROUP: &str = "system:bootstrappers";
 
 /// The parts of a bootstrap token: a public id of six characters, and a secret of sixteen.
 #[must_use]
-pub fn parts(token: &str) -> Option<(&str, &str)> {
+pub(crate) fn parts(token: &str) -> Option<(&str, &str)> {
     let (id, secret) = token.split_once('.')?;
     let lower = |text: &str, len: usize| {
         text.len() == len
@@ -32,14 +32,14 @@ pub fn parts(token: &str) -> Option<(&str, &str)> {
 
 /// The key of a bootstrap token's Secret.
 #[must_use]
-pub fn key(id: &str) -> Bytes {
+pub(crate) fn key(id: &str) -> Bytes {
     let name = format!("bootstrap-token-{id}");
     keys::object("", "secrets", Some("kube-system"), &name)
 }
 
 /// Verifies a token against its Secret. Returns `None` if it is invalid or expired.
 #[must_use]
-pub fn verify(id: &str, secret: &str, stored: &Value, now_s: u64) -> Option<VerifiedToken> {
+pub(crate) fn verify(id: &str, secret: &str, stored: &Value, now_s: u64) -> Option<VerifiedToken> {
     let field = |name: &str| -> Option<String> {
         let bytes = STANDARD.decode(stored["data"][name].as_str()?).ok()?;
         String::from_utf8(bytes).ok()

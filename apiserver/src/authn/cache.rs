@@ -13,12 +13,12 @@ const TOKENS_MAX: usize = 8192;
 
 /// The hash of a token. The cache never stores the token itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct TokenHash([u8; 32]);
+pub(crate) struct TokenHash([u8; 32]);
 
 impl TokenHash {
     /// The hash of a token.
     #[must_use]
-    pub fn of(token: &str) -> Self {
+    pub(crate) fn of(token: &str) -> Self {
         let hash = digest::digest(&digest::SHA256, token.as_bytes());
         Self(hash.as_ref().try_into().expect("a SHA-256 has 32 bytes"))
     }
@@ -27,7 +27,7 @@ impl TokenHash {
 /// A two-generation cache. A hit moves the token to the young generation; when that is full, the
 /// old one is dropped.
 #[derive(Debug, Default)]
-pub struct TokenCache {
+pub(crate) struct TokenCache {
     young: HashMap<TokenHash, VerifiedToken>,
     old: HashMap<TokenHash, VerifiedToken>,
 }
@@ -35,7 +35,7 @@ pub struct TokenCache {
 impl TokenCache {
     /// Returns a cached token if it is still valid. `revision` returns the current revision of an
     /// object.
-    pub fn get(
+    pub(crate) fn get(
         &mut self,
         hash: TokenHash,
         now_s: u64,
@@ -58,7 +58,7 @@ impl TokenCache {
     }
 
     /// Caches a verified token.
-    pub fn put(&mut self, hash: TokenHash, verified: VerifiedToken) {
+    pub(crate) fn put(&mut self, hash: TokenHash, verified: VerifiedToken) {
         if self.young.len() >= TOKENS_MAX / 2 {
             self.old = std::mem::take(&mut self.young);
         }

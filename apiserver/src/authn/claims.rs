@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Prefix of every service account's user name.
-pub const PREFIX: &str = "system:serviceaccount:";
+pub(crate) const PREFIX: &str = "system:serviceaccount:";
 
 /// Group of all service accounts. With `:NAMESPACE` appended: of those in one namespace.
-pub const GROUP: &str = "system:serviceaccounts";
+pub(crate) const GROUP: &str = "system:serviceaccounts";
 
 /// Key in a user's `extra` for the id of the token.
 const CREDENTIAL: &str = "authentication.kubernetes.io/credential-id";
@@ -101,18 +101,18 @@ impl TokenClaims {
 }
 
 /// Puts a token into its Secret.
-pub fn store_token(secret: &mut Value, token: &str) {
+pub(crate) fn store_token(secret: &mut Value, token: &str) {
     secret["data"]["token"] = STANDARD.encode(token).into();
 }
 
 /// True if the Secret holds this token.
 #[must_use]
-pub fn contains_token(secret: &Value, token: &str) -> bool {
+pub(crate) fn contains_token(secret: &Value, token: &str) -> bool {
     secret["data"]["token"] == STANDARD.encode(token).as_str()
 }
 
 /// The user name of a service account.
 #[must_use]
-pub fn user_name(namespace: &str, name: &str) -> String {
+pub(crate) fn user_name(namespace: &str, name: &str) -> String {
     format!("{PREFIX}{namespace}:{name}")
 }

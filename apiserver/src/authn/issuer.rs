@@ -98,7 +98,7 @@ impl Issuer {
     /// Issues a token for this API that stays valid as long as the Secret in `objects` contains it.
     /// Returns `None` if the system's random source fails.
     #[must_use]
-    pub fn issue_for_secret(
+    pub(crate) fn issue_for_secret(
         &self,
         objects: TokenObjects,
         now_s: u64,

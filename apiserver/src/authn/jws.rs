@@ -58,7 +58,7 @@ impl Signer {
 
     /// The algorithm's name in RFC 7518 and RFC 8037.
     #[must_use]
-    pub fn algorithm(&self) -> &'static str {
+    pub(crate) fn algorithm(&self) -> &'static str {
         match self.key {
             JwsKey::Es256(_) => "ES256",
             JwsKey::EdDsa(_) => "EdDSA",
@@ -115,7 +115,7 @@ impl Signer {
 
 /// Verifies a token against a P-256 public key and returns its claims.
 #[must_use]
-pub fn verify_by<T: DeserializeOwned>(public: &[u8], token: &str) -> Option<T> {
+pub(crate) fn verify_by<T: DeserializeOwned>(public: &[u8], token: &str) -> Option<T> {
     let id = BASE64.encode(digest::digest(&digest::SHA256, public));
     let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, public);
     verify(token, ("ES256", &id), &public)

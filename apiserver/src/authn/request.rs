@@ -22,7 +22,7 @@ const AUDIENCES_MAX: usize = 64;
 /// The fields of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct TokenRequestSpec {
+pub(crate) struct TokenRequestSpec {
     /// The token's audiences.
     pub audiences: Vec<String>,
     /// Its lifetime.
@@ -34,7 +34,7 @@ pub struct TokenRequestSpec {
 /// The object that a token is bound to. Deleting the object invalidates the token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct BoundObjectReference {
+pub(crate) struct BoundObjectReference {
     /// `Secret`. There are no Pods and Nodes here.
     pub kind: String,
     /// `v1`.
@@ -51,7 +51,7 @@ impl TokenRequestSpec {
     /// # Errors
     /// 400 if the request names another account or cannot be decoded, 422 if the lifetime is out of
     /// range.
-    pub fn of(
+    pub(crate) fn of(
         body: &Value,
         namespace: &str,
         name: &str,
@@ -84,7 +84,7 @@ impl TokenRequestSpec {
 
     /// The lifetime of the token.
     #[must_use]
-    pub fn lifetime_s(&self) -> u64 {
+    pub(crate) fn lifetime_s(&self) -> u64 {
         u64::try_from(self.expiration_seconds.unwrap_or(LIFETIME_S)).unwrap_or(0)
     }
 
@@ -92,7 +92,7 @@ impl TokenRequestSpec {
     ///
     /// # Errors
     /// 400 if the bound object is of another kind.
-    pub fn secret(&self) -> Result<Option<&BoundObjectReference>, StatusError> {
+    pub(crate) fn secret(&self) -> Result<Option<&BoundObjectReference>, StatusError> {
         let Some(bound) = &self.bound_object_ref else {
             return Ok(None);
         };
@@ -115,7 +115,7 @@ impl BoundObjectReference {
     ///
     /// # Errors
     /// 409.
-    pub fn check_uid(&self, uid: &str) -> Result<(), StatusError> {
+    pub(crate) fn check_uid(&self, uid: &str) -> Result<(), StatusError> {
         if self.uid.is_empty() || self.uid == uid {
             return Ok(());
         }

@@ -18,11 +18,11 @@ use store::KvItem;
 use crate::pki::serial_of;
 
 /// The plural name of the Revocation resource.
-pub const PLURAL: &str = "revocations";
+pub(crate) const PLURAL: &str = "revocations";
 
 /// All revocations at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RevocationList {
+pub(crate) struct RevocationList {
     serials: HashSet<String>,
     tokens: HashSet<String>,
     /// Per user, the time in Unix seconds up to which all issued credentials are revoked.
@@ -49,7 +49,7 @@ impl Derive for RevocationList {
 impl RevocationList {
     /// Combines Revocation objects.
     #[must_use]
-    pub fn of<'a>(objects: impl IntoIterator<Item = &'a Value>) -> Self {
+    pub(crate) fn of<'a>(objects: impl IntoIterator<Item = &'a Value>) -> Self {
         let mut all = Self::default();
         for object in objects {
             all.add(object);
@@ -76,14 +76,14 @@ impl RevocationList {
 
     /// True if this certificate is revoked.
     #[must_use]
-    pub fn certificate(&self, serial: &str, user: &str, issued_s: u64) -> bool {
+    pub(crate) fn certificate(&self, serial: &str, user: &str, issued_s: u64) -> bool {
         self.serials.contains(serial) || self.user(user, Some(issued_s))
     }
 
     /// True if this token is revoked. A token without id and time can only be revoked with its
     /// user.
     #[must_use]
-    pub fn token(&self, id: Option<&str>, user: &str, issued_s: Option<u64>) -> bool {
+    pub(crate) fn token(&self, id: Option<&str>, user: &str, issued_s: Option<u64>) -> bool {
         id.is_some_and(|id| self.tokens.contains(id)) || self.user(user, issued_s)
     }
 

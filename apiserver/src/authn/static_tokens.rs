@@ -8,13 +8,13 @@ use super::AUTHENTICATED;
 
 /// The tokens of a file. Only their hashes are kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StaticTokens {
+pub(crate) struct StaticTokens {
     lines: Vec<([u8; 32], User)>,
 }
 
 /// A malformed line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TokenFileError {
+pub(crate) enum TokenFileError {
     /// It has too few columns.
     #[error("line {0}: must have at least 3 columns (token, user name, user uid)")]
     Columns(usize),
@@ -34,7 +34,7 @@ impl StaticTokens {
     ///
     /// # Errors
     /// The first malformed line.
-    pub fn parse(text: &str) -> Result<Self, TokenFileError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, TokenFileError> {
         let mut table = Self::default();
         for (n, line) in (1..).zip(text.lines()) {
             let line = line.trim();
@@ -52,7 +52,7 @@ impl StaticTokens {
 
     /// The user of a token. Every line is compared in constant time.
     #[must_use]
-    pub fn user(&self, token: &str) -> Option<&User> {
+    pub(crate) fn user(&self, token: &str) -> Option<&User> {
         let hash = hash(token);
         let mut found = None;
         for (known, user) in &self.lines {

@@ -50,7 +50,7 @@ const PUBLIC: &[&str] = &["/healthz", "/livez", "/readyz", "/version", "/version
 
 /// Returns the plural, name and body of every default role and binding, in creation order.
 #[must_use]
-pub fn objects() -> Vec<(&'static str, String, Value)> {
+pub(crate) fn objects() -> Vec<(&'static str, String, Value)> {
     let roles = roles().into_iter().map(|role| ("clusterroles", role));
     let bindings = bindings()
         .into_iter()
@@ -65,7 +65,7 @@ pub fn objects() -> Vec<(&'static str, String, Value)> {
 /// Returns the role or binding to store: the default, merged with administrators' additions.
 /// Returns `None` if they have set `autoupdate: "false"`.
 #[must_use]
-pub fn reconcile(mut ours: Value, present: Option<&Value>) -> Option<Value> {
+pub(crate) fn reconcile(mut ours: Value, present: Option<&Value>) -> Option<Value> {
     const AUTOUPDATE: &str = "/metadata/annotations/rbac.authorization.kubernetes.io~1autoupdate";
     let Some(present) = present else {
         return Some(ours);

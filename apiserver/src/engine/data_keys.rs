@@ -22,7 +22,7 @@ const ATTEMPTS: u32 = 8;
 
 /// The outcome of a rotation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DataKeyRotation {
+pub(crate) struct DataKeyRotation {
     /// The key that encrypts from now on.
     pub key: u32,
     /// Number of objects rewritten.
@@ -48,7 +48,7 @@ impl ApiEngine {
     /// # Errors
     /// 500 if this replica cannot unwrap the current keys, 503 without a leader. A second call
     /// finishes an interrupted rotation.
-    pub async fn rotate_data_key(
+    pub(crate) async fn rotate_data_key(
         &self,
         now: Timestamp,
         seed: u128,
@@ -109,7 +109,11 @@ impl ApiEngine {
     ///
     /// # Errors
     /// As for `rotate_data_key`.
-    pub async fn reseal(&self, now: Timestamp, seed: u128) -> Result<DataKeyRotation, StatusError> {
+    pub(crate) async fn reseal(
+        &self,
+        now: Timestamp,
+        seed: u128,
+    ) -> Result<DataKeyRotation, StatusError> {
         let mut done = DataKeyRotation::default();
         for (n, prefix) in (0..).zip(self.vault.prefixes()) {
             let stale = self.stale(prefix)?;

@@ -33,7 +33,7 @@ const CHANGES_MAX: u64 = 4096;
 
 /// The LRU cache of indexes, with the most recently used one last.
 #[derive(Debug, Default)]
-pub struct FieldIndexCache(Mutex<Vec<Arc<FieldIndexSlot>>>);
+pub(crate) struct FieldIndexCache(Mutex<Vec<Arc<FieldIndexSlot>>>);
 
 #[derive(Debug)]
 struct FieldIndexSlot {
@@ -62,7 +62,7 @@ impl ApiEngine {
     /// Returns, in order, the keys of all objects that the selector may match. `None` means that
     /// the caller must scan the whole list.
     #[must_use]
-    pub fn candidates(
+    pub(crate) fn candidates(
         &self,
         view: &StoreView,
         slot: (&ResourceDescriptor, Option<&str>),

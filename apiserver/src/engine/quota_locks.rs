@@ -16,11 +16,11 @@ type NamespaceLock = Arc<tokio::sync::Mutex<()>>;
 
 /// One lock for each namespace in which a write holds or waits for it.
 #[derive(Debug, Default)]
-pub struct QuotaLocks(Mutex<BTreeMap<String, NamespaceLock>>);
+pub(crate) struct QuotaLocks(Mutex<BTreeMap<String, NamespaceLock>>);
 
 /// Releases the locks when dropped.
 #[derive(Debug)]
-pub struct QuotaLockGuard {
+pub(crate) struct QuotaLockGuard {
     _held: Vec<OwnedMutexGuard<()>>,
 }
 
@@ -72,7 +72,7 @@ fn may_grow(write: &ObjectWrite) -> bool {
 impl QuotaLocks {
     /// Locks all of these namespaces. Every write locks them in the same order, so there is no
     /// deadlock.
-    pub async fn take(&self, namespaces: &BTreeSet<String>) -> QuotaLockGuard {
+    pub(crate) async fn take(&self, namespaces: &BTreeSet<String>) -> QuotaLockGuard {
         let mut held = Vec::with_capacity(namespaces.len());
         for namespace in namespaces {
             held.push(self.queue(namespace).lock_owned().await);

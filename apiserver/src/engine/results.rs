@@ -21,7 +21,7 @@ const WARNINGS_MAX: usize = 32;
 
 /// The results of one request.
 #[derive(Debug)]
-pub struct CommittedResults {
+pub(crate) struct CommittedResults {
     /// Store revision after the commit.
     pub revision: u64,
     /// In the order of the writes.
@@ -30,7 +30,7 @@ pub struct CommittedResults {
 
 /// The final result of one write.
 #[derive(Clone, Debug)]
-pub struct CommittedResult {
+pub(crate) struct CommittedResult {
     code: u16,
     form: ResponseObject,
     resource: Arc<ResourceDescriptor>,
@@ -39,7 +39,7 @@ pub struct CommittedResult {
 
 /// Builds the results of a dry run.
 #[must_use]
-pub fn preview(staged: &StagedTxn, results: Vec<PlannedResult>) -> CommittedResults {
+pub(crate) fn preview(staged: &StagedTxn, results: Vec<PlannedResult>) -> CommittedResults {
     let finals = results.into_iter().map(|result| {
         let form = match result.body {
             ResultBody::Stored(key) => staged.preview(&key),
@@ -62,7 +62,7 @@ pub fn preview(staged: &StagedTxn, results: Vec<PlannedResult>) -> CommittedResu
 
 /// Builds the results after a commit.
 #[must_use]
-pub fn settle(
+pub(crate) fn settle(
     commit: &PreparedCommit,
     ops: &[TxnOp],
     results: &[PlannedResult],
@@ -91,7 +91,7 @@ pub fn settle(
 
 /// Builds the results of an earlier attempt from a view right after it.
 #[must_use]
-pub fn recall(
+pub(crate) fn recall(
     (view, vault): (&StoreView, &Vault),
     results: &[PlannedResult],
     revision: u64,
@@ -137,36 +137,37 @@ fn versioned(mut object: Value, revision: Option<u64>) -> Value {
 impl CommittedResult {
     /// The resource that was written.
     #[must_use]
-    pub fn resource(&self) -> &ResourceDescriptor {
+    pub(crate) fn resource(&self) -> &ResourceDescriptor {
         &self.resource
     }
 
     /// The resource that was written, shared.
     #[must_use]
-    pub fn shared_resource(&self) -> Arc<ResourceDescriptor> {
+    pub(crate) fn shared_resource(&self) -> Arc<ResourceDescriptor> {
         Arc::clone(&self.resource)
     }
 
     /// The object, stored or computed.
     #[must_use]
-    pub fn form(&self) -> &ResponseObject {
+    pub(crate) fn form(&self) -> &ResponseObject {
         &self.form
     }
 
     /// Replaces the object.
-    pub fn set_form(&mut self, form: ResponseObject) {
+    pub(crate) fn set_form(&mut self, form: ResponseObject) {
         self.form = form;
     }
 
     /// The object.
     #[must_use]
-    pub fn object(&self) -> Value {
+    #[cfg(test)]
+    pub(crate) fn object(&self) -> Value {
         self.form.to_value()
     }
 
     /// The reply to a single write.
     #[must_use]
-    pub fn reply(self) -> EngineReply {
+    pub(crate) fn reply(self) -> EngineReply {
         match self.form {
             ResponseObject::Value(status) if status["kind"] == "Status" => EngineReply::Status {
                 code: self.code,
@@ -184,7 +185,7 @@ impl CommittedResult {
 impl CommittedResults {
     /// The reply to a deletecollection.
     #[must_use]
-    pub fn list(self, resource: &ResourceDescriptor) -> EngineReply {
+    pub(crate) fn list(self, resource: &ResourceDescriptor) -> EngineReply {
         let mut items = Vec::new();
         for result in &self.results {
             let mut item = result.form.to_value();
@@ -208,7 +209,7 @@ impl CommittedResults {
 
     /// The reply to a transaction.
     #[must_use]
-    pub fn transaction_result(self) -> EngineReply {
+    pub(crate) fn transaction_result(self) -> EngineReply {
         let mut out = format!(
             "{{\"apiVersion\":\"{API_VERSION}\",\"kind\":\"TransactionResult\",\"revision\":\"{}\",\"results\":[",
             self.revision

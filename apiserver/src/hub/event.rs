@@ -10,7 +10,7 @@ use store::{KeyChange, KvItem, Revision};
 
 /// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WatchEventType {
+pub(crate) enum WatchEventType {
     /// The object was created, or now matches.
     Added,
     /// The object changed.
@@ -22,7 +22,7 @@ pub enum WatchEventType {
 impl WatchEventType {
     /// Its name in a watch event.
     #[must_use]
-    pub const fn as_str(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Added => "ADDED",
             Self::Modified => "MODIFIED",
@@ -33,7 +33,7 @@ impl WatchEventType {
 
 /// One change of one object.
 #[derive(Debug)]
-pub struct Event {
+pub(crate) struct Event {
     change: Arc<KeyChange>,
     /// The last state with the revision of the deletion, for DELETED events.
     gone: Option<KvItem>,
@@ -45,7 +45,7 @@ pub struct Event {
 impl Event {
     /// Wraps a change of the store.
     #[must_use]
-    pub fn new(change: Arc<KeyChange>) -> Self {
+    pub(crate) fn new(change: Arc<KeyChange>) -> Self {
         let gone = change.old.clone().map(|old| KvItem {
             mod_revision: change.revision,
             ..old
@@ -61,38 +61,38 @@ impl Event {
 
     /// The revision of the change.
     #[must_use]
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.change.revision
     }
 
     /// The object's key.
     #[must_use]
-    pub fn key(&self) -> &[u8] {
+    pub(crate) fn key(&self) -> &[u8] {
         &self.change.key
     }
 
     /// The parts of the object's key; none if it is no object.
     #[must_use]
-    pub fn parts(&self) -> Option<keys::ObjectKeyParts<'_>> {
+    pub(crate) fn parts(&self) -> Option<keys::ObjectKeyParts<'_>> {
         keys::parse(&self.change.key)
     }
 
     /// True if the object was deleted.
     #[must_use]
-    pub fn is_delete(&self) -> bool {
+    pub(crate) fn is_delete(&self) -> bool {
         self.change.new.is_none()
     }
 
     /// The object after the change.
     #[must_use]
-    pub fn new_value(&self) -> Option<&Value> {
+    pub(crate) fn new_value(&self) -> Option<&Value> {
         let item = self.change.new.as_ref()?;
         Some(self.new_value.get_or_init(|| object::decode(item)))
     }
 
     /// The object before the change, with the revision of the change.
     #[must_use]
-    pub fn old_value(&self) -> Option<&Value> {
+    pub(crate) fn old_value(&self) -> Option<&Value> {
         let item = self.gone.as_ref()?;
         Some(self.old_value.get_or_init(|| object::decode(item)))
     }
@@ -100,7 +100,7 @@ impl Event {
     /// Returns the event type for a watch with this selector, or `None` if it does not match. An
     /// object that starts to match is ADDED; one that stops matching is DELETED.
     #[must_use]
-    pub fn kind_for(&self, selector: &Selector) -> Option<WatchEventType> {
+    pub(crate) fn kind_for(&self, selector: &Selector) -> Option<WatchEventType> {
         let selects = |item: Option<&KvItem>, value: fn(&Self) -> Option<&Value>| {
             // A search in the text excludes most objects without parsing them.
             item.is_some_and(|item| {
@@ -121,7 +121,7 @@ impl Event {
 
     /// The stored object that an event of this type contains.
     #[must_use]
-    pub fn item(&self, kind: WatchEventType) -> Option<&KvItem> {
+    pub(crate) fn item(&self, kind: WatchEventType) -> Option<&KvItem> {
         match kind {
             WatchEventType::Added | WatchEventType::Modified => self.change.new.as_ref(),
             WatchEventType::Deleted => self.gone.as_ref(),
@@ -130,7 +130,7 @@ impl Event {
 
     /// The encoded line, which is made once and shared by all watches.
     #[must_use]
-    pub fn frame(&self, kind: WatchEventType) -> Bytes {
+    pub(crate) fn frame(&self, kind: WatchEventType) -> Bytes {
         let make = || match self.item(kind) {
             Some(item) => frame(kind.as_str(), |out| object::append_to(out, item)),
             None => Bytes::new(),
@@ -141,7 +141,7 @@ impl Event {
 
 /// One line of a watch: `{"type":...,"object":...}`.
 #[must_use]
-pub fn frame(kind: &str, object: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+pub(crate) fn frame(kind: &str, object: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = Vec::with_capacity(1024);
     out.extend_from_slice(b"{\"type\":\"");
     out.extend_from_slice(kind.as_bytes());

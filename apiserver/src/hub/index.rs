@@ -13,7 +13,7 @@ use super::event::Event;
 
 /// The objects that a watch selects.
 #[derive(Clone, Debug, Default)]
-pub struct WatchFilter {
+pub(crate) struct WatchFilter {
     /// API group.
     pub group: String,
     /// Plural.
@@ -28,7 +28,7 @@ impl WatchFilter {
     /// Returns true if the object has the watch's resource and namespace. The selector is not
     /// evaluated.
     #[must_use]
-    pub fn covers(&self, event: &Event) -> bool {
+    pub(crate) fn covers(&self, event: &Event) -> bool {
         event.parts().is_some_and(|parts| {
             parts.group == self.group
                 && parts.plural == self.plural
@@ -64,7 +64,7 @@ enum IndexedCondition {
 
 /// All watches by index entry. `W` is the hub's data about a watch.
 #[derive(Debug)]
-pub struct WatchIndex<W> {
+pub(crate) struct WatchIndex<W> {
     resources: BTreeMap<(String, String), ResourceWatches<W>>,
     next: u64,
 }
@@ -97,7 +97,7 @@ impl<W> Default for ResourceWatches<W> {
 
 impl<W> WatchIndex<W> {
     /// Adds a watch. Returns the id with which to remove it.
-    pub fn insert(&mut self, interest: &WatchFilter, watcher: W) -> u64 {
+    pub(crate) fn insert(&mut self, interest: &WatchFilter, watcher: W) -> u64 {
         self.next += 1;
         let per_resource = self.resources.entry(resource(interest)).or_default();
         let bucket = interest.bucket();
@@ -113,7 +113,7 @@ impl<W> WatchIndex<W> {
     }
 
     /// Removes a watch, and the index entries that only it needed.
-    pub fn remove(&mut self, interest: &WatchFilter, id: u64) -> Option<W> {
+    pub(crate) fn remove(&mut self, interest: &WatchFilter, id: u64) -> Option<W> {
         let per_resource = self.resources.get_mut(&resource(interest))?;
         let bucket = interest.bucket();
         let watchers = per_resource.buckets.get_mut(&bucket)?;
@@ -136,7 +136,10 @@ impl<W> WatchIndex<W> {
     }
 
     /// Returns the watches that a change may match.
-    pub fn route<'a>(&'a self, event: &Event) -> impl Iterator<Item = (u64, &'a W)> + use<'a, W> {
+    pub(crate) fn route<'a>(
+        &'a self,
+        event: &Event,
+    ) -> impl Iterator<Item = (u64, &'a W)> + use<'a, W> {
         let opened = self.matching_buckets(event);
         opened
             .into_iter()
@@ -145,7 +148,7 @@ impl<W> WatchIndex<W> {
     }
 
     /// All watchers of a resource.
-    pub fn of_resource(&self, group: &str, plural: &str) -> impl Iterator<Item = (u64, &W)> {
+    pub(crate) fn of_resource(&self, group: &str, plural: &str) -> impl Iterator<Item = (u64, &W)> {
         let per_resource = self.resources.get(&(group.to_owned(), plural.to_owned()));
         let buckets = per_resource
             .into_iter()
@@ -154,7 +157,7 @@ impl<W> WatchIndex<W> {
     }
 
     /// All watchers.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, &W)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &W)> {
         let buckets = self
             .resources
             .values()

@@ -7,14 +7,14 @@ use std::task::{Context, Poll, Waker};
 use super::event::Event;
 
 /// How many events a watch may fall behind before it is closed.
-pub const QUEUE: usize = 1024;
+pub(crate) const QUEUE: usize = 1024;
 
 /// Capacity that an empty queue keeps. Thousands of idle watches have one each.
 const KEPT: usize = 16;
 
 /// Why a watch's queue was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WatchCloseReason {
+pub(crate) enum WatchCloseReason {
     /// The watch was too slow, its resource is gone, or the server stops. The client should resume.
     Resume,
     /// This replica does not have the intervening changes. The client must relist.
@@ -23,7 +23,7 @@ pub enum WatchCloseReason {
 
 /// The queue between the hub and one watcher.
 #[derive(Debug, Default)]
-pub struct WatchMailbox(Mutex<Inner>);
+pub(crate) struct WatchMailbox(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {

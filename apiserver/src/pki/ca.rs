@@ -36,7 +36,7 @@ pub enum CertSubject {
 
 /// What a certificate may be used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CertUsage {
+pub(crate) enum CertUsage {
     /// Client authentication only.
     Client,
     /// Client and server authentication.
@@ -141,7 +141,7 @@ impl ClusterCa {
     ///
     /// # Errors
     /// The cryptography library fails.
-    pub fn successor(&self, now_s: u64) -> Result<(Self, String), PkiError> {
+    pub(crate) fn successor(&self, now_s: u64) -> Result<(Self, String), PkiError> {
         let next = Self::create(now_s)?;
         let key = KeyPair::from_pem(&next.key_pem).map_err(failed("read the new CA's key"))?;
         let mut params = root(now_s);
@@ -239,7 +239,7 @@ impl ClusterCa {
     ///
     /// # Errors
     /// The request is malformed, its signature is wrong, or a name is unusable.
-    pub fn sign_request(
+    pub(crate) fn sign_request(
         &self,
         request_pem: &str,
         subject: &CertSubject,
@@ -260,7 +260,7 @@ impl ClusterCa {
     ///
     /// # Errors
     /// The request is malformed, or its signature is wrong.
-    pub fn key_of_request(request_pem: &str) -> Result<String, PkiError> {
+    pub(crate) fn key_of_request(request_pem: &str) -> Result<String, PkiError> {
         let request = CertificateSigningRequestParams::from_pem(request_pem)
             .map_err(failed("read the certificate request"))?;
         let key = request.public_key.der_bytes();
@@ -298,7 +298,7 @@ impl ClusterCa {
 
     /// Verifies a join token; none if it is forged, of another cluster, or expired.
     #[must_use]
-    pub fn verify_token(&self, text: &str, now_s: u64) -> Option<JoinToken> {
+    pub(crate) fn verify_token(&self, text: &str, now_s: u64) -> Option<JoinToken> {
         let token = JoinToken::parse(text).ok()?;
         let mac = unhex(&token.mac)?;
         hmac::verify(&self.mac, token.signed_part().as_bytes(), &mac).ok()?;

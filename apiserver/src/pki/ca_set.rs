@@ -33,7 +33,7 @@ const LATE_MAX: usize = 20_000;
 
 /// The CAs that this server currently signs with and trusts. Clones share them.
 #[derive(Clone, Debug)]
-pub struct CaSet {
+pub(crate) struct CaSet {
     now: Arc<watch::Sender<Arc<TrustState>>>,
     /// Users seen with a certificate from the outgoing CA. Agents are tracked in the store instead.
     late: Arc<Mutex<BTreeSet<String>>>,
@@ -68,31 +68,31 @@ impl From<ClusterCa> for CaSet {
 impl CaSet {
     /// Returns the current trust state.
     #[must_use]
-    pub fn current(&self) -> Arc<TrustState> {
+    pub(crate) fn current(&self) -> Arc<TrustState> {
         Arc::clone(&self.now.borrow())
     }
 
     /// Subscribes to changes of the trust state.
     #[must_use]
-    pub fn changes(&self) -> watch::Receiver<Arc<TrustState>> {
+    pub(crate) fn changes(&self) -> watch::Receiver<Arc<TrustState>> {
         self.now.subscribe()
     }
 
     /// Replaces the trust state.
-    pub fn replace(&self, trust: TrustState) {
+    pub(crate) fn replace(&self, trust: TrustState) {
         self.late().clear();
         self.now.send_replace(Arc::new(trust));
     }
 
     /// Returns the CA bundle that clients should trust, in PEM.
     #[must_use]
-    pub fn certificate_pem(&self) -> String {
+    pub(crate) fn certificate_pem(&self) -> String {
         self.current().bundle()
     }
 
     /// Returns the key of the first CA in the bundle, in PEM. Only servers may hold it.
     #[must_use]
-    pub fn key_pem(&self) -> String {
+    pub(crate) fn key_pem(&self) -> String {
         self.current().serving.key_pem().to_owned()
     }
 
@@ -100,7 +100,7 @@ impl CaSet {
     ///
     /// # Errors
     /// The request is malformed, its signature is wrong, or a name is invalid.
-    pub fn sign_request(
+    pub(crate) fn sign_request(
         &self,
         request_pem: &str,
         subject: &CertSubject,
@@ -115,7 +115,7 @@ impl CaSet {
     ///
     /// # Errors
     /// The request is malformed or not signed by its key, or the cryptography library fails.
-    pub fn sign_client(
+    pub(crate) fn sign_client(
         &self,
         pem: &str,
         lasts_s: u64,
@@ -129,12 +129,12 @@ impl CaSet {
 
     /// Like [`ClusterCa::mint`]. The token pins the CA that signs the serving certificates.
     #[must_use]
-    pub fn mint(&self, role: JoinRole, period: (u64, u64), random: u32) -> String {
+    pub(crate) fn mint(&self, role: JoinRole, period: (u64, u64), random: u32) -> String {
         self.current().serving.mint(role, period, random)
     }
 
     /// Records the expiry of one of this server's own certificates.
-    pub fn record_expiry(&self, owner: &str, ends_s: u64) {
+    pub(crate) fn record_expiry(&self, owner: &str, ends_s: u64) {
         let seen_s = None;
         self.dates()
             .insert(owner.to_owned(), CertExpiry { ends_s, seen_s });
@@ -142,7 +142,7 @@ impl CaSet {
 
     /// Records the expiry of a user's certificate if it is in the last quarter of its lifetime.
     /// Agents renew in the last third, so their old certificates cause no warning.
-    pub fn observe(&self, certificate: &CertIdentity, now_s: u64) {
+    pub(crate) fn observe(&self, certificate: &CertIdentity, now_s: u64) {
         let lasts_s = certificate.expires_s.saturating_sub(certificate.issued_s);
         // A short-lived certificate is assumed to be renewed routinely.
         if certificate.expires_s.saturating_sub(now_s) >= lasts_s / 4 || lasts_s < SOON_S {
@@ -163,7 +163,7 @@ impl CaSet {
     /// Returns owners and expiry times in Unix seconds: of this server's certificates, of the CAs,
     /// and of user certificates that expire soon and were presented within the last hour.
     #[must_use]
-    pub fn expiries(&self, now_s: u64) -> Vec<(String, u64)> {
+    pub(crate) fn expiries(&self, now_s: u64) -> Vec<(String, u64)> {
         let mut dates = self.dates();
         dates.retain(|_, date| {
             date.seen_s
@@ -184,7 +184,7 @@ impl CaSet {
 
     /// Returns the owners of certificates that expire soon, and the days left.
     #[must_use]
-    pub fn expiring(&self, now_s: u64) -> Vec<(String, u64)> {
+    pub(crate) fn expiring(&self, now_s: u64) -> Vec<(String, u64)> {
         let all = self.expiries(now_s).into_iter();
         let ending = all.filter_map(|(owner, ends_s)| {
             let soon_s = if owner.ends_with("CA") {
@@ -200,7 +200,7 @@ impl CaSet {
 
     /// Returns a warning for each certificate that expires soon.
     #[must_use]
-    pub fn warnings(&self, now_s: u64) -> Vec<String> {
+    pub(crate) fn warnings(&self, now_s: u64) -> Vec<String> {
         let ending = self.expiring(now_s).into_iter();
         let sentence = |(owner, days)| format!("the certificate of {owner} expires in {days} days");
         ending.map(sentence).collect()
@@ -209,7 +209,11 @@ impl CaSet {
     /// Reads the chain of a new connection, and finds the trusted CA that signed it. The signature decides: TLS
     /// does not verify a resumed session, and the issuer that a certificate names may be missing or false.
     #[must_use]
-    pub fn certified(&self, chain: &[CertificateDer<'_>], now_s: u64) -> Option<CertIdentity> {
+    pub(crate) fn certified(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now_s: u64,
+    ) -> Option<CertIdentity> {
         let mut found = certified(chain.first()?)?;
         let now = self.current();
         let mut newest_first = now.trusted.iter().rev();
@@ -222,7 +226,7 @@ impl CaSet {
     /// Returns true while the CA that signed a certificate is trusted. A connection may outlive its
     /// CA.
     #[must_use]
-    pub fn admits(&self, certificate: &CertIdentity) -> bool {
+    pub(crate) fn admits(&self, certificate: &CertIdentity) -> bool {
         let now = self.now.borrow();
         let is_trusted = now.trusts(&certificate.ca_hash);
         if is_trusted && !now.leaving.is_empty() && !certificate.user.is_in(AGENTS) {
@@ -246,7 +250,7 @@ impl CaSet {
     /// Returns an opaque string that changes whenever the CA that signs for agents, or the CAs that
     /// they must trust, change.
     #[must_use]
-    pub fn version(&self) -> String {
+    pub(crate) fn version(&self) -> String {
         let now = self.current();
         let all = [&now.issuing, &now.serving].into_iter().chain(&now.trusted);
         let parts: Vec<&str> = all.filter_map(|one| one.hash().get(..16)).collect();
@@ -256,7 +260,7 @@ impl CaSet {
     /// Returns the first `most` users that this server has seen with a certificate from the
     /// outgoing CA, and their total number.
     #[must_use]
-    pub fn late_users(&self, most: usize) -> (Vec<String>, usize) {
+    pub(crate) fn late_users(&self, most: usize) -> (Vec<String>, usize) {
         let late = self.late();
         (late.iter().take(most).cloned().collect(), late.len())
     }

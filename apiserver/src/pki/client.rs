@@ -23,7 +23,7 @@ const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
 
 /// The subject of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CsrSubject {
+pub(crate) struct CsrSubject {
     /// CN.
     pub name: String,
     /// Every O.
@@ -35,7 +35,7 @@ impl CsrSubject {
     ///
     /// # Errors
     /// A message that says what is wrong with it.
-    pub fn parse(pem: &str) -> Result<Self, String> {
+    pub(crate) fn parse(pem: &str) -> Result<Self, String> {
         let der = CertificateSigningRequestDer::from_pem_slice(pem.as_bytes())
             .map_err(|_pem| "PEM block type must be CERTIFICATE REQUEST".to_owned())?;
         let (_, parsed) = X509CertificationRequest::from_der(&der)
@@ -69,7 +69,7 @@ impl CsrSubject {
 ///
 /// # Errors
 /// A message that says what is wrong with it.
-pub fn check_certificates(pem: &[u8]) -> Result<(), String> {
+pub(crate) fn check_certificates(pem: &[u8]) -> Result<(), String> {
     let mut is_empty = true;
     for block in Pem::iter_from_buffer(pem) {
         let block = block.map_err(|error| error.to_string())?;

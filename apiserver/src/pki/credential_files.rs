@@ -18,7 +18,7 @@ const ROTATION: &str = "succession.json";
 
 /// Where a server keeps its credentials, and the names that they are issued for.
 #[derive(Clone, Debug)]
-pub struct CredentialFiles {
+pub(crate) struct CredentialFiles {
     /// The server's name.
     pub name: String,
     /// Its data directory.
@@ -34,7 +34,7 @@ pub struct CredentialFiles {
 /// Returns the lifetime, in seconds, of the join token that a server writes to its data directory.
 /// A server token gives its holder the CA key.
 #[must_use]
-pub const fn token_lifetime_s(role: JoinRole) -> u64 {
+pub(crate) const fn token_lifetime_s(role: JoinRole) -> u64 {
     match role {
         JoinRole::Agent => 365 * 24 * 60 * 60,
         JoinRole::Server => 60 * 60,
@@ -47,7 +47,7 @@ impl CredentialFiles {
     ///
     /// # Errors
     /// The cryptography library fails, or a file cannot be written.
-    pub fn renew(&self, trust: &TrustState, now_s: u64) -> Result<CertAndKey, PkiError> {
+    pub(crate) fn renew(&self, trust: &TrustState, now_s: u64) -> Result<CertAndKey, PkiError> {
         let server = trust.server(&self.name, &self.sans, now_s)?;
         let admin = trust.issuing.issue(&CertSubject::Admin, &[], now_s)?;
         let dir = self.data_dir.join("pki");
@@ -73,7 +73,7 @@ impl CredentialFiles {
     ///
     /// # Errors
     /// The file cannot be read or written.
-    pub fn set_kubeconfig_servers(&self, servers: &[String]) -> Result<(), PkiError> {
+    pub(crate) fn set_kubeconfig_servers(&self, servers: &[String]) -> Result<(), PkiError> {
         let path = self.data_dir.join("kubeconfig");
         // The administrator may have removed the file.
         let text = read(&path)?.unwrap_or_default();
@@ -87,7 +87,7 @@ impl CredentialFiles {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn write_join_token(&self, role: JoinRole, token: &str) -> Result<(), PkiError> {
+    pub(crate) fn write_join_token(&self, role: JoinRole, token: &str) -> Result<(), PkiError> {
         let path = self.data_dir.join("tokens").join(role.as_str());
         write_secret(&path, &format!("{token}\n"))
     }
@@ -96,7 +96,7 @@ impl CredentialFiles {
     ///
     /// # Errors
     /// The file cannot be read or is corrupt.
-    pub fn rotation(&self) -> Result<Option<CaRotation>, PkiError> {
+    pub(crate) fn rotation(&self) -> Result<Option<CaRotation>, PkiError> {
         let path = self.data_dir.join("pki").join(ROTATION);
         let Some(text) = read(&path)? else {
             return Ok(None);
@@ -115,7 +115,7 @@ impl CredentialFiles {
     ///
     /// # Errors
     /// A file cannot be written. The next call starts over.
-    pub fn save_rotation(
+    pub(crate) fn save_rotation(
         &self,
         change: &CaRotation,
         own: &ClusterCa,
@@ -150,7 +150,7 @@ impl CredentialFiles {
     ///
     /// # Errors
     /// A file cannot be read or written, or is corrupt.
-    pub fn trust(&self, ca: ClusterCa) -> Result<TrustState, PkiError> {
+    pub(crate) fn trust(&self, ca: ClusterCa) -> Result<TrustState, PkiError> {
         let Some(change) = self.rotation()? else {
             return Ok(TrustState::of(ca));
         };

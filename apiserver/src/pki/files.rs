@@ -70,7 +70,7 @@ impl CertAndKey {
 ///
 /// # Errors
 /// The directory or file cannot be written.
-pub fn write_secret(path: &Path, text: &str) -> Result<(), PkiError> {
+pub(crate) fn write_secret(path: &Path, text: &str) -> Result<(), PkiError> {
     if let Some(parent) = path.parent() {
         let made = fs::DirBuilder::new()
             .recursive(true)

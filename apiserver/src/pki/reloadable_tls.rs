@@ -27,7 +27,7 @@ const OWN_SUBJECT: &[u8] = b"\x31\x10\x30\x0e\x06\x03\x55\x04\x03\x0c\x07stoa-ca
 
 /// A server's certificate and trusted CAs, as its TLS configurations use them. Clones share them.
 #[derive(Clone, Debug)]
-pub struct ReloadableTls {
+pub(crate) struct ReloadableTls {
     now: Arc<watch::Sender<Arc<TlsMaterial>>>,
     /// The CA subjects sent in the TLS certificate request. Browsers offer only certificates from
     /// these.
@@ -69,7 +69,7 @@ impl ReloadableTls {
     ///
     /// # Errors
     /// The certificate does not match the key.
-    pub fn new(trust: &TrustState, own: &CertAndKey) -> Result<Self, PkiError> {
+    pub(crate) fn new(trust: &TrustState, own: &CertAndKey) -> Result<Self, PkiError> {
         let roots = roots(trust)?;
         let mut subjects = roots.subjects();
         let ours = DistinguishedName::in_sequence(OWN_SUBJECT);
@@ -87,7 +87,7 @@ impl ReloadableTls {
     ///
     /// # Errors
     /// As for [`ReloadableTls::new`]; nothing is replaced then.
-    pub fn replace(&self, trust: &TrustState, own: &CertAndKey) -> Result<(), PkiError> {
+    pub(crate) fn replace(&self, trust: &TrustState, own: &CertAndKey) -> Result<(), PkiError> {
         let shown = TlsMaterial::new(roots(trust)?, own)?;
         self.now.send_replace(Arc::new(shown));
         Ok(())
@@ -97,7 +97,7 @@ impl ReloadableTls {
     ///
     /// # Errors
     /// The TLS library refuses its own defaults.
-    pub fn api_server(&self) -> Result<ServerConfig, PkiError> {
+    pub(crate) fn api_server(&self) -> Result<ServerConfig, PkiError> {
         let mut config = self.server(Arc::new(self.clients(false)))?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(config)
@@ -107,7 +107,7 @@ impl ReloadableTls {
     ///
     /// # Errors
     /// The TLS library refuses its own defaults.
-    pub fn peer_server(&self) -> Result<ServerConfig, PkiError> {
+    pub(crate) fn peer_server(&self) -> Result<ServerConfig, PkiError> {
         let mut config = self.server(Arc::new(GroupClientVerifier {
             any: Arc::new(self.clients(true)),
             group: SERVERS,
@@ -121,7 +121,7 @@ impl ReloadableTls {
     ///
     /// # Errors
     /// The TLS library refuses its own defaults.
-    pub fn client(&self) -> Result<ClientConfig, PkiError> {
+    pub(crate) fn client(&self) -> Result<ClientConfig, PkiError> {
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .dangerous()

@@ -157,7 +157,7 @@ impl CaRotation {
     /// has retired the old CA never goes back to an earlier stage, whatever a restored snapshot or
     /// a replayed log says.
     #[must_use]
-    pub fn not_behind(self, present: &TrustState) -> Self {
+    pub(crate) fn not_behind(self, present: &TrustState) -> Self {
         match present.trusts(&self.to) && !present.trusts(&self.from) {
             true => self.at(CaRotationStage::Done),
             false => self,
@@ -166,7 +166,7 @@ impl CaRotation {
 
     /// Returns the rotation without any keys, for when every server has the new CA.
     #[must_use]
-    pub fn without_keys(mut self) -> Self {
+    pub(crate) fn without_keys(mut self) -> Self {
         self.old.key.clear();
         self.new.key.clear();
         self
@@ -174,14 +174,14 @@ impl CaRotation {
 
     /// Returns true while the rotation contains the new CA's key.
     #[must_use]
-    pub fn has_keys(&self) -> bool {
+    pub(crate) fn has_keys(&self) -> bool {
         !self.new.key.is_empty()
     }
 
     /// Returns true if this is the old or the new CA. A server with any other CA got its keys from
     /// elsewhere.
     #[must_use]
-    pub fn involves(&self, ca: &ClusterCa) -> bool {
+    pub(crate) fn involves(&self, ca: &ClusterCa) -> bool {
         [&self.from, &self.to]
             .into_iter()
             .any(|hash| hash == ca.hash())
@@ -265,7 +265,7 @@ impl TrustState {
 
     /// Returns true if the CA that signs for agents has replaced another one.
     #[must_use]
-    pub fn is_rotated(&self) -> bool {
+    pub(crate) fn is_rotated(&self) -> bool {
         !self.leaving.is_empty() || !self.retired.is_empty()
     }
 
@@ -294,7 +294,7 @@ impl TrustState {
 /// A server's progress in a CA rotation, which it records in the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct CaRotationProgress {
+pub(crate) struct CaRotationProgress {
     /// The hash of the new CA.
     pub to: String,
     /// The stage that the server has reached; `None` if it cannot apply the rotation.
@@ -310,7 +310,7 @@ pub struct CaRotationProgress {
 
 /// The servers that have not reached the present stage, each with the reason.
 #[must_use]
-pub fn lagging_servers(
+pub(crate) fn lagging_servers(
     change: &CaRotation,
     members: &[String],
     progress: &BTreeMap<String, CaRotationProgress>,

@@ -58,17 +58,9 @@ pub fn peer_client(ca: &ClusterCa, server: &CertAndKey) -> Result<ClientConfig, 
         .with_client_auth_cert(server.chain()?, server.private_key()?)?)
 }
 
-/// For connecting to agents.
-///
-/// # Errors
-/// The certificates do not fit together.
-pub fn agent_client(ca: &ClusterCa, server: &CertAndKey) -> Result<ClientConfig, PkiError> {
-    peer_client(ca, server)
-}
-
 /// The user of a verified certificate: CN is the name, and every O a group.
 #[must_use]
-pub fn user_of(certificate: &CertificateDer<'_>) -> Option<User> {
+pub(crate) fn user_of(certificate: &CertificateDer<'_>) -> Option<User> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let subject = parsed.subject();
     let name = subject.iter_common_name().next()?.as_str().ok()?;

@@ -9,7 +9,7 @@ use super::rule::PolicyRule;
 /// Returns the effective rules of each ClusterRole. An aggregated role has the rules of all roles
 /// that it selects, directly or through other aggregated roles. Its own rules are ignored.
 #[must_use]
-pub fn effective<'a>(
+pub(crate) fn effective<'a>(
     roles: impl Iterator<Item = &'a RbacRole>,
 ) -> BTreeMap<&'a str, Arc<[PolicyRule]>> {
     let roles: BTreeMap<&str, &RbacRole> = roles.map(|role| (role.name.as_str(), role)).collect();

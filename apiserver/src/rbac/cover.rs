@@ -12,7 +12,7 @@ const PARTS_MAX: usize = 10_000;
 
 /// Why rules are not covered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CoverageError {
+pub(crate) enum CoverageError {
     /// These are missing.
     Missing(Vec<PolicyRule>),
     /// There are too many permissions to compare.
@@ -23,7 +23,7 @@ pub enum CoverageError {
 ///
 /// # Errors
 /// The missing permissions.
-pub fn check(held: &[&PolicyRule], wanted: &[PolicyRule]) -> Result<(), CoverageError> {
+pub(crate) fn check(held: &[&PolicyRule], wanted: &[PolicyRule]) -> Result<(), CoverageError> {
     let mut missing = Vec::new();
     let mut parts = 0;
     for rule in wanted {

@@ -120,7 +120,7 @@ impl RbacIndex {
 
     /// Returns the binding that allows this non-resource request, or `None` if none does.
     #[must_use]
-    pub fn allow_path(&self, user: &User, verb: &str, path: &str) -> Option<&Arc<str>> {
+    pub(crate) fn allow_path(&self, user: &User, verb: &str, path: &str) -> Option<&Arc<str>> {
         self.held(user, "")
             .find(|held| held.rules.iter().any(|rule| rule.allows_path(verb, path)))
             .map(|held| &held.by)
@@ -128,7 +128,7 @@ impl RbacIndex {
 
     /// Returns a "not found" message for each missing role that the user is bound to.
     #[must_use]
-    pub fn missing_roles(&self, user: &User, namespace: &str) -> Vec<Arc<str>> {
+    pub(crate) fn missing_roles(&self, user: &User, namespace: &str) -> Vec<Arc<str>> {
         let held = self
             .held(user, namespace)
             .filter(|held| held.is_role_missing);
@@ -137,7 +137,7 @@ impl RbacIndex {
 
     /// The effective rules of a ClusterRole.
     #[must_use]
-    pub fn cluster_role(&self, name: &str) -> Option<&Arc<[PolicyRule]>> {
+    pub(crate) fn cluster_role(&self, name: &str) -> Option<&Arc<[PolicyRule]>> {
         self.cluster_roles.get(name)
     }
 }

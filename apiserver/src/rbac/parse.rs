@@ -85,7 +85,7 @@ fn role(parts: &ObjectKeyParts<'_>, object: &Value) -> RbacRole {
 
 /// The selectors of an aggregated role.
 #[must_use]
-pub fn aggregation_selectors(object: &Value) -> Vec<Vec<LabelRequirement>> {
+pub(crate) fn aggregation_selectors(object: &Value) -> Vec<Vec<LabelRequirement>> {
     let selectors = object.pointer("/aggregationRule/clusterRoleSelectors");
     let selectors = selectors.and_then(Value::as_array);
     selectors.into_iter().flatten().map(requirements).collect()

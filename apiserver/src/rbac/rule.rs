@@ -73,7 +73,7 @@ impl PolicyRule {
 
     /// True if the rule allows the verb on this path.
     #[must_use]
-    pub fn allows_path(&self, verb: &str, path: &str) -> bool {
+    pub(crate) fn allows_path(&self, verb: &str, path: &str) -> bool {
         any(&self.verbs, verb)
             && self
                 .non_resource_urls
@@ -100,7 +100,7 @@ fn resource_matches(own: &str, attrs: &RequestAttributes) -> bool {
 
 /// Returns true if the rule's path equals this path, or ends with `*` and is a prefix of it.
 #[must_use]
-pub fn path_matches(own: &str, path: &str) -> bool {
+pub(crate) fn path_matches(own: &str, path: &str) -> bool {
     own == path || own.ends_with('*') && path.starts_with(own.trim_end_matches('*'))
 }
 
@@ -122,7 +122,7 @@ impl fmt::Display for PolicyRule {
 
 /// A list as Go's `%q` prints it: quoted and separated by spaces.
 #[must_use]
-pub fn quoted(words: &[String]) -> String {
+pub(crate) fn quoted(words: &[String]) -> String {
     let words: Vec<String> = words.iter().map(|word| format!("{word:?}")).collect();
     format!("[{}]", words.join(" "))
 }

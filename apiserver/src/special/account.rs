@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 /// Drops everything but the name from each reference to a Secret, as Kubernetes does.
-pub fn complete(object: &mut Value) {
+pub(crate) fn complete(object: &mut Value) {
     let secrets = object.get_mut("secrets").and_then(Value::as_array_mut);
     for secret in secrets.into_iter().flatten() {
         *secret = json!({"name": secret["name"]});

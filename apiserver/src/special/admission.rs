@@ -1,15 +1,15 @@
 //! Defaulting and validation of the kinds that configure admission. Texts and rules are Kubernetes'
 //! (`pkg/apis/admissionregistration/validation`, `pkg/apis/core/validation`).
 
-pub mod matching;
+pub(crate) mod matching;
 
-pub mod policies;
+pub(crate) mod policies;
 
-pub mod quotas;
+pub(crate) mod quotas;
 
-pub mod ranges;
+pub(crate) mod ranges;
 
-pub mod webhooks;
+pub(crate) mod webhooks;
 
 use objects::registry::ResourceDescriptor;
 use objects::registry::builtin::admission::{
@@ -19,7 +19,7 @@ use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
 /// Fills in defaults, so that readers see the effective values.
-pub fn complete(resource: &ResourceDescriptor, object: &mut Value) {
+pub(crate) fn complete(resource: &ResourceDescriptor, object: &mut Value) {
     match resource.plural.as_str() {
         MUTATING | VALIDATING => webhooks::complete(object, resource.plural == MUTATING),
         POLICIES => policies::complete(object),
@@ -32,7 +32,7 @@ pub fn complete(resource: &ResourceDescriptor, object: &mut Value) {
 
 /// Returns all validation errors of an object.
 #[must_use]
-pub fn check(resource: &ResourceDescriptor, object: &Value) -> Vec<StatusCause> {
+pub(crate) fn check(resource: &ResourceDescriptor, object: &Value) -> Vec<StatusCause> {
     match resource.plural.as_str() {
         MUTATING | VALIDATING => webhooks::check(object, resource.plural == MUTATING),
         POLICIES => policies::check(object),

@@ -20,7 +20,7 @@ const METADATA: [&str; 4] = ["ownerReferences", "finalizers", "labels", "annotat
 ///
 /// # Errors
 /// 403, listing the other fields.
-pub fn check(
+pub(crate) fn check(
     write: &ObjectWrite,
     user: &User,
     new: &Value,

@@ -21,7 +21,7 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 ///
 /// # Errors
 /// 400, listing every key whose value cannot be decoded. The message never contains a value.
-pub fn complete(object: &mut Value) -> Result<(), StatusError> {
+pub(crate) fn complete(object: &mut Value) -> Result<(), StatusError> {
     if object["kind"] == "Secret" {
         fold_string_data(object)?;
         return reencode(object, "data", "Secret");
@@ -93,7 +93,7 @@ fn fold_string_data(object: &mut Value) -> Result<(), StatusError> {
 
 /// Checks keys, encodings and immutability.
 #[must_use]
-pub fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
+pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let secret = object["kind"] == "Secret";
     let mut bytes = 0;

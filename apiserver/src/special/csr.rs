@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use objects::metadata;
 use objects::registry::ResourceDescriptor;
-pub use objects::registry::builtin::certificates::{GROUP, PLURAL};
+pub(crate) use objects::registry::builtin::certificates::{GROUP, PLURAL};
 use objects::status::{StatusCause, StatusError};
 use objects::user::{MASTERS, RequestAttributes, User};
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ use crate::pki::{self, CsrSubject};
 use crate::write::{ObjectWrite, WriteContext};
 
 /// The signer that uses the cluster's CA.
-pub const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+pub(crate) const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 
 /// Shortest lifetime that may be requested.
 const LIFETIME_S_MIN: i64 = 600;
@@ -61,7 +61,7 @@ const CLIENT_USAGES: [&str; 3] = ["client auth", "digital signature", "key encip
 ///
 /// # Errors
 /// 403.
-pub fn on_create(
+pub(crate) fn on_create(
     resource: &ResourceDescriptor,
     object: &mut Value,
     user: &User,
@@ -116,7 +116,7 @@ fn check_subject(
 }
 
 /// Restores the spec, which never changes.
-pub fn on_update(object: &mut Value, old: &Value) {
+pub(crate) fn on_update(object: &mut Value, old: &Value) {
     object["spec"] = old["spec"].clone();
 }
 
@@ -125,7 +125,7 @@ pub fn on_update(object: &mut Value, old: &Value) {
 ///
 /// # Errors
 /// 403, 422.
-pub fn on_approval(
+pub(crate) fn on_approval(
     write: &ObjectWrite,
     old: &Value,
     new: &Value,
@@ -153,7 +153,7 @@ pub fn on_approval(
 ///
 /// # Errors
 /// 403, 422.
-pub fn on_status(
+pub(crate) fn on_status(
     write: &ObjectWrite,
     old: &Value,
     new: &mut Value,
@@ -251,7 +251,7 @@ fn pem(object: &Value) -> Result<String, String> {
 
 /// Returns all validation errors of a request.
 #[must_use]
-pub fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
+pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let mut causes = conditions::check(object);
     // The other fields never change.
     if let Some(old) = old {
@@ -326,7 +326,7 @@ fn check_usages(usages: &Value) -> Vec<StatusCause> {
 /// Returns the request in PEM and the certificate's lifetime in seconds, or why it cannot be
 /// signed. Returns `None` if it is not approved, already finished, or for another signer.
 #[must_use]
-pub fn to_sign(object: &Value) -> Option<Result<(String, u64), String>> {
+pub(crate) fn to_sign(object: &Value) -> Option<Result<(String, u64), String>> {
     let spec = &object["spec"];
     let done = !certificate(object).is_empty();
     let ours = spec["signerName"] == CLIENT && !metadata::is_deleting(object);
@@ -360,7 +360,7 @@ pub fn to_sign(object: &Value) -> Option<Result<(String, u64), String>> {
 
 /// The request with its certificate or failure.
 #[must_use]
-pub fn signed(object: &Value, outcome: Result<String, String>) -> Value {
+pub(crate) fn signed(object: &Value, outcome: Result<String, String>) -> Value {
     let mut object = object.clone();
     match outcome {
         Ok(certificate) => object["status"]["certificate"] = STANDARD.encode(certificate).into(),
@@ -378,7 +378,7 @@ pub fn signed(object: &Value, outcome: Result<String, String>) -> Value {
 
 /// The state for kubectl's column.
 #[must_use]
-pub fn shown(object: &Value) -> String {
+pub(crate) fn shown(object: &Value) -> String {
     let mut words: Vec<&str> = FINAL.into_iter().filter(|kind| is(object, kind)).collect();
     if words.is_empty() {
         words.push("Pending");

@@ -10,13 +10,13 @@ use objects::user::User;
 use serde_json::{Value, json};
 
 /// Finalizer that keeps a definition while objects of its kind exist.
-pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+pub(crate) const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 /// Fills in names, conversion and status. The kind is served as soon as this write is committed.
 ///
 /// # Errors
 /// 403 if anyone but a server writes one of Stoa's own definitions.
-pub fn complete(object: &mut Value, user: &User) -> Result<(), StatusError> {
+pub(crate) fn complete(object: &mut Value, user: &User) -> Result<(), StatusError> {
     if object["spec"]["group"] == manifests::kinds::GROUP && !user.is_system() {
         let gr = GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions");
         let name = metadata::text(object, "name");
@@ -39,7 +39,7 @@ pub fn complete(object: &mut Value, user: &User) -> Result<(), StatusError> {
 
 /// The steps of a deletion, as the `Terminating` condition reports them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DefinitionDeletionStep {
+pub(crate) enum DefinitionDeletionStep {
     /// The definition is marked for deletion. No new objects of its kind can be created.
     Pending,
     /// Its objects are being deleted.
@@ -66,7 +66,7 @@ impl DefinitionDeletionStep {
 
 /// Returns true if the deletion of a definition is at this step.
 #[must_use]
-pub fn is_at(object: &Value, step: DefinitionDeletionStep) -> bool {
+pub(crate) fn is_at(object: &Value, step: DefinitionDeletionStep) -> bool {
     let conditions = object
         .pointer("/status/conditions")
         .and_then(Value::as_array);
@@ -76,7 +76,7 @@ pub fn is_at(object: &Value, step: DefinitionDeletionStep) -> bool {
 }
 
 /// Sets the `Terminating` condition to this step.
-pub fn set_step(object: &mut Value, step: DefinitionDeletionStep) {
+pub(crate) fn set_step(object: &mut Value, step: DefinitionDeletionStep) {
     let since = metadata::text(object, "deletionTimestamp")
         .to_owned()
         .into();
@@ -97,7 +97,7 @@ pub fn set_step(object: &mut Value, step: DefinitionDeletionStep) {
 
 /// Restores the cleanup finalizer if a user's update drops it. Without it the definition could
 /// disappear while its objects exist, leaving them unreachable.
-pub fn keep_cleanup(old: &Value, new: &mut Value) {
+pub(crate) fn keep_cleanup(old: &Value, new: &mut Value) {
     let holds = |object: &Value| metadata::finalizers(object).iter().any(|f| f == CLEANUP);
     if holds(old) && !holds(new) {
         let mut finalizers = metadata::finalizers(new);
@@ -188,7 +188,7 @@ fn status(object: &Value, since: &Value) -> Value {
 /// Sets the `NamesAccepted` and `Established` conditions. A definition whose names are taken by
 /// others in its group is stored but not served (`controller/status/naming_controller.go`). If it
 /// was served before, it keeps its old names.
-pub fn accept_names(object: &mut Value, old: Option<&Value>, registry: &ResourceRegistry) {
+pub(crate) fn accept_names(object: &mut Value, old: Option<&Value>, registry: &ResourceRegistry) {
     let before = old.and_then(|old| old.pointer("/status/acceptedNames"));
     let Some((reason, message)) = conflict(object, before, registry) else {
         return;
@@ -222,7 +222,7 @@ pub fn accept_names(object: &mut Value, old: Option<&Value>, registry: &Resource
 }
 
 /// Sets the transition time of the `NamesAccepted` and `Established` conditions.
-pub fn touch(object: &mut Value, now: &str) {
+pub(crate) fn touch(object: &mut Value, now: &str) {
     let conditions = object.pointer_mut("/status/conditions");
     let conditions = conditions.and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten().take(2) {
@@ -284,7 +284,7 @@ fn conflict(
 
 /// Returns all validation errors of a definition.
 #[must_use]
-pub fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
+pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let spec = &object["spec"];
     let word = |path: &str| {

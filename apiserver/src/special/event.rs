@@ -20,13 +20,13 @@ const MESSAGE_MAX: usize = 1024;
 ///
 /// # Errors
 /// 400 for an invalid time.
-pub fn complete(object: &mut Value) -> Result<(), StatusError> {
+pub(crate) fn complete(object: &mut Value) -> Result<(), StatusError> {
     time::micro(object, &["/eventTime", "/series/lastObservedTime"])
 }
 
 /// Checks an event.
 #[must_use]
-pub fn check(
+pub(crate) fn check(
     resource: &ResourceDescriptor,
     object: &Value,
     old: Option<&Value>,

@@ -10,13 +10,13 @@ use super::time;
 ///
 /// # Errors
 /// 400 for an invalid time.
-pub fn complete(object: &mut Value) -> Result<(), StatusError> {
+pub(crate) fn complete(object: &mut Value) -> Result<(), StatusError> {
     time::micro(object, &["/spec/acquireTime", "/spec/renewTime"])
 }
 
 /// Validates the duration and the transition count.
 #[must_use]
-pub fn check(object: &Value) -> Vec<StatusCause> {
+pub(crate) fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     for (field, least, text) in [
         ("leaseDurationSeconds", 1, "must be greater than 0"),

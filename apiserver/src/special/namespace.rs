@@ -8,7 +8,7 @@ use objects::user::{MASTERS, User};
 use serde_json::{Value, json};
 
 /// Namespaces that may not be deleted.
-pub const PROTECTED: [&str; 3] = ["default", "kube-system", "kube-public"];
+pub(crate) const PROTECTED: [&str; 3] = ["default", "kube-system", "kube-public"];
 
 /// Label with the namespace's name, for selectors of namespaces.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
@@ -29,7 +29,7 @@ fn own_finalizers(object: &Value) -> Vec<Value> {
 }
 
 /// Sets the phase and the finalizer of a new namespace.
-pub fn on_create(object: &mut Value) {
+pub(crate) fn on_create(object: &mut Value) {
     label(object);
     let mut finalizers = own_finalizers(object);
     if !finalizers.iter().any(|finalizer| finalizer == KUBERNETES) {
@@ -41,7 +41,7 @@ pub fn on_create(object: &mut Value) {
 
 /// Restores finalizers and phase in an update. Only the controller that empties namespaces may
 /// change them.
-pub fn on_update(object: &mut Value, old: &Value, user: &User) {
+pub(crate) fn on_update(object: &mut Value, old: &Value, user: &User) {
     let finalizes = user.is_system() || user.is_in(MASTERS);
     let keeps_spec = !finalizes || !object["spec"].is_object();
     if keeps_spec {
@@ -53,7 +53,7 @@ pub fn on_update(object: &mut Value, old: &Value, user: &User) {
 
 /// Checks finalizers and phase.
 #[must_use]
-pub fn check(object: &Value) -> Vec<StatusCause> {
+pub(crate) fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     for (n, finalizer) in own_finalizers(object).iter().enumerate() {
         let text = finalizer.as_str().unwrap_or_default();
@@ -79,13 +79,13 @@ pub fn check(object: &Value) -> Vec<StatusCause> {
 }
 
 /// Sets the phase to Terminating.
-pub fn on_delete(object: &mut Value) {
+pub(crate) fn on_delete(object: &mut Value) {
     object["status"]["phase"] = "Terminating".into();
 }
 
 /// True when no finalizer keeps a deleted namespace.
 #[must_use]
-pub fn is_released(object: &Value) -> bool {
+pub(crate) fn is_released(object: &Value) -> bool {
     let own = object.pointer("/spec/finalizers").and_then(Value::as_array);
     own.is_none_or(Vec::is_empty) && metadata::finalizers(object).is_empty()
 }

@@ -14,7 +14,7 @@ use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
 /// Claims a definition's names and sets whether they are accepted.
-pub fn settle(
+pub(crate) fn settle(
     staged: &mut StagedTxn,
     context: &WriteContext<'_>,
     object: &mut Value,
@@ -29,7 +29,7 @@ pub fn settle(
 /// Records a definition's names in an object that all definitions of the group share. If two are
 /// written at the same time, one of them conflicts, is planned again, and then sees the other. An
 /// unchanged claim writes nothing.
-pub fn claim(staged: &mut StagedTxn, definition: &Value) {
+pub(crate) fn claim(staged: &mut StagedTxn, definition: &Value) {
     let spec = &definition["spec"];
     let group = spec["group"].as_str().unwrap_or_default();
     let key = keys::names(group);
@@ -53,7 +53,7 @@ pub fn claim(staged: &mut StagedTxn, definition: &Value) {
 
 /// A definition whose names have become free, with its new conditions.
 #[must_use]
-pub fn released(
+pub(crate) fn released(
     view: &StoreView,
     registry: &ResourceRegistry,
     now: Timestamp,

@@ -55,7 +55,7 @@ type PoolQuotas = BTreeMap<String, Quota>;
 ///
 /// # Errors
 /// 422, listing every guarantee that cannot be met.
-pub fn check(
+pub(crate) fn check(
     staged: &StagedTxn,
     resource: &ResourceDescriptor,
     object: &Value,

@@ -38,7 +38,7 @@ struct NamedNamespaces {
 ///
 /// # Errors
 /// 403 for a pool that the namespace may not use, or a missing permission. 422 for invalid names.
-pub fn check(
+pub(crate) fn check(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::rbac::GROUP;
 
 /// Fills in missing API groups.
-pub fn complete(object: &mut Value) {
+pub(crate) fn complete(object: &mut Value) {
     let absent = |value: &Value| value.as_str().unwrap_or_default().is_empty();
     if let Some(reference) = object.get_mut("roleRef").and_then(Value::as_object_mut)
         && reference.get("apiGroup").is_none_or(absent)
@@ -30,7 +30,7 @@ pub fn complete(object: &mut Value) {
 
 /// Returns the validation errors that the schema does not catch.
 #[must_use]
-pub fn check(
+pub(crate) fn check(
     resource: &ResourceDescriptor,
     object: &Value,
     old: Option<&Value>,
@@ -200,14 +200,14 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
 
 /// The role of a binding, for kubectl's column.
 #[must_use]
-pub fn shown_role(object: &Value) -> String {
+pub(crate) fn shown_role(object: &Value) -> String {
     let reference = &object["roleRef"];
     format!("{}/{}", text(reference, "kind"), text(reference, "name"))
 }
 
 /// The subjects of one kind, for kubectl's column.
 #[must_use]
-pub fn shown_subjects(object: &Value, kind: &str) -> String {
+pub(crate) fn shown_subjects(object: &Value, kind: &str) -> String {
     let subjects = object.get("subjects").and_then(Value::as_array);
     let fitting = subjects
         .into_iter()

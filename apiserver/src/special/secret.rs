@@ -1,7 +1,7 @@
 //! The rules for the data of each type of Secret (kubernetes/kubernetes `pkg/apis/core/validation`,
 //! `ValidateSecret`).
 
-pub mod login;
+pub(crate) mod login;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +12,7 @@ use super::token;
 
 /// Checks a Secret by its type.
 #[must_use]
-pub fn check(object: &Value) -> Vec<StatusCause> {
+pub(crate) fn check(object: &Value) -> Vec<StatusCause> {
     let has = |key: &str| object["data"].get(key).is_some();
     let missing = |keys: &[&str]| {
         let absent = keys.iter().filter(|key| !has(key));

@@ -4,15 +4,15 @@
 mod columns;
 mod validation;
 
-pub use columns::shown;
+pub(crate) use columns::shown;
 use serde_json::{Map, Value, json};
-pub use validation::check;
+pub(crate) use validation::check;
 
 /// The default session affinity timeout.
 const AFFINITY_S: u64 = 10_800;
 
 /// The defaults of `pkg/apis/core/v1/defaults.go` that do not depend on a network.
-pub fn complete(object: &mut Value) {
+pub(crate) fn complete(object: &mut Value) {
     complete_status(object);
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
         return;
@@ -48,7 +48,7 @@ pub fn complete(object: &mut Value) {
 }
 
 /// Every Service has a `status.loadBalancer`, as Go clients expect.
-pub fn complete_status(object: &mut Value) {
+pub(crate) fn complete_status(object: &mut Value) {
     if object["status"]["loadBalancer"].is_null() {
         object["status"]["loadBalancer"] = json!({});
     }
@@ -56,7 +56,7 @@ pub fn complete_status(object: &mut Value) {
 
 /// Defaults an update: carries over what an older client left out, and drops the fields that the
 /// new type does not have.
-pub fn on_update(object: &mut Value, old: &Value) {
+pub(crate) fn on_update(object: &mut Value, old: &Value) {
     let (new_type, old_type) = (object["spec"]["type"].clone(), &old["spec"]["type"]);
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
         return complete(object);

@@ -2,16 +2,16 @@
 //! for the current run.
 
 mod feasibility;
-pub mod host_permissions;
-pub mod pod_security;
+pub(crate) mod host_permissions;
+pub(crate) mod pod_security;
 mod process;
-pub mod security;
+pub(crate) mod security;
 mod size;
 mod spec_change;
 mod status_updates;
 
-pub use spec_change::settle;
-pub use status_updates::queue_updates;
+pub(crate) use spec_change::settle;
+pub(crate) use status_updates::queue_updates;
 
 use manifests::lifecycle::{TaskEvent, TaskState, next};
 use objects::metadata;
@@ -30,7 +30,7 @@ const SET_AT_CREATION: [&str; 2] = ["group", "mesos"];
 ///
 /// # Errors
 /// 422 if a client binds the task itself.
-pub fn on_create(
+pub(crate) fn on_create(
     resource: &ResourceDescriptor,
     object: &mut Value,
     user: &User,
@@ -44,7 +44,7 @@ pub fn on_create(
 ///
 /// # Errors
 /// 422 if a client changes it.
-pub fn on_update(
+pub(crate) fn on_update(
     resource: &ResourceDescriptor,
     object: &mut Value,
     old: &Value,
@@ -105,7 +105,7 @@ fn guard_binding(
 ///
 /// # Errors
 /// 422 for a state that the task's lifecycle does not allow.
-pub fn on_status(
+pub(crate) fn on_status(
     resource: &ResourceDescriptor,
     object: &Value,
     old: &Value,

@@ -8,7 +8,7 @@ use serde_json::Value;
 ///
 /// # Errors
 /// 400 for an invalid time.
-pub fn micro(object: &mut Value, places: &[&str]) -> Result<(), StatusError> {
+pub(crate) fn micro(object: &mut Value, places: &[&str]) -> Result<(), StatusError> {
     for place in places {
         let Some(Value::String(text)) = object.pointer_mut(place) else {
             continue;

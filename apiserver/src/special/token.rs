@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use crate::staged_txn::StagedTxn;
 
 /// The type of such a Secret.
-pub const TYPE: &str = "kubernetes.io/service-account-token";
+pub(crate) const TYPE: &str = "kubernetes.io/service-account-token";
 
 /// Annotation with the name of the account.
-pub const NAME: &str = "kubernetes.io/service-account.name";
+pub(crate) const NAME: &str = "kubernetes.io/service-account.name";
 
 /// Annotation with the uid of the account. The server adds it.
-pub const UID: &str = "kubernetes.io/service-account.uid";
+pub(crate) const UID: &str = "kubernetes.io/service-account.uid";
 
 /// How long a Secret waits for its account, which may come later in the same file. Kubernetes does not wait.
 const TIMEOUT_S: i64 = 5;
@@ -28,20 +28,20 @@ fn annotation<'a>(secret: &'a Value, name: &str) -> &'a str {
 
 /// Returns the account whose token belongs in this Secret, or `None` for other Secrets.
 #[must_use]
-pub fn account(secret: &Value) -> Option<&str> {
+pub(crate) fn account(secret: &Value) -> Option<&str> {
     let wants = secret["type"] == TYPE && !metadata::is_deleting(secret);
     wants.then(|| annotation(secret, NAME))
 }
 
 /// True if the account is the one that the Secret belongs to, not a later one with the same name.
 #[must_use]
-pub fn is_of(secret: &Value, account: &Value) -> bool {
+pub(crate) fn is_of(secret: &Value, account: &Value) -> bool {
     ["", metadata::text(account, "uid")].contains(&annotation(secret, UID))
 }
 
 /// Returns true if the Secret's account may still be created in time.
 #[must_use]
-pub fn waits(secret: &Value, now: Timestamp) -> bool {
+pub(crate) fn waits(secret: &Value, now: Timestamp) -> bool {
     let made = metadata::text(secret, "creationTimestamp").parse::<Timestamp>();
     let is_young = made.is_ok_and(|made| now.as_second() - made.as_second() < TIMEOUT_S);
     is_young && annotation(secret, UID).is_empty()
@@ -49,7 +49,7 @@ pub fn waits(secret: &Value, now: Timestamp) -> bool {
 
 /// Returns true if a Secret has no token. Removing the old token causes a new one to be issued.
 #[must_use]
-pub fn lacks_token(secret: &Value) -> bool {
+pub(crate) fn lacks_token(secret: &Value) -> bool {
     secret["data"]["token"]
         .as_str()
         .unwrap_or_default()
@@ -59,12 +59,12 @@ pub fn lacks_token(secret: &Value) -> bool {
 /// Returns true if a user put their own token into a Secret that the server has not touched yet, as
 /// an older release allowed. Such a Secret is not deleted with an account.
 #[must_use]
-pub fn is_foreign(secret: &Value) -> bool {
+pub(crate) fn is_foreign(secret: &Value) -> bool {
     annotation(secret, UID).is_empty() && !lacks_token(secret)
 }
 
 /// Adds everything but the token. `ca` is the cluster's CA certificate in PEM.
-pub fn complete(secret: &mut Value, account: &Value, ca: &str) {
+pub(crate) fn complete(secret: &mut Value, account: &Value, ca: &str) {
     let annotations = metadata::map(secret).entry("annotations");
     annotations.or_insert_with(|| json!({}))[UID] = account["metadata"]["uid"].clone();
     let namespace = metadata::text(secret, "namespace").to_owned();
@@ -79,7 +79,7 @@ pub fn complete(secret: &mut Value, account: &Value, ca: &str) {
 }
 
 /// Returns a warning if a new Secret will be deleted. Guards the commit on the account.
-pub fn deletion_warning(staged: &mut StagedTxn, secret: &Value) -> Option<String> {
+pub(crate) fn deletion_warning(staged: &mut StagedTxn, secret: &Value) -> Option<String> {
     let name = account(secret)?;
     let namespace = metadata::text(secret, "namespace");
     let found = staged.read(&keys::object("", "serviceaccounts", Some(namespace), name));

@@ -15,7 +15,7 @@ const KEPT: usize = 16;
 
 /// The data keys, newest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyRing {
+pub(crate) struct KeyRing {
     keys: Vec<WrappedDataKey>,
 }
 
@@ -29,13 +29,13 @@ struct WrappedDataKey {
 impl KeyRing {
     /// Reads the stored form.
     #[must_use]
-    pub fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
     }
 
     /// The stored form.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         serde_json::to_vec(self)
             .expect("strings and numbers always serialize")
             .into()
@@ -43,7 +43,7 @@ impl KeyRing {
 
     /// The id of the key that encrypts; 0 if there is none.
     #[must_use]
-    pub fn primary(&self) -> u32 {
+    pub(crate) fn primary(&self) -> u32 {
         self.keys.first().map_or(0, |key| key.id)
     }
 
@@ -51,7 +51,7 @@ impl KeyRing {
     ///
     /// # Errors
     /// The name of the missing root key.
-    pub fn unwrap(&self, roots: &RootKeys) -> Result<Vec<DataKey>, String> {
+    pub(crate) fn unwrap(&self, roots: &RootKeys) -> Result<Vec<DataKey>, String> {
         let secrets = self.secrets(roots)?;
         Ok(secrets
             .iter()
@@ -63,7 +63,7 @@ impl KeyRing {
     ///
     /// # Errors
     /// The name of the missing root key.
-    pub fn with_new(&self, secret: &[u8], roots: &RootKeys) -> Result<Self, String> {
+    pub(crate) fn with_new(&self, secret: &[u8], roots: &RootKeys) -> Result<Self, String> {
         let id = self.keys.iter().map(|key| key.id).max().unwrap_or(0) + 1;
         let mut secrets = vec![(id, secret.to_vec())];
         secrets.extend(self.secrets(roots)?);

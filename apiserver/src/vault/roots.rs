@@ -80,7 +80,7 @@ impl RootKeys {
 
     /// Wraps a data key's secret. Returns the root key's name and the wrapped bytes.
     #[must_use]
-    pub fn wrap(&self, place: &[u8], secret: &[u8]) -> Option<(String, Vec<u8>)> {
+    pub(crate) fn wrap(&self, place: &[u8], secret: &[u8]) -> Option<(String, Vec<u8>)> {
         let root = self.all.first()?;
         Some((root.name.clone(), root.key.seal(place, secret).to_vec()))
     }
@@ -96,7 +96,7 @@ impl RootKeys {
 /// Merges these lines into the text of a root key file. Missing ones are appended, because the
 /// first line is the key that wraps.
 #[must_use]
-pub fn with_lines(file: &str, lines: &str) -> String {
+pub(crate) fn with_lines(file: &str, lines: &str) -> String {
     let mut text = file.to_owned();
     for line in lines.lines().map(str::trim) {
         let is_key = !line.is_empty() && !line.starts_with('#');

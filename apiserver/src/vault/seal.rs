@@ -18,15 +18,15 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 
 /// First byte of an encrypted value. In the plain layout it is 1.
-pub const LAYOUT: u8 = 2;
+pub(crate) const LAYOUT: u8 = 2;
 
 /// Length of the secret from which a data key is made.
-pub const SECRET_BYTES: usize = 32;
+pub(crate) const SECRET_BYTES: usize = 32;
 
 const HEADER: usize = 5;
 
 /// Encrypts and decrypts with one secret.
-pub struct DataKey {
+pub(crate) struct DataKey {
     id: u32,
     cipher: LessSafeKey,
     nonces: hmac::Key,
@@ -43,7 +43,7 @@ impl fmt::Debug for DataKey {
 impl DataKey {
     /// Derives the keys for encryption and for nonces from a secret.
     #[must_use]
-    pub fn new(id: u32, secret: &[u8]) -> Self {
+    pub(crate) fn new(id: u32, secret: &[u8]) -> Self {
         let root = hmac::Key::new(hmac::HMAC_SHA256, secret);
         let part = |purpose: &[u8]| hmac::sign(&root, purpose);
         let cipher = UnboundKey::new(&AES_256_GCM, part(b"encrypt").as_ref());
@@ -56,13 +56,13 @@ impl DataKey {
 
     /// Its id.
     #[must_use]
-    pub fn id(&self) -> u32 {
+    pub(crate) fn id(&self) -> u32 {
         self.id
     }
 
     /// Encrypts a value, binding it to `store_key`.
     #[must_use]
-    pub fn seal(&self, store_key: &[u8], plain: &[u8]) -> Bytes {
+    pub(crate) fn seal(&self, store_key: &[u8], plain: &[u8]) -> Bytes {
         let nonce = self.nonce(store_key, plain);
         let mut body = plain.to_vec();
         let aad = Aad::from(bound(self.id, store_key));
@@ -80,7 +80,7 @@ impl DataKey {
     /// Decrypts a value. Returns `None` if it was encrypted for another store key or with another
     /// data key, or was modified.
     #[must_use]
-    pub fn open(&self, store_key: &[u8], sealed: &[u8]) -> Option<Bytes> {
+    pub(crate) fn open(&self, store_key: &[u8], sealed: &[u8]) -> Option<Bytes> {
         if key_id(sealed)? != self.id {
             return None;
         }
@@ -108,7 +108,7 @@ impl DataKey {
 
 /// Returns the id of the data key that encrypted this value, or `None` if it is not encrypted.
 #[must_use]
-pub fn key_id(sealed: &[u8]) -> Option<u32> {
+pub(crate) fn key_id(sealed: &[u8]) -> Option<u32> {
     let (head, _) = sealed.split_at_checked(HEADER)?;
     let id = u32::from_be_bytes(head[1..].try_into().ok()?);
     (head[0] == LAYOUT).then_some(id)

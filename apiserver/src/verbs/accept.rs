@@ -1,10 +1,10 @@
 //! `accept` and `decline` of an Offer. Accepting binds tasks to the offer's agent, all or none.
 
-pub mod bind;
+pub(crate) mod bind;
 
-pub mod binding;
+pub(crate) mod binding;
 
-pub mod placement;
+pub(crate) mod placement;
 
 mod fit;
 
@@ -28,7 +28,7 @@ use crate::write::{ObjectWrite, WriteAction, WriteContext};
 ///
 /// # Errors
 /// 404 or 409 if offers or tasks have changed; 422 if tasks do not fit, with one cause for each.
-pub fn accept(
+pub(crate) fn accept(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
@@ -105,7 +105,7 @@ fn framework(staged: &StagedTxn, write: &ObjectWrite, name: &str) -> Value {
 ///
 /// # Errors
 /// 404, and 409 if the offer is no longer open.
-pub fn decline(
+pub(crate) fn decline(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,

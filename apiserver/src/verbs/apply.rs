@@ -22,7 +22,7 @@ use crate::write::{ObjectWrite, WriteContext};
 ///
 /// # Errors
 /// 422.
-pub fn check_options(params: &Params, media: Media) -> Result<(), StatusError> {
+pub(crate) fn check_options(params: &Params, media: Media) -> Result<(), StatusError> {
     const KIND: &str = "PatchOptions";
     let is_apply = media == Media::Apply;
     if is_apply && params.field_manager.is_empty() {
@@ -41,7 +41,7 @@ pub fn check_options(params: &Params, media: Media) -> Result<(), StatusError> {
 /// # Errors
 /// 400, 404 (status of a missing object), 409 (conflicts), 422, 500 (the body does not fit the
 /// schema; Kubernetes' code).
-pub fn run(
+pub(crate) fn run(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
@@ -104,7 +104,7 @@ fn check(resource: &ResourceDescriptor, config: &Value) -> Result<(), StatusErro
 ///
 /// # Errors
 /// 400.
-pub fn check_kind(api_version: &str, kind: &str, config: &Value) -> Result<(), StatusError> {
+pub(crate) fn check_kind(api_version: &str, kind: &str, config: &Value) -> Result<(), StatusError> {
     let text = |field: &str| {
         config
             .get(field)
@@ -183,7 +183,7 @@ fn make(
 ///
 /// # Errors
 /// 400, 409, 422.
-pub fn merge_into(
+pub(crate) fn merge_into(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     old: &Arc<Value>,

@@ -17,7 +17,7 @@ use crate::write::{ObjectWrite, Options, WriteAction, WriteContext};
 
 /// The objects to delete.
 #[derive(Clone, Debug)]
-pub struct DeleteCollectionRequest {
+pub(crate) struct DeleteCollectionRequest {
     /// The resource.
     pub resource: Arc<ResourceDescriptor>,
     /// Their namespace; none means all.
@@ -32,7 +32,7 @@ pub struct DeleteCollectionRequest {
 ///
 /// # Errors
 /// Any error from deleting one of the objects.
-pub fn run(
+pub(crate) fn run(
     staged: &mut StagedTxn,
     wanted: &DeleteCollectionRequest,
     context: &WriteContext<'_>,

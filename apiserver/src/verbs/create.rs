@@ -19,7 +19,7 @@ const NAMES_TRIED: u32 = 8;
 ///
 /// # Errors
 /// 400, 403, 404 (namespace), 405, 409, 422.
-pub fn run(
+pub(crate) fn run(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
@@ -34,7 +34,7 @@ pub fn run(
 ///
 /// # Errors
 /// 400, 403, 405, 422.
-pub fn prepare(
+pub(crate) fn prepare(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
@@ -154,7 +154,7 @@ fn identify(
 ///
 /// # Errors
 /// 404 or 403 for its namespace, 409 if the name is taken.
-pub fn store(
+pub(crate) fn store(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     mut object: Value,

@@ -18,7 +18,7 @@ use crate::write::{FOREGROUND, ORPHAN, ObjectWrite, Options, WriteContext};
 ///
 /// # Errors
 /// 403, 404, 409.
-pub fn run(
+pub(crate) fn run(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     options: &Options,
@@ -176,7 +176,7 @@ fn mark(object: &mut Value, write: &ObjectWrite, context: &WriteContext<'_>) {
 }
 
 /// Removes an object.
-pub fn remove(staged: &mut StagedTxn, key: &Bytes) {
+pub(crate) fn remove(staged: &mut StagedTxn, key: &Bytes) {
     staged.remove(key);
     if let Some(parts) = keys::parse(key).filter(|p| (p.group, p.plural) == (GROUP, "agents")) {
         // The next agent with this name is a different host.

@@ -25,7 +25,7 @@ const LINES_MAX: usize = 100;
 ///
 /// # Errors
 /// Any error of the write itself; 403, listing the missing permissions.
-pub fn run(
+pub(crate) fn run(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,

@@ -16,7 +16,7 @@ fn is_applied(write: &ObjectWrite) -> bool {
 }
 
 /// Sets the managedFields of a new object.
-pub fn on_create(write: &ObjectWrite, object: &mut Value, context: &WriteContext<'_>) {
+pub(crate) fn on_create(write: &ObjectWrite, object: &mut Value, context: &WriteContext<'_>) {
     if is_applied(write) {
         return;
     }
@@ -31,7 +31,7 @@ pub fn on_create(write: &ObjectWrite, object: &mut Value, context: &WriteContext
 }
 
 /// Sets the managedFields of an updated object. `given` is what the client sent.
-pub fn on_update(
+pub(crate) fn on_update(
     write: &ObjectWrite,
     old: &Value,
     new: &mut Value,
@@ -137,7 +137,7 @@ fn disowned(write: &ObjectWrite, old: &Value, new: &Value) -> ManagedFieldsUpdat
 }
 
 /// Calls `with` for the manager of a write.
-pub fn claim<T>(
+pub(crate) fn claim<T>(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
     with: impl FnOnce(&ManagerWrite<'_>) -> T,
@@ -151,7 +151,11 @@ pub fn claim<T>(
 }
 
 /// True if the resource has this served version, `group/version` or `v1`.
-pub fn is_served(write: &ObjectWrite, context: &WriteContext<'_>, api_version: &str) -> bool {
+pub(crate) fn is_served(
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    api_version: &str,
+) -> bool {
     let resource = &write.resource;
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let is_own = group == resource.group && version == resource.version;
@@ -160,7 +164,7 @@ pub fn is_served(write: &ObjectWrite, context: &WriteContext<'_>, api_version: &
 }
 
 /// Sets the managedFields of an object; none removes them.
-pub fn put(object: &mut Value, owners: Option<Value>) {
+pub(crate) fn put(object: &mut Value, owners: Option<Value>) {
     match owners {
         Some(owners) => _ = metadata::map(object).insert(FIELD.into(), owners),
         None => _ = metadata::map(object).remove(FIELD),

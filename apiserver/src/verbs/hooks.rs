@@ -29,7 +29,7 @@ use crate::write::{ObjectWrite, WriteAction, WriteContext};
 ///
 /// # Errors
 /// Admission rejects the write.
-pub fn mutate(
+pub(crate) fn mutate(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,
@@ -61,7 +61,7 @@ pub fn mutate(
 ///
 /// # Errors
 /// Admission rejects the write.
-pub fn validate(
+pub(crate) fn validate(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,
@@ -106,7 +106,7 @@ pub fn validate(
 ///
 /// # Errors
 /// Admission rejects the deletion.
-pub fn delete(
+pub(crate) fn delete(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,

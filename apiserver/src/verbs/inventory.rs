@@ -30,7 +30,7 @@ const NAMES_BYTES_MAX: usize = 700;
 
 /// How a run in an agent's inventory relates to the cluster's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InventoryVerdict {
+pub(crate) enum InventoryVerdict {
     /// The cluster has it.
     Known,
     /// The cluster has the task as it was before this run.
@@ -45,7 +45,7 @@ pub enum InventoryVerdict {
 ///
 /// # Errors
 /// 404 if the agent is not registered, or a transient failure to write an event.
-pub fn take(
+pub(crate) fn take(
     staged: &mut StagedTxn,
     context: &mut WriteContext<'_>,
     agent: &str,
@@ -97,7 +97,7 @@ pub fn take(
 
 /// Classifies a run, given the stored task of the same name.
 #[must_use]
-pub fn classify(task: Option<&Value>, run: &KnownRun, agent: &str) -> InventoryVerdict {
+pub(crate) fn classify(task: Option<&Value>, run: &KnownRun, agent: &str) -> InventoryVerdict {
     let is_same =
         |task: &&Value| task["kind"] == "Task" && metadata::text(task, "uid") == run.uid.as_str();
     let Some(task) = task.filter(is_same) else {

@@ -69,7 +69,7 @@ pub fn apply(
 ///
 /// # Errors
 /// 415 with the accepted types.
-pub fn check_media(write: &ObjectWrite, media: Media) -> Result<(), StatusError> {
+pub(crate) fn check_media(write: &ObjectWrite, media: Media) -> Result<(), StatusError> {
     let accepted = match media {
         Media::JsonPatch | Media::MergePatch | Media::Apply => true,
         Media::StrategicMerge => write.resource.strategic_merge,

@@ -16,7 +16,7 @@ use crate::write::{ObjectWrite, WriteContext};
 ///
 /// # Errors
 /// The patch does not apply, or the result is not an object of this kind.
-pub fn patched(
+pub(crate) fn patched(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
     present: &Value,

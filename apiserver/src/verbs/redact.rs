@@ -26,7 +26,7 @@ const LINE_BYTES_MIN: usize = 8;
 ///
 /// # Errors
 /// The result's own error, redacted.
-pub fn redact(
+pub(crate) fn redact(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     result: Result<PlannedResult, StatusError>,

@@ -16,7 +16,7 @@ use crate::write::{ObjectWrite, WriteAction, WriteContext};
 ///
 /// # Errors
 /// 500 if the object has no number of replicas, as in Kubernetes.
-pub fn read(resource: &ResourceDescriptor, object: &Value) -> Result<Value, StatusError> {
+pub(crate) fn read(resource: &ResourceDescriptor, object: &Value) -> Result<Value, StatusError> {
     let paths = paths(resource)?;
     let at = |path: &str| object.pointer(&path.replace('.', "/"));
     let wanted = at(&paths.spec).and_then(Value::as_i64);
@@ -61,7 +61,7 @@ fn paths(resource: &ResourceDescriptor) -> Result<&ScalePaths, StatusError> {
 ///
 /// # Errors
 /// As an update of the object.
-pub fn write(
+pub(crate) fn write(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,

@@ -28,7 +28,7 @@ const BATCH: usize = 256;
 ///
 /// # Errors
 /// Any error from deleting one of the objects.
-pub fn run(
+pub(crate) fn run(
     staged: &mut StagedTxn,
     key: &Bytes,
     context: &WriteContext<'_>,

@@ -19,11 +19,11 @@ use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, Options, WriteAction, WriteContext};
 
 /// Maximum number of operations in one transaction.
-pub const OPERATIONS_MAX: usize = 10_000;
+pub(crate) const OPERATIONS_MAX: usize = 10_000;
 
 /// A transaction whose resources have been resolved.
 #[derive(Clone, Debug)]
-pub struct ResolvedTransaction {
+pub(crate) struct ResolvedTransaction {
     /// Its guards.
     pub guards: Vec<ResolvedGuard>,
     /// Its writes, in order.
@@ -32,7 +32,7 @@ pub struct ResolvedTransaction {
 
 /// A guard whose resource has been resolved.
 #[derive(Clone, Debug)]
-pub enum ResolvedGuard {
+pub(crate) enum ResolvedGuard {
     /// The object exists, at this version if one is given.
     Exists(Arc<ResourceDescriptor>, TransactionTarget, Option<String>),
     /// The object does not exist.
@@ -43,7 +43,7 @@ pub enum ResolvedGuard {
 
 /// A guard or an operation of a transaction, by its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TransactionPart {
+pub(crate) enum TransactionPart {
     /// `guards[n]`.
     Guard(usize),
     /// `operations[n]`.
@@ -54,7 +54,7 @@ pub enum TransactionPart {
 ///
 /// # Errors
 /// 400, 403, 404, 413, with the operation in `details.causes[].field`.
-pub fn plan(
+pub(crate) fn plan(
     transaction: Transaction,
     registry: &ResourceRegistry,
     validation: FieldValidation,
@@ -78,7 +78,7 @@ pub fn plan(
 /// Returns each guard and operation as the equivalent request: its position in the transaction, its
 /// authorization attributes, and its body. Parts that name an unknown resource are left out.
 #[must_use]
-pub fn requests(
+pub(crate) fn requests(
     transaction: Transaction,
     registry: &ResourceRegistry,
 ) -> Vec<(TransactionPart, RequestAttributes, Value)> {
@@ -256,7 +256,7 @@ fn action(verb: TransactionVerb, body: &Value) -> Result<WriteAction, StatusErro
 ///
 /// # Errors
 /// The first failure, with its operation.
-pub fn run(
+pub(crate) fn run(
     staged: &mut StagedTxn,
     plan: &ResolvedTransaction,
     context: &mut WriteContext<'_>,

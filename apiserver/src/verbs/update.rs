@@ -18,7 +18,7 @@ use crate::write::{ObjectWrite, WriteAction, WriteContext};
 ///
 /// # Errors
 /// 400, 403, 404, 409, 422.
-pub fn run(
+pub(crate) fn run(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
@@ -51,7 +51,7 @@ pub fn run(
 ///
 /// # Errors
 /// 400, 409, 422.
-pub fn replace(
+pub(crate) fn replace(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     old: &Arc<Value>,
@@ -121,7 +121,7 @@ fn deletion_warning(
 ///
 /// # Errors
 /// 422.
-pub fn merge(
+pub(crate) fn merge(
     write: &ObjectWrite,
     old: &Value,
     new: &mut Value,

@@ -162,7 +162,10 @@ pub fn check(
 ///
 /// # Errors
 /// 422 with all validation errors.
-pub fn check_review(resource: &ResourceDescriptor, object: &Value) -> Result<(), StatusError> {
+pub(crate) fn check_review(
+    resource: &ResourceDescriptor,
+    object: &Value,
+) -> Result<(), StatusError> {
     let mut causes = rules(resource, object, None);
     causes.retain(|cause| cause.reason != "FieldValueRequired");
     if causes.is_empty() {
@@ -243,7 +246,11 @@ fn cause(error: schema::FieldError) -> StatusCause {
 
 /// True if the objects differ in more than metadata and, if it is a subresource, status.
 #[must_use]
-pub fn differs_beyond_status(resource: &ResourceDescriptor, old: &Value, new: &Value) -> bool {
+pub(crate) fn differs_beyond_status(
+    resource: &ResourceDescriptor,
+    old: &Value,
+    new: &Value,
+) -> bool {
     let counts =
         |key: &str| key != "metadata" && !(resource.subresources.status && key == "status");
     let fields = |object: &Value| {

@@ -15,7 +15,7 @@ use crate::write::{ObjectWrite, WriteContext};
 ///
 /// # Errors
 /// 404 if it does not exist, 403 for an agent to which it does not belong, and as for [`open`].
-pub fn existing(
+pub(crate) fn existing(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,
@@ -31,7 +31,7 @@ pub fn existing(
 ///
 /// # Errors
 /// Undecided until a webhook has converted it; the webhook's failure.
-pub fn open(
+pub(crate) fn open(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
     object: Arc<Value>,
@@ -55,7 +55,7 @@ pub fn open(
 /// # Errors
 /// Undecided until a webhook has converted it; the webhook's failure. 409 if the definition has
 /// changed since the request arrived. The engine then starts again.
-pub fn put(
+pub(crate) fn put(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,

@@ -57,14 +57,14 @@ impl ResourceClaim {
 
     /// Returns an offer's claim, or `None` if it is no longer open.
     #[must_use]
-    pub fn of_offer(offer: &Value) -> Option<Self> {
+    pub(crate) fn of_offer(offer: &Value) -> Option<Self> {
         let phase = offer["status"]["phase"].as_str().unwrap_or("Open");
         Self::new(offer).filter(|_| phase == "Open")
     }
 
     /// Returns the claim that this binding would create, or `None` if it will be rejected.
     #[must_use]
-    pub fn of_binding(task: &Value, binding: &Value) -> Option<Self> {
+    pub(crate) fn of_binding(task: &Value, binding: &Value) -> Option<Self> {
         if binding["resourceVersion"] != task["metadata"]["resourceVersion"] {
             return None;
         }

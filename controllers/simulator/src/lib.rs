@@ -36,14 +36,12 @@ mod simulation;
 mod stream;
 mod view;
 
-pub use audit::{ResourceClaim, audit};
-pub use mesos::MesosSimEvent;
-pub use problem::{Error, ScenarioProblem};
-pub use script::{OfferReply, ScenarioCommand, SimScenario};
-pub use server::ServerModel;
+pub use audit::audit;
+pub use problem::Error;
+pub(crate) use script::ScenarioCommand;
+pub use script::SimScenario;
 pub use simulation::ControllerSimulation;
 pub use stream::resources;
-pub use view::ShowView;
 
 /// Runs a scenario on an empty cluster and returns its output.
 ///

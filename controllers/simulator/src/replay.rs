@@ -28,10 +28,7 @@ mod waits;
 pub use driver::run;
 pub use google::{HostTrace, TaskTrace};
 pub use plan::ReplayPlan;
-pub use report::{
-    FairnessIndex, PoolReport, ReplayReport, ReportSample, ReportTaskCounts, ResourceUtilisation,
-    TaskClassReport, WaitStats,
-};
+pub use report::{ReplayReport, WaitStats};
 
 /// Why a plan cannot be replayed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -88,12 +88,6 @@ impl ServerModel {
         self.streams.get_mut(resource)?.pop_front()
     }
 
-    /// Whether all watch events have been delivered.
-    #[must_use]
-    pub fn is_delivered(&self) -> bool {
-        self.streams.values().all(VecDeque::is_empty)
-    }
-
     /// Simulates a lost watch: replaces the undelivered events with a fresh list.
     pub fn relist(&mut self, resource: &str) {
         let objects = self.objects.get(resource).into_iter().flatten();
@@ -165,7 +159,7 @@ impl ServerModel {
     }
 
     /// Applies the operations atomically.
-    pub fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
+    pub(crate) fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
         let (mut at, before) = (0, self.written(operations));
         let result = self.write(|server| {
             let mut results = Vec::new();

@@ -56,7 +56,7 @@ struct PendingTaskState {
 
 /// Tracks pending tasks and writes why each is pending.
 #[derive(Debug, Default)]
-pub struct Explainer {
+pub(crate) struct Explainer {
     tasks: BTreeMap<ObjectKey, PendingTaskState>,
     classes: ClassExplanations,
     /// Tasks to examine, by due time.
@@ -94,7 +94,7 @@ impl Explainer {
     /// Returns the time of the next pass, or `None` if no task is pending or all explanations are
     /// current.
     #[must_use]
-    pub fn next_ms(&self, queue: &SchedulingQueue) -> Option<u64> {
+    pub(crate) fn next_ms(&self, queue: &SchedulingQueue) -> Option<u64> {
         if queue.is_empty() {
             return None;
         }
@@ -111,12 +111,13 @@ impl Explainer {
 
     /// Returns the number of tasks, classes and agents examined so far, as a measure of cost.
     #[must_use]
-    pub fn steps(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn steps(&self) -> u64 {
         self.steps
     }
 
     /// Sets or clears the reason why all placement is suspended.
-    pub fn set_suspended(&mut self, why: Option<Explanation>) {
+    pub(crate) fn set_suspended(&mut self, why: Option<Explanation>) {
         if self.suspended != why {
             self.suspended = why;
             self.changes += 1;
@@ -124,7 +125,7 @@ impl Explainer {
     }
 
     /// Handles a cache change, which may add or remove a pending task, or invalidate explanations.
-    pub fn observe(&mut self, change: &CacheChange, now_ms: u64) {
+    pub(crate) fn observe(&mut self, change: &CacheChange, now_ms: u64) {
         let CacheChange::Task(delta) = change else {
             // Leases and namespaces are written constantly and do not affect placement.
             let is_idle = matches!(change, CacheChange::Lease(_) | CacheChange::Namespace(_));
@@ -190,7 +191,7 @@ impl Explainer {
 
     /// Runs one pass. Returns the explanations to write, and Events for tasks that have been
     /// pending for long.
-    pub fn run_pass(
+    pub(crate) fn run_pass(
         &mut self,
         cache: &ObjectCache,
         allocator: &Allocator,

@@ -20,7 +20,7 @@ const LONG_MS: u64 = 10_000;
 /// Returns the `Offered` condition: whether the framework receives offers, and if not, why. Returns
 /// `None` for a built-in framework, whose tasks carry their own explanations.
 #[must_use]
-pub fn offered(
+pub(crate) fn offered(
     cache: &ObjectCache,
     ledger: &Ledger,
     filters: &DeclineFilters,

@@ -62,7 +62,7 @@ impl Shares {
     /// Whether `own` would be served before `other` if only these two had demand. Each is a
     /// framework and one of its pools.
     #[must_use]
-    pub fn goes_before(
+    pub(crate) fn goes_before(
         &self,
         own: (&ObjectKey, &ObjectName),
         other: (&ObjectKey, &ObjectName),
@@ -89,17 +89,6 @@ impl Shares {
                 (share(own), own.0) < (share(other), other.0)
             }
         }
-    }
-
-    /// Whether, at any tree level, a sibling with demand has a smaller weighted share and so could
-    /// use what this pool is offered.
-    #[must_use]
-    pub fn overserved(&self, pool: &str) -> bool {
-        self.levels(pool).iter().any(|(above, node)| {
-            let own = node.rank(&self.scale);
-            let mut ahead = above.pools.before(&own, &self.scale);
-            ahead.any(|other| other.share < own.share)
-        })
     }
 
     /// Returns the (parent, node) pairs on the path from the root to the pool.

@@ -10,7 +10,7 @@ use crate::model::ObjectName;
 
 /// A limit that a request would exceed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LimitExceeded {
+pub(crate) struct LimitExceeded {
     /// The pool that sets the limit.
     pub pool: ObjectName,
     /// The limited resource.
@@ -28,7 +28,7 @@ impl Shares {
     ///
     /// # Errors
     /// Returns the first limit that would be exceeded, from the pool upwards.
-    pub fn within_limits(&self, pool: &str, more: &Resources) -> Result<(), LimitExceeded> {
+    pub(crate) fn within_limits(&self, pool: &str, more: &Resources) -> Result<(), LimitExceeded> {
         self.check_limits(pool, more, |_, _| 0)
     }
 
@@ -38,7 +38,7 @@ impl Shares {
     ///
     /// # Errors
     /// Returns the first limit that would be exceeded, from the pool upwards.
-    pub fn within_limits_with_reserved(
+    pub(crate) fn within_limits_with_reserved(
         &self,
         ledger: &Ledger,
         pool: &str,
@@ -78,7 +78,7 @@ impl Shares {
     /// Clamps `amount` to the limits of the pool and its ancestors. `reserved_for` is as in
     /// [`Self::within_limits_with_reserved`].
     #[must_use]
-    pub fn under_limits(
+    pub(crate) fn under_limits(
         &self,
         ledger: &Ledger,
         pool: &str,
@@ -102,7 +102,7 @@ impl Shares {
     /// Returns how much of a resource the pool may take from the cluster's `free` amount, given its
     /// limits and the guarantees of other pools.
     #[must_use]
-    pub fn headroom(&self, pool: &str, resource: &str, free: Milli) -> Milli {
+    pub(crate) fn headroom(&self, pool: &str, resource: &str, free: Milli) -> Milli {
         let spare = free
             .wide()
             .saturating_sub(self.withheld_from(pool, resource));
@@ -117,13 +117,13 @@ impl Shares {
     /// Whether the pool or an ancestor is below its guarantee in every guaranteed resource and in
     /// dominant share, and so is served first.
     #[must_use]
-    pub fn is_under_guarantee(&self, pool: &str) -> bool {
+    pub(crate) fn is_under_guarantee(&self, pool: &str) -> bool {
         self.upwards(pool).any(|node| node.under_guarantee)
     }
 
     /// Whether any pool is below its guarantee in any resource. If not, no capacity is withheld.
     #[must_use]
-    pub fn has_unmet_guarantees(&self) -> bool {
+    pub(crate) fn has_unmet_guarantees(&self) -> bool {
         self.unmet > 0
     }
 
@@ -137,7 +137,7 @@ impl Shares {
     /// Clamps `amount` to what `pool` may take from the cluster's `free` resources without
     /// violating other pools' guarantees.
     #[must_use]
-    pub fn spare(&self, pool: &str, free: &Resources, amount: &Resources) -> Resources {
+    pub(crate) fn spare(&self, pool: &str, free: &Resources, amount: &Resources) -> Resources {
         let mut spare = amount.clone();
         for (resource, wanted) in amount.scalars() {
             let kept = self.withheld_from(pool, resource);
@@ -152,7 +152,7 @@ impl Shares {
     /// Returns the pool whose guarantee prevents `pool` from taking `amount` from `free`: the
     /// highest in the tree, then the first by name.
     #[must_use]
-    pub fn withholder(
+    pub(crate) fn withholder(
         &self,
         pool: &str,
         free: &Resources,
@@ -179,7 +179,7 @@ impl Shares {
     /// Returns the pool's allocation beyond the guarantees of itself, its ancestors and its
     /// descendants. This part is borrowed and can be reclaimed.
     #[must_use]
-    pub fn borrowed(&self, pool: &str) -> Resources {
+    pub(crate) fn borrowed(&self, pool: &str) -> Resources {
         if !self.pools.contains_key(pool) {
             return Resources::default();
         }

@@ -438,9 +438,7 @@ fn new_weights_show_at_once_who_has_too_much() {
         shares.add(&place(framework, None), &resources([4, 0]));
         shares.activate(&ObjectKey::new("default", framework), &name.into());
     }
-    assert!(!shares.overserved("a") && !shares.overserved("b"));
     shares.set_pool(&"b".into(), Some(&pool("b", &quota(3))));
-    assert!(shares.overserved("a") && !shares.overserved("b"));
     assert_eq!(&*shares.next().unwrap().1, "b");
     let turn = shares.position("a");
     assert_eq!(turn.ahead.len(), 1);

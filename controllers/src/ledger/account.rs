@@ -206,7 +206,7 @@ impl AgentAccount {
 
     /// Returns the load after an additional charge of `more` from unreserved resources.
     #[must_use]
-    pub fn load_with(&self, more: &Resources) -> Ratio {
+    pub(crate) fn load_with(&self, more: &Resources) -> Ratio {
         AgentLoad::of(&self.total, &self.free.saturating_sub(more)).share
     }
 
@@ -261,7 +261,7 @@ impl AgentAccount {
     /// Returns the free resources of a source for a task with this port request. Reservations
     /// usually hold only scalars, so their tasks may also use unreserved ports.
     #[must_use]
-    pub fn available_for(
+    pub(crate) fn available_for(
         &self,
         source: &ResourceSource,
         port_request: &HostPortRequest,
@@ -277,7 +277,7 @@ impl AgentAccount {
     /// Returns what a task would take from the source: its resources plus concrete port numbers.
     /// Dynamic ports avoid `kept` if possible.
     #[must_use]
-    pub fn resolve_request(
+    pub(crate) fn resolve_request(
         &self,
         source: &ResourceSource,
         shape: &TaskShape,
@@ -317,7 +317,7 @@ impl AgentAccount {
     /// Returns the most that a reservation could hold here: everything that is not used or reserved
     /// by others.
     #[must_use]
-    pub fn reservable(&self, reservation: &ObjectKey) -> Resources {
+    pub(crate) fn reservable(&self, reservation: &ObjectKey) -> Resources {
         let others = self.unused_holds(Some(reservation));
         let own = self.charged(&Some(reservation.clone()));
         plus(&self.idle().saturating_sub(&others), &own)
@@ -334,7 +334,7 @@ impl AgentAccount {
 
     /// Returns the exclusive reservation that excludes `pool` from this agent, if any.
     #[must_use]
-    pub fn closed_to(&self, pool: &str) -> Option<(&ObjectKey, &ObjectName)> {
+    pub(crate) fn closed_to(&self, pool: &str) -> Option<(&ObjectKey, &ObjectName)> {
         self.holds
             .iter()
             .find(|(_, held)| held.exclusive && !is_within(pool, &held.pool))

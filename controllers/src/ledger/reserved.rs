@@ -42,7 +42,7 @@ impl Ledger {
     /// Returns the unused scalars that Reservations hold for the pool and its descendants, or
     /// `None` if there are none.
     #[must_use]
-    pub fn unused_reserved(&self, pool: &str) -> Option<&Resources> {
+    pub(crate) fn unused_reserved(&self, pool: &str) -> Option<&Resources> {
         self.reserved.0.get(pool).map(ClusterTotal::saturated)
     }
 }
@@ -51,7 +51,7 @@ impl AgentAccount {
     /// Returns the unused scalars that Reservations hold on this agent for the pool and its
     /// descendants.
     #[must_use]
-    pub fn unused_reserved(&self, pool: &str) -> Resources {
+    pub(crate) fn unused_reserved(&self, pool: &str) -> Resources {
         let own = self.unused_by_pool().filter(|(of, _)| is_within(of, pool));
         own.fold(Resources::default(), |sum, (_, part)| plus(&sum, &part))
     }
@@ -59,7 +59,7 @@ impl AgentAccount {
     /// Returns the pool for which the source counts as reserved. An exclusive Reservation also
     /// covers the agent's unreserved resources.
     #[must_use]
-    pub fn reserved_for(&self, source: &ResourceSource) -> Option<&ObjectName> {
+    pub(crate) fn reserved_for(&self, source: &ResourceSource) -> Option<&ObjectName> {
         let Some(key) = source else {
             let exclusive = self.holds().values().filter(|held| held.exclusive);
             return exclusive

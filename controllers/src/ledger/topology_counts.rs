@@ -25,7 +25,7 @@ pub(super) struct AffinityProfile {
 
 /// Why an affinity or spread rule forbids an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AffinityViolation {
+pub(crate) enum AffinityViolation {
     /// The agent lacks the topology key.
     MissingKey(String),
     /// No task in this domain matches the required affinity.

@@ -21,7 +21,7 @@ impl AgentAccount {
 
     /// Returns a copy of the account without this charge.
     #[must_use]
-    pub fn without_charge(
+    pub(crate) fn without_charge(
         &self,
         payer: &ChargeOwner,
         source: &ResourceSource,
@@ -45,7 +45,7 @@ impl AgentAccount {
 
     /// Returns a copy of the account with the reservation's hold set to `held`, or cleared.
     #[must_use]
-    pub fn holding(&self, reservation: &ObjectKey, held: Option<ReservationHold>) -> Self {
+    pub(crate) fn holding(&self, reservation: &ObjectKey, held: Option<ReservationHold>) -> Self {
         let mut account = self.clone();
         account.hold(reservation, held);
         account.recompute_free();

@@ -71,12 +71,12 @@ pub struct OfferRequirements {
 
 impl CachedFramework {
     /// Returns the framework's pools, the default pool first.
-    pub fn all_pools(&self) -> impl Iterator<Item = &ObjectName> {
+    pub(crate) fn all_pools(&self) -> impl Iterator<Item = &ObjectName> {
         std::iter::once(&self.pool).chain(&self.pools)
     }
 
     /// Returns the pools for which it currently wants offers.
-    pub fn open_pools(&self) -> impl Iterator<Item = &ObjectName> {
+    pub(crate) fn open_pools(&self) -> impl Iterator<Item = &ObjectName> {
         let listens = self.can_receive_offers() && !self.demand.suppressed;
         let pools = self.all_pools().filter(move |_| listens);
         pools.filter(|pool| !self.demand.suppressed_pools.contains(*pool))
@@ -85,7 +85,7 @@ impl CachedFramework {
     /// Whether it can receive offers: it has not terminated and, if it uses the Mesos API, is
     /// connected.
     #[must_use]
-    pub fn can_receive_offers(&self) -> bool {
+    pub(crate) fn can_receive_offers(&self) -> bool {
         let connected = |connection: &Connection| connection.connected;
         !self.has_ended()
             && (!self.is_mesos || self.status.connection.as_ref().is_some_and(connected))
@@ -106,7 +106,7 @@ impl CachedFramework {
 
     /// Whether it accepts offers from this agent for this pool.
     #[must_use]
-    pub fn accepts_agent(&self, agent: &CachedAgent, pool: &ObjectName) -> bool {
+    pub(crate) fn accepts_agent(&self, agent: &CachedAgent, pool: &ObjectName) -> bool {
         let terms = &self.demand.terms;
         let meets = |c: &Constraint| c.holds(&agent.name, &agent.attributes);
         let groups = terms.constraints.get(pool);
@@ -137,7 +137,7 @@ impl OfferDemand {
 
     /// Whether this demand may accept offers that `before` did not.
     #[must_use]
-    pub fn is_wider_than(&self, before: &Self) -> bool {
+    pub(crate) fn is_wider_than(&self, before: &Self) -> bool {
         self.terms != before.terms
             || self.revived != before.revived
             || before.suppressed && !self.suppressed

@@ -39,7 +39,7 @@ pub struct CachedMeta {
 impl CachedMeta {
     /// Whether the object with this uid is one of the owners.
     #[must_use]
-    pub fn is_owned_by(&self, uid: &str) -> bool {
+    pub(crate) fn is_owned_by(&self, uid: &str) -> bool {
         self.owners.iter().any(|owner| owner.uid == uid)
     }
 }
@@ -208,7 +208,7 @@ impl CachedGroup {
     /// Returns the number of members that must start together, excluding those already killed or
     /// deleted.
     #[must_use]
-    pub fn gang_size(&self) -> usize {
+    pub(crate) fn gang_size(&self) -> usize {
         let members = self.status.members.iter();
         let ended: Vec<&str> = members
             .filter(|member| member.ended.is_some())
@@ -251,7 +251,7 @@ pub struct CachedReservation {
 impl CachedReservation {
     /// Whether the agent was chosen for this reservation.
     #[must_use]
-    pub fn is_on(&self, agent: &str) -> bool {
+    pub(crate) fn is_on(&self, agent: &str) -> bool {
         self.status.agents.iter().any(|name| name == agent)
     }
 }
@@ -339,7 +339,7 @@ pub struct CachedAgent {
 impl CachedAgent {
     /// Whether the agent is ready, not cordoned and not being deleted.
     #[must_use]
-    pub fn is_schedulable(&self) -> bool {
+    pub(crate) fn is_schedulable(&self) -> bool {
         self.phase == AgentPhase::Ready && !self.unschedulable && !self.meta.deleting
     }
 

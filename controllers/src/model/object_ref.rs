@@ -73,7 +73,7 @@ impl PartialObject {
     /// Whether the garbage collector must track the object: it has owners, or is terminating with
     /// finalizers.
     #[must_use]
-    pub fn matters(&self) -> bool {
+    pub(crate) fn matters(&self) -> bool {
         !self.meta.owners.is_empty() || self.meta.deleting && !self.meta.finalizers.is_empty()
     }
 }

@@ -9,7 +9,7 @@ pub fn lineage(pool: &str) -> impl Iterator<Item = &str> {
 
 /// Whether `pool` is `ancestor` or one of its descendants: `eng.batch` is within `eng`.
 #[must_use]
-pub fn is_within(pool: &str, ancestor: &str) -> bool {
+pub(crate) fn is_within(pool: &str, ancestor: &str) -> bool {
     pool.strip_prefix(ancestor)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }

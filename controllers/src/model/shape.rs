@@ -108,7 +108,7 @@ fn keys(selector: &LabelSelector) -> impl Iterator<Item = &String> {
 impl TaskShape {
     /// Whether both shapes are equal apart from their ids.
     #[must_use]
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
         self.resources == other.resources
             && self.ports == other.ports
             && self.constraints == other.constraints
@@ -163,7 +163,7 @@ impl ShapeInterner {
     }
 
     /// Returns the shared instance that is equal to `shape`.
-    pub fn intern(&mut self, shape: &TaskShape) -> Arc<TaskShape> {
+    pub(crate) fn intern(&mut self, shape: &TaskShape) -> Arc<TaskShape> {
         let TaskShape {
             resources,
             ports,

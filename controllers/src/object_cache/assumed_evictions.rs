@@ -12,7 +12,7 @@ use crate::model::{CachedTask, ObjectKey};
 /// same disruption budget. An eviction is conditional on the resourceVersion, so any later version
 /// resolves the entry. All clones share one map, which the object cache owns.
 #[derive(Clone, Debug, Default)]
-pub struct AssumedEvictions(Arc<Mutex<BTreeMap<ObjectKey, u64>>>);
+pub(crate) struct AssumedEvictions(Arc<Mutex<BTreeMap<ObjectKey, u64>>>);
 
 impl AssumedEvictions {
     fn list(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, u64>> {
@@ -21,23 +21,23 @@ impl AssumedEvictions {
     }
 
     /// Records the decision to evict this task.
-    pub fn note(&self, task: &CachedTask) {
+    pub(crate) fn note(&self, task: &CachedTask) {
         self.list().insert(task.key.clone(), task.meta.version);
     }
 
     /// Drops the entry after the eviction was rejected.
-    pub fn forget(&self, task: &ObjectKey) {
+    pub(crate) fn forget(&self, task: &ObjectKey) {
         self.list().remove(task);
     }
 
     /// Whether this version of the task is being evicted.
     #[must_use]
-    pub fn has(&self, task: &CachedTask) -> bool {
+    pub(crate) fn has(&self, task: &CachedTask) -> bool {
         self.list().get(&task.key) == Some(&task.meta.version)
     }
 
     /// Drops the entries whose task has changed or been deleted.
-    pub fn refresh(&self, cache: &ObjectCache) {
+    pub(crate) fn refresh(&self, cache: &ObjectCache) {
         self.list().retain(|key, version| {
             let task = cache.tasks.get(key);
             task.is_some_and(|task| task.meta.version == *version)

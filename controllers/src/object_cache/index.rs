@@ -20,19 +20,19 @@ pub(super) struct CacheIndex {
 
 impl ObjectCache {
     /// Returns the tasks that hold resources on the agent.
-    pub fn tasks_on(&self, agent: &str) -> impl Iterator<Item = &Arc<CachedTask>> {
+    pub(crate) fn tasks_on(&self, agent: &str) -> impl Iterator<Item = &Arc<CachedTask>> {
         self.found(self.index.active.get(agent))
     }
 
     /// Returns the tasks that the group owns.
-    pub fn members_of(&self, group: &ObjectKey) -> impl Iterator<Item = &Arc<CachedTask>> {
+    pub(crate) fn members_of(&self, group: &ObjectKey) -> impl Iterator<Item = &Arc<CachedTask>> {
         let named = self.found(self.index.members.get(group));
         named.filter(|task| self.group_of(task).is_some())
     }
 
     /// Returns the group that owns the task. A task that merely names a group is not a member.
     #[must_use]
-    pub fn group_of(&self, task: &CachedTask) -> Option<&Arc<CachedGroup>> {
+    pub(crate) fn group_of(&self, task: &CachedTask) -> Option<&Arc<CachedGroup>> {
         let group = self.groups.get(task.group.as_ref()?)?;
         task.meta.is_owned_by(&group.meta.uid).then_some(group)
     }
@@ -40,7 +40,7 @@ impl ObjectCache {
     /// Returns a counter that increases when an agent is added or removed, or its attributes or
     /// schedulability change.
     #[must_use]
-    pub fn topology(&self) -> u64 {
+    pub(crate) fn topology(&self) -> u64 {
         self.index.topology
     }
 

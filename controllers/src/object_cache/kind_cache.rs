@@ -89,7 +89,7 @@ impl<T: HasMeta> Default for KindCache<T> {
 impl<T: HasMeta> KindCache<T> {
     /// Whether a list has completed.
     #[must_use]
-    pub fn synced(&self) -> bool {
+    pub(crate) fn synced(&self) -> bool {
         self.listed.is_some()
     }
 

@@ -109,7 +109,7 @@ macro_rules! make {
         impl CacheChange {
             /// Returns the metadata before and after the change.
             #[must_use]
-            pub fn metas(&self) -> (Option<&CachedMeta>, Option<&CachedMeta>) {
+            pub(crate) fn metas(&self) -> (Option<&CachedMeta>, Option<&CachedMeta>) {
                 match self {
                     $(Self::$Name(delta) => {
                         let (old, new) = (delta.old.as_deref(), delta.new.as_deref());
@@ -120,7 +120,7 @@ macro_rules! make {
 
             /// Returns a reference to the changed object.
             #[must_use]
-            pub fn object_ref(&self) -> ObjectRef {
+            pub(crate) fn object_ref(&self) -> ObjectRef {
                 match self {
                     $(Self::$Name(delta) => object_ref(&**delta.latest()),)*
                 }
@@ -144,7 +144,7 @@ macro_rules! make {
         }
 
         /// Calls the visitor for every kind, in table order.
-        pub fn follow_all(follower: &mut impl KindVisitor) {
+        pub(crate) fn follow_all(follower: &mut impl KindVisitor) {
             $(follower.follow::<$Cached>(WatchedEvent::$Name);)*
         }
 
@@ -157,14 +157,14 @@ macro_rules! make {
 table!(make);
 
 /// A visitor that is called for each cached kind, for example to start its watch.
-pub trait KindVisitor {
+pub(crate) trait KindVisitor {
     /// Visits one kind. `wrap` tags its watch events with the kind.
     fn follow<T: Cacheable>(&mut self, wrap: fn(ListWatchEvent<T::Kind>) -> WatchedEvent);
 }
 
 /// Returns a reference to a cached object.
 #[must_use]
-pub fn object_ref<T: Cacheable>(object: &T) -> ObjectRef {
+pub(crate) fn object_ref<T: Cacheable>(object: &T) -> ObjectRef {
     let known = RESOURCE_TYPES.iter().find(|sort| is::<T>(sort));
     ObjectRef {
         resource_type: known.map_or_else(|| Arc::new(resource_type::<T>()), Arc::clone),

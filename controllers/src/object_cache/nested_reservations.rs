@@ -7,7 +7,7 @@ use crate::model::{CachedReservation, ReservationHold};
 
 impl ObjectCache {
     /// Returns the reservations nested in this one on the agent.
-    pub fn parts_of<'a>(
+    pub(crate) fn parts_of<'a>(
         &'a self,
         outer: &'a CachedReservation,
         agent: &'a str,

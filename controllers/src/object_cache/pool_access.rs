@@ -16,7 +16,7 @@ use crate::model::{CachedFramework, CachedPool, ObjectName, RawObject, is_within
 
 /// Why a namespace may not use a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PoolDenied<'a> {
+pub(crate) enum PoolDenied<'a> {
     /// The pool is restricted to other namespaces.
     Closed(&'a str),
     /// The namespace is confined to other pools.
@@ -63,7 +63,7 @@ fn annotation(namespace: Option<&RawObject<Namespace>>) -> Option<&String> {
 impl ObjectCache {
     /// Returns the namespace list of the pool or its nearest ancestor that has one.
     #[must_use]
-    pub fn namespaces_of(&self, pool: &str) -> Option<&[String]> {
+    pub(crate) fn namespaces_of(&self, pool: &str) -> Option<&[String]> {
         let pools = lineage(pool).filter_map(|name| self.pools.get(name));
         let mut lists = pools.map(|pool| pool.namespaces.as_slice());
         lists.find(|list| !list.is_empty())
@@ -72,7 +72,7 @@ impl ObjectCache {
     /// Returns why the namespace may not use the pool, or `None` if it may. The pool need not
     /// exist.
     #[must_use]
-    pub fn pool_denied<'p>(&self, namespace: &str, pool: &'p str) -> Option<PoolDenied<'p>> {
+    pub(crate) fn pool_denied<'p>(&self, namespace: &str, pool: &'p str) -> Option<PoolDenied<'p>> {
         let allowed = self.confinements.0.get(namespace);
         if allowed.is_some_and(|allowed| !allowed.iter().any(|one| is_within(pool, one))) {
             return Some(PoolDenied::Confined(pool));
@@ -83,7 +83,11 @@ impl ObjectCache {
 
     /// Returns the pool if it exists and the framework's namespace may use it.
     #[must_use]
-    pub fn usable_pool(&self, framework: &CachedFramework, pool: &str) -> Option<&Arc<CachedPool>> {
+    pub(crate) fn usable_pool(
+        &self,
+        framework: &CachedFramework,
+        pool: &str,
+    ) -> Option<&Arc<CachedPool>> {
         let denied = self.pool_denied(&framework.key.namespace, pool);
         self.pools.get(pool).filter(|_| denied.is_none())
     }
@@ -91,7 +95,7 @@ impl ObjectCache {
     /// Returns the pool in which a built-in framework is scheduled: the first that it may use. Also
     /// `None` while its `spec.pool` does not exist.
     #[must_use]
-    pub fn scheduling_pool(&self, framework: &CachedFramework) -> Option<&Arc<CachedPool>> {
+    pub(crate) fn scheduling_pool(&self, framework: &CachedFramework) -> Option<&Arc<CachedPool>> {
         self.pools.get(&framework.pool)?;
         let mut pools = framework.all_pools();
         pools.find_map(|pool| self.usable_pool(framework, pool))
@@ -100,7 +104,7 @@ impl ObjectCache {
     /// Returns the pool's name if messages in this namespace may reveal it. A tenant's pool is
     /// named after its namespace.
     #[must_use]
-    pub fn visible_pool<'p>(&self, namespace: &str, pool: &'p str) -> Option<&'p str> {
+    pub(crate) fn visible_pool<'p>(&self, namespace: &str, pool: &'p str) -> Option<&'p str> {
         self.pool_denied(namespace, pool).is_none().then_some(pool)
     }
 }
@@ -108,7 +112,7 @@ impl ObjectCache {
 impl CacheChange {
     /// Whether the change may affect which namespaces may use which pools.
     #[must_use]
-    pub fn alters_pool_access(&self) -> bool {
+    pub(crate) fn alters_pool_access(&self) -> bool {
         fn named(pool: Option<&CachedPool>) -> &[String] {
             pool.map_or(&[], |pool| &pool.namespaces)
         }

@@ -8,7 +8,7 @@ use crate::model::{CachedTask, ObjectName};
 
 /// The order in which tasks are preempted: revocable tasks first, then by ascending priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct VictimRank {
+pub(crate) struct VictimRank {
     /// False for a revocable task.
     pub non_revocable: bool,
     /// Its `spec.priority`.
@@ -18,7 +18,7 @@ pub struct VictimRank {
 impl VictimRank {
     /// Returns the rank of a task.
     #[must_use]
-    pub fn of(task: &CachedTask) -> Self {
+    pub(crate) fn of(task: &CachedTask) -> Self {
         let rules = task.shape.rules.as_ref();
         Self {
             non_revocable: !rules.is_some_and(|rules| rules.revocable),
@@ -37,7 +37,7 @@ pub(super) struct VictimIndex {
 impl ObjectCache {
     /// Returns the agents that have tasks of each rank, lowest rank first. An agent appears once
     /// per rank.
-    pub fn by_rank(&self) -> impl Iterator<Item = (VictimRank, &ObjectName)> {
+    pub(crate) fn by_rank(&self) -> impl Iterator<Item = (VictimRank, &ObjectName)> {
         let ranks = self.ranks.agents.iter();
         ranks.flat_map(|(rank, agents)| agents.keys().map(move |agent| (*rank, agent)))
     }
@@ -45,7 +45,7 @@ impl ObjectCache {
     /// Returns a counter that increases whenever a task joins or leaves an agent, or changes its
     /// priority.
     #[must_use]
-    pub fn turnover(&self) -> u64 {
+    pub(crate) fn turnover(&self) -> u64 {
         self.ranks.changes
     }
 }

@@ -99,7 +99,7 @@ impl TrackedOffer {
     /// Returns the decline filter key, for the framework that accepted the offer or else the one it
     /// was made to.
     #[must_use]
-    pub fn filter_key(&self) -> FilterKey {
+    pub(crate) fn filter_key(&self) -> FilterKey {
         let framework = self.accepted_by.as_ref().unwrap_or(&self.place.framework);
         (
             framework.clone(),
@@ -110,13 +110,13 @@ impl TrackedOffer {
 
     /// Whether the framework may accept the offer.
     #[must_use]
-    pub fn is_for(&self, framework: &ObjectKey) -> bool {
+    pub(crate) fn is_for(&self, framework: &ObjectKey) -> bool {
         self.place.framework == *framework || self.shared_with.contains(framework)
     }
 
     /// Whether the offer can still be accepted.
     #[must_use]
-    pub fn may_be_accepted(&self) -> bool {
+    pub(crate) fn may_be_accepted(&self) -> bool {
         match self.phase {
             OfferState::Proposed | OfferState::Open | OfferState::Withdrawing => true,
             OfferState::Accepted(_) | OfferState::Gone => false,
@@ -187,7 +187,7 @@ impl TrackedOffer {
 
     /// Returns the part of the offer that the framework did not use, as far as known.
     #[must_use]
-    pub fn remainder(&self, cache: &ObjectCache) -> Resources {
+    pub(crate) fn remainder(&self, cache: &ObjectCache) -> Resources {
         let OfferState::Accepted(launched) = &self.phase else {
             return self.resources.clone();
         };

@@ -8,7 +8,7 @@ use manifests::resources::Resources;
 use crate::model::{ObjectKey, ObjectName};
 
 /// The framework, pool and agent that a filter applies to.
-pub type FilterKey = (ObjectKey, ObjectName, ObjectName);
+pub(crate) type FilterKey = (ObjectKey, ObjectName, ObjectName);
 
 /// The active decline filters.
 #[derive(Debug, Default)]
@@ -79,7 +79,7 @@ impl DeclineFilters {
 
     /// Whether a filter blocks an offer of these resources.
     #[must_use]
-    pub fn blocks(&self, to: &FilterKey, resources: &Resources, now_ms: u64) -> bool {
+    pub(crate) fn blocks(&self, to: &FilterKey, resources: &Resources, now_ms: u64) -> bool {
         let declined = |(until, old): &(u64, Resources)| *until > now_ms && holds(old, resources);
         self.entries
             .get(to)
@@ -88,7 +88,7 @@ impl DeclineFilters {
 
     /// Whether the framework has a filter that lasts beyond `then_ms`.
     #[must_use]
-    pub fn outlast(&self, framework: &ObjectKey, then_ms: u64) -> bool {
+    pub(crate) fn outlast(&self, framework: &ObjectKey, then_ms: u64) -> bool {
         let first = (
             framework.clone(),
             ObjectName::from(""),

@@ -18,7 +18,7 @@ pub(super) const UNUSED_MS: u64 = 1_000;
 
 impl Allocator {
     /// Handles a change of an Offer object.
-    pub fn observe_offer(
+    pub(crate) fn observe_offer(
         &mut self,
         cache: &ObjectCache,
         delta: &ObjectDelta<CachedOffer>,
@@ -239,7 +239,7 @@ impl Allocator {
 
     /// Rescinds expired and inherited offers, expires filters and backoffs, and retries failed
     /// deletions.
-    pub fn expire(&mut self, now_ms: u64) -> Vec<QueuedWrite> {
+    pub(crate) fn expire(&mut self, now_ms: u64) -> Vec<QueuedWrite> {
         let mut over = Vec::new();
         for key in self.offers.pop_expired(now_ms) {
             let Some(entry) = self.offers.get(&key) else {
@@ -279,7 +279,7 @@ impl Allocator {
     }
 
     /// After a full list of offers, drops the closed entries whose objects no longer exist.
-    pub fn offers_listed(&mut self, cache: &ObjectCache) {
+    pub(crate) fn offers_listed(&mut self, cache: &ObjectCache) {
         let out =
             |e: &&TrackedOffer| e.phase == OfferState::Gone && cache.offers.get(&e.key).is_none();
         let out: Vec<ObjectKey> = self

@@ -34,7 +34,7 @@ fn task_charge(task: &CachedTask) -> Option<(ChargeTarget, Resources)> {
 
 impl Allocator {
     /// Handles a change of a task.
-    pub fn observe_task(
+    pub(crate) fn observe_task(
         &mut self,
         cache: &ObjectCache,
         delta: &ObjectDelta<CachedTask>,
@@ -76,7 +76,7 @@ impl Allocator {
     /// Recomputes the charges of accepted offers whose tasks changed since the last step. Batched,
     /// because one offer may have launched thousands of tasks. Until then, the offer is charged in
     /// addition to its tasks.
-    pub fn recharge_changed(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
+    pub(crate) fn recharge_changed(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
         let changed = std::mem::take(&mut self.changed);
         let writes = changed.iter().filter_map(|key| self.recharge(cache, key));
         writes.collect()
@@ -91,7 +91,7 @@ impl Allocator {
     }
 
     /// Handles a change of an agent.
-    pub fn observe_agent(
+    pub(crate) fn observe_agent(
         &mut self,
         cache: &ObjectCache,
         delta: &ObjectDelta<CachedAgent>,
@@ -168,7 +168,7 @@ impl Allocator {
     }
 
     /// Handles a change of a reservation.
-    pub fn observe_reservation(
+    pub(crate) fn observe_reservation(
         &mut self,
         cache: &ObjectCache,
         delta: &ObjectDelta<CachedReservation>,
@@ -224,7 +224,10 @@ impl Allocator {
     }
 
     /// Handles a change of a framework.
-    pub fn observe_framework(&mut self, delta: &ObjectDelta<CachedFramework>) -> Vec<QueuedWrite> {
+    pub(crate) fn observe_framework(
+        &mut self,
+        delta: &ObjectDelta<CachedFramework>,
+    ) -> Vec<QueuedWrite> {
         let key = &delta.latest().key;
         let (old, new) = (delta.old.as_deref(), delta.new.as_deref());
         self.shares
@@ -272,7 +275,7 @@ impl Allocator {
 
     /// Handles a change of pool access: rescinds offers in pools that their namespace may no longer
     /// use.
-    pub fn observe_pool_access(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
+    pub(crate) fn observe_pool_access(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
         self.external_state.revive_all();
         self.freed = true;
         let denied = self.offers.iter().filter(|entry| {
@@ -284,7 +287,7 @@ impl Allocator {
     }
 
     /// Handles a change of a pool.
-    pub fn observe_pool(&mut self, delta: &ObjectDelta<CachedPool>) -> Vec<QueuedWrite> {
+    pub(crate) fn observe_pool(&mut self, delta: &ObjectDelta<CachedPool>) -> Vec<QueuedWrite> {
         let pool = delta.latest();
         self.shares.set_pool(&pool.name, delta.new.as_ref());
         self.external_state.revive_all();

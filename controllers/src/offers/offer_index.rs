@@ -85,7 +85,7 @@ impl OfferIndex {
     }
 
     /// Returns the offers that have expired by `now_ms`. Each is returned only once.
-    pub fn pop_expired(&mut self, now_ms: u64) -> Vec<ObjectKey> {
+    pub(crate) fn pop_expired(&mut self, now_ms: u64) -> Vec<ObjectKey> {
         let mut ended = Vec::new();
         while let Some((at, _)) = self.expiries.first()
             && *at <= now_ms
@@ -181,7 +181,7 @@ impl OfferIndex {
 
     /// Attributes a bound task that no known acceptance launched to an outstanding offer with the
     /// same framework, pool, agent and source. Returns that offer.
-    pub fn attribute_early_task(
+    pub(crate) fn attribute_early_task(
         &mut self,
         place: &ChargeTarget,
         uid: &str,
@@ -206,7 +206,7 @@ impl OfferIndex {
     /// Records a task's deletion, since an acceptance that has not been observed yet may list it.
     /// `place` is where it was bound, if it was. Otherwise only the offer it was attributed to is
     /// updated.
-    pub fn record_deleted_task(&mut self, place: Option<&ChargeTarget>, uid: &str) {
+    pub(crate) fn record_deleted_task(&mut self, place: Option<&ChargeTarget>, uid: &str) {
         let mut standing = place.map_or_else(BTreeSet::new, |place| self.matching_offers(place));
         standing.extend(self.early.get(uid).cloned());
         for key in standing {

@@ -21,7 +21,7 @@ const CANDIDATES_MAX: usize = 8;
 
 impl Allocator {
     /// Rescinds one external offer for each built-in framework whose pending task it blocks.
-    pub fn rescind_for_starved(
+    pub(crate) fn rescind_for_starved(
         &mut self,
         cache: &ObjectCache,
         queue: &SchedulingQueue,

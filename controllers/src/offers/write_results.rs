@@ -73,7 +73,7 @@ impl Allocator {
 
     /// Handles the result of rescinding an offer. Ignored if the watch has meanwhile shown it
     /// accepted or declined.
-    pub fn withdrawn(
+    pub(crate) fn withdrawn(
         &mut self,
         cache: &ObjectCache,
         key: &ObjectKey,

@@ -56,7 +56,7 @@ struct AgentSearch<'a> {
 /// `among` restricts the search to agents that have freed capacity. It is ignored for tasks with
 /// inter-task affinity, since a task that ends on one agent may make another eligible.
 #[must_use]
-pub fn choose(
+pub(crate) fn choose(
     cache: &ObjectCache,
     ledger: &Ledger,
     request: &PlacementRequest<'_>,

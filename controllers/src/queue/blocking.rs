@@ -8,13 +8,13 @@ use crate::object_cache::ObjectCache;
 
 impl SchedulingQueue {
     /// Returns the frameworks that have a class worth trying.
-    pub fn active_frameworks(&self) -> impl Iterator<Item = &ObjectKey> {
+    pub(crate) fn active_frameworks(&self) -> impl Iterator<Item = &ObjectKey> {
         self.active.iter()
     }
 
     /// Deactivates the framework until one of its tasks is added or removed, or classes are
     /// unblocked.
-    pub fn deactivate(&mut self, framework: &ObjectKey) {
+    pub(crate) fn deactivate(&mut self, framework: &ObjectKey) {
         self.active.remove(framework);
     }
 
@@ -55,7 +55,7 @@ impl SchedulingQueue {
     }
 
     /// Unblocks all classes, or with `capacity_only` just those that were blocked by capacity.
-    pub fn unblock(&mut self, capacity_only: bool) {
+    pub(crate) fn unblock(&mut self, capacity_only: bool) {
         for (framework, line) in &mut self.frameworks {
             line.unblock(capacity_only);
             if line.has_active_class() {

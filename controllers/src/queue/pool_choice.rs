@@ -18,7 +18,7 @@ impl SchedulingQueue {
     /// total) and ΣR its allocation. Ties keep the framework's order. Pools whose reserve price
     /// exceeds the bid are excluded; a gang bids the minimum of its tasks' bids.
     #[must_use]
-    pub fn candidate_pools(
+    pub(crate) fn candidate_pools(
         cache: &ObjectCache,
         shares: &Shares,
         total: &Resources,

@@ -42,7 +42,7 @@ impl SchedulingQueue {
 
     /// Returns the framework's classes that are blocked by capacity, in order, each with its task
     /// count capped at `most`.
-    pub fn blocked_by_capacity(
+    pub(crate) fn blocked_by_capacity(
         &self,
         framework: &ObjectKey,
         most: usize,
@@ -77,11 +77,6 @@ impl SchedulingQueue {
     pub fn ahead(&self, framework: &ObjectKey, class: &TaskClass, most: usize) -> (usize, usize) {
         let line = self.frameworks.get(framework);
         line.map_or((0, 0), |line| (line.ahead(class, most), line.len()))
-    }
-
-    /// Returns the parked tasks and their due times.
-    pub fn parked(&self) -> impl Iterator<Item = (u64, &ObjectKey)> {
-        self.parked.iter().map(|(at, key)| (*at, key))
     }
 
     /// Returns the next unit of a class without dequeuing it.

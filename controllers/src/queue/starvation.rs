@@ -16,7 +16,7 @@ const STARVATION_MS: u64 = 600_000;
 
 /// A class for whose first unit capacity should be held.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StarvedClass {
+pub(crate) struct StarvedClass {
     /// The default pool of its framework.
     pub pool: ObjectName,
     /// Its framework.
@@ -39,7 +39,7 @@ impl SchedulingQueue {
     /// Call it after a round, when every class that did not fit is blocked. It visits each
     /// framework with pending tasks.
     #[must_use]
-    pub fn starved_classes(&self, cache: &ObjectCache, now_ms: u64) -> Vec<StarvedClass> {
+    pub(crate) fn starved_classes(&self, cache: &ObjectCache, now_ms: u64) -> Vec<StarvedClass> {
         let mut chosen: BTreeMap<&ObjectName, StarvedClass> = BTreeMap::new();
         for (key, line) in &self.frameworks {
             let Some(framework) = cache.frameworks.get(key) else {

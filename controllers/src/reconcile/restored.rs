@@ -15,7 +15,7 @@ const EXAMPLES_MAX: usize = 3;
 
 /// Tracks the agents that have not reported their runs to this cluster.
 #[derive(Debug)]
-pub struct RestoreGate {
+pub(crate) struct RestoreGate {
     timeout_ms: u64,
     /// This cluster's id. `None` until the server reports it, and empty if the server has none.
     cluster: Option<String>,
@@ -30,7 +30,7 @@ pub struct RestoreGate {
 impl RestoreGate {
     /// Creates a gate that waits for at most the agent timeout.
     #[must_use]
-    pub const fn new(timeout_ms: u64) -> Self {
+    pub(crate) const fn new(timeout_ms: u64) -> Self {
         Self {
             timeout_ms,
             cluster: None,
@@ -41,12 +41,12 @@ impl RestoreGate {
     }
 
     /// Records the cluster id from a heartbeat report.
-    pub fn observe_heartbeats(&mut self, beats: &HeartbeatAges) {
+    pub(crate) fn observe_heartbeats(&mut self, beats: &HeartbeatAges) {
         self.cluster.get_or_insert_with(|| beats.cluster.clone());
     }
 
     /// Updates the set of awaited agents. Every kind must have been listed.
-    pub fn update(&mut self, cache: &ObjectCache, now_ms: u64) {
+    pub(crate) fn update(&mut self, cache: &ObjectCache, now_ms: u64) {
         if self.is_over {
             return;
         }
@@ -71,13 +71,13 @@ impl RestoreGate {
 
     /// Returns the deadline while placement is suspended.
     #[must_use]
-    pub fn until_ms(&self) -> Option<u64> {
+    pub(crate) fn until_ms(&self) -> Option<u64> {
         self.until_ms.filter(|_| !self.is_over)
     }
 
     /// Returns why placement is suspended, or `None` if it is not.
     #[must_use]
-    pub fn obstacle(&self) -> Option<Explanation> {
+    pub(crate) fn obstacle(&self) -> Option<Explanation> {
         let until_ms = self.until_ms()?;
         let examples: Vec<String> = self
             .awaited

@@ -11,7 +11,7 @@ const RETRY_DELAY_MS: u64 = 1_000;
 /// that write. If it was marked in the meantime, it is released when the response arrives. After
 /// any rejection it is retried with a delay, against the then current state.
 #[derive(Debug)]
-pub struct WorkQueue<T> {
+pub(crate) struct WorkQueue<T> {
     marked: BTreeSet<T>,
     /// Number of in-flight writes per object.
     in_flight: BTreeMap<T, usize>,
@@ -28,7 +28,7 @@ impl<T: Ord + Clone> Default for WorkQueue<T> {
 impl<T: Ord + Clone> WorkQueue<T> {
     /// Creates a work queue with this retry delay.
     #[must_use]
-    pub fn with_retry_delay(retry_delay_ms: u64) -> Self {
+    pub(crate) fn with_retry_delay(retry_delay_ms: u64) -> Self {
         Self {
             marked: BTreeSet::new(),
             in_flight: BTreeMap::new(),
@@ -38,17 +38,17 @@ impl<T: Ord + Clone> WorkQueue<T> {
     }
 
     /// Marks an object for reconciliation.
-    pub fn mark(&mut self, it: T) {
+    pub(crate) fn mark(&mut self, it: T) {
         self.marked.insert(it);
     }
 
     /// Marks an object for reconciliation after the retry delay.
-    pub fn postpone(&mut self, it: T, now_ms: u64) {
+    pub(crate) fn postpone(&mut self, it: T, now_ms: u64) {
         self.later.insert((now_ms + self.retry_delay_ms, it));
     }
 
     /// Removes and returns the objects that are due.
-    pub fn take(&mut self, now_ms: u64) -> BTreeSet<T> {
+    pub(crate) fn take(&mut self, now_ms: u64) -> BTreeSet<T> {
         while self.later.first().is_some_and(|(at, _)| *at <= now_ms) {
             self.marked.extend(self.later.pop_first().map(|(_, it)| it));
         }
@@ -64,12 +64,12 @@ impl<T: Ord + Clone> WorkQueue<T> {
     }
 
     /// Records that a write for the object is in flight.
-    pub fn sent(&mut self, it: T) {
+    pub(crate) fn sent(&mut self, it: T) {
         *self.in_flight.entry(it).or_default() += 1;
     }
 
     /// Records that a write for the object completed. Schedules a retry unless it `succeeded`.
-    pub fn settled(&mut self, it: &T, succeeded: bool, now_ms: u64) {
+    pub(crate) fn settled(&mut self, it: &T, succeeded: bool, now_ms: u64) {
         if let Some(count) = self.in_flight.get_mut(it) {
             *count -= 1;
             if *count == 0 {
@@ -83,7 +83,7 @@ impl<T: Ord + Clone> WorkQueue<T> {
 
     /// Returns when the next delayed object is due.
     #[must_use]
-    pub fn next_ms(&self) -> Option<u64> {
+    pub(crate) fn next_ms(&self) -> Option<u64> {
         self.later.first().map(|(at, _)| *at)
     }
 }

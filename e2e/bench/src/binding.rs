@@ -22,7 +22,7 @@ pub(super) const DONE_MAX: Duration = Duration::from_secs(600);
 ///
 /// # Errors
 /// Fails if the backlog is not bound in time.
-pub async fn measure(cluster: &TestCluster, count: usize) -> TestResult<Vec<Measurement>> {
+pub(crate) async fn measure(cluster: &TestCluster, count: usize) -> TestResult<Vec<Measurement>> {
     let client = cluster.client(&cluster.leader().await?).await?;
     cordon(&client, true).await?;
     let creating = Instant::now();

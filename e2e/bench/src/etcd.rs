@@ -66,13 +66,13 @@ impl EtcdCluster {
 
     /// Returns each member's client address.
     #[must_use]
-    pub fn addrs(&self) -> &[SocketAddr] {
+    pub(crate) fn addrs(&self) -> &[SocketAddr] {
         &self.addrs
     }
 
     /// Returns the members' PIDs.
     #[must_use]
-    pub fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.members.iter().filter_map(TestProcess::pid).collect()
     }
 

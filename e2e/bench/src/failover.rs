@@ -22,7 +22,10 @@ const ACK_MAX: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// Fails if writes do not resume or the killed server does not rejoin.
-pub async fn measure(cluster: &mut TestCluster, kills: usize) -> TestResult<Vec<Measurement>> {
+pub(crate) async fn measure(
+    cluster: &mut TestCluster,
+    kills: usize,
+) -> TestResult<Vec<Measurement>> {
     let mut samples = Vec::new();
     create_target(&cluster.client("s1").await?).await?;
     for trial in 0..kills {

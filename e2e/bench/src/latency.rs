@@ -22,7 +22,7 @@ const SEEN_MAX: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// Fails if a task is not seen running in time.
-pub async fn measure(cluster: &TestCluster, count: usize) -> TestResult<Vec<Measurement>> {
+pub(crate) async fn measure(cluster: &TestCluster, count: usize) -> TestResult<Vec<Measurement>> {
     let client = cluster.client(&cluster.leader().await?).await?;
     let task = |number| objects::task(&format!("single-{number:04}"), "bench", "sleep 1", "1");
     let samples = sample(&client, (0..count).map(task)).await?;
@@ -44,7 +44,7 @@ pub async fn measure(cluster: &TestCluster, count: usize) -> TestResult<Vec<Meas
 ///
 /// # Errors
 /// Fails if a task is not seen running in time.
-pub async fn sample(
+pub(crate) async fn sample(
     client: &Client,
     tasks: impl Iterator<Item = Task>,
 ) -> TestResult<Vec<Duration>> {

@@ -10,11 +10,11 @@
 pub mod agent;
 pub mod allocator;
 pub mod api;
-pub mod binding;
+mod binding;
 pub mod etcd;
-pub mod failover;
-pub mod latency;
-pub mod memory;
+mod failover;
+mod latency;
+mod memory;
 pub mod mesos_api;
 pub mod store;
 mod usage;

@@ -12,7 +12,7 @@ pub(super) const SETTLE: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// Fails if a process has exited.
-pub async fn idle(cluster: &TestCluster) -> TestResult<Vec<Measurement>> {
+pub(crate) async fn idle(cluster: &TestCluster) -> TestResult<Vec<Measurement>> {
     tokio::time::sleep(SETTLE).await;
     let server = |what| largest(cluster, 's', what);
     let agent = |what| largest(cluster, 'a', what);

@@ -22,9 +22,10 @@ use harness::grpc::Consistency;
 use harness::measurement::{PerfTarget, number};
 
 pub use protocol::StoreProtocol;
+pub use row::ComparisonRow;
+pub(crate) use row::PerSystem;
 pub(crate) use row::median;
-pub use row::{ComparisonRow, PerSystem};
-pub use system::StoreSystem;
+pub(crate) use system::StoreSystem;
 
 use load::{LoadClients, StoreBenchOp, StoreLoadResult, StoreWorkload};
 use system::RunningSystem;

@@ -17,7 +17,7 @@
 //! under the same key; and if nearly half of all calls on a handful of keys have unknown outcomes,
 //! when it may attribute the deletes of two requests to one (1 in 10,000 simulated histories).
 
-pub mod history;
+pub(crate) mod history;
 
 mod attribution;
 mod change_log;
@@ -25,17 +25,17 @@ mod model;
 mod real_time;
 mod replay;
 mod requests;
-pub mod violation;
+pub(crate) mod violation;
 mod watch;
 
 use history::{CallOperation, CallResult, HistoryRevision, RecordedHistory, WatchNotification};
 use requests::{RequestOutcome, TxnRequest};
-pub use violation::Violation;
+pub(crate) use violation::Violation;
 use violation::Violations;
 
 /// Statistics of a valid history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HistorySummary {
+pub(crate) struct HistorySummary {
     /// Requests reported as applied.
     pub applied: usize,
     /// Requests reported as refused.
@@ -56,7 +56,7 @@ pub struct HistorySummary {
 }
 
 /// Checks a history. Reports the first few violations of each category.
-pub fn verify(history: &RecordedHistory) -> Result<HistorySummary, Vec<Violation>> {
+pub(crate) fn verify(history: &RecordedHistory) -> Result<HistorySummary, Vec<Violation>> {
     let mut violations = Violations::default();
     let requests = requests::group(&history.calls, &mut violations);
     let floor = real_time::RevisionWatermark::of(history);

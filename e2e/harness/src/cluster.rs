@@ -239,7 +239,7 @@ impl TestCluster {
 
     /// Returns the first running server.
     #[must_use]
-    pub fn running_server(&self) -> Option<String> {
+    pub(crate) fn running_server(&self) -> Option<String> {
         let runs = |name: &&String| {
             self.processes
                 .get(*name)

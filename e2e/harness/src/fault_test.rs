@@ -3,9 +3,9 @@
 //!
 //! An acknowledged write must be present. A write with an unknown outcome may be.
 
-pub mod acked_writes;
-pub mod continuous_watch;
-pub mod load;
+pub(crate) mod acked_writes;
+pub(crate) mod continuous_watch;
+pub(crate) mod load;
 
 pub mod bit_rot;
 pub mod catchup;

@@ -21,7 +21,7 @@ pub struct FuzzTarget {
 }
 
 /// All targets.
-pub const TARGETS: &[FuzzTarget] = &[
+pub(crate) const TARGETS: &[FuzzTarget] = &[
     FuzzTarget {
         name: "body",
         feed: decode::body,
@@ -71,7 +71,8 @@ pub fn feed(name: &str, data: &[u8]) {
 
 /// Applies random mutations to an input, deterministically for each `seed`.
 #[must_use]
-pub fn mutate(input: &[u8], other: &[u8], seed: u64) -> Vec<u8> {
+#[cfg(test)]
+pub(crate) fn mutate(input: &[u8], other: &[u8], seed: u64) -> Vec<u8> {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
     const WORDS: &[&[u8]] = &[

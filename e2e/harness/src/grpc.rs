@@ -9,7 +9,7 @@ mod client;
 mod message;
 mod server;
 
-pub use client::{Consistency, FoundValue, GrpcClient};
+pub use client::{Consistency, GrpcClient};
 pub use server::serve;
 
 /// Method that stores a value under a key.

@@ -64,7 +64,7 @@ pub mod store_cluster;
 
 pub mod nemesis;
 
-pub mod check;
+mod check;
 
 pub mod fault_test;
 

@@ -16,13 +16,13 @@ pub mod table;
 
 pub mod executor;
 
-pub mod report;
+pub(crate) mod report;
 
-pub mod job;
+pub(crate) mod job;
 
 pub mod installer;
 
-pub mod up;
+pub(crate) mod up;
 
 pub mod pymesos;
 

@@ -1,11 +1,11 @@
 //! Fault injection for store nodes: network partitions and disk power loss. Both need root, and
 //! report it if they are unavailable.
 
-pub mod disk;
-pub mod net;
+pub(crate) mod disk;
+pub(crate) mod net;
 
-pub use disk::{LoopDisk, LoopDisks};
-pub use net::TestNetwork;
+pub(crate) use disk::{LoopDisk, LoopDisks};
+pub(crate) use net::TestNetwork;
 
 use std::path::Path;
 use std::process::Command;

@@ -9,7 +9,7 @@ mod serve;
 
 pub mod client;
 pub mod options;
-pub mod pki;
+pub(crate) mod pki;
 pub mod wire;
 
 use rustix::process::{Signal, set_parent_process_death_signal};
@@ -20,7 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{TestError, TestResult, grpc};
 
-pub use client::{CallError, StoreNodeClient, StoreNodeWatch};
+pub(crate) use client::StoreNodeWatch;
+pub use client::{CallError, StoreNodeClient};
 pub use options::Options;
 
 /// Worker threads in addition to the store's own. Three nodes and their clients share the host's

@@ -145,7 +145,11 @@ pub async fn create_tenant(client: &Client, name: &str, weight: f64) -> TestResu
 ///
 /// # Errors
 /// Fails if the task is rejected or no server responds in time.
-pub async fn create_with_retry(clients: &[Client], first: usize, task: &Task) -> TestResult<Task> {
+pub(crate) async fn create_with_retry(
+    clients: &[Client],
+    first: usize,
+    task: &Task,
+) -> TestResult<Task> {
     let mut turn = first;
     let mut unknown = false;
     wait::until(

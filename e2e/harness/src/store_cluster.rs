@@ -2,7 +2,7 @@
 //! name, and queried for the leader and for convergence.
 
 mod node;
-pub mod plan;
+pub(crate) mod plan;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -233,7 +233,7 @@ impl StoreCluster {
     ///
     /// # Errors
     /// Fails if the node rejects them or does not respond.
-    pub async fn arm(&self, name: &str, faults: &str) -> TestResult<()> {
+    pub(crate) async fn arm(&self, name: &str, faults: &str) -> TestResult<()> {
         let order = NodeRequest::Arm(faults.to_owned());
         Ok(self.client(name)?.command(order).await?)
     }

@@ -167,7 +167,7 @@ fn role_problem(role: &str) -> Option<&'static str> {
 
 /// Validates a task, executor, framework or agent id by Mesos's rules. Returns the problem, if any.
 #[must_use]
-pub fn id_problem(id: &str) -> Option<&'static str> {
+pub(crate) fn id_problem(id: &str) -> Option<&'static str> {
     if id.is_empty() {
         return Some("must not be empty");
     }

@@ -6,7 +6,7 @@ use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 /// The reason in a response to RECONCILE.
-pub const RECONCILIATION: &str = "REASON_RECONCILIATION";
+pub(crate) const RECONCILIATION: &str = "REASON_RECONCILIATION";
 
 /// The capabilities declared in a `FrameworkInfo`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

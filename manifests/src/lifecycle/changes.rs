@@ -75,7 +75,8 @@ impl Effect {
 
     /// Returns the explanation of the label.
     #[must_use]
-    pub const fn meaning(self) -> &'static str {
+    #[cfg(test)]
+    pub(crate) const fn meaning(self) -> &'static str {
         match self {
             Self::Refused => "The server rejects the change and says what to do instead.",
             Self::Applies => "The change applies immediately. Nothing is stopped.",

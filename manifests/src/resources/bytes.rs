@@ -28,7 +28,7 @@ pub(super) fn whole(text: &str, amount: Milli) -> Result<Milli, QuantityError> {
 /// Returns a warning for an amount that is valid but probably a mistake, such as Marathon's `mem:
 /// 128`.
 #[must_use]
-pub fn suspicious_amount_warning(name: &str, amount: &Amount) -> Option<String> {
+pub(crate) fn suspicious_amount_warning(name: &str, amount: &Amount) -> Option<String> {
     let name = canonical(name);
     let text = amount.text().ok().filter(|_| in_bytes(name))?;
     let bytes = text.parse::<Milli>().ok()?.get() / 1_000;

@@ -18,7 +18,7 @@ use crate::image::StateImage;
 use crate::item::Revision;
 
 pub use crate::archive::{ArchiveCorruption, ArchiveDefect};
-pub use crate::values::ValueReadError;
+pub(crate) use crate::values::ValueReadError;
 pub use recover::{RecoverError, RecoveredCluster, SurvivingMember, complete_interrupted};
 pub use restore::{REVISION_BUMP, RestoreError, RestoreOptions, restore};
 

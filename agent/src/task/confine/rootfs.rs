@@ -129,7 +129,7 @@ impl BindMount {
 impl MountTree {
     /// Creates the root of an image, without mounts.
     #[must_use]
-    pub fn of_layers(layers: Vec<PathBuf>, changes: PathBuf) -> Self {
+    pub(crate) fn of_layers(layers: Vec<PathBuf>, changes: PathBuf) -> Self {
         Self {
             base: RootfsBase::Layers { layers, changes },
             ..Self::default()
@@ -138,7 +138,7 @@ impl MountTree {
 
     /// Whether the base is an image.
     #[must_use]
-    pub const fn has_layers(&self) -> bool {
+    pub(crate) const fn has_layers(&self) -> bool {
         matches!(self.base, RootfsBase::Layers { .. })
     }
 }

@@ -106,7 +106,7 @@ impl SyscallCase {
 impl SyscallArgCondition {
     /// Creates the condition that an argument equals this value.
     #[must_use]
-    pub const fn equal(argument: u8, value: u64) -> Self {
+    pub(crate) const fn equal(argument: u8, value: u64) -> Self {
         Self {
             argument,
             mask: u64::MAX,

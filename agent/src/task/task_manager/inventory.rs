@@ -11,7 +11,7 @@ impl TaskManager {
     /// Returns the latest run of each task, for a cluster that this agent has not reported to yet.
     /// Also forgets all stored statuses, so that nothing is reported until the new cluster has
     /// listed its tasks.
-    pub fn inventory(&mut self) -> Vec<KnownRun> {
+    pub(crate) fn inventory(&mut self) -> Vec<KnownRun> {
         self.runs
             .values_mut()
             .for_each(RunEntry::reset_for_new_cluster);
@@ -20,7 +20,7 @@ impl TaskManager {
 
     /// Returns the latest run of each task.
     #[must_use]
-    pub fn known(&self) -> Vec<KnownRun> {
+    pub(crate) fn known(&self) -> Vec<KnownRun> {
         let mut known: Vec<KnownRun> = Vec::new();
         for (id, entry) in &self.runs {
             // The checkpoint, and with it the task's name, was lost in a power failure.

@@ -11,7 +11,7 @@ use crate::task::run::{HANGS_MS, RunEvent, RunState};
 
 /// Maximum concurrent launches, counted from the checkpoint to the command's start. Launches are
 /// CPU-bound, so more would only make each one slower.
-pub const LAUNCHES_MAX: usize = 16;
+pub(crate) const LAUNCHES_MAX: usize = 16;
 
 /// The waiting runs, and the launching ones with their start times. A launch that hangs loses its
 /// slot, so that it does not block the others.

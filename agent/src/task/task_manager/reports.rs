@@ -12,7 +12,7 @@ const BATCH_MAX: usize = 256;
 impl TaskManager {
     /// Returns the next batch of reports, unless there is none or one is in flight. The batch is in
     /// flight until [`super::Event::ReportResponses`].
-    pub fn take_reports(&mut self, now_ms: u64) -> Option<Vec<StatusReport>> {
+    pub(crate) fn take_reports(&mut self, now_ms: u64) -> Option<Vec<StatusReport>> {
         if self.in_flight {
             return None;
         }

@@ -45,7 +45,7 @@ const BACKOFF_MAX_MS: u64 = 1_000;
 
 /// The event stream of a subscribed framework.
 #[derive(Debug)]
-pub struct FrameworkStream {
+pub(crate) struct FrameworkStream {
     /// Namespace of the framework.
     pub namespace: String,
     /// The framework's id.
@@ -113,7 +113,7 @@ impl FrameworkStream {
     }
 
     /// Calls `update` on the session and executes the resulting effects.
-    pub fn act<O: IntoIterator<Item = SessionEffect>>(
+    pub(crate) fn act<O: IntoIterator<Item = SessionEffect>>(
         &self,
         update: impl FnOnce(&mut SchedulerSession) -> O,
     ) {
@@ -126,7 +126,7 @@ impl FrameworkStream {
     }
 
     /// Reads from the session.
-    pub fn with_session<T>(&self, read: impl FnOnce(&SchedulerSession) -> T) -> T {
+    pub(crate) fn with_session<T>(&self, read: impl FnOnce(&SchedulerSession) -> T) -> T {
         read(&self.session.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -154,7 +154,7 @@ impl FrameworkStream {
     }
 
     /// Records that the framework has acknowledged this status update.
-    pub fn acknowledge(&self, task: String, uuid: String) {
+    pub(crate) fn acknowledge(&self, task: String, uuid: String) {
         self.put(SessionWrite::Dequeue {
             task,
             list: "updates",
@@ -170,7 +170,7 @@ impl FrameworkStream {
     }
 
     /// Sends an event, unless the stream has ended.
-    pub fn send_event(&self, event: &Value) {
+    pub(crate) fn send_event(&self, event: &Value) {
         if self.ended.is_cancelled() {
             return;
         }
@@ -187,21 +187,21 @@ impl FrameworkStream {
     }
 
     /// Ends the stream with an ERROR event, for example when a new subscription replaces it.
-    pub fn end(&self, message: &str) {
+    pub(crate) fn end(&self, message: &str) {
         self.send_event(&events::error(message));
         self.ended.cancel();
     }
 
     /// Ends the stream without an ERROR event, because many clients would not resubscribe after
     /// one.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.ended.cancel();
         self.sender.close();
     }
 
     /// Waits for the initial list of the framework's tasks. A resubscribing framework reconciles
     /// immediately, and would relaunch any task reported as lost.
-    pub async fn listed(&self) {
+    pub(crate) async fn listed(&self) {
         tokio::select! {
             () = self.listed.cancelled() => {}
             () = self.ended.cancelled() => {}
@@ -236,7 +236,7 @@ impl FrameworkStream {
 
     /// Returns true until the stream has ended.
     #[must_use]
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         !self.ended.is_cancelled()
     }
 }

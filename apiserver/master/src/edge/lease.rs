@@ -14,7 +14,7 @@ use super::subresources::code;
 use crate::context::MasterContext;
 
 /// Namespace of the Leases.
-pub const NAMESPACE: &str = "kube-system";
+pub(crate) const NAMESPACE: &str = "kube-system";
 
 /// The annotation that holds a server's Mesos address.
 const ADDRESS: &str = "mesos.stoa.dev/address";
@@ -28,7 +28,7 @@ const DURATION_S: u32 = 10;
 
 /// Returns the name of a server's Lease.
 #[must_use]
-pub fn lease_name(server: &str) -> String {
+pub(crate) fn lease_name(server: &str) -> String {
     format!("stoa-mesos-{server}")
 }
 

@@ -25,7 +25,7 @@ const STREAM: &str = "Mesos-Stream-Id";
 
 /// Shared state of the scheduler API, including the frameworks connected to this server.
 #[derive(Debug)]
-pub struct SchedulerApiState {
+pub(crate) struct SchedulerApiState {
     /// State shared with the operator API.
     pub context: MasterContext,
     /// The operator API, which also performs the reservations of an ACCEPT call.
@@ -39,7 +39,7 @@ pub struct SchedulerApiState {
 impl SchedulerApiState {
     /// Creates the state with no frameworks connected.
     #[must_use]
-    pub fn new(context: MasterContext, stop: CancellationToken) -> Self {
+    pub(crate) fn new(context: MasterContext, stop: CancellationToken) -> Self {
         Self {
             operator: OperatorContext::new(context.clone()),
             context,

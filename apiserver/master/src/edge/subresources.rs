@@ -49,7 +49,7 @@ impl SubresourceClient {
     ///
     /// # Errors
     /// 404 if the task is gone, 422 if the first item is a different one.
-    pub async fn dequeue(
+    pub(crate) async fn dequeue(
         &self,
         task: &str,
         list: &str,

@@ -25,7 +25,7 @@ const CONNECTIONS_MAX: usize = 4096;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves `zk://` clients until `stop`, directing each to this server's Mesos endpoint.
-pub async fn serve(listener: TcpListener, context: MasterContext, stop: CancellationToken) {
+pub(crate) async fn serve(listener: TcpListener, context: MasterContext, stop: CancellationToken) {
     let session = move |reached: SocketAddr| {
         let context = context.for_local_address(reached);
         ZkSession::new(context.address, &context.master_info())

@@ -14,7 +14,7 @@ use super::{check, events};
 
 /// The executor that a task refers to.
 #[derive(Clone, Debug, PartialEq)]
-pub enum ResolvedExecutor {
+pub(crate) enum ResolvedExecutor {
     /// It is already running.
     Running {
         /// Name of its Task.
@@ -31,7 +31,7 @@ pub enum ResolvedExecutor {
 
 /// The framework whose tasks are launched.
 #[derive(Clone, Copy, Debug)]
-pub struct LaunchingFramework<'a> {
+pub(crate) struct LaunchingFramework<'a> {
     /// Its id.
     pub id: &'a str,
     /// Its `FrameworkInfo`. Executors need it, and agents may not read Frameworks.
@@ -39,11 +39,11 @@ pub struct LaunchingFramework<'a> {
 }
 
 /// The annotation on an executor's Task that holds the `FrameworkInfo` as JSON.
-pub const FRAMEWORK: &str = "mesos.stoa.dev/framework";
+pub(crate) const FRAMEWORK: &str = "mesos.stoa.dev/framework";
 
 /// The plan for an ACCEPT call.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct AcceptPlan {
+pub(crate) struct AcceptPlan {
     /// The Tasks to create, executors before their tasks.
     pub tasks: Vec<AcceptedTask>,
     /// The tasks' `TaskInfo`, for status updates in case the launch fails.
@@ -54,7 +54,7 @@ pub struct AcceptPlan {
 
 /// Returns the executors that an ACCEPT refers to, with the framework id filled in.
 #[must_use]
-pub fn executors(framework: &str, operations: &[Value]) -> BTreeMap<String, Value> {
+pub(crate) fn executors(framework: &str, operations: &[Value]) -> BTreeMap<String, Value> {
     let tasks = operations
         .iter()
         .flat_map(|operation| list(&operation["launch"]["task_infos"]));
@@ -81,7 +81,7 @@ fn completed(framework: &str, info: &Value) -> Value {
 
 /// Returns true for RESERVE and UNRESERVE, which are not part of the plan.
 #[must_use]
-pub fn reserves(operation: &Value) -> bool {
+pub(crate) fn reserves(operation: &Value) -> bool {
     matches!(operation["type"].as_str(), Some("RESERVE" | "UNRESERVE"))
 }
 
@@ -104,7 +104,7 @@ struct AcceptPlanner<'a> {
 /// Plans the operations of an ACCEPT. All offers must be for one agent. `resolved_executors` has an
 /// entry for each id from [`executors`].
 #[must_use]
-pub fn plan(
+pub(crate) fn plan(
     framework: LaunchingFramework<'_>,
     offers: &[OfferSpec],
     operations: &[Value],
@@ -341,7 +341,7 @@ fn same(one: &Value, other: &Value) -> bool {
 
 /// Returns a master-generated status for a task that was not launched.
 #[must_use]
-pub fn status(info: &Value, state: &str, reason: &str, message: &str, now_s: f64) -> Value {
+pub(crate) fn status(info: &Value, state: &str, reason: &str, message: &str, now_s: f64) -> Value {
     json!({
         "task_id": info["task_id"], "agent_id": info["agent_id"], "state": state,
         "source": "SOURCE_MASTER", "reason": reason, "message": message, "timestamp": now_s,
@@ -350,7 +350,7 @@ pub fn status(info: &Value, state: &str, reason: &str, message: &str, now_s: f64
 
 /// Returns the `TaskInfo`s of all launch operations.
 #[must_use]
-pub fn infos(operations: &[Value]) -> Vec<Value> {
+pub(crate) fn infos(operations: &[Value]) -> Vec<Value> {
     let tasks = operations.iter().flat_map(|operation| {
         let plain = list(&operation["launch"]["task_infos"]);
         plain

@@ -27,53 +27,53 @@ const CALLS: [(&str, bool); 17] = [
 
 /// Returns the type of a call.
 #[must_use]
-pub fn kind(call: &Value) -> &str {
+pub(crate) fn kind(call: &Value) -> &str {
     call["type"].as_str().unwrap_or_default()
 }
 
 /// Returns the type-specific body of a call.
 #[must_use]
-pub fn body(call: &Value) -> &Value {
+pub(crate) fn body(call: &Value) -> &Value {
     &call[kind(call).to_ascii_lowercase()]
 }
 
 /// Returns the framework id of a call.
 #[must_use]
-pub fn framework(call: &Value) -> Option<&str> {
+pub(crate) fn framework(call: &Value) -> Option<&str> {
     text(&call["framework_id"])
 }
 
 /// Returns the string value of a Mesos id.
 #[must_use]
-pub fn text(id: &Value) -> Option<&str> {
+pub(crate) fn text(id: &Value) -> Option<&str> {
     id["value"].as_str()
 }
 
 /// Returns the id of a subscribing framework, or `None` if it needs a new one. Mesos treats an
 /// empty id as unset.
 #[must_use]
-pub fn non_empty_id(id: &Value) -> Option<&str> {
+pub(crate) fn non_empty_id(id: &Value) -> Option<&str> {
     text(id).filter(|id| !id.is_empty())
 }
 
 /// Returns true if two field values differ. As in Mesos, unset equals false or empty, because some
 /// clients always send all fields.
 #[must_use]
-pub fn differs(one: &Value, other: &Value) -> bool {
+pub(crate) fn differs(one: &Value, other: &Value) -> bool {
     let is_unset = |value: &Value| value.is_null() || value == false || value == "";
     one != other && !(is_unset(one) && is_unset(other))
 }
 
 /// Returns true for a call type that Mesos does not define.
 #[must_use]
-pub fn is_unknown(call: &Value) -> bool {
+pub(crate) fn is_unknown(call: &Value) -> bool {
     !CALLS.iter().any(|(own, _)| *own == kind(call))
 }
 
 /// Returns the validation error of a call, if any, without looking at cluster state. `principal` is
 /// the authenticated sender.
 #[must_use]
-pub fn problem(call: &Value, principal: Option<&str>) -> Option<String> {
+pub(crate) fn problem(call: &Value, principal: Option<&str>) -> Option<String> {
     let kind = kind(call);
     if kind.is_empty() {
         return Some("Expecting 'type' to be present".to_owned());
@@ -130,7 +130,7 @@ fn uuid(text: &Value) -> Option<String> {
 
 /// Returns the validation error of a `FrameworkInfo`, if any. Mesos reports it as an ERROR event.
 #[must_use]
-pub fn info_problem(info: &Value) -> Option<String> {
+pub(crate) fn info_problem(info: &Value) -> Option<String> {
     let can = mesos::status::FrameworkCapabilities::of(info);
     let has_roles = info["roles"]
         .as_array()
@@ -169,7 +169,7 @@ pub fn info_problem(info: &Value) -> Option<String> {
 
 /// Returns the roles of a framework. A single-role framework defaults to `*`.
 #[must_use]
-pub fn roles(info: &Value) -> Vec<String> {
+pub(crate) fn roles(info: &Value) -> Vec<String> {
     let several = info["roles"].as_array().into_iter().flatten();
     let several: Vec<String> = several
         .filter_map(Value::as_str)

@@ -3,17 +3,17 @@
 use serde_json::{Value, json};
 
 /// Seconds between heartbeats, as in Mesos.
-pub const HEARTBEAT_S: u32 = 15;
+pub(crate) const HEARTBEAT_S: u32 = 15;
 
 /// `HEARTBEAT`.
 #[must_use]
-pub fn heartbeat() -> Value {
+pub(crate) fn heartbeat() -> Value {
     json!({"type": "HEARTBEAT"})
 }
 
 /// `SUBSCRIBED`: the first event of a stream.
 #[must_use]
-pub fn subscribed(framework: &str, master: &Value) -> Value {
+pub(crate) fn subscribed(framework: &str, master: &Value) -> Value {
     json!({"type": "SUBSCRIBED", "subscribed": {
         "framework_id": {"value": framework}, "heartbeat_interval_seconds": f64::from(HEARTBEAT_S),
         "master_info": master,
@@ -22,31 +22,36 @@ pub fn subscribed(framework: &str, master: &Value) -> Value {
 
 /// `ERROR`: the last event of a stream.
 #[must_use]
-pub fn error(message: &str) -> Value {
+pub(crate) fn error(message: &str) -> Value {
     json!({"type": "ERROR", "error": {"message": message}})
 }
 
 /// `UPDATE`.
 #[must_use]
-pub fn update(status: &Value) -> Value {
+pub(crate) fn update(status: &Value) -> Value {
     json!({"type": "UPDATE", "update": {"status": status}})
 }
 
 /// `OFFERS` with a single offer, because some clients cannot read large records.
 #[must_use]
-pub fn offer(offer: &Value) -> Value {
+pub(crate) fn offer(offer: &Value) -> Value {
     json!({"type": "OFFERS", "offers": {"offers": [offer]}})
 }
 
 /// `RESCIND`.
 #[must_use]
-pub fn rescind(offer: &str) -> Value {
+pub(crate) fn rescind(offer: &str) -> Value {
     json!({"type": "RESCIND", "rescind": {"offer_id": {"value": offer}}})
 }
 
 /// `INVERSE_OFFERS` with a single inverse offer, which announces the agent's maintenance window.
 #[must_use]
-pub fn inverse_offer(id: &str, framework: &Value, agent: &str, unavailability: &Value) -> Value {
+pub(crate) fn inverse_offer(
+    id: &str,
+    framework: &Value,
+    agent: &str,
+    unavailability: &Value,
+) -> Value {
     json!({"type": "INVERSE_OFFERS", "inverse_offers": {"inverse_offers": [{
         "id": {"value": id}, "framework_id": framework, "agent_id": {"value": agent},
         "unavailability": unavailability,
@@ -55,13 +60,13 @@ pub fn inverse_offer(id: &str, framework: &Value, agent: &str, unavailability: &
 
 /// `RESCIND_INVERSE_OFFER`.
 #[must_use]
-pub fn rescind_inverse_offer(id: &str) -> Value {
+pub(crate) fn rescind_inverse_offer(id: &str) -> Value {
     json!({"type": "RESCIND_INVERSE_OFFER", "rescind_inverse_offer": {"inverse_offer_id": {"value": id}}})
 }
 
 /// `MESSAGE` from an executor.
 #[must_use]
-pub fn message(agent: &str, executor: &str, data: &str) -> Value {
+pub(crate) fn message(agent: &str, executor: &str, data: &str) -> Value {
     json!({"type": "MESSAGE", "message": {
         "agent_id": {"value": agent}, "executor_id": {"value": executor}, "data": data,
     }})
@@ -69,7 +74,7 @@ pub fn message(agent: &str, executor: &str, data: &str) -> Value {
 
 /// `FAILURE` of an executor. `status` is in `waitpid` format.
 #[must_use]
-pub fn executor_lost(agent: &str, executor: &str, status: i32) -> Value {
+pub(crate) fn executor_lost(agent: &str, executor: &str, status: i32) -> Value {
     json!({"type": "FAILURE", "failure": {
         "agent_id": {"value": agent}, "executor_id": {"value": executor}, "status": status,
     }})
@@ -77,7 +82,7 @@ pub fn executor_lost(agent: &str, executor: &str, status: i32) -> Value {
 
 /// `UPDATE_OPERATION_STATUS` for a finished operation.
 #[must_use]
-pub fn operation_finished(id: &Value) -> Value {
+pub(crate) fn operation_finished(id: &Value) -> Value {
     json!({"type": "UPDATE_OPERATION_STATUS", "update_operation_status": {"status": {
         "operation_id": id, "state": "OPERATION_FINISHED",
     }}})
@@ -85,7 +90,7 @@ pub fn operation_finished(id: &Value) -> Value {
 
 /// `UPDATE_OPERATION_STATUS` for an operation that failed.
 #[must_use]
-pub fn operation_failed(id: &Value, message: &str) -> Value {
+pub(crate) fn operation_failed(id: &Value, message: &str) -> Value {
     json!({"type": "UPDATE_OPERATION_STATUS", "update_operation_status": {"status": {
         "operation_id": id, "state": "OPERATION_ERROR", "message": message,
     }}})
@@ -93,7 +98,7 @@ pub fn operation_failed(id: &Value, message: &str) -> Value {
 
 /// Returns a server's `MasterInfo`. `ip` is its IPv4 address.
 #[must_use]
-pub fn master_info(id: &str, hostname: &str, ip: std::net::Ipv4Addr, port: u16) -> Value {
+pub(crate) fn master_info(id: &str, hostname: &str, ip: std::net::Ipv4Addr, port: u16) -> Value {
     // The packed address is in network byte order on any host.
     let packed = u32::from_ne_bytes(ip.octets());
     json!({

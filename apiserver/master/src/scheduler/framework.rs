@@ -11,7 +11,7 @@ use super::check;
 
 /// Returns the pools of these roles, in order and without duplicates.
 #[must_use]
-pub fn pools(roles: &[String]) -> Vec<String> {
+pub(crate) fn pools(roles: &[String]) -> Vec<String> {
     let mut pools = Vec::new();
     for pool in roles.iter().filter_map(|role| names::pool(role).ok()) {
         if !pools.contains(&pool) {
@@ -23,7 +23,7 @@ pub fn pools(roles: &[String]) -> Vec<String> {
 
 /// The offer options that a framework sends along with its `FrameworkInfo`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OfferOptions {
+pub(crate) struct OfferOptions {
     /// Roles for which offers are suppressed.
     pub suppressed: Vec<String>,
     /// Constraints on the agents whose resources are offered.
@@ -35,7 +35,7 @@ impl OfferOptions {
     ///
     /// # Errors
     /// A constraint is malformed or unsupported.
-    pub fn of(body: &Value) -> Result<Self, String> {
+    pub(crate) fn of(body: &Value) -> Result<Self, String> {
         let suppressed = body["suppressed_roles"].as_array().into_iter().flatten();
         let suppressed = suppressed.filter_map(Value::as_str).map(str::to_owned);
         let roles = body["offer_constraints"]["role_constraints"].as_object();
@@ -110,7 +110,7 @@ fn constraint(from: &Value) -> Result<Constraint, String> {
 /// Returns the spec for a `FrameworkInfo`, based on the previous spec if there is one. `revived`
 /// must increase between subscriptions.
 #[must_use]
-pub fn spec(
+pub(crate) fn spec(
     info: &Value,
     options: &OfferOptions,
     before: Option<&FrameworkSpec>,
@@ -184,7 +184,7 @@ fn minimum(info: &Value) -> ResourceList {
 }
 
 /// Applies SUPPRESS or REVIVE to these roles. An empty list means all roles.
-pub fn revive_or_suppress(
+pub(crate) fn revive_or_suppress(
     spec: &mut FrameworkSpec,
     roles: &[String],
     suppress: bool,

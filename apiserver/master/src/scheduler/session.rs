@@ -15,11 +15,11 @@ use manifests::lifecycle::TaskState;
 use mesos::status::FrameworkCapabilities;
 use serde_json::{Value, json};
 
-pub use self::inverse::MaintenanceWindowsByAgent;
+pub(crate) use self::inverse::MaintenanceWindowsByAgent;
 use super::{check, events};
 
 /// Label of tasks launched as one group. If one of them fails, the others are killed.
-pub const GROUP: &str = "mesos.stoa.dev/group";
+pub(crate) const GROUP: &str = "mesos.stoa.dev/group";
 
 /// Initial delay before an unacknowledged update is resent. It doubles each time, as in Mesos.
 const RESEND_MS: u64 = 10_000;
@@ -29,7 +29,7 @@ const RESEND_MAX_MS: u64 = 600_000;
 
 /// An effect that a session returns for the I/O layer to execute.
 #[derive(Clone, Debug, PartialEq)]
-pub enum SessionEffect {
+pub(crate) enum SessionEffect {
     /// Send this event on the stream.
     Send(Value),
     /// Acknowledge the update on the framework's behalf, because the framework does not support its
@@ -59,7 +59,7 @@ pub enum SessionEffect {
 
 /// The state of one framework's event stream.
 #[derive(Debug)]
-pub struct SchedulerSession {
+pub(crate) struct SchedulerSession {
     stream: String,
     /// The framework's `FrameworkInfo`.
     info: Value,
@@ -118,7 +118,7 @@ struct SentUpdate {
 impl SchedulerSession {
     /// Creates the session for a stream id and a `FrameworkInfo`.
     #[must_use]
-    pub fn new(stream: &str, info: &Value) -> Self {
+    pub(crate) fn new(stream: &str, info: &Value) -> Self {
         Self {
             stream: stream.to_owned(),
             info: info.clone(),
@@ -137,7 +137,7 @@ impl SchedulerSession {
     }
 
     /// Handles a change of the Framework.
-    pub fn framework(&mut self, now: &Framework) -> Option<SessionEffect> {
+    pub(crate) fn framework(&mut self, now: &Framework) -> Option<SessionEffect> {
         if let Some(info) = &now.spec.mesos {
             (self.capabilities, self.roles) = (FrameworkCapabilities::of(info), roles(info));
             self.info.clone_from(info);
@@ -160,7 +160,7 @@ impl SchedulerSession {
     }
 
     /// Handles a new or changed offer. `address` is that of its agent.
-    pub fn offer(&mut self, offer: &Offer, address: &str) -> Option<SessionEffect> {
+    pub(crate) fn offer(&mut self, offer: &Offer, address: &str) -> Option<SessionEffect> {
         let name = offer.metadata.name.clone().unwrap_or_default();
         let phase = offer
             .status
@@ -197,7 +197,7 @@ impl SchedulerSession {
     }
 
     /// Handles the removal of an offer.
-    pub fn offer_gone(&mut self, name: &str) -> Option<SessionEffect> {
+    pub(crate) fn offer_gone(&mut self, name: &str) -> Option<SessionEffect> {
         self.resolved.remove(name);
         self.offers
             .remove(name)
@@ -205,7 +205,7 @@ impl SchedulerSession {
     }
 
     /// Records that the framework has accepted or declined these offers.
-    pub fn resolve_offers<'a>(&mut self, offers: impl IntoIterator<Item = &'a str>) {
+    pub(crate) fn resolve_offers<'a>(&mut self, offers: impl IntoIterator<Item = &'a str>) {
         for offer in offers {
             if self.offers.remove(offer) {
                 self.resolved.insert(offer.to_owned());
@@ -214,7 +214,7 @@ impl SchedulerSession {
     }
 
     /// Handles a complete list of offers. Those not in it are rescinded.
-    pub fn offers_listed(&mut self, names: &BTreeSet<String>) -> Vec<SessionEffect> {
+    pub(crate) fn offers_listed(&mut self, names: &BTreeSet<String>) -> Vec<SessionEffect> {
         self.resolved.retain(|name| names.contains(name));
         let gone: Vec<String> = self.offers.difference(names).cloned().collect();
         gone.iter()
@@ -224,7 +224,7 @@ impl SchedulerSession {
 
     /// Periodic work: resends unacknowledged updates, and kills tasks of failed groups that were
     /// unknown or could not be killed earlier.
-    pub fn tick(&mut self, now_ms: u64) -> Vec<SessionEffect> {
+    pub(crate) fn tick(&mut self, now_ms: u64) -> Vec<SessionEffect> {
         let due = self.tasks.iter().filter(|(_, task)| {
             let sent = task.last_sent.as_ref();
             !task.updates.is_empty() && sent.is_some_and(|sent| sent.resend_at_ms <= now_ms)
@@ -242,32 +242,32 @@ impl SchedulerSession {
 
     /// Returns the `FrameworkInfo`.
     #[must_use]
-    pub const fn info(&self) -> &Value {
+    pub(crate) const fn info(&self) -> &Value {
         &self.info
     }
 
     /// Returns the framework's capabilities.
     #[must_use]
-    pub const fn capabilities(&self) -> FrameworkCapabilities {
+    pub(crate) const fn capabilities(&self) -> FrameworkCapabilities {
         self.capabilities
     }
 
     /// Returns the Task name for a Mesos task id.
     #[must_use]
-    pub fn name_of(&self, id: &str) -> Option<&str> {
+    pub(crate) fn name_of(&self, id: &str) -> Option<&str> {
         self.ids.get(id).map(String::as_str)
     }
 
     /// Returns the Task name of a non-terminal executor on an agent.
     #[must_use]
-    pub fn executor(&self, agent: &str, id: &str) -> Option<&str> {
+    pub(crate) fn executor(&self, agent: &str, id: &str) -> Option<&str> {
         let mut here = self.executors_on(agent);
         here.find(|(_, own)| *own == id).map(|(name, _)| name)
     }
 
     /// Returns true if the Task with this name is terminal.
     #[must_use]
-    pub fn has_ended(&self, name: &str) -> bool {
+    pub(crate) fn has_ended(&self, name: &str) -> bool {
         let task = self.tasks.get(name);
         task.is_some_and(|task| task.state.is_terminal())
     }

@@ -3,7 +3,7 @@
 /// The request is truncated or malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed ZooKeeper request")]
-pub struct MalformedZkRequest;
+pub(crate) struct MalformedZkRequest;
 
 /// Reads the fields of a request.
 #[derive(Debug)]

@@ -21,7 +21,7 @@ pub struct Applier<'a> {
 }
 
 /// The manager that owns all fields that existed before the first apply.
-pub const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+pub(crate) const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 impl Applier<'_> {
     /// Returns the managed fields of an object that was never applied: one manager owns everything.

@@ -93,7 +93,7 @@ impl FieldDiff {
 
 /// Compares the old and the new value at a path.
 #[must_use]
-pub fn compare(type_: &MergeType, old: Option<&Value>, new: Option<&Value>) -> FieldDiff {
+pub(crate) fn compare(type_: &MergeType, old: Option<&Value>, new: Option<&Value>) -> FieldDiff {
     match (old, new) {
         (None, None) => FieldDiff::default(),
         (Some(before), None) => compare_as(type_.granularity(before), old, new),
@@ -153,7 +153,7 @@ fn items(value: Option<&Value>) -> &[Value] {
 }
 
 /// Compares the fields for which `look` returns true.
-pub fn of_maps(
+pub(crate) fn of_maps(
     map: &MergeMap,
     old: Option<&Fields<String, Value>>,
     new: Option<&Fields<String, Value>>,

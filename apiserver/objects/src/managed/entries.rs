@@ -11,7 +11,7 @@ use super::types::{ListKeyField, ListRelation, MergeList};
 
 /// Returns the path element that identifies an entry, or `None` if it has no identity.
 #[must_use]
-pub fn element(list: &MergeList, item: &Value) -> Option<Element> {
+pub(crate) fn element(list: &MergeList, item: &Value) -> Option<Element> {
     match &list.relation {
         ListRelation::Atomic => None,
         ListRelation::Set => match item {
@@ -40,7 +40,10 @@ fn keyed(keys: &[ListKeyField], item: &Value) -> Option<Element> {
 
 /// Groups the entries by path element. Entries without an identity are skipped.
 #[must_use]
-pub fn by_element<'v>(list: &MergeList, items: &'v [Value]) -> BTreeMap<Element, Vec<&'v Value>> {
+pub(crate) fn by_element<'v>(
+    list: &MergeList,
+    items: &'v [Value],
+) -> BTreeMap<Element, Vec<&'v Value>> {
     let mut found: BTreeMap<Element, Vec<&Value>> = BTreeMap::new();
     for item in items {
         if let Some(element) = element(list, item) {

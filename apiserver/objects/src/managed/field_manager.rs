@@ -4,7 +4,7 @@ use crate::params::Params;
 use crate::user::{AGENTS, JOINERS, User};
 
 /// Maximum length of a manager name, as in Kubernetes.
-pub const NAME_BYTES_MAX: usize = 128;
+pub(crate) const NAME_BYTES_MAX: usize = 128;
 
 /// The owner of the fields that a request writes.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ use super::conflict::Conflict;
 use super::set::FieldSet;
 
 /// The only manager to which this applies.
-pub const KUBECTL: &str = "kubectl";
+pub(crate) const KUBECTL: &str = "kubectl";
 
 const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 

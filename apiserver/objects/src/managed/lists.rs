@@ -7,11 +7,9 @@
 
 use serde_json::{Map, Value, json};
 
-/// How a list is merged.
+/// How a list is merged. A list without an entry here is replaced as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ListMergeType {
-    /// As one value, which is replaced as a whole.
-    Atomic,
+pub(crate) enum ListMergeType {
     /// A set of unique scalars.
     Set,
     /// A list of maps, identified by these key fields.
@@ -20,7 +18,7 @@ pub enum ListMergeType {
 
 /// The rules for one path in a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MergeRule {
+pub(crate) struct MergeRule {
     kind: &'static str,
     path: &'static str,
     /// The rule for the list at this path. None: it is atomic, or there is no list.
@@ -142,7 +140,7 @@ const RULES: [MergeRule; 30] = [
 
 /// Returns the rules for a path in a kind, or `None` for the defaults.
 #[must_use]
-pub fn at(kind: &str, path: &str) -> Option<MergeRule> {
+pub(crate) fn at(kind: &str, path: &str) -> Option<MergeRule> {
     let common = METADATA.iter().find(|rule| rule.path == path);
     let mut own = RULES
         .iter()
@@ -161,7 +159,7 @@ pub fn at(kind: &str, path: &str) -> Option<MergeRule> {
 ///
 /// Clients use them to decide which lists a patch merges. A client that assumed replacement would
 /// send the whole list, the server would merge it, and no entry could ever be removed.
-pub fn publish(kind: &str, path: &str, schema: &mut Value) {
+pub(crate) fn publish(kind: &str, path: &str, schema: &mut Value) {
     let Some(node) = schema.as_object_mut() else {
         return;
     };
@@ -190,7 +188,7 @@ fn extensions(rule: &MergeRule) -> Map<String, Value> {
         Some(ListMergeType::Keyed(keys)) => {
             json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": keys})
         }
-        Some(ListMergeType::Atomic) | None => json!({"x-kubernetes-list-type": "atomic"}),
+        None => json!({"x-kubernetes-list-type": "atomic"}),
     };
     if let Some(key) = rule.merge_key {
         words["x-kubernetes-patch-strategy"] = "merge".into();

@@ -50,7 +50,7 @@ impl fmt::Display for OrderedJson {
 
 /// Whether two values are equal. Numbers are compared by value.
 #[must_use]
-pub fn same(a: &Value, b: &Value) -> bool {
+pub(crate) fn same(a: &Value, b: &Value) -> bool {
     compare(a, b) == Ordering::Equal
 }
 

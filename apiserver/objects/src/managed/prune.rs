@@ -11,7 +11,7 @@ use super::walk::specified_fields;
 
 /// Returns the value without the paths in the set, or `None` if nothing is left.
 #[must_use]
-pub fn remove(type_: &MergeType, value: Value, set: &FieldSet) -> Option<Value> {
+pub(crate) fn remove(type_: &MergeType, value: Value, set: &FieldSet) -> Option<Value> {
     if set.is_empty() {
         return Some(value);
     }
@@ -56,7 +56,7 @@ fn of_list(list: &MergeList, items: Vec<Value>, set: &FieldSet) -> Option<Value>
 /// Returns the set plus every declared field that has members below it. Owning the last value in a
 /// declared field implies owning the field.
 #[must_use]
-pub fn with_fields(type_: &MergeType, set: &FieldSet) -> FieldSet {
+pub(crate) fn with_fields(type_: &MergeType, set: &FieldSet) -> FieldSet {
     let mut all = FieldSet::default();
     for node in set.nodes() {
         let map = type_.map.as_ref();
@@ -79,7 +79,7 @@ pub fn with_fields(type_: &MergeType, set: &FieldSet) -> FieldSet {
 ///
 /// `owned` contains the fields of all managers, including the applier's new ones.
 #[must_use]
-pub fn prune(type_: &MergeType, merged: Value, last: &FieldSet, owned: &FieldSet) -> Value {
+pub(crate) fn prune(type_: &MergeType, merged: Value, last: &FieldSet, owned: &FieldSet) -> Value {
     if last.difference(owned).is_empty() {
         return merged;
     }
@@ -105,7 +105,7 @@ fn remaining_paths(type_: &MergeType, value: &Value, without: &FieldSet) -> Fiel
 /// Adapts a set to the current schema: if a value has become atomic, its parts are replaced by the
 /// whole (`typed/reconcile_schema.go`).
 #[must_use]
-pub fn reconcile(type_: &MergeType, set: &FieldSet) -> FieldSet {
+pub(crate) fn reconcile(type_: &MergeType, set: &FieldSet) -> FieldSet {
     let mut new = FieldSet::default();
     for node in set.nodes() {
         let below = match &node.element {
@@ -131,7 +131,7 @@ pub fn reconcile(type_: &MergeType, set: &FieldSet) -> FieldSet {
 /// manager that applied such a list owns all of its entries in `value`, and can remove them.
 /// Metadata lists are skipped, since they have always been associative.
 #[must_use]
-pub fn expand(type_: &MergeType, set: &FieldSet, value: &Value) -> FieldSet {
+pub(crate) fn expand(type_: &MergeType, set: &FieldSet, value: &Value) -> FieldSet {
     let (Some(map), Some(fields)) = (&type_.map, value.as_object()) else {
         return set.clone();
     };

@@ -101,7 +101,7 @@ impl FieldSet {
 
     /// Returns the paths that are in both sets.
     #[must_use]
-    pub fn intersection(&self, other: &Self) -> Self {
+    pub(crate) fn intersection(&self, other: &Self) -> Self {
         self.pairwise(other, |node, other| match other {
             Some(other) => (
                 node.member && other.member,
@@ -209,7 +209,7 @@ impl FieldSet {
 
 /// Formats a path as conflict messages do: `.spec.list[name="x"].image`.
 #[must_use]
-pub fn text(path: &[&Element]) -> String {
+pub(crate) fn text(path: &[&Element]) -> String {
     path.iter().map(ToString::to_string).collect()
 }
 

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-pub mod compile;
+pub(crate) mod compile;
 
 /// The forms that a value may take. A path can allow several.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -125,7 +125,7 @@ impl MergeList {
 
     /// Whether the list is atomic.
     #[must_use]
-    pub fn is_atomic(&self) -> bool {
+    pub(crate) fn is_atomic(&self) -> bool {
         self.relation == ListRelation::Atomic
     }
 }
@@ -141,12 +141,6 @@ impl MergeMap {
     #[must_use]
     pub fn known(&self, name: &str) -> Option<&MergeType> {
         self.fields.get(name).or_else(|| self.rest.get())
-    }
-
-    /// True if nothing is declared.
-    #[must_use]
-    pub fn is_deduced(&self) -> bool {
-        self.fields.is_empty() && self.rest == ElementType::Deduced
     }
 }
 
@@ -185,14 +179,14 @@ impl MergeType {
 
     /// The type of a value without a schema.
     #[must_use]
-    pub fn deduced() -> Self {
+    pub(crate) fn deduced() -> Self {
         DEDUCED.clone()
     }
 
     /// Returns how a value is owned. A value that does not match its type was stored under another
     /// schema, and counts as a leaf.
     #[must_use]
-    pub fn granularity(&self, value: &Value) -> Granularity<'_> {
+    pub(crate) fn granularity(&self, value: &Value) -> Granularity<'_> {
         match value {
             Value::Object(_) => self.as_map(),
             Value::Array(_) => self.as_list(),
@@ -220,7 +214,7 @@ impl MergeType {
 
 /// The granularity at which a value is owned.
 #[derive(Clone, Copy, Debug)]
-pub enum Granularity<'t> {
+pub(crate) enum Granularity<'t> {
     /// As a whole.
     Leaf,
     /// Field by field.
@@ -232,7 +226,7 @@ pub enum Granularity<'t> {
 impl Granularity<'_> {
     /// True if both values are treated the same way. They must come from the same type.
     #[must_use]
-    pub fn agrees(&self, other: &Self) -> bool {
+    pub(crate) fn agrees(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }
 }

@@ -10,7 +10,7 @@ use super::types::{Granularity, MergeList, MergeMap, MergeType};
 
 /// The field paths that a value sets.
 #[derive(Debug, Default)]
-pub struct SpecifiedFields {
+pub(crate) struct SpecifiedFields {
     /// Whether the value is a leaf.
     pub leaf: bool,
     /// The paths below it.
@@ -19,7 +19,7 @@ pub struct SpecifiedFields {
 
 /// Returns the field paths that a value of this type sets.
 #[must_use]
-pub fn specified_fields(type_: &MergeType, value: &Value) -> SpecifiedFields {
+pub(crate) fn specified_fields(type_: &MergeType, value: &Value) -> SpecifiedFields {
     let below = match (type_.granularity(value), value) {
         (Granularity::Map(map), Value::Object(fields)) => of_map(map, fields, |_| true),
         (Granularity::List(list), Value::Array(items)) => of_list(list, items),
@@ -35,7 +35,7 @@ pub fn specified_fields(type_: &MergeType, value: &Value) -> SpecifiedFields {
 }
 
 /// Returns the paths set by those fields of a map for which `look` returns true.
-pub fn of_map(
+pub(crate) fn of_map(
     map: &MergeMap,
     fields: &Fields<String, Value>,
     look: impl Fn(&str) -> bool,

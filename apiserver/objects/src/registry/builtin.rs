@@ -3,11 +3,11 @@
 
 pub mod admission;
 
-pub mod budget;
+pub(crate) mod budget;
 
 pub mod certificates;
 
-pub mod event;
+pub(crate) mod event;
 
 pub mod review;
 

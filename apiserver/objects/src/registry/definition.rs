@@ -238,7 +238,7 @@ fn deprecation(group: &str, version: &str, kind: &str, declared: &Value) -> Opti
 
 /// Orders versions by Kubernetes priority: v2, v1, v1beta1, v1alpha1, then all others by name.
 #[must_use]
-pub fn by_priority(a: &str, b: &str) -> Ordering {
+pub(crate) fn by_priority(a: &str, b: &str) -> Ordering {
     match (rank(a), rank(b)) {
         (Some(a), Some(b)) => b.cmp(&a),
         (Some(_), None) => Ordering::Less,

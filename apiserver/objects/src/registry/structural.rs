@@ -20,7 +20,7 @@ enum SchemaLevel {
 }
 
 /// Appends every violation to `causes`, sorted by field and message.
-pub fn check(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
+pub(crate) fn check(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     let mut found = Vec::new();
     node(schema, field, SchemaLevel::Root, 0, &mut found);
     if found.is_empty() {

@@ -51,7 +51,7 @@ impl ResourceDescriptor {
 
     /// Translates a field path in this view to the path in the stored object.
     #[must_use]
-    pub fn stored_path<'a>(&self, path: &'a str) -> Cow<'a, str> {
+    pub(crate) fn stored_path<'a>(&self, path: &'a str) -> Cow<'a, str> {
         // In core/v1 the selectable field `source` means `source.component`.
         if self.special == SpecialKind::Event && path == "source" {
             return Cow::Borrowed("source.component");

@@ -40,7 +40,7 @@ pub fn value_at(object: &Value, path: &str) -> String {
 
 /// Formats a value as selectors compare it.
 #[must_use]
-pub fn text_of(value: &Value) -> String {
+pub(crate) fn text_of(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Bool(_) | Value::Number(_) => value.to_string(),

@@ -87,7 +87,7 @@ impl FieldIndex {
 /// Returns the same as `field::value_at`, but from JSON text. Deserialises only the field at
 /// `path`.
 #[must_use]
-pub fn value_in(text: &[u8], path: &str) -> String {
+pub(crate) fn value_in(text: &[u8], path: &str) -> String {
     let steps: Vec<&str> = path.trim_start_matches('.').split('.').collect();
     let mut json = serde_json::Deserializer::from_slice(text);
     PathSeeker(&steps)

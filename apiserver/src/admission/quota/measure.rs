@@ -10,7 +10,7 @@ use crate::admission::limits::amounts;
 
 /// What one entry of a quota counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum QuotaMeasure {
+pub(crate) enum QuotaMeasure {
     /// Objects of a resource in any state: group and plural.
     Count(String, String),
     /// Non-terminal tasks.
@@ -46,7 +46,7 @@ const UNSUPPORTED: [&str; 5] = [
 impl QuotaMeasure {
     /// Parses the name of a quota entry. Returns `None` if the name is invalid.
     #[must_use]
-    pub fn of(name: &str) -> Option<Self> {
+    pub(crate) fn of(name: &str) -> Option<Self> {
         if let Some(resource) = name.strip_prefix("count/") {
             let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
             return (!plural.is_empty()).then(|| Self::Count(group.to_owned(), plural.to_owned()));
@@ -75,7 +75,7 @@ impl QuotaMeasure {
     ///
     /// # Errors
     /// The quantity is malformed, negative, or a fractional count.
-    pub fn amount(&self, value: &Value) -> Result<Milli, String> {
+    pub(crate) fn amount(&self, value: &Value) -> Result<Milli, String> {
         let text = value
             .as_str()
             .map_or_else(|| value.to_string(), str::to_owned);
@@ -95,7 +95,7 @@ impl QuotaMeasure {
 
     /// An amount in the unit that suits this entry.
     #[must_use]
-    pub fn text(&self, amount: Milli) -> String {
+    pub(crate) fn text(&self, amount: Milli) -> String {
         match self {
             Self::Requests(name) | Self::Limits(name) => amount_text(name, amount),
             Self::Count(..) | Self::Tasks | Self::Unsupported => amount.to_string(),
@@ -137,7 +137,7 @@ pub(super) const ONE: Milli = match Milli::whole(1) {
 
 /// The resources that a task uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TaskQuotaUsage {
+pub(crate) struct TaskQuotaUsage {
     pub(super) live: bool,
     requests: BTreeMap<String, Milli>,
     limits: BTreeMap<String, Milli>,
@@ -146,7 +146,7 @@ pub struct TaskQuotaUsage {
 impl TaskQuotaUsage {
     /// Returns the usage of a stored or incoming task.
     #[must_use]
-    pub fn of(task: &Value) -> Self {
+    pub(crate) fn of(task: &Value) -> Self {
         let state = task.pointer("/status/state");
         let state: Option<TaskState> = state.and_then(|s| serde_json::from_value(s.clone()).ok());
         Self {

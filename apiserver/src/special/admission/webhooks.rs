@@ -12,7 +12,7 @@ use super::{
 const SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
 
 /// Longest timeout of a webhook, as in Kubernetes.
-pub const TIMEOUT_S_MAX: i64 = 30;
+pub(crate) const TIMEOUT_S_MAX: i64 = 30;
 
 /// Fills in the policies, the timeout and the selectors.
 pub(super) fn complete(object: &mut Value, mutating: bool) {

@@ -26,7 +26,7 @@ const ACCOUNTS: &str = "serviceaccounts";
 ///
 /// # Errors
 /// 403 if the user may not act as the account.
-pub fn admit(
+pub(crate) fn admit(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,
@@ -64,12 +64,12 @@ pub fn admit(
 
 /// The account of a login that has no uid yet: it was written before its account, or by an older release.
 #[must_use]
-pub fn unbound_account(secret: &Value) -> Option<&str> {
+pub(crate) fn unbound_account(secret: &Value) -> Option<&str> {
     annotation(secret, NAME).filter(|_| secret["type"] == TYPE && annotation(secret, UID).is_none())
 }
 
 /// The login with the uid of its account. None if it has one already, or the account does not exist.
-pub fn bound(staged: &mut StagedTxn, secret: &Value) -> Option<Value> {
+pub(crate) fn bound(staged: &mut StagedTxn, secret: &Value) -> Option<Value> {
     let uid = account_uid(staged, secret, unbound_account(secret)?)?;
     let mut bound = secret.clone();
     annotate(&mut bound, UID, Some(uid));

@@ -9,7 +9,7 @@ const NONE: &str = "<none>";
 
 /// The text of a column.
 #[must_use]
-pub fn shown(object: &Value, facet: ServiceColumn) -> String {
+pub(crate) fn shown(object: &Value, facet: ServiceColumn) -> String {
     let spec = &object["spec"];
     let text = match facet {
         ServiceColumn::ClusterIp => word(&spec["clusterIP"]).to_owned(),

@@ -21,7 +21,7 @@ const AFFINITIES: &[&str] = &["ClientIP", "None"];
 
 /// Returns all validation errors of a Service. An update may keep those that the old object has.
 #[must_use]
-pub fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
+pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let mut causes = errors(&object["spec"]);
     if let Some(old) = old {
         let known = errors(&old["spec"]);

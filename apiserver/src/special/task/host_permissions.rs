@@ -13,22 +13,22 @@ use super::process;
 use crate::write::{ObjectWrite, WriteContext};
 
 /// To do what root may do on the host.
-pub const PRIVILEGED: &str = "privileged";
+pub(crate) const PRIVILEGED: &str = "privileged";
 
 /// To read or mount files of the host.
-pub const HOST_PATHS: &str = "hostpaths";
+pub(crate) const HOST_PATHS: &str = "hostpaths";
 
 /// To add capabilities that containers do not get by default.
-pub const CAPABILITIES: &str = "capabilities";
+pub(crate) const CAPABILITIES: &str = "capabilities";
 
 /// To run an image on the host's network.
-pub const HOST_NETWORKS: &str = "hostnetworks";
+pub(crate) const HOST_NETWORKS: &str = "hostnetworks";
 
 /// To choose the user that an image runs as.
-pub const USERS: &str = "users";
+pub(crate) const USERS: &str = "users";
 
 /// To run a command without an image as the agent's user, or as another user of the host.
-pub const AGENT_USERS: &str = "agentusers";
+pub(crate) const AGENT_USERS: &str = "agentusers";
 
 /// Maximum number of findings in one message. A group may have thousands of members.
 const LISTED_MAX: usize = 20;

@@ -70,7 +70,7 @@ impl PodSecurityLevels {
 
 /// Checks the labels that a write of a namespace sets or changes.
 #[must_use]
-pub fn check_labels(namespace: &Value, old: Option<&Value>) -> Vec<StatusCause> {
+pub(crate) fn check_labels(namespace: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let invalid = |mode: &str| {
         let value = label(namespace, mode);
         let is_new = old.is_none_or(|old| label(old, mode) != value);

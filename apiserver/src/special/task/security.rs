@@ -25,7 +25,7 @@ const NAMESPACE_USER: &str = "namespaceUser";
 
 /// Keeps `namespaceUser: true` if an update leaves it out. Otherwise an administrator who applies a tenant's manifest
 /// again would run its command as root.
-pub fn keep(resource: &ResourceDescriptor, object: &mut Value, old: &Value) {
+pub(crate) fn keep(resource: &ResourceDescriptor, object: &mut Value, old: &Value) {
     let confined = specs(resource, object, Some(old)).into_iter();
     let confined =
         confined.filter(|spec| spec.before.is_some_and(|old| old[NAMESPACE_USER] == true));
@@ -39,7 +39,7 @@ pub fn keep(resource: &ResourceDescriptor, object: &mut Value, old: &Value) {
 
 /// Runs commands without an image as the namespace's user, unless the writer and the namespace allow the agent's.
 /// Gives images a network of their own where the namespace forbids the host's.
-pub fn confine(
+pub(crate) fn confine(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,
@@ -68,7 +68,7 @@ pub fn confine(
 ///
 /// # Errors
 /// 403, listing the missing permissions or the violations of the enforced level.
-pub fn check(
+pub(crate) fn check(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,

@@ -18,7 +18,7 @@ use crate::staged_txn::StagedTxn;
 ///
 /// # Errors
 /// 422 if a task is running and no agent could run its new spec.
-pub fn settle(
+pub(crate) fn settle(
     staged: &StagedTxn,
     resource: &ResourceDescriptor,
     object: &mut Value,

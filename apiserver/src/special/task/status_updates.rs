@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 const KEPT: usize = 64;
 
 /// Appends the state changes of a write to `status.updates`.
-pub fn queue_updates(object: &mut Value, old: &Value) {
+pub(crate) fn queue_updates(object: &mut Value, old: &Value) {
     let Some(info) = object
         .pointer("/spec/mesos/task")
         .filter(|info| info.is_object())

@@ -24,7 +24,7 @@ const REFUSE_SECONDS_MAX: f64 = 31_536_000.0;
 
 /// The offers that a framework accepts, and the executors on their agent.
 #[derive(Clone, Debug)]
-pub struct AcceptedOffers<'a> {
+pub(crate) struct AcceptedOffers<'a> {
     /// The offer that the request is about.
     pub offer: &'a Value,
     /// The offers that are accepted with it.
@@ -35,7 +35,7 @@ pub struct AcceptedOffers<'a> {
 
 /// Offers and tasks after the binding.
 #[derive(Clone, Debug, PartialEq)]
-pub struct BindResult {
+pub(crate) struct BindResult {
     /// The accepted offers. The one that lists the tasks is last, so that a watcher has seen all
     /// the others by then.
     pub offers: Vec<Value>,
@@ -45,7 +45,7 @@ pub struct BindResult {
 
 /// Why nothing is bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BindError {
+pub(crate) enum BindError {
     /// Offers or tasks have changed since the caller read them.
     Stale(String),
     /// The request is invalid.
@@ -70,7 +70,7 @@ impl TaskToBind {
 ///
 /// # Errors
 /// An offer is not open, a task is not pending, or the tasks do not fit.
-pub fn bind(
+pub(crate) fn bind(
     accepted: &AcceptedOffers<'_>,
     tasks: Vec<Value>,
     acceptance: &Acceptance,
@@ -106,7 +106,7 @@ pub fn bind(
 
 /// The framework that accepts: the one that the acceptance names, or else the one that the offer was made for.
 #[must_use]
-pub fn taker<'a>(offer: &'a Value, acceptance: &'a Acceptance) -> &'a str {
+pub(crate) fn taker<'a>(offer: &'a Value, acceptance: &'a Acceptance) -> &'a str {
     let addressee = offer["spec"]["framework"].as_str().unwrap_or_default();
     acceptance.framework.as_deref().unwrap_or(addressee)
 }
@@ -156,7 +156,7 @@ fn mark_accepted(
 ///
 /// # Errors
 /// `Stale`.
-pub fn check_open(offer: &Value, now: Timestamp) -> Result<(), BindError> {
+pub(crate) fn check_open(offer: &Value, now: Timestamp) -> Result<(), BindError> {
     let phase = offer
         .pointer("/status/phase")
         .and_then(Value::as_str)
@@ -178,7 +178,7 @@ pub fn check_open(offer: &Value, now: Timestamp) -> Result<(), BindError> {
 
 /// Applies Mesos's default and maximum to `refuse_seconds`.
 #[must_use]
-pub fn refuse_seconds(requested: Option<f64>) -> f64 {
+pub(crate) fn refuse_seconds(requested: Option<f64>) -> f64 {
     match requested {
         Some(seconds) if seconds >= 0.0 => seconds.min(REFUSE_SECONDS_MAX),
         Some(_) | None => REFUSE_SECONDS,

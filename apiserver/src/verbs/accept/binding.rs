@@ -49,7 +49,7 @@ struct TaskBindingBody {
 /// # Errors
 /// 403 for anyone but the controllers, 404, 409 if the task has changed or is not pending, 422 if
 /// its ports are not among those given.
-pub fn bind(
+pub(crate) fn bind(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,

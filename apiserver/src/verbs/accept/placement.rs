@@ -8,11 +8,11 @@ use objects::metadata;
 use serde_json::{Value, json};
 
 /// Finalizer that keeps a bound task until its agent has stopped it.
-pub const AGENT_FINALIZER: &str = "stoa.dev/agent";
+pub(crate) const AGENT_FINALIZER: &str = "stoa.dev/agent";
 
 /// Where a task is bound.
 #[derive(Clone, Copy, Debug)]
-pub struct TaskPlacement<'a> {
+pub(crate) struct TaskPlacement<'a> {
     /// The agent's name.
     pub agent: &'a Value,
     /// The reservation whose resources it uses, if any.
@@ -29,7 +29,7 @@ impl TaskPlacement<'_> {
     /// Binds the task and sets it to Staging. `before` is the status left by earlier runs; the new
     /// run uses its attempt number.
     #[must_use]
-    pub fn bind(
+    pub(crate) fn bind(
         &self,
         mut task: Value,
         spec: &TaskSpec,

@@ -2,6 +2,7 @@
 
 use manifests::decode::decode;
 
+use super::report::ReportTaskCounts;
 use super::*;
 
 fn plan(text: &str) -> ReplayPlan {

@@ -98,15 +98,8 @@ impl Explainer {
     }
 
     /// Handles the completion of an explanation write.
-    pub fn settled(&mut self, task: &ObjectKey) {
+    pub(crate) fn settled(&mut self, task: &ObjectKey) {
         self.in_flight.remove(task);
-    }
-
-    /// Whether an explanation write for the task is in flight, so that its resourceVersion is about
-    /// to change.
-    #[must_use]
-    pub fn is_writing(&self, task: &ObjectKey) -> bool {
-        self.in_flight.contains(task)
     }
 }
 

@@ -213,13 +213,13 @@ impl ApiBenchRow {
     /// Returns Stoa's result divided by the recorded baseline, for three replicas if that was
     /// measured.
     #[must_use]
-    pub fn ratio(&self) -> Option<f64> {
+    pub(crate) fn ratio(&self) -> Option<f64> {
         self.ratio_to(&self.peer)
     }
 
     /// Returns Stoa's result divided by the baseline from the same run.
     #[must_use]
-    pub fn live_ratio(&self) -> Option<f64> {
+    pub(crate) fn live_ratio(&self) -> Option<f64> {
         self.ratio_to(&self.live_peer)
     }
 

@@ -75,7 +75,7 @@ impl ComparisonRow {
 
     /// Returns Stoa's value divided by etcd's.
     #[must_use]
-    pub fn ratio(&self) -> f64 {
+    pub(crate) fn ratio(&self) -> f64 {
         self.values.stoa / self.values.etcd
     }
 

@@ -24,7 +24,7 @@ pub enum StoreSystem {
 
 impl StoreSystem {
     /// Both systems, in measurement order.
-    pub const BOTH: [Self; 2] = [Self::Etcd, Self::Stoa];
+    pub(crate) const BOTH: [Self; 2] = [Self::Etcd, Self::Stoa];
 }
 
 impl fmt::Display for StoreSystem {

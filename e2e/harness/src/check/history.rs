@@ -4,33 +4,33 @@
 use std::sync::Arc;
 
 /// An opaque key.
-pub type HistoryKey = Arc<[u8]>;
+pub(crate) type HistoryKey = Arc<[u8]>;
 
 /// An opaque value. Each write request should use a unique one.
-pub type HistoryValue = Arc<[u8]>;
+pub(crate) type HistoryValue = Arc<[u8]>;
 
 /// A store revision. Each change to a key takes the next one.
-pub type HistoryRevision = u64;
+pub(crate) type HistoryRevision = u64;
 
 /// A timestamp from a monotonic clock that all clients share.
-pub type Nanos = u64;
+pub(crate) type Nanos = u64;
 
 /// Identifies a client. Session guarantees apply per client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClientId(pub u32);
+pub(crate) struct ClientId(pub u32);
 
 /// One incarnation of a replica. After a restart, a replica may briefly serve older state: use a
 /// new number to allow that, or the same number to forbid it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ReplicaIncarnation(pub u32);
+pub(crate) struct ReplicaIncarnation(pub u32);
 
 /// Identifies a request across its retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId(pub u128);
+pub(crate) struct RequestId(pub u128);
 
 /// What is stored under a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HistoryItem {
+pub(crate) struct HistoryItem {
     /// The bytes.
     pub value: HistoryValue,
     /// Revision of the put that created the key.
@@ -43,7 +43,7 @@ pub struct HistoryItem {
 
 /// A condition of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HistoryGuard {
+pub(crate) enum HistoryGuard {
     /// The key exists.
     Exists(HistoryKey),
     /// The key does not exist.
@@ -59,7 +59,7 @@ pub enum HistoryGuard {
 
 /// One operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HistoryOp {
+pub(crate) enum HistoryOp {
     /// Stores the value. Writing identical bytes is a no-op.
     Put {
         /// The key.
@@ -77,7 +77,7 @@ pub enum HistoryOp {
 /// A transaction, the only kind of write: applies all operations in order if all guards hold, and
 /// otherwise none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HistoryTxn {
+pub(crate) struct HistoryTxn {
     /// Checked in order.
     pub guards: Vec<HistoryGuard>,
     /// Applied in order. A transaction without operations only evaluates its guards, and a retry
@@ -87,7 +87,7 @@ pub struct HistoryTxn {
 
 /// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HistoryOutcome {
+pub(crate) enum HistoryOutcome {
     /// All operations took effect.
     Applied {
         /// The store's revision afterwards.
@@ -107,7 +107,7 @@ pub enum HistoryOutcome {
 
 impl HistoryOutcome {
     /// Returns the store revision at which the transaction was decided.
-    pub fn revision(&self) -> HistoryRevision {
+    pub(crate) fn revision(&self) -> HistoryRevision {
         match self {
             Self::Applied { revision, .. } | Self::Refused { revision, .. } => *revision,
         }
@@ -116,7 +116,7 @@ impl HistoryOutcome {
 
 /// What the client knows about the result of its call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CallResult<T> {
+pub(crate) enum CallResult<T> {
     /// The client received a response.
     Known(T),
     /// The call did not take effect and never will.
@@ -128,7 +128,7 @@ pub enum CallResult<T> {
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadConsistency {
+pub(crate) enum ReadConsistency {
     /// At least as new as any revision that a client saw before the read started.
     Linearizable,
     /// As of exactly this revision. A replica that cannot serve it fails the read.
@@ -140,7 +140,7 @@ pub enum ReadConsistency {
 
 /// The keys that a read selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeySelection {
+pub(crate) enum KeySelection {
     /// These keys, in this order.
     Keys(Vec<HistoryKey>),
     /// All keys with this prefix, in key order.
@@ -149,7 +149,7 @@ pub enum KeySelection {
 
 /// Items of the store at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HistorySnapshot {
+pub(crate) struct HistorySnapshot {
     /// The state's revision.
     pub revision: HistoryRevision,
     /// The keys that exist, with their items, in the requested order.
@@ -158,7 +158,7 @@ pub struct HistorySnapshot {
 
 /// A request and its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CallOperation {
+pub(crate) enum CallOperation {
     /// A transaction.
     Txn {
         /// Shared by all attempts of the same request.
@@ -181,7 +181,7 @@ pub enum CallOperation {
 
 /// One call of one client to one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecordedCall {
+pub(crate) struct RecordedCall {
     /// The calling client.
     pub client: ClientId,
     /// The client's sequence number for the call.
@@ -198,7 +198,7 @@ pub struct RecordedCall {
 
 /// A change as delivered to a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecordedEvent {
+pub(crate) struct RecordedEvent {
     /// Time just after the event arrived.
     pub at: Nanos,
     /// The change's revision.
@@ -213,16 +213,20 @@ pub struct RecordedEvent {
 
 /// A message delivered on a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchNotification {
+pub(crate) enum WatchNotification {
     /// A key changed.
     Event(RecordedEvent),
     /// All events up to this revision have been delivered.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "only the simulated store sends it")
+    )]
     Progress(HistoryRevision),
 }
 
 /// Why a watch segment ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SegmentEnd {
+pub(crate) enum SegmentEnd {
     /// The client disconnected, the connection broke, or the test ended.
     Disconnected,
     /// The requested history was compacted. The watcher relists and resumes from the list's
@@ -235,7 +239,7 @@ pub enum SegmentEnd {
 
 /// The segment of a watch that one stream to one replica served.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchSegment {
+pub(crate) struct WatchSegment {
     /// The replica that served it.
     pub replica: ReplicaIncarnation,
     /// The watch requested changes after this revision.
@@ -248,7 +252,7 @@ pub struct WatchSegment {
 
 /// A watch that resumes from its last seen revision after each disconnect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecordedWatch {
+pub(crate) struct RecordedWatch {
     /// The watching client.
     pub client: ClientId,
     /// The client's sequence number for the watch.
@@ -261,7 +265,7 @@ pub struct RecordedWatch {
 
 /// The final state, recorded after all faults are healed and no request is in flight.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FinalState {
+pub(crate) struct FinalState {
     /// The whole store in key order, from a linearizable read.
     pub snapshot: HistorySnapshot,
     /// Every change from the base to the snapshot, from a watch that ran throughout the test.
@@ -270,7 +274,7 @@ pub struct FinalState {
 
 /// Everything that the clients observed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RecordedHistory {
+pub(crate) struct RecordedHistory {
     /// The whole store before the first call. Empty at revision 0 unless it was pre-filled.
     pub base: HistorySnapshot,
     /// All calls, in any order.

@@ -17,7 +17,7 @@ const KIND_MAX: usize = 3;
 
 /// Identifies a call in a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CallLabel {
+pub(crate) struct CallLabel {
     /// The kind of call.
     pub verb: &'static str,
     /// The calling client.
@@ -32,7 +32,7 @@ pub struct CallLabel {
 
 impl CallLabel {
     /// Returns the label of a call.
-    pub fn of(call: &RecordedCall) -> Self {
+    pub(crate) fn of(call: &RecordedCall) -> Self {
         Self {
             verb: match &call.operation {
                 CallOperation::Txn { .. } => "transaction",
@@ -59,7 +59,7 @@ impl CallLabel {
 
 /// The observer that had already seen a revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PriorObserver {
+pub(crate) enum PriorObserver {
     /// The state before the first call.
     Base,
     /// A caller.
@@ -75,7 +75,7 @@ pub enum PriorObserver {
 
 /// Identifies a watch, or the final log, which is checked like a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WatchLabel {
+pub(crate) enum WatchLabel {
     /// The final log.
     Log,
     /// A client's watch.
@@ -91,7 +91,7 @@ pub enum WatchLabel {
 
 /// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Violation {
+pub(crate) enum Violation {
     /// A transaction's effect does not match its response.
     Write(CallLabel, WriteViolation),
     /// A read does not match the state at its revision.
@@ -126,7 +126,7 @@ impl Violation {
 
 /// A violation by a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WriteViolation {
+pub(crate) enum WriteViolation {
     /// The write was acknowledged but its change is missing.
     Lost {
         /// The revision in its response.
@@ -225,7 +225,7 @@ pub enum WriteViolation {
 
 /// A violation by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReadViolation {
+pub(crate) enum ReadViolation {
     /// The items do not match the state at the read's revision.
     Content {
         /// The revision in the response.
@@ -260,7 +260,7 @@ pub enum ReadViolation {
 
 /// A violation of real-time order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RealTimeViolation {
+pub(crate) enum RealTimeViolation {
     /// The operation's revision is older than one that was seen before it started.
     Backwards {
         /// Its revision.
@@ -292,7 +292,7 @@ pub enum RealTimeViolation {
 
 /// A violation by a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchViolation {
+pub(crate) enum WatchViolation {
     /// Changes were skipped.
     Lost {
         /// The revision of the first skipped change.
@@ -346,7 +346,7 @@ pub enum WatchViolation {
 
 /// An inconsistency in the change log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ChangeLogViolation {
+pub(crate) enum ChangeLogViolation {
     /// No client observed a change at this revision, but later ones exist.
     Gap {
         /// The revision.

@@ -16,7 +16,7 @@ const PAGE: usize = 5_000;
 
 /// A stored write: its sequence number and its revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredWrite {
+pub(crate) struct StoredWrite {
     /// The sequence number encoded in the value.
     pub number: u64,
     /// The item's revision.
@@ -25,7 +25,7 @@ pub struct StoredWrite {
 
 /// All acknowledged writes of one or more loads over the same keys.
 #[derive(Clone, Debug)]
-pub struct AckedWrites {
+pub(crate) struct AckedWrites {
     keys: u64,
     newest: BTreeMap<u64, StoredWrite>,
     revisions: BTreeSet<Revision>,
@@ -35,7 +35,7 @@ pub struct AckedWrites {
 impl AckedWrites {
     /// Creates an empty record for loads over `keys` keys.
     #[must_use]
-    pub fn new(keys: u64) -> Self {
+    pub(crate) fn new(keys: u64) -> Self {
         Self {
             keys,
             newest: BTreeMap::new(),
@@ -46,7 +46,7 @@ impl AckedWrites {
 
     /// Returns the number of acknowledged writes.
     #[must_use]
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.revisions.len()
     }
 
@@ -54,7 +54,7 @@ impl AckedWrites {
     ///
     /// # Errors
     /// Fails if two writes got the same revision.
-    pub fn absorb(&mut self, log: &WriteLog) -> TestResult<()> {
+    pub(crate) fn absorb(&mut self, log: &WriteLog) -> TestResult<()> {
         for ack in &log.acks {
             let (number, revision) = (ack.number, ack.revision);
             error::ensure(self.revisions.insert(revision), || {
@@ -75,7 +75,7 @@ impl AckedWrites {
     ///
     /// # Errors
     /// Fails with the first acknowledged write that is missing.
-    pub fn verify(&self, there: &BTreeMap<u64, StoredWrite>) -> TestResult<()> {
+    pub(crate) fn verify(&self, there: &BTreeMap<u64, StoredWrite>) -> TestResult<()> {
         let lost = self.newest.iter().find_map(|(key, acked)| {
             let found = there.get(key);
             let is_kept = found.is_some_and(|found| self.keeps(*acked, *found));
@@ -98,7 +98,7 @@ impl AckedWrites {
 ///
 /// # Errors
 /// Fails if the replica does not respond or holds an unexpected item.
-pub async fn dump(client: &StoreNodeClient) -> TestResult<BTreeMap<u64, StoredWrite>> {
+pub(crate) async fn dump(client: &StoreNodeClient) -> TestResult<BTreeMap<u64, StoredWrite>> {
     let mut all = BTreeMap::new();
     let mut after = None;
     loop {

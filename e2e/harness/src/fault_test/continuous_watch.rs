@@ -17,7 +17,7 @@ const LAG_MAX: Duration = Duration::from_secs(30);
 
 /// A watch on all keys of one replica.
 #[derive(Debug)]
-pub struct ContinuousWatch {
+pub(crate) struct ContinuousWatch {
     name: String,
     position: watch::Receiver<Revision>,
     task: JoinHandle<TestError>,
@@ -28,7 +28,7 @@ impl ContinuousWatch {
     ///
     /// # Errors
     /// Fails if the replica does not respond.
-    pub async fn start(name: &str, client: &StoreNodeClient) -> TestResult<Self> {
+    pub(crate) async fn start(name: &str, client: &StoreNodeClient) -> TestResult<Self> {
         let here = client
             .list(Bytes::new(), NodeReadMode::Stale, 0, None)
             .await?;
@@ -45,7 +45,7 @@ impl ContinuousWatch {
     ///
     /// # Errors
     /// Fails if it was interrupted or delivered a wrong revision.
-    pub async fn check(&mut self) -> TestResult<()> {
+    pub(crate) async fn check(&mut self) -> TestResult<()> {
         if !self.task.is_finished() {
             return Ok(());
         }
@@ -57,7 +57,7 @@ impl ContinuousWatch {
     ///
     /// # Errors
     /// Fails on timeout, or if it was interrupted or delivered a wrong revision.
-    pub async fn finish(mut self, upto: Revision) -> TestResult<()> {
+    pub(crate) async fn finish(mut self, upto: Revision) -> TestResult<()> {
         let mut position = self.position.clone();
         let reached = position.wait_for(|seen| *seen >= upto);
         let reached = tokio::time::timeout(LAG_MAX, reached).await;

@@ -22,7 +22,7 @@ const NEXT_MAX: Duration = Duration::from_secs(60);
 
 /// Parameters of a write load.
 #[derive(Clone, Debug)]
-pub struct WriteLoadConfig {
+pub(crate) struct WriteLoadConfig {
     /// Writes per second.
     pub rate: u32,
     /// Number of keys. Write `n` goes to key `n` modulo this.
@@ -35,7 +35,7 @@ pub struct WriteLoadConfig {
 
 /// A write that was acknowledged.
 #[derive(Clone, Copy, Debug)]
-pub struct AckedWrite {
+pub(crate) struct AckedWrite {
     /// The write's number.
     pub number: u64,
     /// The revision it was given.
@@ -48,7 +48,7 @@ pub struct AckedWrite {
 
 /// The outcomes of all writes.
 #[derive(Clone, Debug, Default)]
-pub struct WriteLog {
+pub(crate) struct WriteLog {
     /// The acknowledged writes, in order of arrival.
     pub acks: Vec<AckedWrite>,
     /// The numbers and errors of the other writes, which may still have been applied.
@@ -59,7 +59,7 @@ pub struct WriteLog {
 
 /// A running write load.
 #[derive(Debug)]
-pub struct WriteLoad {
+pub(crate) struct WriteLoad {
     shared: Arc<WriteLoadState>,
     stop: CancellationToken,
     pacer: JoinHandle<u64>,
@@ -78,7 +78,7 @@ struct WriteLoadState {
 impl WriteLoad {
     /// Starts writing through these clients, round robin.
     #[must_use]
-    pub fn start(clients: Vec<StoreNodeClient>, shape: WriteLoadConfig) -> Self {
+    pub(crate) fn start(clients: Vec<StoreNodeClient>, shape: WriteLoadConfig) -> Self {
         let shared = Arc::new(WriteLoadState {
             clients,
             shape,
@@ -99,7 +99,7 @@ impl WriteLoad {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub async fn first_after(&self, instant: Instant) -> TestResult<Duration> {
+    pub(crate) async fn first_after(&self, instant: Instant) -> TestResult<Duration> {
         wait::until("the next acknowledged write", NEXT_MAX, async || {
             let log = self.shared.log();
             let later = log.acks.iter().rev().take_while(|ack| ack.ended > instant);
@@ -116,7 +116,7 @@ impl WriteLoad {
     ///
     /// # Errors
     /// Fails if in-flight writes do not complete.
-    pub async fn stop(self) -> TestResult<WriteLog> {
+    pub(crate) async fn stop(self) -> TestResult<WriteLog> {
         self.stop.cancel();
         let next = self.pacer.await?;
         self.shared.in_flight.close();

@@ -9,7 +9,7 @@ use crate::fault_test::power::{self, PowerLossScope};
 use crate::fault_test::{TestReport, votes};
 
 /// Rounds after which a mutant counts as not caught.
-pub const ROUNDS_MAX: u64 = 12;
+pub(crate) const ROUNDS_MAX: u64 = 12;
 
 /// A bug to inject into the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -19,7 +19,7 @@ const RECORD_MAX: usize = 64 << 20;
 const BACKLOG: usize = 1_024;
 
 /// The header that identifies a subscription.
-pub const STREAM_ID: &str = "Mesos-Stream-Id";
+pub(crate) const STREAM_ID: &str = "Mesos-Stream-Id";
 
 /// The address and encoding of a Mesos API.
 #[derive(Clone, Debug)]

@@ -17,7 +17,7 @@ const TAIL: usize = 15;
 
 /// A program with its arguments and environment.
 #[derive(Clone, Debug, Default)]
-pub struct JobCommand {
+pub(crate) struct JobCommand {
     program: PathBuf,
     args: Vec<OsString>,
     env: Vec<(String, OsString)>,
@@ -26,7 +26,7 @@ pub struct JobCommand {
 impl JobCommand {
     /// Creates a command for this program.
     #[must_use]
-    pub fn new(program: impl Into<PathBuf>) -> Self {
+    pub(crate) fn new(program: impl Into<PathBuf>) -> Self {
         Self {
             program: program.into(),
             ..Self::default()
@@ -35,21 +35,21 @@ impl JobCommand {
 
     /// Adds an argument.
     #[must_use]
-    pub fn arg(mut self, arg: impl Into<OsString>) -> Self {
+    pub(crate) fn arg(mut self, arg: impl Into<OsString>) -> Self {
         self.args.push(arg.into());
         self
     }
 
     /// Adds arguments.
     #[must_use]
-    pub fn args(mut self, args: &[&str]) -> Self {
+    pub(crate) fn args(mut self, args: &[&str]) -> Self {
         self.args.extend(args.iter().map(OsString::from));
         self
     }
 
     /// Sets an environment variable.
     #[must_use]
-    pub fn env(mut self, name: &str, value: impl Into<OsString>) -> Self {
+    pub(crate) fn env(mut self, name: &str, value: impl Into<OsString>) -> Self {
         self.env.push((name.to_owned(), value.into()));
         self
     }
@@ -58,7 +58,7 @@ impl JobCommand {
 /// A running program in its own process group, since a script may only be a wrapper for the real
 /// program. Dropping it kills the group.
 #[derive(Debug)]
-pub struct ExternalJob {
+pub(crate) struct ExternalJob {
     child: Child,
     log: PathBuf,
 }
@@ -68,7 +68,7 @@ impl ExternalJob {
     ///
     /// # Errors
     /// Fails if it cannot be started.
-    pub fn start(line: &JobCommand, dir: &Path, log: &str) -> TestResult<Self> {
+    pub(crate) fn start(line: &JobCommand, dir: &Path, log: &str) -> TestResult<Self> {
         let log = dir.join(log);
         let file = OpenOptions::new().create(true).append(true).open(&log)?;
         let child = Command::new(&line.program)
@@ -89,7 +89,7 @@ impl ExternalJob {
     ///
     /// # Errors
     /// Fails if the command fails or exceeds `limit`.
-    pub async fn run(
+    pub(crate) async fn run(
         line: &JobCommand,
         dir: &Path,
         log: &str,
@@ -102,7 +102,7 @@ impl ExternalJob {
     ///
     /// # Errors
     /// Fails if its status cannot be read.
-    pub fn is_running(&mut self) -> TestResult<bool> {
+    pub(crate) fn is_running(&mut self) -> TestResult<bool> {
         Ok(self.child.try_wait()?.is_none())
     }
 
@@ -110,7 +110,7 @@ impl ExternalJob {
     ///
     /// # Errors
     /// Fails if the program fails or exceeds `limit`.
-    pub async fn succeed(mut self, limit: Duration) -> TestResult<String> {
+    pub(crate) async fn succeed(mut self, limit: Duration) -> TestResult<String> {
         let what = format!("the program that writes {}", self.log.display());
         let status = wait::at_most(&what, limit, self.child.wait()).await;
         match status {
@@ -129,7 +129,7 @@ impl ExternalJob {
     ///
     /// # Errors
     /// Fails if it exits normally or exceeds `limit`.
-    pub async fn killed(mut self, limit: Duration) -> TestResult<()> {
+    pub(crate) async fn killed(mut self, limit: Duration) -> TestResult<()> {
         let status = wait::at_most("a program to be killed", limit, self.child.wait()).await??;
         if status.code().is_some() {
             return Err(self.fault(&status.to_string()));
@@ -141,7 +141,7 @@ impl ExternalJob {
     ///
     /// # Errors
     /// Fails if it exceeds `limit`.
-    pub async fn stop(mut self, limit: Duration) -> TestResult<()> {
+    pub(crate) async fn stop(mut self, limit: Duration) -> TestResult<()> {
         if let Some(group) = self.group() {
             kill_process_group(group, Signal::TERM)?;
         }
@@ -153,7 +153,7 @@ impl ExternalJob {
     ///
     /// # Errors
     /// Fails if the log cannot be read.
-    pub fn output(&self) -> TestResult<String> {
+    pub(crate) fn output(&self) -> TestResult<String> {
         Ok(String::from_utf8_lossy(&std::fs::read(&self.log)?).into_owned())
     }
 

@@ -22,7 +22,7 @@ const REPLICAS: usize = 3;
 
 /// The cluster. If dropped without [`UpCluster::finish`], it keeps its files.
 #[derive(Debug)]
-pub struct UpCluster {
+pub(crate) struct UpCluster {
     root: PathBuf,
     job: Option<ExternalJob>,
     mesos: String,
@@ -34,7 +34,7 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails if it does not become ready.
-    pub async fn start() -> TestResult<Self> {
+    pub(crate) async fn start() -> TestResult<Self> {
         let dir = tempfile::Builder::new().prefix("stoa-mesos-").tempdir()?;
         let root = dir.keep();
         let line = JobCommand::new(host::stoa_binary()?)
@@ -73,13 +73,13 @@ impl UpCluster {
 
     /// Returns a directory for client files, which is removed with the cluster.
     #[must_use]
-    pub fn root(&self) -> &Path {
+    pub(crate) fn root(&self) -> &Path {
         &self.root
     }
 
     /// Returns the part of the master URL after `mesos://`.
     #[must_use]
-    pub fn master(&self) -> &str {
+    pub(crate) fn master(&self) -> &str {
         &self.mesos
     }
 
@@ -87,7 +87,7 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails if no server becomes ready.
-    pub async fn client(&self) -> TestResult<Client> {
+    pub(crate) async fn client(&self) -> TestResult<Client> {
         wait::until("a server to be ready", READY_MAX, async || {
             let mut why = TestError::new("there is no server");
             for number in 1..=REPLICAS {
@@ -111,7 +111,7 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub async fn all_voters_ready(&self) -> TestResult<()> {
+    pub(crate) async fn all_voters_ready(&self) -> TestResult<()> {
         wait::until(
             "all servers to be reachable voters",
             READY_MAX,
@@ -127,7 +127,7 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails if there is no leader.
-    pub async fn kill_leader(&self) -> TestResult<String> {
+    pub(crate) async fn kill_leader(&self) -> TestResult<String> {
         self.all_voters_ready().await?;
         let name = members::leader(&self.client().await?).await?;
         self.kill_server(&name).await
@@ -137,7 +137,7 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails if the framework is not connected.
-    pub async fn kill_server_of(&self, framework: &str) -> TestResult<String> {
+    pub(crate) async fn kill_server_of(&self, framework: &str) -> TestResult<String> {
         self.all_voters_ready().await?;
         let name = wait::until("the framework to be connected", READY_MAX, async || {
             let framework = self.framework(framework).await?;
@@ -162,7 +162,7 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails if it is not running.
-    pub fn kill_agent(&self, name: &str) -> TestResult<()> {
+    pub(crate) fn kill_agent(&self, name: &str) -> TestResult<()> {
         let words = format!("agent\0--exit-with-parent\0--kill-tasks-on-exit\0--name\0{name}\0");
         let pids = self.processes(&words)?;
         let [pid] = pids[..] else {
@@ -179,7 +179,7 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails if there is none.
-    pub fn kill_task(&self, word: &str) -> TestResult<usize> {
+    pub(crate) fn kill_task(&self, word: &str) -> TestResult<usize> {
         let pids = self.processes(word)?;
         let pid = pids.last().copied();
         kill(pid.ok_or_else(|| TestError::new(format!("no process matches {word}")))?)?;
@@ -190,7 +190,7 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails if `/proc` cannot be read.
-    pub fn has_process(&self, word: &str) -> TestResult<bool> {
+    pub(crate) fn has_process(&self, word: &str) -> TestResult<bool> {
         Ok(!self.processes(word)?.is_empty())
     }
 
@@ -219,7 +219,7 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails if there is none.
-    pub async fn framework(&self, name: &str) -> TestResult<Framework> {
+    pub(crate) async fn framework(&self, name: &str) -> TestResult<Framework> {
         let api: Api<Framework> = Api::namespaced(self.client().await?, objects::NAMESPACE);
         let all = api.list(&ListParams::default()).await?.items.into_iter();
         let ours = all.filter(|framework| {
@@ -234,7 +234,7 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails if there is no such framework.
-    pub async fn tasks(&self, framework: &str) -> TestResult<Vec<Task>> {
+    pub(crate) async fn tasks(&self, framework: &str) -> TestResult<Vec<Task>> {
         let id = self.framework(framework).await?.name_any();
         let mut tasks = objects::list_tasks(&self.client().await?).await?;
         tasks.retain(|task| task.spec.framework == id);
@@ -245,7 +245,7 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails if it does not stop.
-    pub async fn finish(mut self, keep: bool) -> TestResult<()> {
+    pub(crate) async fn finish(mut self, keep: bool) -> TestResult<()> {
         if let Some(job) = self.job.take() {
             job.stop(STOP_MAX).await?;
         }

@@ -29,7 +29,7 @@ const PREFIX: &str = "stoa-e2e-disk-";
 
 /// A mounted image; unmounted when dropped.
 #[derive(Debug)]
-pub struct LoopDisk {
+pub(crate) struct LoopDisk {
     image: PathBuf,
     mount: PathBuf,
 }
@@ -39,7 +39,7 @@ impl LoopDisk {
     ///
     /// # Errors
     /// Fails without root privileges, `mkfs.ext4` or loop devices.
-    pub fn create(root: &Path, name: &str, mebibytes: u64) -> TestResult<Self> {
+    pub(crate) fn create(root: &Path, name: &str, mebibytes: u64) -> TestResult<Self> {
         let disk = Self {
             image: root.join(format!("{name}.ext4")),
             mount: root.join(format!("{PREFIX}{name}")),
@@ -56,7 +56,7 @@ impl LoopDisk {
 
     /// Where it is mounted.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.mount
     }
 
@@ -65,7 +65,7 @@ impl LoopDisk {
     /// # Errors
     /// Fails if the ioctl fails.
     #[expect(unsafe_code, reason = "shutting down a file system needs an ioctl")]
-    pub fn fail(&self) -> TestResult<()> {
+    pub(crate) fn fail(&self) -> TestResult<()> {
         let root = File::open(&self.mount)?;
         // SAFETY: the opcode reads one u32 through the pointer, which the setter owns.
         unsafe { ioctl(root, Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) }
@@ -76,7 +76,7 @@ impl LoopDisk {
     ///
     /// # Errors
     /// Fails on any I/O error other than ENOSPC.
-    pub fn fill(&self) -> TestResult<()> {
+    pub(crate) fn fill(&self) -> TestResult<()> {
         let mut file = File::create(self.filler())?;
         // Finish with small writes, to use the space that a large one leaves.
         for bytes in [1 << 20, BLOCK_BYTES] {
@@ -97,7 +97,7 @@ impl LoopDisk {
     ///
     /// # Errors
     /// Fails if the filler file cannot be removed.
-    pub fn empty(&self) -> TestResult<()> {
+    pub(crate) fn empty(&self) -> TestResult<()> {
         Ok(fs::remove_file(self.filler())?)
     }
 
@@ -109,7 +109,7 @@ impl LoopDisk {
     ///
     /// # Errors
     /// Fails if it cannot be remounted.
-    pub fn restore(&self) -> TestResult<()> {
+    pub(crate) fn restore(&self) -> TestResult<()> {
         let line = format!("umount {}", self.mount.display());
         let start = Instant::now();
         while let Err(busy) = tool(&line) {
@@ -129,14 +129,18 @@ impl LoopDisk {
 
 /// One disk per node, by node name.
 #[derive(Debug)]
-pub struct LoopDisks(BTreeMap<String, LoopDisk>);
+pub(crate) struct LoopDisks(BTreeMap<String, LoopDisk>);
 
 impl LoopDisks {
     /// Creates the disks under `root` and puts each node's data directory on one.
     ///
     /// # Errors
     /// Fails if this host cannot create them.
-    pub fn below(plan: &mut StoreClusterConfig, root: &Path, mebibytes: u64) -> TestResult<Self> {
+    pub(crate) fn below(
+        plan: &mut StoreClusterConfig,
+        root: &Path,
+        mebibytes: u64,
+    ) -> TestResult<Self> {
         sweep();
         let mut disks = BTreeMap::new();
         for name in &plan.names {
@@ -151,14 +155,14 @@ impl LoopDisks {
     ///
     /// # Errors
     /// Fails if there is no such node.
-    pub fn of(&self, name: &str) -> TestResult<&LoopDisk> {
+    pub(crate) fn of(&self, name: &str) -> TestResult<&LoopDisk> {
         let disk = self.0.get(name);
         disk.ok_or_else(|| TestError::new(format!("`{name}` has no disk")))
     }
 }
 
 /// Unmounts the disks left by a killed test run. This is safe because only one test runs at a time.
-pub fn sweep() {
+pub(crate) fn sweep() {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let targets = mounts.lines().filter_map(|line| line.split(' ').nth(1));
     for target in targets.filter(|target| is_ours(target)) {

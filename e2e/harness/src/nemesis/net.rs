@@ -80,7 +80,7 @@ impl TestNetwork {
     /// Returns the path of a node's namespace, for `nsenter --net=FILE`. Unlike `ip netns exec`,
     /// that keeps the cgroup mounts in `/sys`.
     #[must_use]
-    pub fn namespace_path(name: &str) -> PathBuf {
+    pub(crate) fn namespace_path(name: &str) -> PathBuf {
         Path::new("/run/netns").join(namespace(name))
     }
 
@@ -88,7 +88,7 @@ impl TestNetwork {
     ///
     /// # Errors
     /// Fails if there is no such node.
-    pub fn plug(&self, name: &str, is_plugged: bool) -> TestResult<()> {
+    pub(crate) fn plug(&self, name: &str, is_plugged: bool) -> TestResult<()> {
         let state = if is_plugged { "up" } else { "down" };
         ip(&format!("-n {} link set eth0 {state}", namespace(name)))
     }
@@ -120,7 +120,7 @@ impl TestNetwork {
     ///
     /// # Errors
     /// Fails if `ip` fails.
-    pub fn heal(&self) -> TestResult<()> {
+    pub(crate) fn heal(&self) -> TestResult<()> {
         for name in &self.names {
             ip(&format!(
                 "-n {} neigh flush nud permanent dev eth0",

@@ -43,7 +43,7 @@ impl CallError {
 
     /// Returns true if the call may have taken effect, or may do so later.
     #[must_use]
-    pub fn is_unknown(&self) -> bool {
+    pub(crate) fn is_unknown(&self) -> bool {
         match self {
             Self::Unknown(_) | Self::Store(TxnError::Timeout | TxnError::Stopped(_)) => true,
             Self::NotSent(_) | Self::Store(_) | Self::Refused(_) => false,
@@ -52,7 +52,7 @@ impl CallError {
 
     /// Returns true if a retry, on this or another replica, may succeed.
     #[must_use]
-    pub fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::NotSent(_)
             | Self::Unknown(_)
@@ -205,7 +205,7 @@ impl StoreNodeClient {
     ///
     /// # Errors
     /// See `CallError`.
-    pub async fn add_member(&self, member: NewMember) -> Result<NodeId, CallError> {
+    pub(crate) async fn add_member(&self, member: NewMember) -> Result<NodeId, CallError> {
         let response = self.call(NodeRequest::AddMember(member), CALL_MAX).await?;
         if let NodeResponse::Added(id) = response {
             Ok(id)

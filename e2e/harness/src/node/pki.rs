@@ -19,7 +19,7 @@ const KEY: &str = "peer.key";
 ///
 /// # Errors
 /// Fails if they cannot be generated or written.
-pub fn create(dir: &Path) -> TestResult<()> {
+pub(crate) fn create(dir: &Path) -> TestResult<()> {
     let mut ca = CertificateParams::new(Vec::new())?;
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca_key = KeyPair::generate()?;
@@ -39,7 +39,7 @@ pub fn create(dir: &Path) -> TestResult<()> {
 ///
 /// # Errors
 /// Fails if they cannot be read.
-pub fn load(dir: &Path) -> TestResult<PeerTls> {
+pub(crate) fn load(dir: &Path) -> TestResult<PeerTls> {
     let read = |name: &str| {
         let path = dir.join(name);
         fs::read(&path).map_err(|e| TestError::new(format!("{}: {e}", path.display())))

@@ -40,7 +40,8 @@ impl RecordIoDecoder {
 
     /// Returns true between records, where the stream may end.
     #[must_use]
-    pub const fn is_at_boundary(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) const fn is_at_boundary(&self) -> bool {
         matches!(self.state, RecordIoState::Length(None))
     }
 

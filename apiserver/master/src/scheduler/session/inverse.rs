@@ -14,7 +14,7 @@ use super::{SchedulerSession, SessionEffect, events};
 const REFUSE_MS: u64 = 5_000;
 
 /// Maintenance windows by agent, for agents that have any.
-pub type MaintenanceWindowsByAgent = BTreeMap<String, Vec<Maintenance>>;
+pub(crate) type MaintenanceWindowsByAgent = BTreeMap<String, Vec<Maintenance>>;
 
 /// The inverse offers of one stream.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ struct InverseOffer {
 
 impl SchedulerSession {
     /// Sends the inverse offers that are due, and rescinds those whose window or tasks are gone.
-    pub fn update_inverse_offers(
+    pub(crate) fn update_inverse_offers(
         &mut self,
         framework: &Value,
         windows: &MaintenanceWindowsByAgent,
@@ -78,7 +78,7 @@ impl SchedulerSession {
 
     /// Records that the framework accepted or declined these inverse offers. They are not sent
     /// again for `refuse_ms`.
-    pub fn resolve_inverse_offers(
+    pub(crate) fn resolve_inverse_offers(
         &mut self,
         ids: &BTreeSet<String>,
         refuse_ms: Option<u64>,

@@ -12,7 +12,7 @@ impl SchedulerSession {
     /// by id, of tasks that this session does not know. A task deleted in the meantime has already
     /// had its final update.
     #[must_use]
-    pub fn reconcile(
+    pub(crate) fn reconcile(
         &self,
         requested: &[Value],
         others: &BTreeMap<String, Value>,

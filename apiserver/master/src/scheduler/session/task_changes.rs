@@ -13,14 +13,14 @@ use crate::scheduler::{check, events};
 
 impl SchedulerSession {
     /// Handles the start of a task list.
-    pub fn start_task_list(&mut self) {
+    pub(crate) fn start_task_list(&mut self) {
         for task in self.tasks.values_mut() {
             task.stale = true;
         }
     }
 
     /// Handles the end of a task list. Tasks that it did not include are treated as deleted.
-    pub fn finish_task_list(&mut self) -> Vec<SessionEffect> {
+    pub(crate) fn finish_task_list(&mut self) -> Vec<SessionEffect> {
         // Without pending updates there is nothing to hold back.
         self.holds_updates &= self.tasks.values().any(|task| !task.updates.is_empty());
         let gone = self.tasks.iter().filter(|(_, task)| task.stale);
@@ -29,7 +29,7 @@ impl SchedulerSession {
     }
 
     /// Handles a new or changed task.
-    pub fn task(&mut self, task: &Task, now_ms: u64) -> Vec<SessionEffect> {
+    pub(crate) fn task(&mut self, task: &Task, now_ms: u64) -> Vec<SessionEffect> {
         let name = task.metadata.name.clone().unwrap_or_default();
         let info = task.spec.mesos.clone().unwrap_or_default();
         let from = task.status.clone().unwrap_or_default();
@@ -114,7 +114,7 @@ impl SchedulerSession {
 
     /// Stops holding back updates and sends the pending ones. A resubscribing framework may have
     /// hundreds and processes them one by one, so its first offer is sent ahead of them.
-    pub fn release_updates(&mut self, now_ms: u64) -> Vec<SessionEffect> {
+    pub(crate) fn release_updates(&mut self, now_ms: u64) -> Vec<SessionEffect> {
         if !std::mem::take(&mut self.holds_updates) {
             return Vec::new();
         }
@@ -154,7 +154,7 @@ impl SchedulerSession {
     }
 
     /// Handles a deleted task. Its unsent updates are sent now, without requiring acknowledgement.
-    pub fn task_gone(&mut self, name: &str) -> Vec<SessionEffect> {
+    pub(crate) fn task_gone(&mut self, name: &str) -> Vec<SessionEffect> {
         let Some(task) = self.tasks.remove(name) else {
             return Vec::new();
         };

@@ -13,7 +13,7 @@ const DEPTH_MAX: usize = 64;
 
 /// The type of a whole object of this kind. Without a schema, only the metadata has a type.
 #[must_use]
-pub fn object(kind: &str, schema: Option<&Value>) -> MergeType {
+pub(crate) fn object(kind: &str, schema: Option<&Value>) -> MergeType {
     let place = SchemaCursor {
         kind,
         path: String::new(),
@@ -182,7 +182,7 @@ impl SchemaCursor<'_> {
             None => match self.merge_rule().and_then(|fact| fact.list) {
                 Some(ListMergeType::Set) => ListRelation::Set,
                 Some(ListMergeType::Keyed(keys)) => keyed(keys.iter().copied(), schema, item),
-                Some(ListMergeType::Atomic) | None => ListRelation::Atomic,
+                None => ListRelation::Atomic,
             },
         }
     }

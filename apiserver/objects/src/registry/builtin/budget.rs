@@ -11,10 +11,10 @@ use crate::registry::{ResourceDescriptor, Subresources};
 use crate::rules::ValidationRules;
 
 /// API group of PodDisruptionBudget.
-pub const GROUP: &str = "policy";
+pub(crate) const GROUP: &str = "policy";
 
 /// Plural of PodDisruptionBudget.
-pub const PLURAL: &str = "poddisruptionbudgets";
+pub(crate) const PLURAL: &str = "poddisruptionbudgets";
 
 pub(super) fn budget() -> ResourceDescriptor {
     let schema = schema();

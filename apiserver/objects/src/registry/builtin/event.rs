@@ -10,7 +10,7 @@ use crate::registry::view::ResourceView;
 use crate::registry::{Column, ColumnSource, ResourceDescriptor, SpecialKind};
 
 /// API group of the newer Event version.
-pub const GROUP: &str = "events.k8s.io";
+pub(crate) const GROUP: &str = "events.k8s.io";
 
 /// Fields of events.k8s.io/v1 and their names in core/v1 (kubernetes/kubernetes
 /// `pkg/apis/events/v1/conversion.go`).
