@@ -108,7 +108,7 @@ pub(crate) fn finality(kind: &str, object: &Value) -> StatusFinality {
                     FinalResult::Succeeded => TaskState::Finished,
                     FinalResult::Failed(_) => TaskState::Failed,
                 };
-                // A group that finished under an older release has a phase but no conditions.
+                // A group that finished under release 59ace76 has a phase but no conditions.
                 StatusFinality::Final(end, outcome(state, None, None, None))
             })
         }

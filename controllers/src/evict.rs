@@ -73,7 +73,8 @@ pub fn evict(
     }
     let mut process = json!({ "digest": EVICTED });
     if !task.has_process_status {
-        // The run was started by an older release that did not record its charged resources.
+        // The run was started by a release before e71228b, which did not record its charged
+        // resources.
         process["resources"] = json!(task.charged_resources().to_list());
     }
     let status = json!({ "process": process, "eviction": eviction });

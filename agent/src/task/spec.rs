@@ -45,7 +45,7 @@ pub struct RunSpec {
     /// some programs cannot handle large descriptor numbers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_files: Option<u64>,
-    /// The isolation steps from [`Self::plan`]. Checkpoints of the first release have none.
+    /// The isolation steps from [`Self::plan`]. Checkpoints of release 59ace76 have none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<IsolationStep>,
     /// Descriptions of the limits that this host does not enforce.
@@ -66,7 +66,7 @@ pub struct RunSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "pod")]
     pub container_spec: Option<RunContainers>,
-    /// Its resource requests. `None` in checkpoints of earlier releases.
+    /// Its resource requests. `None` in checkpoints of releases before 224d170.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "asked")]
     pub requests: Option<RunRequests>,

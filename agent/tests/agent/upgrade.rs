@@ -1,5 +1,5 @@
-//! Upgrade tests: this agent adopts runs that the first release left on disk. `records/` holds
-//! files as that release wrote them, with upper-case placeholders for values that vary.
+//! Upgrade tests: this agent adopts runs that release 59ace76 left on disk. `records/` holds files
+//! as that release wrote them, with upper-case placeholders for values that vary.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,7 @@ const REPORTED: &str = include_str!("records/reported.json");
 /// Exit records, one per line.
 const EXITS: &str = include_str!("records/exits.jsonl");
 
-/// Writes a checkpoint as the first release did, with its sandbox and a cgroup.
+/// Writes a checkpoint as release 59ace76 did, with its sandbox and a cgroup.
 fn checkpoint(host: &TestHost, name: &str) {
     let (dir, sandbox) = (host.run_dir(name, 0), host.sandbox(name, 0));
     fs::create_dir_all(&dir).unwrap();

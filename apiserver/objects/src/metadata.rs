@@ -174,8 +174,8 @@ pub fn problems(
     labels(object, &mut causes);
     annotations(object, &mut causes);
     owners(object, &mut causes);
-    // Unchanged finalizers are not validated, so that values accepted by an older release do not
-    // block updates.
+    // Unchanged finalizers are not validated, so that values accepted by releases before ba1b961 do
+    // not block updates.
     if old.is_none_or(|old| finalizers(old) != finalizers(object)) {
         check_finalizers(&finalizers(object), &mut causes);
     }

@@ -140,7 +140,7 @@ impl Expression {
     }
 
     /// Returns the error for the first regular expression that does not compile, if any. This is
-    /// checked only when a policy is written: a policy that an older release accepted keeps
+    /// checked only when a policy is written: a policy that a release before e7fa417 accepted keeps
     /// enforcing its other expressions.
     #[must_use]
     pub(crate) fn broken_pattern(&self) -> Option<String> {

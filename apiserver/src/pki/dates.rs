@@ -11,7 +11,8 @@ pub(super) const DAY_S: u64 = 24 * 60 * 60;
 /// five minutes to an hour, but they do not run on hosts whose clock has never been set.
 const BACKDATE_S: u64 = DAY_S;
 
-/// The backdating used by earlier releases, whose serial numbers do not encode the issue time.
+/// The backdating used by releases before c826db3, whose serial numbers do not encode the issue
+/// time.
 const EARLIER_S: u64 = 5 * 60;
 
 /// The first byte of a serial number that encodes the issue time.
@@ -66,8 +67,8 @@ mod tests {
             assert_eq!(begins_s, i64::try_from(NOW_S - DAY_S).unwrap());
         }
         assert_eq!(certified(&chain[0]).unwrap().issued_s, NOW_S);
-        // Serial numbers of earlier releases: sixteen bytes, which may start with the same byte, or
-        // up to eight.
+        // Serial numbers of releases before c826db3: sixteen bytes, which may start with the same
+        // byte, or up to eight.
         for serial in [[DATED; 16].as_slice(), &[DATED, 7]] {
             assert_eq!(issued_s(serial, NOW_S - EARLIER_S), NOW_S);
         }

@@ -69,8 +69,7 @@ pub struct CaRotation {
     pub from: String,
     /// The hash of the new CA.
     pub to: String,
-    /// The old CA's key identifier, as certificates name it. Servers of the previous release need
-    /// it.
+    /// The old CA's key identifier, as certificates name it. Servers of release cc235a3 need it.
     from_id: String,
     old: CaPem,
     new: CaPem,
@@ -270,7 +269,7 @@ impl TrustState {
     }
 
     /// Returns the CA bundle that clients should trust, in PEM. The serving CA comes first, because
-    /// earlier releases read only the first certificate.
+    /// releases before ab43f42 read only the first certificate.
     #[must_use]
     pub fn bundle(&self) -> String {
         let others = self.trusted.iter();

@@ -300,8 +300,8 @@ pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     }
     let mut wrong = definition::check_spec(spec);
     if let Some(old) = old.filter(|_| !wrong.is_empty()) {
-        // Ratcheting: an error that an older release accepted, such as a bad pattern, does not
-        // block other changes.
+        // Ratcheting: an error that a release before ba1b961 accepted, such as a bad pattern, does
+        // not block other changes.
         let known = definition::check_spec(&old["spec"]);
         wrong.retain(|cause| !known.contains(cause));
     }

@@ -57,7 +57,7 @@ pub(crate) fn lacks_token(secret: &Value) -> bool {
 }
 
 /// Returns true if a user put their own token into a Secret that the server has not touched yet, as
-/// an older release allowed. Such a Secret is not deleted with an account.
+/// release 59ace76 allowed. Such a Secret is not deleted with an account.
 #[must_use]
 pub(crate) fn is_foreign(secret: &Value) -> bool {
     annotation(secret, UID).is_empty() && !lacks_token(secret)

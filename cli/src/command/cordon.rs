@@ -63,7 +63,7 @@ fn patch(agent: &Value, cordoned: bool, now: Timestamp) -> Option<Value> {
         return None;
     }
     let mut change = json!({"unschedulable": false});
-    // Set these fields only if needed, because older servers do not know them.
+    // Set these fields only if needed, because servers of releases before b5e13f8 do not know them.
     if is_drained {
         change["drain"] = Value::Null;
     }

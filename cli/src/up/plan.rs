@@ -37,7 +37,7 @@ pub(crate) struct PlannedReplica {
     pub(crate) api: u16,
     /// Port for other replicas.
     pub(crate) peer: u16,
-    /// Port of the Mesos API. 0 in plans saved by older releases.
+    /// Port of the Mesos API. 0 in plans saved by releases before 1021828.
     #[serde(default)]
     pub(crate) mesos: u16,
 }

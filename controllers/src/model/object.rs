@@ -115,7 +115,7 @@ pub struct CachedTask {
     /// The reservation it uses.
     pub reservation: Option<ObjectKey>,
     /// The pool that is charged. `None` means the framework's default pool, and occurs while
-    /// pending or if an older release bound the task.
+    /// pending or if a release up to cc235a3 bound the task.
     pub pool: Option<ObjectName>,
     /// Lifecycle state.
     pub state: TaskState,

@@ -220,8 +220,8 @@ impl OfferIndex {
         }
     }
 
-    /// Returns the offers with this framework, agent and source, in any pool: a task bound by an
-    /// older release may have no pool.
+    /// Returns the offers with this framework, agent and source, in any pool: a task bound by a
+    /// release up to cc235a3 may have no pool.
     fn matching_offers(&self, place: &ChargeTarget) -> BTreeSet<ObjectKey> {
         let same = |entry: &&TrackedOffer| {
             entry.is_for(&place.framework) && entry.place.source == place.source

@@ -106,7 +106,7 @@ impl AgentLivenessReconciler {
 
     /// Whether this heartbeat is from a different process than the one that shut down. A new leader
     /// does not know that boot id, and decides by time. Current agents clear the `Stopped`
-    /// condition on startup, but older releases do not.
+    /// condition on startup, but those of release 59ace76 do not.
     fn has_returned(&self, agent: &CachedAgent, beat: &HeartbeatAge, now_ms: u64) -> bool {
         let last = self.stopped.get(&agent.name);
         let heard_ms = now_ms.saturating_sub(beat.age_ms);

@@ -73,8 +73,8 @@ impl FromIterator<Ability> for AbilitySet {
 }
 
 impl AbilitySet {
-    /// Parses an agent's reported abilities. Agents of earlier releases report none: they are
-    /// assumed to have every ability of their release, and fail the tasks that they cannot run.
+    /// Parses an agent's reported abilities. Agents of releases before b2da768 report none: they
+    /// are assumed to have every ability of their release, and fail the tasks that they cannot run.
     #[must_use]
     pub fn from_reported(names: Option<&[String]>) -> Self {
         let can = |one: &Ability| match names {

@@ -1,8 +1,8 @@
 //! Eviction: stopping a healthy run because its resources are needed or its agent is being drained.
 //!
 //! The controllers set the run's digest to [`EVICTED`]. Every agent stops a run whose digest
-//! differs from that of its spec, so this also works with agents of earlier releases. `spec.killed`
-//! is left to users, and is final whether it is set before or after the eviction.
+//! differs from that of its spec, so this also works with agents of releases before 704c36d.
+//! `spec.killed` is left to users, and is final whether it is set before or after the eviction.
 
 use super::{KILL_REQUESTED, TaskState};
 use crate::kinds::{RestartPolicy, TaskSpec, TaskStatus};

@@ -36,8 +36,8 @@ pub fn outdated(spec: &TaskSpec, status: &TaskStatus) -> Process {
 }
 
 /// Returns true if the current or last run was started from a different command, environment or
-/// resources than the spec now has. A run from a release that recorded no digest is never outdated.
-/// An evicted run is outdated until it ends.
+/// resources than the spec now has. A run from a release before e71228b has no digest, and is never
+/// outdated. An evicted run is outdated until it ends.
 #[must_use]
 pub fn is_outdated(spec: &TaskSpec, status: &TaskStatus) -> bool {
     if is_evicted(status) {

@@ -115,7 +115,7 @@ pub(super) fn matches(pattern: &str, text: &str) -> bool {
                 patterns.clear();
             }
             let compiled = pattern::compile(pattern, pattern::BYTES_MAX).ok();
-            // CRDs stored by earlier releases may use the `regex` crate's syntax.
+            // CRDs stored by releases before ba1b961 may use the `regex` crate's syntax.
             let compiled = compiled.or_else(|| Regex::new(pattern).ok());
             patterns.insert(pattern.to_owned(), compiled);
         }

@@ -239,7 +239,7 @@ async fn query_status(
 ) -> Option<MembershipStatus> {
     match link.request(PeerRequest::Standing(claim), limit).await {
         Ok(PeerResponse::Standing(standing)) => Some(standing),
-        // A replica of an older version closes the connection.
+        // A replica of a release before 1a9ec0d closes the connection.
         Ok(_) | Err(_) => None,
     }
 }

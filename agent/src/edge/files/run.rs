@@ -334,7 +334,7 @@ fn record(process: &str) -> io::Result<String> {
 #[serde(untagged)]
 enum KillRecord {
     Kill(Kill),
-    /// The first release's format: the SIGKILL deadline in Unix milliseconds.
+    /// The format of release 59ace76: the SIGKILL deadline in Unix milliseconds.
     At(i64),
 }
 

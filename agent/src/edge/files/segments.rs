@@ -89,7 +89,7 @@ impl LogSegments {
             found.extend(number);
         }
         found.sort_unstable();
-        // A segment that was just started has no time index yet. Runs started by the first release
+        // A segment that was just started has no time index yet. Runs started by release 59ace76
         // never have one.
         match found.last() {
             Some(&last) if self.rotated(last).exists() => found.push(last + 1),

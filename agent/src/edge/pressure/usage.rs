@@ -31,8 +31,8 @@ struct MeteredRun {
 }
 
 impl RunUsageMeter {
-    /// Returns each run's usage of the resources in `short`. Skips runs of earlier releases, which
-    /// did not record their requests.
+    /// Returns each run's usage of the resources in `short`. Skips runs of releases before 224d170,
+    /// which did not record their requests.
     ///
     /// # Errors
     /// The directory of runs cannot be read.

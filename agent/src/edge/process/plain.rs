@@ -11,7 +11,7 @@ use crate::task::isolate::command_steps;
 /// Returns the plan of a run that has no `plans.json`.
 ///
 /// # Errors
-/// The checkpoint is from the first release, which stored no steps, and this host cannot apply the
+/// The checkpoint is from release 59ace76, which stored no steps, and this host cannot apply the
 /// required ones.
 pub(super) fn plan(spec: &RunSpec) -> io::Result<ProcessPlan> {
     let steps = if spec.steps.is_empty() {

@@ -124,7 +124,7 @@ impl EffectRunner {
     }
 
     async fn checkpoint(&self, id: RunId, mut spec: RunSpec) {
-        // After a downgrade, supervisors of the previous release need these arguments to start
+        // After a downgrade, supervisors of releases before d7390e7 need these arguments to start
         // their launch stage.
         spec.supervisor = self.supervisor.iter().skip(1).cloned().collect();
         spec.open_files = host::raise_nofile_limit();

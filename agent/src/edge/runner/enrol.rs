@@ -173,7 +173,7 @@ impl Enrolment {
     }
 
     /// Renews by authenticating with the current certificate. Falls back to the join token, which
-    /// servers of the previous release require.
+    /// servers of releases before bc575d0 require.
     async fn renew(
         &self,
         client: &kube::Client,

@@ -88,7 +88,7 @@ impl InventoryUploader {
     }
 
     /// Uploads all runs to the cluster with this identity, unless that was already done. Does
-    /// nothing for servers of the previous release, which send no identity.
+    /// nothing for servers of release 59ace76, which send no identity.
     ///
     /// # Errors
     /// 404 if the cluster does not know the agent, or any request error. The next call starts over.

@@ -80,7 +80,8 @@ fn with<'a>(
         // time.
         meter.charge(1_000 + 100 * pattern.len())?;
         let compiled = pattern::compile(pattern, COMPILED_BYTES_MAX).or_else(|error| {
-            // Policies and CRDs stored by earlier releases may use the `regex` crate's syntax.
+            // Policies and CRDs stored by releases before e7fa417 may use the `regex` crate's
+            // syntax.
             let mut own = regex::RegexBuilder::new(pattern);
             let own = own.size_limit(COMPILED_BYTES_MAX).build();
             own.map_err(|_unused| error)

@@ -145,7 +145,7 @@ fn principal(secret: Secret) -> Option<Principal> {
             .remove(ACCOUNT)
             .filter(|name| !name.is_empty())?,
     };
-    // Logins stored by older releases lack the annotation.
+    // Logins stored by releases up to cc235a3 lack the annotation.
     let issued_at = annotations
         .get(ISSUED_AT)
         .and_then(|time| time.parse().ok());

@@ -47,7 +47,7 @@ const METRICS_MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
 const TUNNEL_ATTEMPTS: usize = 2;
 
 /// Sends requests to agents: through a tunnel if the agent has one to this server, otherwise to its
-/// address. Agents of the first release have no tunnels.
+/// address. Agents of release 59ace76 have no tunnels.
 #[derive(Clone, Debug)]
 pub(crate) struct AgentProxy {
     pub(crate) tunnels: TunnelRegistry,

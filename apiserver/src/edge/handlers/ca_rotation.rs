@@ -168,7 +168,7 @@ async fn late(
     let others = members.iter().filter(|one| one.api_addr != context.address);
     let others = others.filter_map(|one| standings.remove(&one.name));
     for mut standing in others.filter(|standing| standing.to == change.to) {
-        // Servers of the previous release report agents as well.
+        // Servers of release cc235a3 report agents as well.
         let reported = standing.late.len();
         standing
             .late

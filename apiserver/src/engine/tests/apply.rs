@@ -127,7 +127,7 @@ async fn who_applied_a_list_as_one_value_can_remove_its_entries() {
     rig.apply("services", "", &service(80), "fieldManager=a")
         .await
         .unwrap();
-    // As an older release recorded it.
+    // As release 59ace76 recorded it.
     let whole = json!([{
         "op": "replace", "path": "/metadata/managedFields/0/fieldsV1",
         "value": {"f:spec": {"f:ports": {}}},

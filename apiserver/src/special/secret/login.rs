@@ -62,7 +62,8 @@ pub(crate) fn admit(
     Ok(())
 }
 
-/// The account of a login that has no uid yet: it was written before its account, or by an older release.
+/// The account of a login that has no uid yet: it was written before its account, or by a release
+/// up to cc235a3.
 #[must_use]
 pub(crate) fn unbound_account(secret: &Value) -> Option<&str> {
     annotation(secret, NAME).filter(|_| secret["type"] == TYPE && annotation(secret, UID).is_none())

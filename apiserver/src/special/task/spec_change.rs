@@ -78,7 +78,7 @@ fn task(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option<UpdatedRe
     let process = if revived || moves || mended {
         Some(lifecycle::outdated(&before, &status))
     } else if status.process.is_none() {
-        // The run was started by a release that did not record this.
+        // The run was started by a release before e71228b, which did not record this.
         Some(lifecycle::bound(&before, &status))
     } else {
         None

@@ -127,7 +127,8 @@ fn gone(
         let end = notes.left(&member.key).or(record.ended);
         return Some(end.unwrap_or(TaskState::Killed));
     }
-    // Older releases kept no member records, and created no members after the group had started.
+    // Releases before c43fded kept no member records, and created no members after the group had
+    // started.
     let unnoted = group.status.members.is_empty() && group.has_started();
     let finished = group.status.phase.as_deref() == Some("Finished");
     let end = if finished {

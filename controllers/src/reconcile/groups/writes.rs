@@ -135,8 +135,8 @@ pub(super) fn record(member: &MemberDiff<'_>) -> Option<MemberStatus> {
         MemberPhase::Ended(state) => Some(state),
         MemberPhase::Absent | MemberPhase::Pending | MemberPhase::Running => None,
     };
-    // A task without a record was created by an older release from the current entry, unless it
-    // merely occupies the name.
+    // A task without a record was created by a release before c43fded from the current entry,
+    // unless it merely occupies the name.
     let is_own =
         member.phase != MemberPhase::Absent && !matches!(member.action, MemberAction::AwaitName(_));
     let unnoted = is_own.then(|| new_record(member));

@@ -96,7 +96,7 @@ impl SegmentReader {
         }
         let mut marks = time_index::read_index(&self.segments.times(self.number))?;
         if let (true, Some(file)) = (marks.is_empty(), &self.file) {
-            // Runs started by the first release have no time index. Use the file's mtime instead.
+            // Runs started by release 59ace76 have no time index. Use the file's mtime instead.
             let second = u32::try_from(file.metadata()?.mtime()).unwrap_or(0);
             marks.push((second, 0));
         }
