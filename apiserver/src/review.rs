@@ -270,7 +270,6 @@ mod tests {
             authorizer: &Authorizer::default(),
             user: &User::new("admin", MASTERS),
             resource,
-            namespace: Some("a"),
             object,
         })
     }

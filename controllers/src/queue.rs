@@ -7,9 +7,8 @@
 //! defines the order.
 //!
 //! A gang is dequeued all-or-nothing, so two gangs cannot deadlock by each holding half of what
-//! they need. A gang that does not fit is blocked like any other class. To keep small tasks from
-//! starving it, [`SchedulingQueue::starved_classes`] returns the classes for which capacity should
-//! be held.
+//! they need. A gang that does not fit is blocked like any other class. [`SchedulingQueue::starved_classes`] finds
+//! the classes that small tasks starve, but the allocator does not hold capacity for them.
 
 mod blocking;
 mod framework_queue;

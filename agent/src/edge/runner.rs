@@ -381,18 +381,10 @@ impl Service {
         let router = http::router(self.home)
             .merge(metrics::router(metrics_state))
             .merge(streaming_router);
-        let most = http::CONNECTIONS_MAX;
-        let dialer = TunnelDialer::new(
-            facts.name.clone(),
-            tls_configs.client_config(),
-            router.clone(),
-            most,
-        );
-        parts.spawn(http::serve(
-            self.listener,
-            tls_configs.server_config(),
-            router,
-        ));
+        let (name, tls) = (facts.name.clone(), tls_configs.client_config());
+        let dialer = TunnelDialer::new(name, tls, router.clone(), http::CONNECTIONS_MAX);
+        let tls = tls_configs.server_config();
+        parts.spawn(http::serve(self.listener, tls, router));
         let (ca_sender, ca_receiver) = tokio::sync::watch::channel(String::new());
         parts.spawn(enrolment.run_renewal(identity, client.clone(), tls_configs, ca_receiver));
         parts.spawn(dialer.run(servers.clone()));
@@ -406,11 +398,8 @@ impl Service {
         };
         let name = self.options.name;
         parts.spawn(watch::follow(client.clone(), name, subscribers, inventory));
-        parts.spawn(executor::write(
-            client.clone(),
-            executor_outbox,
-            executor_events,
-        ));
+        let writer = executor::write(client.clone(), executor_outbox, executor_events);
+        parts.spawn(writer);
         parts.spawn(report::report(client, outbox, events));
         match parts.join_next().await {
             Some(Err(panic)) => Err(AgentRunError::Component(panic.to_string())),

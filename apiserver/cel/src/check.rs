@@ -51,14 +51,12 @@ pub(crate) fn check<'s>(
         ExprKind::List(items) => {
             let items = items.iter().map(|(item, optional)| {
                 let kind = check(item, scope, problems);
-                (
-                    item.at,
-                    if *optional {
-                        unwrap_optional(kind)
-                    } else {
-                        kind
-                    },
-                )
+                let kind = if *optional {
+                    unwrap_optional(kind)
+                } else {
+                    kind
+                };
+                (item.at, kind)
             });
             let items: Vec<_> = items.collect();
             CelType::list(common(&items, problems))
@@ -72,13 +70,8 @@ pub(crate) fn check<'s>(
         }
         ExprKind::Negate(operand) => {
             let of = check(operand, scope, problems);
-            unary(
-                expr.at,
-                "-_",
-                of,
-                &[CelType::Int, CelType::Double, CelType::Duration],
-                problems,
-            )
+            let signed = [CelType::Int, CelType::Double, CelType::Duration];
+            unary(expr.at, "-_", of, &signed, problems)
         }
         ExprKind::Conditional(parts) => conditional(expr.at, parts, scope, problems),
         ExprKind::Binary(operator, sides) => {

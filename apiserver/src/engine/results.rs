@@ -158,13 +158,6 @@ impl CommittedResult {
         self.form = form;
     }
 
-    /// The object.
-    #[must_use]
-    #[cfg(test)]
-    pub(crate) fn object(&self) -> Value {
-        self.form.to_value()
-    }
-
     /// The reply to a single write.
     #[must_use]
     pub(crate) fn reply(self) -> EngineReply {

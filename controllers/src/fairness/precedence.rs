@@ -13,11 +13,7 @@ use crate::model::{ObjectKey, ObjectName};
 impl Shares {
     /// Returns the framework to serve next, and its pool. The result stays the same until that
     /// framework is charged or deactivated.
-    #[expect(
-        clippy::should_implement_trait,
-        reason = "not an iterator: it returns the same value until the state changes"
-    )]
-    pub fn next(&mut self) -> Option<(ObjectKey, ObjectName)> {
+    pub(crate) fn next(&mut self) -> Option<(ObjectKey, ObjectName)> {
         let mut at = ObjectName::from("");
         loop {
             let node = self.pools.get_mut(&at)?;

@@ -248,6 +248,10 @@ async fn what_cannot_be_fetched_says_why() {
         );
         assert_eq!(heard.lock().unwrap().len() - before, tries, "{path}");
     }
+}
+
+#[tokio::test]
+async fn a_local_path_that_is_not_a_regular_file_is_refused() {
     let fixture = FetchFixture::new(LONG);
     for (value, part) in [
         ("/", "must name a file"),

@@ -212,7 +212,7 @@ async fn call(
     let RequestInfo {
         user,
         path,
-        params,
+        mut params,
         verb,
         grant,
     } = info;
@@ -227,7 +227,6 @@ async fn call(
         | RequestVerb::Delete => ResponseKind::Object,
     };
     let (encoding, shape) = negotiate::accept(text(request.headers(), header::ACCEPT), form)?;
-    let mut params = params;
     params.agent = agent(verb, request.headers());
     let gzip = negotiate::takes_gzip(text(request.headers(), header::ACCEPT_ENCODING));
     let record = request.extensions().get::<AuditRecord>().cloned();
@@ -258,12 +257,9 @@ async fn call(
     if matches!(verb, RequestVerb::Get | RequestVerb::List) {
         reply = ReadScope::of(&resource, grant.attributes()).restrict(reply)?;
     }
-    if let (
-        Some(record),
-        EngineReply::Object {
-            code: 201, object, ..
-        },
-    ) = (&record, &reply)
+    if let Some(record) = &record
+        && let EngineReply::Object { code, object, .. } = &reply
+        && *code == 201
     {
         record.created(object);
     }

@@ -40,10 +40,8 @@ pub(crate) struct ReviewRequest<'a> {
     pub(crate) user: &'a User,
     /// The review's resource.
     pub(crate) resource: &'a ResourceDescriptor,
-    /// The URL. Its namespace is the object's too. Its name is that of the object whose subresource
-    /// was called.
-    pub(crate) place: &'a ResourcePath,
-    /// The object: decoded, pruned, with defaults, and valid by its schema.
+    /// The object: decoded, pruned, with defaults, and valid by its schema. Its namespace is
+    /// that of the URL.
     pub(crate) object: &'a Value,
 }
 
@@ -106,7 +104,6 @@ fn access<'a>(
         authorizer: &review.context.engine.authorizer(),
         user: review.user,
         resource: review.resource,
-        namespace: review.place.namespace.as_deref(),
         object: review.object,
     };
     std::future::ready(judge(&question)).boxed()
@@ -137,7 +134,6 @@ pub(crate) async fn handle(
         context,
         user: &info.user,
         resource,
-        place: &info.path,
         object: &object,
     };
     object["status"] = (row.handler)(&review).await?;

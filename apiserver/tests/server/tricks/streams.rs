@@ -36,11 +36,8 @@ async fn malformed_requests_are_none() {
     let (rig, admin) = populated_server(|_| {}).await;
     let dialer = anonymous(&rig).http2();
     let own = request("GET", OWN, &[TENANT]);
-    assert!(
-        response(&dialer, &own, None)
-            .await
-            .contains("\"ConfigMap\"")
-    );
+    let text = response(&dialer, &own, None).await;
+    assert!(text.contains("\"ConfigMap\""), "{text}");
     let and = |more: &[(&'static str, &'static str)]| [&own[..], more].concat();
     let but = |name: &str, value: &'static str| {
         let change = |(own, old): &(&'static str, &'static str)| match *own == name {
