@@ -98,7 +98,12 @@ impl WalReplay {
     }
 
     /// Reads the next segment: its number, its file's length, and its content.
-    pub(crate) fn take(&mut self, seq: u64, len: u64, bytes: &[u8]) -> Result<(), WalCorruption> {
+    pub(crate) fn add_segment(
+        &mut self,
+        seq: u64,
+        len: u64,
+        bytes: &[u8],
+    ) -> Result<(), WalCorruption> {
         match self.phase {
             WalReplayPhase::Start => self.begin(seq, bytes)?,
             WalReplayPhase::Sealed { next } | WalReplayPhase::Ended { next, .. } if seq != next => {
@@ -122,7 +127,7 @@ impl WalReplay {
                 }
             }
             WalReplayPhase::Ended { end, .. } if WalRecord::decode(seq, 0, bytes).is_ok() => {
-                return Err(end.damage(seq, 0));
+                return Err(end.corruption(seq, 0));
             }
             WalReplayPhase::Ended { end, .. } => WalReplayPhase::Ended { end, next },
         };
@@ -154,7 +159,7 @@ impl WalReplay {
         match WalRecord::decode(seq, 0, bytes) {
             Ok(WalRecord::State(segment_bytes, state)) => {
                 self.segment_bytes = segment_bytes;
-                self.index = WalIndex::resumed(state);
+                self.index = WalIndex::from_state(state);
                 self.first = seq;
                 Ok(())
             }
@@ -186,12 +191,12 @@ impl WalReplay {
         let index = &mut self.index;
         let applied = match record {
             WalRecord::Entry(at, body) => {
-                let place = WalLocation {
+                let location = WalLocation {
                     seq,
                     offset: offset as u32,
                     len: body.len() as u32,
                 };
-                index.append(at, place)
+                index.append(at, location)
             }
             WalRecord::Truncate(to) => index.truncate(to),
             WalRecord::Purge(upto) => index.purge(upto),
@@ -200,14 +205,14 @@ impl WalReplay {
                 Ok(())
             }
             WalRecord::Committed(at) => {
-                index.recall_commit(at);
+                index.restore_commit(at);
                 Ok(())
             }
             WalRecord::State(segment_bytes, state) => {
                 // Only the latest of several commits is written, so this may be the first record to
                 // name it.
                 if let Some(at) = state.committed {
-                    index.recall_commit(at);
+                    index.restore_commit(at);
                 }
                 let same = segment_bytes == self.segment_bytes && index.state() == state;
                 return same.then_some(()).ok_or(WalCorruption::State { seq });
@@ -235,16 +240,19 @@ impl WalEnd {
             seq,
             offset: at as u64,
             flaw,
-            rest_is_zero: bytes[at..].iter().all(|byte| *byte == 0),
+            rest_is_zero: is_zero(&bytes[at..]),
             marked,
         };
+        if end.rest_is_zero {
+            return Ok(end);
+        }
         match record::find_mark(seq, bytes, at) {
-            Some(mark) => Err(end.damage(seq, mark as u64)),
+            Some(mark) => Err(end.corruption(seq, mark as u64)),
             None => Ok(end),
         }
     }
 
-    fn damage(&self, by: u64, proof: u64) -> WalCorruption {
+    fn corruption(&self, by: u64, proof: u64) -> WalCorruption {
         WalCorruption::Record {
             seq: self.seq,
             offset: self.offset,
@@ -253,4 +261,13 @@ impl WalEnd {
             proof,
         }
     }
+}
+
+/// Returns whether all bytes are zero. It compares whole pages, because the unused part of a segment
+/// is megabytes long.
+fn is_zero(bytes: &[u8]) -> bool {
+    const ZEROS: [u8; 4096] = [0; 4096];
+    bytes
+        .chunks(ZEROS.len())
+        .all(|page| page == &ZEROS[..page.len()])
 }
