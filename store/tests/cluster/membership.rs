@@ -43,7 +43,7 @@ impl BackgroundWriter {
     }
 }
 
-async fn votes(through: &ReplicatedStore, id: u64) {
+async fn wait_until_voter(through: &ReplicatedStore, id: u64) {
     until("it votes", async || {
         let members = through.members().await.ok()?;
         let voter = |role| matches!(role, RaftRole::Leader | RaftRole::Follower);
@@ -69,7 +69,7 @@ async fn members_change_while_writes_go_on() -> StoreTestResult {
     let (id, joined) = cluster.join("d", &through).await;
     assert_eq!(joined.store.status().role, RaftRole::Learner);
     through.promote(id).await?;
-    votes(&through, id).await;
+    wait_until_voter(&through, id).await;
     through.transfer(id).await?;
     until("the new member leads", async || {
         joined.store.leadership().borrow().is_local.then_some(())
@@ -85,7 +85,7 @@ async fn members_change_while_writes_go_on() -> StoreTestResult {
     let dead = replicas.remove(1);
     dead.kill().await;
     let (new_id, replaced) = cluster.replace(&names[2], &through).await;
-    votes(&through, new_id).await;
+    wait_until_voter(&through, new_id).await;
 
     let acknowledged = writer.stop().await;
     assert!(
@@ -103,7 +103,11 @@ async fn members_change_while_writes_go_on() -> StoreTestResult {
             .collect();
         assert!(lost.is_empty(), "{lost:?}");
     }
-    assert_eq!(through.members().await?.len(), 3);
+    // The replaced member is removed after its successor has become a voter.
+    until("three members are left", async || {
+        (through.members().await.ok()?.len() == 3).then_some(())
+    })
+    .await;
     Ok(())
 }
 
