@@ -13,34 +13,39 @@ pub(crate) struct DetectedResources {
 const GIB: u64 = 1 << 30;
 
 /// Mesos' default range.
-const PORTS: (u16, u16) = (31_000, 32_000);
+const DEFAULT_PORTS: (u16, u16) = (31_000, 32_000);
 
 /// Returns the resources to offer: those detected, minus a system reserve, plus the GPUs. An amount
 /// configured by the operator overrides the detected one.
-pub(crate) fn offered(
-    found: DetectedResources,
+pub(crate) fn offered_resources(
+    detected: DetectedResources,
     gpus: usize,
-    named: Option<&Resources>,
+    configured: Option<&Resources>,
 ) -> Resources {
     let mut offered = Resources::new([
-        (CPUS, whole(found.cores)),
-        (MEM, whole(less_reserve(found.memory_bytes, GIB))),
-        (DISK, whole(less_reserve(found.disk_bytes, 5 * GIB))),
-        (GPUS, whole(gpus as u64)),
+        (CPUS, to_milli(detected.cores)),
+        (MEM, to_milli(subtract_reserve(detected.memory_bytes, GIB))),
+        (
+            DISK,
+            to_milli(subtract_reserve(detected.disk_bytes, 5 * GIB)),
+        ),
+        (GPUS, to_milli(gpus as u64)),
     ]);
-    offered.set_ports(Ranges::new([PORTS]));
-    let Some(named) = named else { return offered };
-    for (name, amount) in named.scalars() {
+    offered.set_ports(Ranges::new([DEFAULT_PORTS]));
+    let Some(configured) = configured else {
+        return offered;
+    };
+    for (name, amount) in configured.scalars() {
         offered.set(name, amount);
     }
-    if !named.ports().is_empty() {
-        offered.set_ports(named.ports().clone());
+    if !configured.ports().is_empty() {
+        offered.set_ports(configured.ports().clone());
     }
     offered
 }
 
 /// Subtracts the reserve, but never more than half of the total.
-const fn less_reserve(total: u64, reserve: u64) -> u64 {
+const fn subtract_reserve(total: u64, reserve: u64) -> u64 {
     if total >= 2 * reserve {
         total - reserve
     } else {
@@ -48,10 +53,10 @@ const fn less_reserve(total: u64, reserve: u64) -> u64 {
     }
 }
 
-fn whole(units: u64) -> Milli {
+fn to_milli(units: u64) -> Milli {
     i64::try_from(units)
         .ok()
-        .and_then(Milli::whole)
+        .and_then(Milli::from_units)
         .unwrap_or(Milli::MAX)
 }
 
@@ -73,7 +78,7 @@ mod tests {
             memory_bytes: 8 * GIB,
             disk_bytes: 4 * GIB,
         };
-        let offered = offered(found, 0, None);
+        let offered = offered_resources(found, 0, None);
         assert_eq!(
             offered.to_string(),
             "cpus 4, disk 2Gi, mem 7Gi, ports 31000-32000"
@@ -81,15 +86,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_named_replaces_what_was_found() {
+    fn configured_resources_override_detected_ones() {
         let found = DetectedResources {
             cores: 4,
             memory_bytes: GIB,
             disk_bytes: 20 * GIB,
         };
-        let mut named = Resources::new([("cpus", Milli::whole(16).unwrap())]);
+        let mut named = Resources::new([("cpus", Milli::from_units(16).unwrap())]);
         named.set_ports(Ranges::new([(8000, 8001)]));
-        let offered = offered(found, 2, Some(&named));
+        let offered = offered_resources(found, 2, Some(&named));
         assert_eq!(
             offered.to_string(),
             "cpus 16, disk 15Gi, gpus 2, mem 512Mi, ports 8000-8001"

@@ -11,8 +11,8 @@ pub(crate) struct FilesystemStats {
     pub(crate) bytes: u64,
     pub(crate) free_bytes: u64,
     /// The total number of inodes, or 0 if there is no limit.
-    pub(crate) files: u64,
-    pub(crate) free_files: u64,
+    pub(crate) inodes: u64,
+    pub(crate) free_inodes: u64,
 }
 
 /// The free space and inodes to maintain: a tenth of the file system, capped at these values. A
@@ -20,22 +20,22 @@ pub(crate) struct FilesystemStats {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskThreshold {
     pub(crate) bytes: u64,
-    pub(crate) files: u64,
+    pub(crate) inodes: u64,
 }
 
 impl DiskThreshold {
     /// Creates a threshold of this many bytes, and enough inodes for a few hundred tasks.
-    pub(crate) const fn of(bytes: u64) -> Self {
+    pub(crate) const fn from_bytes(bytes: u64) -> Self {
         Self {
             bytes,
-            files: 10_000,
+            inodes: 10_000,
         }
     }
 
-    fn on(self, stats: FilesystemStats) -> Self {
+    fn capped_for(self, stats: FilesystemStats) -> Self {
         Self {
             bytes: self.bytes.min(stats.bytes / 10),
-            files: self.files.min(stats.files / 10),
+            inodes: self.inodes.min(stats.inodes / 10),
         }
     }
 }
@@ -46,7 +46,7 @@ pub(crate) enum DiskShortage {
     /// Bytes.
     Space,
     /// Inodes.
-    Files,
+    Inodes,
 }
 
 /// Returns what the disk is short of, if anything. Disk pressure clears at 1.5 times the threshold,
@@ -56,7 +56,7 @@ pub(crate) fn shortage(
     threshold: DiskThreshold,
     was_short: bool,
 ) -> Option<DiskShortage> {
-    let threshold = threshold.on(stats);
+    let threshold = threshold.capped_for(stats);
     let wanted = |threshold: u64| {
         if was_short {
             threshold + threshold / 2
@@ -66,8 +66,8 @@ pub(crate) fn shortage(
     };
     if stats.free_bytes < wanted(threshold.bytes) {
         Some(DiskShortage::Space)
-    } else if stats.free_files < wanted(threshold.files) {
-        Some(DiskShortage::Files)
+    } else if stats.free_inodes < wanted(threshold.inodes) {
+        Some(DiskShortage::Inodes)
     } else {
         None
     }
@@ -78,36 +78,36 @@ pub(crate) fn condition(
     shortage: Option<DiskShortage>,
     stats: FilesystemStats,
     threshold: DiskThreshold,
-    place: &str,
+    path: &str,
     now: Timestamp,
 ) -> Condition {
-    let threshold = threshold.on(stats);
+    let threshold = threshold.capped_for(stats);
     let (status, reason, message) = match shortage {
         None => (
             "False",
             "EnoughSpace",
-            format!("the file system of {place} has enough free space"),
+            format!("the file system of {path} has enough free space"),
         ),
         Some(DiskShortage::Space) => (
             "True",
             "SpaceShort",
             format!(
-                "the file system of {place} is {} % full: {} of {} are free, and the agent takes new tasks once {} are",
-                percent(stats.bytes, stats.free_bytes),
-                text(stats.free_bytes),
-                text(stats.bytes),
-                text(threshold.bytes + threshold.bytes / 2),
+                "the file system of {path} is {} % full: {} of {} are free, and the agent takes new tasks once {} are",
+                percent_used(stats.bytes, stats.free_bytes),
+                format_bytes(stats.free_bytes),
+                format_bytes(stats.bytes),
+                format_bytes(threshold.bytes + threshold.bytes / 2),
             ),
         ),
-        Some(DiskShortage::Files) => (
+        Some(DiskShortage::Inodes) => (
             "True",
             "FilesShort",
             format!(
-                "the file system of {place} has {} of {} inodes free, and the agent takes new \
+                "the file system of {path} has {} of {} inodes free, and the agent takes new \
                  tasks once {} are",
-                stats.free_files,
-                stats.files,
-                threshold.files + threshold.files / 2,
+                stats.free_inodes,
+                stats.inodes,
+                threshold.inodes + threshold.inodes / 2,
             ),
         ),
     };
@@ -120,16 +120,16 @@ pub(crate) fn condition(
     }
 }
 
-fn percent(whole: u64, free: u64) -> u64 {
-    whole.saturating_sub(free).saturating_mul(100) / whole.max(1)
+fn percent_used(total: u64, free: u64) -> u64 {
+    total.saturating_sub(free).saturating_mul(100) / total.max(1)
 }
 
 /// Formats a byte count, rounded down to a binary unit that leaves at least two digits.
-pub(crate) fn text(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     let unit = [1 << 40, 1 << 30, 1 << 20, 1 << 10];
     let unit = unit.into_iter().find(|unit| bytes >= 10 * unit);
     let rounded = unit.map_or(bytes, |unit| bytes - bytes % unit);
-    let whole = i64::try_from(rounded).ok().and_then(Milli::whole);
+    let whole = i64::try_from(rounded).ok().and_then(Milli::from_units);
     whole.unwrap_or(Milli::MAX).bytes_text()
 }
 
@@ -143,20 +143,20 @@ mod tests {
         FilesystemStats {
             bytes,
             free_bytes,
-            files: 1_000_000,
-            free_files: 900_000,
+            inodes: 1_000_000,
+            free_inodes: 900_000,
         }
     }
 
     #[test]
-    fn a_tenth_or_a_stated_amount_stays_free() {
-        let threshold = DiskThreshold::of(GIB);
-        let files = |free_files| FilesystemStats {
-            free_files,
+    fn the_threshold_is_capped_at_a_tenth_of_the_disk() {
+        let threshold = DiskThreshold::from_bytes(GIB);
+        let files = |free_inodes| FilesystemStats {
+            free_inodes,
             ..disk(100 * GIB, 50 * GIB)
         };
         let unbounded = FilesystemStats {
-            files: 0,
+            inodes: 0,
             ..files(0)
         };
         for (stats, was_short, expected) in [
@@ -171,9 +171,9 @@ mod tests {
                 Some(DiskShortage::Space),
             ),
             (disk(12_000_000, 1_800_000), true, None),
-            (files(9_999), false, Some(DiskShortage::Files)),
+            (files(9_999), false, Some(DiskShortage::Inodes)),
             (files(10_000), false, None),
-            (files(14_999), true, Some(DiskShortage::Files)),
+            (files(14_999), true, Some(DiskShortage::Inodes)),
             (unbounded, true, None),
             (FilesystemStats::default(), false, None),
         ] {
@@ -183,9 +183,9 @@ mod tests {
     }
 
     #[test]
-    fn the_message_says_how_full_which_file_system_is() {
+    fn the_message_names_the_file_system_and_its_usage() {
         let full = disk(12 << 20, 300_000);
-        let threshold = DiskThreshold::of(GIB);
+        let threshold = DiskThreshold::from_bytes(GIB);
         let reported = condition(
             Some(DiskShortage::Space),
             full,

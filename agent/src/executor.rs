@@ -24,8 +24,8 @@ mod write_backoff;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use call::{CallRejection, ExecutorCall, ExecutorCallKind, read};
+pub(crate) use call::{CallRejection, ExecutorCall, ExecutorCallKind, parse};
 pub(crate) use context::{Effect, EventTime, ExecutorRecord, ExecutorReply};
-pub(crate) use event::{LocalAgentInfo, bare};
+pub(crate) use event::{LocalAgentInfo, without_body};
 pub(crate) use manager::{Event, ExecutorManager, ExecutorStatusWrite};
 pub(crate) use object::{MesosTaskKey, MesosTaskVersion};

@@ -4,10 +4,10 @@
 //! this state at once, so each waits a random time to avoid a thundering herd.
 
 /// The minimum wait, so that agents do not follow a flapping server.
-const WAIT_MS: u64 = 60_000;
+const WAIT_MIN_MS: u64 = 60_000;
 
 /// The range of the random jitter.
-const SPREAD_MS: u64 = 240_000;
+const JITTER_MS: u64 = 240_000;
 
 /// The timer for the next failback attempt.
 #[derive(Debug)]
@@ -23,12 +23,12 @@ impl FailbackTimer {
     }
 
     /// Whether the agent should try to fail back now. `random` is any random number.
-    pub(crate) fn is_due(&mut self, is_away: bool, now_ms: u64, random: u64) -> bool {
-        if !is_away {
+    pub(crate) fn is_due(&mut self, is_failed_over: bool, now_ms: u64, random: u64) -> bool {
+        if !is_failed_over {
             self.due_ms = None;
             return false;
         }
-        let wait_ms = WAIT_MS + random % SPREAD_MS;
+        let wait_ms = WAIT_MIN_MS + random % JITTER_MS;
         let due_ms = *self.due_ms.get_or_insert(now_ms.saturating_add(wait_ms));
         let is_due = now_ms >= due_ms;
         if is_due {
@@ -43,9 +43,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_looks_at_once_when_it_starts_and_later_after_a_while() {
+    fn failback_is_immediate_at_startup_and_delayed_afterwards() {
         let mut failback = FailbackTimer::at_start();
-        let dice = SPREAD_MS + 5_000;
+        let dice = JITTER_MS + 5_000;
         for (is_away, now_ms, is_due) in [
             (true, 1_000, true),
             // The preferred server was unavailable.

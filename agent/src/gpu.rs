@@ -15,7 +15,7 @@ use crate::task::rootfs::{BindMount, MountSource, RootfsMount};
 const NVIDIA: &str = "nvidia.com";
 
 /// Device files that every NVIDIA GPU needs, if they exist on the host.
-const SHARED: [&str; 3] = ["nvidiactl", "nvidia-uvm", "nvidia-uvm-tools"];
+const SHARED_DEVICES: [&str; 3] = ["nvidiactl", "nvidia-uvm", "nvidia-uvm-tools"];
 
 /// The inputs to GPU discovery, read from the host.
 #[derive(Clone, Debug, Default)]
@@ -25,9 +25,9 @@ pub(crate) struct GpuDiscoveryInput {
     /// The file names in that directory.
     pub(crate) names: BTreeSet<String>,
     /// The NVIDIA driver's `information` file for each GPU.
-    pub(crate) cards: Vec<String>,
+    pub(crate) information_files: Vec<String>,
     /// The CDI files. If two describe the same device, the later one wins.
-    pub(crate) files: Vec<Value>,
+    pub(crate) cdi_files: Vec<Value>,
 }
 
 /// A GPU.
@@ -38,7 +38,7 @@ pub(crate) struct Gpu {
     /// Its ID for NVIDIA's tools: the UUID if known, otherwise the number.
     nvidia_id: Option<NvidiaId>,
     /// Everything needed to use it.
-    needs: GpuEdits,
+    edits: GpuEdits,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,33 +59,39 @@ pub(crate) struct GpuEdits {
 }
 
 /// Returns the host's GPUs, sorted by name.
-pub(crate) fn find(signs: &GpuDiscoveryInput) -> Vec<Gpu> {
-    let uuids: BTreeMap<u32, String> = signs.cards.iter().filter_map(|text| card(text)).collect();
-    let shared = SHARED.iter().filter(|name| signs.names.contains(**name));
-    let shared: Vec<PathBuf> = shared.map(|name| signs.dir.join(name)).collect();
-    let numbers = signs
+pub(crate) fn find(input: &GpuDiscoveryInput) -> Vec<Gpu> {
+    let uuids: BTreeMap<u32, String> = input
+        .information_files
+        .iter()
+        .filter_map(|text| parse_information(text))
+        .collect();
+    let shared = SHARED_DEVICES
+        .iter()
+        .filter(|name| input.names.contains(**name));
+    let shared: Vec<PathBuf> = shared.map(|name| input.dir.join(name)).collect();
+    let numbers = input
         .names
         .iter()
         .filter_map(|name| name.strip_prefix("nvidia")?.parse::<u32>().ok());
     let mut found: BTreeMap<PathBuf, Gpu> = numbers
         .map(|number| {
-            let own = signs.dir.join(format!("nvidia{number}"));
+            let device_file = input.dir.join(format!("nvidia{number}"));
             let uuid = uuids.get(&number).cloned().map(NvidiaId::Uuid);
             let gpu = Gpu {
                 name: format!("{NVIDIA}-{number}"),
                 nvidia_id: Some(uuid.unwrap_or(NvidiaId::Number(number))),
-                needs: GpuEdits {
-                    devices: [&[own.clone()][..], &shared].concat(),
+                edits: GpuEdits {
+                    devices: [&[device_file.clone()][..], &shared].concat(),
                     ..GpuEdits::default()
                 },
             };
-            (own, gpu)
+            (device_file, gpu)
         })
         .collect();
-    for file in &signs.files {
+    for file in &input.cdi_files {
         let kind = file["kind"].as_str();
         if let Some(vendor) = kind.and_then(|kind| kind.strip_suffix("/gpu")) {
-            describe(file, vendor, &mut found);
+            apply_cdi_file(file, vendor, &mut found);
         }
     }
     let mut found: Vec<Gpu> = found.into_values().collect();
@@ -94,40 +100,42 @@ pub(crate) fn find(signs: &GpuDiscoveryInput) -> Vec<Gpu> {
 }
 
 /// Applies a CDI file's entries for individual GPUs.
-fn describe(file: &Value, vendor: &str, found: &mut BTreeMap<PathBuf, Gpu>) {
-    let common = GpuEdits::of(&file["containerEdits"]);
-    for device in list(file, "devices") {
-        let mut needs = GpuEdits::of(&device["containerEdits"]);
+fn apply_cdi_file(file: &Value, vendor: &str, found: &mut BTreeMap<PathBuf, Gpu>) {
+    let common = GpuEdits::from_cdi(&file["containerEdits"]);
+    for device in array_field(file, "devices") {
+        let mut edits = GpuEdits::from_cdi(&device["containerEdits"]);
         // Match by device file, because the numbers in NVIDIA's CDI files may differ from the
         // device minor numbers. Skip the entry that covers all devices.
-        let mut own = found.keys().filter(|own| needs.devices.contains(own));
-        let (first, second) = (own.next().cloned(), own.next());
+        let mut device_file = found
+            .keys()
+            .filter(|device_file| edits.devices.contains(device_file));
+        let (first, second) = (device_file.next().cloned(), device_file.next());
         if second.is_some() {
             continue;
         }
         let number = device["name"].as_str();
         let number: Option<u32> = number.and_then(|name| name.parse().ok());
         let gpu = match (first, number) {
-            (Some(own), _) => found.get_mut(&own),
+            (Some(device_file), _) => found.get_mut(&device_file),
             (None, Some(number)) if vendor != NVIDIA => {
                 let name = format!("{vendor}-{number}");
                 let gpu = found.entry(PathBuf::from(&name)).or_default();
                 gpu.name = name;
-                gpu.needs = GpuEdits::default();
+                gpu.edits = GpuEdits::default();
                 Some(gpu)
             }
             // The file is out of date, or the entry describes a GPU partition.
             (None, _) => None,
         };
         if let Some(gpu) = gpu {
-            needs.add(&common);
-            gpu.needs.add(&needs);
+            edits.merge(&common);
+            gpu.edits.merge(&edits);
         }
     }
 }
 
 /// Parses a GPU's number and UUID from `/proc/driver/nvidia/gpus/*/information`.
-fn card(text: &str) -> Option<(u32, String)> {
+fn parse_information(text: &str) -> Option<(u32, String)> {
     let value = |name: &str| {
         let mut lines = text.lines().filter_map(|line| line.split_once(':'));
         let found = lines.find(|(field, _)| field.trim() == name);
@@ -141,7 +149,7 @@ fn card(text: &str) -> Option<(u32, String)> {
 ///
 /// # Errors
 /// A message if too few are free.
-pub(crate) fn choose<'a>(
+pub(crate) fn allocate<'a>(
     all: &'a [Gpu],
     taken: &BTreeSet<String>,
     count: usize,
@@ -160,28 +168,28 @@ pub(crate) fn choose<'a>(
 
 /// Returns everything that a run needs for these GPUs.
 pub(crate) fn edits_for(gpus: &[&Gpu]) -> GpuEdits {
-    let mut given = GpuEdits::default();
+    let mut edits = GpuEdits::default();
     for gpu in gpus {
-        given.add(&gpu.needs);
+        edits.merge(&gpu.edits);
     }
     let known: Vec<&NvidiaId> = gpus
         .iter()
         .filter_map(|gpu| gpu.nvidia_id.as_ref())
         .collect();
     if known.is_empty() {
-        return given;
+        return edits;
     }
     let names: Vec<String> = known.iter().map(ToString::to_string).collect();
     let names = names.join(",");
     // CUDA numbers only the devices that a process can see, so inside an image a number would
     // select a different GPU.
     if known.iter().all(|known| matches!(known, NvidiaId::Uuid(_))) {
-        given
+        edits
             .env
             .insert("CUDA_VISIBLE_DEVICES".to_owned(), names.clone());
     }
-    given.env.insert("NVIDIA_VISIBLE_DEVICES".to_owned(), names);
-    given
+    edits.env.insert("NVIDIA_VISIBLE_DEVICES".to_owned(), names);
+    edits
 }
 
 impl std::fmt::Display for NvidiaId {
@@ -196,12 +204,12 @@ impl std::fmt::Display for NvidiaId {
 impl GpuEdits {
     /// Parses the `containerEdits` of a CDI file. Hooks are ignored: they are vendor programs that
     /// symlink libraries to their sonames.
-    fn of(edits: &Value) -> Self {
+    fn from_cdi(edits: &Value) -> Self {
         let path = |value: &Value| value.as_str().map(PathBuf::from);
-        let devices = list(edits, "deviceNodes")
+        let devices = array_field(edits, "deviceNodes")
             .filter_map(|node| path(&node["hostPath"]).or_else(|| path(&node["path"])));
-        let env = list(edits, "env").filter_map(|text| text.as_str()?.split_once('='));
-        let files = list(edits, "mounts")
+        let env = array_field(edits, "env").filter_map(|text| text.as_str()?.split_once('='));
+        let files = array_field(edits, "mounts")
             .filter_map(|file| Some((path(&file["hostPath"])?, path(&file["containerPath"])?)));
         Self {
             devices: devices.collect(),
@@ -217,7 +225,7 @@ impl GpuEdits {
         }
     }
 
-    fn add(&mut self, other: &Self) {
+    fn merge(&mut self, other: &Self) {
         for device in &other.devices {
             if !self.devices.contains(device) {
                 self.devices.push(device.clone());
@@ -232,15 +240,15 @@ impl GpuEdits {
     }
 }
 
-fn list<'a>(of: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    of[name].as_array().into_iter().flatten()
+fn array_field<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    value[name].as_array().into_iter().flatten()
 }
 
 fn mount(from: &Path, at: PathBuf) -> RootfsMount {
     let source = MountSource::Bind(BindMount {
         read_only: true,
         optional: true,
-        ..BindMount::of(from)
+        ..BindMount::from_path(from)
     });
     RootfsMount { at, source }
 }
@@ -258,7 +266,7 @@ mod tests {
 
     use super::*;
 
-    fn signs(names: &[&str]) -> GpuDiscoveryInput {
+    fn input(names: &[&str]) -> GpuDiscoveryInput {
         GpuDiscoveryInput {
             dir: "/dev".into(),
             names: names.iter().map(|name| (*name).to_owned()).collect(),
@@ -266,7 +274,7 @@ mod tests {
         }
     }
 
-    fn card_of(number: u32) -> String {
+    fn information_file(number: u32) -> String {
         format!(
             "Model: \t\t NVIDIA H200\nIRQ:   \t\t 18\nGPU UUID: \t GPU-{number}aa\nDevice Minor: \t {number}\n"
         )
@@ -286,20 +294,24 @@ mod tests {
             "nvidia-caps",
             "null",
         ];
-        let found = find(&signs(&all));
+        let found = find(&input(&all));
         assert_eq!(names(&found), ["nvidia.com-0", "nvidia.com-1"]);
         let given = edits_for(&[&found[1]]);
         let devices = ["/dev/nvidia1", "/dev/nvidiactl", "/dev/nvidia-uvm"].map(PathBuf::from);
         assert_eq!(given.devices, devices);
         let env = [("NVIDIA_VISIBLE_DEVICES".to_owned(), "1".to_owned())];
         assert_eq!(given.env, BTreeMap::from(env));
-        assert!(find(&signs(&["null", "nvidiactl"])).is_empty());
+        assert!(find(&input(&["null", "nvidiactl"])).is_empty());
     }
 
     #[test]
-    fn a_uuid_means_the_same_device_everywhere() {
-        let mut signs = signs(&["nvidia0", "nvidia1"]);
-        signs.cards = vec![card_of(1), card_of(0), "GPU UUID: GPU-????\n".to_owned()];
+    fn gpus_are_identified_by_uuid_if_known() {
+        let mut signs = input(&["nvidia0", "nvidia1"]);
+        signs.information_files = vec![
+            information_file(1),
+            information_file(0),
+            "GPU UUID: GPU-????\n".to_owned(),
+        ];
         let found = find(&signs);
         let given = edits_for(&found.iter().collect::<Vec<_>>());
         for name in ["NVIDIA_VISIBLE_DEVICES", "CUDA_VISIBLE_DEVICES"] {
@@ -308,11 +320,11 @@ mod tests {
     }
 
     #[test]
-    fn cdi_files_say_what_else_belongs_to_a_device() {
-        let mut signs = signs(&["nvidia0", "nvidia1"]);
+    fn cdi_files_add_devices_mounts_and_variables() {
+        let mut signs = input(&["nvidia0", "nvidia1"]);
         let node = |path: &str| json!({"deviceNodes": [{"path": path}]});
         let library = "/usr/lib/libcuda.so.550.54.15";
-        signs.files = vec![json!({
+        signs.cdi_files = vec![json!({
             "cdiVersion": "0.5.0", "kind": "nvidia.com/gpu",
             "devices": [
                 {"name": "0", "containerEdits": node("/dev/nvidia1")},
@@ -343,15 +355,15 @@ mod tests {
     }
 
     #[test]
-    fn other_vendors_are_known_by_their_files() {
+    fn other_vendors_are_found_through_cdi_files() {
         let device = json!({
             "name": "0",
             "containerEdits": {"deviceNodes": [{"path": "/dev/dri/card0"}, {"path": "/dev/kfd"}]},
         });
         let file = json!({"kind": "amd.com/gpu", "devices": [device, {"name": "all"}]});
         let found = find(&GpuDiscoveryInput {
-            files: vec![json!([]), json!({"kind": "x.y/nic"}), file.clone(), file],
-            ..signs(&[])
+            cdi_files: vec![json!([]), json!({"kind": "x.y/nic"}), file.clone(), file],
+            ..input(&[])
         });
         assert_eq!(names(&found), ["amd.com-0"]);
         let given = edits_for(&[&found[0]]);
@@ -359,14 +371,14 @@ mod tests {
     }
 
     #[test]
-    fn a_gpu_has_one_user() {
-        let all = find(&signs(&["nvidia0", "nvidia1", "nvidia2"]));
+    fn a_gpu_is_allocated_only_once() {
+        let all = find(&input(&["nvidia0", "nvidia1", "nvidia2"]));
         let taken = BTreeSet::from(["nvidia.com-1".to_owned()]);
-        let chosen = choose(&all, &taken, 2).unwrap();
+        let chosen = allocate(&all, &taken, 2).unwrap();
         let chosen: Vec<&str> = chosen.iter().map(|gpu| gpu.name.as_str()).collect();
         assert_eq!(chosen, ["nvidia.com-0", "nvidia.com-2"]);
         assert_eq!(
-            choose(&all, &taken, 3).unwrap_err(),
+            allocate(&all, &taken, 3).unwrap_err(),
             "the task needs 3 GPUs; this host has 3, and 2 of them are free"
         );
     }

@@ -40,7 +40,7 @@ pub struct NetworkOptions {
     pub cni_plugins: Vec<PathBuf>,
     /// The port on 127.0.0.1 at which Mesos executors reach the agent. Runs on the bridge use the
     /// same port at the bridge's address.
-    pub executors: Option<u16>,
+    pub executor_port: Option<u16>,
 }
 
 impl Default for NetworkOptions {
@@ -49,7 +49,7 @@ impl Default for NetworkOptions {
             subnet: Subnet::default(),
             cni_configs: PathBuf::from("/etc/cni/net.d"),
             cni_plugins: vec![PathBuf::from("/opt/cni/bin"), PathBuf::from("/usr/lib/cni")],
-            executors: None,
+            executor_port: None,
         }
     }
 }
@@ -86,7 +86,7 @@ pub(crate) enum NetworkRecord {
 
 /// Rewrites the agent endpoint in Mesos's environment variables from loopback to the gateway
 /// address, for a run on the bridge.
-pub(crate) fn readdress(env: &mut BTreeMap<String, String>, gateway: IpAddr) {
+pub(crate) fn rewrite_agent_endpoint(env: &mut BTreeMap<String, String>, gateway: IpAddr) {
     for name in ["MESOS_AGENT_ENDPOINT", "MESOS_SLAVE_PID"] {
         if let Some(value) = env.get_mut(name) {
             *value = value.replace("127.0.0.1:", &format!("{gateway}:"));
@@ -107,7 +107,7 @@ mod tests {
         ];
         let own = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
         let mut env: BTreeMap<_, _> = variables.map(own).into();
-        readdress(&mut env, [10, 209, 0, 1].into());
+        rewrite_agent_endpoint(&mut env, [10, 209, 0, 1].into());
         let values: Vec<_> = env.values().map(String::as_str).collect();
         let wanted = ["10.209.0.1:7", "slave(1)@10.209.0.1:7", "127.0.0.1:7"];
         assert_eq!(values, wanted);

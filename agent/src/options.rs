@@ -43,13 +43,13 @@ pub struct Options {
     /// How long a run's files are kept after its task is deleted.
     pub retention_ms: u64,
     /// How much of a task's output is kept.
-    pub kept: LogRotation,
+    pub log_rotation: LogRotation,
     /// Disk space to keep free, capped at a tenth of the disk. Below it, the agent accepts no new
     /// tasks.
     pub keep_free_bytes: u64,
     /// Registries that may be reached over plain HTTP, each with its port if it has one. Registries
     /// on this host always may.
-    pub plain_registries: Vec<String>,
+    pub insecure_registries: Vec<String>,
     /// Settings for tasks with their own network namespace.
     pub networks: NetworkOptions,
     /// Maximum number of processes and threads per task.
@@ -63,7 +63,7 @@ pub struct Options {
 }
 
 /// `stoa agent`'s port.
-const PORT: u16 = 5051;
+const DEFAULT_PORT: u16 = 5051;
 
 impl Default for Options {
     fn default() -> Self {
@@ -76,14 +76,14 @@ impl Default for Options {
             find_gpus: true,
             attributes: BTreeMap::new(),
             reserved: Vec::new(),
-            listen: SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT)),
+            listen: SocketAddr::from((Ipv4Addr::UNSPECIFIED, DEFAULT_PORT)),
             advertise: None,
             supervisor: Vec::new(),
             heartbeat_ms: 4_000,
             retention_ms: 3_600_000,
-            kept: LogRotation::default(),
+            log_rotation: LogRotation::default(),
             keep_free_bytes: 1 << 30,
-            plain_registries: Vec::new(),
+            insecure_registries: Vec::new(),
             networks: NetworkOptions::default(),
             pids_max: 4_096,
             cgroup_root: PathBuf::new(),
@@ -95,7 +95,7 @@ impl Default for Options {
 /// Returns the `host:port` to advertise, from the option and the bound address. Frameworks treat
 /// the host as the agent's hostname, so a loopback address is only advertised if all servers
 /// (`https://host:port`) are local. Remote servers use the agent's tunnels instead.
-pub(crate) fn advertised(
+pub(crate) fn advertised_address(
     advertise: Option<&str>,
     bound: SocketAddr,
     hostname: &str,
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_for_others() {
+    fn the_advertised_address_is_derived_from_the_options() {
         let table = [
             (None, "127.0.0.1:9", "127.0.0.1:9"),
             (None, "0.0.0.0:9", "here:9"),
@@ -143,7 +143,7 @@ mod tests {
             (Some("[fe80::1]:80"), "[::]:9", "[fe80::1]:80"),
         ];
         for (advertise, bound, wanted) in table {
-            let address = advertised(advertise, bound.parse().unwrap(), "here", &[]);
+            let address = advertised_address(advertise, bound.parse().unwrap(), "here", &[]);
             assert_eq!(address, wanted, "{advertise:?} {bound}");
         }
     }
@@ -162,7 +162,7 @@ mod tests {
             ("https://s1.lan:7443", "10.0.0.7:9", "10.0.0.7:9"),
         ] {
             let urls: Vec<String> = servers.split(' ').map(str::to_owned).collect();
-            let address = advertised(None, bound.parse().unwrap(), "here", &urls);
+            let address = advertised_address(None, bound.parse().unwrap(), "here", &urls);
             assert_eq!(address, wanted, "{servers} {bound}");
         }
     }

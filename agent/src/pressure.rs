@@ -30,7 +30,7 @@ impl PressureResource {
     const ALL: [Self; 3] = [Self::Memory, Self::Disk, Self::Cpu];
 
     /// Usage this far above the request is tolerated, since requests are estimates.
-    const fn slack(self) -> u64 {
+    const fn tolerance(self) -> u64 {
         match self {
             Self::Memory => 16 << 20,
             Self::Disk => 64 << 20,
@@ -53,8 +53,8 @@ pub(crate) struct PressureReadings {
 impl PressureReadings {
     /// Whether the resource is under pressure. It clears at a much lower threshold, or a frozen run
     /// would be thawed at once.
-    const fn is_short(self, of: PressureResource, was_short: bool) -> bool {
-        match of {
+    const fn is_under_pressure(self, resource: PressureResource, was_short: bool) -> bool {
+        match resource {
             PressureResource::Memory => self.memory >= if was_short { 5 } else { 20 },
             PressureResource::Disk => self.disk,
             PressureResource::Cpu => self.cpu >= if was_short { 50 } else { 90 },
@@ -82,17 +82,17 @@ pub(crate) struct RunPressureUsage {
 }
 
 impl RunPressureUsage {
-    const fn share(&self, of: PressureResource) -> UsageAndRequest {
-        match of {
+    const fn usage(&self, resource: PressureResource) -> UsageAndRequest {
+        match resource {
             PressureResource::Memory => self.memory,
             PressureResource::Disk => self.disk,
             PressureResource::Cpu => self.cpu,
         }
     }
 
-    fn excess(&self, of: PressureResource) -> u64 {
-        let UsageAndRequest { used, requested } = self.share(of);
-        used.saturating_sub(requested.saturating_add(of.slack()))
+    fn excess(&self, resource: PressureResource) -> u64 {
+        let UsageAndRequest { used, requested } = self.usage(resource);
+        used.saturating_sub(requested.saturating_add(resource.tolerance()))
     }
 }
 
@@ -111,7 +111,7 @@ pub(crate) enum PressureAction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PressureVictimState {
     Frozen {
-        of: PressureResource,
+        resource: PressureResource,
         since_ms: u64,
     },
     /// It was thawed, and is exempt from freezing for CPU until this time.
@@ -125,9 +125,9 @@ enum PressureVictimState {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PressureManager {
     /// The resources under pressure, and since when.
-    short: BTreeMap<PressureResource, u64>,
+    pressured_since: BTreeMap<PressureResource, u64>,
     /// When the last action was taken.
-    acted_ms: Option<u64>,
+    last_action_ms: Option<u64>,
     victims: BTreeMap<RunId, PressureVictimState>,
 }
 
@@ -136,7 +136,7 @@ pub(crate) struct PressureManager {
 const GRACE_MS: u64 = 15_000;
 
 /// Minimum time between actions, because PSI values are ten-second averages.
-const EFFECT_MS: u64 = 10_000;
+const ACTION_INTERVAL_MS: u64 = 10_000;
 
 /// How long freezing may fail to relieve pressure before a run is evicted.
 const EVICT_AFTER_MS: u64 = 30_000;
@@ -150,22 +150,22 @@ const EXEMPT_MS: u64 = 60_000;
 impl PressureManager {
     /// Records the pressure readings. Returns true if there is pressure or a frozen run, in which
     /// case the caller must measure usage and call [`Self::step`].
-    pub(crate) fn observe(&mut self, strain: PressureReadings, now_ms: u64) -> bool {
-        for of in PressureResource::ALL {
-            if strain.is_short(of, self.short.contains_key(&of)) {
-                self.short.entry(of).or_insert(now_ms);
+    pub(crate) fn observe(&mut self, readings: PressureReadings, now_ms: u64) -> bool {
+        for resource in PressureResource::ALL {
+            if readings.is_under_pressure(resource, self.pressured_since.contains_key(&resource)) {
+                self.pressured_since.entry(resource).or_insert(now_ms);
             } else {
-                self.short.remove(&of);
+                self.pressured_since.remove(&resource);
             }
         }
-        let is_paused =
+        let is_frozen =
             |victim: &PressureVictimState| matches!(victim, PressureVictimState::Frozen { .. });
-        !self.short.is_empty() || self.victims.values().any(is_paused)
+        !self.pressured_since.is_empty() || self.victims.values().any(is_frozen)
     }
 
     /// Returns the resources under pressure.
-    pub(crate) fn short(&self) -> BTreeSet<PressureResource> {
-        self.short.keys().copied().collect()
+    pub(crate) fn pressured_resources(&self) -> BTreeSet<PressureResource> {
+        self.pressured_since.keys().copied().collect()
     }
 
     /// Returns the next action, if any. `runs` must list all running runs.
@@ -174,30 +174,31 @@ impl PressureManager {
         runs: &[RunPressureUsage],
         now_ms: u64,
     ) -> Option<PressureAction> {
-        let living: BTreeSet<&RunId> = runs.iter().map(|run| &run.id).collect();
-        self.victims.retain(|id, _| living.contains(id));
+        let live: BTreeSet<&RunId> = runs.iter().map(|run| &run.id).collect();
+        self.victims.retain(|id, _| live.contains(id));
         if self
-            .acted_ms
-            .is_some_and(|at_ms| now_ms < at_ms + EFFECT_MS)
+            .last_action_ms
+            .is_some_and(|at_ms| now_ms < at_ms + ACTION_INTERVAL_MS)
         {
             return None;
         }
-        let mut action = self.resume(runs, now_ms);
-        for of in PressureResource::ALL {
-            action = action.or_else(|| self.relieve(of, runs, now_ms));
+        let mut action = self.thaw_next(runs, now_ms);
+        for resource in PressureResource::ALL {
+            action = action.or_else(|| self.relieve(resource, runs, now_ms));
         }
         if action.is_some() {
-            self.acted_ms = Some(now_ms);
+            self.last_action_ms = Some(now_ms);
         }
         action
     }
 
     /// Thaws the highest-priority run that is due.
-    fn resume(&mut self, runs: &[RunPressureUsage], now_ms: u64) -> Option<PressureAction> {
+    fn thaw_next(&mut self, runs: &[RunPressureUsage], now_ms: u64) -> Option<PressureAction> {
         let is_due = |run: &&RunPressureUsage| match self.victims.get(&run.id) {
-            Some(PressureVictimState::Frozen { of, since_ms }) => {
-                let is_long = *of == PressureResource::Cpu && now_ms >= since_ms + FREEZE_MAX_MS;
-                is_long || !self.short.contains_key(of)
+            Some(PressureVictimState::Frozen { resource, since_ms }) => {
+                let is_long =
+                    *resource == PressureResource::Cpu && now_ms >= since_ms + FREEZE_MAX_MS;
+                is_long || !self.pressured_since.contains_key(resource)
             }
             Some(PressureVictimState::Exempt { .. } | PressureVictimState::Evicted) | None => false,
         };
@@ -214,64 +215,66 @@ impl PressureManager {
 
     fn relieve(
         &mut self,
-        of: PressureResource,
+        resource: PressureResource,
         runs: &[RunPressureUsage],
         now_ms: u64,
     ) -> Option<PressureAction> {
-        let since_ms = *self.short.get(&of)?;
+        let since_ms = *self.pressured_since.get(&resource)?;
         if now_ms < since_ms + GRACE_MS {
             return None;
         }
         let freezing_failed = self.victims.values().any(|victim| match victim {
             PressureVictimState::Frozen {
-                of: other,
+                resource: other,
                 since_ms,
-            } => *other == of && now_ms >= since_ms + EVICT_AFTER_MS,
+            } => *other == resource && now_ms >= since_ms + EVICT_AFTER_MS,
             PressureVictimState::Exempt { .. } | PressureVictimState::Evicted => false,
         });
-        if freezing_failed && of != PressureResource::Cpu {
-            let run = worst(of, runs, |run| {
+        if freezing_failed && resource != PressureResource::Cpu {
+            let run = worst_offender(resource, runs, |run| {
                 self.victims.get(&run.id) != Some(&PressureVictimState::Evicted)
             })?;
             self.victims
                 .insert(run.id.clone(), PressureVictimState::Evicted);
             return Some(PressureAction::Evict(
                 run.id.clone(),
-                messages::evicted(of, run.share(of)),
+                messages::evicted(resource, run.usage(resource)),
             ));
         }
         let highest = runs.iter().map(|run| run.priority).max()?;
-        let run = worst(of, runs, |run| {
+        let run = worst_offender(resource, runs, |run| {
             let is_free = match self.victims.get(&run.id) {
                 None => true,
                 Some(PressureVictimState::Exempt { until_ms }) => {
-                    of != PressureResource::Cpu || now_ms >= *until_ms
+                    resource != PressureResource::Cpu || now_ms >= *until_ms
                 }
                 Some(PressureVictimState::Frozen { .. } | PressureVictimState::Evicted) => false,
             };
-            is_free && (of != PressureResource::Cpu || run.priority < highest)
+            is_free && (resource != PressureResource::Cpu || run.priority < highest)
         })?;
         let since_ms = now_ms;
-        self.victims
-            .insert(run.id.clone(), PressureVictimState::Frozen { of, since_ms });
+        self.victims.insert(
+            run.id.clone(),
+            PressureVictimState::Frozen { resource, since_ms },
+        );
         Some(PressureAction::Freeze(
             run.id.clone(),
-            messages::paused(of, run.share(of)),
+            messages::frozen(resource, run.usage(resource)),
         ))
     }
 }
 
 /// Returns the lowest-priority run that exceeds its request. Ties go to the largest excess.
-fn worst(
-    of: PressureResource,
+fn worst_offender(
+    resource: PressureResource,
     runs: &[RunPressureUsage],
-    may: impl Fn(&RunPressureUsage) -> bool,
+    is_eligible: impl Fn(&RunPressureUsage) -> bool,
 ) -> Option<&RunPressureUsage> {
     let over = runs
         .iter()
-        .filter(|run| !run.is_executor && run.excess(of) > 0);
-    over.filter(|run| may(run))
-        .min_by_key(|run| (run.priority, Reverse(run.excess(of))))
+        .filter(|run| !run.is_executor && run.excess(resource) > 0);
+    over.filter(|run| is_eligible(run))
+        .min_by_key(|run| (run.priority, Reverse(run.excess(resource))))
 }
 
 /// Parses `avg10` from a `/proc/pressure` file. `line` is `some` or `full`.

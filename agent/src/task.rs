@@ -36,7 +36,7 @@ pub(crate) use mesos::MesosEnvironment;
 pub(crate) use observed::ObservedTask;
 pub(crate) use process_set::{ProcessAction, ProcessSet};
 pub(crate) use recover::{DowntimeCause, RunDiskState, reinterpret_exit};
-pub use recover::{lost, recover};
+pub use recover::{lost_exit, recover};
 pub(crate) use requests::RunRequests;
 pub use run::Started;
 pub(crate) use run::{RunEvent, RunState};

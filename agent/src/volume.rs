@@ -65,28 +65,28 @@ pub(crate) fn needs_refresh(pod: &RunContainers) -> bool {
     !found.is_empty()
 }
 
-/// Resolves a run's environments, files and pull secrets. `all` holds the variables from the run's
-/// checkpoint.
+/// Resolves a run's environments, files and pull secrets. `base_env` holds the variables from the
+/// run's checkpoint.
 ///
 /// # Errors
 /// The first missing object or invalid field.
-pub(crate) fn content(
+pub(crate) fn resolve_content(
     pod: &RunContainers,
-    known: &ConfigSources,
-    all: &BTreeMap<String, String>,
+    sources: &ConfigSources,
+    base_env: &BTreeMap<String, String>,
 ) -> Result<ResolvedContent, VolumeConfigError> {
     let mut content = ResolvedContent::default();
-    for member in &pod.containers {
-        let container = &member.spec;
-        let env = environment(container, known, &implicit_env(container, pod, all))?;
+    for run_container in &pod.containers {
+        let container = &run_container.spec;
+        let env = environment(container, sources, &implicit_env(container, pod, base_env))?;
         content.env.insert(container.name.clone(), env);
     }
     for volume in pod.volumes.iter().filter(|volume| is_generated(volume)) {
-        let files = files(volume, pod, known).map_err(|problem| problem.of(volume))?;
+        let files = files(volume, pod, sources).map_err(|problem| problem.for_volume(volume))?;
         content.files.insert(volume.name.clone(), files);
     }
     for name in &pod.pull_secrets {
-        content.pull_secrets.push(known.credentials(name)?);
+        content.pull_secrets.push(sources.credentials(name)?);
     }
     Ok(content)
 }
@@ -95,21 +95,21 @@ pub(crate) fn content(
 fn implicit_env(
     container: &Container,
     pod: &RunContainers,
-    all: &BTreeMap<String, String>,
+    base_env: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
-    let mut given = all.clone();
+    let mut env = base_env.clone();
     if container.image.is_some() {
         // An image has its own paths.
-        given.remove("PATH");
-        given.remove("HOME");
-        given.insert("STOA_SANDBOX".to_owned(), SANDBOX.to_owned());
+        env.remove("PATH");
+        env.remove("HOME");
+        env.insert("STOA_SANDBOX".to_owned(), SANDBOX.to_owned());
     }
-    given.extend(port_variables(&pod.ports));
-    given
+    env.extend(port_variables(&pod.ports));
+    env
 }
 
 impl VolumeConfigError {
-    fn of(self, volume: &Volume) -> Self {
+    fn for_volume(self, volume: &Volume) -> Self {
         let name = &volume.name;
         match self {
             Self::Missing(text) => Self::Missing(format!("{text}, for the volume \"{name}\"")),

@@ -57,7 +57,7 @@ pub struct VerifiedToken {
 impl VerifiedToken {
     /// A token that depends on no object and is meant for this API.
     #[must_use]
-    pub fn of(user: User) -> Self {
+    pub fn for_user(user: User) -> Self {
         Self {
             user,
             ..Self::default()
@@ -128,9 +128,9 @@ mod tests {
     use objects::user::MASTERS;
 
     #[test]
-    fn joiners() {
+    fn join_tokens() {
         let ca = ClusterCa::create(1_000).unwrap();
-        let token = ca.mint(JoinRole::Agent, (500, 2_000), 1);
+        let token = ca.issue_token(JoinRole::Agent, (500, 2_000), 1);
         let agent = User::new("stoa:joiner:agent", JOINERS);
         let known = verify_join_token(&token, &ca, 1_000).unwrap();
         assert_eq!((&known.user, known.issued_s), (&agent, Some(500)));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn bearers() {
+    fn bearer_headers() {
         for (header, token) in [
             ("Bearer x.y", Some("x.y")),
             ("bearer  x", Some("x")),

@@ -17,13 +17,13 @@ use crate::rbac::{PolicyRule, RbacIndex};
 const GROUP: &str = "stoa.dev";
 
 /// Paths that need no credentials.
-const PUBLIC: [&str; 4] = ["version", "healthz", "livez", "readyz"];
+const PUBLIC_PATHS: [&str; 4] = ["version", "healthz", "livez", "readyz"];
 
 /// Paths that show the state of the whole cluster, or all its data.
-const PRIVILEGED: [&str; 2] = ["metrics", "stoa"];
+const PRIVILEGED_PATHS: [&str; 2] = ["metrics", "stoa"];
 
 /// Discovery paths.
-pub const DISCOVERY: &[&str] = &[
+pub const DISCOVERY_PATHS: &[&str] = &[
     "/api",
     "/api/*",
     "/apis",
@@ -87,7 +87,7 @@ enum AllowReason {
 impl Default for Authorizer {
     /// A policy without roles.
     fn default() -> Self {
-        Self::of(Arc::default())
+        Self::with_roles(Arc::default())
     }
 }
 
@@ -102,7 +102,7 @@ impl Authorizer {
 
     /// A policy with these roles.
     #[must_use]
-    pub fn of(rules: Arc<RbacIndex>) -> Self {
+    pub fn with_roles(rules: Arc<RbacIndex>) -> Self {
         Self {
             source: RoleSource::Fixed(rules),
         }
@@ -110,9 +110,9 @@ impl Authorizer {
 
     /// A policy with the roles of a view.
     #[must_use]
-    pub fn at(granted: Arc<Derived<RbacIndex>>, view: StoreView) -> Self {
+    pub fn from_view(index: Arc<Derived<RbacIndex>>, view: StoreView) -> Self {
         Self {
-            source: RoleSource::Stored(granted, view),
+            source: RoleSource::Stored(index, view),
         }
     }
 
@@ -141,10 +141,10 @@ impl Authorizer {
     ) -> Result<(), StatusError> {
         match self.decide(user, attributes) {
             Some(_) => Ok(()),
-            None => Err(refusal(
+            None => Err(forbidden_error(
                 user,
                 attributes,
-                &self.note(user, &attributes.namespace),
+                &self.missing_roles_note(user, &attributes.namespace),
             )),
         }
     }
@@ -152,14 +152,14 @@ impl Authorizer {
     /// Returns the reason why the request is allowed (empty for a hard-wired rule), or `None` if it
     /// is forbidden.
     #[must_use]
-    pub fn why(&self, user: &User, attributes: &RequestAttributes) -> Option<String> {
+    pub fn allow_reason(&self, user: &User, attributes: &RequestAttributes) -> Option<String> {
         self.decide(user, attributes).map(AllowReason::text)
     }
 
     /// Returns the suffix for a 403 message, which lists roles that the user is bound to but that
     /// do not exist. Usually empty.
     #[must_use]
-    pub fn note(&self, user: &User, namespace: &str) -> String {
+    pub fn missing_roles_note(&self, user: &User, namespace: &str) -> String {
         match self.roles().missing_roles(user, namespace).as_slice() {
             [] => String::new(),
             [one] => format!("RBAC: {one}"),
@@ -209,7 +209,7 @@ impl Authorizer {
 
     /// Returns the reason why the user may access this path, or `None` if it is forbidden.
     #[must_use]
-    pub(crate) fn why_path(&self, user: &User, verb: &str, path: &str) -> Option<String> {
+    pub(crate) fn path_allow_reason(&self, user: &User, verb: &str, path: &str) -> Option<String> {
         self.decide_path(user, verb, path).map(AllowReason::text)
     }
 
@@ -221,7 +221,7 @@ impl Authorizer {
             return None;
         }
         if user.is_in(AGENTS) {
-            let allowed = !PRIVILEGED.contains(&first(path));
+            let allowed = !PRIVILEGED_PATHS.contains(&first_segment(path));
             return allowed.then_some(AllowReason::HardWired);
         }
         if user.is_in(AUTHENTICATED) && verb == "get" && is_discovery(path) {
@@ -238,7 +238,7 @@ impl Authorizer {
     #[must_use]
     pub fn rules(&self, user: &User, namespace: &str) -> Vec<Arc<[PolicyRule]>> {
         let roles = self.roles();
-        let held = roles.held(user, namespace);
+        let held = roles.grants(user, namespace);
         held.map(|held| Arc::clone(&held.rules)).collect()
     }
 
@@ -275,10 +275,10 @@ impl AllowReason {
 
 /// True for discovery paths.
 fn is_discovery(path: &str) -> bool {
-    DISCOVERY.iter().any(|own| path_matches(own, path))
+    DISCOVERY_PATHS.iter().any(|own| path_matches(own, path))
 }
 
-fn first(path: &str) -> &str {
+fn first_segment(path: &str) -> &str {
     path.trim_start_matches('/')
         .split('/')
         .next()
@@ -286,7 +286,7 @@ fn first(path: &str) -> &str {
 }
 
 fn is_public(path: &str) -> bool {
-    PUBLIC.contains(&first(path))
+    PUBLIC_PATHS.contains(&first_segment(path))
 }
 
 fn owns(user: &User, object: &Value) -> bool {
@@ -333,7 +333,7 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
         request.resource.as_str(),
         request.subresource.as_str(),
     ) {
-        (GROUP, "agents", "" | "status") => own_agent(agent, verb, request),
+        (GROUP, "agents", "" | "status") => may_access_own_agent(agent, verb, request),
         (GROUP, "agents", "heartbeat" | "inventory" | "config") => {
             request.name == agent && verb == "create"
         }
@@ -354,7 +354,7 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
     }
 }
 
-fn own_agent(agent: &str, verb: &str, request: &RequestAttributes) -> bool {
+fn may_access_own_agent(agent: &str, verb: &str, request: &RequestAttributes) -> bool {
     match verb {
         "get" | "update" | "patch" => request.name == agent,
         "list" | "watch" => {
@@ -377,20 +377,20 @@ fn selects(selector: &str, field: &str, value: &str) -> bool {
     !selector.contains('\\') && selector.split(',').any(demands)
 }
 
-fn refusal(user: &User, request: &RequestAttributes, note: &str) -> StatusError {
+fn forbidden_error(user: &User, request: &RequestAttributes, note: &str) -> StatusError {
     let slash = if request.subresource.is_empty() {
         ""
     } else {
         "/"
     };
     let resource = format!("{}{slash}{}", request.resource, request.subresource);
-    let place = match request.namespace.as_str() {
+    let scope = match request.namespace.as_str() {
         "" => "at the cluster scope".to_owned(),
         namespace => format!("in the namespace \"{namespace}\""),
     };
     let colon = if note.is_empty() { "" } else { ": " };
     let text = format!(
-        "User \"{}\" cannot {} resource \"{resource}\" in API group \"{}\" {place}{colon}{note}",
+        "User \"{}\" cannot {} resource \"{resource}\" in API group \"{}\" {scope}{colon}{note}",
         user.name, request.verb, request.group
     );
     StatusError::forbidden(

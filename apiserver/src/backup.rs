@@ -58,6 +58,6 @@ pub fn restore(file: &Path, to: &RestoreTarget) -> Result<BackupSummary, Restore
 ///
 /// # Errors
 /// The server is running, its data is missing or corrupt, or it needs no recovery.
-pub async fn survivor(data_dir: &Path) -> Result<SurvivingMember, RecoverError> {
+pub async fn open_survivor(data_dir: &Path) -> Result<SurvivingMember, RecoverError> {
     SurvivingMember::open(&data_dir.join("store")).await
 }

@@ -4,9 +4,9 @@
 pub(crate) mod roles;
 
 use jiff::Timestamp;
-use objects::body::{Media, RawBody};
+use objects::body::{BodyMediaType, RawBody};
 use objects::params::Params;
-use objects::registry::builtin::DEFINITIONS;
+use objects::registry::builtin::CRD_PLURAL;
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, object};
@@ -40,7 +40,7 @@ pub(crate) async fn ensure_system_objects(
                 .as_str()
                 .unwrap_or_default()
                 .to_owned();
-            operation("apiextensions.k8s.io/v1", DEFINITIONS, &name, &body)
+            operation("apiextensions.k8s.io/v1", CRD_PLURAL, &name, &body)
         });
     // A stale view could undo additions to a role.
     let view = engine.view(ReadRevision::Latest).await?;
@@ -51,7 +51,9 @@ pub(crate) async fn ensure_system_objects(
             let body = roles::reconcile(ours, present.as_ref().map(object::decode).as_ref())?;
             Some(operation(&format!("{GROUP}/v1"), plural, &name, &body))
         });
-    let operations = namespaces.chain([kubernetes()]).chain(definitions);
+    let operations = namespaces
+        .chain([apply_kubernetes_service()])
+        .chain(definitions);
     let operations: Vec<Value> = operations.chain(roles).collect();
     let bundle = json!({
         "apiVersion": manifests::kinds::API_VERSION, "kind": "Transaction", "operations": operations,
@@ -60,7 +62,7 @@ pub(crate) async fn ensure_system_objects(
         user: User::controllers(),
         body: RawBody {
             bytes: bundle.to_string().into(),
-            media: Media::Json,
+            media: BodyMediaType::Json,
         },
         params: Params::default(),
         now,
@@ -80,22 +82,22 @@ fn namespace(name: &str) -> Value {
 }
 
 /// The name of the Service in `default` by which clients recognize a Kubernetes cluster.
-pub(crate) const KUBERNETES: &str = "kubernetes";
+pub(crate) const KUBERNETES_SERVICE: &str = "kubernetes";
 
 /// The Service `kubernetes`. It is a placeholder with no endpoints.
 pub(crate) fn service() -> Value {
     json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {
-            "name": KUBERNETES, "namespace": "default",
+            "name": KUBERNETES_SERVICE, "namespace": "default",
             "labels": {"component": "apiserver", "provider": "kubernetes"},
         },
         "spec": {"clusterIP": "None", "ports": [{"name": "https", "port": 443, "protocol": "TCP"}]},
     })
 }
 
-fn kubernetes() -> Value {
-    let mut operation = operation("v1", "services", KUBERNETES, &service());
+fn apply_kubernetes_service() -> Value {
+    let mut operation = operation("v1", "services", KUBERNETES_SERVICE, &service());
     operation["namespace"] = "default".into();
     operation
 }

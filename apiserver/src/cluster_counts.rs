@@ -42,7 +42,7 @@ impl CountedKind {
     pub(crate) const ALL: [Self; 2] = [Self::Agent, Self::Task];
 
     /// The kind of the object with this key; none if it is not counted.
-    pub(crate) fn of(key: &ObjectKeyParts<'_>) -> Option<Self> {
+    pub(crate) fn from_key(key: &ObjectKeyParts<'_>) -> Option<Self> {
         let is_it = |kind: &Self| key.group == GROUP && key.plural == kind.plural();
         Self::ALL.into_iter().find(is_it)
     }
@@ -80,14 +80,14 @@ pub(crate) enum CountedObject {
 impl CountedObject {
     /// Parses a stored object. Returns `None`, and the object is not counted, if it cannot be
     /// parsed.
-    pub(crate) fn of(kind: CountedKind, json: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(kind: CountedKind, json: &[u8]) -> Option<Self> {
         match kind {
-            CountedKind::Agent => Some(agent(serde_json::from_slice(json).ok()?)),
-            CountedKind::Task => Some(task(serde_json::from_slice(json).ok()?)),
+            CountedKind::Agent => Some(counted_agent(serde_json::from_slice(json).ok()?)),
+            CountedKind::Task => Some(counted_task(serde_json::from_slice(json).ok()?)),
         }
     }
 
-    fn is_ended(&self) -> bool {
+    fn is_terminal(&self) -> bool {
         matches!(self, Self::Task { state, .. } if state.is_terminal())
     }
 }
@@ -143,7 +143,7 @@ struct CountedRefusal {
     cause: String,
 }
 
-fn agent(object: CountedJson<CountedAgentStatus>) -> CountedObject {
+fn counted_agent(object: CountedJson<CountedAgentStatus>) -> CountedObject {
     let CountedAgentStatus { phase, conditions } = object.status.unwrap_or_default();
     let presses = |one: &CountedCondition| one.kind == "DiskPressure" && one.status == "True";
     CountedObject::Agent {
@@ -152,7 +152,7 @@ fn agent(object: CountedJson<CountedAgentStatus>) -> CountedObject {
     }
 }
 
-fn task(object: CountedJson<CountedTaskStatus>) -> CountedObject {
+fn counted_task(object: CountedJson<CountedTaskStatus>) -> CountedObject {
     let status = object.status.unwrap_or_default();
     let named = |state: &TaskState| Some(state.as_str()) == status.state.as_deref();
     let state = match &status.state {
@@ -197,7 +197,7 @@ struct LabelCounts(BTreeMap<String, u64>);
 impl LabelCounts {
     /// An admitted label stays even at zero, and a rejected one is never admitted later, so a
     /// decrement always hits the same entry as its increment.
-    fn of(&mut self, label: &str) -> &mut u64 {
+    fn count_mut(&mut self, label: &str) -> &mut u64 {
         let is_known = self.0.contains_key(label);
         let has_capacity = self.0.len() < LABELS_MAX && label.len() <= LABEL_BYTES_MAX;
         let label = if is_known || has_capacity {
@@ -208,12 +208,12 @@ impl LabelCounts {
         self.0.entry(label.to_owned()).or_default()
     }
 
-    fn add(&mut self, label: &str) {
-        *self.of(label) += 1;
+    fn increment(&mut self, label: &str) {
+        *self.count_mut(label) += 1;
     }
 
-    fn take(&mut self, label: &str) {
-        let count = self.of(label);
+    fn decrement(&mut self, label: &str) {
+        let count = self.count_mut(label);
         *count = count.saturating_sub(1);
     }
 
@@ -230,22 +230,26 @@ pub(crate) struct ClusterCounts {
     states: BTreeMap<TaskState, u64>,
     waiting: LabelCounts,
     /// The number of pending tasks, by the second in which they started waiting.
-    since: BTreeMap<i64, u64>,
+    waiting_since: BTreeMap<i64, u64>,
     /// Runs that have ended while these counts were maintained.
     ended: BTreeMap<TaskState, LabelCounts>,
 }
 
 impl ClusterCounts {
     /// Updates the counts for a created, changed or deleted object.
-    pub(crate) fn change(&mut self, old: Option<&CountedObject>, new: Option<&CountedObject>) {
+    pub(crate) fn apply_change(
+        &mut self,
+        old: Option<&CountedObject>,
+        new: Option<&CountedObject>,
+    ) {
         if let Some(CountedObject::Task { state, reason, .. }) = new
             && state.is_terminal()
-            && old.is_some_and(|old| !old.is_ended())
+            && old.is_some_and(|old| !old.is_terminal())
         {
-            self.ended.entry(*state).or_default().add(reason);
+            self.ended.entry(*state).or_default().increment(reason);
         }
         if let Some(old) = old {
-            self.take(old);
+            self.remove(old);
         }
         if let Some(new) = new {
             self.add(new);
@@ -268,13 +272,13 @@ impl ClusterCounts {
         };
     }
 
-    fn add(&mut self, fact: &CountedObject) {
-        match fact {
+    fn add(&mut self, object: &CountedObject) {
+        match object {
             CountedObject::Agent {
                 phase,
                 has_disk_pressure,
             } => {
-                self.phases.add(phase);
+                self.phases.increment(phase);
                 self.disk_pressure += u64::from(*has_disk_pressure);
             }
             CountedObject::Task {
@@ -284,22 +288,22 @@ impl ClusterCounts {
             } => {
                 *self.states.entry(*state).or_default() += 1;
                 if *state == TaskState::Pending {
-                    self.waiting.add(reason);
+                    self.waiting.increment(reason);
                 }
                 if let Some(since) = waits_since_s {
-                    *self.since.entry(*since).or_default() += 1;
+                    *self.waiting_since.entry(*since).or_default() += 1;
                 }
             }
         }
     }
 
-    fn take(&mut self, fact: &CountedObject) {
-        match fact {
+    fn remove(&mut self, object: &CountedObject) {
+        match object {
             CountedObject::Agent {
                 phase,
                 has_disk_pressure,
             } => {
-                self.phases.take(phase);
+                self.phases.decrement(phase);
                 let less = u64::from(*has_disk_pressure);
                 self.disk_pressure = self.disk_pressure.saturating_sub(less);
             }
@@ -311,20 +315,20 @@ impl ClusterCounts {
                 let count = self.states.entry(*state).or_default();
                 *count = count.saturating_sub(1);
                 if *state == TaskState::Pending {
-                    self.waiting.take(reason);
+                    self.waiting.decrement(reason);
                 }
                 if let Some(since) = waits_since_s {
-                    self.waits_no_more(*since);
+                    self.remove_waiting(*since);
                 }
             }
         }
     }
 
-    fn waits_no_more(&mut self, since_s: i64) {
-        if let Some(count) = self.since.get_mut(&since_s) {
+    fn remove_waiting(&mut self, since_s: i64) {
+        if let Some(count) = self.waiting_since.get_mut(&since_s) {
             *count = count.saturating_sub(1);
             if *count == 0 {
-                self.since.remove(&since_s);
+                self.waiting_since.remove(&since_s);
             }
         }
     }
@@ -358,7 +362,7 @@ impl ClusterCounts {
 
     /// Returns how long the oldest pending task has been waiting, in seconds; 0 if there is none.
     pub(crate) fn longest_wait_s(&self, now_s: i64) -> u64 {
-        let since = self.since.keys().next().copied().unwrap_or(now_s);
+        let since = self.waiting_since.keys().next().copied().unwrap_or(now_s);
         u64::try_from(now_s.saturating_sub(since)).unwrap_or(0)
     }
 

@@ -43,12 +43,12 @@ use crate::read::{self, ReadRevision};
 use crate::staged_txn::StagedTxn;
 use crate::vault::Vault;
 use crate::verbs::{self, apply, collection, patch, scale, transaction};
-use crate::write::{ObjectWrite, Options, WriteAction, WriteContext, check_own};
+use crate::write::{ObjectWrite, Options, WriteAction, WriteContext, check_read_owner};
 use results::CommittedResult;
 use write::WriteRequest;
 
 /// Longest wait for a revision that this replica has not reached yet. Kubernetes waits as long.
-const WAIT: Duration = Duration::from_secs(3);
+const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Largest body of one object.
 pub(crate) const BODY_BYTES_MAX: usize = 3 << 20;
@@ -60,11 +60,11 @@ pub(crate) const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct ApiEngine {
     store: ReplicatedStore,
-    policy: AuthorizationMode,
+    authorization_mode: AuthorizationMode,
     vault: Arc<Vault>,
-    served: Arc<Derived<ResourceRegistry>>,
-    hooks: Arc<Derived<AdmissionSnapshot>>,
-    granted: Arc<Derived<RbacIndex>>,
+    registry: Arc<Derived<ResourceRegistry>>,
+    admission: Arc<Derived<AdmissionSnapshot>>,
+    rbac: Arc<Derived<RbacIndex>>,
     revoked: Arc<Derived<RevocationList>>,
     field_indexes: Arc<field_indexes::FieldIndexCache>,
     quota_locks: Arc<quota_locks::QuotaLocks>,
@@ -74,14 +74,14 @@ pub(crate) struct ApiEngine {
 impl ApiEngine {
     /// An engine over a store.
     #[must_use]
-    pub(crate) fn new(store: ReplicatedStore, policy: AuthorizationMode) -> Self {
+    pub(crate) fn new(store: ReplicatedStore, authorization_mode: AuthorizationMode) -> Self {
         Self {
             store,
-            policy,
+            authorization_mode,
             vault: Arc::default(),
-            served: Arc::default(),
-            hooks: Arc::default(),
-            granted: Arc::default(),
+            registry: Arc::default(),
+            admission: Arc::default(),
+            rbac: Arc::default(),
             revoked: Arc::default(),
             field_indexes: Arc::default(),
             quota_locks: Arc::default(),
@@ -104,7 +104,7 @@ impl ApiEngine {
     /// The resources that this replica serves now.
     #[must_use]
     pub(crate) fn registry(&self) -> Arc<ResourceRegistry> {
-        self.served.at(&self.store.view())
+        self.registry.at(&self.store.view())
     }
 
     /// Returns the authorizer for the current state.
@@ -114,15 +114,17 @@ impl ApiEngine {
     }
 
     fn authorizer_at(&self, view: &StoreView) -> Authorizer {
-        match self.policy {
+        match self.authorization_mode {
             AuthorizationMode::Open => Authorizer::open(),
-            AuthorizationMode::Closed => Authorizer::at(Arc::clone(&self.granted), view.clone()),
+            AuthorizationMode::Closed => {
+                Authorizer::from_view(Arc::clone(&self.rbac), view.clone())
+            }
         }
     }
 
     /// The rules that the roles and bindings of a view grant.
     pub(crate) fn rules(&self, view: &StoreView) -> Arc<RbacIndex> {
-        self.granted.at(view)
+        self.rbac.at(view)
     }
 
     /// The credentials that are revoked now.
@@ -171,12 +173,12 @@ impl ApiEngine {
                 "get",
             ));
         }
-        let view = self.view(read::at(&call.params)?).await?;
-        let item = view.get(&keys::of(resource, call.namespace.as_deref(), name));
+        let view = self.view(read::read_revision(&call.params)?).await?;
+        let item = view.get(&keys::for_object(resource, call.namespace.as_deref(), name));
         let item = item.ok_or_else(|| StatusError::not_found(&resource.group_resource(), name))?;
         let object = ResponseObject::Stored(self.vault.open(item));
         if call.user.is_in(objects::user::AGENTS) {
-            check_own(&self.authorizer(), &call.user, resource, &object.to_value())?;
+            check_read_owner(&self.authorizer(), &call.user, resource, &object.to_value())?;
         }
         let object = match object {
             ResponseObject::Stored(item) if resource.crd_versions.is_some() => {
@@ -219,17 +221,23 @@ impl ApiEngine {
         let wanted = read::list_request(params)?;
         let view = match self.view(wanted.at).await {
             Err(failure) if wanted.continued && failure.code() == 410 => {
-                return Err(StatusError::expired_continue(read::token(
+                return Err(StatusError::expired_continue(read::continue_token(
                     None,
                     &wanted.start,
                 )));
             }
             other => other?,
         };
-        let place = (&**resource, call.namespace.as_deref());
-        let among = self.candidates(&view, place, &selector);
+        let collection = (&**resource, call.namespace.as_deref());
+        let candidates = self.candidates(&view, collection, &selector);
         let opened = (&view, &*self.vault);
-        let mut list = read::list(opened, place, &selector, &wanted, among.as_deref());
+        let mut list = read::list(
+            opened,
+            collection,
+            &selector,
+            &wanted,
+            candidates.as_deref(),
+        );
         list.items = self.convert_items(resource, list.items).await?;
         Ok(EngineReply::List(list))
     }
@@ -246,17 +254,17 @@ impl ApiEngine {
                 self.store.barrier().await?;
                 Ok(self.store.view())
             }
-            ReadRevision::NotOlderThan(revision) => self.reach(revision).await,
+            ReadRevision::NotOlderThan(revision) => self.wait_for_revision(revision).await,
             ReadRevision::Exact(revision) => {
-                self.reach(revision).await?;
+                self.wait_for_revision(revision).await?;
                 let view = self.store.view_at(revision);
                 view.map_err(|compacted| StatusError::expired(revision, compacted.oldest))
             }
         }
     }
 
-    async fn reach(&self, revision: u64) -> Result<StoreView, StatusError> {
-        let view = self.store.wait_revision(revision, WAIT).await;
+    async fn wait_for_revision(&self, revision: u64) -> Result<StoreView, StatusError> {
+        let view = self.store.wait_revision(revision, REVISION_TIMEOUT).await;
         view.map_err(|too_new| StatusError::timeout_too_new(revision, too_new.current))
     }
 
@@ -265,13 +273,13 @@ impl ApiEngine {
         let request = WriteRequest {
             dry_run: call.params.dry_run || is_dry_run(&write.action),
             writes: std::slice::from_ref(&write),
-            ..WriteRequest::of(call)
+            ..WriteRequest::from_call(call)
         };
         let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
             verbs::run(staged, &write, context).map(|result| vec![result])
         };
-        let settled = self.write(&request, &plan).await?;
-        let one = settled.results.into_iter().next();
+        let committed = self.write(&request, &plan).await?;
+        let one = committed.results.into_iter().next();
         one.map(CommittedResult::reply)
             .ok_or_else(|| StatusError::internal("a write has no result"))
     }
@@ -282,19 +290,19 @@ impl ApiEngine {
         let input = parse_body(&call.body, BODY_BYTES_MAX)?;
         let wanted = collection::DeleteCollectionRequest {
             selector: Selector::parse(&params.label_selector, &params.field_selector, &resource)?,
-            options: Options::of(&input.value, params)?,
+            options: Options::parse(&input.value, params)?,
             namespace: call.namespace.clone(),
             resource,
         };
         let request = WriteRequest {
             dry_run: params.dry_run || wanted.options.is_dry_run(),
-            ..WriteRequest::of(call)
+            ..WriteRequest::from_call(call)
         };
         let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
             collection::run(staged, &wanted, context)
         };
-        let settled = self.write(&request, &plan).await?;
-        Ok(settled.list(&wanted.resource))
+        let committed = self.write(&request, &plan).await?;
+        Ok(committed.list(&wanted.resource))
     }
 
     /// Handles a transaction.
@@ -307,7 +315,7 @@ impl ApiEngine {
     ) -> Result<EngineReply, StatusError> {
         let input = parse_body(&call.body, TRANSACTION_BYTES_MAX)?;
         let has_id = input.value["requestId"].is_string();
-        let named = has_id.then(|| ids::seed_of(&call.user.name, &input.value));
+        let named = has_id.then(|| ids::transaction_seed(&call.user.name, &input.value));
         let bundle: manifests::bundle::Transaction =
             body::deserialize(input.value, "a transaction")?;
         let registry = self.registry();
@@ -323,13 +331,13 @@ impl ApiEngine {
             seed: named.unwrap_or(call.seed),
             has_request_id: named.is_some(),
             writes: &parsed.writes,
-            ..WriteRequest::of_transaction(&call)
+            ..WriteRequest::from_transaction(&call)
         };
         let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
             transaction::run(staged, &parsed, context)
         };
-        let settled = self.write(&request, &plan).await?;
-        Ok(settled.transaction_result())
+        let committed = self.write(&request, &plan).await?;
+        Ok(committed.transaction_result())
     }
 }
 
@@ -381,7 +389,7 @@ fn action(
     Ok(match verb {
         RequestVerb::Update => WriteAction::Update,
         RequestVerb::Patch => WriteAction::Patch(body.media),
-        RequestVerb::Delete => WriteAction::Delete(Options::of(&input.value, params)?),
+        RequestVerb::Delete => WriteAction::Delete(Options::parse(&input.value, params)?),
         RequestVerb::Create
         | RequestVerb::Get
         | RequestVerb::List

@@ -36,96 +36,96 @@ pub enum FairQueueDecision {
     Refuse,
 }
 
-/// Permits and per-flow queues. The caller must call `leave` once for every `Run` and every granted
-/// ticket.
+/// Permits and per-flow queues. The caller must call `release` once for every `Run` and every
+/// granted ticket.
 #[derive(Debug)]
 pub struct FairQueue {
-    shape: FairQueueLimits,
-    working: usize,
+    limits: FairQueueLimits,
+    running: usize,
     waiting: usize,
     flows: HashMap<Arc<str>, FairQueueFlow>,
     /// Flows with waiting requests, each once, in round-robin order.
-    turn: VecDeque<Arc<str>>,
-    next: u64,
+    round_robin: VecDeque<Arc<str>>,
+    next_ticket: u64,
 }
 
 #[derive(Debug, Default)]
 struct FairQueueFlow {
-    working: usize,
+    running: usize,
     queue: VecDeque<FairQueueTicket>,
 }
 
 impl FairQueue {
     /// Starts with all permits free and all queues empty.
     #[must_use]
-    pub fn new(shape: FairQueueLimits) -> Self {
+    pub fn new(limits: FairQueueLimits) -> Self {
         Self {
-            shape,
-            working: 0,
+            limits,
+            running: 0,
             waiting: 0,
             flows: HashMap::new(),
-            turn: VecDeque::new(),
-            next: 0,
+            round_robin: VecDeque::new(),
+            next_ticket: 0,
         }
     }
 
     /// Admits, queues or rejects a new request of this flow.
-    pub(crate) fn arrive(&mut self, name: &str) -> FairQueueDecision {
-        let shape = self.shape;
-        let (working, queued) = self
+    pub(crate) fn admit(&mut self, name: &str) -> FairQueueDecision {
+        let limits = self.limits;
+        let (running, queued) = self
             .flows
             .get(name)
-            .map_or((0, 0), |flow| (flow.working, flow.queue.len()));
-        if queued == 0 && self.working < shape.permits && working < shape.flow_permits {
-            self.working += 1;
-            self.flow(name).working += 1;
+            .map_or((0, 0), |flow| (flow.running, flow.queue.len()));
+        if queued == 0 && self.running < limits.permits && running < limits.flow_permits {
+            self.running += 1;
+            self.flow(name).running += 1;
             return FairQueueDecision::Run;
         }
-        if self.waiting >= shape.waiting || queued >= shape.flow_waiting {
+        if self.waiting >= limits.waiting || queued >= limits.flow_waiting {
             return FairQueueDecision::Refuse;
         }
-        let ticket = FairQueueTicket(self.next);
-        self.next += 1;
+        let ticket = FairQueueTicket(self.next_ticket);
+        self.next_ticket += 1;
         self.waiting += 1;
         self.flow(name).queue.push_back(ticket);
         if queued == 0 {
-            self.turn.push_back(name.into());
+            self.round_robin.push_back(name.into());
         }
         FairQueueDecision::Wait(ticket)
     }
 
     /// Releases the permit of a finished request. Returns the ticket that gets it.
-    pub fn leave(&mut self, name: &str) -> Option<FairQueueTicket> {
-        self.working = self.working.saturating_sub(1);
+    pub fn release(&mut self, name: &str) -> Option<FairQueueTicket> {
+        self.running = self.running.saturating_sub(1);
         if let Some(flow) = self.flows.get_mut(name) {
-            flow.working = flow.working.saturating_sub(1);
+            flow.running = flow.running.saturating_sub(1);
         }
-        self.forget(name);
+        self.remove_if_idle(name);
         self.grant_next()
     }
 
     /// Removes a cancelled request from its queue. Returns false if its ticket has already been
-    /// granted; the caller must then call `leave`.
-    pub fn abandon(&mut self, name: &str, ticket: FairQueueTicket) -> bool {
+    /// granted; the caller must then call `release`.
+    pub fn cancel(&mut self, name: &str, ticket: FairQueueTicket) -> bool {
         let Some(flow) = self.flows.get_mut(name) else {
             return false;
         };
-        let Some(place) = flow.queue.iter().position(|own| *own == ticket) else {
+        let Some(index) = flow.queue.iter().position(|own| *own == ticket) else {
             return false;
         };
-        flow.queue.remove(place);
+        flow.queue.remove(index);
         self.waiting -= 1;
         if flow.queue.is_empty() {
-            self.turn.retain(|own| **own != *name);
+            self.round_robin.retain(|own| **own != *name);
         }
-        self.forget(name);
+        self.remove_if_idle(name);
         true
     }
 
     /// The numbers of running and of waiting requests.
     #[must_use]
     pub fn load(&self) -> (usize, usize) {
-        (self.working, self.waiting)
+        (self.running, self.waiting)
     }
 
     fn flow(&mut self, name: &str) -> &mut FairQueueFlow {
@@ -133,30 +133,30 @@ impl FairQueue {
     }
 
     fn grant_next(&mut self) -> Option<FairQueueTicket> {
-        if self.working >= self.shape.permits {
+        if self.running >= self.limits.permits {
             return None;
         }
-        for _ in 0..self.turn.len() {
-            let name = self.turn.pop_front()?;
+        for _ in 0..self.round_robin.len() {
+            let name = self.round_robin.pop_front()?;
             let flow = self.flows.get_mut(&name)?;
-            if flow.working >= self.shape.flow_permits {
-                self.turn.push_back(name);
+            if flow.running >= self.limits.flow_permits {
+                self.round_robin.push_back(name);
                 continue;
             }
             let ticket = flow.queue.pop_front()?;
-            flow.working += 1;
-            self.working += 1;
+            flow.running += 1;
+            self.running += 1;
             self.waiting -= 1;
             if !flow.queue.is_empty() {
-                self.turn.push_back(name);
+                self.round_robin.push_back(name);
             }
             return Some(ticket);
         }
         None
     }
 
-    fn forget(&mut self, name: &str) {
-        let idle = |flow: &FairQueueFlow| flow.working == 0 && flow.queue.is_empty();
+    fn remove_if_idle(&mut self, name: &str) {
+        let idle = |flow: &FairQueueFlow| flow.running == 0 && flow.queue.is_empty();
         if self.flows.get(name).is_some_and(idle) {
             self.flows.remove(name);
         }
@@ -168,8 +168,8 @@ mod tests {
     use super::*;
 
     /// `+a` arrives, `-a` leaves, `!a3` cancels ticket 3. Returns the result of each step.
-    fn play(shape: [usize; 4], script: &str) -> String {
-        let [permits, flow_permits, waiting, flow_waiting] = shape;
+    fn play(limits: [usize; 4], script: &str) -> String {
+        let [permits, flow_permits, waiting, flow_waiting] = limits;
         let mut fair = FairQueue::new(FairQueueLimits {
             permits,
             flow_permits,
@@ -180,28 +180,28 @@ mod tests {
         for step in script.split_whitespace() {
             let (what, name) = step.split_at(1);
             said.push(match what {
-                "+" => match fair.arrive(name) {
+                "+" => match fair.admit(name) {
                     FairQueueDecision::Run => "run".to_owned(),
                     FairQueueDecision::Wait(FairQueueTicket(n)) => n.to_string(),
                     FairQueueDecision::Refuse => "no".to_owned(),
                 },
                 "-" => fair
-                    .leave(name)
+                    .release(name)
                     .map_or("-".to_owned(), |FairQueueTicket(n)| format!(">{n}")),
                 _ => {
                     let (name, ticket) = name.split_at(1);
-                    let gone = fair.abandon(name, FairQueueTicket(ticket.parse().unwrap()));
+                    let gone = fair.cancel(name, FairQueueTicket(ticket.parse().unwrap()));
                     if gone { "gone" } else { "late" }.to_owned()
                 }
             });
         }
-        assert!(fair.turn.len() <= fair.flows.len());
+        assert!(fair.round_robin.len() <= fair.flows.len());
         said.join(" ")
     }
 
     #[test]
-    fn turns() {
-        for (shape, script, expected) in [
+    fn permits_are_granted_round_robin() {
+        for (limits, script, expected) in [
             // There is free capacity.
             ([2, 2, 9, 9], "+a +b -a -b", "run run - -"),
             // A flow with many requests does not get every free permit.
@@ -220,23 +220,23 @@ mod tests {
             ([1, 1, 9, 9], "+a +b +c !b0 -a", "run 0 1 gone >1"),
             ([1, 1, 9, 9], "+a +b -a !b0 -b", "run 0 >0 late -"),
         ] {
-            assert_eq!(play(shape, script), expected, "{script}");
+            assert_eq!(play(limits, script), expected, "{script}");
         }
     }
 
     #[test]
-    fn nothing_is_kept_of_who_has_left() {
+    fn idle_flows_are_removed() {
         let mut fair = FairQueue::new(FairQueueLimits {
             permits: 1,
             flow_permits: 1,
             waiting: 9,
             flow_waiting: 9,
         });
-        fair.arrive("a");
-        fair.arrive("b");
-        fair.leave("a");
-        fair.leave("b");
+        fair.admit("a");
+        fair.admit("b");
+        fair.release("a");
+        fair.release("b");
         assert_eq!(fair.load(), (0, 0));
-        assert!(fair.flows.is_empty() && fair.turn.is_empty());
+        assert!(fair.flows.is_empty() && fair.round_robin.is_empty());
     }
 }

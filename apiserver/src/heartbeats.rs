@@ -45,7 +45,7 @@ impl Heartbeats {
     /// older heartbeats are stale. It also clears it after a partition within one epoch, so that
     /// agents are not penalized for heartbeats that could not be received. `now_ms` comes from any
     /// monotonic clock.
-    pub(crate) fn enter(&mut self, epoch: u64, now_ms: u64) {
+    pub(crate) fn reset_if_stale(&mut self, epoch: u64, now_ms: u64) {
         if self.epoch != epoch || now_ms.saturating_sub(self.used_ms) > GAP_MS_MAX {
             *self = Self {
                 epoch,
@@ -57,7 +57,7 @@ impl Heartbeats {
     }
 
     /// Records a heartbeat.
-    pub(crate) fn beat(&mut self, agent: &str, boot_id: &str, now_ms: u64) {
+    pub(crate) fn record(&mut self, agent: &str, boot_id: &str, now_ms: u64) {
         if self.last.len() < AGENTS_MAX || self.last.contains_key(agent) {
             self.last
                 .insert(agent.to_owned(), (now_ms, boot_id.to_owned()));
@@ -89,12 +89,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_leadership_knows_nothing() {
+    fn a_new_epoch_clears_the_table() {
         let mut table = Heartbeats::default();
-        table.enter(3, 100);
-        table.beat("a1", "b1", 150);
-        table.beat("a1", "b2", 170);
-        table.enter(3, 180);
+        table.reset_if_stale(3, 100);
+        table.record("a1", "b1", 150);
+        table.record("a1", "b2", 170);
+        table.reset_if_stale(3, 180);
         let ages = table.ages(200);
         assert_eq!((ages.epoch, ages.leading_ms), (3, 100));
         let expected = HeartbeatAge {
@@ -103,18 +103,18 @@ mod tests {
             boot_id: "b2".into(),
         };
         assert_eq!(ages.items, [expected]);
-        table.enter(4, 300);
+        table.reset_if_stale(4, 300);
         assert_eq!(table.ages(301).items, []);
         assert_eq!(table.ages(301).leading_ms, 1);
     }
 
     #[test]
-    fn nobody_is_silent_while_the_leader_is_deaf() {
+    fn a_partitioned_leader_does_not_count_missed_heartbeats() {
         for (pause_ms, known, leading_ms) in [(GAP_MS_MAX, 1, GAP_MS_MAX), (GAP_MS_MAX + 1, 0, 0)] {
             let mut table = Heartbeats::default();
-            table.enter(3, 100);
-            table.beat("a1", "b1", 100);
-            table.enter(3, 100 + pause_ms);
+            table.reset_if_stale(3, 100);
+            table.record("a1", "b1", 100);
+            table.reset_if_stale(3, 100 + pause_ms);
             let ages = table.ages(100 + pause_ms);
             assert_eq!((ages.items.len(), ages.leading_ms), (known, leading_ms));
         }

@@ -26,7 +26,7 @@ use mailbox::WatchMailbox;
 
 /// Recent events that are kept in memory. When a server fails, its watches reconnect to others at
 /// once and share these decoded events, instead of each reading the store's history.
-const RECENT: usize = 256;
+const RECENT_EVENTS_MAX: usize = 256;
 
 /// How long to collect changes after a batch that woke no watch. The next changes probably match no
 /// watch either. If one does, it is delayed by this much.
@@ -38,7 +38,7 @@ const BATCH: usize = 64;
 /// How many changes are distributed between yields while the feeder is behind. Writers add hundreds
 /// each time they run, and a feeder that falls out of the store's history ends every watch on the
 /// server. Half a queue leaves readers some headroom.
-const CATCH_UP_BATCH: usize = mailbox::QUEUE / 2;
+const CATCH_UP_BATCH: usize = mailbox::QUEUE_CAPACITY / 2;
 
 /// Distributes changes to watches. Cloning is cheap.
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ struct WatchHubState {
 
 #[derive(Debug)]
 struct HubWatcher {
-    interest: WatchFilter,
+    filter: WatchFilter,
     mailbox: WatchMailbox,
 }
 
@@ -91,7 +91,7 @@ impl WatchHub {
     /// A hub that starts at the store's present revision. The feeder must run.
     #[must_use]
     pub(crate) fn new(store: ReplicatedStore, vault: Arc<Vault>) -> (Self, WatchHubFeeder) {
-        let state = WatchHubState::at(store.view().revision());
+        let state = WatchHubState::new(store.view().revision());
         let state = Arc::new(Mutex::new(state));
         let feeder = WatchHubFeeder {
             state: Arc::clone(&state),
@@ -111,20 +111,20 @@ impl WatchHub {
     #[must_use]
     pub(crate) fn subscribe(
         &self,
-        interest: WatchFilter,
+        filter: WatchFilter,
         after: Option<Revision>,
     ) -> HubSubscription {
         let watcher = Arc::new(HubWatcher {
-            interest,
+            filter,
             mailbox: WatchMailbox::default(),
         });
         let mut state = lock(&self.state);
-        let replay = after.and_then(|after| state.since(after, &watcher.interest));
-        let id = state.index.insert(&watcher.interest, Arc::clone(&watcher));
+        let replay = after.and_then(|after| state.replay_after(after, &watcher.filter));
+        let id = state.index.insert(&watcher.filter, Arc::clone(&watcher));
         let (at, closed) = (state.dispatched, state.closed);
         drop(state);
         if closed {
-            watcher.mailbox.end(WatchCloseReason::Resume);
+            watcher.mailbox.close(WatchCloseReason::Resume);
         }
         HubSubscription {
             at,
@@ -138,7 +138,7 @@ impl WatchHub {
     /// The revision up to which all changes are in the queues. Read it before taking a queue's
     /// events: then these include every change up to it.
     #[must_use]
-    pub(crate) fn progress(&self) -> Revision {
+    pub(crate) fn dispatched_revision(&self) -> Revision {
         lock(&self.state).dispatched
     }
 
@@ -153,7 +153,7 @@ impl WatchHub {
         let mut wakers = PendingWakers::new();
         let mut state = lock(&self.state);
         state.closed = true;
-        state.cut_all(WatchCloseReason::Resume, &mut wakers);
+        state.close_all(WatchCloseReason::Resume, &mut wakers);
         drop(state);
         wake(wakers);
     }
@@ -179,8 +179,8 @@ impl HubSubscription {
 
     /// What this watch covers.
     #[must_use]
-    pub(crate) fn interest(&self) -> &WatchFilter {
-        &self.watcher.interest
+    pub(crate) fn filter(&self) -> &WatchFilter {
+        &self.watcher.filter
     }
 }
 
@@ -188,12 +188,12 @@ impl Drop for HubSubscription {
     fn drop(&mut self) {
         lock(&self.state)
             .index
-            .remove(&self.watcher.interest, self.id);
+            .remove(&self.watcher.filter, self.id);
     }
 }
 
 impl WatchHubState {
-    fn at(dispatched: Revision) -> Self {
+    fn new(dispatched: Revision) -> Self {
         Self {
             index: WatchIndex::default(),
             dispatched,
@@ -204,21 +204,21 @@ impl WatchHubState {
 
     /// Returns the changes in `(after, dispatched]` that match the watch, or `None` if some are no
     /// longer in memory.
-    fn since(&self, after: Revision, interest: &WatchFilter) -> Option<VecDeque<Arc<Event>>> {
+    fn replay_after(&self, after: Revision, filter: &WatchFilter) -> Option<VecDeque<Arc<Event>>> {
         let missing = usize::try_from(self.dispatched.saturating_sub(after)).ok()?;
         let skip = self.recent.len().checked_sub(missing)?;
         let wanted = self
             .recent
             .iter()
             .skip(skip)
-            .filter(|event| interest.covers(event));
+            .filter(|event| filter.covers(event));
         Some(wanted.cloned().collect())
     }
 
     fn dispatch(&mut self, event: Arc<Event>, wakers: &mut PendingWakers) {
         let mut cut = Vec::new();
         for (id, watcher) in self.index.route(&event) {
-            match watcher.mailbox.put(Arc::clone(&event)) {
+            match watcher.mailbox.push(Arc::clone(&event)) {
                 Ok(sleeper) => wakers.extend(sleeper),
                 Err(_full) => cut.push((id, Arc::clone(watcher))),
             }
@@ -227,31 +227,31 @@ impl WatchHubState {
             let orphans = self.index.of_resource(&group, &plural);
             cut.extend(orphans.map(|(id, watcher)| (id, Arc::clone(watcher))));
         }
-        self.cut(cut, WatchCloseReason::Resume, wakers);
+        self.close_watchers(cut, WatchCloseReason::Resume, wakers);
         self.dispatched = event.revision();
         self.recent.push_back(event);
-        if self.recent.len() > RECENT {
+        if self.recent.len() > RECENT_EVENTS_MAX {
             self.recent.pop_front();
         }
     }
 
     /// Closes some queues. Their remaining events are still delivered.
-    fn cut(
+    fn close_watchers(
         &mut self,
-        whom: Vec<(u64, Arc<HubWatcher>)>,
-        why: WatchCloseReason,
+        watchers: Vec<(u64, Arc<HubWatcher>)>,
+        reason: WatchCloseReason,
         wakers: &mut PendingWakers,
     ) {
-        for (id, watcher) in whom {
-            self.index.remove(&watcher.interest, id);
-            wakers.extend(watcher.mailbox.end(why));
+        for (id, watcher) in watchers {
+            self.index.remove(&watcher.filter, id);
+            wakers.extend(watcher.mailbox.close(reason));
         }
     }
 
-    fn cut_all(&mut self, why: WatchCloseReason, wakers: &mut PendingWakers) {
+    fn close_all(&mut self, reason: WatchCloseReason, wakers: &mut PendingWakers) {
         let all = self.index.iter();
         let all = all.map(|(id, watcher)| (id, Arc::clone(watcher))).collect();
-        self.cut(all, why, wakers);
+        self.close_watchers(all, reason, wakers);
     }
 }
 
@@ -284,7 +284,7 @@ impl WatchHubFeeder {
             let mut wakers = PendingWakers::new();
             {
                 let mut state = lock(&self.state);
-                state.cut_all(WatchCloseReason::Expired, &mut wakers);
+                state.close_all(WatchCloseReason::Expired, &mut wakers);
                 state.recent.clear();
                 state.dispatched = self.store.view().revision().max(oldest);
             }
@@ -321,7 +321,7 @@ impl WatchHubFeeder {
                 {
                     let mut state = lock(&self.state);
                     for change in some {
-                        let change = self.vault.opened(Arc::clone(change));
+                        let change = self.vault.open_change(Arc::clone(change));
                         state.dispatch(Arc::new(Event::new(change)), &mut wakers);
                     }
                 }
@@ -353,15 +353,15 @@ mod tests {
 
     fn hub() -> WatchHub {
         WatchHub {
-            state: Arc::new(Mutex::new(WatchHubState::at(0))),
+            state: Arc::new(Mutex::new(WatchHubState::new(0))),
             vault: Arc::default(),
         }
     }
 
     /// The revisions of the next events, or why the queue ended.
-    async fn next(joined: &mut HubSubscription) -> Result<Vec<u64>, WatchCloseReason> {
+    async fn next(subscription: &mut HubSubscription) -> Result<Vec<u64>, WatchCloseReason> {
         let mut events = VecDeque::new();
-        std::future::poll_fn(|cx| joined.poll_take(cx, &mut events)).await?;
+        std::future::poll_fn(|cx| subscription.poll_take(cx, &mut events)).await?;
         Ok(events.iter().map(|event| event.revision()).collect())
     }
 
@@ -413,13 +413,13 @@ mod tests {
     const TASK: &str = "/stoa.dev/tasks/default/x";
 
     #[tokio::test]
-    async fn a_slow_watcher_is_cut_and_its_neighbour_hears_nothing() {
+    async fn a_slow_watcher_is_closed_without_affecting_others() {
         let hub = hub();
         let (mut slow, mut idle) = (
             hub.subscribe(agent("a1"), None),
             hub.subscribe(agent("a2"), None),
         );
-        let queue = mailbox::QUEUE as u64;
+        let queue = mailbox::QUEUE_CAPACITY as u64;
         dispatch(&hub, TASK, 1..=queue + 1, true);
         assert_eq!(hub.watchers(), 1, "the slow one is out");
         let all: Vec<u64> = (1..=queue).collect();
@@ -428,17 +428,17 @@ mod tests {
         let mut nothing = VecDeque::new();
         idle.take(&mut nothing);
         assert!(nothing.is_empty());
-        lock(&hub.state).cut_all(WatchCloseReason::Expired, &mut PendingWakers::new());
+        lock(&hub.state).close_all(WatchCloseReason::Expired, &mut PendingWakers::new());
         assert_eq!(next(&mut idle).await, Err(WatchCloseReason::Expired));
     }
 
     #[tokio::test]
-    async fn who_waits_is_woken_by_events_and_by_the_end() {
+    async fn a_waiting_reader_is_woken_by_events_and_by_close() {
         let hub = hub();
-        let mut joined = hub.subscribe(agent("a1"), None);
+        let mut subscription = hub.subscribe(agent("a1"), None);
         let reader = tokio::spawn(async move {
-            let first = next(&mut joined).await;
-            (first, next(&mut joined).await)
+            let first = next(&mut subscription).await;
+            (first, next(&mut subscription).await)
         });
         tokio::task::yield_now().await;
         dispatch(&hub, TASK, 1..=1, true);
@@ -453,21 +453,21 @@ mod tests {
     }
 
     #[test]
-    fn replay_reaches_as_far_as_memory() {
+    fn replay_covers_only_recent_events() {
         let hub = hub();
-        let recent = RECENT as u64;
+        let recent = RECENT_EVENTS_MAX as u64;
         dispatch(&hub, TASK, 1..=recent + 10, true);
         for (after, expected) in [
             (recent + 10, Some(0)),
             (recent + 99, Some(0)),
             (recent, Some(10)),
-            (10, Some(RECENT)),
+            (10, Some(RECENT_EVENTS_MAX)),
             (9, None),
         ] {
-            let joined = hub.subscribe(agent("a1"), Some(after));
-            assert_eq!(joined.at, recent + 10);
+            let subscription = hub.subscribe(agent("a1"), Some(after));
+            assert_eq!(subscription.at, recent + 10);
             assert_eq!(
-                joined.replay.as_ref().map(VecDeque::len),
+                subscription.replay.as_ref().map(VecDeque::len),
                 expected,
                 "after {after}"
             );
@@ -478,11 +478,11 @@ mod tests {
     #[tokio::test]
     async fn watches_end_with_their_definition() {
         let hub = hub();
-        let mut joined = hub.subscribe(agent("a1"), None);
+        let mut subscription = hub.subscribe(agent("a1"), None);
         let key = "/apiextensions.k8s.io/customresourcedefinitions/-/tasks.stoa.dev";
         dispatch(&hub, key, 1..=1, true);
         assert_eq!(hub.watchers(), 1);
         dispatch(&hub, key, 2..=2, false);
-        assert_eq!(next(&mut joined).await, Err(WatchCloseReason::Resume));
+        assert_eq!(next(&mut subscription).await, Err(WatchCloseReason::Resume));
     }
 }

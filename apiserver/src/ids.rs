@@ -5,7 +5,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 /// The alphabet of names that Kubernetes generates: no vowels and no easily confused characters.
-const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
+const NAME_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// A sequence of ids.
 #[derive(Clone, Debug)]
@@ -36,14 +36,14 @@ impl IdSequence {
             end -= 1;
         }
         let bytes = self.draw(b"name");
-        let letter = |byte: &u8| LETTERS[usize::from(*byte) % LETTERS.len()] as char;
+        let letter = |byte: &u8| NAME_ALPHABET[usize::from(*byte) % NAME_ALPHABET.len()] as char;
         let suffix: String = bytes.iter().take(5).map(letter).collect();
         format!("{}{suffix}", &base[..end])
     }
 
     /// The request id for the store's n-th attempt at this request.
     #[must_use]
-    pub fn request(&self, attempt: u32) -> u128 {
+    pub fn request_id(&self, attempt: u32) -> u128 {
         // 0 means "no id" to the store.
         u128::from_be_bytes(digest(self.seed, b"request", attempt)).max(1)
     }
@@ -57,7 +57,7 @@ impl IdSequence {
 /// The seed for a transaction with a `requestId`. It depends on the user and on the whole body, id included, so
 /// that a repeated id only ever returns the outcome of the same operations of the same user.
 #[must_use]
-pub(crate) fn seed_of(user: &str, body: &Value) -> u128 {
+pub(crate) fn transaction_seed(user: &str, body: &Value) -> u128 {
     let hash = Sha256::new()
         .chain_update(user.len().to_be_bytes())
         .chain_update(user)
@@ -81,11 +81,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams() {
+    fn sequences_are_deterministic() {
         let (mut one, mut two) = (IdSequence::new(7), IdSequence::new(7));
         assert_eq!(one.uid(), two.uid());
         assert_ne!(one.uid(), one.uid());
-        assert_ne!(one.request(0), one.request(1));
+        assert_ne!(one.request_id(0), one.request_id(1));
         let name = one.name(&"é".repeat(40));
         assert!(name.len() <= 63 && name.starts_with('é'));
         assert_eq!(one.name("a-").len(), 7);

@@ -21,7 +21,7 @@ pub(crate) struct Impersonation {
     /// The user to act as.
     pub user: User,
     /// The permissions that the caller needs, all of them.
-    pub needs: Vec<RequestAttributes>,
+    pub required_permissions: Vec<RequestAttributes>,
 }
 
 /// Returns the impersonation that the headers request, if any.
@@ -49,7 +49,10 @@ pub(crate) fn parse(headers: &HeaderMap) -> Result<Option<Impersonation>, Status
         .map(str::to_owned)
         .ok_or_else(|| missing_user(&parsed))?;
     Ok(Some(Impersonation {
-        needs: parsed.iter().map(ImpersonationHeader::need).collect(),
+        required_permissions: parsed
+            .iter()
+            .map(ImpersonationHeader::required_permission)
+            .collect(),
         user: user(name, parsed),
     }))
 }
@@ -95,7 +98,7 @@ impl ImpersonationHeader {
         }
     }
 
-    fn need(&self) -> RequestAttributes {
+    fn required_permission(&self) -> RequestAttributes {
         let (group, resource, subresource, namespace, name) = match self {
             Self::User(name) => match as_service_account(name) {
                 Some((namespace, name)) => ("", "serviceaccounts", "", namespace, name),
@@ -194,7 +197,7 @@ mod tests {
     }
 
     fn needs(wanted: &Impersonation) -> Vec<String> {
-        let needs = wanted.needs.iter().map(|need| {
+        let needs = wanted.required_permissions.iter().map(|need| {
             let RequestAttributes {
                 group,
                 resource,
@@ -262,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn invalid_headers() {
         let failure = read(&[("Impersonate-Group", "system:masters")]).unwrap_err();
         assert_eq!(
             (failure.code(), failure.message()),

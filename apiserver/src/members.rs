@@ -15,7 +15,7 @@ fn member(member: &RaftMember) -> Value {
     json!({
         "id": member.id, "name": member.name, "role": role(member.role),
         "peerAddress": member.peer_addr, "apiAddress": member.api_addr,
-        "votes": member.votes, "reachable": member.reachable, "pid": member.pid,
+        "votes": member.is_voter, "reachable": member.reachable, "pid": member.pid,
         "appliedIndex": member.applied_index, "revision": member.revision,
         "digest": member.digest,
     })

@@ -21,21 +21,23 @@ pub use ca::{CertAndKey, CertSubject, ClusterCa};
 pub(crate) use ca_set::CaSet;
 pub(crate) use credential_files::{CredentialFiles, token_lifetime_s};
 pub(crate) use files::write_secret;
-pub use kubeconfig::{SERVERS, kubeconfig, with_servers};
+pub use kubeconfig::{SERVERS_EXTENSION, kubeconfig, with_servers};
 pub(crate) use reloadable_tls::ReloadableTls;
 pub use rotation::{CaRotation, CaRotationStage};
 pub(crate) use rotation::{CaRotationProgress, TrustState, lagging_servers};
 pub(crate) use tls::{CertIdentity, user_of};
-pub use tls::{api_server, certified, peer_client, peer_server, serial_of, serial_of_pem};
+pub use tls::{
+    api_server, cert_identity, normalize_serial, peer_client, peer_server, serial_of_pem,
+};
 
 /// Why a certificate, key or token cannot be made, read or trusted.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     /// Making or parsing a certificate failed.
-    #[error("cannot {what}: {source}")]
+    #[error("cannot {step}: {source}")]
     Certificate {
         /// The step that failed.
-        what: &'static str,
+        step: &'static str,
         /// The cause.
         source: rcgen::Error,
     },

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 /// When there are more buckets, full ones are dropped.
-const BUCKETS: usize = 4_096;
+const BUCKETS_MAX: usize = 4_096;
 
 /// The limits for a user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct RateLimit {
 #[derive(Debug)]
 pub struct UserTokenBuckets {
     rate: RateLimit,
-    known: HashMap<String, UserTokenBucket>,
+    buckets: HashMap<String, UserTokenBucket>,
 }
 
 /// Counted in thousandths of a token, so that each millisecond adds `per_second` of them.
@@ -39,7 +39,7 @@ impl UserTokenBuckets {
                 per_second: rate.per_second.max(1),
                 burst: rate.burst.max(1),
             },
-            known: HashMap::new(),
+            buckets: HashMap::new(),
         }
     }
 
@@ -49,18 +49,19 @@ impl UserTokenBuckets {
     /// Milliseconds until there is one.
     pub fn take(&mut self, user: &str, now_ms: u64) -> Result<(), u64> {
         let rate = self.rate;
-        if let Some(bucket) = self.known.get_mut(user) {
+        if let Some(bucket) = self.buckets.get_mut(user) {
             return bucket.take(rate, now_ms);
         }
-        if self.known.len() >= BUCKETS {
-            self.known.retain(|_, bucket| !bucket.is_full(rate, now_ms));
+        if self.buckets.len() >= BUCKETS_MAX {
+            self.buckets
+                .retain(|_, bucket| !bucket.is_full(rate, now_ms));
         }
         let mut bucket = UserTokenBucket {
             tokens: u64::from(rate.burst) * TOKEN,
             at_ms: now_ms,
         };
         let result = bucket.take(rate, now_ms);
-        self.known.insert(user.to_owned(), bucket);
+        self.buckets.insert(user.to_owned(), bucket);
         result
     }
 }
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_is_slowed_down_alone() {
+    fn users_are_limited_independently() {
         let mut buckets = UserTokenBuckets::new(RateLimit {
             per_second: 10,
             burst: 2,
@@ -124,9 +125,9 @@ mod tests {
             per_second: 1_000,
             burst: 1,
         });
-        for n in 0..10 * BUCKETS as u64 {
+        for n in 0..10 * BUCKETS_MAX as u64 {
             assert_eq!(buckets.take(&n.to_string(), n), Ok(()));
-            assert!(buckets.known.len() <= BUCKETS);
+            assert!(buckets.buckets.len() <= BUCKETS_MAX);
         }
     }
 }

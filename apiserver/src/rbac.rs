@@ -21,18 +21,18 @@ pub(crate) use objects::registry::builtin::rbac::GROUP;
 pub(crate) use rule::PolicyRule;
 
 /// Prefix of service accounts' user names.
-const SERVICE_ACCOUNT: &str = "system:serviceaccount:";
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
 /// The user name of a service account.
 #[must_use]
 pub(crate) fn service_account(namespace: &str, name: &str) -> String {
-    format!("{SERVICE_ACCOUNT}{namespace}:{name}")
+    format!("{SERVICE_ACCOUNT_PREFIX}{namespace}:{name}")
 }
 
 /// Namespace and name, if the user is a service account.
 #[must_use]
 pub(crate) fn as_service_account(user: &str) -> Option<(&str, &str)> {
-    let (namespace, name) = user.strip_prefix(SERVICE_ACCOUNT)?.split_once(':')?;
+    let (namespace, name) = user.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')?;
     let legal = manifests::names::dns_label(namespace).is_none()
         && manifests::names::dns_subdomain(name).is_none();
     legal.then_some((namespace, name))

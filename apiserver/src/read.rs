@@ -33,17 +33,17 @@ pub enum ReadRevision {
 ///
 /// # Errors
 /// 400 if the resourceVersion is not a number.
-pub fn at(params: &Params) -> Result<ReadRevision, StatusError> {
+pub fn read_revision(params: &Params) -> Result<ReadRevision, StatusError> {
     match params.resource_version.as_str() {
         "" => Ok(ReadRevision::Latest),
-        text => match revision(text)? {
+        text => match parse_revision(text)? {
             0 => Ok(ReadRevision::Any),
             n => Ok(ReadRevision::NotOlderThan(n)),
         },
     }
 }
 
-fn revision(text: &str) -> Result<u64, StatusError> {
+fn parse_revision(text: &str) -> Result<u64, StatusError> {
     let failure = || {
         StatusError::bad_request(format!(
             "Invalid value: {text:?}: resourceVersion must be a number"
@@ -106,14 +106,14 @@ pub fn list_request(params: &Params) -> Result<ListRequest, StatusError> {
         return forbid("resourceVersionMatch \"Exact\" is forbidden for resourceVersion \"0\"");
     }
     if !params.continue_.is_empty() {
-        return continued(params);
+        return continued_request(params);
     }
     let exact = match params.resource_version_match {
         Some(ResourceVersionMatch::Exact) => true,
         Some(ResourceVersionMatch::NotOlderThan) => false,
         None => params.limit > 0,
     };
-    let (at, limit) = match (at(params)?, exact) {
+    let (at, limit) = match (read_revision(params)?, exact) {
         // Without a required revision there is no fixed state for further pages.
         (ReadRevision::Any, _) => (ReadRevision::Any, 0),
         (ReadRevision::NotOlderThan(n), true) => (ReadRevision::Exact(n), params.limit),
@@ -127,7 +127,7 @@ pub fn list_request(params: &Params) -> Result<ListRequest, StatusError> {
     })
 }
 
-fn continued(params: &Params) -> Result<ListRequest, StatusError> {
+fn continued_request(params: &Params) -> Result<ListRequest, StatusError> {
     if !matches!(params.resource_version.as_str(), "" | "0") {
         let text = "specifying resource version is not allowed when using continue";
         return Err(StatusError::bad_request(text));
@@ -160,7 +160,7 @@ fn continued(params: &Params) -> Result<ListRequest, StatusError> {
 
 /// A continue token for `start`; without a revision, at the latest state.
 #[must_use]
-pub fn token(revision: Option<u64>, start: &str) -> String {
+pub fn continue_token(revision: Option<u64>, start: &str) -> String {
     let rv = revision.and_then(|n| i64::try_from(n).ok()).unwrap_or(-1);
     let token = ContinueToken {
         v: "meta.k8s.io/v1".to_owned(),
@@ -172,25 +172,25 @@ pub fn token(revision: Option<u64>, start: &str) -> String {
     )
 }
 
-/// One page of a list. If `among` is given, only the objects with these keys can match.
+/// One page of a list. If `candidates` is given, only the objects with these keys can match.
 #[must_use]
 pub fn list(
     (view, vault): (&StoreView, &Vault),
     (resource, namespace): (&ResourceDescriptor, Option<&str>),
     selector: &Selector,
     wanted: &ListRequest,
-    among: Option<&[Bytes]>,
+    candidates: Option<&[Bytes]>,
 ) -> ListPage {
-    let prefix = keys::list(resource, namespace);
+    let prefix = keys::list_prefix(resource, namespace);
     let revision = view.revision().max(1);
     let first = [&prefix, wanted.start.as_bytes()].concat();
     let opened = (view, vault);
-    let (all, some) = match among {
-        Some(keys) => (None, Some(those(opened, keys, &first))),
-        None => (Some(from(opened, (&prefix, &first), selector)), None),
+    let (all, some) = match candidates {
+        Some(keys) => (None, Some(items_with_keys(opened, keys, &first))),
+        None => (Some(items_from(opened, (&prefix, &first), selector)), None),
     };
     let found = all.into_iter().flatten().chain(some.into_iter().flatten());
-    let mut found = found.filter(|item| fits(item, selector));
+    let mut found = found.filter(|item| matches(item, selector));
     let limit = usize::try_from(wanted.limit)
         .ok()
         .filter(|limit| *limit > 0)
@@ -209,7 +209,7 @@ pub fn list(
     ListPage {
         items,
         revision,
-        continue_: Some(token(Some(revision), &start)),
+        continue_: Some(continue_token(Some(revision), &start)),
         remaining,
     }
 }
@@ -222,17 +222,18 @@ pub fn select<'a>(
 ) -> impl Iterator<Item = KvItem> + 'a {
     view.prefix(prefix)
         .map(|item| vault.open(item))
-        .filter(|item| fits(item, selector))
+        .filter(|item| matches(item, selector))
 }
 
-fn fits(item: &KvItem, selector: &Selector) -> bool {
+fn matches(item: &KvItem, selector: &Selector) -> bool {
     selector.is_everything()
-        || (selector.may_match(object::text(item)) && selector.matches(&object::decode(item)))
+        || (selector.may_match(object::stored_json(item))
+            && selector.matches(&object::decode(item)))
 }
 
 /// The key of the only object that can match a selector on name and namespace.
 #[must_use]
-pub fn named(
+pub fn single_key(
     resource: &ResourceDescriptor,
     namespace: Option<&str>,
     selector: &Selector,
@@ -240,12 +241,12 @@ pub fn named(
     let name = selector.exact_field("metadata.name")?;
     let namespace = namespace.or_else(|| selector.exact_field("metadata.namespace"));
     let known = !resource.namespaced || namespace.is_some();
-    known.then(|| keys::of(resource, namespace, name))
+    known.then(|| keys::for_object(resource, namespace, name))
 }
 
 /// The items of a list from a key on. The keys alone exclude most items that a selector on name or
 /// namespace does not match.
-fn from<'a>(
+fn items_from<'a>(
     (view, vault): (&'a StoreView, &'a Vault),
     (prefix, first): (&'a Bytes, &'a [u8]),
     selector: &'a Selector,
@@ -266,7 +267,7 @@ fn from<'a>(
 }
 
 /// The items with these keys, from a key on.
-fn those<'a>(
+fn items_with_keys<'a>(
     (view, vault): (&'a StoreView, &'a Vault),
     keys: &'a [Bytes],
     first: &'a [u8],
@@ -294,7 +295,7 @@ mod tests {
                 continued: false,
             })
         };
-        let token = format!("continue={}", token(Some(7), "a/x"));
+        let token = format!("continue={}", continue_token(Some(7), "a/x"));
         for (query, expected) in [
             ("", page(ReadRevision::Latest, 0)),
             ("resourceVersion=0&limit=5", page(ReadRevision::Any, 0)),

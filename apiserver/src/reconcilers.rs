@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use objects::body::{Media, RawBody};
+use objects::body::{BodyMediaType, RawBody};
 use objects::keys::{self, ObjectKeyParts};
 use objects::metadata;
 use objects::params::Params;
@@ -51,7 +51,7 @@ use queue::ReconcilerQueue;
 const INTERVAL: Duration = Duration::from_millis(20);
 
 /// Backoff before a failed key is reconciled again.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Drives one kind of stored object towards its desired state.
 pub(crate) trait StoreReconciler: Send + Sync {
@@ -59,10 +59,10 @@ pub(crate) trait StoreReconciler: Send + Sync {
     fn name(&self) -> &'static str;
 
     /// Maps a change to the key to reconcile, if any.
-    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>>;
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>>;
 
     /// Returns all keys, for a full resync.
-    fn all(&self, view: &StoreView) -> Vec<String>;
+    fn all_keys(&self, view: &StoreView) -> Vec<String>;
 
     /// Reconciles one key. Idempotent.
     fn reconcile<'a>(&'a self, engine: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a>;
@@ -84,13 +84,13 @@ pub(crate) struct ObservedChange<'a> {
     /// It was created.
     is_new: bool,
     /// It was removed.
-    is_gone: bool,
+    is_removed: bool,
 }
 
 /// All reconcilers. Each has its own queue, so none waits for another.
 pub(crate) struct StoreReconcilers {
     engine: ApiEngine,
-    all: Vec<(Box<dyn StoreReconciler>, ReconcilerQueue)>,
+    reconcilers: Vec<(Box<dyn StoreReconciler>, ReconcilerQueue)>,
 }
 
 impl StoreReconcilers {
@@ -108,20 +108,23 @@ impl StoreReconcilers {
             }),
             Box::new(certificates::CsrSigner(ca)),
         ];
-        Self::of(engine, all)
+        Self::with_reconcilers(engine, all)
     }
 
-    fn of(engine: ApiEngine, all: Vec<Box<dyn StoreReconciler>>) -> Self {
+    fn with_reconcilers(engine: ApiEngine, all: Vec<Box<dyn StoreReconciler>>) -> Self {
         let queued = all.into_iter().map(|one| (one, ReconcilerQueue::default()));
         Self {
             engine,
-            all: queued.collect(),
+            reconcilers: queued.collect(),
         }
     }
 
     /// Runs forever. Only the leader needs to run it, but two instances at once do no harm.
     pub(crate) async fn run(&self) {
-        let work = self.all.iter().map(|(one, queue)| self.work(&**one, queue));
+        let work = self
+            .reconcilers
+            .iter()
+            .map(|(one, queue)| self.run_worker(&**one, queue));
         futures::join!(self.follow(), join_all(work));
     }
 
@@ -130,8 +133,8 @@ impl StoreReconcilers {
         let store = self.engine.store();
         loop {
             let view = store.view();
-            for (one, queue) in &self.all {
-                one.all(&view)
+            for (one, queue) in &self.reconcilers {
+                one.all_keys(&view)
                     .into_iter()
                     .for_each(|item| queue.add(item.into()));
             }
@@ -149,19 +152,19 @@ impl StoreReconcilers {
         let Some(parts) = keys::parse(&change.key) else {
             return;
         };
-        let seen = ObservedChange {
+        let observed = ObservedChange {
             parts,
             is_new: change.old.is_none(),
-            is_gone: change.new.is_none(),
+            is_removed: change.new.is_none(),
         };
-        for (one, queue) in &self.all {
-            if let Some(item) = one.key_for(&seen) {
+        for (one, queue) in &self.reconcilers {
+            if let Some(item) = one.key_for(&observed) {
                 queue.add(item);
             }
         }
     }
 
-    async fn work(&self, one: &dyn StoreReconciler, queue: &ReconcilerQueue) {
+    async fn run_worker(&self, one: &dyn StoreReconciler, queue: &ReconcilerQueue) {
         let failed = ReconcilerQueue::default();
         futures::join!(self.reconcile(one, queue, &failed), retry(&failed, queue));
     }
@@ -190,19 +193,19 @@ impl StoreReconcilers {
 async fn retry(failed: &ReconcilerQueue, queue: &ReconcilerQueue) {
     loop {
         let items = failed.take().await;
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_BACKOFF).await;
         items.into_iter().for_each(|item| queue.add(item.into()));
     }
 }
 
 /// The write options for a reconciler's own writes.
-fn own() -> WriteRequest<'static> {
-    WriteRequest::own(ambient::now(), ambient::seed())
+fn internal_request() -> WriteRequest<'static> {
+    WriteRequest::internal(ambient::now(), ambient::seed())
 }
 
 /// The names of all objects of a cluster-scoped resource.
 fn names_of(view: &StoreView, group: &str, plural: &str) -> Vec<String> {
-    let prefix = keys::resource(group, plural);
+    let prefix = keys::resource_prefix(group, plural);
     let name = |key: &[u8]| Some(keys::parse(key)?.name.to_owned());
     view.keys(&prefix)
         .filter_map(|(key, _)| name(&key))
@@ -229,7 +232,7 @@ pub(crate) async fn put(
         user: User::controllers(),
         body: RawBody {
             bytes: object.to_string().into(),
-            media: Media::Json,
+            media: BodyMediaType::Json,
         },
         now: ambient::now(),
         seed: ambient::seed(),

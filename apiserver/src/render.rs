@@ -14,16 +14,20 @@ use crate::call::ListPage;
 
 /// Encodes one object as JSON, with a trailing newline like Go's encoder.
 #[must_use]
-pub(crate) fn object(resource: &ResourceDescriptor, form: &ResponseObject) -> Bytes {
+pub(crate) fn object(resource: &ResourceDescriptor, response_object: &ResponseObject) -> Bytes {
     let mut out = Vec::new();
-    append(&mut out, resource, form);
+    append(&mut out, resource, response_object);
     out.push(b'\n');
     out.into()
 }
 
 /// Appends one object as JSON, in the requested version.
-pub(crate) fn append(out: &mut Vec<u8>, resource: &ResourceDescriptor, form: &ResponseObject) {
-    match form {
+pub(crate) fn append(
+    out: &mut Vec<u8>,
+    resource: &ResourceDescriptor,
+    response_object: &ResponseObject,
+) {
+    match response_object {
         ResponseObject::Stored(item) if is_plain(resource, item) => object::append_to(out, item),
         ResponseObject::Stored(item) if resource.view.is_some() => {
             let mut value = object::decode(item);
@@ -42,16 +46,17 @@ pub(crate) fn append(out: &mut Vec<u8>, resource: &ResourceDescriptor, form: &Re
     }
 }
 
-/// True if the stored text can be sent unchanged. `ResourceDescriptor::shows` was checked before.
+/// True if the stored text can be sent unchanged. `ResourceDescriptor::can_serve_unchanged` was
+/// checked before.
 fn is_plain(resource: &ResourceDescriptor, item: &KvItem) -> bool {
     match &resource.crd_versions {
         None => resource.is_as_stored(),
-        Some(_) => object::is_of(item, &resource.kind, &resource.group, &resource.version),
+        Some(_) => object::has_type(item, &resource.kind, &resource.group, &resource.version),
     }
 }
 
 /// Bytes per chunk of a list.
-const PIECE: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// A list encoded as JSON chunk by chunk while it is sent, so that a large one is never in memory
 /// as a whole.
@@ -60,17 +65,17 @@ pub(crate) struct ListChunks {
     resource: Arc<ResourceDescriptor>,
     items: std::vec::IntoIter<KvItem>,
     /// The start of the next chunk.
-    piece: Vec<u8>,
-    is_over: bool,
+    chunk: Vec<u8>,
+    is_finished: bool,
 }
 
 impl ListChunks {
     /// Starts encoding a list.
     #[must_use]
     pub(crate) fn new(resource: &Arc<ResourceDescriptor>, list: ListPage) -> Self {
-        let mut piece = Vec::with_capacity(PIECE.min(256 + 2 * size(&list)));
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES.min(256 + 2 * size(&list)));
         open_list(
-            &mut piece,
+            &mut chunk,
             &resource.list_kind,
             &resource.api_version(),
             &list,
@@ -78,8 +83,8 @@ impl ListChunks {
         Self {
             resource: Arc::clone(resource),
             items: list.items.into_iter(),
-            piece,
-            is_over: false,
+            chunk,
+            is_finished: false,
         }
     }
 }
@@ -88,23 +93,23 @@ impl Iterator for ListChunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        if self.is_over {
+        if self.is_finished {
             return None;
         }
-        let mut piece = mem::take(&mut self.piece);
-        while piece.len() < PIECE {
+        let mut chunk = mem::take(&mut self.chunk);
+        while chunk.len() < CHUNK_BYTES {
             let Some(item) = self.items.next() else {
-                piece.extend_from_slice(b"]}\n");
-                self.is_over = true;
-                return Some(piece.into());
+                chunk.extend_from_slice(b"]}\n");
+                self.is_finished = true;
+                return Some(chunk.into());
             };
-            append(&mut piece, &self.resource, &ResponseObject::Stored(item));
+            append(&mut chunk, &self.resource, &ResponseObject::Stored(item));
             if self.items.len() > 0 {
-                piece.push(b',');
+                chunk.push(b',');
             }
         }
-        self.piece.reserve(PIECE + PIECE / 8);
-        Some(piece.into())
+        self.chunk.reserve(CHUNK_BYTES + CHUNK_BYTES / 8);
+        Some(chunk.into())
     }
 }
 
@@ -151,15 +156,15 @@ pub(crate) fn partial_list(list: &ListPage) -> Bytes {
 
 /// One object as PartialObjectMetadata.
 #[must_use]
-pub(crate) fn partial(form: &ResponseObject) -> Bytes {
-    match form {
+pub(crate) fn partial(response_object: &ResponseObject) -> Bytes {
+    match response_object {
         ResponseObject::Stored(item) => {
             let mut out = Vec::new();
             object::append_partial(&mut out, item);
             out.push(b'\n');
             out.into()
         }
-        ResponseObject::Value(value) => order::line(&partial_value(value)),
+        ResponseObject::Value(value) => order::to_json_line(&partial_value(value)),
     }
 }
 
@@ -198,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_make_the_whole() {
+    fn chunks_concatenate_to_the_whole_list() {
         let resource = Arc::new(ResourceDescriptor::default());
         for count in [0, 1, 63, 64, 65, 500] {
             let item = |n: usize| {
@@ -218,9 +223,9 @@ mod tests {
                 ..ListPage::default()
             };
             let whole = list(&resource, &found);
-            let pieces: Vec<Bytes> = ListChunks::new(&resource, found).collect();
-            assert!(pieces.concat() == whole, "{count}");
-            assert!(pieces.iter().all(|piece| piece.len() < 2 * PIECE));
+            let chunks: Vec<Bytes> = ListChunks::new(&resource, found).collect();
+            assert!(chunks.concat() == whole, "{count}");
+            assert!(chunks.iter().all(|chunk| chunk.len() < 2 * CHUNK_BYTES));
             assert!(serde_json::from_slice::<Value>(&whole).is_ok());
         }
     }

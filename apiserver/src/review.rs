@@ -69,10 +69,10 @@ struct ReviewNonResourceAttributes {
 /// 422 for an invalid review.
 pub(crate) fn access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
     let spec = spec(review)?;
-    let mut causes: Vec<StatusCause> = one_of(&spec, review.object).into_iter().collect();
-    causes.extend(named(&spec));
-    causes.extend(bare(review.object, false));
-    refuse(review, causes)?;
+    let mut causes: Vec<StatusCause> = check_one_target(&spec, review.object).into_iter().collect();
+    causes.extend(check_subject(&spec));
+    causes.extend(check_no_metadata(review.object, false));
+    reject_if_invalid(review, causes)?;
     let user = subject(&spec);
     Ok(evaluate(review.authorizer, &user, spec))
 }
@@ -81,11 +81,11 @@ pub(crate) fn access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
 ///
 /// # Errors
 /// 422 for an invalid review.
-pub(crate) fn own_access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
+pub(crate) fn self_access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
     let spec = spec(review)?;
-    let mut causes: Vec<StatusCause> = one_of(&spec, review.object).into_iter().collect();
-    causes.extend(bare(review.object, false));
-    refuse(review, causes)?;
+    let mut causes: Vec<StatusCause> = check_one_target(&spec, review.object).into_iter().collect();
+    causes.extend(check_no_metadata(review.object, false));
+    reject_if_invalid(review, causes)?;
     Ok(evaluate(review.authorizer, review.user, spec))
 }
 
@@ -95,11 +95,11 @@ pub(crate) fn own_access(review: &AccessReview<'_>) -> Result<Value, StatusError
 /// 422 for an invalid review, or one about another namespace.
 pub(crate) fn local_access(review: &AccessReview<'_>) -> Result<Value, StatusError> {
     let spec = spec(review)?;
-    let mut causes: Vec<StatusCause> = one_of(&spec, review.object).into_iter().collect();
-    causes.extend(named(&spec));
-    causes.extend(bare(review.object, true));
-    causes.extend(local(review, &spec));
-    refuse(review, causes)?;
+    let mut causes: Vec<StatusCause> = check_one_target(&spec, review.object).into_iter().collect();
+    causes.extend(check_subject(&spec));
+    causes.extend(check_no_metadata(review.object, true));
+    causes.extend(check_local(review, &spec));
+    reject_if_invalid(review, causes)?;
     let user = subject(&spec);
     Ok(evaluate(review.authorizer, &user, spec))
 }
@@ -109,7 +109,7 @@ pub(crate) fn local_access(review: &AccessReview<'_>) -> Result<Value, StatusErr
 ///
 /// # Errors
 /// 400 without a namespace.
-pub(crate) fn own_rules(review: &AccessReview<'_>) -> Result<Value, StatusError> {
+pub(crate) fn self_rules(review: &AccessReview<'_>) -> Result<Value, StatusError> {
     let namespace = review.object.pointer("/spec/namespace");
     let namespace = namespace.and_then(Value::as_str).unwrap_or_default();
     if namespace.is_empty() {
@@ -144,7 +144,10 @@ fn spec(review: &AccessReview<'_>) -> Result<AccessReviewSpec, StatusError> {
     body::deserialize(spec.clone(), "spec")
 }
 
-fn refuse(review: &AccessReview<'_>, causes: Vec<StatusCause>) -> Result<(), StatusError> {
+fn reject_if_invalid(
+    review: &AccessReview<'_>,
+    causes: Vec<StatusCause>,
+) -> Result<(), StatusError> {
     if causes.is_empty() {
         return Ok(());
     }
@@ -153,7 +156,7 @@ fn refuse(review: &AccessReview<'_>, causes: Vec<StatusCause>) -> Result<(), Sta
 }
 
 /// Checks that the review is about either a resource or a path.
-fn one_of(spec: &AccessReviewSpec, object: &Value) -> Option<StatusCause> {
+fn check_one_target(spec: &AccessReviewSpec, object: &Value) -> Option<StatusCause> {
     let value = &object["spec"]["nonResourceAttributes"];
     match (&spec.resource_attributes, &spec.non_resource_attributes) {
         (Some(_), Some(_)) => Some(StatusCause::invalid(
@@ -170,7 +173,7 @@ fn one_of(spec: &AccessReviewSpec, object: &Value) -> Option<StatusCause> {
     }
 }
 
-fn named(spec: &AccessReviewSpec) -> Option<StatusCause> {
+fn check_subject(spec: &AccessReviewSpec) -> Option<StatusCause> {
     (spec.user.is_empty() && spec.groups.is_empty()).then(|| {
         let text = "at least one of user or group must be specified";
         StatusCause::invalid("spec.user", &"".into(), text)
@@ -178,7 +181,7 @@ fn named(spec: &AccessReviewSpec) -> Option<StatusCause> {
 }
 
 /// Checks that the review has no metadata, because it is not stored.
-fn bare(object: &Value, local: bool) -> Option<StatusCause> {
+fn check_no_metadata(object: &Value, local: bool) -> Option<StatusCause> {
     let (skipped, text) = if local {
         ("namespace", "must be empty except for namespace")
     } else {
@@ -191,7 +194,7 @@ fn bare(object: &Value, local: bool) -> Option<StatusCause> {
         .then(|| StatusCause::invalid("metadata", &object["metadata"], text))
 }
 
-fn local(review: &AccessReview<'_>, spec: &AccessReviewSpec) -> Vec<StatusCause> {
+fn check_local(review: &AccessReview<'_>, spec: &AccessReviewSpec) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let namespace = metadata::text(review.object, "namespace");
     if let Some(attrs) = &spec.resource_attributes
@@ -225,14 +228,14 @@ fn subject(spec: &AccessReviewSpec) -> User {
 fn evaluate(authorizer: &Authorizer, user: &User, spec: AccessReviewSpec) -> Value {
     let namespace = spec.resource_attributes.as_ref();
     let namespace = namespace.map_or(String::new(), |attrs| attrs.namespace.clone());
-    let why = match (spec.resource_attributes, spec.non_resource_attributes) {
-        (Some(attrs), _) => authorizer.why(user, &attributes(attrs)),
-        (None, Some(attrs)) => authorizer.why_path(user, &attrs.verb, &attrs.path),
+    let allow_reason = match (spec.resource_attributes, spec.non_resource_attributes) {
+        (Some(attrs), _) => authorizer.allow_reason(user, &attributes(attrs)),
+        (None, Some(attrs)) => authorizer.path_allow_reason(user, &attrs.verb, &attrs.path),
         (None, None) => None,
     };
     let mut status = Map::new();
-    status.insert("allowed".into(), why.is_some().into());
-    let reason = why.unwrap_or_else(|| authorizer.note(user, &namespace));
+    status.insert("allowed".into(), allow_reason.is_some().into());
+    let reason = allow_reason.unwrap_or_else(|| authorizer.missing_roles_note(user, &namespace));
     if !reason.is_empty() {
         status.insert("reason".into(), reason.into());
     }
@@ -263,7 +266,7 @@ mod tests {
         let resource = all.iter().find(|one| one.kind == kind).unwrap();
         let judge = match kind {
             "SubjectAccessReview" => access,
-            "SelfSubjectAccessReview" => own_access,
+            "SelfSubjectAccessReview" => self_access,
             _ => local_access,
         };
         judge(&AccessReview {
@@ -315,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn invalid_reviews() {
         let both = json!({"spec": {"resourceAttributes": {}, "nonResourceAttributes": {}}});
         let elsewhere = json!({
             "metadata": {"namespace": "a"},

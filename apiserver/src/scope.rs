@@ -21,11 +21,11 @@ pub(crate) struct ReadScope {
 
 impl ReadScope {
     /// The scope of a request that the authoriser has allowed with these attributes.
-    pub(crate) fn of(resource: &ResourceDescriptor, allowed: &RequestAttributes) -> Self {
+    pub(crate) fn new(resource: &ResourceDescriptor, allowed: &RequestAttributes) -> Self {
         let namespace = Some(allowed.namespace.as_str());
         let namespace = namespace.filter(|own| resource.namespaced && !own.is_empty());
         Self {
-            prefix: keys::list(resource, namespace),
+            prefix: keys::list_prefix(resource, namespace),
             name: Some(allowed.name.clone()).filter(|name| !name.is_empty()),
         }
     }
@@ -85,7 +85,7 @@ mod tests {
                 name: name.into(),
                 ..RequestAttributes::default()
             };
-            let scope = ReadScope::of(&secrets, &allowed);
+            let scope = ReadScope::new(&secrets, &allowed);
             let found = stored.map(|(plural, namespace, name)| {
                 scope.contains(&keys::object("", plural, Some(namespace), name))
             });

@@ -35,7 +35,7 @@ pub use leadership::ServerLeadership;
 pub enum ServerBootstrap {
     /// It is the whole cluster; others may join later.
     #[default]
-    Alone,
+    Standalone,
     /// A new cluster of these members, as names and peer `host:port`, including this one.
     Initial(Vec<(String, String)>),
     /// Join the cluster of a running server.
@@ -75,7 +75,7 @@ pub struct Options {
     /// The audit log; `None` disables it.
     pub audit: Option<AuditOptions>,
     /// Plurals of the core kinds that are encrypted at rest.
-    pub sealed: Vec<String>,
+    pub encrypted_kinds: Vec<String>,
     /// Size and time limits of the API.
     pub limits: ApiLimits,
     /// Size and time limits of the store.
@@ -92,12 +92,12 @@ impl Default for Options {
             listen: loopback(7443),
             peer_listen: loopback(7444),
             advertise: None,
-            bootstrap: ServerBootstrap::Alone,
+            bootstrap: ServerBootstrap::Standalone,
             learner: false,
             extra_sans: Vec::new(),
             token_auth_file: None,
             service_account_issuer: crate::authn::issuer::DEFAULT_URL.to_owned(),
-            sealed: vec!["secrets".to_owned()],
+            encrypted_kinds: vec!["secrets".to_owned()],
             audit: None,
             limits: ApiLimits::default(),
             store_limits: store::StoreLimits::default(),
@@ -128,7 +128,7 @@ pub enum ServerStartError {
         "{problem}. Secrets would be unreadable: restore the ca.key or encryption.keys of the \
          cluster that stored them to {dir}"
     )]
-    Sealed {
+    MissingKeys {
         /// Where the keys are looked for.
         dir: PathBuf,
         /// What is missing.
@@ -166,7 +166,7 @@ impl ServerStartError {
     /// Returns the API `host:port` of the existing cluster that this server must join instead of
     /// creating a new one.
     #[must_use]
-    pub fn existing(&self) -> Option<&str> {
+    pub fn existing_cluster(&self) -> Option<&str> {
         if let Self::Store(store::StartError::ClusterExists { api, .. }) = self {
             Some(api)
         } else {
@@ -183,7 +183,7 @@ pub enum ServerRunError {
     Store(#[source] store::TxnError),
     /// A background task panicked or was cancelled.
     #[error("a background task of the server failed: {0}")]
-    Broken(String),
+    TaskFailed(String),
 }
 
 impl ServerRunError {
@@ -201,7 +201,7 @@ pub struct Service {
     listener: ApiListener,
     store: store::Service,
     feeder: WatchHubFeeder,
-    lead: leadership::LeadershipPublisher,
+    leadership_publisher: leadership::LeadershipPublisher,
     leadership: watch::Receiver<ServerLeadership>,
     data_dir: PathBuf,
     cert_rotator: CertRotator,
@@ -233,30 +233,31 @@ impl Service {
             ApiEngine::new(store.clone(), authorize::policy()).with_vault(Arc::clone(&vault));
         let (hub, feeder) = WatchHub::new(store.clone(), vault);
         store.set_leader_handler(leader_handler(store.cluster_id(), store.leadership()));
-        let agents = crate::edge::handlers::agent_proxy::AgentProxy::new(identity.live.client()?);
+        let agents = crate::edge::handlers::agent_proxy::AgentProxy::new(identity.tls.client()?);
         let audit = options.audit.clone().map(audit).transpose()?;
         let context = ApiContext::new(
             engine.clone(),
             hub,
-            boot::identities(&options, &identity.trust)?,
+            boot::authenticator(&options, &identity.trust)?,
             bound.api_address.clone(),
             options.limits.clone(),
             agents,
             audit,
         );
-        let context = Arc::new(context.in_dir(options.data_dir.clone()));
+        let context = Arc::new(context.with_data_dir(options.data_dir.clone()));
         let api = ApiHandler::new(Arc::clone(&context));
-        let (lead, leadership) = leadership::LeadershipPublisher::new(engine, options.name.clone());
+        let (leadership_publisher, leadership) =
+            leadership::LeadershipPublisher::new(engine, options.name.clone());
         let address = bound.api.local_addr();
         let address = address.map_err(|source| ServerStartError::Listen {
             address: options.listen,
             source,
         })?;
-        let tls = Arc::new(identity.live.api_server()?);
+        let tls = Arc::new(identity.tls.api_server()?);
         let cert_rotator = CertRotator::new(
             Arc::clone(&context),
             identity.files,
-            identity.live,
+            identity.tls,
             &identity.server,
         );
         let listener = ApiListener {
@@ -280,7 +281,7 @@ impl Service {
                 listener,
                 store: store_service,
                 feeder,
-                lead,
+                leadership_publisher,
                 leadership,
                 data_dir: options.data_dir,
                 cert_rotator,
@@ -298,11 +299,11 @@ impl Service {
         let stop = self.context.shutdown.clone();
         let store_stop = CancellationToken::new();
         let feeder = tokio::spawn(self.feeder.run());
-        let lead = tokio::spawn(self.lead.run());
+        let lead = tokio::spawn(self.leadership_publisher.run());
         let promotion = promotion::run(self.context.engine.store().clone(), self.data_dir);
         let promotion = tokio::spawn(promotion);
         let (engine, ca) = (&self.context.engine, &self.context.cas);
-        let issuer = Arc::clone(&self.context.identities.issuer);
+        let issuer = Arc::clone(&self.context.authenticator.issuer);
         let reconcilers = StoreReconcilers::new(engine.clone(), ca.clone(), issuer);
         let changes = ca.changes();
         let reconcilers =
@@ -311,7 +312,7 @@ impl Service {
         let cert_rotator = tokio::spawn(self.cert_rotator.run());
         let reauthorizer = self.context.reauthorizer.clone();
         let reauthorizer = tokio::spawn(reauthorizer.run(Arc::clone(&self.context)));
-        let cluster_metrics = self.context.counts.cluster.clone();
+        let cluster_metrics = self.context.metrics.cluster.clone();
         let cluster_metrics = tokio::spawn(cluster_metrics.run(self.context.store().clone()));
         let mut listener = tokio::spawn(self.listener.run(stop.clone()));
         let mut store = tokio::spawn(self.store.run(store_stop.clone()));
@@ -342,7 +343,7 @@ impl Service {
         feeder.abort();
         match ended {
             Ok(outcome) => outcome.map_err(ServerRunError::Store),
-            Err(broken) => Err(ServerRunError::Broken(broken.to_string())),
+            Err(broken) => Err(ServerRunError::TaskFailed(broken.to_string())),
         }
     }
 }
@@ -361,7 +362,7 @@ impl Handle {
 
     /// Returns an in-process client that acts as this user in these groups, with their permissions.
     #[must_use]
-    pub fn acting(&self, name: &str, groups: &[String]) -> kube::Client {
+    pub fn client_as(&self, name: &str, groups: &[String]) -> kube::Client {
         let user = User {
             name: name.to_owned(),
             groups: groups.to_vec(),
@@ -395,7 +396,9 @@ impl Handle {
             ..RequestAttributes::default()
         };
         let authorizer = self.api.authorizer();
-        authorizer.why(&user.authenticated(), &attributes).is_some()
+        authorizer
+            .allow_reason(&user.authenticated(), &attributes)
+            .is_some()
     }
 
     /// Subscribes to the leadership as this replica knows it.
@@ -433,12 +436,12 @@ impl Handle {
     /// A join token for agents.
     #[must_use]
     pub fn agent_token(&self) -> String {
-        boot::mint(&self.cas, JoinRole::Agent, ambient::now_s())
+        boot::issue_join_token(&self.cas, JoinRole::Agent, ambient::now_s())
     }
 
     /// A join token for servers.
     #[must_use]
     pub fn server_token(&self) -> String {
-        boot::mint(&self.cas, JoinRole::Server, ambient::now_s())
+        boot::issue_join_token(&self.cas, JoinRole::Server, ambient::now_s())
     }
 }

@@ -54,7 +54,7 @@ pub(crate) fn on_create(
 ) -> Result<(), StatusError> {
     match resource.special {
         SpecialKind::Namespace => namespace::on_create(object),
-        SpecialKind::Account => account::complete(object),
+        SpecialKind::ServiceAccount => account::complete(object),
         SpecialKind::ConfigMap | SpecialKind::Secret => config::complete(object)?,
         SpecialKind::Task => task::on_create(resource, object, user)?,
         // Without a phase, field selectors on it could not find the offer.
@@ -83,7 +83,7 @@ pub(crate) fn on_update(
 ) -> Result<(), StatusError> {
     match resource.special {
         SpecialKind::Namespace => namespace::on_update(object, old, user),
-        SpecialKind::Account => account::complete(object),
+        SpecialKind::ServiceAccount => account::complete(object),
         SpecialKind::ConfigMap | SpecialKind::Secret => config::complete(object)?,
         SpecialKind::Task => task::on_update(resource, object, old, user)?,
         SpecialKind::Definition => definition::complete(object, user)?,
@@ -120,7 +120,7 @@ pub(crate) fn check(
         SpecialKind::Service => service::check(object, old),
         SpecialKind::Csr => csr::check(object, old),
         SpecialKind::None
-        | SpecialKind::Account
+        | SpecialKind::ServiceAccount
         | SpecialKind::Task
         | SpecialKind::Offer
         | SpecialKind::Review => Vec::new(),

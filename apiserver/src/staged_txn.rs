@@ -41,9 +41,9 @@ enum StagedValue {
     /// Unchanged, and not parsed yet.
     Unread,
     /// Unchanged, and parsed.
-    Same(Option<Arc<Value>>),
+    Parsed(Option<Arc<Value>>),
     Put(Arc<Value>),
-    Gone,
+    Removed,
 }
 
 impl StagedTxn {
@@ -73,12 +73,12 @@ impl StagedTxn {
     }
 
     /// Returns true if an object must be encrypted and no data key exists yet.
-    pub(crate) fn lacks_key(&mut self) -> bool {
-        let seals = self.seals();
+    pub(crate) fn needs_data_key(&mut self) -> bool {
+        let seals = self.has_encrypted_writes();
         seals && self.touch(&keys::data_keys()).before.is_none()
     }
 
-    fn seals(&self) -> bool {
+    fn has_encrypted_writes(&self) -> bool {
         self.written.iter().any(|key| {
             let put = self.touched.get(key).map(|touched| &touched.after);
             self.vault.covers(key) && matches!(put, Some(StagedValue::Put(_)))
@@ -87,8 +87,8 @@ impl StagedTxn {
 
     /// Returns the data key for staged objects, or `None` if none must be encrypted. Guards the
     /// commit on the key ring.
-    fn sealer(&mut self) -> Result<Option<Arc<DataKey>>, StatusError> {
-        if !self.seals() {
+    fn data_key(&mut self) -> Result<Option<Arc<DataKey>>, StatusError> {
+        if !self.has_encrypted_writes() {
             return Ok(None);
         }
         let vault = Arc::clone(&self.vault);
@@ -110,12 +110,12 @@ impl StagedTxn {
         match &touched.after {
             StagedValue::Unread => {
                 let parsed = touched.before.as_ref().map(object::decode).map(Arc::new);
-                touched.after = StagedValue::Same(parsed.clone());
+                touched.after = StagedValue::Parsed(parsed.clone());
                 parsed
             }
-            StagedValue::Same(object) => object.clone(),
+            StagedValue::Parsed(object) => object.clone(),
             StagedValue::Put(object) => Some(Arc::clone(object)),
-            StagedValue::Gone => None,
+            StagedValue::Removed => None,
         }
     }
 
@@ -125,10 +125,10 @@ impl StagedTxn {
     pub fn peek<T: DeserializeOwned>(&self, key: &Bytes) -> Option<T> {
         match self.touched.get(key).map(|touched| &touched.after) {
             Some(StagedValue::Put(object)) => T::deserialize(&**object).ok(),
-            Some(StagedValue::Gone) => None,
-            Some(StagedValue::Unread | StagedValue::Same(_)) | None => {
+            Some(StagedValue::Removed) => None,
+            Some(StagedValue::Unread | StagedValue::Parsed(_)) | None => {
                 let item = self.vault.open(self.view.get(key)?);
-                object::read(&item.value)
+                object::decode_as(&item.value)
             }
         }
     }
@@ -148,7 +148,7 @@ impl StagedTxn {
 
     /// Plans to remove the object.
     pub fn remove(&mut self, key: &Bytes) {
-        self.write(key, StagedValue::Gone);
+        self.write(key, StagedValue::Removed);
     }
 
     /// Guards the commit by the leader's epoch.
@@ -164,8 +164,8 @@ impl StagedTxn {
             if key.starts_with(prefix) {
                 match touched.after {
                     StagedValue::Put(_) => _ = keys.insert(key.clone()),
-                    StagedValue::Gone => _ = keys.remove(key),
-                    StagedValue::Unread | StagedValue::Same(_) => {}
+                    StagedValue::Removed => _ = keys.remove(key),
+                    StagedValue::Unread | StagedValue::Parsed(_) => {}
                 }
             }
         }
@@ -200,12 +200,11 @@ impl StagedTxn {
             .map(|touched| (&touched.after, &touched.before))
         {
             Some((StagedValue::Put(object), _)) => ResponseObject::Value((**object).clone()),
-            Some((StagedValue::Unread | StagedValue::Same(_), Some(item))) => {
+            Some((StagedValue::Unread | StagedValue::Parsed(_), Some(item))) => {
                 ResponseObject::Stored(item.clone())
             }
-            Some((StagedValue::Unread | StagedValue::Same(_) | StagedValue::Gone, _)) | None => {
-                ResponseObject::Value(Value::Null)
-            }
+            Some((StagedValue::Unread | StagedValue::Parsed(_) | StagedValue::Removed, _))
+            | None => ResponseObject::Value(Value::Null),
         }
     }
 
@@ -218,7 +217,7 @@ impl StagedTxn {
         request_id: u128,
         stamp_ms: u64,
     ) -> Result<PreparedCommit, StatusError> {
-        let sealer = self.sealer()?;
+        let sealer = self.data_key()?;
         let epochs = self.epochs.iter().map(|epoch| TxnGuard::Epoch(*epoch));
         let reads = self
             .touched
@@ -226,14 +225,14 @@ impl StagedTxn {
             .map(|(key, touched)| guard(key, touched.before.as_ref()));
         let guards: Vec<TxnGuard> = epochs.chain(reads).collect();
         let mut ops = Vec::with_capacity(self.written.len());
-        let mut places = BTreeMap::new();
+        let mut op_indices = BTreeMap::new();
         for key in self.written {
             let Some(touched) = self.touched.get_mut(&key) else {
                 continue;
             };
             let sealer = sealer.as_deref().filter(|_| self.vault.covers(&key));
             if let Some(op) = operation(&key, touched, sealer)? {
-                places.insert(key, ops.len());
+                op_indices.insert(key, ops.len());
                 ops.push(op);
             }
         }
@@ -246,7 +245,7 @@ impl StagedTxn {
             view_revision: self.view.revision(),
             before: untouched.collect(),
             vault: self.vault,
-            places,
+            op_indices,
             txn: Txn {
                 request_id,
                 stamp_ms,
@@ -290,10 +289,10 @@ fn operation(
                 },
             }))
         }
-        StagedValue::Gone if touched.before.is_some() => {
+        StagedValue::Removed if touched.before.is_some() => {
             Ok(Some(TxnOp::Delete { key: key.clone() }))
         }
-        StagedValue::Gone | StagedValue::Unread | StagedValue::Same(_) => Ok(None),
+        StagedValue::Removed | StagedValue::Unread | StagedValue::Parsed(_) => Ok(None),
     }
 }
 
@@ -307,13 +306,13 @@ pub struct PreparedCommit {
     epochs: usize,
     before: BTreeMap<Bytes, KvItem>,
     vault: Arc<Vault>,
-    places: BTreeMap<Bytes, usize>,
+    op_indices: BTreeMap<Bytes, usize>,
 }
 
 impl PreparedCommit {
     /// True if the guard that failed was the one on the leader's epoch.
     #[must_use]
-    pub(crate) fn is_epoch(&self, guard: usize) -> bool {
+    pub(crate) fn is_epoch_guard(&self, guard: usize) -> bool {
         guard < self.epochs
     }
 
@@ -332,11 +331,11 @@ impl PreparedCommit {
         revisions: &[u64],
     ) -> Option<KvItem> {
         let before = self.before.get(key);
-        let Some(&place) = self.places.get(key) else {
+        let Some(&index) = self.op_indices.get(key) else {
             return before.cloned();
         };
-        let mod_revision = revisions.get(place).copied()?;
-        match ops.get(place)? {
+        let mod_revision = revisions.get(index).copied()?;
+        match ops.get(index)? {
             TxnOp::Put { value, .. } => Some(self.vault.open(KvItem {
                 key: key.clone(),
                 value: value.clone(),
@@ -351,6 +350,6 @@ impl PreparedCommit {
     /// The revision of the operation on a key.
     #[must_use]
     pub fn revision(&self, key: &Bytes, revisions: &[u64]) -> Option<u64> {
-        revisions.get(*self.places.get(key)?).copied()
+        revisions.get(*self.op_indices.get(key)?).copied()
     }
 }

@@ -25,7 +25,7 @@ pub(crate) enum IncludeObject {
 impl IncludeObject {
     /// From the query parameter `includeObject`, which `Params` has checked.
     #[must_use]
-    pub(crate) fn of(parameter: &str) -> Self {
+    pub(crate) fn from_param(parameter: &str) -> Self {
         match parameter {
             "None" => Self::None,
             "Object" => Self::Object,
@@ -129,11 +129,11 @@ fn cell(column: &Column, object: &Value, now: Timestamp) -> Value {
         }
         ColumnSource::Count(path) => count(path, object).into(),
         ColumnSource::Reference(path) => path.first(object).map(reference).into(),
-        ColumnSource::Duration(path) => span(path, object).into(),
-        ColumnSource::CsrCondition => csr::shown(object).into(),
-        ColumnSource::Service(facet) => service::shown(object, *facet).into(),
-        ColumnSource::Role => rbac::shown_role(object).into(),
-        ColumnSource::Subjects(kind) => rbac::shown_subjects(object, kind).into(),
+        ColumnSource::Duration(path) => duration(path, object).into(),
+        ColumnSource::CsrCondition => csr::condition_column(object).into(),
+        ColumnSource::Service(facet) => service::column_text(object, *facet).into(),
+        ColumnSource::Role => rbac::role_column(object).into(),
+        ColumnSource::Subjects(kind) => rbac::subjects_column(object, kind).into(),
         ColumnSource::Usage { limits } => usage(object, *limits).into(),
     }
 }
@@ -146,9 +146,9 @@ fn count(path: &JsonPathExpr, object: &Value) -> usize {
     }
 }
 
-fn span(path: &JsonPathExpr, object: &Value) -> String {
+fn duration(path: &JsonPathExpr, object: &Value) -> String {
     let seconds = path.first(object).and_then(Value::as_i64);
-    seconds.map_or_else(|| "<none>".to_owned(), human)
+    seconds.map_or_else(|| "<none>".to_owned(), human_duration)
 }
 
 /// `cpus: 1/4, count/tasks.stoa.dev: 2/10`.
@@ -203,14 +203,14 @@ fn typed(column: &Column, value: &Value, now: Timestamp) -> Value {
 #[must_use]
 pub(crate) fn age(stamp: &str, now: Timestamp) -> String {
     match stamp.parse::<Timestamp>() {
-        Ok(then) => human(now.as_second() - then.as_second()),
+        Ok(then) => human_duration(now.as_second() - then.as_second()),
         Err(_) => "<unknown>".to_owned(),
     }
 }
 
 /// `duration.HumanDuration` of k8s.io/apimachinery.
 #[must_use]
-pub(crate) fn human(seconds: i64) -> String {
+pub(crate) fn human_duration(seconds: i64) -> String {
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
     let two = |big: i64, unit: &str, small: i64, part: &str| {
         if small == 0 {
@@ -256,7 +256,7 @@ mod tests {
             (9 * 86_400, "9d"),
             (800 * 86_400, "2y70d"),
         ] {
-            assert_eq!(human(seconds), text, "{seconds}");
+            assert_eq!(human_duration(seconds), text, "{seconds}");
         }
     }
 

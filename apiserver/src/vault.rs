@@ -35,7 +35,7 @@ pub struct Vault {
     roots: RootKeys,
     /// Key prefixes of the encrypted kinds.
     prefixes: Vec<Bytes>,
-    known: RwLock<UnwrappedKeys>,
+    data_keys: RwLock<UnwrappedKeys>,
 }
 
 /// The data keys from the latest ring.
@@ -55,12 +55,14 @@ impl Vault {
     /// A vault for kinds of the core group, given by their plurals.
     #[must_use]
     pub fn new(store: ReplicatedStore, roots: RootKeys, plurals: &[String]) -> Self {
-        let prefixes = plurals.iter().map(|plural| keys::resource("", plural));
+        let prefixes = plurals
+            .iter()
+            .map(|plural| keys::resource_prefix("", plural));
         Self {
             store: Some(store),
             roots,
             prefixes: prefixes.collect(),
-            known: RwLock::default(),
+            data_keys: RwLock::default(),
         }
     }
 
@@ -117,7 +119,7 @@ impl Vault {
 
     /// Returns the change with its objects decrypted.
     #[must_use]
-    pub fn opened(&self, change: Arc<KeyChange>) -> Arc<KeyChange> {
+    pub fn open_change(&self, change: Arc<KeyChange>) -> Arc<KeyChange> {
         let sealed = |item: &Option<KvItem>| {
             item.as_ref()
                 .is_some_and(|item| item.value.first() == Some(&seal::LAYOUT))
@@ -138,14 +140,17 @@ impl Vault {
     pub(crate) fn primary(&self, ring: &KvItem) -> Result<Arc<DataKey>, StatusError> {
         let found = |known: &UnwrappedKeys| known.keys.get(&known.primary).cloned();
         {
-            let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+            let known = self
+                .data_keys
+                .read()
+                .unwrap_or_else(PoisonError::into_inner);
             if let Some(key) = found(&known).filter(|_| known.revision == ring.mod_revision) {
                 return Ok(key);
             }
         }
         let fresh = self.unwrap(ring)?;
         let key = found(&fresh);
-        self.learn(fresh);
+        self.cache_keys(fresh);
         key.ok_or_else(|| StatusError::internal("the ring of data keys has no primary key"))
     }
 
@@ -165,7 +170,7 @@ impl Vault {
             Some(Some(ring)) => ring,
             Some(None) => return Err(StatusError::internal("the ring of data keys is damaged")),
         };
-        ring.with_new(&secret, &self.roots)
+        ring.with_new_primary(&secret, &self.roots)
             .map_err(|root| StatusError::internal(MissingRoot(root)))
     }
 
@@ -177,7 +182,10 @@ impl Vault {
 
     fn key(&self, id: u32) -> Option<Arc<DataKey>> {
         let known = |vault: &Self| {
-            let known = vault.known.read().unwrap_or_else(PoisonError::into_inner);
+            let known = vault
+                .data_keys
+                .read()
+                .unwrap_or_else(PoisonError::into_inner);
             known.keys.get(&id).cloned()
         };
         if let Some(key) = known(self) {
@@ -186,7 +194,7 @@ impl Vault {
         // A data key is always stored before anything that it encrypts.
         let ring = self.store.as_ref()?.view().get(&keys::data_keys())?;
         match self.unwrap(&ring) {
-            Ok(fresh) => self.learn(fresh),
+            Ok(fresh) => self.cache_keys(fresh),
             Err(failure) => tracing::error!(%failure, "the data keys cannot be used"),
         }
         known(self)
@@ -208,8 +216,11 @@ impl Vault {
         })
     }
 
-    fn learn(&self, fresh: UnwrappedKeys) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+    fn cache_keys(&self, fresh: UnwrappedKeys) {
+        let mut known = self
+            .data_keys
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
         if fresh.revision >= known.revision {
             *known = fresh;
         }

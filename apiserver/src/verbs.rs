@@ -40,7 +40,7 @@ pub(crate) mod redact;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::body::Media;
+use objects::body::BodyMediaType;
 use objects::registry::{ResourceDescriptor, SpecialKind};
 use objects::status::StatusError;
 use serde_json::Value;
@@ -93,11 +93,11 @@ pub fn run(
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let result = decide(staged, write, context);
+    let result = authorize_and_plan(staged, write, context);
     redact::redact(staged, write, result)
 }
 
-fn decide(
+fn authorize_and_plan(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
@@ -105,15 +105,15 @@ fn decide(
     let refreshed;
     let write = match context.is_redefined {
         true => {
-            refreshed = write.looked_up(context.registry)?;
+            refreshed = write.with_current_resource(context.registry)?;
             &refreshed
         }
         false => write,
     };
-    context.on_behalf_of = author::of_member(staged, write, context.user);
+    context.on_behalf_of = author::member_author(staged, write, context.user);
     let result = match write.resource.special == SpecialKind::Rbac {
         true => escalation::run(staged, write, context)?,
-        false => compute(staged, write, context)?,
+        false => dispatch(staged, write, context)?,
     };
     if result.code == 201 && write.action != WriteAction::Create {
         context.may_create(&write.resource, write.namespace.as_deref(), &write.name)?;
@@ -121,7 +121,7 @@ fn decide(
     Ok(result)
 }
 
-fn compute(
+fn dispatch(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
@@ -141,7 +141,7 @@ fn compute(
         (WriteAction::Update, "" | "status" | "finalize" | "approval") => {
             update::run(staged, write, context)
         }
-        (WriteAction::Patch(Media::Apply), "" | "status" | "approval") => {
+        (WriteAction::Patch(BodyMediaType::Apply), "" | "status" | "approval") => {
             apply::run(staged, write, context)
         }
         (WriteAction::Patch(media), "" | "status" | "approval") => {

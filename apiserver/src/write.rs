@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jiff::Timestamp;
 use manifests::kinds::GROUP;
-use objects::body::{Media, ParsedBody, deserialize};
+use objects::body::{BodyMediaType, ParsedBody, deserialize};
 use objects::managed::field_manager::FieldManager;
 use objects::params::{FieldValidation, Params, unknown_propagation};
 use objects::registry::{ResourceDescriptor, ResourceRegistry, SpecialKind};
@@ -34,7 +34,7 @@ pub enum WriteAction {
     /// PUT.
     Update,
     /// PATCH in one of the patch languages.
-    Patch(Media),
+    Patch(BodyMediaType),
     /// Create, or merge into what exists.
     Apply,
     /// DELETE.
@@ -82,7 +82,7 @@ impl ObjectWrite {
     /// The key of the named object.
     #[must_use]
     pub fn key(&self) -> Bytes {
-        keys::of(&self.resource, self.namespace.as_deref(), &self.name)
+        keys::for_object(&self.resource, self.namespace.as_deref(), &self.name)
     }
 
     /// True for a write of a Task itself, not of a subresource.
@@ -95,7 +95,10 @@ impl ObjectWrite {
     ///
     /// # Errors
     /// 404 when the resource is no longer served.
-    pub(crate) fn looked_up(&self, registry: &ResourceRegistry) -> Result<Self, StatusError> {
+    pub(crate) fn with_current_resource(
+        &self,
+        registry: &ResourceRegistry,
+    ) -> Result<Self, StatusError> {
         let ResourceDescriptor {
             group,
             version,
@@ -134,7 +137,7 @@ pub struct WriteContext<'a> {
     /// The definition of a kind changed after the request arrived, so each write looks its resource up again.
     pub is_redefined: bool,
     /// The field manager.
-    pub author: FieldManager<'a>,
+    pub field_manager: FieldManager<'a>,
     /// Webhooks and policies.
     pub admission: AdmissionContext<'a>,
 }
@@ -186,7 +189,7 @@ impl WriteContext<'_> {
         if !self.user.is_in(AGENTS) || owns(staged) {
             return Ok(());
         }
-        Err(not_own(self.user, resource, object))
+        Err(not_owner_error(self.user, resource, object))
     }
 }
 
@@ -194,7 +197,7 @@ impl WriteContext<'_> {
 ///
 /// # Errors
 /// 403.
-pub(crate) fn check_own(
+pub(crate) fn check_read_owner(
     authorizer: &Authorizer,
     user: &User,
     resource: &ResourceDescriptor,
@@ -202,11 +205,11 @@ pub(crate) fn check_own(
 ) -> Result<(), StatusError> {
     match !user.is_in(AGENTS) || authorizer.owns(user, object) {
         true => Ok(()),
-        false => Err(not_own(user, resource, object)),
+        false => Err(not_owner_error(user, resource, object)),
     }
 }
 
-fn not_own(user: &User, resource: &ResourceDescriptor, object: &Value) -> StatusError {
+fn not_owner_error(user: &User, resource: &ResourceDescriptor, object: &Value) -> StatusError {
     let text = format!(
         "agent {:?} may only access objects that are bound to it",
         user.name
@@ -277,7 +280,7 @@ impl Options {
     ///
     /// # Errors
     /// 400 if the body does not decode, 422 for an unknown propagation policy.
-    pub fn of(body: &Value, params: &Params) -> Result<Self, StatusError> {
+    pub fn parse(body: &Value, params: &Params) -> Result<Self, StatusError> {
         let given = !body.is_null();
         let mut options = if given {
             deserialize(body.clone(), "DeleteOptions")?

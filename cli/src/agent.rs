@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::exit::{CliError, CliResult};
 use crate::resident;
 use crate::runtime::{self, Logging};
-use crate::server::address;
+use crate::server::resolve_address;
 
 /// Flags of `agent`.
 #[derive(Debug, clap::Args)]
@@ -42,14 +42,14 @@ pub(crate) struct Args {
     token: Option<String>,
     /// Resources to offer, e.g. 'cpus=8;mem=16Gi;ports=[31000-32000]' [default: detected from the
     /// host]
-    #[arg(long, env = "STOA_RESOURCES", value_name = "RESOURCES", value_parser = declared_resources)]
+    #[arg(long, env = "STOA_RESOURCES", value_name = "RESOURCES", value_parser = parse_declared_resources)]
     resources: Option<DeclaredResources>,
     /// Attribute for placement constraints, e.g. rack=r1; may be repeated
-    #[arg(long = "attribute", env = "STOA_ATTRIBUTE", value_delimiter = ',', value_parser = attribute, value_name = "NAME=VALUE")]
+    #[arg(long = "attribute", env = "STOA_ATTRIBUTE", value_delimiter = ',', value_parser = parse_attribute, value_name = "NAME=VALUE")]
     attribute: Vec<(String, String)>,
     /// Reserve resources for a pool and its descendants, e.g. eng.web:cpus=2,mem=4Gi; may be
     /// repeated
-    #[arg(long = "reserve", env = "STOA_RESERVE", value_delimiter = ';', value_parser = reserved, value_name = "POOL:RESOURCES")]
+    #[arg(long = "reserve", env = "STOA_RESERVE", value_delimiter = ';', value_parser = parse_reservation, value_name = "POOL:RESOURCES")]
     reserve: Vec<Reserved>,
     /// Listen address of the agent's API, from which servers read logs
     #[arg(
@@ -76,7 +76,7 @@ pub(crate) struct Args {
         env = "STOA_LOG_FILE_SIZE",
         default_value = "10Mi",
         value_name = "SIZE",
-        value_parser = file_size
+        value_parser = parse_log_file_size
     )]
     log_file_size: u64,
     /// Number of log files to keep per output stream of a task; the oldest is deleted first
@@ -95,7 +95,7 @@ pub(crate) struct Args {
         env = "STOA_KEEP_FREE",
         default_value = "1Gi",
         value_name = "SIZE",
-        value_parser = bytes
+        value_parser = parse_bytes
     )]
     keep_free: u64,
     /// Image registry that may be accessed over plain HTTP; may be repeated
@@ -131,16 +131,16 @@ struct DeclaredResources {
     has_gpus: bool,
 }
 
-fn declared_resources(text: &str) -> Result<DeclaredResources, String> {
+fn parse_declared_resources(text: &str) -> Result<DeclaredResources, String> {
     let list: Result<ResourceList, _> = text.parse();
     Ok(DeclaredResources {
-        amounts: resources(text)?,
+        amounts: parse_resources(text)?,
         has_gpus: list.is_ok_and(|list| list.get(GPUS).is_some()),
     })
 }
 
 /// Parses a resource list such as `cpus=8;mem=16Gi`.
-pub(crate) fn resources(text: &str) -> Result<Resources, String> {
+pub(crate) fn parse_resources(text: &str) -> Result<Resources, String> {
     let list: ResourceList = text.parse().map_err(|e| format!("{e}"))?;
     list.exact().map_err(|problems| {
         let texts: Vec<_> = problems.iter().map(ToString::to_string).collect();
@@ -149,20 +149,20 @@ pub(crate) fn resources(text: &str) -> Result<Resources, String> {
 }
 
 /// Parses a size such as `10Mi`.
-fn bytes(text: &str) -> Result<u64, String> {
+fn parse_bytes(text: &str) -> Result<u64, String> {
     let amount: Milli = text.parse().map_err(|e| format!("{e}"))?;
     Ok(amount.floor())
 }
 
 /// Parses a log file size, which must be large enough for several lines.
-fn file_size(text: &str) -> Result<u64, String> {
-    match bytes(text)? {
+fn parse_log_file_size(text: &str) -> Result<u64, String> {
+    match parse_bytes(text)? {
         0..4_096 => Err("must be at least 4Ki".to_owned()),
         size => Ok(size),
     }
 }
 
-fn attribute(text: &str) -> Result<(String, String), String> {
+fn parse_attribute(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         Some(_) | None => Err("expected NAME=VALUE, e.g. rack=r1".to_owned()),
@@ -170,37 +170,46 @@ fn attribute(text: &str) -> Result<(String, String), String> {
 }
 
 /// Parses a reservation such as `eng.web:cpus=2,mem=4Gi`.
-fn reserved(text: &str) -> Result<Reserved, String> {
+fn parse_reservation(text: &str) -> Result<Reserved, String> {
     let pair = text.split_once(':').filter(|(pool, _)| !pool.is_empty());
     let (pool, amounts) =
         pair.ok_or_else(|| "expected POOL:RESOURCES, e.g. eng.web:cpus=2,mem=4Gi".to_owned())?;
-    let held = resources(&amounts.replace(',', ";"))?;
-    if !held.ports().is_empty() {
+    let reserved = parse_resources(&amounts.replace(',', ";"))?;
+    if !reserved.ports().is_empty() {
         return Err("ports cannot be reserved, only scalar resources".to_owned());
     }
-    if held.is_zero() {
+    if reserved.is_zero() {
         return Err(format!(
             "specify the resources to reserve for pool {pool}, e.g. {pool}:cpus=2"
         ));
     }
     Ok(Reserved {
         pool: pool.to_owned(),
-        resources: held.to_list(),
+        resources: reserved.to_list(),
     })
 }
 
 /// Rejects reservations that exceed `--resources`.
-fn validate_reservations(held: &[Reserved], has: Option<&DeclaredResources>) -> CliResult {
-    let Some(has) = has else { return Ok(()) };
-    let mut left = has.amounts.clone();
-    for one in held {
-        let wanted = one.resources.exact().unwrap_or_default();
-        if let Err(shorts) = wanted.fits_in(&left) {
-            let why: Vec<String> = shorts.iter().map(ToString::to_string).collect();
-            let text = format!("--reserve for pool {}: {}", one.pool, why.join("; "));
+fn validate_reservations(
+    reservations: &[Reserved],
+    declared: Option<&DeclaredResources>,
+) -> CliResult {
+    let Some(declared) = declared else {
+        return Ok(());
+    };
+    let mut remaining = declared.amounts.clone();
+    for reservation in reservations {
+        let wanted = reservation.resources.exact().unwrap_or_default();
+        if let Err(shortfalls) = wanted.fits_in(&remaining) {
+            let reasons: Vec<String> = shortfalls.iter().map(ToString::to_string).collect();
+            let text = format!(
+                "--reserve for pool {}: {}",
+                reservation.pool,
+                reasons.join("; ")
+            );
             return Err(CliError::usage(text).hint("reserve less, or offer more with --resources"));
         }
-        left = left.saturating_sub(&wanted);
+        remaining = remaining.saturating_sub(&wanted);
     }
     Ok(())
 }
@@ -208,17 +217,18 @@ fn validate_reservations(held: &[Reserved], has: Option<&DeclaredResources>) -> 
 /// Runs the agent until it receives a shutdown signal.
 pub(crate) async fn run(args: Args) -> CliResult {
     args.logging.start()?;
-    let shutdown = runtime::shutdown(args.exit_with_parent)?;
+    let shutdown = runtime::shutdown_token(args.exit_with_parent)?;
     let options = options(args)?;
     let name = options.name.clone();
     let failed = |e: Box<dyn std::error::Error + Send + Sync>| {
-        CliError::new(format!("agent {name} cannot run")).because(e)
+        CliError::new(format!("agent {name} cannot run")).with_cause(e)
     };
     let (service, _handle) = ::agent::Service::start(options)
         .await
         .map_err(|e| failed(Box::new(e)))?;
     tracing::info!(name, pid = std::process::id(), "running");
-    let _small = AbortOnDropHandle::new(tokio::spawn(resident::release_text_periodically()));
+    let _text_releaser =
+        AbortOnDropHandle::new(tokio::spawn(resident::release_text_periodically()));
     let outcome = service.run(shutdown).await.map_err(|e| failed(Box::new(e)));
     tracing::info!("stopped");
     outcome
@@ -226,7 +236,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
 
 fn options(args: Args) -> CliResult<::agent::Options> {
     let program = std::env::current_exe().map_err(|e| {
-        CliError::new("cannot determine the path of the stoa executable").because(e)
+        CliError::new("cannot determine the path of the stoa executable").with_cause(e)
     })?;
     validate_reservations(&args.reserve, args.resources.as_ref())?;
     let name = args.name.map_or_else(host_name, Ok)?;
@@ -239,16 +249,16 @@ fn options(args: Args) -> CliResult<::agent::Options> {
         resources: args.resources.map(|named| named.amounts),
         attributes: args.attribute.into_iter().collect(),
         reserved: args.reserve,
-        listen: address("--listen", &args.listen)?,
+        listen: resolve_address("--listen", &args.listen)?,
         advertise: args.advertise,
         supervisor: vec![program.display().to_string(), "supervise".to_owned()],
         heartbeat_ms: args.heartbeat.ms(),
-        kept: LogRotation {
+        log_rotation: LogRotation {
             file_bytes: args.log_file_size,
             files: args.log_files,
         },
         keep_free_bytes: args.keep_free,
-        plain_registries: args.plain_registry,
+        insecure_registries: args.plain_registry,
         networks: NetworkOptions {
             subnet: args.task_subnet,
             ..NetworkOptions::default()
@@ -283,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_reserved_names_a_pool_and_amounts() {
+    fn reservation_needs_a_pool_and_amounts() {
         for (text, expected) in [
             ("eng.web:cpus=2,mem=4Gi", Ok("eng.web")),
             ("eng", Err("POOL:RESOURCES")),
@@ -292,15 +302,19 @@ mod tests {
             ("eng:cpus=0", Err("specify the resources to reserve")),
             ("eng:ports=[1-2]", Err("ports cannot be reserved")),
         ] {
-            match (reserved(text), expected) {
+            match (parse_reservation(text), expected) {
                 (Ok(held), Ok(pool)) => assert_eq!(held.pool, pool),
                 (Err(why), Err(part)) => assert!(why.contains(part), "{text}: {why}"),
                 (got, _) => panic!("{text}: {got:?}"),
             }
         }
-        let held = [reserved("a:cpus=2").unwrap(), reserved("b:cpus=3").unwrap()];
+        let held = [
+            parse_reservation("a:cpus=2").unwrap(),
+            parse_reservation("b:cpus=3").unwrap(),
+        ];
         for (has, fits) in [("cpus=5", true), ("cpus=4", false)] {
-            let outcome = validate_reservations(&held, Some(&declared_resources(has).unwrap()));
+            let outcome =
+                validate_reservations(&held, Some(&parse_declared_resources(has).unwrap()));
             assert_eq!(outcome.is_ok(), fits, "{has}");
         }
     }

@@ -18,7 +18,7 @@ use crate::exit::{CliError, CliResult};
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::source::{FieldValidationArg, ManifestObject};
 
-pub(crate) use single::MERGE;
+pub(crate) use single::MERGE_PATCH;
 
 /// Maximum concurrent requests: enough for the server to batch them in group commits.
 const CONCURRENCY: usize = 16;
@@ -41,11 +41,11 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    const fn mood(self) -> WriteMode {
+    const fn write_mode(self) -> WriteMode {
         if self.dry_run {
-            WriteMode::Dry
+            WriteMode::DryRun
         } else {
-            WriteMode::Real
+            WriteMode::Persisted
         }
     }
 }
@@ -78,7 +78,7 @@ pub(crate) struct Applied {
     /// The object's kind.
     pub(crate) kind: DiscoveredKind,
     /// Whether the object was created, updated or unchanged.
-    pub(crate) change: ApplyAction,
+    pub(crate) action: ApplyAction,
     /// The object as now stored.
     pub(crate) object: Value,
     /// The effect on running tasks, if any.
@@ -89,25 +89,26 @@ impl Applied {
     /// Builds the result from the server's response. `before` is the previous object, if there was
     /// one.
     fn new(
-        ready: &PreparedObject,
+        prepared: &PreparedObject,
         before: Option<&Value>,
-        change: ApplyAction,
+        action: ApplyAction,
         object: Value,
-        mood: WriteMode,
+        mode: WriteMode,
     ) -> Self {
-        let before = before.filter(|_| change == ApplyAction::Configured);
+        let before = before.filter(|_| action == ApplyAction::Configured);
         Self {
-            kind: ready.kind.clone(),
-            change,
-            effect: before.and_then(|before| effect::of(&ready.kind.kind, before, &object, mood)),
+            kind: prepared.kind.clone(),
+            action,
+            effect: before
+                .and_then(|before| effect::describe(&prepared.kind.kind, before, &object, mode)),
             object,
         }
     }
 
     /// Returns a line such as `task.stoa.dev/x configured; its process is replaced`. Scripts parse
     /// the first two words.
-    pub(crate) fn line(&self, suffix: &str) -> String {
-        let line = format!("{} {}{suffix}", self.label(), self.change.as_str());
+    pub(crate) fn result_line(&self, suffix: &str) -> String {
+        let line = format!("{} {}{suffix}", self.label(), self.action.as_str());
         match &self.effect {
             Some(effect) => format!("{line}; {effect}"),
             None => line,
@@ -144,15 +145,15 @@ struct PreparedObject {
 
 /// Applies objects in dependency order, and calls `on_applied` for each result. A failure does not
 /// stop the remaining objects, except with `atomic`.
-pub(crate) async fn all(
+pub(crate) async fn apply_all(
     cluster: &ClusterConnection,
     objects: Vec<ManifestObject>,
     options: Options,
     on_applied: &mut (dyn FnMut(&Applied) -> CliResult + Send),
 ) -> CliResult<Vec<Applied>> {
-    let mut kinds = Kinds::of(cluster).await?;
+    let mut kinds = Kinds::discover(cluster).await?;
     if options.atomic {
-        let ready = ordered(objects).into_iter().flatten();
+        let ready = group_into_stages(objects).into_iter().flatten();
         let ready: Vec<_> = ready
             .map(|given| prepare(&kinds, cluster, given, options))
             .collect::<CliResult<_>>()?;
@@ -162,13 +163,13 @@ pub(crate) async fn all(
     }
     let mut applied = Vec::new();
     let mut failures = Vec::new();
-    for stage in ordered(objects) {
+    for stage in group_into_stages(objects) {
         if stage
             .iter()
-            .any(|given| kinds.of_object(&given.object).is_none())
+            .any(|given| kinds.for_object(&given.object).is_none())
         {
             // An earlier stage may have defined it.
-            kinds = Kinds::of(cluster).await?;
+            kinds = Kinds::discover(cluster).await?;
         }
         let known = &kinds;
         let results = futures::stream::iter(stage)
@@ -188,11 +189,11 @@ pub(crate) async fn all(
             }
         }
     }
-    failure(&failures).map_or(Ok(applied), Err)
+    combine_errors(&failures).map_or(Ok(applied), Err)
 }
 
 /// Combines several errors into one.
-fn failure(failures: &[CliError]) -> Option<CliError> {
+fn combine_errors(failures: &[CliError]) -> Option<CliError> {
     let code = failures.first()?.code();
     let texts: Vec<_> = failures.iter().map(CliError::text).collect();
     Some(match texts.as_slice() {
@@ -206,7 +207,7 @@ fn failure(failures: &[CliError]) -> Option<CliError> {
 }
 
 /// Groups objects into stages. Each stage may depend on earlier ones.
-fn ordered(objects: Vec<ManifestObject>) -> Vec<Vec<ManifestObject>> {
+fn group_into_stages(objects: Vec<ManifestObject>) -> Vec<Vec<ManifestObject>> {
     let mut stages: [Vec<ManifestObject>; STAGE_LAST + 1] = Default::default();
     for given in objects {
         stages[stage(given.object["kind"].as_str().unwrap_or_default())].push(given);
@@ -222,7 +223,7 @@ fn stage(kind: &str) -> usize {
         "Namespace" => 0,
         "CustomResourceDefinition" => 1,
         "ConfigMap" | "Secret" | "ServiceAccount" => 2,
-        _ => StoaKindInfo::of(kind).map_or(STAGE_LAST, |row| row.stage),
+        _ => StoaKindInfo::lookup(kind).map_or(STAGE_LAST, |row| row.stage),
     }
 }
 
@@ -236,7 +237,7 @@ fn prepare(
         mut object,
         location,
     } = given;
-    let Some(kind) = kinds.of_object(&object) else {
+    let Some(kind) = kinds.for_object(&object) else {
         let (version, kind) = (&object["apiVersion"], &object["kind"]);
         return Err(CliError::new(format!(
             "{location}: the server does not recognize kind {kind} in {version}"
@@ -286,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_need_comes_first() {
+    fn dependencies_are_applied_first() {
         let kinds = [
             "Task",
             "Framework",
@@ -299,7 +300,7 @@ mod tests {
             object: json!({"kind": kind}),
             location: String::new(),
         });
-        let stages = ordered(given.to_vec());
+        let stages = group_into_stages(given.to_vec());
         let words: Vec<Vec<_>> = stages
             .iter()
             .map(|stage| {

@@ -25,7 +25,8 @@ use crate::ambient;
 use crate::exit::{CliError, CliExitCode, CliResult};
 
 /// Accept header for a server-side table, falling back to plain JSON.
-pub(crate) const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
+pub(crate) const ACCEPT_TABLE: &str =
+    "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
 /// Media type of plain objects.
 pub(crate) const JSON: &str = "application/json";
@@ -52,7 +53,7 @@ pub(crate) struct ClusterConnection {
     cert_validity: Option<Validity>,
 }
 
-/// Wraps `kube::DebugKubeClient` to implement `Debug`.
+/// Wraps `kube::Client` to implement `Debug`.
 #[derive(Clone)]
 struct DebugKubeClient(kube::Client);
 
@@ -140,12 +141,12 @@ impl ClusterConnection {
     /// Creates a client that tries the given servers in order. `origin` names the kubeconfig that
     /// lists them.
     pub(crate) fn new(mut endpoints: Vec<ServerEndpoint>, origin: String) -> CliResult<Self> {
-        let limit = match endpoints.len() {
+        let connect_timeout = match endpoints.len() {
             0 | 1 => CONNECT_TIMEOUT,
             _ => FAILOVER_CONNECT_TIMEOUT,
         };
         for ServerEndpoint { config, .. } in &mut endpoints {
-            config.connect_timeout = Some(limit);
+            config.connect_timeout = Some(connect_timeout);
             // Commands fail fast. Users opt in to waiting with --wait.
             config.default_retry = false;
             let agent = HeaderValue::from_static(USER_AGENT);
@@ -158,7 +159,7 @@ impl ClusterConnection {
         let server = config.cluster_url.to_string();
         let cert_validity = client_cert_validity(&config.auth_info);
         let client = failover::client(endpoints).map_err(|e| {
-            CliError::new(format!("cannot use the credentials in {origin}")).because(e)
+            CliError::new(format!("cannot use the credentials in {origin}")).with_cause(e)
         })?;
         Ok(Self {
             client: DebugKubeClient(client),
@@ -190,7 +191,7 @@ impl ClusterConnection {
     pub(crate) async fn send(&self, request: CliRequest) -> Result<CliResponse, ApiRequestError> {
         let response = self.open(request).await?;
         let warnings = warnings(&response);
-        let bytes = exchange::read(response).await?;
+        let bytes = exchange::read_body(response).await?;
         let value = match serde_json::from_slice(&bytes) {
             Ok(value) => value,
             Err(_) if bytes.is_empty() => Value::Null,
@@ -204,7 +205,7 @@ impl ClusterConnection {
         self.send(request)
             .await
             .map(|response| response.value)
-            .map_err(|e| self.explain(e))
+            .map_err(|e| self.to_cli_error(e))
     }
 
     /// Returns the object at `path`, or `None` if it does not exist.
@@ -212,7 +213,7 @@ impl ClusterConnection {
         match self.send(CliRequest::get(path)).await {
             Ok(response) => Ok(Some(response.value)),
             Err(e) if e.is_not_found() => Ok(None),
-            Err(e) => Err(self.explain(e)),
+            Err(e) => Err(self.to_cli_error(e)),
         }
     }
 
@@ -250,31 +251,31 @@ impl ClusterConnection {
     }
 
     async fn open(&self, query: CliRequest) -> Result<Response<Body>, ApiRequestError> {
-        exchange::open(&self.client.0, request(query)?).await
+        exchange::open(&self.client.0, to_http_request(query)?).await
     }
 
     /// Returns a hint if the error may be caused by clock skew or by a certificate outside its
     /// validity period.
-    pub(crate) fn clock_skew_hint(&self, refused: &ApiRequestError) -> Option<String> {
+    pub(crate) fn clock_skew_hint(&self, error: &ApiRequestError) -> Option<String> {
         let now_s = i64::try_from(ambient::now_s()).ok();
-        explain_validity_error(refused, self.cert_validity, now_s)
+        explain_validity_error(error, self.cert_validity, now_s)
     }
 
     /// Converts a request error into a user-facing error.
-    pub(crate) fn explain(&self, refused: ApiRequestError) -> CliError {
-        let clock = self.clock_skew_hint(&refused);
-        let cause = match refused {
-            ApiRequestError::Status(denial) => return explain_denial(&denial),
+    pub(crate) fn to_cli_error(&self, error: ApiRequestError) -> CliError {
+        let clock = self.clock_skew_hint(&error);
+        let cause = match error {
+            ApiRequestError::Status(status) => return status_to_cli_error(&status),
             ApiRequestError::NoResponse(cause) => cause,
         };
         let failure = match failover::find_no_response(&*cause) {
             // The cause lists each server that was tried.
-            Some(silent) => {
-                CliError::new("the cluster did not respond").because(silent.to_string())
+            Some(no_response) => {
+                CliError::new("the cluster did not respond").with_cause(no_response.to_string())
             }
             None => {
                 let text = format!("the API server at {} did not respond", self.server);
-                CliError::new(text).because(*cause)
+                CliError::new(text).with_cause(*cause)
             }
         };
         if let Some(clock) = clock {
@@ -301,24 +302,24 @@ fn client_cert_validity(user: &AuthInfo) -> Option<Validity> {
         (None, Some(file)) => std::fs::read(file).ok()?,
         (None, None) => return None,
     };
-    Validity::of(&CertificateDer::from_pem_slice(&pem).ok()?)
+    Validity::from_certificate(&CertificateDer::from_pem_slice(&pem).ok()?)
 }
 
-fn explain_denial(denial: &FailureStatus) -> CliError {
-    let failure = CliError::new(format!("{} ({})", denial.message, denial.reason));
-    match denial.code {
+fn status_to_cli_error(status: &FailureStatus) -> CliError {
+    let failure = CliError::new(format!("{} ({})", status.message, status.reason));
+    match status.code {
         401 => failure.hint(
             "this cluster does not accept the kubeconfig's credentials; use the kubeconfig that \
              the cluster generated",
         ),
         404 => failure.with_code(CliExitCode::NotFound),
-        409 if denial.message.starts_with("Apply failed with ") => failure.hint(
+        409 if status.message.starts_with("Apply failed with ") => failure.hint(
             "remove those fields from the manifest, set them to their current values, or take \
              ownership with --force-conflicts",
         ),
         // The message already says what to do.
-        409 if denial.message.contains("`stoa auth rotate-ca") => failure,
-        409 if denial.reason == "Conflict" => {
+        409 if status.message.contains("`stoa auth rotate-ca") => failure,
+        409 if status.reason == "Conflict" => {
             failure.hint("the object was modified concurrently; get it again and retry")
         }
         503 => failure
@@ -330,7 +331,7 @@ fn explain_denial(denial: &FailureStatus) -> CliError {
 /// Recorded in the audit log, and in `managedFields` if the request sets no field manager.
 const USER_AGENT: &str = concat!("stoa/", env!("CARGO_PKG_VERSION"));
 
-fn request(request: CliRequest) -> Result<Request<Body>, ApiRequestError> {
+fn to_http_request(request: CliRequest) -> Result<Request<Body>, ApiRequestError> {
     let (media, bytes) = request.body.unwrap_or((JSON, Vec::new()));
     Request::builder()
         .method(request.method)
@@ -364,7 +365,7 @@ pub(crate) fn items<K: DeserializeOwned>(mut list: Value) -> Vec<K> {
 }
 
 /// Appends query parameters to a path, percent-encoding the values.
-pub(crate) fn query(path: &str, pairs: &[(&str, &str)]) -> String {
+pub(crate) fn with_query(path: &str, pairs: &[(&str, &str)]) -> String {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'.')
@@ -391,7 +392,7 @@ mod tests {
     use crate::connect::ConnectionFlags;
 
     #[tokio::test]
-    async fn a_certificate_that_does_not_hold_yet_is_a_matter_of_clocks() {
+    async fn not_yet_valid_certificate_gets_a_clock_skew_hint() {
         let later_s = ambient::now_s() + 5 * 365 * 86_400;
         let ca = ClusterCa::create(later_s).unwrap();
         let issue = |subject, names: &[String]| ca.issue(&subject, names, later_s).unwrap();
@@ -422,18 +423,18 @@ mod tests {
         );
         let refused = cluster.send(CliRequest::get("/version")).await.unwrap_err();
         assert!(cluster.clock_skew_hint(&refused).is_some());
-        let text = cluster.explain(refused).text();
+        let text = cluster.to_cli_error(refused).text();
         assert!(text.contains("this host's clock says"), "{text}");
         serve.join().unwrap();
     }
 
     #[test]
     fn queries_are_encoded() {
-        assert_eq!(query("/a", &[]), "/a");
+        assert_eq!(with_query("/a", &[]), "/a");
         assert_eq!(
-            query("/a", &[("x", "1,2"), ("y", "a=b")]),
+            with_query("/a", &[("x", "1,2"), ("y", "a=b")]),
             "/a?x=1%2C2&y=a%3Db"
         );
-        assert_eq!(query("/a?z=1", &[("x", "é")]), "/a?z=1&x=%C3%A9");
+        assert_eq!(with_query("/a?z=1", &[("x", "é")]), "/a?z=1&x=%C3%A9");
     }
 }

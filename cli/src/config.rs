@@ -15,7 +15,7 @@ use crate::exit::{CliError, CliResult};
 
 /// Returns the command line with the flags from its configuration file appended, or `None` if there
 /// is no `--config`.
-pub(crate) fn amended(
+pub(crate) fn args_with_config(
     words: &[OsString],
     matches: &ArgMatches,
 ) -> CliResult<Option<Vec<OsString>>> {
@@ -39,7 +39,7 @@ pub(crate) fn amended(
     let mut words = words.to_vec();
     for (key, value) in &read(file)? {
         if !given(&key.replace('-', "_")) {
-            words.extend(flags(key, value).into_iter().map(OsString::from));
+            words.extend(to_flags(key, value).into_iter().map(OsString::from));
         }
     }
     Ok(Some(words))
@@ -52,24 +52,24 @@ fn read(file: &Path) -> CliResult<Map<String, Value>> {
             file.display()
         ))
     };
-    let text = std::fs::read(file).map_err(|e| unusable().because(e))?;
+    let text = std::fs::read(file).map_err(|e| unusable().with_cause(e))?;
     let hint = "use flag names without the dashes as keys, e.g. `data-dir: /var/lib/stoa`";
-    match manifests::decode::value(&text) {
+    match manifests::decode::parse_value(&text) {
         Ok(Value::Object(flags)) => Ok(flags),
         Ok(Value::Null) => Ok(Map::new()),
         Ok(_) => Err(unusable().hint(hint)),
-        Err(e) => Err(unusable().because(e).hint(hint)),
+        Err(e) => Err(unusable().with_cause(e).hint(hint)),
     }
 }
 
 /// Converts one entry to flags.
-fn flags(key: &str, value: &Value) -> Vec<String> {
+fn to_flags(key: &str, value: &Value) -> Vec<String> {
     match value {
         Value::Null | Value::Bool(false) => Vec::new(),
         Value::Bool(true) => vec![format!("--{key}")],
         Value::String(text) => vec![format!("--{key}={text}")],
         Value::Number(number) => vec![format!("--{key}={number}")],
-        Value::Array(items) => items.iter().flat_map(|item| flags(key, item)).collect(),
+        Value::Array(items) => items.iter().flat_map(|item| to_flags(key, item)).collect(),
         Value::Object(pairs) => {
             let plain = |v: &Value| v.as_str().map_or_else(|| v.to_string(), str::to_owned);
             pairs
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_fills_what_the_command_line_leaves_open() {
+    fn command_line_overrides_the_config_file() {
         let dir = std::env::temp_dir().join(format!("stoa-config-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let file = dir.join("agent.yaml");
@@ -96,7 +96,7 @@ mod tests {
         let line = format!("stoa agent --name a1 --config {}", file.display());
         let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         let matches = crate::args::Cli::command().get_matches_from(&words);
-        let amended = amended(&words, &matches).unwrap().unwrap();
+        let amended = args_with_config(&words, &matches).unwrap().unwrap();
         let added: Vec<_> = amended[words.len()..]
             .iter()
             .map(|w| w.to_str().unwrap())

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use client::edge::failover::ServerEndpoint;
-use client::edge::proxy::of_environment;
+use client::edge::proxy::from_env;
 use client::proxy::Proxy;
 use http::Uri;
 use kube::config::KubeConfigOptions;
@@ -72,12 +72,12 @@ impl ConnectionFlags {
         let known = kubeconfig::servers(&kubeconfig, self.context.as_deref());
         let proxy = kubeconfig::take_proxy(&mut kubeconfig, self.context.as_deref());
         let proxy = proxy.map(|url| Proxy::parse(&url)).transpose();
-        let proxy = proxy.map_err(|e| unusable().because(format!("invalid proxy-url: {e}")))?;
+        let proxy = proxy.map_err(|e| unusable().with_cause(format!("invalid proxy-url: {e}")))?;
         let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &options)
             .await
-            .map_err(|e| unusable().because(e))?;
+            .map_err(|e| unusable().with_cause(e))?;
         config.proxy_url = None;
-        let home = config.default_namespace.clone();
+        let default_namespace = config.default_namespace.clone();
         if let Some(namespace) = &self.namespace {
             config.default_namespace.clone_from(namespace);
         }
@@ -85,25 +85,25 @@ impl ConnectionFlags {
             config.auth_info.impersonate.clone_from(&self.acting);
             config.auth_info.impersonate_groups = Some(self.acting_groups.clone());
         }
-        let ways = self.servers(&config.cluster_url, &known)?;
-        let ways = ways.into_iter().map(|server| {
-            let proxy = proxy.clone().or_else(|| of_environment(&server));
+        let endpoints = self.servers(&config.cluster_url, &known)?;
+        let endpoints = endpoints.into_iter().map(|server| {
+            let proxy = proxy.clone().or_else(|| from_env(&server));
             let mut config = config.clone();
             config.cluster_url = server;
             ServerEndpoint { config, proxy }
         });
-        let mut cluster = ClusterConnection::new(ways.collect(), origin)?;
-        cluster.default_namespace = home;
+        let mut cluster = ClusterConnection::new(endpoints.collect(), origin)?;
+        cluster.default_namespace = default_namespace;
         Ok(cluster)
     }
 
     /// Returns the servers in the order to try: those on the command line, or else the kubeconfig's
     /// server followed by its alternates.
-    fn servers(&self, own: &Uri, known: &[String]) -> CliResult<Vec<Uri>> {
+    fn servers(&self, primary: &Uri, known: &[String]) -> CliResult<Vec<Uri>> {
         if !self.servers.is_empty() {
             let parsed = self.servers.iter().map(|server| {
                 server.parse::<Uri>().map_err(|e| {
-                    CliError::usage(format!("--server {server} is not a valid URL")).because(e)
+                    CliError::usage(format!("--server {server} is not a valid URL")).with_cause(e)
                 })
             });
             return parsed.collect();
@@ -111,8 +111,8 @@ impl ConnectionFlags {
         // Ignore invalid alternates: the kubeconfig may come from anywhere, and its main server is
         // enough.
         let others = known.iter().filter_map(|url| url.parse::<Uri>().ok());
-        let others = others.filter(|url| url != own && url.scheme() == own.scheme());
-        Ok(std::iter::once(own.clone()).chain(others).collect())
+        let others = others.filter(|url| url != primary && url.scheme() == primary.scheme());
+        Ok(std::iter::once(primary.clone()).chain(others).collect())
     }
 
     fn kubeconfig(&self) -> CliResult<LoadedKubeconfig> {
@@ -125,7 +125,7 @@ impl ConnectionFlags {
             if variable == "STOA_KUBECONFIG" && Path::new(&value).is_file() {
                 return kubeconfig::read(Path::new(&value));
             }
-            if let Some(found) = kubeconfig::listed(variable, &value)? {
+            if let Some(found) = kubeconfig::read_path_list(variable, &value)? {
                 return Ok(found);
             }
         }

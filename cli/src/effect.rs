@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
-use manifests::lifecycle::{TaskState, bound, is_outdated, should_retry};
+use manifests::lifecycle::{TaskState, is_outdated, process_at_bind, should_retry};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -12,34 +12,39 @@ use serde_json::Value;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteMode {
     /// The write was persisted.
-    Real,
+    Persisted,
     /// The write was a dry run.
-    Dry,
+    DryRun,
 }
 
 impl WriteMode {
     /// Returns `real` for a real write and `dry` for a dry run.
     const fn pick<'a>(self, real: &'a str, dry: &'a str) -> &'a str {
         match self {
-            Self::Real => real,
-            Self::Dry => dry,
+            Self::Persisted => real,
+            Self::DryRun => dry,
         }
     }
 }
 
 /// Describes the effect of changing `before` to `after`. Returns `None` if no running task is
 /// affected.
-pub(crate) fn of(kind: &str, before: &Value, after: &Value, mode: WriteMode) -> Option<String> {
+pub(crate) fn describe(
+    kind: &str,
+    before: &Value,
+    after: &Value,
+    mode: WriteMode,
+) -> Option<String> {
     match kind {
-        "Task" => task(&read(before)?, &read(after)?, mode).map(str::to_owned),
-        "TaskGroup" => group(&read(before)?, &read(after)?, mode),
+        "Task" => task_effect(&read(before)?, &read(after)?, mode).map(str::to_owned),
+        "TaskGroup" => group_effect(&read(before)?, &read(after)?, mode),
         _ => None,
     }
 }
 
 /// Returns the effect as a suffix for a result line, such as `; its process is replaced`.
 pub(crate) fn suffix(kind: &str, before: &Value, after: &Value, mode: WriteMode) -> String {
-    let effect = of(kind, before, after, mode);
+    let effect = describe(kind, before, after, mode);
     effect.map_or_else(String::new, |effect| format!("; {effect}"))
 }
 
@@ -47,12 +52,12 @@ fn read<K: DeserializeOwned>(object: &Value) -> Option<K> {
     serde_json::from_value(object.clone()).ok()
 }
 
-fn task(before: &Task, after: &Task, mode: WriteMode) -> Option<&'static str> {
+fn task_effect(before: &Task, after: &Task, mode: WriteMode) -> Option<&'static str> {
     let status = after.status.as_ref()?;
     let is_active = status.state.is_active();
     // Report an effect that was already pending only if this write changes the process again.
-    let is_caused = |so: fn(&Task) -> bool| {
-        so(after) && (!so(before) || process_differs(&before.spec, &after.spec))
+    let is_caused = |predicate: fn(&Task) -> bool| {
+        predicate(after) && (!predicate(before) || process_differs(&before.spec, &after.spec))
     };
     if is_active && after.spec.killed {
         let stops = !before.spec.killed && status.state != TaskState::Killing;
@@ -78,11 +83,11 @@ fn runs_again(task: &Task) -> bool {
 
 /// Returns true if the two specs describe different processes.
 fn process_differs(before: &TaskSpec, after: &TaskSpec) -> bool {
-    let shape = |spec| bound(spec, &TaskStatus::default()).digest;
+    let shape = |spec| process_at_bind(spec, &TaskStatus::default()).digest;
     shape(before) != shape(after)
 }
 
-fn group(before: &TaskGroup, after: &TaskGroup, mode: WriteMode) -> Option<String> {
+fn group_effect(before: &TaskGroup, after: &TaskGroup, mode: WriteMode) -> Option<String> {
     let phase = after.status.as_ref()?.phase.as_deref()?;
     if phase == "Pending" {
         return None;
@@ -134,7 +139,7 @@ mod tests {
             "status": {"state": state},
         });
         let before: TaskSpec = read(&object["spec"]).unwrap();
-        let process = bound(&before, &TaskStatus::default());
+        let process = process_at_bind(&before, &TaskStatus::default());
         object["status"]["process"] = serde_json::to_value(process).unwrap();
         let fields = spec.as_object().cloned().unwrap();
         object["spec"].as_object_mut().unwrap().extend(fields);
@@ -142,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_says_what_becomes_of_the_process() {
+    fn task_change_reports_its_effect_on_the_process() {
         let (same, mended) = (json!({}), json!({"command": ["false"]}));
         let (kill, urgent) = (json!({"killed": true}), json!({"priority": 9}));
         let retried = json!({"restartPolicy": "OnFailure"});
@@ -166,17 +171,20 @@ mod tests {
         ];
         for (state, before, after, expected) in table {
             let (before, after) = (task(state, before), task(state, after));
-            let reported = of("Task", &before, &after, WriteMode::Real);
+            let reported = describe("Task", &before, &after, WriteMode::Persisted);
             assert_eq!(reported.unwrap_or_default(), expected, "{state}: {after}");
         }
         let (before, after) = (task("Running", &same), task("Running", &mended));
-        let reported = suffix("Task", &before, &after, WriteMode::Dry);
+        let reported = suffix("Task", &before, &after, WriteMode::DryRun);
         assert_eq!(reported, "; its process would be replaced");
-        assert_eq!(suffix("ConfigMap", &before, &after, WriteMode::Real), "");
+        assert_eq!(
+            suffix("ConfigMap", &before, &after, WriteMode::Persisted),
+            ""
+        );
     }
 
     #[test]
-    fn a_group_names_the_tasks_that_are_concerned() {
+    fn group_change_lists_the_affected_tasks() {
         let group = |phase: &str, members: &[(&str, &str)]| {
             let tasks = members
                 .iter()
@@ -191,7 +199,7 @@ mod tests {
         let new = [("a", "1"), ("b", "2"), ("d", "1")];
         let reported = |phase: &str, new: &[(&str, &str)]| {
             let (before, after) = (group(phase, &old), group(phase, new));
-            of("TaskGroup", &before, &after, WriteMode::Real)
+            describe("TaskGroup", &before, &after, WriteMode::Persisted)
         };
         let expected = "restarted tasks: b; new tasks: d; deleted tasks: c";
         assert_eq!(reported("Running", &new).as_deref(), Some(expected));

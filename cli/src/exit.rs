@@ -15,7 +15,7 @@ pub(crate) enum CliExitCode {
     NotFound = 3,
     /// A server no longer belongs to its cluster: it was removed, or the cluster was abandoned by a
     /// recovery.
-    Left = 4,
+    LeftCluster = 4,
     /// A wait reached its `--timeout`. timeout(1) uses the same code.
     Timeout = 124,
 }
@@ -34,10 +34,10 @@ pub(crate) struct CliError {
 
 impl CliError {
     /// Creates an error with exit code 1.
-    pub(crate) fn new(what: impl Into<String>) -> Self {
+    pub(crate) fn new(message: impl Into<String>) -> Self {
         Self {
             code: CliExitCode::Failure,
-            message: what.into(),
+            message: message.into(),
             cause: None,
             hint: None,
             quiet: false,
@@ -54,8 +54,8 @@ impl CliError {
     }
 
     /// Creates a usage error, with exit code 2.
-    pub(crate) fn usage(what: impl Into<String>) -> Self {
-        Self::new(what).with_code(CliExitCode::Usage)
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self::new(message).with_code(CliExitCode::Usage)
     }
 
     /// Exits with this code and prints nothing, because the command has already reported the error.
@@ -73,7 +73,7 @@ impl CliError {
     }
 
     /// Sets the underlying cause.
-    pub(crate) fn because(mut self, cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+    pub(crate) fn with_cause(mut self, cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         self.cause = Some(cause.into());
         self
     }
@@ -130,7 +130,7 @@ impl From<std::io::Error> for CliError {
         let quiet = error.kind() == std::io::ErrorKind::BrokenPipe;
         Self {
             quiet,
-            ..Self::new("I/O error").because(error)
+            ..Self::new("I/O error").with_cause(error)
         }
     }
 }
@@ -143,16 +143,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_prints_each_cause_once_and_what_to_do() {
+    fn error_prints_each_cause_once_and_the_hint() {
         let io = std::io::Error::other("disk on fire");
         let failure = CliError::new("cannot write x")
-            .because(io)
+            .with_cause(io)
             .hint("use another disk");
         assert_eq!(
             failure.text(),
             "cannot write x: disk on fire\n  use another disk"
         );
-        let repeated = CliError::new("a: b").because("b");
+        let repeated = CliError::new("a: b").with_cause("b");
         assert_eq!(repeated.text(), "a: b");
     }
 }

@@ -50,15 +50,21 @@ fn headline(task: &Task, status: &TaskStatus) -> String {
         TaskState::Starting => format!("is being prepared by agent {agent}"),
         TaskState::Running => {
             let another = restart_note(task, status).unwrap_or_default();
-            format!("is running on agent {agent}{}{another}", attempt(status))
+            format!(
+                "is running on agent {agent}{}{another}",
+                attempt_suffix(status)
+            )
         }
         TaskState::Killing => format!("is being stopped on agent {agent}"),
         TaskState::Finished => {
             let another = restart_note(task, status).unwrap_or_default();
-            format!("succeeded on agent {agent}{}{another}", attempt(status))
+            format!(
+                "succeeded on agent {agent}{}{another}",
+                attempt_suffix(status)
+            )
         }
         TaskState::Unreachable => {
-            format!("is Unreachable on agent {agent}{}", because(status))
+            format!("is Unreachable on agent {agent}{}", reason_suffix(status))
         }
         TaskState::Failed
         | TaskState::Killed
@@ -71,21 +77,21 @@ fn headline(task: &Task, status: &TaskStatus) -> String {
             format!(
                 "is {}{}{}",
                 status.state,
-                because(status),
-                what_next(task, status)
+                reason_suffix(status),
+                restart_suffix(task, status)
             )
         }
     }
 }
 
-fn attempt(status: &TaskStatus) -> String {
+fn attempt_suffix(status: &TaskStatus) -> String {
     match status.attempt {
         0 => String::new(),
         earlier => format!(" (attempt {})", earlier + 1),
     }
 }
 
-fn what_next(task: &Task, status: &TaskStatus) -> String {
+fn restart_suffix(task: &Task, status: &TaskStatus) -> String {
     let attempts = match status.attempt {
         0 => String::new(),
         earlier => format!(" after {} attempts", earlier + 1),
@@ -132,12 +138,12 @@ pub(crate) fn failure_hint(kind: &DiscoveredKind, name: &str, namespace_flag: &s
 pub(crate) fn false_conditions(object: &Value) -> Vec<String> {
     let conditions = object["status"]["conditions"].as_array();
     let conditions = conditions.into_iter().flatten();
-    let amiss = conditions.filter(|condition| condition["status"] == "False");
-    amiss.map(condition).collect()
+    let failing = conditions.filter(|condition| condition["status"] == "False");
+    failing.map(format_condition).collect()
 }
 
 /// Formats a condition as `Ready=False Reason message`.
-pub(crate) fn condition(condition: &Value) -> String {
+pub(crate) fn format_condition(condition: &Value) -> String {
     let text = |key: &str| condition[key].as_str().unwrap_or_default();
     let line = format!(
         "{}={} {} {}",
@@ -150,7 +156,7 @@ pub(crate) fn condition(condition: &Value) -> String {
 }
 
 /// Formats the known parts of `: Reason, message, exit code N`.
-pub(crate) fn because(status: &TaskStatus) -> String {
+pub(crate) fn reason_suffix(status: &TaskStatus) -> String {
     // The message often includes the exit code already.
     let message = status.message.clone().unwrap_or_default();
     let exit = status.exit_code.map(|code| format!("code {code}"));
@@ -177,7 +183,7 @@ pub(crate) fn details(waiting: &Explanation) -> Vec<String> {
         if refused.agents == 0 && refused.detail == waiting.summary {
             return format!("cause: {:?}", refused.cause);
         }
-        refusal(refused)
+        format_refusal(refused)
     });
     let end = waiting
         .waits_for
@@ -186,7 +192,7 @@ pub(crate) fn details(waiting: &Explanation) -> Vec<String> {
     refusals.chain(end).collect()
 }
 
-fn refusal(refused: &Refused) -> String {
+fn format_refusal(refused: &Refused) -> String {
     let Refused {
         agents,
         examples,
@@ -227,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_task_says_what_the_scheduler_said() {
+    fn pending_task_shows_the_scheduler_explanation() {
         let lines = in_state(TaskState::Pending, |status| {
             status.waiting = Some(Explanation {
                 summary: "needs 1000 cpus, the largest agent has 8".into(),

@@ -12,7 +12,7 @@
 
 use manifests::condition::Condition;
 use manifests::kinds::{Task, TaskGroup, TaskGroupStatus, TaskStatus};
-use manifests::lifecycle::{TaskState, is_done, is_outdated, outcome, should_retry};
+use manifests::lifecycle::{TaskState, is_outdated, is_success, should_retry, terminal_conditions};
 use serde_json::Value;
 
 use crate::explain;
@@ -30,40 +30,48 @@ pub(crate) enum FinalResult {
 }
 
 /// Returns the task's final result, or `None` if it is active or will be retried.
-pub(crate) fn of_task(task: &Task) -> Option<FinalResult> {
+pub(crate) fn task_result(task: &Task) -> Option<FinalResult> {
     let status = task.status.as_ref()?;
     if !status.state.is_terminal() || should_retry(&task.spec, status, ANY_TIME).is_some() {
         return None;
     }
-    Some(if is_done(status.state) {
+    Some(if is_success(status.state) {
         FinalResult::Succeeded
     } else {
-        FinalResult::Failed(format!("{}{}", status.state, explain::because(status)))
+        FinalResult::Failed(format!(
+            "{}{}",
+            status.state,
+            explain::reason_suffix(status)
+        ))
     })
 }
 
 /// Returns the group's final result according to its own status.
-pub(crate) fn of_group(group: &TaskGroup) -> Option<FinalResult> {
-    let status = current(group)?;
+pub(crate) fn group_result(group: &TaskGroup) -> Option<FinalResult> {
+    let status = current_status(group)?;
     let holds = |kind: &str| condition(status, kind).filter(|c| c.status == "True");
     if holds("Complete").is_some() || status.phase.as_deref() == Some("Finished") {
         return Some(FinalResult::Succeeded);
     }
     let failed = holds("Failed");
     let has_failed = failed.is_some() || status.phase.as_deref() == Some("Failed");
-    has_failed
-        .then(|| FinalResult::Failed(format!("Failed{}", failed.map(words).unwrap_or_default())))
+    has_failed.then(|| {
+        FinalResult::Failed(format!(
+            "Failed{}",
+            failed.map(reason_suffix).unwrap_or_default()
+        ))
+    })
 }
 
 /// Returns why the group's tasks cannot be created, if they cannot.
 pub(crate) fn creation_error(group: &TaskGroup) -> Option<String> {
-    let created = condition(current(group)?, "Created")?;
+    let created = condition(current_status(group)?, "Created")?;
     let is_blocked = created.status == "False" && created.reason.is_some();
-    is_blocked.then(|| format!("its tasks cannot be created{}", words(created)))
+    is_blocked.then(|| format!("its tasks cannot be created{}", reason_suffix(created)))
 }
 
 /// Returns the group's status, or `None` if it is for an older generation.
-fn current(group: &TaskGroup) -> Option<&TaskGroupStatus> {
+fn current_status(group: &TaskGroup) -> Option<&TaskGroupStatus> {
     let status = group.status.as_ref()?;
     let seen = status.observed_generation;
     let is_earlier = seen.is_some() && seen < group.metadata.generation;
@@ -75,7 +83,7 @@ fn condition<'a>(status: &'a TaskGroupStatus, kind: &str) -> Option<&'a Conditio
 }
 
 /// Formats a condition as `: Reason, message`.
-fn words(condition: &Condition) -> String {
+fn reason_suffix(condition: &Condition) -> String {
     let parts = [&condition.reason, &condition.message];
     let parts = parts.into_iter().flatten().map(String::as_str);
     let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
@@ -100,16 +108,16 @@ pub(crate) enum StatusFinality {
 /// Returns whether the object's status is final. Only tasks and groups have a final state.
 pub(crate) fn finality(kind: &str, object: &Value) -> StatusFinality {
     match kind {
-        "Task" => read::<Task>(object).map_or(StatusFinality::Open, |task| of_run(&task)),
+        "Task" => read::<Task>(object).map_or(StatusFinality::Open, |task| task_finality(&task)),
         "TaskGroup" => {
-            let end = read(object).and_then(|group| of_group(&group));
+            let end = read(object).and_then(|group| group_result(&group));
             end.map_or(StatusFinality::Open, |end| {
                 let state = match end {
                     FinalResult::Succeeded => TaskState::Finished,
                     FinalResult::Failed(_) => TaskState::Failed,
                 };
                 // A group that finished under release 59ace76 has a phase but no conditions.
-                StatusFinality::Final(end, outcome(state, None, None, None))
+                StatusFinality::Final(end, terminal_conditions(state, None, None, None))
             })
         }
         _ => StatusFinality::Open,
@@ -120,13 +128,16 @@ fn read<K: serde::de::DeserializeOwned>(object: &Value) -> Option<K> {
     serde_json::from_value(object.clone()).ok()
 }
 
-fn of_run(task: &Task) -> StatusFinality {
+fn task_finality(task: &Task) -> StatusFinality {
     let none = TaskStatus::default();
     let status = task.status.as_ref().unwrap_or(&none);
-    match of_task(task) {
+    match task_result(task) {
         Some(end) => {
             let (reason, message) = (status.reason.as_deref(), status.message.as_deref());
-            StatusFinality::Final(end, outcome(status.state, reason, message, None))
+            StatusFinality::Final(
+                end,
+                terminal_conditions(status.state, reason, message, None),
+            )
         }
         None if status.state.is_terminal() && is_outdated(&task.spec, status) => {
             StatusFinality::Stale
@@ -156,7 +167,7 @@ mod tests {
 
     /// Each line has a state, reason, restart policy, extra status and the expected result. `open`
     /// and `stale` mean that the task is active or will run again.
-    const ENDS: &str = "
+    const FINAL_STATE_CASES: &str = "
         Finished       -                 Never     -      well
         Finished       -                 OnFailure -      well
         Failed         CommandFailed     Never     exit   Failed: CommandFailed, exit code 3
@@ -187,8 +198,11 @@ mod tests {
     ";
 
     #[test]
-    fn each_end_says_whether_the_work_was_done() {
-        for line in ENDS.lines().filter(|line| !line.trim().is_empty()) {
+    fn each_final_state_maps_to_a_result() {
+        for line in FINAL_STATE_CASES
+            .lines()
+            .filter(|line| !line.trim().is_empty())
+        {
             let words: Vec<_> = line.split_whitespace().collect();
             let [state, reason, policy, known, expected @ ..] = words.as_slice() else {
                 panic!("{line}");
@@ -208,14 +222,14 @@ mod tests {
                 StatusFinality::Stale => ("stale".to_owned(), false),
             };
             assert_eq!(reported, expected.join(" "), "{line}");
-            assert_eq!(of_task(&task).is_some(), ended, "{line}");
+            assert_eq!(task_result(&task).is_some(), ended, "{line}");
         }
     }
 
     #[test]
-    fn an_end_has_conditions_before_anybody_writes_them() {
+    fn final_state_implies_conditions_before_they_are_stored() {
         let failed = task("Failed", "CommandFailed", "Never", &json!({}));
-        let StatusFinality::Final(_, conditions) = of_run(&failed) else {
+        let StatusFinality::Final(_, conditions) = task_finality(&failed) else {
             panic!("it has ended");
         };
         let reported: Vec<_> = conditions.iter().map(|c| (&*c.kind, &*c.status)).collect();
@@ -223,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_ended_under_an_earlier_release_has_conditions() {
+    fn group_finished_by_an_older_release_has_implied_conditions() {
         for (phase, complete) in [("Finished", "True"), ("Failed", "False")] {
             let object = json!({
                 "apiVersion": "stoa.dev/v1", "kind": "TaskGroup", "metadata": {"name": "g"},
@@ -238,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_ends_as_its_status_says() {
+    fn group_result_follows_its_status() {
         let condition = |kind: &str, status: &str, reason: &str, message: &str| json!({"type": kind, "status": status, "reason": reason, "message": message});
         let complete = json!([{"type": "Complete", "status": "True"}]);
         let failed = json!([
@@ -274,13 +288,17 @@ mod tests {
             let mut changed = group.clone();
             changed.metadata.generation = Some(2);
             changed.status.as_mut().unwrap().observed_generation = Some(1);
-            assert_eq!(of_group(&changed), None, "{status} is of an earlier spec");
+            assert_eq!(
+                group_result(&changed),
+                None,
+                "{status} is of an earlier spec"
+            );
             assert_eq!(
                 creation_error(&changed),
                 None,
                 "{status} is of an earlier spec"
             );
-            let reported = of_group(&group).map(|end| match end {
+            let reported = group_result(&group).map(|end| match end {
                 FinalResult::Succeeded => "well".to_owned(),
                 FinalResult::Failed(why) => why,
             });

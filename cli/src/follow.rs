@@ -8,17 +8,17 @@ use client::{ApiRequestError, Backoff, FailureStatus, ListWatchUpdate, ListWatch
 use futures::StreamExt;
 use serde_json::Value;
 
-use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::exit::CliResult;
 
 /// Retry interval after a failure: about the duration of an election.
 const RETRY_INTERVAL_MS: u64 = 300;
 
 /// Consecutive failures before giving up: half a minute, which is ample for an election.
-const OUTAGES_MAX: u32 = 100;
+const FAILURES_MAX: u32 = 100;
 
 /// Page size for lists.
-const PAGE: &str = "500";
+const PAGE_SIZE: &str = "500";
 
 /// A collection of objects, read through any of the servers of one cluster.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl FailoverCollection {
             path,
             accept,
         };
-        ListWatcher::new(collection, Backoff::steady(RETRY_INTERVAL_MS))
+        ListWatcher::new(collection, Backoff::constant(RETRY_INTERVAL_MS))
     }
 
     /// Returns the server in use.
@@ -63,8 +63,8 @@ impl ListWatchSource for FailoverCollection {
 
     async fn list(&self, token: Option<&str>) -> Result<ListedPage<Value>, ApiRequestError> {
         let token = token.map(|token| ("continue", token));
-        let pairs: Vec<_> = std::iter::once(("limit", PAGE)).chain(token).collect();
-        let request = CliRequest::get(query(&self.path, &pairs)).accept(self.accept);
+        let pairs: Vec<_> = std::iter::once(("limit", PAGE_SIZE)).chain(token).collect();
+        let request = CliRequest::get(with_query(&self.path, &pairs)).accept(self.accept);
         let response = self.server().send(request).await;
         if response.is_err() {
             self.current.fetch_add(1, Ordering::Relaxed);
@@ -89,22 +89,22 @@ impl ListWatchSource for FailoverCollection {
     }
 
     async fn watch(&self, version: &str) -> Result<WatchEventStream<Value>, ApiRequestError> {
-        let seconds = client::edge::objects::WATCH_S.to_string();
+        let seconds = client::edge::objects::WATCH_TIMEOUT_S.to_string();
         let pairs = [
             ("watch", "1"),
             ("resourceVersion", version),
             ("allowWatchBookmarks", "1"),
             ("timeoutSeconds", &seconds),
         ];
-        let path = query(&self.path, &pairs);
+        let path = with_query(&self.path, &pairs);
         let events = self.server().watch(&path, self.accept).await;
         // Use another server for the next watch, in case this one hangs.
         self.current.fetch_add(1, Ordering::Relaxed);
-        Ok(events?.map(|event| interpret(event?)).boxed())
+        Ok(events?.map(|event| parse_watch_event(event?)).boxed())
     }
 }
 
-fn interpret(mut event: Value) -> Result<Event<Value>, ApiRequestError> {
+fn parse_watch_event(mut event: Value) -> Result<Event<Value>, ApiRequestError> {
     let object = event["object"].take();
     let change = match event["type"].as_str() {
         Some("ADDED" | "MODIFIED") => {
@@ -115,7 +115,8 @@ fn interpret(mut event: Value) -> Result<Event<Value>, ApiRequestError> {
             let code = object["code"]
                 .as_u64()
                 .and_then(|code| u16::try_from(code).ok());
-            let denial = FailureStatus::read(code.unwrap_or(500), object.to_string().as_bytes());
+            let denial =
+                FailureStatus::from_response(code.unwrap_or(500), object.to_string().as_bytes());
             return Err(denial.into());
         }
         Some(_) | None => None,
@@ -133,10 +134,10 @@ fn interpret(mut event: Value) -> Result<Event<Value>, ApiRequestError> {
 /// A list-and-watch stream for interactive commands, with user-facing errors.
 #[derive(Debug)]
 pub(crate) struct ChangeFeed {
-    follow: ListWatcher<FailoverCollection>,
+    watcher: ListWatcher<FailoverCollection>,
     cluster: ClusterConnection,
     /// Consecutive failures before giving up.
-    outages_max: u32,
+    failures_max: u32,
     listed: bool,
 }
 
@@ -144,31 +145,31 @@ impl ChangeFeed {
     /// Lists and watches `path`.
     pub(crate) fn new(cluster: &ClusterConnection, path: String, accept: &'static str) -> Self {
         Self {
-            follow: FailoverCollection::follow(vec![cluster.clone()], path, accept),
+            watcher: FailoverCollection::follow(vec![cluster.clone()], path, accept),
             cluster: cluster.clone(),
-            outages_max: OUTAGES_MAX,
+            failures_max: FAILURES_MAX,
             listed: false,
         }
     }
 
     /// Retries indefinitely during server outages.
     pub(crate) const fn retry_forever(mut self) -> Self {
-        self.outages_max = u32::MAX;
+        self.failures_max = u32::MAX;
         self
     }
 
     /// Returns the next change. After the first successful list, retries during server outages.
     pub(crate) async fn next(&mut self) -> CliResult<ListWatchUpdate<Value>> {
         loop {
-            match self.follow.next().await {
+            match self.watcher.next().await {
                 Ok(change) => {
                     self.listed |= matches!(change, ListWatchUpdate::Synced(_));
                     return Ok(change);
                 }
                 Err(refused) => {
                     let outage = self.listed && refused.is_transient();
-                    if !outage || self.follow.failures() > self.outages_max {
-                        return Err(self.cluster.explain(refused));
+                    if !outage || self.watcher.failures() > self.failures_max {
+                        return Err(self.cluster.to_cli_error(refused));
                     }
                 }
             }
@@ -192,13 +193,13 @@ mod tests {
             ("DELETED", head("4"), "4", true),
             ("BOOKMARK", head("5"), "5", false),
         ] {
-            let event = interpret(json!({"type": kind, "object": object})).unwrap();
+            let event = parse_watch_event(json!({"type": kind, "object": object})).unwrap();
             assert_eq!(
                 (&*event.version, event.change.is_some()),
                 (version, changes)
             );
         }
         let gone = json!({"type": "ERROR", "object": {"code": 410, "message": "too old"}});
-        assert!(interpret(gone).unwrap_err().is_expired());
+        assert!(parse_watch_event(gone).unwrap_err().is_expired());
     }
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::exit::{CliError, CliResult};
 
-const AGGREGATED: &str =
+const ACCEPT_AGGREGATED: &str =
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
 
 /// An API resource type, as reported by discovery.
@@ -46,7 +46,7 @@ impl DiscoveredKind {
     }
 
     /// Returns the collection path, across all namespaces if `namespace` is `None`.
-    pub(crate) fn path(&self, namespace: Option<&str>) -> String {
+    pub(crate) fn collection_path(&self, namespace: Option<&str>) -> String {
         let root = if self.group.is_empty() {
             "/api"
         } else {
@@ -60,8 +60,8 @@ impl DiscoveredKind {
     }
 
     /// Returns the path of one object.
-    pub(crate) fn object(&self, namespace: &str, name: &str) -> String {
-        format!("{}/{name}", self.path(Some(namespace)))
+    pub(crate) fn object_path(&self, namespace: &str, name: &str) -> String {
+        format!("{}/{name}", self.collection_path(Some(namespace)))
     }
 
     /// Returns the `task.stoa.dev` in `task.stoa.dev/x`.
@@ -75,7 +75,7 @@ impl DiscoveredKind {
 
     /// Returns true if `word` is this kind's plural, singular, short name or kind, with or without
     /// the group.
-    fn is_called(&self, word: &str) -> bool {
+    fn matches_name(&self, word: &str) -> bool {
         let (name, group) = word
             .split_once('.')
             .map_or((word, None), |(n, g)| (n, Some(g)));
@@ -100,20 +100,20 @@ pub(crate) struct Kinds(pub(crate) Vec<DiscoveredKind>);
 
 impl Kinds {
     /// Fetches the kinds through API discovery.
-    pub(crate) async fn of(cluster: &ClusterConnection) -> CliResult<Self> {
+    pub(crate) async fn discover(cluster: &ClusterConnection) -> CliResult<Self> {
         let core = cluster
-            .fetch(CliRequest::get("/api").accept(AGGREGATED))
+            .fetch(CliRequest::get("/api").accept(ACCEPT_AGGREGATED))
             .await?;
         let groups = cluster
-            .fetch(CliRequest::get("/apis").accept(AGGREGATED))
+            .fetch(CliRequest::get("/apis").accept(ACCEPT_AGGREGATED))
             .await?;
-        let mut kinds = read(&core);
-        kinds.extend(read(&groups));
+        let mut kinds = parse_discovery(&core);
+        kinds.extend(parse_discovery(&groups));
         Ok(Self(kinds))
     }
 
     /// Returns the built-in kinds, without contacting a server.
-    pub(crate) fn offline() -> Self {
+    pub(crate) fn built_in() -> Self {
         let ours = definitions().into_iter().map(|definition| {
             let (spec, names) = (definition.spec.clone(), definition.spec.names);
             DiscoveredKind {
@@ -128,14 +128,14 @@ impl Kinds {
                 verbs: Vec::new(),
             }
         });
-        Self(core().into_iter().chain(ours).collect())
+        Self(core_kinds().into_iter().chain(ours).collect())
     }
 
     /// Returns the kind that `word` names.
     pub(crate) fn resolve(&self, word: &str) -> CliResult<&DiscoveredKind> {
         self.0
             .iter()
-            .find(|kind| kind.is_called(word))
+            .find(|kind| kind.matches_name(word))
             .ok_or_else(|| {
                 CliError::new(format!("the server has no kind {word:?}"))
                     .hint("`stoa api-resources` lists them")
@@ -161,7 +161,7 @@ impl Kinds {
     }
 
     /// Returns the kind that matches the object's `apiVersion` and `kind`.
-    pub(crate) fn of_object(&self, object: &Value) -> Option<&DiscoveredKind> {
+    pub(crate) fn for_object(&self, object: &Value) -> Option<&DiscoveredKind> {
         let (version, kind) = (object["apiVersion"].as_str()?, object["kind"].as_str()?);
         self.0
             .iter()
@@ -170,7 +170,7 @@ impl Kinds {
 }
 
 /// The core kinds every Stoa server has.
-fn core() -> Vec<DiscoveredKind> {
+fn core_kinds() -> Vec<DiscoveredKind> {
     let row =
         |group: &str, kind: &str, plural: &str, short: &str, namespaced: bool| DiscoveredKind {
             group: group.to_owned(),
@@ -201,7 +201,7 @@ fn core() -> Vec<DiscoveredKind> {
 }
 
 /// Reads an `APIGroupDiscoveryList`; the first version of a group is the preferred one.
-fn read(list: &Value) -> Vec<DiscoveredKind> {
+fn parse_discovery(list: &Value) -> Vec<DiscoveredKind> {
     let mut kinds = Vec::new();
     for group in array(&list["items"]) {
         let name = text(&group["metadata"]["name"]);
@@ -210,14 +210,14 @@ fn read(list: &Value) -> Vec<DiscoveredKind> {
             kinds.extend(
                 resources
                     .iter()
-                    .map(|r| read_resource(&name, &text(&version["version"]), r)),
+                    .map(|r| parse_resource(&name, &text(&version["version"]), r)),
             );
         }
     }
     kinds
 }
 
-fn read_resource(group: &str, version: &str, resource: &Value) -> DiscoveredKind {
+fn parse_resource(group: &str, version: &str, resource: &Value) -> DiscoveredKind {
     let words = |key: &str| array(&resource[key]).iter().map(text).collect();
     let kind = text(&resource["responseKind"]["kind"]);
     let singular = text(&resource["singularResource"]);
@@ -251,8 +251,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_usual_word_leads_to_the_kind() {
-        let kinds = Kinds::offline();
+    fn plural_singular_and_short_names_resolve() {
+        let kinds = Kinds::built_in();
         for word in [
             "task",
             "tasks",
@@ -268,16 +268,16 @@ mod tests {
     }
 
     #[test]
-    fn a_category_stands_for_its_members_once() {
-        let kinds = Kinds::offline();
+    fn category_expands_without_duplicates() {
+        let kinds = Kinds::built_in();
         let found = kinds.resolve_all("stoa,tk,cm,").unwrap();
         assert_eq!(found.len(), definitions().len() + 1);
     }
 
     #[test]
     fn paths_follow_scope_and_group() {
-        let kinds = Kinds::offline();
-        let path = |word: &str| kinds.resolve(word).unwrap().object("n", "x");
+        let kinds = Kinds::built_in();
+        let path = |word: &str| kinds.resolve(word).unwrap().object_path("n", "x");
         assert_eq!(path("task"), "/apis/stoa.dev/v1/namespaces/n/tasks/x");
         assert_eq!(path("agent"), "/apis/stoa.dev/v1/agents/x");
         assert_eq!(path("configmap"), "/api/v1/namespaces/n/configmaps/x");
@@ -290,7 +290,7 @@ mod tests {
             {"version": "v1", "resources": [{"resource": "tasks", "scope": "Namespaced",
              "responseKind": {"group": "stoa.dev", "version": "v1", "kind": "Task"},
              "singularResource": "task", "verbs": ["get"], "shortNames": ["tk"]}]}]}]});
-        let kinds = read(&list);
+        let kinds = parse_discovery(&list);
         assert_eq!(kinds[0].label(), "task.stoa.dev");
         assert!(kinds[0].namespaced);
     }

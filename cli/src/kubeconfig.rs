@@ -5,13 +5,13 @@ use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use apiserver::pki::SERVERS;
+use apiserver::pki::SERVERS_EXTENSION;
 use kube::config::{Kubeconfig, KubeconfigError};
 
 use crate::exit::{CliError, CliResult};
 
 /// Placeholder proxy URL. Without one, kube reads the proxy environment variables by its own rules.
-const NO_PROXY: &str = "http://none";
+const PLACEHOLDER_PROXY: &str = "http://none";
 
 /// A kubeconfig and where it came from.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(crate) struct LoadedKubeconfig {
 
 /// Reads one kubeconfig file.
 pub(crate) fn read(file: &Path) -> CliResult<LoadedKubeconfig> {
-    let kubeconfig = Kubeconfig::read_from(file).map_err(|e| unreadable(file).because(e))?;
+    let kubeconfig = Kubeconfig::read_from(file).map_err(|e| unreadable(file).with_cause(e))?;
     Ok(LoadedKubeconfig {
         origin: file.display().to_string(),
         kubeconfig,
@@ -37,7 +37,7 @@ fn unreadable(file: &Path) -> CliError {
 
 /// Reads and merges the colon-separated files in an environment variable. Returns `None` if it is
 /// empty. Skips missing files, but at least one must exist.
-pub(crate) fn listed(variable: &str, value: &OsStr) -> CliResult<Option<LoadedKubeconfig>> {
+pub(crate) fn read_path_list(variable: &str, value: &OsStr) -> CliResult<Option<LoadedKubeconfig>> {
     let mut seen = BTreeSet::new();
     let paths: Vec<PathBuf> = std::env::split_paths(value)
         .filter(|path| !path.as_os_str().is_empty() && seen.insert(path.clone()))
@@ -50,7 +50,7 @@ pub(crate) fn listed(variable: &str, value: &OsStr) -> CliResult<Option<LoadedKu
         match Kubeconfig::read_from(path) {
             Ok(kubeconfig) => found.push(kubeconfig),
             Err(KubeconfigError::ReadConfig(error, _)) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(unreadable(path).because(error)),
+            Err(error) => return Err(unreadable(path).with_cause(error)),
         }
     }
     if found.is_empty() {
@@ -68,15 +68,15 @@ pub(crate) fn listed(variable: &str, value: &OsStr) -> CliResult<Option<LoadedKu
     }
     Ok(Some(LoadedKubeconfig {
         origin: format!("${variable}"),
-        kubeconfig: merged(found).map_err(|e| {
-            CliError::new(format!("cannot merge the files in ${variable}")).because(e)
+        kubeconfig: merge_all(found).map_err(|e| {
+            CliError::new(format!("cannot merge the files in ${variable}")).with_cause(e)
         })?,
     }))
 }
 
 /// Merges kubeconfigs. The first definition of each cluster, user and context wins, as does the
 /// first current context.
-fn merged(all: Vec<Kubeconfig>) -> Result<Kubeconfig, KubeconfigError> {
+fn merge_all(all: Vec<Kubeconfig>) -> Result<Kubeconfig, KubeconfigError> {
     all.into_iter()
         .try_fold(Kubeconfig::default(), |merged, mut next| {
             // kubectl writes `current-context: ""` when none is set.
@@ -86,7 +86,7 @@ fn merged(all: Vec<Kubeconfig>) -> Result<Kubeconfig, KubeconfigError> {
 }
 
 /// Returns the name of the context's cluster.
-fn cluster<'a>(kubeconfig: &'a Kubeconfig, context: Option<&str>) -> Option<&'a str> {
+fn cluster_name<'a>(kubeconfig: &'a Kubeconfig, context: Option<&str>) -> Option<&'a str> {
     let context = context.or(kubeconfig.current_context.as_deref())?;
     let mut contexts = kubeconfig.contexts.iter();
     let context = contexts.find(|named| named.name == context)?;
@@ -97,14 +97,14 @@ fn cluster<'a>(kubeconfig: &'a Kubeconfig, context: Option<&str>) -> Option<&'a 
 /// which kubectl preserves.
 pub(crate) fn servers(kubeconfig: &Kubeconfig, context: Option<&str>) -> Vec<String> {
     let extension = || {
-        let name = cluster(kubeconfig, context)?;
+        let name = cluster_name(kubeconfig, context)?;
         let mut clusters = kubeconfig.clusters.iter();
         let cluster = clusters
             .find(|named| named.name == name)?
             .cluster
             .as_ref()?;
         let mut extensions = cluster.extensions.iter().flatten();
-        let found = extensions.find(|named| named.name == SERVERS)?;
+        let found = extensions.find(|named| named.name == SERVERS_EXTENSION)?;
         found.extension.get("servers")?.as_array()
     };
     let urls = extension().into_iter().flatten();
@@ -114,14 +114,14 @@ pub(crate) fn servers(kubeconfig: &Kubeconfig, context: Option<&str>) -> Vec<Str
 
 /// Removes and returns the `proxy-url` of the context's cluster.
 pub(crate) fn take_proxy(kubeconfig: &mut Kubeconfig, context: Option<&str>) -> Option<String> {
-    let cluster = cluster(kubeconfig, context)?.to_owned();
+    let cluster = cluster_name(kubeconfig, context)?.to_owned();
     let mut clusters = kubeconfig.clusters.iter_mut();
     let cluster = clusters.find(|named| named.name == cluster)?;
     let url = cluster
         .cluster
         .as_mut()?
         .proxy_url
-        .replace(NO_PROXY.to_owned());
+        .replace(PLACEHOLDER_PROXY.to_owned());
     url.filter(|url| !url.is_empty())
 }
 
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_several_files_counts() {
+    fn first_file_takes_precedence() {
         let dir = tempfile::tempdir().unwrap();
         let inner = dir.path().join("inner");
         std::fs::create_dir(&inner).unwrap();
@@ -161,7 +161,7 @@ mod tests {
             std::fs::write(dir.path().join(path), text).unwrap();
         }
         let names = ["", "gone", "one", "empty", "inner/two", "one", "three"];
-        let found = listed("V", &variable(dir.path(), &names)).unwrap();
+        let found = read_path_list("V", &variable(dir.path(), &names)).unwrap();
         let merged = found.unwrap().kubeconfig;
         assert_eq!(merged.current_context.as_deref(), Some("b"));
         let clusters: Vec<_> = merged
@@ -187,11 +187,11 @@ mod tests {
     }
 
     #[test]
-    fn files_that_are_missing_or_wrong_are_named() {
+    fn errors_name_missing_or_invalid_files() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("bad"), "clusters: 7\n").unwrap();
         std::fs::write(dir.path().join("good"), file("a", "https://a", "")).unwrap();
-        let read = |names: &[&str]| listed("V", &variable(dir.path(), names));
+        let read = |names: &[&str]| read_path_list("V", &variable(dir.path(), names));
         assert!(read(&[""]).unwrap().is_none() && read(&["", ""]).unwrap().is_none());
         let missing = read(&["x", "y"]).unwrap_err().text();
         assert!(
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_servers_are_those_of_the_cluster_in_use() {
+    fn alternate_servers_come_from_the_selected_cluster() {
         let text = file("a", "https://a", "current-context: a");
         assert!(servers(&Kubeconfig::from_yaml(&text).unwrap(), None).is_empty());
         let urls = ["https://a".to_owned(), "https://b".to_owned()];
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_proxy_is_that_of_the_cluster_in_use() {
+    fn proxy_comes_from_the_selected_cluster() {
         let text = file("a", "https://a", "current-context: a")
             .replace("server:", "proxy-url: http://p, server:");
         let read = || Kubeconfig::from_yaml(&text).unwrap();
@@ -232,6 +232,9 @@ mod tests {
         }
         let mut config = read();
         take_proxy(&mut config, None);
-        assert_eq!(take_proxy(&mut config, None).as_deref(), Some(NO_PROXY));
+        assert_eq!(
+            take_proxy(&mut config, None).as_deref(),
+            Some(PLACEHOLDER_PROXY)
+        );
     }
 }

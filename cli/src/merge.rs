@@ -9,11 +9,11 @@ use serde_json::{Map, Value};
 pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Maximum total size of an object's annotations, as in Kubernetes.
-const ANNOTATIONS_MAX: usize = 256 << 10;
+const ANNOTATION_BYTES_MAX: usize = 256 << 10;
 
 /// Returns the object with [`LAST_APPLIED`] set to a copy of itself.
-pub(crate) fn annotated(object: &Value) -> Value {
-    let record = format!("{}\n", without_record(object));
+pub(crate) fn with_last_applied(object: &Value) -> Value {
+    let record = format!("{}\n", without_last_applied(object));
     let mut object = object.clone();
     let Some(root) = object.as_object_mut() else {
         return object;
@@ -34,7 +34,7 @@ fn entry<'a>(map: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String, 
 
 /// Removes the last-applied annotation. Like kubectl, leaves an empty `annotations` map, so that
 /// kubectl's comparison still matches.
-fn without_record(object: &Value) -> Value {
+fn without_last_applied(object: &Value) -> Value {
     let mut object = object.clone();
     if let Some(root) = object.as_object_mut() {
         let annotations = entry(entry(root, "metadata"), "annotations");
@@ -49,8 +49,8 @@ pub(crate) fn last_applied(live: &Value) -> Option<Value> {
     serde_json::from_str(text).ok()
 }
 
-/// Returns true if the resulting annotations are within the size limit. `wanted` is the
-/// [`annotated`] form.
+/// Returns true if the resulting annotations are within the size limit. `wanted` is the result of
+/// [`with_last_applied`].
 pub(crate) fn annotations_fit(wanted: &Value, live: Option<&Value>) -> bool {
     let annotations = |object: &Value| {
         let annotations = object["metadata"]["annotations"].as_object();
@@ -61,13 +61,13 @@ pub(crate) fn annotations_fit(wanted: &Value, live: Option<&Value>) -> bool {
     let sizes = all
         .iter()
         .map(|(key, value)| key.len() + value.as_str().map_or(0, str::len));
-    sizes.sum::<usize>() <= ANNOTATIONS_MAX
+    sizes.sum::<usize>() <= ANNOTATION_BYTES_MAX
 }
 
 /// Changes a result of [`patch`] to remove the last-applied annotation instead of writing it.
 /// Returns `None` if the patch has no other changes.
 pub(crate) fn strip_last_applied(mut patch: Value, live: &Value) -> Option<Value> {
-    if is_record_alone(&patch) {
+    if changes_only_last_applied(&patch) {
         return None;
     }
     let annotations = patch["metadata"]["annotations"].as_object_mut();
@@ -81,11 +81,11 @@ pub(crate) fn strip_last_applied(mut patch: Value, live: &Value) -> Option<Value
 }
 
 /// Returns the merge patch from `live` to `wanted`, or `None` if nothing changes. `wanted` is the
-/// [`annotated`] form.
+/// result of [`with_last_applied`].
 pub(crate) fn patch(last: Option<&Value>, live: &Value, wanted: &Value) -> Option<Value> {
     let last = last.unwrap_or(&Value::Null);
-    let mut patch = difference(last, live, wanted);
-    if is_record_alone(&patch) && same_record(live, wanted) {
+    let mut patch = three_way_diff(last, live, wanted);
+    if changes_only_last_applied(&patch) && same_last_applied(live, wanted) {
         return None;
     }
     if let Some(metadata) = patch.get_mut("metadata").and_then(Value::as_object_mut)
@@ -100,14 +100,14 @@ pub(crate) fn patch(last: Option<&Value>, live: &Value, wanted: &Value) -> Optio
 }
 
 /// Returns true if the last-applied annotations differ only in formatting (key order, newline).
-fn same_record(live: &Value, wanted: &Value) -> bool {
+fn same_last_applied(live: &Value, wanted: &Value) -> bool {
     match (last_applied(live), last_applied(wanted)) {
-        (Some(a), Some(b)) => without_record(&a) == without_record(&b),
+        (Some(a), Some(b)) => without_last_applied(&a) == without_last_applied(&b),
         (Some(_), None) | (None, Some(_) | None) => false,
     }
 }
 
-fn is_record_alone(patch: &Value) -> bool {
+fn changes_only_last_applied(patch: &Value) -> bool {
     let Some(root) = patch.as_object() else {
         return false;
     };
@@ -121,7 +121,7 @@ fn is_record_alone(patch: &Value) -> bool {
 
 /// Returns a merge patch with the fields of `wanted` that differ from `live`, and a null for each
 /// field that is in `last` and `live` but not in `wanted`.
-fn difference(last: &Value, live: &Value, wanted: &Value) -> Value {
+fn three_way_diff(last: &Value, live: &Value, wanted: &Value) -> Value {
     let mut patch = Map::new();
     let empty = Map::new();
     let live = live.as_object().unwrap_or(&empty);
@@ -129,7 +129,7 @@ fn difference(last: &Value, live: &Value, wanted: &Value) -> Value {
     for (key, want) in wanted_map {
         match live.get(key) {
             Some(have) if have.is_object() && want.is_object() => {
-                let inner = difference(&last[key.as_str()], have, want);
+                let inner = three_way_diff(&last[key.as_str()], have, want);
                 if !inner.as_object().is_none_or(Map::is_empty) {
                     patch.insert(key.clone(), inner);
                 }
@@ -157,10 +157,10 @@ mod tests {
 
     /// Applies `first`, merges `others` as another client, and returns the patch for applying
     /// `second`.
-    fn after(first: &Value, others: &Value, second: &Value) -> Option<Value> {
-        let mut live = annotated(first);
+    fn second_apply_patch(first: &Value, others: &Value, second: &Value) -> Option<Value> {
+        let mut live = with_last_applied(first);
         merge(&mut live, others);
-        let wanted = annotated(second);
+        let wanted = with_last_applied(second);
         let mut patch = patch(last_applied(&live).as_ref(), &live, &wanted)?;
         if let Some(metadata) = patch.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("annotations");
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn three_ways_meet() {
+    fn three_way_merge_yields_the_expected_patch() {
         let nothing = json!({});
         let table = [
             // no change
@@ -223,7 +223,7 @@ mod tests {
         ];
         for (first, others, second, expected) in table {
             assert_eq!(
-                after(&first, others, &second),
+                second_apply_patch(&first, others, &second),
                 expected,
                 "{first} then {second}"
             );
@@ -231,17 +231,17 @@ mod tests {
     }
 
     #[test]
-    fn what_others_set_stays() {
+    fn fields_set_by_others_are_kept() {
         let others = json!({"spec": {"agent": "a1"}, "status": {"state": "Running"}});
         assert_eq!(
-            after(
+            second_apply_patch(
                 &json!({"spec": {"a": 1}}),
                 &others,
                 &json!({"spec": {"a": 1}})
             ),
             None
         );
-        let patch = after(
+        let patch = second_apply_patch(
             &json!({"spec": {"a": 1}}),
             &others,
             &json!({"spec": {"a": 2}}),
@@ -250,9 +250,9 @@ mod tests {
     }
 
     #[test]
-    fn what_others_changed_of_ours_is_put_back() {
+    fn applied_fields_changed_by_others_are_restored() {
         let others = json!({"spec": {"a": 9}});
-        let patch = after(
+        let patch = second_apply_patch(
             &json!({"spec": {"a": 1}}),
             &others,
             &json!({"spec": {"a": 1}}),
@@ -263,7 +263,7 @@ mod tests {
     #[test]
     fn an_oversized_last_applied_annotation_is_omitted() {
         let large = json!({"data": {"a": "x".repeat(200 << 10)}});
-        let wanted = annotated(&large);
+        let wanted = with_last_applied(&large);
         assert!(annotations_fit(&wanted, None));
         let other = json!({"metadata": {"annotations": {"b": "x".repeat(60 << 10)}}});
         assert!(!annotations_fit(&wanted, Some(&other)));
@@ -272,8 +272,8 @@ mod tests {
             "the record is replaced"
         );
 
-        let live = annotated(&json!({"data": {"a": "1", "b": "2"}}));
-        let wanted = annotated(&json!({"data": {"a": "3"}}));
+        let live = with_last_applied(&json!({"data": {"a": "1", "b": "2"}}));
+        let wanted = with_last_applied(&json!({"data": {"a": "3"}}));
         let whole = patch(last_applied(&live).as_ref(), &live, &wanted).unwrap();
         let expected = json!({
             "data": {"a": "3", "b": null},
@@ -286,10 +286,10 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_apply_did_not_make_gets_the_record() {
+    fn object_not_created_by_apply_gets_the_annotation() {
         let live = json!({"metadata": {"name": "x", "uid": "u"}, "spec": {"a": 1}});
-        let wanted = annotated(&json!({"metadata": {"name": "x"}, "spec": {"a": 1}}));
+        let wanted = with_last_applied(&json!({"metadata": {"name": "x"}, "spec": {"a": 1}}));
         let patch = patch(None, &live, &wanted).unwrap();
-        assert!(is_record_alone(&patch));
+        assert!(changes_only_last_applied(&patch));
     }
 }

@@ -21,7 +21,7 @@ use screen::Screen;
 pub(crate) use tracker::{Event, FailedWorkload, ProgressTarget, ProgressTracker, TrackedKey};
 
 /// Redraw interval of the live display, which shows ages in tenths of a second.
-const TICK: Duration = Duration::from_millis(200);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Connects the task watch, the tracker and the screen.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl ProgressDisplay {
         let mut namespaces = goals.iter().map(|goal| goal.key().namespace.clone());
         let first = namespaces.next();
         let namespace = first.filter(|first| namespaces.all(|other| other == *first));
-        let mut tick = interval(TICK);
+        let mut tick = interval(REDRAW_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             tracker: ProgressTracker::new(goals),
@@ -53,17 +53,17 @@ impl ProgressDisplay {
     }
 
     /// Waits for the initial list of tasks, so that no later transition is missed.
-    pub(crate) async fn first_list(&mut self, limit: Duration) {
+    pub(crate) async fn wait_for_initial_list(&mut self, timeout: Duration) {
         let listed = async {
             while let Some(update) = self.updates.recv().await {
-                let is_all = matches!(update, ProgressUpdate::All(_));
+                let is_all = matches!(update, ProgressUpdate::TaskList(_));
                 self.handle_update(update);
                 if is_all {
                     return;
                 }
             }
         };
-        if tokio::time::timeout(limit, listed).await.is_err() {
+        if tokio::time::timeout(timeout, listed).await.is_err() {
             tracing::debug!("timed out waiting for the initial list of tasks");
         }
     }
@@ -73,7 +73,9 @@ impl ProgressDisplay {
         if object["kind"] == "Task"
             && let Ok(task) = serde_json::from_value(object)
         {
-            let lines = self.tracker.observe(Event::Seen(Box::new(task)), now_ms());
+            let lines = self
+                .tracker
+                .observe(Event::TaskUpdated(Box::new(task)), now_ms());
             self.screen.print(&lines);
         }
     }
@@ -100,7 +102,7 @@ impl ProgressDisplay {
                 self.draw();
             }
         }
-        let done = self.tracker.done();
+        let done = self.tracker.is_done();
         if done {
             self.screen.clear();
         }
@@ -109,7 +111,7 @@ impl ProgressDisplay {
 
     /// Returns true if every task has reached a final state.
     pub(crate) fn is_done(&self) -> bool {
-        self.tracker.done()
+        self.tracker.is_done()
     }
 
     /// Prints a message above the live display.
@@ -143,7 +145,7 @@ impl ProgressDisplay {
             return self.screen.clear();
         }
         let mut grid = Grid::new(&["TASK", "STATE", "AGENT", "SINCE", ""]);
-        rows.into_iter().for_each(|row| grid.row(row));
+        rows.into_iter().for_each(|row| grid.add_row(row));
         let mut lines = vec![self.tracker.summary()];
         lines.extend(grid.drain());
         self.screen.draw(&lines);

@@ -23,12 +23,12 @@ fn is_plain(text: &str) -> bool {
 
 /// Quotes unprintable bytes as `$'...'`, which bash, zsh and ksh support.
 fn escaped(bytes: &[u8]) -> String {
-    let letters = bytes.iter().map(|&byte| match byte {
+    let parts = bytes.iter().map(|&byte| match byte {
         b'\'' | b'\\' => format!("\\{}", char::from(byte)),
         b' '..=b'~' => char::from(byte).to_string(),
         _ => format!("\\{byte:03o}"),
     });
-    format!("$'{}'", letters.collect::<String>())
+    format!("$'{}'", parts.collect::<String>())
 }
 
 #[cfg(test)]
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_needs_quotes_gets_them() {
+    fn words_are_quoted_only_if_needed() {
         let table: &[(&[u8], &str)] = &[
             (
                 b"/srv/stoa-1/kube_config.new",
@@ -61,7 +61,7 @@ mod tests {
         clippy::disallowed_methods,
         reason = "a shell is the judge of what it reads"
     )]
-    fn a_shell_reads_the_word_itself() {
+    fn quoted_words_round_trip_through_a_shell() {
         for word in [
             "a b",
             "it's",

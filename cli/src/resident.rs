@@ -39,7 +39,7 @@ fn release_text() {
     ) else {
         return;
     };
-    for (start, length) in unwritten(&maps, &program) {
+    for (start, length) in clean_mappings(&maps, &program) {
         if let Err(error) = madvise_dontneed(start, length) {
             tracing::debug!(%error, "cannot release program text");
         }
@@ -48,7 +48,7 @@ fn release_text() {
 
 /// Returns the start and length of the binary's read-only mappings that have no anonymous pages.
 /// This excludes RELRO data, which the loader wrote before protecting it.
-fn unwritten(smaps: &str, program: &Path) -> Vec<(usize, usize)> {
+fn clean_mappings(smaps: &str, program: &Path) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut current = None;
     for line in smaps.lines() {
@@ -60,14 +60,14 @@ fn unwritten(smaps: &str, program: &Path) -> Vec<(usize, usize)> {
             .unwrap_or_default()
             .ends_with(':')
         {
-            current = mapping(line, program);
+            current = parse_mapping(line, program);
         }
     }
     found
 }
 
 /// Parses the header line of a mapping. Returns `None` if it is writable or maps another file.
-fn mapping(heading: &str, program: &Path) -> Option<(usize, usize)> {
+fn parse_mapping(heading: &str, program: &Path) -> Option<(usize, usize)> {
     let mut words = heading.split_whitespace();
     let (range, permissions) = (words.next()?, words.next()?);
     let path = words.nth(3)?;
@@ -113,17 +113,17 @@ Anonymous:             0 kB
 ";
 
     #[test]
-    fn only_our_own_and_never_written() {
-        let found = unwritten(SMAPS, Path::new("/usr/bin/stoa"));
+    fn only_clean_mappings_of_this_binary_are_selected() {
+        let found = clean_mappings(SMAPS, Path::new("/usr/bin/stoa"));
         let expected = [(0x55aa_0000_0000, 0x10_0000), (0x55aa_0010_0000, 0x20_0000)];
         assert_eq!(found, expected);
-        assert!(unwritten(SMAPS, Path::new("/usr/bin/other")).is_empty());
-        assert!(unwritten("nonsense\n\n- r-xp\nAnonymous: 0 kB", Path::new("/x")).is_empty());
+        assert!(clean_mappings(SMAPS, Path::new("/usr/bin/other")).is_empty());
+        assert!(clean_mappings("nonsense\n\n- r-xp\nAnonymous: 0 kB", Path::new("/x")).is_empty());
     }
 
     #[test]
-    fn what_is_given_back_still_runs() {
+    fn released_text_is_still_executable() {
         release_text();
-        assert_eq!(unwritten(SMAPS, Path::new("/usr/bin/stoa")).len(), 2);
+        assert_eq!(clean_mappings(SMAPS, Path::new("/usr/bin/stoa")).len(), 2);
     }
 }

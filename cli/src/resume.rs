@@ -22,14 +22,14 @@ const RETRIES_MAX: u32 = 5;
 #[derive(Debug)]
 pub(crate) enum LogStreamError {
     /// A server rejected the request.
-    Refused(ApiRequestError),
+    Rejected(ApiRequestError),
     /// The stream broke, and retries returned no more data.
-    Broken(String),
+    Interrupted(String),
 }
 
 /// Prints a log to its end. If the connection drops, requests it again from the next server and
 /// skips the bytes already printed. `path` must therefore return the same bytes every time.
-pub(crate) async fn copy(
+pub(crate) async fn copy_log(
     cluster: &ClusterConnection,
     path: &str,
     write: impl Fn(&[u8]) -> CliResult,
@@ -37,21 +37,21 @@ pub(crate) async fn copy(
     let (mut printed, mut retries) = (0, 0);
     loop {
         let before = printed;
-        let why = match cluster.stream(path).await {
+        let reason = match cluster.stream(path).await {
             Ok(bytes) => match print_remaining(bytes, &mut printed, &write).await? {
                 Some(error) => error.to_string(),
                 None => return Ok(None),
             },
             Err(ApiRequestError::Status(denial)) if denial.code < 500 => {
-                return Ok(Some(LogStreamError::Refused(ApiRequestError::Status(
+                return Ok(Some(LogStreamError::Rejected(ApiRequestError::Status(
                     denial,
                 ))));
             }
-            Err(refused) => cluster.explain(refused).text(),
+            Err(refused) => cluster.to_cli_error(refused).text(),
         };
         retries = if printed > before { 0 } else { retries + 1 };
         if retries > RETRIES_MAX {
-            return Ok(Some(LogStreamError::Broken(why)));
+            return Ok(Some(LogStreamError::Interrupted(reason)));
         }
         sleep(RETRY_INTERVAL).await;
     }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_log_that_broke_off_goes_on_where_it_was() {
+    async fn interrupted_log_resumes_at_its_offset() {
         let (shown, mut printed) = (RefCell::new(Vec::new()), 0);
         let write = |bytes: &[u8]| {
             shown.borrow_mut().extend_from_slice(bytes);

@@ -18,10 +18,10 @@ use crate::{command, config};
 const AGENT_THREADS: usize = 2;
 
 /// Exit code after a second Ctrl-C: 128 + SIGINT, as in shells.
-const INTERRUPTED: i32 = 130;
+const EXIT_SIGINT: i32 = 130;
 
 /// Libraries whose info logs are of no use to operators. Only their warnings are logged.
-const QUIET: &str = "openraft=warn,hyper=warn,kube=warn";
+const LIBRARY_LOG_FILTER: &str = "openraft=warn,hyper=warn,kube=warn";
 
 /// Logging flags. Logs go to standard error.
 #[derive(Args, Clone, Debug)]
@@ -57,13 +57,13 @@ impl Logging {
         // A bare level applies to Stoa only, because these libraries are verbose at `info`.
         let bare = !filter.contains(['=', ',']) && filter != "debug" && filter != "trace";
         let filter = if bare {
-            format!("{filter},{QUIET}")
+            format!("{filter},{LIBRARY_LOG_FILTER}")
         } else {
             filter
         };
         let filter: EnvFilter = filter
             .parse()
-            .map_err(|e| CliError::usage(format!("invalid log filter {filter:?}")).because(e))?;
+            .map_err(|e| CliError::usage(format!("invalid log filter {filter:?}")).with_cause(e))?;
         let log = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(std::io::stderr);
@@ -87,7 +87,7 @@ pub(crate) fn main() -> ExitCode {
 fn parse() -> CliResult<Cli> {
     let words: Vec<_> = std::env::args_os().collect();
     let matches = Cli::command().get_matches_from(&words);
-    match config::amended(&words, &matches)? {
+    match config::args_with_config(&words, &matches)? {
         None => Cli::from_arg_matches(&matches).map_err(|e| CliError::usage(e.to_string())),
         Some(words) => Ok(Cli::parse_from(words)),
     }
@@ -101,15 +101,15 @@ fn run(cli: Cli) -> CliResult {
     {
         tracing::debug!("a TLS provider is already installed");
     }
-    let runtime = runtime(&cli.command)
-        .map_err(|e| CliError::new("cannot start the async runtime").because(e))?;
+    let runtime = build_runtime(&cli.command)
+        .map_err(|e| CliError::new("cannot start the async runtime").with_cause(e))?;
     let outcome = runtime.block_on(command::run(cli));
     // A read of standard input cannot be cancelled; do not wait for it.
     runtime.shutdown_background();
     outcome
 }
 
-fn runtime(command: &CliCommand) -> std::io::Result<Runtime> {
+fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
     let threads = match command {
         CliCommand::Server(_) => std::thread::available_parallelism().map_or(2, usize::from),
         CliCommand::Agent(_) => AGENT_THREADS,
@@ -160,7 +160,7 @@ fn runtime(command: &CliCommand) -> std::io::Result<Runtime> {
 
 /// Returns a token that is cancelled by SIGTERM, SIGINT and, if `with_parent` is set, EOF on
 /// standard input. `stoa up` holds the other end of that pipe, so its children never outlive it.
-pub(crate) fn shutdown(with_parent: bool) -> CliResult<CancellationToken> {
+pub(crate) fn shutdown_token(with_parent: bool) -> CliResult<CancellationToken> {
     let token = CancellationToken::new();
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let mut signal = signal(kind)?;
@@ -170,7 +170,7 @@ pub(crate) fn shutdown(with_parent: bool) -> CliResult<CancellationToken> {
             token.cancel();
             // A second signal exits immediately. Child processes then see EOF on their pipes.
             signal.recv().await;
-            std::process::exit(INTERRUPTED);
+            std::process::exit(EXIT_SIGINT);
         });
     }
     if with_parent {
@@ -194,11 +194,11 @@ fn spawn(future: impl Future<Output = ()> + Send + 'static) {
 /// on a server, so the default of 1,024 is too low.
 pub(crate) fn raise_nofile_limit() {
     let now = getrlimit(Resource::Nofile);
-    let most = Rlimit {
+    let raised = Rlimit {
         current: now.maximum.or(now.current),
         maximum: now.maximum,
     };
-    if let Err(error) = setrlimit(Resource::Nofile, most) {
+    if let Err(error) = setrlimit(Resource::Nofile, raised) {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
 }

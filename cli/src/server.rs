@@ -2,28 +2,22 @@
 //! while this replica is the leader, and the leadership epoch fences their writes.
 
 mod audit;
+mod leader;
 mod mesos;
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
-use std::time::Duration;
 
+use apiserver::ServerBootstrap;
 use apiserver::rate::RateLimit;
-use apiserver::{Handle, ServerBootstrap, ServerLeadership};
-use log_throttle::LogThrottle;
 use manifests::duration::Span;
 use manifests::resources::canonical;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::quote::quoted;
 use crate::resident;
 use crate::runtime::{self, Logging};
-
-/// Delay before failed controllers are restarted within the same epoch.
-const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// Flags of `server`.
 #[derive(Debug, clap::Args)]
@@ -192,21 +186,22 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> CliResult {
     args.logging.start()?;
     crate::build_info::warn_if_unoptimised();
-    let shutdown = runtime::shutdown(args.exit_with_parent)?;
-    let _small = AbortOnDropHandle::new(tokio::spawn(resident::release_text_periodically()));
+    let shutdown = runtime::shutdown_token(args.exit_with_parent)?;
+    let _text_releaser =
+        AbortOnDropHandle::new(tokio::spawn(resident::release_text_periodically()));
     runtime::raise_nofile_limit();
     let options = options(&args)?;
     let failed = |has_left: bool, e: Box<dyn std::error::Error + Send + Sync>| {
         let code = if has_left {
-            CliExitCode::Left
+            CliExitCode::LeftCluster
         } else {
             CliExitCode::Failure
         };
-        let failure = CliError::new(format!("server {} cannot run", args.name)).because(e);
+        let failure = CliError::new(format!("server {} cannot run", args.name)).with_cause(e);
         failure.with_code(code)
     };
     let (service, handle) = apiserver::Service::start(options).await.map_err(|e| {
-        let rejoin = e.existing().map(|api| join_command(&args, api));
+        let rejoin = e.existing_cluster().map(|api| join_command(&args, api));
         let failure = failed(e.has_left(), Box::new(e));
         match rejoin {
             Some(command) => failure.hint(command),
@@ -233,7 +228,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
             .collect(),
         ..controllers::Options::new(handle.client(), 0)
     };
-    let controllers = tokio::spawn(run_controllers_while_leader(
+    let controllers = tokio::spawn(leader::run_controllers(
         handle,
         controllers,
         shutdown.clone(),
@@ -284,14 +279,14 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         name: args.name.clone(),
         data_dir: args.data_dir.clone(),
         pki_dir: args.pki_dir.clone(),
-        listen: address("--listen", &args.listen)?,
-        peer_listen: address("--peer-listen", &args.peer_listen)?,
+        listen: resolve_address("--listen", &args.listen)?,
+        peer_listen: resolve_address("--peer-listen", &args.peer_listen)?,
         advertise: args.advertise.clone(),
         bootstrap: bootstrap(args)?,
         learner: args.learner,
         extra_sans: args.sans.clone(),
         token_auth_file: args.token_auth_file.clone(),
-        sealed: args.sealed.clone(),
+        encrypted_kinds: args.sealed.clone(),
         service_account_issuer: args.service_account_issuer.clone(),
         audit: args.audit.options(&args.data_dir)?,
         ..apiserver::Options::default()
@@ -300,8 +295,8 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         per_second,
         burst: per_second.saturating_mul(2),
     });
-    let strangers = args.max_connections_per_address;
-    options.limits.unauthenticated = strangers.unwrap_or(options.limits.unauthenticated);
+    let unauthenticated = args.max_connections_per_address;
+    options.limits.unauthenticated = unauthenticated.unwrap_or(options.limits.unauthenticated);
     let limits = &mut options.store_limits;
     limits.heartbeat_ms = args.heartbeat.map_or(limits.heartbeat_ms, Span::ms);
     limits.history_age_ms = args.history_age.map_or(limits.history_age_ms, Span::ms);
@@ -323,14 +318,17 @@ fn bootstrap(args: &Args) -> CliResult<ServerBootstrap> {
         });
     }
     if args.initial_cluster.is_empty() {
-        return Ok(ServerBootstrap::Alone);
+        return Ok(ServerBootstrap::Standalone);
     }
-    members(&args.initial_cluster, &args.name).map(ServerBootstrap::Initial)
+    parse_initial_cluster(&args.initial_cluster, &args.name).map(ServerBootstrap::Initial)
 }
 
 /// Parses `--initial-cluster`, which must include `name`.
-pub(crate) fn members(initial_cluster: &[String], name: &str) -> CliResult<Vec<(String, String)>> {
-    let initial = initial_cluster.iter().map(|member| peer(member));
+pub(crate) fn parse_initial_cluster(
+    initial_cluster: &[String],
+    name: &str,
+) -> CliResult<Vec<(String, String)>> {
+    let initial = initial_cluster.iter().map(|member| parse_peer(member));
     let initial = initial.collect::<CliResult<Vec<_>>>()?;
     if !initial.iter().any(|(known, _)| *known == *name) {
         return Err(
@@ -343,7 +341,7 @@ pub(crate) fn members(initial_cluster: &[String], name: &str) -> CliResult<Vec<(
 }
 
 /// Parses `name=host:port`. A scheme before the host is ignored.
-fn peer(text: &str) -> CliResult<(String, String)> {
+fn parse_peer(text: &str) -> CliResult<(String, String)> {
     let wrong = || {
         CliError::usage(format!("--initial-cluster: {text:?} is not NAME=HOST:PORT"))
             .hint("e.g. --initial-cluster a=10.0.0.1:7444,b=10.0.0.2:7444,c=10.0.0.3:7444")
@@ -358,92 +356,14 @@ fn peer(text: &str) -> CliResult<(String, String)> {
 }
 
 /// Parses a listen address, resolving host names.
-pub(crate) fn address(flag: &str, text: &str) -> CliResult<SocketAddr> {
+pub(crate) fn resolve_address(flag: &str, text: &str) -> CliResult<SocketAddr> {
     let found = text.to_socket_addrs().map_err(|e| {
-        CliError::usage(format!("{flag} {text:?} is not a valid HOST:PORT")).because(e)
+        CliError::usage(format!("{flag} {text:?} is not a valid HOST:PORT")).with_cause(e)
     })?;
     found
         .into_iter()
         .next()
         .ok_or_else(|| CliError::usage(format!("{flag} {text:?} does not resolve to an address")))
-}
-
-/// Runs the controllers whenever this replica is the leader.
-async fn run_controllers_while_leader(
-    handle: Handle,
-    options: controllers::Options,
-    shutdown: CancellationToken,
-) {
-    let mut leadership = handle.leadership();
-    while !shutdown.is_cancelled() {
-        let now = leadership.borrow_and_update().clone();
-        if now.local {
-            let stop = shutdown.child_token();
-            let mut controllers =
-                std::pin::pin!(run_epoch(&handle, &options, now.epoch, stop.clone()));
-            tokio::select! {
-                () = &mut controllers => {}
-                () = wait_for_leadership_loss(&mut leadership, now.epoch) => {
-                    stop.cancel();
-                    // Let in-flight requests finish. The epoch guard rejects those that arrive too
-                    // late.
-                    controllers.await;
-                }
-            }
-        } else {
-            tokio::select! {
-                changed = leadership.changed() => if changed.is_err() { return },
-                () = shutdown.cancelled() => return,
-            }
-        }
-    }
-}
-
-/// Runs the controllers for one epoch until `stop`, restarting them if they fail.
-async fn run_epoch(
-    handle: &Handle,
-    options: &controllers::Options,
-    epoch: u64,
-    stop: CancellationToken,
-) {
-    tracing::info!(epoch, "became leader; starting controllers");
-    let mut fails = LogThrottle::new();
-    while !stop.is_cancelled() {
-        let options = controllers::Options {
-            client: handle.client(),
-            epoch,
-            ..options.clone()
-        };
-        // Use a separate task, so that a controller panic does not stop the server.
-        let run = tokio::spawn(controllers::Service::new(options).run(stop.clone()));
-        match run.await {
-            Ok(Ok(())) => tracing::info!(epoch, "controllers stopped"),
-            Ok(Err(error)) => {
-                if fails.observe((), Instant::now().into_std()).is_some() {
-                    tracing::warn!(
-                        epoch,
-                        error = &error as &dyn std::error::Error,
-                        "controllers failed; restarting them every second"
-                    );
-                }
-            }
-            Err(error) => tracing::error!(epoch, %error, "controllers panicked"),
-        }
-        tokio::select! {
-            () = tokio::time::sleep(RESTART_DELAY) => {}
-            () = stop.cancelled() => {}
-        }
-    }
-}
-
-async fn wait_for_leadership_loss(
-    leadership: &mut tokio::sync::watch::Receiver<ServerLeadership>,
-    epoch: u64,
-) {
-    let still = |now: &ServerLeadership| now.local && now.epoch == epoch;
-    // An error means that the server is stopping, which also cancels `stop`.
-    let ended = leadership.wait_for(|now| !still(now)).await.is_ok();
-    tracing::info!(epoch, ended, "no longer the leader");
 }
 
 #[cfg(test)]
@@ -453,10 +373,10 @@ mod tests {
     #[test]
     fn peers_are_read_with_or_without_a_scheme() {
         let expected = ("a".to_owned(), "h:7444".to_owned());
-        assert_eq!(peer("a=h:7444").unwrap(), expected);
-        assert_eq!(peer("a=https://h:7444").unwrap(), expected);
+        assert_eq!(parse_peer("a=h:7444").unwrap(), expected);
+        assert_eq!(parse_peer("a=https://h:7444").unwrap(), expected);
         for wrong in ["a", "a=h", "=h:1", "a=h:x", "a=:1"] {
-            assert!(peer(wrong).is_err(), "{wrong}");
+            assert!(parse_peer(wrong).is_err(), "{wrong}");
         }
     }
 }

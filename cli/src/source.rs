@@ -81,18 +81,18 @@ impl ManifestFlags {
             );
         }
         let mut loaded = LoadedManifests::default();
-        for (name, text) in self.texts()? {
-            loaded.read(&name, &text, validation);
+        for (name, text) in self.read_sources()? {
+            loaded.add_source(&name, &text, validation);
         }
-        loaded.refuse_duplicates();
+        loaded.reject_duplicates();
         Ok(loaded)
     }
 
-    fn texts(&self) -> CliResult<Vec<(String, Vec<u8>)>> {
+    fn read_sources(&self) -> CliResult<Vec<(String, Vec<u8>)>> {
         let mut texts = Vec::new();
-        for file in self.files.iter().flat_map(|file| named(file)) {
-            if let Some(address) = web::address(&file) {
-                texts.push((address.to_owned(), web::read(address)?));
+        for file in self.files.iter().flat_map(|file| split_file_list(file)) {
+            if let Some(address) = web::as_url(&file) {
+                texts.push((address.to_owned(), web::download(address)?));
                 continue;
             }
             if file.as_os_str() == "-" {
@@ -102,7 +102,7 @@ impl ManifestFlags {
                 continue;
             }
             for path in expand(&file, self.recursive)? {
-                let text = fs::read(&path).map_err(|e| unreadable(&path).because(e))?;
+                let text = fs::read(&path).map_err(|e| unreadable(&path).with_cause(e))?;
                 texts.push((path.display().to_string(), text));
             }
         }
@@ -111,12 +111,12 @@ impl ManifestFlags {
 }
 
 /// Splits one flag value into files. Like kubectl, accepts a comma-separated list.
-fn named(file: &Path) -> Vec<PathBuf> {
+fn split_file_list(file: &Path) -> Vec<PathBuf> {
     let several = file
         .to_str()
         .filter(|text| text.contains(',') && !file.exists());
     match several {
-        Some(several) if web::address(file).is_none() => {
+        Some(several) if web::as_url(file).is_none() => {
             let names = several.split(',').filter(|name| !name.is_empty());
             names.map(PathBuf::from).collect()
         }
@@ -137,7 +137,7 @@ fn expand(path: &Path, recursive: bool) -> CliResult<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_path_buf()]);
     }
-    let entries = fs::read_dir(path).map_err(|e| unreadable(path).because(e))?;
+    let entries = fs::read_dir(path).map_err(|e| unreadable(path).with_cause(e))?;
     let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     paths.sort();
     let mut found = Vec::new();
@@ -165,20 +165,20 @@ fn unreadable(path: &Path) -> CliError {
 }
 
 impl LoadedManifests {
-    fn read(&mut self, name: &str, text: &[u8], validation: FieldValidationArg) {
+    fn add_source(&mut self, name: &str, text: &[u8], validation: FieldValidationArg) {
         let decoded = decode::decode(text);
         let mut problems = decoded.problems;
         for document in decoded.documents {
             let found = decode::check(&document);
-            if !found.iter().any(|problem| is_bad(problem, validation)) {
-                self.objects.push(given(name, document));
+            if !found.iter().any(|problem| is_fatal(problem, validation)) {
+                self.objects.push(manifest_object(name, document));
             }
             problems.extend(found);
         }
         problems.sort_by_key(|problem| (problem.document, problem.line));
         for problem in &problems {
             let text = describe(name, problem);
-            match (is_bad(problem, validation), validation) {
+            match (is_fatal(problem, validation), validation) {
                 (true, _) => self.problems.push(text),
                 (false, FieldValidationArg::Ignore) if is_unknown_field(problem) => {}
                 (false, _) => self.warnings.push(text),
@@ -187,7 +187,7 @@ impl LoadedManifests {
     }
 
     /// Rejects objects that are defined twice, even in different files.
-    fn refuse_duplicates(&mut self) {
+    fn reject_duplicates(&mut self) {
         let mut first: BTreeMap<[String; 4], String> = BTreeMap::new();
         let mut problems = Vec::new();
         self.objects.retain(|given| {
@@ -201,9 +201,9 @@ impl LoadedManifests {
                 return true;
             }
             let kind = given.object["kind"].as_str().unwrap_or_default();
-            let place = &given.location;
+            let location = &given.location;
             problems.push(format!(
-                "{place}: {kind} {name} is already defined in {before}"
+                "{location}: {kind} {name} is already defined in {before}"
             ));
             false
         });
@@ -212,7 +212,7 @@ impl LoadedManifests {
 }
 
 /// Returns true if this problem prevents the document from being applied.
-fn is_bad(problem: &ManifestProblem, validation: FieldValidationArg) -> bool {
+fn is_fatal(problem: &ManifestProblem, validation: FieldValidationArg) -> bool {
     !problem.warning && (validation == FieldValidationArg::Strict || !is_unknown_field(problem))
 }
 
@@ -231,7 +231,7 @@ fn identity(object: &Value) -> [String; 4] {
     ]
 }
 
-fn given(name: &str, document: ManifestDocument) -> ManifestObject {
+fn manifest_object(name: &str, document: ManifestDocument) -> ManifestObject {
     let location = format!(
         "{name}: document {} (line {})",
         document.index, document.line
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_twice_is_refused_across_files() {
+    fn duplicates_across_files_are_rejected() {
         let files = [("a.yaml", task("x")), ("b.yaml", task("x"))];
         let loaded = load(&files, false, FieldValidationArg::Strict);
         assert_eq!(names(&loaded), ["x"]);

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::exit::{CliError, CliResult};
 use crate::kinds::{DiscoveredKind, Kinds};
 
@@ -24,7 +24,10 @@ pub(crate) fn parse(kinds: &Kinds, words: &[String]) -> CliResult<Vec<ResourceAr
         );
     };
     if first.contains('/') {
-        return words.iter().map(|word| pair(kinds, word)).collect();
+        return words
+            .iter()
+            .map(|word| parse_kind_slash_name(kinds, word))
+            .collect();
     }
     let found = kinds.resolve_all(first)?;
     let names = &words[1..];
@@ -53,7 +56,7 @@ pub(crate) fn parse(kinds: &Kinds, words: &[String]) -> CliResult<Vec<ResourceAr
 }
 
 /// Parses one `KIND/NAME`.
-pub(crate) fn pair(kinds: &Kinds, word: &str) -> CliResult<ResourceArg> {
+pub(crate) fn parse_kind_slash_name(kinds: &Kinds, word: &str) -> CliResult<ResourceArg> {
     match word.split_once('/') {
         Some((kind, name)) if !name.is_empty() && !name.contains('/') => Ok(ResourceArg {
             kind: kinds.resolve(kind)?.clone(),
@@ -65,7 +68,10 @@ pub(crate) fn pair(kinds: &Kinds, word: &str) -> CliResult<ResourceArg> {
 }
 
 /// Like [`parse`], but requires a name for every target.
-pub(crate) fn named(kinds: &Kinds, words: &[String]) -> CliResult<Vec<(DiscoveredKind, String)>> {
+pub(crate) fn parse_named(
+    kinds: &Kinds,
+    words: &[String],
+) -> CliResult<Vec<(DiscoveredKind, String)>> {
     let targets = parse(kinds, words)?;
     let named = targets.into_iter().map(|target| match target.name {
         Some(name) => Ok((target.kind, name)),
@@ -95,7 +101,7 @@ impl TargetObject {
         kinds: &Kinds,
         object: &Value,
     ) -> CliResult<Self> {
-        let kind = kinds.of_object(object).cloned().ok_or_else(|| {
+        let kind = kinds.for_object(object).cloned().ok_or_else(|| {
             CliError::new(format!(
                 "the server does not recognize kind {} in {}",
                 object["kind"], object["apiVersion"]
@@ -111,7 +117,7 @@ impl TargetObject {
 
     /// Returns the object's API path.
     pub(crate) fn path(&self) -> String {
-        self.kind.object(&self.namespace, &self.name)
+        self.kind.object_path(&self.namespace, &self.name)
     }
 
     /// Returns a label such as `task.stoa.dev/x`.
@@ -126,7 +132,7 @@ pub(crate) fn by_name(
     kinds: &Kinds,
     words: &[String],
 ) -> CliResult<Vec<TargetObject>> {
-    let named = named(kinds, words)?.into_iter();
+    let named = parse_named(kinds, words)?.into_iter();
     let named = named.map(|(kind, name)| TargetObject {
         kind,
         namespace: cluster.namespace.clone(),
@@ -144,9 +150,9 @@ pub(crate) async fn by_selector(
 ) -> CliResult<Vec<TargetObject>> {
     let mut found = Vec::new();
     for target in parse(kinds, words)? {
-        let mut path = target.kind.path(Some(&cluster.namespace));
+        let mut path = target.kind.collection_path(Some(&cluster.namespace));
         if let Some(selector) = selector {
-            path = query(&path, &[("labelSelector", selector)]);
+            path = with_query(&path, &[("labelSelector", selector)]);
         }
         let list = cluster.fetch(CliRequest::get(path)).await?;
         let items = list["items"].as_array().into_iter().flatten();
@@ -165,8 +171,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_named_in_the_usual_ways() {
-        let kinds = Kinds::offline();
+    fn kubectl_style_targets_are_parsed() {
+        let kinds = Kinds::built_in();
         let table = [
             ("tasks", "task:-"),
             ("tk a b", "task:a task:b"),

@@ -23,7 +23,7 @@ pub(crate) fn unified(old: &str, new: &str, label: &str) -> Option<String> {
 }
 
 /// Masks the values in two versions of a Secret, but still shows which of them differ.
-pub(crate) fn mask(old: &mut Value, new: &mut Value) {
+pub(crate) fn mask_secret(old: &mut Value, new: &mut Value) {
     for field in ["data", "stringData"] {
         let (was, is) = (old[field].clone(), new[field].clone());
         for (object, other, word) in [(&mut *old, &is, "before"), (&mut *new, &was, "after")] {
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn differences() {
+    fn diff_is_in_unified_format() {
         assert_eq!(unified("a\nb\n", "a\nb\n", "x"), None);
         for (old, new, expected) in [
             ("", "a\n", "@@ -0,0 +1 @@\n+a\n"),
@@ -84,11 +84,11 @@ mod tests {
     }
 
     #[test]
-    fn secrets_stay_secret() {
+    fn secret_values_are_masked() {
         use serde_json::json;
         let mut old = json!({"data": {"a": "c2VjcmV0", "b": "c2VjcmV0"}});
         let mut new = json!({"data": {"a": "c2VjcmV0", "b": "eA==", "c": "eQ=="}});
-        mask(&mut old, &mut new);
+        mask_secret(&mut old, &mut new);
         assert_eq!(old["data"], json!({"a": "***", "b": "*** (before)"}));
         assert_eq!(
             new["data"],

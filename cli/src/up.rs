@@ -49,7 +49,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const FOREVER: Duration = Duration::from_secs(365 * 86_400);
 
 /// Interval between readiness checks.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Flags of `up`.
 #[derive(Debug, clap::Args)]
@@ -86,7 +86,7 @@ pub(crate) struct Args {
 
 /// Validates the flag before anything starts. Returns the text, which the agents parse themselves.
 fn checked_resources(text: &str) -> Result<String, String> {
-    crate::agent::resources(text).map(|_| text.to_owned())
+    crate::agent::parse_resources(text).map(|_| text.to_owned())
 }
 
 /// Runs `up`.
@@ -104,8 +104,8 @@ pub(crate) async fn run(args: Args) -> CliResult {
     // Keep the ports locked until exit, since no process listens on them yet.
     let mut ports = ReservedPorts::default();
     let plan = plan(&args, &layout, &mut ports)?;
-    let interrupted = runtime::shutdown(false)?;
-    announce(&layout, &plan)?;
+    let interrupted = runtime::shutdown_token(false)?;
+    print_banner(&layout, &plan)?;
     let mut processes = LocalProcesses::new(
         layout.clone(),
         plan.clone(),
@@ -126,7 +126,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
 }
 
 /// Returns the path of `libmesos.so` for JVM frameworks, if it is next to this executable.
-fn library() -> Option<PathBuf> {
+fn libmesos_path() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
     Some(program.with_file_name("libmesos.so")).filter(|library| library.is_file())
 }
@@ -153,8 +153,8 @@ fn data_dir(args: &Args) -> CliResult<PathBuf> {
 }
 
 fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult<LocalClusterPlan> {
-    let remembered = layout.load_plan()?;
-    for port in remembered
+    let saved = layout.load_plan()?;
+    for port in saved
         .iter()
         .flat_map(LocalClusterPlan::ports)
         .filter(|port| *port != 0)
@@ -162,18 +162,13 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
         // If the port is in use, the process that needs it reports that.
         ports.reserve(port).ok();
     }
-    let plan = LocalClusterPlan::make(
-        remembered,
-        args.replicas,
-        args.agents,
-        |preferred, taken| {
-            ports.pick(if taken.contains(&preferred) {
-                0
-            } else {
-                preferred
-            })
-        },
-    )?;
+    let plan = LocalClusterPlan::build(saved, args.replicas, args.agents, |preferred, taken| {
+        ports.pick(if taken.contains(&preferred) {
+            0
+        } else {
+            preferred
+        })
+    })?;
     layout.save_plan(&plan)?;
     // The replicas start together, so they need a shared CA beforehand.
     let ca = ClusterCa::load_or_create(&layout.pki(), ambient::now_s()).map_err(|e| {
@@ -181,7 +176,7 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
             "cannot create the cluster CA in {}",
             layout.pki().display()
         ))
-        .because(e)
+        .with_cause(e)
     })?;
     if let Some(problem) = ca.clock_problem(ambient::now_s()) {
         eprintln!("warning: {problem}");
@@ -189,7 +184,7 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
     Ok(plan)
 }
 
-fn announce(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult {
+fn print_banner(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult {
     let count = |n: usize, noun: &str| format!("{n} {noun}{}", if n == 1 { "" } else { "s" });
     let (servers, agents) = (plan.replicas.len(), plan.agents.len());
     output::line(&format!(
@@ -203,10 +198,10 @@ fn announce(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult {
 }
 
 /// Returns the tasks and groups that the manifests define.
-fn goals(cluster: &ClusterConnection, loaded: &LoadedManifests) -> Vec<ProgressTarget> {
+fn progress_targets(cluster: &ClusterConnection, loaded: &LoadedManifests) -> Vec<ProgressTarget> {
     let each = loaded.objects.iter().filter_map(|given| {
         let namespace = given.object["metadata"]["namespace"].as_str();
-        command::goal(&given.object, namespace.unwrap_or(&cluster.namespace))
+        command::progress_target(&given.object, namespace.unwrap_or(&cluster.namespace))
     });
     each.collect()
 }
@@ -230,19 +225,19 @@ impl UpSession<'_> {
     async fn run(&self, processes: &mut LocalProcesses, loaded: LoadedManifests) -> CliResult {
         processes.start_servers()?;
         let clusters = tokio::select! {
-            clusters = self.ready() => clusters?,
+            clusters = self.wait_for_servers() => clusters?,
             failure = self.fatal_error(processes) => return Err(failure),
             () = self.interrupted.cancelled() => return Ok(()),
         };
         processes.start_agents()?;
         let missing = tokio::select! {
-            missing = agents::missing(&clusters[0], self.plan) => missing,
+            missing = agents::wait_until_ready(&clusters[0], self.plan) => missing,
             failure = self.fatal_error(processes) => return Err(failure),
             () = self.interrupted.cancelled() => return Ok(()),
         };
         output::line(&format!("ready at {}", self.plan.url(0)))?;
-        output::line(&format!("  mesos       {}", self.plan.mesos()))?;
-        if let Some(library) = library() {
+        output::line(&format!("  mesos       {}", self.plan.mesos_addresses()))?;
+        if let Some(library) = libmesos_path() {
             let library = quoted(&library);
             output::line(&format!(
                 "  for the JVM: export MESOS_NATIVE_JAVA_LIBRARY={library}"
@@ -263,31 +258,31 @@ impl UpSession<'_> {
     }
 
     /// Waits until every server is ready, and returns a client for each.
-    async fn ready(&self) -> CliResult<Vec<ClusterConnection>> {
+    async fn wait_for_servers(&self) -> CliResult<Vec<ClusterConnection>> {
         let deadline = Instant::now() + START_TIMEOUT;
         let mut clusters = Vec::new();
         for (index, replica) in self.plan.replicas.iter().enumerate() {
             let source = self.layout.data(&replica.name).join("kubeconfig");
             let mut was_permanent = false;
             clusters.push(loop {
-                let why = match self.check_ready(index, &source).await {
+                let reason = match self.check_ready(index, &source).await {
                     Ok(cluster) => break cluster,
-                    Err(why) => why,
+                    Err(reason) => reason,
                 };
                 // Require the error twice: the first may come from an old certificate that the
                 // server was about to replace.
-                if (why.is_permanent && was_permanent) || Instant::now() > deadline {
+                if (reason.is_permanent && was_permanent) || Instant::now() > deadline {
                     let log = self.layout.log(&replica.name);
                     let text = format!("server {} did not become ready", replica.name);
                     return Err(CliError::new(text)
-                        .because(why.text)
+                        .with_cause(reason.text)
                         .hint(format!("its log is {}", log.display())));
                 }
-                was_permanent = why.is_permanent;
-                tokio::time::sleep(POLL).await;
+                was_permanent = reason.is_permanent;
+                tokio::time::sleep(POLL_INTERVAL).await;
             });
         }
-        self.layout.adopt_kubeconfig(self.plan)?;
+        self.layout.write_kubeconfig(self.plan)?;
         Ok(clusters)
     }
 
@@ -316,7 +311,7 @@ impl UpSession<'_> {
             Ok(_) => Ok(cluster),
             Err(refused) => Err(NotReady {
                 is_permanent: cluster.clock_skew_hint(&refused).is_some(),
-                text: cluster.explain(refused).text(),
+                text: cluster.to_cli_error(refused).text(),
             }),
         }
     }
@@ -346,10 +341,10 @@ impl UpSession<'_> {
         let (sender, mut results) = mpsc::unbounded_channel();
         let mut on_applied = |one: &Applied| {
             sender
-                .send((one.line(""), one.object.clone()))
-                .map_err(|e| CliError::new("the progress display has stopped").because(e))
+                .send((one.result_line(""), one.object.clone()))
+                .map_err(|e| CliError::new("the progress display has stopped").with_cause(e))
         };
-        let mut applying = std::pin::pin!(apply::all(
+        let mut applying = std::pin::pin!(apply::apply_all(
             cluster,
             loaded.objects,
             options,
@@ -388,17 +383,17 @@ impl UpSession<'_> {
         if self.args.exit_when_done {
             report::delete_finished(&clusters[0], &loaded.objects).await?;
         }
-        let goals = goals(&clusters[0], &loaded);
+        let goals = progress_targets(&clusters[0], &loaded);
         let mut open = !goals.is_empty();
         let mut progress = ProgressDisplay::start(clusters.clone(), goals);
         if !loaded.objects.is_empty() {
-            progress.first_list(START_TIMEOUT).await;
+            progress.wait_for_initial_list(START_TIMEOUT).await;
             self.apply(&clusters[0], loaded, &mut progress).await?;
         }
         if !self.args.exit_when_done {
             progress.print_message(&format!(
                 "running until Ctrl-C; in another terminal: {}",
-                self.layout.export()
+                self.layout.export_command()
             ));
         }
         let limit = self.args.timeout.map(Span::as_duration);
@@ -423,7 +418,7 @@ impl UpSession<'_> {
                 }
                 () = self.interrupted.cancelled() => {
                     progress.stop();
-                    return self.interruption(&mut progress, open);
+                    return self.on_interrupt(&mut progress, open);
                 }
             }
         }
@@ -432,7 +427,7 @@ impl UpSession<'_> {
 
     /// Handles Ctrl-C. It is the normal way to stop a persistent cluster, but an error for an
     /// unfinished `--exit-when-done` run.
-    fn interruption(&self, progress: &mut ProgressDisplay, open: bool) -> CliResult {
+    fn on_interrupt(&self, progress: &mut ProgressDisplay, open: bool) -> CliResult {
         if self.args.exit_when_done && open {
             let unfinished = progress.unfinished().join("\n");
             return Err(

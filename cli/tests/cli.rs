@@ -110,7 +110,7 @@ fn example(name: &str) -> PathBuf {
 }
 
 #[test]
-fn every_command_explains_itself() {
+fn every_command_has_help() {
     let dir = tempfile::tempdir().unwrap();
     let overview = run(dir.path(), "--help");
     for command in COMMANDS {
@@ -126,7 +126,7 @@ fn every_command_explains_itself() {
 }
 
 #[test]
-fn a_wrong_command_line_ends_with_2() {
+fn usage_errors_exit_with_2() {
     let dir = tempfile::tempdir().unwrap();
     let lines = [
         "",
@@ -162,7 +162,7 @@ fn a_wrong_command_line_ends_with_2() {
 }
 
 #[test]
-fn completion_knows_the_commands() {
+fn completion_lists_the_commands() {
     let dir = tempfile::tempdir().unwrap();
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let said = run(dir.path(), &format!("completion {shell}"));
@@ -172,7 +172,7 @@ fn completion_knows_the_commands() {
 }
 
 #[test]
-fn without_a_cluster_it_says_how_to_get_one() {
+fn missing_cluster_error_suggests_stoa_up() {
     let dir = tempfile::tempdir().unwrap();
     let nowhere = run(dir.path(), "get tasks");
     assert_eq!(nowhere.code, Some(1));
@@ -220,7 +220,7 @@ fn bad_manifests_are_reported_with_locations_and_need_no_server() {
 }
 
 #[test]
-fn a_cluster_comes_runs_the_quickstart_and_goes() {
+fn up_runs_the_quickstart_and_exits() {
     let dir = tempfile::tempdir().unwrap();
     let line = format!(
         "up -f {} --exit-when-done --data-dir data --timeout 120s",
@@ -243,10 +243,10 @@ struct UpProcess {
 
 impl UpProcess {
     fn start(dir: &Path) -> Self {
-        Self::of(&mut stoa(dir, "up"))
+        Self::spawn(&mut stoa(dir, "up"))
     }
 
-    fn of(command: &mut Command) -> Self {
+    fn spawn(command: &mut Command) -> Self {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut lines = lines.map(Result::unwrap);
@@ -323,7 +323,7 @@ spec: {framework: f, command: [sleep, \"600\"], resources: {cpus: \"0.1\"}}
 ";
 
 /// The command, its exit code, and the expected output.
-const WORK: &[(&str, i32, &str)] = &[
+const SESSION_STEPS: &[(&str, i32, &str)] = &[
     // `up` reports ready once its agents are.
     ("get agent a1 -o jsonpath={.status.phase}", 0, "Ready"),
     ("get pools", 0, "No resources"),
@@ -456,11 +456,11 @@ const WORK: &[(&str, i32, &str)] = &[
 ];
 
 #[test]
-fn a_person_works_with_a_cluster() {
+fn typical_cli_session_succeeds() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("o.yaml"), OBJECTS).unwrap();
     let up = UpProcess::start(dir.path());
-    for (line, code, word) in WORK {
+    for (line, code, word) in SESSION_STEPS {
         if *line == "cordon a1" {
             // A pending reason is printed once, as of that moment.
             eventually(dir.path(), "events --for task/large", "5000 cpus");

@@ -33,10 +33,10 @@ pub(crate) struct DisruptionBudget {
 }
 
 impl DisruptionBudget {
-    fn new(of: &RawObject<PodDisruptionBudget>) -> Self {
+    fn new(budget: &RawObject<PodDisruptionBudget>) -> Self {
         Self {
-            key: of.key.clone(),
-            rule: BudgetRule::of(of.kind.spec.as_ref()),
+            key: budget.key.clone(),
+            rule: BudgetRule::from_spec(budget.object.spec.as_ref()),
             expected: 0,
             healthy: 0,
         }
@@ -66,22 +66,22 @@ impl DisruptionBudget {
 impl DisruptionBudgets {
     /// Counts the tasks of every budget.
     #[must_use]
-    pub(crate) fn of(cache: &ObjectCache) -> Self {
+    pub(crate) fn from_cache(cache: &ObjectCache) -> Self {
         let stopping = cache.stopping.clone();
-        stopping.refresh(cache);
+        stopping.prune(cache);
         let mut by_namespace: BTreeMap<ObjectName, Vec<DisruptionBudget>> = BTreeMap::new();
         for budget in cache.budgets.iter() {
-            let space = by_namespace
+            let in_namespace = by_namespace
                 .entry(budget.key.namespace.clone())
                 .or_default();
-            space.push(DisruptionBudget::new(budget));
+            in_namespace.push(DisruptionBudget::new(budget));
         }
         for (namespace, budgets) in &mut by_namespace {
             let first = ObjectKey {
                 namespace: namespace.clone(),
                 name: "".into(),
             };
-            let tasks = cache.tasks.since(&first);
+            let tasks = cache.tasks.iter_from(&first);
             for task in tasks.take_while(|task| task.key.namespace == *namespace) {
                 let (counts, healthy) = (is_expected(task), is_healthy(task, &stopping));
                 for budget in budgets.iter_mut().filter(|b| b.rule.selects(&task.labels)) {
@@ -135,7 +135,7 @@ impl DisruptionBudgets {
     /// snapshots, until the cache shows it.
     pub(crate) fn record_eviction(&mut self, task: &CachedTask) {
         let healthy = is_healthy(task, &self.stopping);
-        self.stopping.note(task);
+        self.stopping.insert(task);
         let budgets = self.by_namespace.get_mut(&task.key.namespace);
         for budget in budgets.into_iter().flatten() {
             if healthy && budget.rule.selects(&task.labels) {
@@ -167,5 +167,5 @@ fn is_expected(task: &CachedTask) -> bool {
 
 fn is_healthy(task: &CachedTask, stopping: &AssumedEvictions) -> bool {
     let runs = task.state == TaskState::Running && task.ready;
-    runs && !is_stopping(task) && !stopping.has(task)
+    runs && !is_stopping(task) && !stopping.contains(task)
 }

@@ -27,7 +27,7 @@ const BIND_RETRY_MS: u64 = 50;
 
 /// Delay before a new round for capacity that was released after the last one, such as an abandoned
 /// nomination.
-const LEFTOVER_MS: u64 = 250;
+const FREED_CAPACITY_DELAY_MS: u64 = 250;
 
 /// Settings of the controller core.
 #[derive(Clone, Copy, Debug)]
@@ -53,13 +53,13 @@ pub struct ControllerCore {
     /// Pending tasks.
     pub queue: SchedulingQueue,
     preemptor: Preemptor,
-    waits: Explainer,
-    restored: RestoreGate,
+    explainer: Explainer,
+    restore_gate: RestoreGate,
     reconcilers: Vec<Box<dyn Reconciler>>,
     outbox: WriteOutbox,
     recorder: EventRecorder,
     /// Set by the first step after the initial list of every kind.
-    complete: bool,
+    synced: bool,
 }
 
 /// The result of one step, for the I/O layer to act on.
@@ -80,12 +80,12 @@ impl ControllerCore {
             allocator: Allocator::new(settings.epoch, settings.run, settings.offer_timeout_ms),
             queue: SchedulingQueue::default(),
             preemptor: Preemptor::default(),
-            waits: Explainer::default(),
-            restored: RestoreGate::new(settings.agent_timeout_ms),
+            explainer: Explainer::default(),
+            restore_gate: RestoreGate::new(settings.agent_timeout_ms),
             reconcilers: reconcile::all(settings.agent_timeout_ms),
             outbox: WriteOutbox::default(),
             recorder: EventRecorder::new(settings.run),
-            complete: false,
+            synced: false,
         }
     }
 
@@ -99,21 +99,21 @@ impl ControllerCore {
                     self.observe(&change, now_ms);
                 }
                 if offers_listed {
-                    self.allocator.offers_listed(&self.cache);
+                    self.allocator.on_offers_listed(&self.cache);
                 }
             }
-            Event::Done(batch, response) => {
-                for settled in self.outbox.settle(batch, response) {
-                    self.on_write_result(settled, now_ms);
+            Event::BatchCompleted(batch, response) => {
+                for completed in self.outbox.complete(batch, response) {
+                    self.on_write_result(completed, now_ms);
                 }
             }
             event @ (Event::Heartbeats(_)
             | Event::NamespacePurged(..)
             | Event::ResourceTypes(_)
             | Event::Metadata(..)
-            | Event::Verified(_)) => {
-                if let Event::Heartbeats(beats) = &event {
-                    self.restored.observe_heartbeats(beats);
+            | Event::OwnersVerified(_)) => {
+                if let Event::Heartbeats(heartbeats) = &event {
+                    self.restore_gate.observe_heartbeats(heartbeats);
                 }
                 for reconciler in &mut self.reconcilers {
                     reconciler.handle_event(&event, &self.cache, now_ms);
@@ -131,7 +131,7 @@ impl ControllerCore {
 
     fn record_events(&mut self, records: impl IntoIterator<Item = EventRecord>, now_ms: u64) {
         for record in records {
-            self.recorder.note(record, now_ms);
+            self.recorder.record(record, now_ms);
         }
     }
 
@@ -139,7 +139,7 @@ impl ControllerCore {
     fn requeue_unbound(&mut self, now_ms: u64) {
         for task in std::mem::take(&mut self.allocator.to_requeue) {
             self.queue
-                .release(&self.cache, &task, now_ms, now_ms + BIND_RETRY_MS);
+                .requeue(&self.cache, &task, now_ms, now_ms + BIND_RETRY_MS);
             self.allocator.dirty = true;
         }
     }
@@ -151,14 +151,14 @@ impl ControllerCore {
         if !self.cache.is_complete() {
             return StepOutput::default();
         }
-        if !std::mem::replace(&mut self.complete, true) {
+        if !std::mem::replace(&mut self.synced, true) {
             self.allocator.freed = true;
         }
-        self.restored.update(&self.cache, now_ms);
-        self.waits.set_suspended(self.restored.obstacle());
+        self.restore_gate.update(&self.cache, now_ms);
+        self.explainer.set_suspended(self.restore_gate.obstacle());
         self.allocate(now_ms);
         let mut step = self.run_reconcilers(now_ms);
-        let (writes, records) = self.waits.run_pass(
+        let (writes, records) = self.explainer.run_pass(
             &self.cache,
             &self.allocator,
             &self.preemptor,
@@ -170,7 +170,7 @@ impl ControllerCore {
         let writes = self.recorder.flush(&self.cache, now_ms);
         self.push(writes);
         step.effects.extend(self.outbox.flush());
-        let wake_ms = [step.wake_ms, self.wake_ms(), self.round_ms(now_ms)];
+        let wake_ms = [step.wake_ms, self.wake_ms(), self.next_round_ms(now_ms)];
         step.wake_ms = wake_ms.into_iter().flatten().min();
         step
     }
@@ -179,13 +179,15 @@ impl ControllerCore {
     /// the next round.
     fn may_place(&self) -> bool {
         let is_free = |lane| self.outbox.has_capacity(lane);
-        self.restored.until_ms().is_none() && is_free(WriteLane::Offer) && is_free(WriteLane::Bind)
+        self.restore_gate.until_ms().is_none()
+            && is_free(WriteLane::Offer)
+            && is_free(WriteLane::Bind)
     }
 
     /// The hot path: expires offers, then runs a round that binds tasks and makes offers.
     fn allocate(&mut self, now_ms: u64) {
         self.requeue_unbound(now_ms);
-        self.queue.wake(&self.cache, now_ms);
+        self.queue.unpark_due(&self.cache, now_ms);
         let writes = self.allocator.expire(now_ms);
         self.push(writes);
         let has_changes = self.allocator.dirty
@@ -194,15 +196,15 @@ impl ControllerCore {
         let due = has_changes || self.queue.active_frameworks().next().is_some();
         if due && self.may_place() {
             let ledger = &mut self.allocator.ledger;
-            let ripe = self.preemptor.take_ready(&self.cache, ledger, now_ms);
+            let ready = self.preemptor.take_ready(&self.cache, ledger, now_ms);
             let writes = self
                 .allocator
-                .round(&self.cache, &mut self.queue, &ripe, now_ms);
-            for promise in &ripe {
+                .run_round(&self.cache, &mut self.queue, &ready, now_ms);
+            for nomination in &ready {
                 let pending_bindings = &self.allocator.pending_bindings;
-                let mut tasks = promise.unit.tasks.iter();
+                let mut tasks = nomination.unit.tasks.iter();
                 if !tasks.any(|task| pending_bindings.get(&task.key).is_some()) {
-                    self.preemptor.record_failed_nomination(promise, now_ms);
+                    self.preemptor.record_failed_nomination(nomination, now_ms);
                 }
             }
             self.push(writes);
@@ -226,17 +228,17 @@ impl ControllerCore {
             let cluster = ReconcileContext {
                 cache: &self.cache,
                 ledger: &mut self.allocator.ledger,
-                usage: &self.allocator.shares,
+                shares: &self.allocator.shares,
                 filters: &self.allocator.filters,
             };
             let result = reconciler.reconcile(cluster, now_ms);
             for write in result.writes {
-                let token = WriteTag::Reconciler(index, write.about);
+                let token = WriteTag::Reconciler(index, write.object);
                 self.outbox
                     .push(QueuedWrite::background(token, write.operations));
             }
             for record in result.records {
-                self.recorder.note(record, now_ms);
+                self.recorder.record(record, now_ms);
             }
             step.effects.extend(result.effects);
             step.wake_ms = [step.wake_ms, result.wake_ms].into_iter().flatten().min();
@@ -249,23 +251,23 @@ impl ControllerCore {
         let times = [
             self.queue.next_ms(),
             self.allocator.next_ms(),
-            self.waits.next_ms(&self.queue),
+            self.explainer.next_ms(&self.queue),
             self.recorder.next_ms(),
-            self.restored.until_ms(),
+            self.restore_gate.until_ms(),
         ];
         times.into_iter().flatten().min()
     }
 
     /// Returns when a timer makes the next round due. Returns `None` while rounds are blocked: the
     /// awaited response will wake the core, and an expired timer would make it spin.
-    fn round_ms(&self, now_ms: u64) -> Option<u64> {
+    fn next_round_ms(&self, now_ms: u64) -> Option<u64> {
         if !self.may_place() {
             return None;
         }
         let leftover = self
             .allocator
             .has_freed_capacity()
-            .then_some(now_ms + LEFTOVER_MS);
+            .then_some(now_ms + FREED_CAPACITY_DELAY_MS);
         [leftover, self.preemptor.next_ms()]
             .into_iter()
             .flatten()

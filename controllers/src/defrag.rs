@@ -16,13 +16,13 @@ use manifests::resources::{Ratio, Resources};
 use crate::budgets::DisruptionBudgets;
 use crate::evict::is_stopping;
 use crate::fairness::Shares;
-use crate::ledger::{AgentAccount, Ledger, lineage};
-use crate::model::{CachedTask, ObjectName, plus};
+use crate::ledger::{AgentAccount, Ledger, self_and_ancestors};
+use crate::model::{CachedTask, ObjectName, saturating_add};
 use crate::object_cache::ObjectCache;
 use crate::placement::{PlacementRequest, check_fit, choose};
 
 /// Maximum number of pending tasks to plan for: the oldest of each framework and shape.
-const WAITING_MAX: usize = 16;
+const PENDING_MAX: usize = 16;
 
 /// Number of least-loaded agents to consider, both as agents to clear and as destinations.
 const AGENTS_MAX: usize = 64;
@@ -36,7 +36,7 @@ pub struct DefragMove {
     /// The task, still bound to its current agent.
     pub task: Arc<CachedTask>,
     /// An agent with enough free capacity for it. The scheduler may choose another.
-    pub to: ObjectName,
+    pub destination: ObjectName,
     /// Whether the task's pool or an ancestor allows moves (`defragment`).
     pub is_allowed: bool,
 }
@@ -45,7 +45,7 @@ pub struct DefragMove {
 #[derive(Clone, Debug)]
 pub struct DefragPlan {
     /// The pending task.
-    pub waiting: Arc<CachedTask>,
+    pub pending: Arc<CachedTask>,
     /// The agent on which it fits after the moves.
     pub agent: ObjectName,
     /// The moves; never empty.
@@ -79,7 +79,7 @@ impl<'a> DefragSearch<'a> {
             cache,
             ledger,
             shares,
-            budgets: DisruptionBudgets::of(cache),
+            budgets: DisruptionBudgets::from_cache(cache),
             ignore_opt_in,
             now_ms,
         }
@@ -88,13 +88,13 @@ impl<'a> DefragSearch<'a> {
     /// Returns a plan for each class of pending task that moves would help, longest wait first. The
     /// plans are independent of each other.
     pub fn plans(&self) -> impl Iterator<Item = DefragPlan> {
-        let waiting = self.waiting().into_iter();
+        let waiting = self.pending_tasks().into_iter();
         waiting.filter_map(move |task| self.plan_for(task))
     }
 
-    fn waiting(&self) -> Vec<&'a Arc<CachedTask>> {
+    fn pending_tasks(&self) -> Vec<&'a Arc<CachedTask>> {
         let alone = |task: &&Arc<CachedTask>| {
-            task.is_waiting() && task.group.is_none() && task.not_before_ms <= self.now_ms
+            task.is_pending() && task.group.is_none() && task.not_before_ms <= self.now_ms
         };
         let tasks = self.cache.tasks.iter().filter(alone);
         let mut first: BTreeMap<_, &'a Arc<CachedTask>> = BTreeMap::new();
@@ -107,7 +107,7 @@ impl<'a> DefragSearch<'a> {
         }
         let mut oldest: Vec<&'a Arc<CachedTask>> = first.into_values().collect();
         oldest.sort_by_key(|task| task.meta.created_ms);
-        oldest.truncate(WAITING_MAX);
+        oldest.truncate(PENDING_MAX);
         oldest
     }
 
@@ -126,10 +126,10 @@ impl<'a> DefragSearch<'a> {
         if choose(self.cache, self.ledger, &request, None, self.now_ms).is_some() {
             return None;
         }
-        let plans = self.agents().filter_map(|agent| {
-            let moves = self.clear(agent, waiting, &request)?;
+        let plans = self.least_loaded_agents().filter_map(|agent| {
+            let moves = self.moves_to_fit(agent, waiting, &request)?;
             Some(DefragPlan {
-                waiting: Arc::clone(waiting),
+                pending: Arc::clone(waiting),
                 agent: agent.clone(),
                 moves,
             })
@@ -137,13 +137,13 @@ impl<'a> DefragSearch<'a> {
         plans.min_by_key(|plan| plan.moves.len())
     }
 
-    fn agents(&self) -> impl Iterator<Item = &'a ObjectName> {
+    fn least_loaded_agents(&self) -> impl Iterator<Item = &'a ObjectName> {
         let agents = self.ledger.by_load().map(|(_, agent)| agent);
         agents.take(AGENTS_MAX)
     }
 
     /// Returns the tasks that must leave the agent, each with a destination.
-    fn clear(
+    fn moves_to_fit(
         &self,
         agent: &ObjectName,
         waiting: &CachedTask,
@@ -151,15 +151,15 @@ impl<'a> DefragSearch<'a> {
     ) -> Option<Vec<DefragMove>> {
         let account = self.ledger.get(agent)?;
         let agent_object = self.cache.agents.get(agent)?;
-        let most = self.share(&waiting.shape.resources);
+        let max = self.share(&waiting.shape.resources);
         let here = self.cache.tasks_on(agent);
         let here =
-            here.filter(|task| self.may_move(task) && self.share(task.charged_resources()) < most);
+            here.filter(|task| self.may_move(task) && self.share(task.charged_resources()) < max);
         let mut here: Vec<&Arc<CachedTask>> = here.collect();
         here.sort_by_key(|task| self.share(task.charged_resources()));
         here.truncate(TASKS_MAX);
         let fits = |gone: &[&Arc<CachedTask>]| {
-            let trial_account = account.without(gone.iter().map(|task| &***task));
+            let trial_account = account.without_tasks(gone.iter().map(|task| &***task));
             check_fit(
                 self.cache,
                 agent_object,
@@ -183,10 +183,10 @@ impl<'a> DefragSearch<'a> {
             leaving.push(here.remove(at));
         }
         let all = leaving.iter().fold(Resources::default(), |sum, task| {
-            plus(&sum, &task.charged_resources().without_ports())
+            saturating_add(&sum, &task.charged_resources().without_ports())
         });
         let stopped: Vec<&CachedTask> = leaving.iter().map(|task| &***task).collect();
-        if self.share(&all) > most || self.budgets.may_stop_all(&stopped).is_err() {
+        if self.share(&all) > max || self.budgets.may_stop_all(&stopped).is_err() {
             return None;
         }
         let moves = self.find_destinations(agent, &leaving)?;
@@ -196,25 +196,27 @@ impl<'a> DefragSearch<'a> {
     /// Finds a destination for each task such that all of them fit together.
     fn find_destinations(
         &self,
-        but: &ObjectName,
+        excluded: &ObjectName,
         tasks: &[&Arc<CachedTask>],
     ) -> Option<Vec<DefragMove>> {
         let mut accounts: BTreeMap<&ObjectName, AgentAccount> = BTreeMap::new();
         let mut moves = Vec::new();
         for task in tasks {
             let request = self.placement_request(task)?;
-            let mut others = self.agents().filter(|agent| *agent != but);
+            let mut others = self
+                .least_loaded_agents()
+                .filter(|agent| *agent != excluded);
             let (to, account) = others.find_map(|agent| {
                 let account = accounts.get(agent).or_else(|| self.ledger.get(agent))?;
                 let agent_object = self.cache.agents.get(agent)?;
                 let source =
                     check_fit(self.cache, agent_object, account, &request, self.now_ms).ok()?;
-                Some((agent, account.with(task, &source)))
+                Some((agent, account.with_task(task, &source)))
             })?;
             accounts.insert(to, account);
             moves.push(DefragMove {
                 task: Arc::clone(task),
-                to: to.clone(),
+                destination: to.clone(),
                 is_allowed: self.is_allowed(task),
             });
         }
@@ -232,7 +234,7 @@ impl<'a> DefragSearch<'a> {
             resources: &task.shape.resources,
             ports: &task.shape.ports,
             pool,
-            pin: None,
+            pinned_agent: None,
             strategy: strategy.unwrap_or(Strategy::Spread),
             expected_ms: task.expected_ms,
         })
@@ -267,19 +269,23 @@ impl<'a> DefragSearch<'a> {
             && task.group.is_none()
             && task.reservation.is_none()
             && !is_stopping(task)
-            && self.may_return(task)
+            && self.can_be_rescheduled(task)
             && (self.ignore_opt_in || self.is_allowed(task))
     }
 
     /// False if the task's framework is gone or has no usable pool left: the task would stay
     /// pending forever.
-    fn may_return(&self, task: &CachedTask) -> bool {
+    fn can_be_rescheduled(&self, task: &CachedTask) -> bool {
         let framework = self.cache.frameworks.get(&task.framework);
-        framework.is_some_and(|of| self.cache.scheduling_pool(of).is_some())
+        framework
+            .is_some_and(|framework_object| self.cache.scheduling_pool(framework_object).is_some())
     }
 
     fn is_allowed(&self, task: &CachedTask) -> bool {
-        let mut levels = self.pool(task).into_iter().flat_map(|pool| lineage(pool));
+        let mut levels = self
+            .pool(task)
+            .into_iter()
+            .flat_map(|pool| self_and_ancestors(pool));
         levels.any(|level| {
             let pool = self.cache.pools.get(level);
             pool.is_some_and(|pool| pool.defragments)

@@ -26,13 +26,13 @@ pub enum WriteLane {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WriteTag {
     /// Creates an offer.
-    Create(ObjectKey),
+    CreateOffer(ObjectKey),
     /// Binds a set of tasks atomically.
     Bind(Vec<ObjectKey>),
     /// Rescinds an outstanding offer.
-    Withdraw(ObjectKey),
+    Rescind(ObjectKey),
     /// Deletes an offer that was accepted or declined.
-    Remove(ObjectKey),
+    DeleteOffer(ObjectKey),
     /// Writes why this task is pending.
     Explain(ObjectKey),
     /// Evicts a task to free capacity for others.
@@ -47,7 +47,7 @@ pub enum WriteTag {
 #[derive(Clone, Debug, PartialEq)]
 pub struct QueuedWrite {
     /// Identifies the write when its result arrives.
-    pub token: WriteTag,
+    pub tag: WriteTag,
     /// The outbox queue to use.
     pub lane: WriteLane,
     /// What to write.
@@ -57,9 +57,9 @@ pub struct QueuedWrite {
 impl QueuedWrite {
     /// Creates a write that is not latency-sensitive.
     #[must_use]
-    pub fn background(token: WriteTag, operations: Vec<TransactionOperation>) -> Self {
+    pub fn background(tag: WriteTag, operations: Vec<TransactionOperation>) -> Self {
         Self {
-            token,
+            tag,
             lane: WriteLane::Background,
             operations,
         }
@@ -73,7 +73,7 @@ pub enum BatchResponse {
     /// Applied. Holds the resulting objects, one per operation.
     Applied(Vec<Value>),
     /// Rejected as a whole; nothing changed.
-    Refused(WriteRejection),
+    Rejected(WriteRejection),
 }
 
 /// Why a transaction was rejected.
@@ -84,7 +84,7 @@ pub struct WriteRejection {
     /// The server's error message.
     pub message: String,
     /// Index of the failed operation, if the server reported one.
-    pub at: Option<usize>,
+    pub operation_index: Option<usize>,
 }
 
 /// The result of one write: the resulting objects, or the rejection.
@@ -115,10 +115,10 @@ pub struct EventRecord {
 /// An action for the I/O layer to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Submit these operations as one transaction, and reply with `Event::Done`.
+    /// Submit these operations as one transaction, and reply with `Event::BatchCompleted`.
     Submit(BatchId, Vec<TransactionOperation>),
-    /// Check which of these owners still exist, and reply with `Event::Verified`.
-    Verify(Vec<OwnerRef>),
+    /// Check which of these owners still exist, and reply with `Event::OwnersVerified`.
+    VerifyOwners(Vec<OwnerRef>),
     /// Delete everything in a namespace, and reply with `Event::NamespacePurged`.
     PurgeNamespace(String),
     /// Set the heartbeat polling interval, in ms.

@@ -17,7 +17,7 @@ pub enum Event {
     /// The age of each agent's last heartbeat, from the leader's memory.
     Heartbeats(HeartbeatAges),
     /// The response to a transaction.
-    Done(BatchId, BatchResponse),
+    BatchCompleted(BatchId, BatchResponse),
     /// A purge of a terminating namespace finished. Holds what remains in it.
     NamespacePurged(String, NamespaceContents),
     /// All resource types that the API currently serves.
@@ -25,7 +25,7 @@ pub enum Event {
     /// A metadata-only watch event for a kind that is not cached.
     Metadata(Arc<ResourceType>, ListWatchEvent<PartialObjectMeta>),
     /// The result of an owner lookup: whether each owner exists, or `None` if the request failed.
-    Verified(Vec<(OwnerRef, Option<bool>)>),
+    OwnersVerified(Vec<(OwnerRef, Option<bool>)>),
     /// The wake-up time requested by the last step has arrived.
     Tick,
 }

@@ -52,7 +52,7 @@ impl EvictionCause {
 #[must_use]
 pub fn evict(
     task: &CachedTask,
-    why: EvictionCause,
+    cause: EvictionCause,
     message: &str,
     now_ms: u64,
 ) -> Vec<TransactionOperation> {
@@ -60,10 +60,10 @@ pub fn evict(
         return Vec::new();
     }
     let eviction = json!({
-        "reason": why.as_str(), "message": message, "attempt": task.attempt, "at": ops::micro_time(now_ms),
+        "reason": cause.as_str(), "message": message, "attempt": task.attempt, "at": ops::format_micro_time(now_ms),
     });
     if task.mesos.is_some() {
-        let spec = json!({ "metadata": ops::guarded(task), "spec": { "killed": true } });
+        let spec = json!({ "metadata": ops::task_preconditions(task), "spec": { "killed": true } });
         let status =
             json!({ "metadata": { "uid": task.meta.uid }, "status": { "eviction": eviction } });
         return vec![
@@ -78,7 +78,7 @@ pub fn evict(
         process["resources"] = json!(task.charged_resources().to_list());
     }
     let status = json!({ "process": process, "eviction": eviction });
-    let body = json!({ "metadata": ops::guarded(task), "status": status });
+    let body = json!({ "metadata": ops::task_preconditions(task), "status": status });
     vec![ops::patch_status("tasks", &task.key, body)]
 }
 

@@ -8,7 +8,7 @@ use crate::model::ObjectKey;
 use crate::ops;
 
 /// How long an event is kept.
-const KEEP_MS: i64 = 3_600_000;
+const EVENT_TTL_MS: i64 = 3_600_000;
 
 /// Maximum number of Events to keep, about 20 MB.
 const COUNT_MAX: usize = 20_000;
@@ -30,7 +30,7 @@ pub(crate) struct EventAge {
 impl EventAge {
     /// Extracts the fields from an Event written by any client.
     #[must_use]
-    pub(crate) fn of(event: &Event) -> Self {
+    pub(crate) fn from_event(event: &Event) -> Self {
         let meta = &event.metadata;
         let series = event
             .series
@@ -55,15 +55,15 @@ impl EventAge {
 
 /// Returns delete operations for the expired Events, oldest first.
 #[must_use]
-pub(crate) fn due(mut events: Vec<EventAge>, now_ms: u64) -> Vec<TransactionOperation> {
+pub(crate) fn delete_expired(mut events: Vec<EventAge>, now_ms: u64) -> Vec<TransactionOperation> {
     events.sort();
     let now_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
-    let old = events.partition_point(|event| event.seen_ms < now_ms - KEEP_MS);
+    let old = events.partition_point(|event| event.seen_ms < now_ms - EVENT_TTL_MS);
     let count = old.max(events.len().saturating_sub(COUNT_MAX));
     let due = events.iter().take(count);
     due.map(|event| {
-        let target = ops::core("events", &event.key);
-        ops::delete_of(target, &event.uid, Some(event.version))
+        let target = ops::core_target("events", &event.key);
+        ops::delete_target(target, &event.uid, Some(event.version))
     })
     .collect()
 }
@@ -72,7 +72,7 @@ pub(crate) fn due(mut events: Vec<EventAge>, now_ms: u64) -> Vec<TransactionOper
 mod tests {
     use super::*;
 
-    fn aged(name: usize, seen_ms: i64) -> EventAge {
+    fn event_age(name: usize, seen_ms: i64) -> EventAge {
         EventAge {
             seen_ms,
             key: ObjectKey::new("default", &name.to_string()),
@@ -82,16 +82,20 @@ mod tests {
     }
 
     #[test]
-    fn the_old_go_and_so_do_the_oldest_of_too_many() {
+    fn deletes_expired_events_and_the_oldest_over_the_limit() {
         let now_ms = 10_000_000;
-        let some = vec![aged(1, 9_000_000), aged(2, 6_399_999), aged(3, 6_400_000)];
-        let gone = due(some, now_ms);
+        let some = vec![
+            event_age(1, 9_000_000),
+            event_age(2, 6_399_999),
+            event_age(3, 6_400_000),
+        ];
+        let gone = delete_expired(some, now_ms);
         let names: Vec<&str> = gone.iter().map(|o| o.target.name.as_str()).collect();
         assert_eq!(names, ["2"]);
         let many = (0..COUNT_MAX + 2)
-            .map(|n| aged(n, 9_000_000 - n as i64))
+            .map(|n| event_age(n, 9_000_000 - n as i64))
             .collect();
-        let gone = due(many, now_ms);
+        let gone = delete_expired(many, now_ms);
         assert_eq!(gone[0].target.name, (COUNT_MAX + 1).to_string());
         assert_eq!(gone.len(), 2);
     }

@@ -15,7 +15,7 @@ mod reasons;
 mod summary;
 
 pub(crate) use explainer::Explainer;
-pub(crate) use offered::offered;
+pub(crate) use offered::offered_condition;
 
 #[cfg(test)]
 mod tests;

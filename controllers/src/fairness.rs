@@ -30,7 +30,7 @@ use manifests::resources::{Ratio, Resources};
 
 pub(crate) use quota::LimitExceeded;
 
-use crate::ledger::{ChargeTarget, lineage};
+use crate::ledger::{ChargeTarget, self_and_ancestors};
 use crate::model::{CachedPool, ObjectKey, ObjectName};
 use node::PoolNode;
 use order::{DrfClaim, ShareBasis};
@@ -52,7 +52,7 @@ pub struct Shares {
     /// By name; the root's name is empty. Every ancestor name has a node, even if no such pool
     /// exists.
     pools: BTreeMap<ObjectName, PoolNode>,
-    scale: ShareBasis,
+    basis: ShareBasis,
     /// Number of pools that are below their guarantee in any resource.
     unmet: usize,
 }
@@ -63,29 +63,29 @@ struct FrameworkShare {
     /// The framework's default pool, or `None` if the framework does not exist.
     default_pool: Option<ObjectName>,
     /// Allocation by charged pool. `None` stands for the current default pool.
-    parts: BTreeMap<Option<ObjectName>, ExactSum>,
+    by_pool: BTreeMap<Option<ObjectName>, ExactSum>,
     /// Pools in which the framework has demand.
     active_pools: BTreeSet<ObjectName>,
 }
 
 impl FrameworkShare {
     /// Returns the pool that is charged: `named`, or else the default pool.
-    fn payer<'a>(&'a self, named: Option<&'a ObjectName>) -> Option<&'a ObjectName> {
+    fn charged_pool<'a>(&'a self, named: Option<&'a ObjectName>) -> Option<&'a ObjectName> {
         named.or(self.default_pool.as_ref())
     }
 
-    fn within(&self, pool: &ObjectName) -> ExactSum {
+    fn allocation_in(&self, pool: &ObjectName) -> ExactSum {
         let mut sum = ExactSum::default();
-        for (named, part) in &self.parts {
-            if self.payer(named.as_ref()) == Some(pool) {
-                sum.grow(part);
+        for (named, part) in &self.by_pool {
+            if self.charged_pool(named.as_ref()) == Some(pool) {
+                sum.add_sum(part);
             }
         }
         sum
     }
 
     fn is_idle(&self) -> bool {
-        self.default_pool.is_none() && self.parts.is_empty() && self.active_pools.is_empty()
+        self.default_pool.is_none() && self.by_pool.is_empty() && self.active_pools.is_empty()
     }
 }
 
@@ -98,69 +98,73 @@ fn parent_of(pool: &str) -> Option<&str> {
 impl Shares {
     /// Returns a framework's total allocation.
     #[must_use]
-    pub fn framework(&self, key: &ObjectKey) -> Resources {
+    pub fn framework_allocation(&self, key: &ObjectKey) -> Resources {
         let mut sum = ExactSum::default();
         for part in self
             .frameworks
             .get(key)
             .into_iter()
-            .flat_map(|m| m.parts.values())
+            .flat_map(|m| m.by_pool.values())
         {
-            sum.grow(part);
+            sum.add_sum(part);
         }
-        sum.resources()
+        sum.to_resources()
     }
 
     /// Returns a framework's allocation in one pool.
     #[must_use]
-    pub fn within(&self, framework: &ObjectKey, pool: &ObjectName) -> Resources {
-        self.part(framework, pool).resources()
+    pub fn allocation_in(&self, framework: &ObjectKey, pool: &ObjectName) -> Resources {
+        self.exact_allocation_in(framework, pool).to_resources()
     }
 
     /// Returns the allocation of a pool and its descendants. Charges to a pool that does not exist
     /// do not count towards its ancestors.
     #[must_use]
-    pub fn subtree(&self, pool: &str) -> Resources {
+    pub fn subtree_allocation(&self, pool: &str) -> Resources {
         let node = self.pools.get(pool);
-        node.map_or_else(Resources::default, |node| node.subtree.resources())
+        node.map_or_else(Resources::default, |node| node.subtree.to_resources())
     }
 
     /// Returns the unweighted dominant share of the pool's subtree, for display.
     #[must_use]
     pub fn share(&self, pool: &str) -> Ratio {
         let node = self.pools.get(pool);
-        node.map_or(Ratio::ZERO, |node| self.scale.share(&node.subtree))
+        node.map_or(Ratio::ZERO, |node| self.basis.share(&node.subtree))
     }
 
     /// Charges `amount` to the target's framework and pool.
-    pub fn add(&mut self, place: &ChargeTarget, amount: &Resources) {
-        self.change(place, amount, true);
+    pub fn add(&mut self, target: &ChargeTarget, amount: &Resources) {
+        self.apply_charge(target, amount, true);
     }
 
     /// Releases a charge.
-    pub(crate) fn sub(&mut self, place: &ChargeTarget, amount: &Resources) {
-        self.change(place, amount, false);
+    pub(crate) fn sub(&mut self, target: &ChargeTarget, amount: &Resources) {
+        self.apply_charge(target, amount, false);
     }
 
     /// Sets the framework's default pool. `None` means that the framework no longer exists: it is
     /// deactivated, and only charges that name a pool explicitly remain.
-    pub(crate) fn set_default_pool(&mut self, framework: &ObjectKey, home: Option<&ObjectName>) {
+    pub(crate) fn set_default_pool(
+        &mut self,
+        framework: &ObjectKey,
+        default_pool: Option<&ObjectName>,
+    ) {
         let known = self.frameworks.get(framework);
-        if known.and_then(|member| member.default_pool.as_ref()) == home {
+        if known.and_then(|entry| entry.default_pool.as_ref()) == default_pool {
             return;
         }
         self.charge_all(framework, false);
-        let member = self.frameworks.entry(framework.clone()).or_default();
-        member.default_pool = home.cloned();
-        let active_pools = member.active_pools.clone();
+        let entry = self.frameworks.entry(framework.clone()).or_default();
+        entry.default_pool = default_pool.cloned();
+        let active_pools = entry.active_pools.clone();
         self.charge_all(framework, true);
         for pool in &active_pools {
-            match home {
+            match default_pool {
                 Some(_) => self.rerank(framework, pool),
                 None => self.deactivate(framework, pool),
             }
         }
-        self.forget(framework);
+        self.remove_if_idle(framework);
     }
 
     /// Updates a pool, or removes it if `pool` is `None`.
@@ -168,7 +172,7 @@ impl Shares {
         if pool.is_none() && !self.pools.contains_key(name) {
             return;
         }
-        let node = self.ensure(name);
+        let node = self.ensure_node(name);
         let existed = node.pool.is_some();
         let has = node.direct.clone();
         node.set_pool(pool.cloned());
@@ -179,25 +183,25 @@ impl Shares {
     }
 
     /// Sets the cluster total that shares are relative to. A change re-evaluates every guarantee.
-    pub fn resize(&mut self, total: &Resources) {
-        if self.scale.resize(total) {
-            self.review();
+    pub fn set_total(&mut self, total: &Resources) {
+        if self.basis.set_total(total) {
+            self.recheck_guarantees();
         }
     }
 
     /// Excludes these resources from shares, like Mesos's `--fair_sharing_excluded_resource_names`.
     pub(crate) fn exclude(&mut self, resources: BTreeSet<String>) {
-        self.scale.exclude(resources);
-        self.review();
+        self.basis.exclude(resources);
+        self.recheck_guarantees();
     }
 
     /// Re-evaluates which pools are below their guarantee after the shares changed.
-    fn review(&mut self) {
+    fn recheck_guarantees(&mut self) {
         let all = self.pools.values();
-        let turned =
-            all.filter(|node| node.is_under_guarantee(&self.scale) != node.under_guarantee);
-        let turned: Vec<ObjectName> = turned.map(|node| node.name.clone()).collect();
-        for pool in &turned {
+        let changed =
+            all.filter(|node| node.is_under_guarantee(&self.basis) != node.under_guarantee);
+        let changed: Vec<ObjectName> = changed.map(|node| node.name.clone()).collect();
+        for pool in &changed {
             self.propagate(pool);
         }
     }
@@ -207,12 +211,12 @@ impl Shares {
         if self.is_active(framework, pool) {
             return;
         }
-        let member = self.frameworks.entry(framework.clone()).or_default();
-        member.active_pools.insert(pool.clone());
-        let claim = of_framework(member.within(pool));
-        self.ensure(pool);
+        let entry = self.frameworks.entry(framework.clone()).or_default();
+        entry.active_pools.insert(pool.clone());
+        let claim = framework_claim(entry.allocation_in(pool));
+        self.ensure_node(pool);
         if let Some(node) = self.pools.get_mut(pool) {
-            node.frameworks.set(framework, Some(claim), &self.scale);
+            node.frameworks.set(framework, Some(claim), &self.basis);
         }
         self.propagate(pool);
     }
@@ -220,99 +224,99 @@ impl Shares {
     /// Removes the framework from the pool's DRF order, because it has no demand or cannot get
     /// more.
     pub(crate) fn deactivate(&mut self, framework: &ObjectKey, pool: &ObjectName) {
-        let member = self.frameworks.get_mut(framework);
-        if !member.is_some_and(|member| member.active_pools.remove(pool)) {
+        let entry = self.frameworks.get_mut(framework);
+        if !entry.is_some_and(|entry| entry.active_pools.remove(pool)) {
             return;
         }
         if let Some(node) = self.pools.get_mut(pool) {
-            node.frameworks.set(framework, None, &self.scale);
+            node.frameworks.set(framework, None, &self.basis);
         }
         self.propagate(pool);
-        self.forget(framework);
+        self.remove_if_idle(framework);
     }
 
     /// Whether the framework has demand in this pool.
     #[must_use]
     pub fn is_active(&self, framework: &ObjectKey, pool: &ObjectName) -> bool {
-        let member = self.frameworks.get(framework);
-        member.is_some_and(|member| member.active_pools.contains(pool))
+        let entry = self.frameworks.get(framework);
+        entry.is_some_and(|entry| entry.active_pools.contains(pool))
     }
 
-    fn part(&self, framework: &ObjectKey, pool: &ObjectName) -> ExactSum {
-        let member = self.frameworks.get(framework);
-        member.map_or_else(ExactSum::default, |member| member.within(pool))
+    fn exact_allocation_in(&self, framework: &ObjectKey, pool: &ObjectName) -> ExactSum {
+        let entry = self.frameworks.get(framework);
+        entry.map_or_else(ExactSum::default, |entry| entry.allocation_in(pool))
     }
 
-    fn change(&mut self, place: &ChargeTarget, amount: &Resources, grows: bool) {
-        let (framework, amount) = (&place.framework, ExactSum::of(amount));
-        let member = self.frameworks.entry(framework.clone()).or_default();
-        let part = member.parts.entry(place.pool.clone()).or_default();
-        part.shift(&amount, grows);
+    fn apply_charge(&mut self, target: &ChargeTarget, amount: &Resources, is_add: bool) {
+        let (framework, amount) = (&target.framework, ExactSum::from_resources(amount));
+        let entry = self.frameworks.entry(framework.clone()).or_default();
+        let part = entry.by_pool.entry(target.pool.clone()).or_default();
+        part.add_or_sub(&amount, is_add);
         if part.is_empty() {
-            member.parts.remove(&place.pool);
+            entry.by_pool.remove(&target.pool);
         }
-        if let Some(pool) = member.payer(place.pool.as_ref()).cloned() {
+        if let Some(pool) = entry.charged_pool(target.pool.as_ref()).cloned() {
             self.rerank(framework, &pool);
-            self.charge(&pool, &amount, grows);
+            self.charge(&pool, &amount, is_add);
         }
-        self.forget(framework);
+        self.remove_if_idle(framework);
     }
 
     /// Adds or removes all of the framework's charges in its pools.
-    fn charge_all(&mut self, framework: &ObjectKey, grows: bool) {
-        let Some(member) = self.frameworks.get(framework) else {
+    fn charge_all(&mut self, framework: &ObjectKey, is_add: bool) {
+        let Some(entry) = self.frameworks.get(framework) else {
             return;
         };
-        let paid = member.parts.iter().filter_map(|(named, part)| {
-            let pool = member.payer(named.as_ref())?;
+        let paid = entry.by_pool.iter().filter_map(|(named, part)| {
+            let pool = entry.charged_pool(named.as_ref())?;
             Some((pool.clone(), part.clone()))
         });
         let paid: Vec<(ObjectName, ExactSum)> = paid.collect();
         for (pool, part) in paid {
-            self.charge(&pool, &part, grows);
+            self.charge(&pool, &part, is_add);
         }
     }
 
-    fn charge(&mut self, pool: &ObjectName, amount: &ExactSum, grows: bool) {
-        let node = self.ensure(pool);
-        node.direct.shift(amount, grows);
+    fn charge(&mut self, pool: &ObjectName, amount: &ExactSum, is_add: bool) {
+        let node = self.ensure_node(pool);
+        node.direct.add_or_sub(amount, is_add);
         if node.pool.is_some() {
-            self.charge_ancestors(pool, amount, grows);
+            self.charge_ancestors(pool, amount, is_add);
         }
         self.propagate(pool);
     }
 
-    fn charge_ancestors(&mut self, pool: &str, amount: &ExactSum, grows: bool) {
-        for name in lineage(pool) {
+    fn charge_ancestors(&mut self, pool: &str, amount: &ExactSum, is_add: bool) {
+        for name in self_and_ancestors(pool) {
             if let Some(node) = self.pools.get_mut(name) {
-                node.subtree.shift(amount, grows);
+                node.subtree.add_or_sub(amount, is_add);
             }
         }
     }
 
     /// Updates an active framework's position after its allocation changed.
     fn rerank(&mut self, framework: &ObjectKey, pool: &ObjectName) {
-        let has = self.part(framework, pool);
+        let has = self.exact_allocation_in(framework, pool);
         if let Some(node) = self.pools.get_mut(pool)
             && node.frameworks.contains(framework)
         {
-            let claim = Some(of_framework(has));
-            node.frameworks.set(framework, claim, &self.scale);
+            let claim = Some(framework_claim(has));
+            node.frameworks.set(framework, claim, &self.basis);
         }
     }
 
     /// Propagates a pool's change to its ancestors, and removes unused nodes.
     fn propagate(&mut self, pool: &str) {
-        for name in lineage(pool) {
+        for name in self_and_ancestors(pool) {
             let Some(parent) = parent_of(name) else { break };
             let Some(node) = self.pools.get_mut(name) else {
                 continue;
             };
-            let (was_met, report) = (node.missing.is_empty(), node.report(&self.scale));
+            let (was_met, report) = (node.missing.is_empty(), node.recompute(&self.basis));
             let (is_met, idle) = (node.missing.is_empty(), node.is_idle());
             self.unmet = (self.unmet + usize::from(!is_met)) - usize::from(!was_met);
             if let Some(above) = self.pools.get_mut(parent) {
-                above.apply_child_update(report, &self.scale);
+                above.apply_child_update(report, &self.basis);
                 above.children -= usize::from(idle);
             }
             if idle {
@@ -322,18 +326,18 @@ impl Shares {
     }
 
     /// Returns the pool's node, creating it and its ancestors if needed.
-    fn ensure(&mut self, pool: &ObjectName) -> &mut PoolNode {
+    fn ensure_node(&mut self, pool: &ObjectName) -> &mut PoolNode {
         if !self.pools.contains_key(pool)
             && let Some(parent) = parent_of(pool)
         {
-            self.ensure(&parent.into()).children += 1;
+            self.ensure_node(&parent.into()).children += 1;
         }
         let node = self.pools.entry(pool.clone());
         node.or_insert_with(|| PoolNode::new(pool.clone()))
     }
 
     /// Drops the entry of a deleted framework once it has no charges.
-    fn forget(&mut self, framework: &ObjectKey) {
+    fn remove_if_idle(&mut self, framework: &ObjectKey) {
         if self
             .frameworks
             .get(framework)
@@ -345,7 +349,7 @@ impl Shares {
 }
 
 /// Builds a framework's claim. All frameworks in a pool have the same weight.
-fn of_framework(allocated: ExactSum) -> DrfClaim {
+fn framework_claim(allocated: ExactSum) -> DrfClaim {
     DrfClaim {
         under_guarantee: false,
         allocated,

@@ -23,7 +23,7 @@ pub(crate) use topology_counts::AffinityViolation;
 pub(crate) use topology_counts::TopologyCounts;
 
 pub(crate) use crate::model::is_within;
-pub use crate::model::lineage;
+pub use crate::model::self_and_ancestors;
 
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold, TaskShape};
 use crate::object_cache::ObjectCache;
@@ -56,11 +56,11 @@ pub struct Ledger {
     total: ClusterTotal,
     free: ClusterTotal,
     reserved: UnusedReservations,
-    order: LoadIndex,
+    load_index: LoadIndex,
     journal: CapacityJournal,
     affinity: Arc<AffinityIndex>,
     /// The shared empty account, returned for unknown agents so that removed agents need no entry.
-    blank: AgentAccount,
+    empty_account: AgentAccount,
 }
 
 impl Ledger {
@@ -74,7 +74,7 @@ impl Ledger {
     /// observed before its agent.
     #[must_use]
     pub fn account(&self, agent: &ObjectName) -> &AgentAccount {
-        self.accounts.get(agent).unwrap_or(&self.blank)
+        self.accounts.get(agent).unwrap_or(&self.empty_account)
     }
 
     /// All accounts, by agent.
@@ -96,24 +96,24 @@ impl Ledger {
 
     /// Sets an agent's capacity. Also marks the agent as changed, so that pending tasks recheck it:
     /// its attributes or taints may have changed too.
-    pub fn resize(&mut self, agent: &ObjectName, total: Resources) {
+    pub fn set_capacity(&mut self, agent: &ObjectName, total: Resources) {
         let known = self.accounts.get(agent);
         let none = Resources::default();
         self.total
-            .exchange(known.map_or(&none, AgentAccount::total), &total);
-        self.change(agent, true, |account| account.resize(total));
+            .replace(known.map_or(&none, AgentAccount::total), &total);
+        self.update_account(agent, true, |account| account.set_capacity(total));
     }
 
-    /// Charges a task or offer. A payer with ports may have only one charge at a time.
+    /// Charges a task or offer. An owner with ports may have only one charge at a time.
     pub(crate) fn charge(
         &mut self,
         agent: &ObjectName,
-        payer: &ChargeOwner,
+        owner: &ChargeOwner,
         source: &ResourceSource,
         amount: &Resources,
     ) {
-        self.change(agent, false, |account| {
-            account.charge(payer, source, amount);
+        self.update_account(agent, false, |account| {
+            account.charge(owner, source, amount);
         });
     }
 
@@ -121,18 +121,18 @@ impl Ledger {
     pub fn release(
         &mut self,
         agent: &ObjectName,
-        payer: &ChargeOwner,
+        owner: &ChargeOwner,
         source: &ResourceSource,
         amount: &Resources,
     ) {
-        self.change(agent, true, |account| {
-            account.release(payer, source, amount);
+        self.update_account(agent, true, |account| {
+            account.release(owner, source, amount);
         });
     }
 
     /// Sets what a reservation holds on the agent, or clears it. An agent's static reservations use
     /// keys with an empty namespace, which no Reservation object has.
-    pub fn hold(
+    pub fn set_hold(
         &mut self,
         agent: &ObjectName,
         reservation: &ObjectKey,
@@ -140,31 +140,37 @@ impl Ledger {
     ) {
         let known = self.accounts.get(agent);
         if known.and_then(|account| account.holds().get(reservation)) != held.as_ref() {
-            self.change(agent, true, |account| account.hold(reservation, held));
+            self.update_account(agent, true, |account| account.set_hold(reservation, held));
         }
     }
 
     /// Opens or closes an agent for tasks and offers.
-    pub fn open(&mut self, agent: &ObjectName, open: bool) {
+    pub fn set_open(&mut self, agent: &ObjectName, open: bool) {
         if self.account(agent).is_open() != open {
-            self.change(agent, open, |account| account.open(open));
+            self.update_account(agent, open, |account| account.set_open(open));
         }
     }
 
-    /// Modifies an account and updates all aggregates. Set `gives` if the change may free capacity.
-    fn change(&mut self, agent: &ObjectName, gives: bool, act: impl FnOnce(&mut AgentAccount)) {
-        let crowd = &self.affinity;
+    /// Modifies an account and updates all aggregates. Set `may_free` if the change may free
+    /// capacity.
+    fn update_account(
+        &mut self,
+        agent: &ObjectName,
+        may_free: bool,
+        modify: impl FnOnce(&mut AgentAccount),
+    ) {
+        let affinity = &self.affinity;
         let entry = self.accounts.entry(agent.clone());
-        let account = entry.or_insert_with(|| AgentAccount::new(Arc::clone(crowd)));
+        let account = entry.or_insert_with(|| AgentAccount::new(Arc::clone(affinity)));
         let was_open = account.is_open();
-        let mut loose = None;
+        let mut stale_bucket = None;
         if was_open {
-            loose = self
-                .order
-                .leave(agent, account.load, &account.reserved_pools());
+            stale_bucket = self
+                .load_index
+                .remove(agent, account.load, &account.reserved_pools());
         }
         self.reserved.remove(account);
-        act(account);
+        modify(account);
         let before = account.recompute_free();
         self.reserved.add(account);
         let none = Resources::default();
@@ -174,20 +180,21 @@ impl Ledger {
         } else {
             &none
         };
-        self.free.exchange(old, new);
+        self.free.replace(old, new);
         if account.is_open() {
-            let (brim, pools) = (account.free_upper_bound(), account.reserved_pools());
-            self.order.enter(agent, account.load, &brim, &pools);
+            let (free_bound, pools) = (account.free_upper_bound(), account.reserved_pools());
+            self.load_index
+                .insert(agent, account.load, &free_bound, &pools);
         }
-        if gives && account.is_open() {
-            account.journal_stamp = self.journal.note(agent, account.journal_stamp);
+        if may_free && account.is_open() {
+            account.journal_stamp = self.journal.record(agent, account.journal_stamp);
         }
-        let is_blank = account.is_blank();
-        if let Some(percent) = loose {
-            self.order.recompute_ceiling(percent, &self.accounts);
+        let is_blank = account.is_empty();
+        if let Some(percent) = stale_bucket {
+            self.load_index.recompute_ceiling(percent, &self.accounts);
         }
         if is_blank && let Some(gone) = self.accounts.remove(agent) {
-            self.journal.forget(gone.journal_stamp);
+            self.journal.remove(gone.journal_stamp);
         }
     }
 
@@ -207,13 +214,13 @@ impl Ledger {
     /// Returns the open agents, least loaded first, then by name. Load is the largest fraction of
     /// any resource that is charged or reserved.
     pub(crate) fn by_load(&self) -> impl DoubleEndedIterator<Item = (Ratio, &ObjectName)> {
-        let ranks = self.order.levels().flat_map(LoadBucket::rising);
+        let ranks = self.load_index.buckets().flat_map(LoadBucket::ascending);
         ranks.map(|(load, agent)| (*load, agent))
     }
 
     /// Returns the open agents in buckets of one percent of load, least loaded first.
-    pub(crate) fn levels(&self) -> impl DoubleEndedIterator<Item = &LoadBucket> {
-        self.order.levels()
+    pub(crate) fn load_buckets(&self) -> impl DoubleEndedIterator<Item = &LoadBucket> {
+        self.load_index.buckets()
     }
 
     /// Returns the open agents with unused reservations for exactly this pool, least or most loaded
@@ -221,9 +228,9 @@ impl Ledger {
     pub(crate) fn reserved_agents(
         &self,
         pool: &str,
-        least_first: bool,
+        min_first: bool,
     ) -> impl Iterator<Item = &ObjectName> {
-        let ranks = self.order.reserved_agents(pool, least_first);
+        let ranks = self.load_index.reserved_agents(pool, min_first);
         ranks.map(|(_, agent)| agent)
     }
 
@@ -237,27 +244,27 @@ impl Ledger {
 
     /// Removes the task with this uid from the affinity index.
     pub(crate) fn remove_task(&mut self, agent: &ObjectName, uid: &str) {
-        if self.affinity.leave(agent, uid) {
+        if self.affinity.remove(agent, uid) {
             self.mark_changed(agent);
         }
     }
 
-    /// Calls `look` with the shape's topology counts. Returns `None` if no other task affects the
+    /// Calls `read` with the shape's topology counts. Returns `None` if no other task affects the
     /// shape.
     pub(crate) fn with_topology_counts<R>(
         &self,
         cache: &ObjectCache,
         shape: &TaskShape,
-        look: impl FnOnce(&TopologyCounts) -> R,
+        read: impl FnOnce(&TopologyCounts) -> R,
     ) -> Option<R> {
-        self.affinity.with_topology_counts(cache, shape, look)
+        self.affinity.with_topology_counts(cache, shape, read)
     }
 
     /// Marks the agent as changed although it gained no capacity, so that tasks with affinity rules
     /// recheck all agents.
     pub(crate) fn mark_changed(&mut self, agent: &ObjectName) {
         let last = self.account(agent).journal_stamp;
-        let noted = self.journal.note(agent, last);
+        let noted = self.journal.record(agent, last);
         if let Some(account) = self.accounts.get_mut(agent) {
             account.journal_stamp = noted;
         }

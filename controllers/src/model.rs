@@ -17,7 +17,7 @@ use std::fmt::Debug;
 use kube::Resource;
 use serde::de::DeserializeOwned;
 
-pub use amount::plus;
+pub use amount::saturating_add;
 pub use framework::CachedFramework;
 pub(crate) use framework::OfferRequirements;
 pub(crate) use key::CacheKey;
@@ -31,7 +31,7 @@ pub(crate) use object::{
 pub(crate) use object_ref::ObjectRef;
 pub use object_ref::{OwnerRef, PartialObject, ResourceType, group};
 pub(crate) use pool_tree::is_within;
-pub use pool_tree::lineage;
+pub use pool_tree::self_and_ancestors;
 pub(crate) use raw_object::RawObject;
 pub(crate) use shape::{PlacementRules, ShapeInterner, TaskShape};
 

@@ -64,7 +64,7 @@ pub struct Allocator {
     /// Finished offers whose deletion was rejected, and when to retry it.
     removal_retries: BTreeMap<ObjectKey, u64>,
     /// Accepted offers whose tasks have changed since the last step.
-    changed: BTreeSet<ObjectKey>,
+    changed_offers: BTreeSet<ObjectKey>,
     /// Tasks whose binding failed and that must be requeued.
     pub to_requeue: Vec<ObjectKey>,
     /// Set if limits, guarantees or pools changed since the last round, or a charge was released.
@@ -75,7 +75,7 @@ pub struct Allocator {
     free: Resources,
     /// Whether another round is needed.
     pub dirty: bool,
-    prefix: String,
+    offer_name_prefix: String,
     sequence: u64,
     offer_timeout_ms: u64,
 }
@@ -85,9 +85,9 @@ impl Allocator {
     /// are unique across runs.
     #[must_use]
     pub fn new(epoch: u64, run: u64, offer_timeout_ms: u64) -> Self {
-        let prefix = format!("offer-{epoch}-{:x}-", run & 0xffff_ffff);
+        let offer_name_prefix = format!("offer-{epoch}-{:x}-", run & 0xffff_ffff);
         Self {
-            prefix,
+            offer_name_prefix,
             offer_timeout_ms,
             ..Self::default()
         }
@@ -96,16 +96,16 @@ impl Allocator {
     /// Returns when the next offer, filter or backoff expires.
     #[must_use]
     pub fn next_ms(&self) -> Option<u64> {
-        let pauses = self
+        let backoffs = self
             .backoff_until
             .values()
             .chain(self.removal_retries.values());
-        let paused = pauses.min().copied();
+        let backoff_end = backoffs.min().copied();
         let times = [
             self.offers.next_ms(),
             self.filters.next_ms(),
             self.external_state.next_ms(),
-            paused,
+            backoff_end,
         ];
         times.into_iter().flatten().min()
     }
@@ -116,16 +116,16 @@ impl Allocator {
         self.freed || self.last_stamp < self.ledger.stamp()
     }
 
-    fn charge(&mut self, place: &ChargeTarget, payer: &ChargeOwner, amount: &Resources) {
+    fn charge(&mut self, target: &ChargeTarget, owner: &ChargeOwner, amount: &Resources) {
         self.ledger
-            .charge(&place.agent, payer, &place.source, amount);
-        self.shares.add(place, amount);
+            .charge(&target.agent, owner, &target.source, amount);
+        self.shares.add(target, amount);
     }
 
-    fn release(&mut self, place: &ChargeTarget, payer: &ChargeOwner, amount: &Resources) {
+    fn release(&mut self, target: &ChargeTarget, owner: &ChargeOwner, amount: &Resources) {
         self.ledger
-            .release(&place.agent, payer, &place.source, amount);
-        self.shares.sub(place, amount);
+            .release(&target.agent, owner, &target.source, amount);
+        self.shares.sub(target, amount);
         self.freed = true;
     }
 
@@ -135,14 +135,14 @@ impl Allocator {
             return;
         };
         let before = std::mem::replace(&mut entry.charged, due.clone());
-        let (place, payer) = (entry.place.clone(), ChargeOwner::Offer(key.clone()));
+        let (target, owner) = (entry.target.clone(), ChargeOwner::Offer(key.clone()));
         let freed = self.freed || !due.contains(&before);
         // Most offers are charged once and released once, in full.
         if !before.is_zero() {
-            self.release(&place, &payer, &before);
+            self.release(&target, &owner, &before);
         }
         if !due.is_zero() {
-            self.charge(&place, &payer, due);
+            self.charge(&target, &owner, due);
         }
         self.freed = freed;
     }

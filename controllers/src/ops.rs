@@ -19,7 +19,7 @@ fn target(resource: &str, namespace: Option<&str>, name: &str) -> TransactionTar
 }
 
 /// Returns the target for a namespaced core/v1 object.
-pub(crate) fn core(resource: &str, key: &ObjectKey) -> TransactionTarget {
+pub(crate) fn core_target(resource: &str, key: &ObjectKey) -> TransactionTarget {
     TransactionTarget {
         api_version: "v1".to_owned(),
         ..target(resource, Some(&key.namespace), &key.name)
@@ -69,9 +69,9 @@ pub(crate) fn patch_status(resource: &str, key: &ObjectKey, body: Value) -> Tran
 }
 
 /// Merge patch of any object.
-pub(crate) fn patch_object(of: &ObjectRef, body: Value) -> TransactionOperation {
+pub(crate) fn patch_object(object: &ObjectRef, body: Value) -> TransactionOperation {
     TransactionOperation {
-        target: object_target(of),
+        target: object_target(object),
         subresource: None,
         verb: TransactionVerb::Patch,
         body,
@@ -79,10 +79,10 @@ pub(crate) fn patch_object(of: &ObjectRef, body: Value) -> TransactionOperation 
 }
 
 /// Merge patch of the status of any object.
-pub(crate) fn status(of: &ObjectRef, body: Value) -> TransactionOperation {
+pub(crate) fn patch_object_status(object: &ObjectRef, body: Value) -> TransactionOperation {
     TransactionOperation {
         subresource: Some("status".to_owned()),
-        ..patch_object(of, body)
+        ..patch_object(object, body)
     }
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn delete(
     uid: &str,
     version: Option<u64>,
 ) -> TransactionOperation {
-    delete_of(
+    delete_target(
         target(resource, Some(&key.namespace), &key.name),
         uid,
         version,
@@ -101,7 +101,7 @@ pub(crate) fn delete(
 }
 
 /// Like `delete`, for any target.
-pub(crate) fn delete_of(
+pub(crate) fn delete_target(
     target: TransactionTarget,
     uid: &str,
     version: Option<u64>,
@@ -165,33 +165,33 @@ pub(crate) fn bind(task: &CachedTask, binding: BindingSpec<'_>) -> TransactionOp
 }
 
 /// Returns patch metadata that makes the patch fail if the task has changed.
-pub(crate) fn guarded(task: &CachedTask) -> Value {
-    unchanged(&task.meta)
+pub(crate) fn task_preconditions(task: &CachedTask) -> Value {
+    preconditions(&task.meta)
 }
 
 /// Returns patch metadata that makes the patch fail if the object has changed.
-pub(crate) fn unchanged(meta: &CachedMeta) -> Value {
+pub(crate) fn preconditions(meta: &CachedMeta) -> Value {
     json!({ "uid": meta.uid, "resourceVersion": meta.version.to_string() })
 }
 
 /// Formats a `MicroTime`: RFC 3339 with microseconds.
 #[must_use]
-pub fn micro_time(ms: u64) -> String {
-    stamp(ms).strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
+pub fn format_micro_time(ms: u64) -> String {
+    timestamp(ms).strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
 }
 
 /// Formats a `Time`: RFC 3339 in whole seconds.
 #[must_use]
-pub fn time(ms: u64) -> String {
-    stamp(ms).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+pub fn format_time(ms: u64) -> String {
+    timestamp(ms).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 /// Returns a `Time` truncated to whole seconds, as used in conditions.
-pub(crate) fn moment(ms: u64) -> Time {
-    Time(stamp(ms / 1_000 * 1_000))
+pub(crate) fn condition_time(ms: u64) -> Time {
+    Time(timestamp(ms / 1_000 * 1_000))
 }
 
-fn stamp(ms: u64) -> jiff::Timestamp {
+fn timestamp(ms: u64) -> jiff::Timestamp {
     i64::try_from(ms)
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())

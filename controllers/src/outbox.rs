@@ -19,12 +19,12 @@ fn operations_max(lane: WriteLane) -> usize {
 }
 
 /// The rest of a rejected transaction is resent unsplit if it has at most this many writes.
-const TOGETHER_MAX: usize = 16;
+const UNSPLIT_RETRY_MAX: usize = 16;
 
 /// Queued and in-flight writes. Every write produces exactly one [`CompletedWrite`].
 #[derive(Debug, Default)]
 pub(crate) struct WriteOutbox {
-    next: u64,
+    last_batch: u64,
     lanes: BTreeMap<WriteLane, LaneQueue>,
     in_flight: BTreeMap<BatchId, (WriteLane, Vec<QueuedWrite>)>,
 }
@@ -33,7 +33,7 @@ pub(crate) struct WriteOutbox {
 struct LaneQueue {
     waiting: VecDeque<QueuedWrite>,
     /// Parts of a rejected transaction. They are resent unchanged, ahead of new writes.
-    parts: VecDeque<Vec<QueuedWrite>>,
+    retries: VecDeque<Vec<QueuedWrite>>,
     in_flight: usize,
 }
 
@@ -41,7 +41,7 @@ struct LaneQueue {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct CompletedWrite {
     /// Identifies the write.
-    pub token: WriteTag,
+    pub tag: WriteTag,
     /// The resulting objects, or the rejection.
     pub result: WriteOutcome,
 }
@@ -71,7 +71,7 @@ impl WriteOutbox {
     pub(crate) fn has_capacity(&self, lane: WriteLane) -> bool {
         self.lanes.get(&lane).is_none_or(|queue| {
             queue.waiting.is_empty()
-                && queue.parts.is_empty()
+                && queue.retries.is_empty()
                 && queue.in_flight < in_flight_max(lane)
         })
     }
@@ -88,11 +88,11 @@ impl WriteOutbox {
         let mut effects = Vec::new();
         for (lane, queue) in &mut self.lanes {
             while queue.in_flight < in_flight_max(*lane) {
-                let Some(writes) = queue.next(operations_max(*lane)) else {
+                let Some(writes) = queue.next_batch(operations_max(*lane)) else {
                     break;
                 };
-                self.next += 1;
-                let batch = BatchId(self.next);
+                self.last_batch += 1;
+                let batch = BatchId(self.last_batch);
                 let operations = writes
                     .iter()
                     .flat_map(|write| write.operations.iter().cloned())
@@ -106,7 +106,7 @@ impl WriteOutbox {
     }
 
     /// Handles a transaction's response. Returns the writes that it completes.
-    pub(crate) fn settle(
+    pub(crate) fn complete(
         &mut self,
         batch: BatchId,
         response: BatchResponse,
@@ -117,8 +117,8 @@ impl WriteOutbox {
         let queue = self.lanes.entry(lane).or_default();
         queue.in_flight -= 1;
         match response {
-            BatchResponse::Applied(results) => applied(writes, results),
-            BatchResponse::Refused(refusal) => queue.refused(writes, refusal),
+            BatchResponse::Applied(results) => split_results(writes, results),
+            BatchResponse::Rejected(rejection) => queue.on_rejected(writes, rejection),
         }
     }
 }
@@ -126,11 +126,11 @@ impl WriteOutbox {
 impl LaneQueue {
     #[cfg(test)]
     fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.parts.is_empty()
+        self.waiting.is_empty() && self.retries.is_empty()
     }
 
-    fn next(&mut self, operations_max: usize) -> Option<Vec<QueuedWrite>> {
-        if let Some(part) = self.parts.pop_front() {
+    fn next_batch(&mut self, operations_max: usize) -> Option<Vec<QueuedWrite>> {
+        if let Some(part) = self.retries.pop_front() {
             return Some(part);
         }
         let mut writes = vec![self.waiting.pop_front()?];
@@ -147,43 +147,46 @@ impl LaneQueue {
 
     /// Handles a rejection. A lone write fails. In a batch, the write that the server identified
     /// fails and the rest are resent; if it identified none, the batch is bisected.
-    fn refused(
+    fn on_rejected(
         &mut self,
         mut writes: Vec<QueuedWrite>,
-        refusal: WriteRejection,
+        rejection: WriteRejection,
     ) -> Vec<CompletedWrite> {
         if writes.len() == 1 {
             return writes
                 .pop()
                 .map(|w| CompletedWrite {
-                    token: w.token,
-                    result: Err(refusal),
+                    tag: w.tag,
+                    result: Err(rejection),
                 })
                 .into_iter()
                 .collect();
         }
-        match refusal.at.and_then(|at| holder(&writes, at)) {
-            Some(guilty) => {
-                let token = writes.remove(guilty).token;
-                if writes.len() <= TOGETHER_MAX {
-                    self.parts.push_back(writes);
+        match rejection
+            .operation_index
+            .and_then(|at| write_containing(&writes, at))
+        {
+            Some(failed) => {
+                let tag = writes.remove(failed).tag;
+                if writes.len() <= UNSPLIT_RETRY_MAX {
+                    self.retries.push_back(writes);
                 } else {
                     // The server reports only the first failing write. Stale writes come in
                     // hundreds, so split the rest instead of resending all of it for each one.
-                    let mut unjudged = writes.split_off(guilty);
-                    let last = unjudged.split_off(unjudged.len() / 2);
-                    let parts = [writes, unjudged, last].into_iter();
-                    self.parts.extend(parts.filter(|part| !part.is_empty()));
+                    let mut unchecked = writes.split_off(failed);
+                    let last = unchecked.split_off(unchecked.len() / 2);
+                    let parts = [writes, unchecked, last].into_iter();
+                    self.retries.extend(parts.filter(|part| !part.is_empty()));
                 }
                 vec![CompletedWrite {
-                    token,
-                    result: Err(refusal),
+                    tag,
+                    result: Err(rejection),
                 }]
             }
             None => {
                 let right = writes.split_off(writes.len() / 2);
-                self.parts.push_back(writes);
-                self.parts.push_back(right);
+                self.retries.push_back(writes);
+                self.retries.push_back(right);
                 Vec::new()
             }
         }
@@ -191,7 +194,7 @@ impl LaneQueue {
 }
 
 /// Returns the index of the write that contains the operation.
-fn holder(writes: &[QueuedWrite], operation: usize) -> Option<usize> {
+fn write_containing(writes: &[QueuedWrite], operation: usize) -> Option<usize> {
     let mut end = 0;
     writes.iter().position(|write| {
         end += write.operations.len();
@@ -199,12 +202,12 @@ fn holder(writes: &[QueuedWrite], operation: usize) -> Option<usize> {
     })
 }
 
-fn applied(writes: Vec<QueuedWrite>, results: Vec<Value>) -> Vec<CompletedWrite> {
+fn split_results(writes: Vec<QueuedWrite>, results: Vec<Value>) -> Vec<CompletedWrite> {
     let mut results = results.into_iter();
     let settled = |write: QueuedWrite| {
         let mine = results.by_ref().take(write.operations.len()).collect();
         CompletedWrite {
-            token: write.token,
+            tag: write.tag,
             result: Ok(mine),
         }
     };
@@ -218,7 +221,7 @@ mod tests {
     use super::*;
     use crate::model::ObjectKey;
 
-    fn token(name: &str) -> WriteTag {
+    fn tag(name: &str) -> WriteTag {
         WriteTag::Explain(ObjectKey::new("default", name))
     }
 
@@ -233,10 +236,10 @@ mod tests {
             verb: TransactionVerb::Patch,
             body: Value::Null,
         };
-        QueuedWrite::background(token(name), vec![operation; operations])
+        QueuedWrite::background(tag(name), vec![operation; operations])
     }
 
-    fn only(effects: &[Effect]) -> (BatchId, usize) {
+    fn single_batch(effects: &[Effect]) -> (BatchId, usize) {
         match effects {
             [Effect::Submit(batch, operations)] => (*batch, operations.len()),
             other => panic!("one transaction expected, got {other:?}"),
@@ -244,30 +247,30 @@ mod tests {
     }
 
     #[test]
-    fn the_named_write_is_refused_and_the_others_try_again() {
+    fn identified_write_fails_and_the_rest_are_resent() {
         let mut outbox = WriteOutbox::default();
         for name in ["a", "b", "c"] {
             outbox.push(write(name, 2));
         }
-        let (batch, operations) = only(&outbox.flush());
+        let (batch, operations) = single_batch(&outbox.flush());
         assert_eq!(operations, 6);
-        let refusal = WriteRejection {
+        let rejection = WriteRejection {
             code: 409,
             message: String::new(),
-            at: Some(3),
+            operation_index: Some(3),
         };
-        let settled = outbox.settle(batch, BatchResponse::Refused(refusal));
+        let settled = outbox.complete(batch, BatchResponse::Rejected(rejection));
         assert_eq!(settled.len(), 1);
-        assert_eq!(settled[0].token, token("b"));
-        let (batch, operations) = only(&outbox.flush());
+        assert_eq!(settled[0].tag, tag("b"));
+        let (batch, operations) = single_batch(&outbox.flush());
         assert_eq!(operations, 4);
-        let settled = outbox.settle(batch, BatchResponse::Applied(vec![Value::Bool(true); 4]));
+        let settled = outbox.complete(batch, BatchResponse::Applied(vec![Value::Bool(true); 4]));
         assert_eq!(settled.len(), 2);
         assert!(outbox.is_idle());
     }
 
     #[test]
-    fn many_refusals_do_not_have_everything_sent_again_for_each() {
+    fn many_rejections_split_the_batch_instead_of_resending_it() {
         let mut outbox = WriteOutbox::default();
         for index in 0..512 {
             outbox.push(write(&index.to_string(), 1));
@@ -280,12 +283,12 @@ mod tests {
                 |one: &TransactionOperation| one.target.name.ends_with(['1', '3', '5', '7', '9']);
             let response = match operations.iter().position(is_stale) {
                 None => BatchResponse::Applied(vec![Value::Null; operations.len()]),
-                at => BatchResponse::Refused(WriteRejection {
-                    at,
+                operation_index => BatchResponse::Rejected(WriteRejection {
+                    operation_index,
                     ..WriteRejection::default()
                 }),
             };
-            ended.extend(outbox.settle(batch, response));
+            ended.extend(outbox.complete(batch, response));
             pending_bindings.extend(outbox.flush());
         }
         let applied = ended.iter().filter(|one| one.result.is_ok()).count();
@@ -294,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_name_the_halves_are_tried_until_one_stands_alone() {
+    fn batch_is_bisected_if_no_write_is_identified() {
         let mut outbox = WriteOutbox::default();
         for index in 0..8 {
             outbox.push(write(&index.to_string(), 1));
@@ -304,27 +307,27 @@ mod tests {
         while let Some(Effect::Submit(batch, operations)) = pending_bindings.pop() {
             let guilty = operations.iter().any(|o| o.target.name == "5");
             let response = if guilty {
-                BatchResponse::Refused(WriteRejection::default())
+                BatchResponse::Rejected(WriteRejection::default())
             } else {
                 BatchResponse::Applied(vec![Value::Null; operations.len()])
             };
-            for settled in outbox.settle(batch, response) {
+            for settled in outbox.complete(batch, response) {
                 let list = if settled.result.is_ok() {
                     &mut applied
                 } else {
                     &mut refused
                 };
-                list.push(settled.token);
+                list.push(settled.tag);
             }
             pending_bindings.extend(outbox.flush());
         }
-        assert_eq!(refused, [token("5")]);
+        assert_eq!(refused, [tag("5")]);
         assert_eq!(applied.len(), 7);
         assert!(outbox.is_idle());
     }
 
     #[test]
-    fn a_transaction_is_bounded() {
+    fn transaction_size_is_limited() {
         let mut outbox = WriteOutbox::default();
         for index in 0..600 {
             outbox.push(write(&index.to_string(), 1));
@@ -334,9 +337,9 @@ mod tests {
             .iter()
             .map(|effect| match effect {
                 Effect::Submit(_, operations) => operations.len(),
-                Effect::Verify(_) | Effect::PurgeNamespace(_) | Effect::SetHeartbeatInterval(_) => {
-                    0
-                }
+                Effect::VerifyOwners(_)
+                | Effect::PurgeNamespace(_)
+                | Effect::SetHeartbeatInterval(_) => 0,
             })
             .collect();
         assert_eq!(sizes, [512, 88]);

@@ -15,7 +15,7 @@ pub(crate) use choose::choose;
 use crate::ledger::{AffinityViolation, AgentAccount, ResourceSource, is_within};
 use crate::model::{CachedAgent, ObjectKey, ObjectName, TaskShape};
 use crate::object_cache::ObjectCache;
-use crate::select::{matches_agent, required, tolerates};
+use crate::select::{matches_agent, required_node_terms, tolerates};
 
 /// A request for resources on one agent.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct PlacementRequest<'a> {
     /// The pool to charge.
     pub pool: &'a str,
     /// If set, the only agent allowed.
-    pub pin: Option<&'a ObjectName>,
+    pub pinned_agent: Option<&'a ObjectName>,
     /// How to choose among the agents that fit.
     pub strategy: Strategy,
     /// Expected run time, if known.
@@ -47,24 +47,25 @@ impl<'a> PlacementRequest<'a> {
     /// advertised range.
     fn fits(&self, capacity: &Resources) -> bool {
         capacity.contains(self.resources)
-            && (self.ports.any == 0 || self.spare(capacity.ports()) >= self.ports.any)
+            && (self.ports.dynamic == 0
+                || self.dynamic_port_count(capacity.ports()) >= self.ports.dynamic)
     }
 
     /// Returns how many of the `free` ports can be assigned dynamically.
-    fn spare(&self, free: &Ranges) -> u32 {
-        let named = self.resources.ports().union(&self.ports.named);
+    fn dynamic_port_count(&self, free: &Ranges) -> u32 {
+        let named = self.resources.ports().union(&self.ports.fixed);
         free.difference(&named).count()
     }
 
     /// Returns each resource that is insufficient for the request.
     #[must_use]
-    pub(crate) fn shorts(&self, capacity: &Resources) -> Vec<ResourceShortfall> {
+    pub(crate) fn shortfalls(&self, capacity: &Resources) -> Vec<ResourceShortfall> {
         let mut shorts = self.resources.fits_in(capacity).err().unwrap_or_default();
-        let spare = self.spare(capacity.ports());
-        if spare < self.ports.any {
+        let spare = self.dynamic_port_count(capacity.ports());
+        if spare < self.ports.dynamic {
             shorts.push(ResourceShortfall {
                 resource: PORTS.to_owned(),
-                need: self.ports.any.to_string(),
+                need: self.ports.dynamic.to_string(),
                 have: spare.to_string(),
             });
         }
@@ -119,7 +120,7 @@ impl PlacementObstacle {
                 Some(format!("has the taint {taint}, which it does not tolerate"))
             }
             Self::Maintenance(when) => Some(when.clone()),
-            Self::InterTaskAffinity(bar) => Some(bar.to_string()),
+            Self::InterTaskAffinity(violation) => Some(violation.to_string()),
             Self::NotReady
             | Self::DiskPressure
             | Self::Closed
@@ -156,7 +157,7 @@ pub(crate) fn check_fit(
             PlacementObstacle::Closed
         });
     }
-    if request.pin.is_some_and(|pin| *pin != agent.name) {
+    if request.pinned_agent.is_some_and(|pin| *pin != agent.name) {
         return Err(PlacementObstacle::GroupElsewhere);
     }
     check_agent_properties(agent, request)?;
@@ -166,11 +167,11 @@ pub(crate) fn check_fit(
     if !request.fits(account.total()) {
         return Err(PlacementObstacle::TooLarge);
     }
-    let taken = account.taken(&request.ports.named);
+    let taken = account.ports_in_use(&request.ports.fixed);
     if !taken.is_empty() {
         return Err(PlacementObstacle::PortTaken(taken));
     }
-    if let Some((reservation, pool)) = account.closed_to(request.pool) {
+    if let Some((reservation, pool)) = account.excluding_reservation(request.pool) {
         return Err(PlacementObstacle::Reserved(
             reservation.clone(),
             pool.clone(),
@@ -179,7 +180,7 @@ pub(crate) fn check_fit(
     let source = find_source(account, request)?;
     // Checked last because it is the most expensive.
     for shape in &request.shapes {
-        let admitted = account.with_topology_counts(cache, shape, |census| census.admits(agent));
+        let admitted = account.with_topology_counts(cache, shape, |counts| counts.admits(agent));
         admitted
             .unwrap_or(Ok(()))
             .map_err(PlacementObstacle::InterTaskAffinity)?;
@@ -193,23 +194,25 @@ fn check_agent_properties(
     request: &PlacementRequest<'_>,
 ) -> Result<(), PlacementObstacle> {
     let mut constraints = request.constraints();
-    if let Some(broken) = constraints.find(|one| !one.holds(&agent.name, &agent.attributes)) {
+    if let Some(broken) =
+        constraints.find(|one| !one.is_satisfied_by(&agent.name, &agent.attributes))
+    {
         return Err(PlacementObstacle::Constraint(broken.clone()));
     }
     for shape in &request.shapes {
-        if let Some(ability) = shape.needs.first_missing_from(agent.abilities) {
+        if let Some(ability) = shape.required_abilities.first_missing_from(agent.abilities) {
             return Err(PlacementObstacle::MissingAbility(ability));
         }
-        let terms = shape.rules.as_deref().and_then(required);
+        let terms = shape.rules.as_deref().and_then(required_node_terms);
         if terms.is_some_and(|terms| !terms.iter().any(|term| matches_agent(term, agent))) {
             return Err(PlacementObstacle::Affinity);
         }
         let mut taints = agent.taints.iter();
         let keeps = |taint: &&Taint| {
-            taint.effect != scoring::PREFER && !tolerates(tolerations(shape), taint)
+            taint.effect != scoring::PREFER_NO_SCHEDULE && !tolerates(tolerations(shape), taint)
         };
         if let Some(taint) = taints.find(keeps) {
-            return Err(PlacementObstacle::Tainted(text(taint)));
+            return Err(PlacementObstacle::Tainted(format_taint(taint)));
         }
     }
     Ok(())
@@ -222,7 +225,7 @@ fn tolerations(shape: &TaskShape) -> &[Toleration] {
 }
 
 /// Formats a taint as kubectl does.
-fn text(taint: &Taint) -> String {
+fn format_taint(taint: &Taint) -> String {
     let Taint {
         key, value, effect, ..
     } = taint;
@@ -280,7 +283,7 @@ fn find_source(
     // Report a reservation if the request would fit without other pools' reservations.
     let others = account.holds().iter().find(|(_, held)| !within(&held.pool));
     if let Some((reservation, held)) = others
-        && request.fits(&account.idle())
+        && request.fits(&account.uncharged())
     {
         return Err(PlacementObstacle::Reserved(
             reservation.clone(),

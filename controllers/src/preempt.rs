@@ -21,7 +21,7 @@ use crate::effect::{EventRecord, QueuedWrite, WriteTag};
 use crate::evict::evict;
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
-use crate::model::{CachedFramework, CachedPool, ObjectKey, ObjectName, plus};
+use crate::model::{CachedFramework, CachedPool, ObjectKey, ObjectName, saturating_add};
 use crate::object_cache::ObjectCache;
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
 use nomination::{Nomination, NominationState};
@@ -30,7 +30,7 @@ use victim_search::{PreemptionPlan, VictimSearch, VictimSearchResult};
 
 /// Minimum interval between passes, long enough for recent bindings and terminations to reach the
 /// cache.
-const EVERY_MS: u64 = 250;
+const PASS_INTERVAL_MS: u64 = 250;
 
 /// Maximum victim searches per pass. Each visits a bounded number of agents, so a pass takes a few
 /// milliseconds.
@@ -68,7 +68,7 @@ pub(crate) struct Preemptor {
     /// Classes whose last search found no victims.
     failed: BTreeMap<(ObjectKey, TaskClass), FailedSearch>,
     /// The framework at which the next pass starts.
-    from: Option<ObjectKey>,
+    resume_at: Option<ObjectKey>,
     next_pass_ms: u64,
     /// When a pass is due even if no event arrives.
     due_ms: Option<u64>,
@@ -118,7 +118,7 @@ impl Preemptor {
             self.due_ms = Some(self.next_pass_ms);
             return (Vec::new(), Vec::new());
         }
-        self.next_pass_ms = now_ms + EVERY_MS;
+        self.next_pass_ms = now_ms + PASS_INTERVAL_MS;
         self.due_ms = None;
         self.release_idle(cache, ledger, queue);
         let revocable = cache
@@ -130,7 +130,8 @@ impl Preemptor {
             return (Vec::new(), Vec::new());
         }
         let oldest_ms = now_ms.saturating_sub(BACKOFF_MAX_MS);
-        self.failed.retain(|_, vain| vain.until_ms > oldest_ms);
+        self.failed
+            .retain(|_, failed_search| failed_search.until_ms > oldest_ms);
         let mut pass = PreemptionPass {
             cache,
             shares,
@@ -141,8 +142,11 @@ impl Preemptor {
             writes: Vec::new(),
             records: Vec::new(),
         };
-        let first = self.from.take().unwrap_or_else(|| ObjectKey::new("", ""));
-        let later = cache.frameworks.since(&first);
+        let first = self
+            .resume_at
+            .take()
+            .unwrap_or_else(|| ObjectKey::new("", ""));
+        let later = cache.frameworks.iter_from(&first);
         let earlier = cache.frameworks.iter().take_while(|f| f.key < first);
         for framework in later.chain(earlier) {
             let known = cache.scheduling_pool(framework);
@@ -154,10 +158,10 @@ impl Preemptor {
                         || shares.is_under_guarantee(&pool.name))
             });
             if let Some(pool) = pool
-                && !self.serve(&mut pass, ledger, framework, pool)
+                && !self.preempt_for_framework(&mut pass, ledger, framework, pool)
             {
-                self.from = Some(framework.key.clone());
-                self.wake(self.next_pass_ms);
+                self.resume_at = Some(framework.key.clone());
+                self.wake_at(self.next_pass_ms);
                 break;
             }
         }
@@ -166,7 +170,7 @@ impl Preemptor {
 
     /// Searches for each class of the framework that is blocked by capacity. Returns false if the
     /// pass has used up its budget.
-    fn serve(
+    fn preempt_for_framework(
         &mut self,
         pass: &mut PreemptionPass<'_>,
         ledger: &mut Ledger,
@@ -176,11 +180,11 @@ impl Preemptor {
         let queue = pass.queue;
         for (class, waiting) in queue.blocked_by_capacity(&framework.key, NOMINATIONS_MAX) {
             let id = (framework.key.clone(), class.clone());
-            let fingerprint = (ledger.stamp(), pass.cache.turnover());
+            let fingerprint = (ledger.stamp(), pass.cache.task_churn());
             if !self.should_search(&id, fingerprint, pass.now_ms) {
                 continue;
             }
-            let Some(unit) = queue.sample(pass.cache, &framework.key, class) else {
+            let Some(unit) = queue.peek_unit(pass.cache, &framework.key, class) else {
                 continue;
             };
             let units = if unit.tasks.len() > 1 { 1 } else { waiting };
@@ -189,22 +193,22 @@ impl Preemptor {
                 .values()
                 .filter(|nomination| nomination.is_for(&id));
             for _ in nominated.count()..units {
-                if pass.searches == 0 || self.victims() >= VICTIMS_MAX {
+                if pass.searches == 0 || self.victim_count() >= VICTIMS_MAX {
                     return false;
                 }
                 pass.searches -= 1;
-                let (stopped, promised) = (self.stopped(), self.promised());
-                match search_victims(pass, ledger, &stopped, promised, pool, &unit) {
+                let (stopped, nominated) = (self.victim_keys(), self.nominated_by_pool());
+                match search_victims(pass, ledger, &stopped, nominated, pool, &unit) {
                     VictimSearchResult::Plan(plan) => {
                         self.nominate(pass, ledger, &id, &pool.name, &unit, plan)
                     }
                     // The unit will fit shortly without any eviction.
                     VictimSearchResult::FitsSoon => {
-                        self.wake(pass.now_ms + BACKOFF_MS);
+                        self.wake_at(pass.now_ms + BACKOFF_MS);
                         break;
                     }
                     VictimSearchResult::NoVictims => {
-                        self.give_up(id.clone(), fingerprint, pass.now_ms);
+                        self.back_off(id.clone(), fingerprint, pass.now_ms);
                         break;
                     }
                 }
@@ -220,15 +224,15 @@ impl Preemptor {
         fingerprint: (u64, u64),
         now_ms: u64,
     ) -> bool {
-        let Some(vain) = self.failed.get(id) else {
+        let Some(failed_search) = self.failed.get(id) else {
             return true;
         };
-        if vain.fingerprint == fingerprint {
+        if failed_search.fingerprint == fingerprint {
             return false;
         }
-        let until_ms = vain.until_ms;
+        let until_ms = failed_search.until_ms;
         if now_ms < until_ms {
-            self.wake(until_ms);
+            self.wake_at(until_ms);
         }
         now_ms >= until_ms
     }
@@ -237,18 +241,18 @@ impl Preemptor {
     /// all.
     pub(crate) fn record_failed_nomination(&mut self, nomination: &ReadyNomination, now_ms: u64) {
         let id = (nomination.framework.clone(), nomination.unit.class.clone());
-        self.give_up(id, (0, 0), now_ms);
+        self.back_off(id, (0, 0), now_ms);
     }
 
-    fn give_up(&mut self, id: (ObjectKey, TaskClass), fingerprint: (u64, u64), now_ms: u64) {
+    fn back_off(&mut self, id: (ObjectKey, TaskClass), fingerprint: (u64, u64), now_ms: u64) {
         let last = self.failed.get(&id);
         let backoff_ms = last.map_or(BACKOFF_MS, |last| (last.backoff_ms * 2).min(BACKOFF_MAX_MS));
-        let vain = FailedSearch {
+        let failed_search = FailedSearch {
             fingerprint,
             until_ms: now_ms + backoff_ms,
             backoff_ms,
         };
-        self.failed.insert(id, vain);
+        self.failed.insert(id, failed_search);
     }
 
     /// Evicts the victims and holds their capacity in the ledger.
@@ -265,18 +269,19 @@ impl Preemptor {
         let hold = ObjectKey::new("", &format!("promise-{}", self.sequence));
         let budgets = pass
             .budgets
-            .get_or_insert_with(|| DisruptionBudgets::of(pass.cache));
-        for (victim, why) in &plan.victims {
-            let message = messages::reason(unit, victim, *why);
-            let operations = evict(victim, *why, &message, pass.now_ms);
+            .get_or_insert_with(|| DisruptionBudgets::from_cache(pass.cache));
+        for (victim, cause) in &plan.victims {
+            let message = messages::eviction_message(unit, victim, *cause);
+            let operations = evict(victim, *cause, &message, pass.now_ms);
             budgets.record_eviction(victim);
             let token = WriteTag::Evict(victim.key.clone());
             pass.writes.push(QueuedWrite::background(token, operations));
-            pass.records.push(messages::stopped(victim, *why, &message));
+            pass.records
+                .push(messages::victim_event(victim, *cause, &message));
         }
-        pass.records.extend(messages::waits(unit, &plan));
+        pass.records.extend(messages::preemptor_event(unit, &plan));
         let nomination = Nomination::new(id, pool, unit, plan, pass.now_ms);
-        nomination.hold(&hold, ledger);
+        nomination.add_holds(&hold, ledger);
         self.nominations.insert(hold, nomination);
     }
 
@@ -288,23 +293,23 @@ impl Preemptor {
         ledger: &mut Ledger,
         now_ms: u64,
     ) -> Vec<ReadyNomination> {
-        let mut ripe = Vec::new();
+        let mut ready = Vec::new();
         self.nominations.retain(|hold, nomination| {
-            let stand = nomination.update_state(hold, cache, ledger, now_ms);
-            if stand == NominationState::Waiting {
+            let state = nomination.update_state(hold, cache, ledger, now_ms);
+            if state == NominationState::Waiting {
                 return true;
             }
             nomination.release(hold, ledger);
-            ripe.extend((stand == NominationState::Ready).then(|| nomination.to_ready()));
+            ready.extend((state == NominationState::Ready).then(|| nomination.to_ready()));
             false
         });
-        ripe
+        ready
     }
 
     /// Handles the result of an eviction. If it was rejected, the victim keeps running and the
     /// nomination fails.
-    pub(crate) fn settled(&mut self, token: &WriteTag, ok: bool) {
-        if let WriteTag::Evict(victim) = token
+    pub(crate) fn on_write_result(&mut self, tag: &WriteTag, ok: bool) {
+        if let WriteTag::Evict(victim) = tag
             && !ok
         {
             for nomination in self.nominations.values_mut() {
@@ -333,14 +338,14 @@ impl Preemptor {
         class: &TaskClass,
     ) -> impl Iterator<Item = &ObjectKey> {
         let nominations = self.nominations.values();
-        let own = nominations.filter(move |nomination| nomination.is_of(framework, class));
+        let own = nominations.filter(move |nomination| nomination.is_for_class(framework, class));
         own.flat_map(Nomination::victims)
     }
 
     /// Releases the nominations whose class has no pending task left.
     fn release_idle(&mut self, cache: &ObjectCache, ledger: &mut Ledger, queue: &SchedulingQueue) {
         self.nominations.retain(|hold, nomination| {
-            let waits = nomination.waits(cache, queue);
+            let waits = nomination.has_pending_task(cache, queue);
             if !waits {
                 nomination.release(hold, ledger);
             }
@@ -348,26 +353,26 @@ impl Preemptor {
         });
     }
 
-    fn stopped(&self) -> BTreeSet<ObjectKey> {
+    fn victim_keys(&self) -> BTreeSet<ObjectKey> {
         let victims = self.nominations.values().flat_map(Nomination::victims);
         victims.cloned().collect()
     }
 
     /// Returns the nominated resources by pool.
-    fn promised(&self) -> NominatedByPool {
-        let mut promised = NominatedByPool::new();
+    fn nominated_by_pool(&self) -> NominatedByPool {
+        let mut nominated = NominatedByPool::new();
         for nomination in self.nominations.values() {
-            let sum = promised.entry(nomination.pool.clone()).or_default();
-            *sum = plus(sum, &nomination.amount());
+            let sum = nominated.entry(nomination.pool.clone()).or_default();
+            *sum = saturating_add(sum, &nomination.amount());
         }
-        promised
+        nominated
     }
 
-    fn victims(&self) -> usize {
+    fn victim_count(&self) -> usize {
         self.nominations.values().map(|p| p.victims().count()).sum()
     }
 
-    fn wake(&mut self, at_ms: u64) {
+    fn wake_at(&mut self, at_ms: u64) {
         let earliest = self.due_ms.map_or(at_ms, |due| due.min(at_ms));
         self.due_ms = Some(earliest);
     }
@@ -382,16 +387,16 @@ fn search_victims(
     pass: &mut PreemptionPass<'_>,
     ledger: &Ledger,
     stopped: &BTreeSet<ObjectKey>,
-    promised: NominatedByPool,
+    nominated: NominatedByPool,
     pool: &CachedPool,
     unit: &SchedulingUnit,
 ) -> VictimSearchResult {
-    let Some(policy) = VictimPolicy::of(pass.cache, pass.shares, pool, unit, promised) else {
+    let Some(policy) = VictimPolicy::new(pass.cache, pass.shares, pool, unit, nominated) else {
         return VictimSearchResult::NoVictims;
     };
     let (cache, now_ms) = (pass.cache, pass.now_ms);
     let budgets = pass
         .budgets
-        .get_or_insert_with(|| DisruptionBudgets::of(cache));
+        .get_or_insert_with(|| DisruptionBudgets::from_cache(cache));
     VictimSearch::new(cache, ledger, budgets, policy, stopped, now_ms).run(unit)
 }

@@ -63,9 +63,9 @@ pub struct SchedulingUnit {
     /// The tasks.
     pub tasks: Vec<Arc<CachedTask>>,
     /// Whether all tasks must share one agent.
-    pub together: bool,
+    pub colocated: bool,
     /// The agent that runs the rest of the group, if the unit must go there.
-    pub pin: Option<ObjectName>,
+    pub pinned_agent: Option<ObjectName>,
 }
 
 /// The pending tasks of built-in frameworks.
@@ -112,32 +112,32 @@ impl SchedulingQueue {
     /// Handles a task change by adding, requeueing or removing the task.
     pub fn observe(&mut self, cache: &ObjectCache, delta: &ObjectDelta<CachedTask>, now_ms: u64) {
         let (old, new) = (delta.old.as_deref(), delta.new.as_deref());
-        let Some(task) = new.filter(|task| task.is_waiting()) else {
+        let Some(task) = new.filter(|task| task.is_pending()) else {
             if let Some(gone) = old.or(new) {
-                self.forget(gone);
+                self.remove(gone);
             }
             return;
         };
         if let Some(old) = old {
-            if same_place(old, task) && self.entries.contains_key(&task.key) {
+            if same_class_and_rank(old, task) && self.entries.contains_key(&task.key) {
                 return;
             }
             if old.meta.uid != task.meta.uid {
-                self.forget(old);
+                self.remove(old);
             }
         }
         if !self.is_claimed(&task.key) {
-            self.withdraw(&task.key);
-            self.enter(cache, task, now_ms);
+            self.detach(&task.key);
+            self.enqueue(cache, task, now_ms);
         }
     }
 
-    fn forget(&mut self, task: &CachedTask) {
+    fn remove(&mut self, task: &CachedTask) {
         let claimed = self.is_claimed(&task.key);
-        self.withdraw(&task.key);
+        self.detach(&task.key);
         self.entries.remove(&task.key);
         if claimed {
-            self.wake_colocated(task);
+            self.unblock_colocated(task);
         }
     }
 
@@ -156,7 +156,7 @@ impl SchedulingQueue {
     }
 
     /// Enqueues a pending task, or parks it until its earliest start time.
-    fn enter(&mut self, cache: &ObjectCache, task: &CachedTask, now_ms: u64) {
+    fn enqueue(&mut self, cache: &ObjectCache, task: &CachedTask, now_ms: u64) {
         self.now_ms = now_ms;
         let entry = self.entry(&task.key);
         let not_before = task.not_before_ms.max(entry.backoff_until_ms);
@@ -167,18 +167,20 @@ impl SchedulingQueue {
         }
         entry.backoff_until_ms = 0;
         let arrival = entry.arrival;
-        let line = self
+        let queue = self
             .frameworks
             .entry(task.framework.clone())
-            .or_insert_with(|| FrameworkQueue::new(QueueOrder::of(cache, &task.framework)));
-        let class = class(cache, task);
-        let (spot, rank) = line.insert(&class, task, arrival, &self.total, now_ms);
-        self.entry(&task.key).state = QueueEntryState::Queued(spot, rank);
+            .or_insert_with(|| {
+                FrameworkQueue::new(QueueOrder::for_framework(cache, &task.framework))
+            });
+        let class = classify(cache, task);
+        let (class_key, rank) = queue.insert(&class, task, arrival, &self.total, now_ms);
+        self.entry(&task.key).state = QueueEntryState::Queued(class_key, rank);
         self.refresh_framework(&task.framework);
     }
 
     /// Detaches a task from its current position but keeps its entry.
-    fn withdraw(&mut self, key: &ObjectKey) {
+    fn detach(&mut self, key: &ObjectKey) {
         let Some(entry) = self.entries.get_mut(key) else {
             return;
         };
@@ -189,24 +191,24 @@ impl SchedulingQueue {
             QueueEntryState::Parked(at_ms) => {
                 self.parked.remove(&(at_ms, key.clone()));
             }
-            QueueEntryState::Queued(spot, rank) => {
-                if let Some(line) = self.frameworks.get_mut(&spot.framework) {
-                    line.remove(&spot.class, rank, self.now_ms);
+            QueueEntryState::Queued(class_key, rank) => {
+                if let Some(queue) = self.frameworks.get_mut(&class_key.framework) {
+                    queue.remove(&class_key.class, rank, self.now_ms);
                 }
-                self.refresh_framework(&spot.framework);
+                self.refresh_framework(&class_key.framework);
             }
         }
     }
 
     /// Updates the `active` set for a framework, and drops its queue if empty.
     fn refresh_framework(&mut self, framework: &ObjectKey) {
-        let line = self.frameworks.get(framework);
-        if line.is_some_and(FrameworkQueue::has_active_class) {
+        let queue = self.frameworks.get(framework);
+        if queue.is_some_and(FrameworkQueue::has_active_class) {
             self.active.insert(framework.clone());
         } else {
             self.active.remove(framework);
         }
-        if line.is_some_and(FrameworkQueue::is_empty) {
+        if queue.is_some_and(FrameworkQueue::is_empty) {
             self.frameworks.remove(framework);
         }
     }
@@ -215,15 +217,15 @@ impl SchedulingQueue {
     pub(crate) fn set_total(&mut self, total: &Resources) {
         if self.total != *total {
             self.total = total.clone();
-            for line in self.frameworks.values_mut() {
-                line.set_total(total);
+            for queue in self.frameworks.values_mut() {
+                queue.set_total(total);
             }
         }
     }
 
     /// Dequeues a task that is being bound.
     pub fn claim(&mut self, task: &CachedTask) {
-        self.withdraw(&task.key);
+        self.detach(&task.key);
         self.entry(&task.key).state = QueueEntryState::Claimed;
         self.claimed += 1;
     }
@@ -246,33 +248,33 @@ impl SchedulingQueue {
 
     /// Requeues a task whose binding failed, not before `until_ms`. The backoff doubles with each
     /// failure, since a webhook may reject the binding forever.
-    pub fn release(&mut self, cache: &ObjectCache, key: &ObjectKey, now_ms: u64, until_ms: u64) {
+    pub fn requeue(&mut self, cache: &ObjectCache, key: &ObjectKey, now_ms: u64, until_ms: u64) {
         if !self.is_claimed(key) {
             return;
         }
-        self.withdraw(key);
-        let Some(task) = cache.tasks.get(key).filter(|task| task.is_waiting()) else {
+        self.detach(key);
+        let Some(task) = cache.tasks.get(key).filter(|task| task.is_pending()) else {
             self.entries.remove(key);
             return;
         };
-        self.wake_colocated(task);
+        self.unblock_colocated(task);
         let entry = self.entry(key);
-        let pause_ms =
+        let backoff_ms =
             until_ms.saturating_sub(now_ms) << entry.failed_bindings.min(BACKOFF_DOUBLINGS_MAX);
-        entry.backoff_until_ms = now_ms.saturating_add(pause_ms);
+        entry.backoff_until_ms = now_ms.saturating_add(backoff_ms);
         entry.failed_bindings = entry.failed_bindings.saturating_add(1);
-        self.enter(cache, task, now_ms);
+        self.enqueue(cache, task, now_ms);
     }
 
     /// Enqueues the parked tasks that are due.
-    pub fn wake(&mut self, cache: &ObjectCache, now_ms: u64) {
+    pub fn unpark_due(&mut self, cache: &ObjectCache, now_ms: u64) {
         self.now_ms = now_ms;
         while self.next_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             let Some((_, key)) = self.parked.pop_first() else {
                 return;
             };
-            self.withdraw(&key);
-            self.enter_again(cache, &key, now_ms);
+            self.detach(&key);
+            self.enqueue_if_pending(cache, &key, now_ms);
         }
     }
 
@@ -284,19 +286,19 @@ impl SchedulingQueue {
 
     /// Re-sorts the framework's tasks if a pool or framework change altered their ordering.
     pub(crate) fn reorder(&mut self, cache: &ObjectCache, framework: &ObjectKey, now_ms: u64) {
-        let order = QueueOrder::of(cache, framework);
+        let order = QueueOrder::for_framework(cache, framework);
         if self
             .frameworks
             .get(framework)
-            .is_none_or(|line| line.order() == order)
+            .is_none_or(|queue| queue.order() == order)
         {
             return;
         }
         self.active.remove(framework);
-        let line = self.frameworks.remove(framework);
-        for key in line.into_iter().flat_map(FrameworkQueue::into_tasks) {
+        let queue = self.frameworks.remove(framework);
+        for key in queue.into_iter().flat_map(FrameworkQueue::into_tasks) {
             self.entry(&key).state = QueueEntryState::Detached;
-            self.enter_again(cache, &key, now_ms);
+            self.enqueue_if_pending(cache, &key, now_ms);
         }
     }
 
@@ -304,34 +306,35 @@ impl SchedulingQueue {
     /// already started.
     pub(crate) fn regroup(&mut self, cache: &ObjectCache, group: &CachedGroup, now_ms: u64) {
         let framework = group.key.sibling(&group.spec.framework);
-        let line = self.frameworks.get(&framework);
-        let standing = line.map(|line| line.members(&group.key));
-        let mut keys: BTreeSet<ObjectKey> = standing.into_iter().flatten().collect();
+        let queue = self.frameworks.get(&framework);
+        let queued = queue.map(|queue| queue.members(&group.key));
+        let mut keys: BTreeSet<ObjectKey> = queued.into_iter().flatten().collect();
         let members = cache.members_of(&group.key);
-        let waiting = members.filter(|task| task.is_waiting());
+        let waiting = members.filter(|task| task.is_pending());
         keys.extend(waiting.map(|task| task.key.clone()));
         for key in keys {
             let state = self.entries.get(&key).map(|entry| &entry.state);
-            let Some((QueueEntryState::Queued(spot, _), task)) = state.zip(cache.tasks.get(&key))
+            let Some((QueueEntryState::Queued(class_key, _), task)) =
+                state.zip(cache.tasks.get(&key))
             else {
                 continue;
             };
-            if spot.class != class(cache, task) {
-                self.withdraw(&key);
-                self.enter_again(cache, &key, now_ms);
+            if class_key.class != classify(cache, task) {
+                self.detach(&key);
+                self.enqueue_if_pending(cache, &key, now_ms);
             }
         }
-        if let Some(line) = self.frameworks.get_mut(&framework) {
-            line.wake(&TaskClass::Gang(group.key.clone()));
-            line.wake_colocated(&group.key);
+        if let Some(queue) = self.frameworks.get_mut(&framework) {
+            queue.unblock_class(&TaskClass::Gang(group.key.clone()));
+            queue.unblock_colocated(&group.key);
             self.refresh_framework(&framework);
         }
     }
 
     /// Enqueues a detached task if it is still pending.
-    fn enter_again(&mut self, cache: &ObjectCache, key: &ObjectKey, now_ms: u64) {
-        match cache.tasks.get(key).filter(|task| task.is_waiting()) {
-            Some(task) => self.enter(cache, task, now_ms),
+    fn enqueue_if_pending(&mut self, cache: &ObjectCache, key: &ObjectKey, now_ms: u64) {
+        match cache.tasks.get(key).filter(|task| task.is_pending()) {
+            Some(task) => self.enqueue(cache, task, now_ms),
             None => _ = self.entries.remove(key),
         }
     }
@@ -339,7 +342,7 @@ impl SchedulingQueue {
 
 /// Returns the task's class. A group starts as a gang; a member that restarts or is added later is
 /// scheduled alone.
-fn class(cache: &ObjectCache, task: &CachedTask) -> TaskClass {
+fn classify(cache: &ObjectCache, task: &CachedTask) -> TaskClass {
     match cache.group_of(task) {
         Some(group) if !group.has_started() => TaskClass::Gang(group.key.clone()),
         Some(group) if group.placement == GroupPlacement::SameAgent => {
@@ -357,8 +360,8 @@ fn class_id(task: &CachedTask) -> u64 {
     let hours = task.expected_ms.unwrap_or(0) / HOUR_MS;
     // Fits in six bits, since a `u64` of milliseconds is less than 2^43 hours.
     let length = u64::from(u64::BITS - hours.leading_zeros());
-    let is_faulty = u64::from(task.fault.is_some());
-    (task.shape.id << 7) | (is_faulty << 6) | length
+    let is_invalid = u64::from(task.request_error.is_some());
+    (task.shape.id << 7) | (is_invalid << 6) | length
 }
 
 fn is_claimed(entries: &BTreeMap<ObjectKey, QueuedTask>, key: &ObjectKey) -> bool {
@@ -367,12 +370,12 @@ fn is_claimed(entries: &BTreeMap<ObjectKey, QueuedTask>, key: &ObjectKey) -> boo
 }
 
 /// Whether all fields that determine the task's class and rank are unchanged.
-fn same_place(old: &CachedTask, new: &CachedTask) -> bool {
+fn same_class_and_rank(old: &CachedTask, new: &CachedTask) -> bool {
     old.meta.uid == new.meta.uid
-        && old.is_waiting()
+        && old.is_pending()
         && old.framework == new.framework
         && old.shape.id == new.shape.id
-        && old.fault.is_some() == new.fault.is_some()
+        && old.request_error.is_some() == new.request_error.is_some()
         && old.priority == new.priority
         && old.bid.to_bits() == new.bid.to_bits()
         && old.expected_ms == new.expected_ms

@@ -89,7 +89,7 @@ pub(crate) trait Reconciler: Debug + Send {
     /// nothing is marked.
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult;
 
-    /// Called with the result of a write. `about` is the object that the write named.
+    /// Called with the result of a write. `about` is the write's [`ReconcileWrite::object`].
     fn on_write_result(&mut self, _about: &ObjectRef, _outcome: &WriteOutcome, _now_ms: u64) {}
 }
 
@@ -101,7 +101,7 @@ pub(crate) struct ReconcileContext<'a> {
     /// Each agent's charges, reservations and free resources.
     pub ledger: &'a mut Ledger,
     /// The allocation of each framework and pool.
-    pub usage: &'a Shares,
+    pub shares: &'a Shares,
     /// Active decline filters.
     pub filters: &'a DeclineFilters,
 }
@@ -123,7 +123,7 @@ pub(crate) struct ReconcileResult {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ReconcileWrite {
     /// The object that is passed back to the reconciler with the result.
-    pub about: ObjectRef,
+    pub object: ObjectRef,
     /// What to write.
     pub operations: Vec<TransactionOperation>,
 }
@@ -131,20 +131,20 @@ pub(crate) struct ReconcileWrite {
 impl ReconcileWrite {
     /// Builds a status patch with a precondition on the uid.
     #[must_use]
-    pub(crate) fn status<T: Cacheable>(of: &T, status: &impl Serialize) -> Self {
-        let about = object_ref(of);
-        let body = json!({ "metadata": { "uid": of.meta().uid }, "status": status });
-        let operations = vec![ops::status(&about, body)];
-        Self { about, operations }
+    pub(crate) fn status<T: Cacheable>(cached: &T, status: &impl Serialize) -> Self {
+        let object = object_ref(cached);
+        let body = json!({ "metadata": { "uid": cached.meta().uid }, "status": status });
+        let operations = vec![ops::patch_object_status(&object, body)];
+        Self { object, operations }
     }
 
     /// Builds a status patch with a precondition on the resourceVersion.
     #[must_use]
-    pub(crate) fn status_if_unchanged<T: Cacheable>(of: &T, status: &impl Serialize) -> Self {
-        let about = object_ref(of);
-        let body = json!({ "metadata": ops::unchanged(of.meta()), "status": status });
-        let operations = vec![ops::status(&about, body)];
-        Self { about, operations }
+    pub(crate) fn status_if_unchanged<T: Cacheable>(cached: &T, status: &impl Serialize) -> Self {
+        let object = object_ref(cached);
+        let body = json!({ "metadata": ops::preconditions(cached.meta()), "status": status });
+        let operations = vec![ops::patch_object_status(&object, body)];
+        Self { object, operations }
     }
 }
 

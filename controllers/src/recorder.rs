@@ -19,20 +19,20 @@ const BURST: u64 = 300;
 const PER_SECOND: u64 = 20;
 
 /// The part of the burst that only warnings may use, so that normal Events cannot crowd them out.
-const RESERVE: u64 = 60;
+const WARNING_RESERVE: u64 = 60;
 
 /// Minimum interval between batches.
-const EVERY_MS: u64 = 250;
+const BATCH_INTERVAL_MS: u64 = 250;
 
 /// The reason of a summary Event.
-const SUM: &str = "ManyTasks";
+const SUMMARY_REASON: &str = "ManyTasks";
 
 /// Minimum interval between summary Events.
-const SUM_EVERY_MS: u64 = 10_000;
+const SUMMARY_INTERVAL_MS: u64 = 10_000;
 
 /// Number of recent Events remembered. A repeat with the same object and reason increments the
 /// count.
-const KNOWN_MAX: usize = 2_048;
+const RECENT_MAX: usize = 2_048;
 
 /// Maximum characters of the object's name in an Event name. The rest of the 253 is for a unique
 /// suffix.
@@ -48,15 +48,15 @@ pub(crate) struct EventRecorder {
     sequence: u64,
     /// Available tokens, in thousandths of an Event.
     tokens: u64,
-    filled_ms: u64,
+    refilled_ms: u64,
     waiting: Vec<EventRecord>,
     /// Counts of rate-limited Events, by framework and reason.
-    sums: BTreeMap<ObjectKey, BTreeMap<&'static str, u64>>,
-    known: BTreeMap<EventDedupKey, (String, u64)>,
+    suppressed: BTreeMap<ObjectKey, BTreeMap<&'static str, u64>>,
+    recent: BTreeMap<EventDedupKey, (String, u64)>,
     order: VecDeque<EventDedupKey>,
     in_flight: usize,
     next_ms: u64,
-    next_sum_ms: u64,
+    next_summary_ms: u64,
 }
 
 impl EventRecorder {
@@ -67,30 +67,34 @@ impl EventRecorder {
             run,
             sequence: 0,
             tokens: BURST * 1_000,
-            filled_ms: 0,
+            refilled_ms: 0,
             waiting: Vec::new(),
-            sums: BTreeMap::new(),
-            known: BTreeMap::new(),
+            suppressed: BTreeMap::new(),
+            recent: BTreeMap::new(),
             order: VecDeque::new(),
             in_flight: 0,
             next_ms: 0,
-            next_sum_ms: 0,
+            next_summary_ms: 0,
         }
     }
 
     /// Queues an Event, or only counts it if the rate limit is exceeded.
-    pub(crate) fn note(&mut self, record: EventRecord, now_ms: u64) {
+    pub(crate) fn record(&mut self, record: EventRecord, now_ms: u64) {
         let gained = now_ms
-            .saturating_sub(self.filled_ms)
+            .saturating_sub(self.refilled_ms)
             .saturating_mul(PER_SECOND);
         self.tokens = self.tokens.saturating_add(gained).min(BURST * 1_000);
-        self.filled_ms = now_ms;
-        let least = if record.warning { 1 } else { RESERVE + 1 } * 1_000;
-        if self.tokens >= least && self.waiting.len() < BURST as usize {
+        self.refilled_ms = now_ms;
+        let min = if record.warning {
+            1
+        } else {
+            WARNING_RESERVE + 1
+        } * 1_000;
+        if self.tokens >= min && self.waiting.len() < BURST as usize {
             self.tokens -= 1_000;
             self.waiting.push(record);
         } else if let Some(framework) = record.framework {
-            let sums = self.sums.entry(framework).or_default();
+            let sums = self.suppressed.entry(framework).or_default();
             *sums.entry(record.reason).or_default() += 1;
         } else if record.warning {
             let (kind, name) = (record.kind, record.name);
@@ -108,7 +112,7 @@ impl EventRecorder {
     #[must_use]
     pub(crate) fn next_ms(&self) -> Option<u64> {
         let batch = (!self.waiting.is_empty()).then_some(self.next_ms);
-        let sums = (!self.sums.is_empty()).then_some(self.next_ms.max(self.next_sum_ms));
+        let sums = (!self.suppressed.is_empty()).then_some(self.next_ms.max(self.next_summary_ms));
         [batch, sums]
             .into_iter()
             .flatten()
@@ -122,13 +126,16 @@ impl EventRecorder {
             return Vec::new();
         }
         let mut records = std::mem::take(&mut self.waiting);
-        if now_ms >= self.next_sum_ms && !self.sums.is_empty() {
-            self.next_sum_ms = now_ms + SUM_EVERY_MS;
-            let sums = std::mem::take(&mut self.sums);
-            records.extend(sums.iter().filter_map(|(key, sums)| sum(cache, key, sums)));
+        if now_ms >= self.next_summary_ms && !self.suppressed.is_empty() {
+            self.next_summary_ms = now_ms + SUMMARY_INTERVAL_MS;
+            let sums = std::mem::take(&mut self.suppressed);
+            records.extend(
+                sums.iter()
+                    .filter_map(|(key, sums)| summary_event(cache, key, sums)),
+            );
         }
         if !records.is_empty() {
-            self.next_ms = now_ms + EVERY_MS;
+            self.next_ms = now_ms + BATCH_INTERVAL_MS;
         }
         self.in_flight = records.len();
         records
@@ -139,30 +146,30 @@ impl EventRecorder {
 
     /// Handles a write result. After a failure the Event may have expired, so the next one is
     /// created instead of patched.
-    pub(crate) fn settled(&mut self, uid: &str, reason: &'static str, succeeded: bool) {
+    pub(crate) fn on_write_result(&mut self, uid: &str, reason: &'static str, succeeded: bool) {
         self.in_flight = self.in_flight.saturating_sub(1);
         if !succeeded {
-            self.known.remove(&(uid.to_owned(), reason));
+            self.recent.remove(&(uid.to_owned(), reason));
         }
     }
 
     fn write(&mut self, record: &EventRecord, now_ms: u64) -> QueuedWrite {
-        let like = (record.uid.clone(), record.reason);
-        let now = ops::time(now_ms);
-        let (verb, name, body) = if let Some((name, count)) = self.known.get_mut(&like) {
+        let key = (record.uid.clone(), record.reason);
+        let now = ops::format_time(now_ms);
+        let (verb, name, body) = if let Some((name, count)) = self.recent.get_mut(&key) {
             *count += 1;
             let body = json!({ "count": count, "lastTimestamp": now, "message": record.message });
             (TransactionVerb::Patch, name.clone(), body)
         } else {
-            let name = self.name(&record.name);
+            let name = self.event_name(&record.name);
             // Summaries are never merged, since each counts different tasks.
-            if record.reason != SUM {
-                self.remember(like.clone(), name.clone());
+            if record.reason != SUMMARY_REASON {
+                self.remember(key.clone(), name.clone());
             }
             let body = event(record, &name, &now);
             (TransactionVerb::Create, name, body)
         };
-        let target = ops::core("events", &ObjectKey::new(namespace(record), &name));
+        let target = ops::core_target("events", &ObjectKey::new(namespace(record), &name));
         let operation = TransactionOperation {
             target,
             subresource: None,
@@ -170,28 +177,28 @@ impl EventRecorder {
             body,
         };
         QueuedWrite {
-            token: WriteTag::Event(like.0, like.1),
+            tag: WriteTag::Event(key.0, key.1),
             lane: WriteLane::Events,
             operations: vec![operation],
         }
     }
 
-    fn remember(&mut self, like: EventDedupKey, name: String) {
-        if self.order.len() >= KNOWN_MAX
+    fn remember(&mut self, key: EventDedupKey, name: String) {
+        if self.order.len() >= RECENT_MAX
             && let Some(oldest) = self.order.pop_front()
         {
-            self.known.remove(&oldest);
+            self.recent.remove(&oldest);
         }
-        self.order.push_back(like.clone());
-        self.known.insert(like, (name, 1));
+        self.order.push_back(key.clone());
+        self.recent.insert(key, (name, 1));
     }
 
-    fn name(&mut self, of: &str) -> String {
+    fn event_name(&mut self, object_name: &str) -> String {
         self.sequence += 1;
-        let short = of
+        let short = object_name
             .char_indices()
             .nth(NAME_MAX)
-            .map_or(of, |(at, _)| &of[..at]);
+            .map_or(object_name, |(at, _)| &object_name[..at]);
         let short = short.trim_end_matches(['.', '-']);
         format!("{short}.{:x}{:05x}", self.run, self.sequence)
     }
@@ -208,7 +215,7 @@ fn namespace(record: &EventRecord) -> &str {
 
 /// Builds the summary Event for a framework's rate-limited Events, or `None` if the framework is
 /// gone.
-fn sum(
+fn summary_event(
     cache: &ObjectCache,
     key: &ObjectKey,
     sums: &BTreeMap<&'static str, u64>,
@@ -225,7 +232,7 @@ fn sum(
         uid: framework.meta.uid.clone(),
         framework: None,
         warning: false,
-        reason: SUM,
+        reason: SUMMARY_REASON,
         message: format!(
             "further task events, aggregated by reason: {}",
             each.join(", ")
@@ -280,14 +287,14 @@ mod tests {
         let mut recorder = EventRecorder::new(1);
         let cache = ObjectCache::default();
         let mut report = |now_ms, well| {
-            recorder.note(record("t", "Started", false), now_ms);
+            recorder.record(record("t", "Started", false), now_ms);
             let writes = recorder.flush(&cache, now_ms);
             assert_eq!(
-                recorder.flush(&cache, now_ms + EVERY_MS),
+                recorder.flush(&cache, now_ms + BATCH_INTERVAL_MS),
                 [],
                 "one batch at a time"
             );
-            recorder.settled("uid-t", "Started", well);
+            recorder.on_write_result("uid-t", "Started", well);
             let operation = &writes[0].operations[0];
             (operation.verb, operation.body["count"].as_u64().unwrap())
         };
@@ -300,14 +307,14 @@ mod tests {
     fn beyond_the_rate_limit_only_warnings_are_written_and_the_rest_is_counted() {
         let mut recorder = EventRecorder::new(1);
         for n in 0..1_000 {
-            recorder.note(record(&format!("t{n}"), "Started", false), 1_000);
+            recorder.record(record(&format!("t{n}"), "Started", false), 1_000);
         }
-        recorder.note(record("bad", "Failed", true), 1_000);
+        recorder.record(record("bad", "Failed", true), 1_000);
         let reported = recorder.flush(&ObjectCache::default(), 1_000);
-        let usual = (BURST - RESERVE) as usize;
+        let usual = (BURST - WARNING_RESERVE) as usize;
         assert_eq!(reported.len(), usual + 1);
         // The framework is not in the cache, so its summary is dropped.
-        assert_eq!(recorder.sums.len(), 0);
+        assert_eq!(recorder.suppressed.len(), 0);
         assert_eq!(recorder.next_ms(), None);
     }
 }

@@ -14,7 +14,7 @@ use crate::model::{CachedAgent, ObjectName, PlacementRules, TaskShape};
 pub(crate) type TaskLabels = BTreeMap<String, String>;
 
 /// Topology keys whose domain is the agent itself instead of an attribute.
-const SELF: [&str; 2] = ["agent", "kubernetes.io/hostname"];
+const HOST_TOPOLOGY_KEYS: [&str; 2] = ["agent", "kubernetes.io/hostname"];
 
 /// Whether the selector matches these labels. `None` matches nothing, and an empty selector matches
 /// everything.
@@ -25,13 +25,20 @@ pub(crate) fn matches_labels(selector: Option<&LabelSelector>, labels: &TaskLabe
     };
     let mut equal = selector.match_labels.iter().flatten();
     let mut more = selector.match_expressions.iter().flatten();
-    equal.all(|(key, value)| labels.get(key) == Some(value)) && more.all(|one| holds(one, labels))
+    equal.all(|(key, value)| labels.get(key) == Some(value))
+        && more.all(|one| matches_requirement(one, labels))
 }
 
-fn holds(one: &LabelSelectorRequirement, labels: &TaskLabels) -> bool {
-    let value = labels.get(&one.key);
-    let named = value.is_some_and(|value| one.values.iter().flatten().any(|known| known == value));
-    match one.operator.as_str() {
+fn matches_requirement(requirement: &LabelSelectorRequirement, labels: &TaskLabels) -> bool {
+    let value = labels.get(&requirement.key);
+    let named = value.is_some_and(|value| {
+        requirement
+            .values
+            .iter()
+            .flatten()
+            .any(|known| known == value)
+    });
+    match requirement.operator.as_str() {
         "In" => named,
         "NotIn" => !named,
         "Exists" => value.is_some(),
@@ -44,7 +51,7 @@ fn holds(one: &LabelSelectorRequirement, labels: &TaskLabels) -> bool {
 /// Returns the agent's topology domain for the key, such as its rack or zone.
 #[must_use]
 pub(crate) fn domain<'a>(agent: &'a CachedAgent, key: &str) -> Option<&'a str> {
-    if SELF.contains(&key) {
+    if HOST_TOPOLOGY_KEYS.contains(&key) {
         return Some(&agent.name);
     }
     agent.attributes.get(key).map(String::as_str)
@@ -59,21 +66,27 @@ pub(crate) fn matches_agent(term: &NodeSelectorTerm, agent: &CachedAgent) -> boo
         .map(|one| (one, domain(agent, &one.key)))
         .chain(fields.map(|one| (one, field(agent, &one.key))))
         .peekable();
-    wants.peek().is_some() && wants.all(|(one, value)| compares(one, value))
+    wants.peek().is_some() && wants.all(|(one, value)| matches_node_requirement(one, value))
 }
 
 fn field<'a>(agent: &'a CachedAgent, key: &str) -> Option<&'a str> {
     (key == "metadata.name").then_some(&*agent.name)
 }
 
-fn compares(one: &NodeSelectorRequirement, value: Option<&str>) -> bool {
-    let named = value.is_some_and(|value| one.values.iter().flatten().any(|known| known == value));
+fn matches_node_requirement(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
+    let named = value.is_some_and(|value| {
+        requirement
+            .values
+            .iter()
+            .flatten()
+            .any(|known| known == value)
+    });
     let number = |text: &str| text.trim().parse::<f64>().ok();
-    let bound = one.values.iter().flatten().next();
+    let bound = requirement.values.iter().flatten().next();
     let pair = value
         .and_then(number)
         .zip(bound.and_then(|text| number(text)));
-    match one.operator.as_str() {
+    match requirement.operator.as_str() {
         "In" => named,
         "NotIn" => !named,
         "Exists" => value.is_some(),
@@ -86,7 +99,7 @@ fn compares(one: &NodeSelectorRequirement, value: Option<&str>) -> bool {
 
 /// Returns the required node affinity terms, one of which must match. `None` means any agent.
 #[must_use]
-pub(crate) fn required(rules: &PlacementRules) -> Option<&[NodeSelectorTerm]> {
+pub(crate) fn required_node_terms(rules: &PlacementRules) -> Option<&[NodeSelectorTerm]> {
     let affinity = rules.affinity.as_ref()?.node_affinity.as_ref()?;
     let required = affinity
         .required_during_scheduling_ignored_during_execution
@@ -96,10 +109,10 @@ pub(crate) fn required(rules: &PlacementRules) -> Option<&[NodeSelectorTerm]> {
 
 /// Whether the shape's constraints and node affinity allow the agent.
 #[must_use]
-pub(crate) fn allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
+pub(crate) fn shape_allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
     let constraints = shape.constraints.iter();
-    let mut broken = constraints.filter(|one| !one.holds(&agent.name, &agent.attributes));
-    let terms = shape.rules.as_deref().and_then(required);
+    let mut broken = constraints.filter(|one| !one.is_satisfied_by(&agent.name, &agent.attributes));
+    let terms = shape.rules.as_deref().and_then(required_node_terms);
     broken.next().is_none()
         && terms.is_none_or(|terms| terms.iter().any(|term| matches_agent(term, agent)))
 }
@@ -124,17 +137,17 @@ pub(crate) struct TaskSelector {
     namespaces: Option<Vec<String>>,
     selector: Option<LabelSelector>,
     /// Label values that must match (`matchLabelKeys`).
-    same: Vec<(String, String)>,
+    match_labels: Vec<(String, String)>,
     /// Label values that must not match (`mismatchLabelKeys`). As with `NotIn`, a task without the
     /// label is selected.
-    other: Vec<(String, String)>,
+    mismatch_labels: Vec<(String, String)>,
 }
 
 impl TaskSelector {
     /// Builds the selector for an affinity term of a task with this namespace and labels. Any
     /// `namespaceSelector` is treated as all namespaces.
     #[must_use]
-    pub(crate) fn of_term(
+    pub(crate) fn from_term(
         term: &PodAffinityTerm,
         namespace: &ObjectName,
         labels: &TaskLabels,
@@ -148,40 +161,40 @@ impl TaskSelector {
         Self {
             namespaces,
             selector: term.label_selector.clone(),
-            same: own(term.match_label_keys.as_deref(), labels),
-            other: own(term.mismatch_label_keys.as_deref(), labels),
+            match_labels: labels_for_keys(term.match_label_keys.as_deref(), labels),
+            mismatch_labels: labels_for_keys(term.mismatch_label_keys.as_deref(), labels),
         }
     }
 
     /// Builds the selector for a spread constraint of a task with this namespace and labels.
     #[must_use]
-    pub(crate) fn of_spread(
-        of: &TopologySpreadConstraint,
+    pub(crate) fn from_spread(
+        spread: &TopologySpreadConstraint,
         namespace: &ObjectName,
         labels: &TaskLabels,
     ) -> Self {
         Self {
             namespaces: Some(vec![namespace.to_string()]),
-            selector: of.label_selector.clone(),
-            same: own(of.match_label_keys.as_deref(), labels),
-            other: Vec::new(),
+            selector: spread.label_selector.clone(),
+            match_labels: labels_for_keys(spread.match_label_keys.as_deref(), labels),
+            mismatch_labels: Vec::new(),
         }
     }
 
     /// Whether a task with this namespace and labels is selected.
     #[must_use]
-    pub(crate) fn includes(&self, namespace: &str, labels: &TaskLabels) -> bool {
+    pub(crate) fn matches(&self, namespace: &str, labels: &TaskLabels) -> bool {
         let namespaces = self.namespaces.as_ref();
         let has = |(key, value): &(String, String)| labels.get(key) == Some(value);
         namespaces.is_none_or(|some| some.iter().any(|one| one == namespace))
             && matches_labels(self.selector.as_ref(), labels)
-            && self.same.iter().all(has)
-            && !self.other.iter().any(has)
+            && self.match_labels.iter().all(has)
+            && !self.mismatch_labels.iter().any(has)
     }
 }
 
 /// Returns the task's own labels for these keys.
-fn own(keys: Option<&[String]>, labels: &TaskLabels) -> Vec<(String, String)> {
+fn labels_for_keys(keys: Option<&[String]>, labels: &TaskLabels) -> Vec<(String, String)> {
     let keys = keys.into_iter().flatten();
     let labels = keys.filter_map(|key| labels.get_key_value(key));
     labels.map(|(k, v)| (k.clone(), v.clone())).collect()
@@ -198,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_mean_what_kubernetes_says() {
+    fn selectors_match_as_in_kubernetes() {
         let db = labels(json!({"app": "db", "tier": "1"}));
         for (selector, expected) in [
             (json!({}), true),
@@ -229,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_labels_mean_those_who_are_alike_or_not() {
+    fn match_and_mismatch_label_keys_use_the_tasks_own_values() {
         let own = labels(json!({"app": "db", "tenant": "a"}));
         for (keys, same, other, none) in [
             ("matchLabelKeys", true, false, false),
@@ -237,20 +250,20 @@ mod tests {
         ] {
             let term = json!({"topologyKey": "agent", "labelSelector": {}, keys: ["tenant"]});
             let term: PodAffinityTerm = from_value(term).unwrap();
-            let whom = TaskSelector::of_term(&term, &"n".into(), &own);
+            let whom = TaskSelector::from_term(&term, &"n".into(), &own);
             for (tenant, expected) in [
                 (json!({"tenant": "a"}), same),
                 (json!({"tenant": "b"}), other),
                 (json!({}), none),
             ] {
                 let reported = format!("{keys} {tenant}");
-                assert_eq!(whom.includes("n", &labels(tenant)), expected, "{reported}");
+                assert_eq!(whom.matches("n", &labels(tenant)), expected, "{reported}");
             }
         }
     }
 
     #[test]
-    fn a_toleration_is_for_the_taints_that_it_names() {
+    fn toleration_matches_the_taints_it_names() {
         let taint = Taint {
             key: "gpu".to_owned(),
             value: Some("a100".to_owned()),

@@ -26,7 +26,7 @@ pub(crate) fn for_change(delta: &ObjectDelta<CachedTask>) -> Vec<EventRecord> {
     let mut records = Vec::new();
     let ran = new.state.is_terminal() && new.exit_code.is_some();
     if ran && matches!(state, TaskState::Staging | TaskState::Starting) {
-        records.push(started(new));
+        records.push(started_event(new));
     }
     records.extend(transition_event(state, new));
     records
@@ -34,7 +34,7 @@ pub(crate) fn for_change(delta: &ObjectDelta<CachedTask>) -> Vec<EventRecord> {
 
 /// Returns the Event for a transition from `before` to the task's current state.
 fn transition_event(before: TaskState, task: &CachedTask) -> Option<EventRecord> {
-    let (agent, run) = (agent(task), task.attempt + 1);
+    let (agent, run) = (agent_name(task), task.attempt + 1);
     let status_text = task.status_text.as_deref();
     let status_text = status_text.map_or(String::new(), |status_text| format!(": {status_text}"));
     let (warning, reason, message) = match task.state {
@@ -44,7 +44,7 @@ fn transition_event(before: TaskState, task: &CachedTask) -> Option<EventRecord>
             } else if task.not_before_ms == 0 {
                 format!("run {run} follows")
             } else {
-                let at = ops::time(task.not_before_ms);
+                let at = ops::format_time(task.not_before_ms);
                 format!("run {run} starts no earlier than {at}")
             };
             let text = format!("run {} ended as {before}; {next}", run - 1);
@@ -59,7 +59,7 @@ fn transition_event(before: TaskState, task: &CachedTask) -> Option<EventRecord>
             let text = format!("agent {agent} is reachable again; run {run} is still running");
             (false, "Reachable", text)
         }
-        TaskState::Running => return Some(started(task)),
+        TaskState::Running => return Some(started_event(task)),
         TaskState::Killing => {
             let text = format!("run {run} on agent {agent} is being stopped");
             (false, "Killing", text)
@@ -69,7 +69,7 @@ fn transition_event(before: TaskState, task: &CachedTask) -> Option<EventRecord>
             (false, "Finished", text)
         }
         TaskState::Failed => {
-            let text = format!("run {run} failed on agent {agent}{}", end(task));
+            let text = format!("run {run} failed on agent {agent}{}", failure_suffix(task));
             (true, "Failed", text)
         }
         TaskState::Killed => (false, "Killed", format!("run {run} ended{status_text}")),
@@ -95,13 +95,17 @@ fn transition_event(before: TaskState, task: &CachedTask) -> Option<EventRecord>
     Some(record(task, warning, reason, message))
 }
 
-fn started(task: &CachedTask) -> EventRecord {
-    let text = format!("run {} started on agent {}", task.attempt + 1, agent(task));
+fn started_event(task: &CachedTask) -> EventRecord {
+    let text = format!(
+        "run {} started on agent {}",
+        task.attempt + 1,
+        agent_name(task)
+    );
     record(task, false, "Started", text)
 }
 
 /// Formats why a run failed, adding the exit code unless the message already has it.
-fn end(task: &CachedTask) -> String {
+fn failure_suffix(task: &CachedTask) -> String {
     let status_text = task.status_text.clone().unwrap_or_default();
     let code = task.exit_code.map(|code| format!("code {code}"));
     let code = code.filter(|code| !status_text.contains(code.as_str()));
@@ -117,14 +121,14 @@ fn end(task: &CachedTask) -> String {
     format!(": {}", parts.join(", "))
 }
 
-fn agent(task: &CachedTask) -> &str {
+fn agent_name(task: &CachedTask) -> &str {
     task.agent.as_deref().unwrap_or("?")
 }
 
 /// Returns the Event for a task that has been pending for long. `None` for a retry backoff, which
 /// the `Retried` Event already covers.
 #[must_use]
-pub(crate) fn waits(task: &CachedTask, why: &Explanation) -> Option<EventRecord> {
+pub(crate) fn waiting_event(task: &CachedTask, why: &Explanation) -> Option<EventRecord> {
     if why
         .refusals
         .iter()

@@ -20,7 +20,7 @@ const FILES_MAX: usize = 6;
 fn main() -> ExitCode {
     let name = "the_page_about_new_kinds_adds_one";
     let trial = match Command::new(cargo()).arg("--version").output() {
-        Ok(said) if said.status.success() => Trial::test(name, add),
+        Ok(result) if result.status.success() => Trial::test(name, add_kind),
         Ok(_) | Err(_) => {
             let why = "cargo cannot be called here";
             let name = format!("{name} SKIPPED: {why}");
@@ -44,7 +44,7 @@ struct DocEdit {
     text: String,
 }
 
-fn add() -> Result<(), Failed> {
+fn add_kind() -> Result<(), Failed> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let page = fs::read_to_string(root.join("docs/adding-a-kind.md"))?;
     let edits = edits(&page)?;
@@ -170,19 +170,20 @@ fn test(sources: &Path) -> Result<(), Failed> {
     }
     // Run the tests of the kind tables, the examples and the new controller.
     let filters = ["kinds::", "every_field", "every_example", "milestone"];
-    let said = Command::new(cargo())
+    let mut command = Command::new(cargo());
+    // Cargo sets these for this test. Build scripts that watch them would run again.
+    for (name, _) in std::env::vars_os() {
+        let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_"];
+        if prefixes
+            .iter()
+            .any(|prefix| name.to_string_lossy().starts_with(prefix))
+        {
+            command.env_remove(name);
+        }
+    }
+    let result = command
         .current_dir(sources)
         .args(["test", "--offline", "--workspace", "--test", "units"])
-        // Nobody debugs this build, so keep it small and fast.
-        .args([
-            "--config",
-            "profile.dev.package.stoa-controllers.opt-level=0",
-        ])
-        .args([
-            "--config",
-            "profile.dev.package.stoa-controllers.debug=false",
-        ])
-        .args(["--config", "profile.dev.package.stoa-manifests.debug=false"])
         .arg("--")
         .args(filters)
         .env(
@@ -192,11 +193,11 @@ fn test(sources: &Path) -> Result<(), Failed> {
                 .ok_or("no target directory")?,
         )
         .output()?;
-    let output = String::from_utf8_lossy(&said.stdout);
+    let output = String::from_utf8_lossy(&result.stdout);
     let ran = output.contains("a_milestone_is_reached_when_its_tasks_have_finished ... ok");
-    if said.status.success() && ran {
+    if result.status.success() && ran {
         return Ok(());
     }
-    let errors = String::from_utf8_lossy(&said.stderr);
+    let errors = String::from_utf8_lossy(&result.stderr);
     Err(format!("{output}\n{errors}").into())
 }

@@ -75,8 +75,8 @@ fn main() -> ExitCode {
     host::disable_huge_pages();
     match run(E2eCli::parse().command) {
         Ok(code) => code,
-        Err(fault) => {
-            eprintln!("{fault}");
+        Err(error) => {
+            eprintln!("{error}");
             ExitCode::FAILURE
         }
     }
@@ -92,14 +92,14 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         E2eCommand::BenchMesos(args) => run_exclusive(cli::bench_mesos::run(&args)),
         E2eCommand::Mesos(command) => run_exclusive(cli::mesos::run(&command)),
         E2eCommand::Campaign(args) => run_exclusive(cli::campaign::run(&args)),
-        E2eCommand::Machines(args) => match cli::multi_host::outside(&args)? {
+        E2eCommand::Machines(args) => match cli::multi_host::reexec_in_namespaces(&args)? {
             Some(code) => Ok(code),
             None if args.untimed => {
                 run_with(host::HostLock::shared()?, cli::multi_host::run(&args))
             }
             None => run_exclusive(cli::multi_host::run(&args)),
         },
-        E2eCommand::Containers(args) => match cli::containers::outside(&args)? {
+        E2eCommand::Containers(args) => match cli::containers::reexec_in_namespaces(&args)? {
             Some(code) => Ok(code),
             None => run_exclusive(cli::containers::run(&args)),
         },
@@ -109,7 +109,7 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         // The fault test that starts a node already holds the host lock.
         E2eCommand::Node(args) => cli::node::run(*args),
         // So does a test whose agents start executors.
-        E2eCommand::MesosExecutor(args) => cli::mesos::execute(&args),
+        E2eCommand::MesosExecutor(args) => cli::mesos::run_executor(&args),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Decodes YAML and JSON manifests, reporting every problem with its document, line and field path.
 //!
-//! All conversion from bytes to text happens here: [`decode`] for manifests, [`value`] for a single
-//! document such as a request body or a patch, [`text`] for other text, and [`utf8`] for callers
-//! with their own parser.
+//! All conversion from bytes to text happens here: [`decode`] for manifests, [`parse_value`] for a
+//! single document such as a request body or a patch, [`to_text`] for other text, and [`to_utf8`]
+//! for callers with their own parser.
 //!
 //! A file is first split at its `---` lines, which YAML allows nowhere else in column 0, and each
 //! document is parsed separately. An invalid document therefore hides neither valid ones nor other
@@ -26,7 +26,7 @@ use serde_json::Value;
 
 pub use check::check;
 pub use emit::to_yaml;
-pub use encoding::utf8;
+pub use encoding::to_utf8;
 
 use node::{YamlNode, YamlNodeKind};
 use tree::YamlDiagnostic;
@@ -88,7 +88,7 @@ impl ManifestDocument {
         }
     }
 
-    fn text(&self, path: &[&str]) -> &str {
+    fn str_at(&self, path: &[&str]) -> &str {
         let value = path
             .iter()
             .try_fold(&self.object, |value, name| value.get(name));
@@ -99,7 +99,7 @@ impl ManifestDocument {
         let names = ["name", "generateName"];
         names
             .iter()
-            .any(|name| !self.text(&["metadata", name]).is_empty())
+            .any(|name| !self.str_at(&["metadata", name]).is_empty())
     }
 
     fn problem(&self, path: &str, message: String) -> ManifestProblem {
@@ -130,10 +130,10 @@ impl std::error::Error for ManifestProblem {}
 #[must_use]
 pub fn decode(bytes: &[u8]) -> DecodedManifests {
     let mut decoded = DecodedManifests::default();
-    for part in split::split(&encoding::lines(bytes)) {
-        decoded.read(&part);
+    for part in split::split(&encoding::normalize(bytes)) {
+        decoded.add_raw_document(&part);
     }
-    decoded.refuse_duplicates();
+    decoded.reject_duplicates();
     decoded.problems.sort();
     decoded
 }
@@ -143,8 +143,8 @@ pub fn decode(bytes: &[u8]) -> DecodedManifests {
 ///
 /// # Errors
 /// Returns the first error, or the line at which a second document starts.
-pub fn value(bytes: &[u8]) -> Result<Value, ManifestProblem> {
-    let text = encoding::lines(bytes);
+pub fn parse_value(bytes: &[u8]) -> Result<Value, ManifestProblem> {
+    let text = encoding::normalize(bytes);
     let parts = split::split(&text);
     if let Some(second) = parts.get(1) {
         let message = "a second document starts here, but only one is expected".to_owned();
@@ -157,10 +157,14 @@ pub fn value(bytes: &[u8]) -> Result<Value, ManifestProblem> {
     let Some(part) = parts.first() else {
         return Ok(Value::Null);
     };
-    let read = tree::read(part.text, part.line, true);
-    match read.diagnostics.into_iter().find(|fault| !fault.warning) {
-        Some(fault) => Err(part.problem(fault)),
-        None => Ok(read.roots.first().map_or(Value::Null, YamlNode::value)),
+    let read = tree::parse(part.text, part.line, true);
+    match read
+        .diagnostics
+        .into_iter()
+        .find(|diagnostic| !diagnostic.warning)
+    {
+        Some(diagnostic) => Err(part.problem(diagnostic)),
+        None => Ok(read.roots.first().map_or(Value::Null, YamlNode::to_value)),
     }
 }
 
@@ -168,9 +172,9 @@ pub fn value(bytes: &[u8]) -> Result<Value, ManifestProblem> {
 ///
 /// # Errors
 /// The bytes are not valid text. The error says where and why.
-pub fn text(bytes: &[u8]) -> Result<String, ManifestProblem> {
-    let bytes = encoding::lines(bytes);
-    let text = hint::text(&bytes).map(str::to_owned);
+pub fn to_text(bytes: &[u8]) -> Result<String, ManifestProblem> {
+    let bytes = encoding::normalize(bytes);
+    let text = hint::validate_text(&bytes).map(str::to_owned);
     text.map_err(|cause| ManifestProblem {
         document: 1,
         line: cause.line,
@@ -180,40 +184,43 @@ pub fn text(bytes: &[u8]) -> Result<String, ManifestProblem> {
 }
 
 impl split::RawYamlDocument<'_> {
-    fn problem(&self, fault: YamlDiagnostic) -> ManifestProblem {
+    fn problem(&self, diagnostic: YamlDiagnostic) -> ManifestProblem {
         ManifestProblem {
             document: self.index,
-            line: fault.line,
-            path: fault.path,
-            message: fault.message,
-            warning: fault.warning,
+            line: diagnostic.line,
+            path: diagnostic.path,
+            message: diagnostic.message,
+            warning: diagnostic.warning,
         }
     }
 }
 
 impl DecodedManifests {
-    fn read(&mut self, part: &split::RawYamlDocument<'_>) {
+    fn add_raw_document(&mut self, part: &split::RawYamlDocument<'_>) {
         // The kind of an unparsable document is unknown, so redact values if it mentions a Secret
         // anywhere.
         let redact = part.text.windows(5).any(|word| word == b"ecret");
-        let read = tree::read(part.text, part.line, redact);
-        let bad = read.diagnostics.iter().any(|fault| !fault.warning);
+        let read = tree::parse(part.text, part.line, redact);
+        let bad = read
+            .diagnostics
+            .iter()
+            .any(|diagnostic| !diagnostic.warning);
         let problems = read
             .diagnostics
             .into_iter()
-            .map(|fault| part.problem(fault));
+            .map(|diagnostic| part.problem(diagnostic));
         self.problems.extend(problems);
         if bad {
             return;
         }
         for root in &read.roots {
-            self.explode(part, root, None);
+            self.expand_lists(part, root, None);
         }
     }
 
     /// Expands a list into its items. As in the API, items of a typed list (`TaskList`) may omit
     /// their type.
-    fn explode(
+    fn expand_lists(
         &mut self,
         part: &split::RawYamlDocument<'_>,
         root: &YamlNode,
@@ -227,16 +234,16 @@ impl DecodedManifests {
             inherit_type(&mut document.object, list);
         }
         let Some(items) = items(&document, root) else {
-            self.take(document);
+            self.add_document(document);
             return;
         };
         for item in items {
-            self.explode(part, item, Some(&document.object));
+            self.expand_lists(part, item, Some(&document.object));
         }
     }
 
     /// Keeps a document that has an apiVersion, a kind and a name, and reports any other.
-    fn take(&mut self, document: ManifestDocument) {
+    fn add_document(&mut self, document: ManifestDocument) {
         let before = self.problems.len();
         if !document.object.is_object() {
             let what =
@@ -245,7 +252,7 @@ impl DecodedManifests {
             return;
         }
         for (name, example) in [("apiVersion", "stoa.dev/v1"), ("kind", "Task")] {
-            if document.text(&[name]).is_empty() {
+            if document.str_at(&[name]).is_empty() {
                 let message = format!("Required value: write for example {name}: {example}");
                 self.problems.push(document.problem(name, message));
             }
@@ -261,20 +268,20 @@ impl DecodedManifests {
     }
 
     /// Reports a document that defines the same object as an earlier one, which is ambiguous.
-    fn refuse_duplicates(&mut self) {
+    fn reject_duplicates(&mut self) {
         let mut first: BTreeMap<[String; 4], (usize, usize)> = BTreeMap::new();
         let mut problems = Vec::new();
         self.documents.retain(|document| {
-            let name = document.text(&["metadata", "name"]);
-            let place = (document.index, document.line);
+            let name = document.str_at(&["metadata", "name"]);
+            let position = (document.index, document.line);
             if name.is_empty() {
                 return true;
             }
             let Some((index, line)) = first.get(&identity(document)) else {
-                first.insert(identity(document), place);
+                first.insert(identity(document), position);
                 return true;
             };
-            let kind = document.text(&["kind"]);
+            let kind = document.str_at(&["kind"]);
             let message = format!(
                 "{kind} {name:?} is written twice in this file, first in document {index}, line {line}"
             );
@@ -288,7 +295,7 @@ impl DecodedManifests {
 /// Returns the items of a list. Lists have no name, which distinguishes them from objects whose
 /// kind ends in `List`.
 fn items<'a>(document: &ManifestDocument, root: &'a YamlNode) -> Option<&'a [YamlNode]> {
-    let is_list = document.text(&["kind"]).ends_with("List") && !document.is_named();
+    let is_list = document.str_at(&["kind"]).ends_with("List") && !document.is_named();
     match root.field("items").map(|items| &items.kind) {
         Some(YamlNodeKind::Seq(items)) if is_list => Some(items),
         // Go writes an empty list as null.
@@ -313,33 +320,39 @@ fn inherit_type(item: &mut Value, list: &Value) {
         ("kind", Value::from(kind)),
         ("apiVersion", list["apiVersion"].clone()),
     ] {
-        let place = fields.entry(field).or_insert(Value::Null);
-        if place.is_null() {
-            *place = value;
+        let slot = fields.entry(field).or_insert(Value::Null);
+        if slot.is_null() {
+            *slot = value;
         }
     }
 }
 
 fn identity(document: &ManifestDocument) -> [String; 4] {
     let group = document
-        .text(&["apiVersion"])
+        .str_at(&["apiVersion"])
         .rsplit_once('/')
         .map_or("", |(group, _)| group);
-    let namespace = match document.text(&["metadata", "namespace"]) {
+    let namespace = match document.str_at(&["metadata", "namespace"]) {
         "" => "default",
         other => other,
     };
-    let kind = document.text(&["kind"]);
-    [group, kind, namespace, document.text(&["metadata", "name"])].map(str::to_owned)
+    let kind = document.str_at(&["kind"]);
+    [
+        group,
+        kind,
+        namespace,
+        document.str_at(&["metadata", "name"]),
+    ]
+    .map(str::to_owned)
 }
 
 fn document(part: &split::RawYamlDocument<'_>, root: &YamlNode) -> ManifestDocument {
     let mut lines = BTreeMap::new();
-    root.lines("", &mut lines);
+    root.record_lines("", &mut lines);
     ManifestDocument {
         index: part.index,
         line: root.line,
-        object: root.value(),
+        object: root.to_value(),
         lines,
     }
 }

@@ -54,19 +54,19 @@ impl Span {
 
 /// The error for an invalid duration string.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a duration: {why}; write for example \"30s\", \"1h30m\" or \"500ms\"")]
+#[error("{text:?} is not a duration: {reason}; write for example \"30s\", \"1h30m\" or \"500ms\"")]
 pub struct SpanError {
     text: String,
-    why: &'static str,
+    reason: &'static str,
 }
 
 impl FromStr for Span {
     type Err = SpanError;
 
     fn from_str(text: &str) -> Result<Self, SpanError> {
-        parse(text).map(Self).map_err(|why| SpanError {
+        parse(text).map(Self).map_err(|reason| SpanError {
             text: text.to_owned(),
-            why,
+            reason,
         })
     }
 }
@@ -95,7 +95,9 @@ fn parse(text: &str) -> Result<u64, &'static str> {
         let Some((_, size)) = units.find(|(unit, _)| *unit == name) else {
             return Err("units go from the largest to the smallest, each at most once");
         };
-        total = total.checked_add(part(digits, *size)?).ok_or(TOO_LONG)?;
+        total = total
+            .checked_add(component_ms(digits, *size)?)
+            .ok_or(TOO_LONG)?;
         rest = after;
     }
     Ok(total)
@@ -104,7 +106,7 @@ fn parse(text: &str) -> Result<u64, &'static str> {
 const TOO_LONG: &str = "it is too long";
 
 /// Converts one component to milliseconds. As in Go, it may have a fraction, such as `1.5h`.
-fn part(digits: &str, size: u64) -> Result<u64, &'static str> {
+fn component_ms(digits: &str, size: u64) -> Result<u64, &'static str> {
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
     let fraction = fraction.trim_end_matches('0');
     let decimals = fraction.len();
@@ -112,19 +114,19 @@ fn part(digits: &str, size: u64) -> Result<u64, &'static str> {
         return Err("a fraction is written as in 1.5h");
     }
     if decimals > 9 {
-        return Err(TOO_FINE);
+        return Err(TOO_PRECISE);
     }
     let count: u64 = whole.parse().map_err(|_overflow| TOO_LONG)?;
     let ten = 10_u64.pow(decimals.try_into().unwrap_or(0));
     let parts = format!("0{fraction}").parse::<u64>().unwrap_or(0) * size;
     if !parts.is_multiple_of(ten) {
-        return Err(TOO_FINE);
+        return Err(TOO_PRECISE);
     }
     let whole = count.checked_mul(size).ok_or(TOO_LONG)?;
     whole.checked_add(parts / ten).ok_or(TOO_LONG)
 }
 
-const TOO_FINE: &str = "it is finer than a millisecond";
+const TOO_PRECISE: &str = "it is finer than a millisecond";
 
 fn split(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !belongs(c)).unwrap_or(text.len()))
@@ -207,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_and_prints_what_people_write() {
+    fn parses_and_prints_common_durations() {
         let table = [
             ("30s", 30_000, "30s"),
             ("1h30m", 5_400_000, "1h30m"),
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong_with_the_rest() {
+    fn invalid_durations_report_the_reason() {
         let table = [
             ("", "it is empty"),
             ("-5s", "it is negative"),
@@ -256,9 +258,9 @@ mod tests {
             ("99999999999999999999s", "it is too long"),
             ("9999999999999999999w", "it is too long"),
         ];
-        for (text, why) in table {
+        for (text, reason) in table {
             let error = text.parse::<Span>().unwrap_err();
-            assert_eq!(error.why, why, "{text}");
+            assert_eq!(error.reason, reason, "{text}");
         }
     }
 
@@ -281,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn prints_what_it_reads() {
+    fn durations_round_trip() {
         for ms in [0, 1, 999, 1_000, 61_001, 604_800_000, 694_861_001, u64::MAX] {
             let span = Span::from_ms(ms);
             assert_eq!(span.to_string().parse(), Ok(span));

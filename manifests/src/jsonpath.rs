@@ -60,7 +60,7 @@ enum JsonPathComparison {
 }
 
 /// In matching order: `<=` must precede its prefix `<`.
-const RELATIONS: [(&str, JsonPathComparison); 6] = [
+const OPERATORS: [(&str, JsonPathComparison); 6] = [
     ("==", JsonPathComparison::Equal),
     ("!=", JsonPathComparison::Unequal),
     ("<=", JsonPathComparison::LessOrEqual),
@@ -83,9 +83,9 @@ impl JsonPathExpr {
         while !rest.is_empty() {
             rest = match rest.strip_prefix('[') {
                 Some(after) => {
-                    let end = outside(after, |rest| rest.starts_with(']'));
+                    let end = find_top_level(after, |rest| rest.starts_with(']'));
                     let end = end.ok_or_else(|| format!("a `[` is not closed in {inner:?}"))?;
-                    steps.push(bracket(after[..end].trim())?);
+                    steps.push(parse_bracket(after[..end].trim())?);
                     &after[end + 1..]
                 }
                 None if rest.starts_with("..") => {
@@ -93,7 +93,7 @@ impl JsonPathExpr {
                     &rest[1..]
                 }
                 None => {
-                    let (name, after) = name(rest.strip_prefix('.').unwrap_or(rest))?;
+                    let (name, after) = split_field_name(rest.strip_prefix('.').unwrap_or(rest))?;
                     match name.as_str() {
                         // `.` alone is the value itself, and `.[0]` the same as `[0]`.
                         "" => {}
@@ -155,7 +155,7 @@ fn walk<'a>(
             Some(element) => walk(rest, element, visit),
             None => ControlFlow::Continue(()),
         },
-        JsonPathStep::Slice(from, to, by) => part(value, *from, *to)
+        JsonPathStep::Slice(from, to, by) => clamped_slice(value, *from, *to)
             .iter()
             .step_by(*by)
             .try_for_each(|element| walk(rest, element, visit)),
@@ -165,7 +165,7 @@ fn walk<'a>(
             elements(value).try_for_each(|element| walk(steps, element, visit))
         }
         JsonPathStep::Filter(condition) => elements(value)
-            .filter(|element| condition.holds(element))
+            .filter(|element| condition.matches(element))
             .try_for_each(|element| walk(rest, element, visit)),
         JsonPathStep::Union(several) => several.iter().try_for_each(|one| {
             let one = std::slice::from_ref(one);
@@ -176,16 +176,16 @@ fn walk<'a>(
 
 /// Resolves a possibly negative index. Returns `None` if it is before the start.
 fn resolve_index(n: i64, list: &[Value]) -> Option<usize> {
-    let place = usize::try_from(n.unsigned_abs()).ok()?;
+    let index = usize::try_from(n.unsigned_abs()).ok()?;
     if n < 0 {
-        list.len().checked_sub(place)
+        list.len().checked_sub(index)
     } else {
-        Some(place)
+        Some(index)
     }
 }
 
 /// Returns a slice of a list, clamping the bounds.
-fn part(value: &Value, from: Option<i64>, to: Option<i64>) -> &[Value] {
+fn clamped_slice(value: &Value, from: Option<i64>, to: Option<i64>) -> &[Value] {
     let list = value.as_array().map_or(&[][..], Vec::as_slice);
     let bound = |n: i64| resolve_index(n, list).unwrap_or(0).min(list.len());
     let (from, to) = (from.map_or(0, bound), to.map_or(list.len(), bound));
@@ -204,17 +204,17 @@ fn elements(value: &Value) -> Box<dyn Iterator<Item = &Value> + '_> {
 
 impl JsonPathFilter {
     /// A comparison with a missing value is always false, even for `!=`.
-    fn holds(&self, element: &Value) -> bool {
+    fn matches(&self, element: &Value) -> bool {
         match self {
             Self::Present(path) => path.first(element).is_some(),
             Self::Compared(left, relation, right) => {
-                let left = left.first(element).map(plain);
+                let left = left.first(element).map(unquoted_text);
                 let right = match right {
-                    FilterOperand::Path(path) => path.first(element).map(plain),
+                    FilterOperand::Path(path) => path.first(element).map(unquoted_text),
                     FilterOperand::Text(text) => Some(text.clone()),
                 };
                 let both = left.zip(right);
-                both.is_some_and(|(left, right)| relation.holds(&left, &right))
+                both.is_some_and(|(left, right)| relation.evaluate(&left, &right))
             }
         }
     }
@@ -222,7 +222,7 @@ impl JsonPathFilter {
 
 impl JsonPathComparison {
     /// Equality compares text. Ordering is numeric if both sides are numbers.
-    fn holds(self, left: &str, right: &str) -> bool {
+    fn evaluate(self, left: &str, right: &str) -> bool {
         let order = || match (left.parse::<f64>(), right.parse::<f64>()) {
             (Ok(left), Ok(right)) => left.partial_cmp(&right),
             _ => Some(left.cmp(right)),
@@ -239,7 +239,7 @@ impl JsonPathComparison {
 }
 
 /// Formats a string without quotes, and anything else as JSON.
-fn plain(value: &Value) -> String {
+fn unquoted_text(value: &Value) -> String {
     value
         .as_str()
         .map_or_else(|| value.to_string(), str::to_owned)
@@ -247,7 +247,7 @@ fn plain(value: &Value) -> String {
 
 /// Finds the first position outside quotes and brackets at which `wanted` matches the remaining
 /// text.
-fn outside(text: &str, wanted: impl Fn(&str) -> bool) -> Option<usize> {
+fn find_top_level(text: &str, wanted: impl Fn(&str) -> bool) -> Option<usize> {
     let (mut quote, mut depth, mut escaped) = (None, 0_usize, false);
     for (at, c) in text.char_indices() {
         if std::mem::take(&mut escaped) {
@@ -270,7 +270,7 @@ fn outside(text: &str, wanted: impl Fn(&str) -> bool) -> Option<usize> {
 }
 
 /// Splits off a field name at the next `.` or `[`. `\.` is a literal dot.
-fn name(text: &str) -> Result<(String, &str), String> {
+fn split_field_name(text: &str) -> Result<(String, &str), String> {
     let mut name = String::new();
     let mut escaped = false;
     for (at, c) in text.char_indices() {
@@ -291,30 +291,30 @@ fn name(text: &str) -> Result<(String, &str), String> {
 }
 
 /// Parses the text between `[` and `]`.
-fn bracket(text: &str) -> Result<JsonPathStep, String> {
+fn parse_bracket(text: &str) -> Result<JsonPathStep, String> {
     if let Some(filter) = text.strip_prefix("?(") {
         let inside = filter.strip_suffix(')');
-        return condition(inside.ok_or_else(|| format!("a `(` is not closed in {text:?}"))?);
+        return parse_filter(inside.ok_or_else(|| format!("a `(` is not closed in {text:?}"))?);
     }
-    if let Some(comma) = outside(text, |rest| rest.starts_with(',')) {
+    if let Some(comma) = find_top_level(text, |rest| rest.starts_with(',')) {
         let (first, second) = (&text[..comma], &text[comma + 1..]);
-        let both = [bracket(first.trim())?, bracket(second.trim())?];
+        let both = [parse_bracket(first.trim())?, parse_bracket(second.trim())?];
         return Ok(JsonPathStep::Union(both.into()));
     }
     if text == "*" {
         return Ok(JsonPathStep::All);
     }
     if let Some(name) = unquote(text) {
-        return Ok(quoted(name));
+        return Ok(quoted_step(name));
     }
     if text.contains(':') {
-        return slice(text);
+        return parse_slice(text);
     }
     let index = text.parse().map(JsonPathStep::Index);
     index.map_err(|_odd| format!("{text:?} is not an index; field names must be quoted"))
 }
 
-fn quoted(name: &str) -> JsonPathStep {
+fn quoted_step(name: &str) -> JsonPathStep {
     let is_path = name.contains(['.', '\\']);
     match JsonPathExpr::parse(&format!(".{name}")) {
         Ok(path) if is_path => JsonPathStep::Quoted(name.to_owned(), path),
@@ -329,7 +329,7 @@ fn unquote(text: &str) -> Option<&str> {
 }
 
 /// `1:3`, `:2`, `-2:`, `0:9:2`.
-fn slice(text: &str) -> Result<JsonPathStep, String> {
+fn parse_slice(text: &str) -> Result<JsonPathStep, String> {
     let wrong = || format!("{text:?} is not a valid slice: write from:to, or from:to:step");
     let bounds = text.split(':').map(|bound| match bound.trim() {
         "" => Ok(None),
@@ -345,9 +345,9 @@ fn slice(text: &str) -> Result<JsonPathStep, String> {
 }
 
 /// Parses the filter between `?(` and `)`: an existence test or a comparison.
-fn condition(text: &str) -> Result<JsonPathStep, String> {
-    let sign_at = |rest: &str| RELATIONS.iter().find(|(sign, _)| rest.starts_with(sign));
-    let Some(at) = outside(text, |rest| sign_at(rest).is_some()) else {
+fn parse_filter(text: &str) -> Result<JsonPathStep, String> {
+    let sign_at = |rest: &str| OPERATORS.iter().find(|(sign, _)| rest.starts_with(sign));
+    let Some(at) = find_top_level(text, |rest| sign_at(rest).is_some()) else {
         return Ok(JsonPathStep::Filter(JsonPathFilter::Present(
             JsonPathExpr::parse(text)?,
         )));

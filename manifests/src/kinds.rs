@@ -73,21 +73,21 @@ pub const API_VERSION: &str = "stoa.dev/v1";
 /// All `stoa.dev` kinds, in reading order.
 ///
 /// The server's CRDs and roles and the CLI's tables are derived from this table.
-pub const TABLE: &[StoaKindInfo] = &[
+pub const KINDS: &[StoaKindInfo] = &[
     StoaKindInfo {
         stage: 2,
         ..StoaKindInfo::new("ResourcePool", ResourcePool::crd)
     },
     StoaKindInfo {
         stage: 3,
-        ready: Some("Ready"),
+        ready_condition: Some("Ready"),
         ..StoaKindInfo::new("Framework", Framework::crd)
     },
     StoaKindInfo::new("Task", Task::crd),
     StoaKindInfo::new("TaskGroup", TaskGroup::crd),
     StoaKindInfo {
         stage: 4,
-        ready: Some("Bound"),
+        ready_condition: Some("Bound"),
         ..StoaKindInfo::new("Reservation", Reservation::crd)
     },
     StoaKindInfo {
@@ -95,7 +95,7 @@ pub const TABLE: &[StoaKindInfo] = &[
         ..StoaKindInfo::new("Offer", Offer::crd)
     },
     StoaKindInfo {
-        ready: Some("Ready"),
+        ready_condition: Some("Ready"),
         ..StoaKindInfo::new("Agent", Agent::crd)
     },
     StoaKindInfo::new("Revocation", Revocation::crd),
@@ -117,7 +117,7 @@ pub struct StoaKindInfo {
     /// `stoa apply` writes lower stages first, because later objects may refer to them.
     pub stage: usize,
     /// The condition that `stoa apply --wait` waits for.
-    pub ready: Option<&'static str>,
+    pub ready_condition: Option<&'static str>,
 }
 
 impl StoaKindInfo {
@@ -129,14 +129,14 @@ impl StoaKindInfo {
             definition,
             is_editable: true,
             stage: STAGE_LAST,
-            ready: None,
+            ready_condition: None,
         }
     }
 
     /// Looks up a kind. Returns `None` if it is not a `stoa.dev` kind.
     #[must_use]
-    pub fn of(kind: &str) -> Option<&'static Self> {
-        TABLE.iter().find(|row| row.kind == kind)
+    pub fn lookup(kind: &str) -> Option<&'static Self> {
+        KINDS.iter().find(|row| row.kind == kind)
     }
 }
 
@@ -144,7 +144,7 @@ impl StoaKindInfo {
 #[must_use]
 pub fn definitions() -> Vec<CustomResourceDefinition> {
     static ALL: LazyLock<Vec<CustomResourceDefinition>> =
-        LazyLock::new(|| TABLE.iter().map(full_definition).collect());
+        LazyLock::new(|| KINDS.iter().map(full_definition).collect());
     ALL.clone()
 }
 
@@ -153,7 +153,7 @@ fn full_definition(row: &StoaKindInfo) -> CustomResourceDefinition {
     for version in &mut definition.spec.versions {
         let schema = version.schema.as_mut();
         let schema = schema.and_then(|schema| schema.open_api_v3_schema.as_mut());
-        schema.into_iter().for_each(kubernetes::fill);
+        schema.into_iter().for_each(kubernetes::fill_placeholders);
     }
     definition
 }

@@ -11,12 +11,14 @@ mod transitions;
 use std::fmt;
 
 pub use changes::{CHANGES, Effect, SpecChangeRule, restarting_fields};
-pub use end::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, SPEC_CHANGED, is_done, outcome};
+pub use end::{
+    AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, SPEC_CHANGED, is_success, terminal_conditions,
+};
 pub use evicted::{EVICTED, is_evicted};
-pub use lost::{AGENT_LOST, UnreachableTimeout, counts_from};
-pub use process::{bound, is_outdated, outdated};
+pub use lost::{AGENT_LOST, UnreachableTimeout, retry_count_start};
+pub use process::{is_outdated, outdated_process, process_at_bind};
 pub use retry::{not_before, overlong_backoff, should_retry};
-pub use transitions::{TaskEvent, next, state_after_exit};
+pub use transitions::{TaskEvent, next_state, state_after_exit};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

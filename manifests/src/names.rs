@@ -1,24 +1,24 @@
 //! Validation of names, labels and annotations. Each function returns the error message, if any.
 
-const SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric \
+const SUBDOMAIN_ERROR: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric \
     characters, '-' or '.', and must start and end with an alphanumeric character (e.g. \
     'example.com', regex used for validation is \
     '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
 
-const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters \
+const DNS_LABEL_ERROR: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters \
     or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', \
     regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
 
-const QUALIFIED: &str = "name part must consist of alphanumeric characters, '-', '_' or '.', and \
+const QUALIFIED_NAME_ERROR: &str = "name part must consist of alphanumeric characters, '-', '_' or '.', and \
     must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', \
     regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
 
-const VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, \
+const LABEL_VALUE_ERROR: &str = "a valid label must be an empty string or consist of alphanumeric characters, \
     '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or \
     'my_value',  or '12345', regex used for validation is \
     '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
 
-const LABEL_1035: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or \
+const DNS_1035_ERROR: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or \
     '-', start with an alphabetic character, and end with an alphanumeric character (e.g. \
     'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
 
@@ -29,7 +29,7 @@ pub fn dns1035_label(name: &str) -> Option<String> {
         return Some("must be no more than 63 characters".to_owned());
     }
     let fits = is_dns_label(name) && name.starts_with(|c: char| c.is_ascii_lowercase());
-    (!fits).then(|| LABEL_1035.to_owned())
+    (!fits).then(|| DNS_1035_ERROR.to_owned())
 }
 
 /// Validates a DNS label. Used for namespaces.
@@ -38,7 +38,7 @@ pub fn dns_label(name: &str) -> Option<String> {
     if name.len() > 63 {
         return Some("must be no more than 63 characters".to_owned());
     }
-    (!is_dns_label(name)).then(|| LABEL.to_owned())
+    (!is_dns_label(name)).then(|| DNS_LABEL_ERROR.to_owned())
 }
 
 /// Validates a DNS subdomain. Used for the names of most objects.
@@ -47,7 +47,7 @@ pub fn dns_subdomain(name: &str) -> Option<String> {
     if name.len() > 253 {
         return Some("must be no more than 253 characters".to_owned());
     }
-    (!name.split('.').all(is_dns_label)).then(|| SUBDOMAIN.to_owned())
+    (!name.split('.').all(is_dns_label)).then(|| SUBDOMAIN_ERROR.to_owned())
 }
 
 /// Validates a URL path segment such as `system:node`. Used for roles and bindings.
@@ -87,7 +87,7 @@ pub fn label_key(key: &str) -> Option<String> {
     match name {
         "" => Some("name part must be non-empty".to_owned()),
         long if long.len() > 63 => Some("name part must be no more than 63 characters".to_owned()),
-        other => (!is_word(other)).then(|| QUALIFIED.to_owned()),
+        other => (!is_name_part(other)).then(|| QUALIFIED_NAME_ERROR.to_owned()),
     }
 }
 
@@ -97,7 +97,7 @@ pub fn label_value(value: &str) -> Option<String> {
     if value.len() > 63 {
         return Some("must be no more than 63 characters".to_owned());
     }
-    (!value.is_empty() && !is_word(value)).then(|| VALUE.to_owned())
+    (!value.is_empty() && !is_name_part(value)).then(|| LABEL_VALUE_ERROR.to_owned())
 }
 
 /// Validates a ConfigMap or Secret key.
@@ -118,7 +118,7 @@ fn is_dns_label(part: &str) -> bool {
     !part.is_empty() && part.bytes().all(inner) && !part.starts_with('-') && !part.ends_with('-')
 }
 
-fn is_word(word: &str) -> bool {
+fn is_name_part(word: &str) -> bool {
     let end = |b: Option<u8>| b.is_some_and(|b| b.is_ascii_alphanumeric());
     let inner = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
     end(word.bytes().next()) && end(word.bytes().last()) && word.bytes().all(inner)

@@ -34,7 +34,7 @@ impl Error {
 pub const BYTES_MAX: usize = 10 << 20;
 
 /// Maximum product of nested repetition counts.
-const COPIES_MAX: u32 = 1_000;
+const REPEAT_MAX: u32 = 1_000;
 
 const MISSING_PAREN: &str = "missing closing )";
 const UNEXPECTED_PAREN: &str = "unexpected )";
@@ -57,7 +57,7 @@ pub fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, Error> {
         if matches!(error, regex::Error::CompiledTooBig(_)) {
             return Error::new(TOO_LARGE, pattern);
         }
-        class::unknown(pattern).unwrap_or_else(|| Error::new(TOO_DEEP, pattern))
+        class::find_unknown_property(pattern).unwrap_or_else(|| Error::new(TOO_DEEP, pattern))
     })
 }
 
@@ -76,23 +76,23 @@ thread_local! {
 #[must_use]
 pub(crate) fn matches_whole(pattern: &str, text: &str) -> bool {
     let matches = |regex: &Option<Regex>| regex.as_ref().is_some_and(|regex| regex.is_match(text));
-    CACHE.with_borrow_mut(|kept| {
-        if let Some(known) = kept.get(pattern) {
+    CACHE.with_borrow_mut(|cache| {
+        if let Some(known) = cache.get(pattern) {
             return matches(known);
         }
-        if kept.len() >= CACHE_MAX {
-            kept.clear();
+        if cache.len() >= CACHE_MAX {
+            cache.clear();
         }
         let whole = format!("^(?:{pattern})$");
         let regex = compile(&whole, CONSTRAINT_BYTES_MAX).ok();
-        matches(kept.entry(pattern.to_owned()).or_insert(regex))
+        matches(cache.entry(pattern.to_owned()).or_insert(regex))
     })
 }
 
 /// Translates a Go pattern to the syntax of the `regex` crate.
 fn translate(pattern: &str) -> Result<String, Error> {
     let mut reader = GoRegexTranslator {
-        whole: pattern,
+        pattern,
         rest: pattern,
         out: String::with_capacity(2 * pattern.len()),
         outer: Vec::new(),
@@ -111,7 +111,7 @@ fn translate(pattern: &str) -> Result<String, Error> {
 
 /// Translates a pattern from left to right.
 struct GoRegexTranslator<'a> {
-    whole: &'a str,
+    pattern: &'a str,
     rest: &'a str,
     out: String,
     /// For each open group, the value of `copies` before it.
@@ -128,7 +128,7 @@ impl<'a> GoRegexTranslator<'a> {
     fn step(&mut self) -> Result<(), Error> {
         let start = self.rest;
         let repeated = self.repeated.take();
-        let Some(c) = class::next(&mut self.rest) else {
+        let Some(c) = class::next_char(&mut self.rest) else {
             return Ok(());
         };
         match c {
@@ -144,14 +144,14 @@ impl<'a> GoRegexTranslator<'a> {
             }
             '[' => {
                 self.rest = start;
-                class::bracket(&mut self.rest, &mut self.out)?;
+                class::read_bracket_class(&mut self.rest, &mut self.out)?;
                 self.atom();
             }
             '*' | '+' | '?' => {
                 self.out.push(c);
                 self.repeat(start, repeated, None)?;
             }
-            '{' => match counts(start) {
+            '{' => match parse_repeat_counts(start) {
                 Some((after, counts)) => {
                     self.rest = after;
                     self.counted(start, repeated, counts)?;
@@ -170,7 +170,7 @@ impl<'a> GoRegexTranslator<'a> {
     }
 
     fn literal(&mut self, c: char) {
-        class::push(&mut self.out, c);
+        class::push_literal(&mut self.out, c);
         self.atom();
     }
 
@@ -182,11 +182,11 @@ impl<'a> GoRegexTranslator<'a> {
         };
         let named = after.strip_prefix("P<").or_else(|| after.strip_prefix('<'));
         if let Some(rest) = named.filter(|rest| !rest.is_empty()) {
-            self.rest = after_name(start, rest)?;
+            self.rest = skip_capture_name(start, rest)?;
             self.enter("(?:");
             return Ok(());
         }
-        let (flags, end, rest) = flags(start, after)?;
+        let (flags, end, rest) = parse_flags(start, after)?;
         self.rest = rest;
         if end == ':' {
             self.enter(&format!("(?{flags}:"));
@@ -208,7 +208,7 @@ impl<'a> GoRegexTranslator<'a> {
 
     fn close(&mut self) -> Result<(), Error> {
         let outer = self.outer.pop();
-        let outer = outer.ok_or_else(|| Error::new(UNEXPECTED_PAREN, self.whole))?;
+        let outer = outer.ok_or_else(|| Error::new(UNEXPECTED_PAREN, self.pattern))?;
         self.out.push(')');
         self.last = Some(self.copies);
         self.copies = self.copies.max(outer);
@@ -220,30 +220,30 @@ impl<'a> GoRegexTranslator<'a> {
         &mut self,
         start: &'a str,
         repeated: Option<&'a str>,
-        (least, most): (Option<u32>, RepeatUpperBound),
+        (min, max): (Option<u32>, RepeatUpperBound),
     ) -> Result<(), Error> {
         let wrong = || Error::new(REPEAT_COUNT, between(start, self.rest));
-        let least = least.filter(|least| *least <= COPIES_MAX);
-        let least = least.ok_or_else(wrong)?;
-        let count = match most {
+        let min = min.filter(|min| *min <= REPEAT_MAX);
+        let min = min.ok_or_else(wrong)?;
+        let count = match max {
             RepeatUpperBound::Same => {
-                self.out += &format!("{{{least}}}");
-                least
+                self.out += &format!("{{{min}}}");
+                min
             }
             RepeatUpperBound::Unbounded => {
-                self.out += &format!("{{{least},}}");
-                least
+                self.out += &format!("{{{min},}}");
+                min
             }
-            RepeatUpperBound::Number(Some(most)) if (least..=COPIES_MAX).contains(&most) => {
-                self.out += &format!("{{{least},{most}}}");
-                most
+            RepeatUpperBound::Number(Some(max)) if (min..=REPEAT_MAX).contains(&max) => {
+                self.out += &format!("{{{min},{max}}}");
+                max
             }
             RepeatUpperBound::Number(_) => return Err(wrong()),
         };
         self.repeat(
             start,
             repeated,
-            Some((count, most == RepeatUpperBound::Unbounded)),
+            Some((count, max == RepeatUpperBound::Unbounded)),
         )
     }
 
@@ -271,7 +271,7 @@ impl<'a> GoRegexTranslator<'a> {
             Some((count, _)) => within * count.max(1),
             None => within,
         };
-        if copies > COPIES_MAX {
+        if copies > REPEAT_MAX {
             return Err(Error::new(REPEAT_COUNT, between(start, self.rest)));
         }
         self.last = Some(copies);
@@ -282,7 +282,7 @@ impl<'a> GoRegexTranslator<'a> {
 
     fn escape(&mut self, start: &'a str) -> Result<(), Error> {
         let mut after = self.rest;
-        let assertion = match class::next(&mut after) {
+        let assertion = match class::next_char(&mut after) {
             Some('A') => r"\A",
             Some('z') => r"\z",
             Some('b') => r"(?-u:\b)",
@@ -295,7 +295,7 @@ impl<'a> GoRegexTranslator<'a> {
             }
             Some(_) | None => {
                 self.rest = start;
-                if class::group(&mut self.rest, &mut self.out)? {
+                if class::read_class_escape(&mut self.rest, &mut self.out)? {
                     self.atom();
                 } else {
                     let c = class::escape(&mut self.rest)?;
@@ -317,7 +317,7 @@ fn between<'a>(start: &'a str, rest: &str) -> &'a str {
 }
 
 /// Validates and skips the name of a capture group.
-fn after_name<'a>(start: &str, rest: &'a str) -> Result<&'a str, Error> {
+fn skip_capture_name<'a>(start: &str, rest: &'a str) -> Result<&'a str, Error> {
     let Some((name, after)) = rest.split_once('>') else {
         return Err(Error::new(NAMED_CAPTURE, start));
     };
@@ -329,9 +329,9 @@ fn after_name<'a>(start: &str, rest: &'a str) -> Result<&'a str, Error> {
 }
 
 /// Reads flags such as `i-s` and the character that ends them, `)` or `:`.
-fn flags<'a>(start: &str, mut rest: &'a str) -> Result<(String, char, &'a str), Error> {
+fn parse_flags<'a>(start: &str, mut rest: &'a str) -> Result<(String, char, &'a str), Error> {
     let (mut on, mut off, mut clears) = (String::new(), String::new(), false);
-    while let Some(c) = class::next(&mut rest) {
+    while let Some(c) = class::next_char(&mut rest) {
         match c {
             'i' | 'm' | 's' | 'U' => {
                 on.retain(|flag| flag != c);
@@ -359,14 +359,14 @@ enum RepeatUpperBound {
 }
 
 /// Parses `{2}`, `{2,}` or `{2,5}`. Any other brace is a literal.
-fn counts(start: &str) -> Option<(&str, (Option<u32>, RepeatUpperBound))> {
+fn parse_repeat_counts(start: &str) -> Option<(&str, (Option<u32>, RepeatUpperBound))> {
     let (inner, after) = start.strip_prefix('{')?.split_once('}')?;
-    let (least, most) = match inner.split_once(',') {
+    let (min, max) = match inner.split_once(',') {
         None => (inner, RepeatUpperBound::Same),
-        Some((least, "")) => (least, RepeatUpperBound::Unbounded),
-        Some((least, most)) => (least, RepeatUpperBound::Number(number(most)?)),
+        Some((min, "")) => (min, RepeatUpperBound::Unbounded),
+        Some((min, max)) => (min, RepeatUpperBound::Number(number(max)?)),
     };
-    Some((after, (number(least)?, most)))
+    Some((after, (number(min)?, max)))
 }
 
 /// Parses a decimal number without leading zeros. The inner value is `None` on overflow.

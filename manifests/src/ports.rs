@@ -11,9 +11,9 @@ use crate::resources::{PORTS, Ranges, ResourceShortfall, Resources};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostPortRequest {
     /// Fixed ports. The agent need not offer them, but no other task may use them.
-    pub named: Ranges,
+    pub fixed: Ranges,
     /// Number of dynamic ports.
-    pub any: u32,
+    pub dynamic: u32,
 }
 
 /// The resources that a task takes from the free ones.
@@ -28,33 +28,33 @@ pub struct TaskAllocation {
 impl HostPortRequest {
     /// Returns the port request of a task.
     #[must_use]
-    pub fn of(spec: &TaskSpec) -> Self {
-        let (mut named, mut any) = (Vec::new(), 0);
-        for port in all(spec) {
+    pub fn from_spec(spec: &TaskSpec) -> Self {
+        let (mut named, mut dynamic) = (Vec::new(), 0);
+        for port in all_ports(spec) {
             match host_port_of(spec, port) {
-                Some(0) => any += 1,
+                Some(0) => dynamic += 1,
                 Some(port) => named.push((port, port)),
                 None => {}
             }
         }
         Self {
-            named: Ranges::new(named),
-            any,
+            fixed: Ranges::new(named),
+            dynamic,
         }
     }
 
     /// Returns true if no ports are requested.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.any == 0 && self.named.is_empty()
+        self.dynamic == 0 && self.fixed.is_empty()
     }
 
     /// Combines two requests.
     #[must_use]
-    pub fn and(&self, other: &Self) -> Self {
+    pub fn combine(&self, other: &Self) -> Self {
         Self {
-            named: self.named.union(&other.named),
-            any: self.any.saturating_add(other.any),
+            fixed: self.fixed.union(&other.fixed),
+            dynamic: self.dynamic.saturating_add(other.dynamic),
         }
     }
 
@@ -62,11 +62,11 @@ impl HostPortRequest {
     /// few are free. Does not check whether the fixed ports are in use.
     #[must_use]
     pub fn pick(&self, free: &Ranges) -> Option<Ranges> {
-        if self.any == 0 {
-            return Some(self.named.clone());
+        if self.dynamic == 0 {
+            return Some(self.fixed.clone());
         }
-        let more = free.difference(&self.named).lowest(self.any);
-        (more.count() == self.any).then(|| self.named.union(&more))
+        let more = free.difference(&self.fixed).lowest(self.dynamic);
+        (more.count() == self.dynamic).then(|| self.fixed.union(&more))
     }
 }
 
@@ -83,45 +83,48 @@ impl TaskAllocation {
 /// Returns all fixed ports of these tasks, from `ports` or `resources`. When tasks are bound
 /// together, none of these may be assigned as a dynamic port.
 #[must_use]
-pub fn named<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> Ranges {
+pub fn fixed_ports<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> Ranges {
     let own = |spec: &TaskSpec| {
         let listed = spec.resources.get(PORTS).is_some();
         let listed = listed.then(|| spec.resources.exact().unwrap_or_default());
         let listed = listed.map_or_else(Ranges::default, |listed| listed.ports().clone());
-        listed.union(&HostPortRequest::of(spec).named)
+        listed.union(&HostPortRequest::from_spec(spec).fixed)
     };
     let all = specs.into_iter().map(own);
     let all: Vec<(u16, u16)> = all.flat_map(|some| some.as_slice().to_vec()).collect();
     Ranges::new(all)
 }
 
-/// Allocates a task's resources from `free`. `requested` is its resource request, and `kept` are
-/// ports that other tasks need.
+/// Allocates a task's resources from `free`. `requested` is its resource request, and `excluded`
+/// are ports that other tasks need.
 ///
 /// # Errors
 /// Returns every resource that is insufficient.
-pub fn take(
+pub fn allocate(
     spec: &TaskSpec,
     requested: Resources,
     free: &Resources,
-    kept: &Ranges,
+    excluded: &Ranges,
 ) -> Result<TaskAllocation, Vec<ResourceShortfall>> {
-    let request = HostPortRequest::of(spec);
+    let request = HostPortRequest::from_spec(spec);
     let mut resources = requested;
-    if !request.named.is_empty() {
-        resources.set_ports(resources.ports().union(&request.named));
+    if !request.fixed.is_empty() {
+        resources.set_ports(resources.ports().union(&request.fixed));
     }
     resources.fits_in(free)?;
-    if request.any == 0 {
+    if request.dynamic == 0 {
         let ports = assign_host_ports(spec, &Ranges::default());
         return Ok(TaskAllocation { resources, ports });
     }
-    let spare = free.ports().difference(resources.ports()).difference(kept);
-    let given = spare.lowest(request.any);
-    if given.count() < request.any {
+    let spare = free
+        .ports()
+        .difference(resources.ports())
+        .difference(excluded);
+    let given = spare.lowest(request.dynamic);
+    if given.count() < request.dynamic {
         return Err(vec![ResourceShortfall {
             resource: PORTS.to_owned(),
-            need: request.any.to_string(),
+            need: request.dynamic.to_string(),
             have: given.count().to_string(),
         }]);
     }
@@ -134,7 +137,7 @@ pub fn take(
 /// order.
 fn assign_host_ports(spec: &TaskSpec, given: &Ranges) -> Vec<ContainerPort> {
     let mut given = given.iter();
-    let settle = |port: &ContainerPort| {
+    let assign = |port: &ContainerPort| {
         let mut port = port.clone();
         let number = match host_port_of(spec, &port) {
             Some(0) => given.next(),
@@ -142,22 +145,22 @@ fn assign_host_ports(spec: &TaskSpec, given: &Ranges) -> Vec<ContainerPort> {
         };
         port.host_port = number.map(i32::from);
         // On the host network nothing is forwarded: the command listens on the host port itself.
-        if let Some(number) = port.host_port.filter(|_| is_on_host(spec)) {
+        if let Some(number) = port.host_port.filter(|_| uses_host_network(spec)) {
             port.container_port = number;
         }
         port
     };
-    all(spec).map(settle).collect()
+    all_ports(spec).map(assign).collect()
 }
 
 /// Returns the host port for a container port: 0 for dynamic, `None` if it is not published.
 fn host_port_of(spec: &TaskSpec, port: &ContainerPort) -> Option<u16> {
-    let own = is_on_host(spec).then_some(port.container_port);
+    let own = uses_host_network(spec).then_some(port.container_port);
     u16::try_from(port.host_port.or(own)?).ok()
 }
 
 /// Returns the task's own ports, then those of its containers.
-fn all(spec: &TaskSpec) -> impl Iterator<Item = &ContainerPort> {
+fn all_ports(spec: &TaskSpec) -> impl Iterator<Item = &ContainerPort> {
     let containers = spec.init_containers.iter().chain(&spec.containers);
     let theirs = containers.flat_map(|container| container.ports.iter().flatten());
     spec.ports.iter().chain(theirs)
@@ -165,7 +168,7 @@ fn all(spec: &TaskSpec) -> impl Iterator<Item = &ContainerPort> {
 
 /// Returns true if the task uses the host network.
 #[must_use]
-pub fn is_on_host(spec: &TaskSpec) -> bool {
+pub fn uses_host_network(spec: &TaskSpec) -> bool {
     let mode = spec.network.as_ref().map(|network| network.mode.as_str());
     matches!(mode, None | Some("" | "Host"))
 }
@@ -204,7 +207,7 @@ mod tests {
             ("Host", "5-9,82", "", Ok("5-7,82 | 5:5 7:7 82:82 6:6")),
         ] {
             let kept: Ranges = kept.parse().unwrap();
-            let taken = take(
+            let taken = allocate(
                 &spec(network, &all),
                 Resources::default(),
                 &free(free_ports),
@@ -220,7 +223,7 @@ mod tests {
                 let ports: Vec<String> = taken.ports.iter().map(one).collect();
                 format!("{} | {}", taken.resources.ports(), ports.join(" "))
             });
-            let reported = reported.map_err(|shorts| shorts[0].to_string());
+            let reported = reported.map_err(|shortfalls| shortfalls[0].to_string());
             let expected = expected.map(str::to_owned).map_err(str::to_owned);
             assert_eq!(reported, expected, "{network} {free_ports}");
         }
@@ -228,15 +231,16 @@ mod tests {
 
     #[test]
     fn the_request_lists_the_required_host_ports() {
-        let request =
-            |network: &str| HostPortRequest::of(&spec(network, &json!([{"containerPort": 80}])));
-        assert_eq!(request("Host").named.to_string(), "80");
+        let request = |network: &str| {
+            HostPortRequest::from_spec(&spec(network, &json!([{"containerPort": 80}])))
+        };
+        assert_eq!(request("Host").fixed.to_string(), "80");
         for network in ["Bridge", "None", "corporate"] {
             assert!(request(network).is_empty(), "{network}");
         }
         let two = HostPortRequest {
-            named: "6".parse().unwrap(),
-            any: 2,
+            fixed: "6".parse().unwrap(),
+            dynamic: 2,
         };
         let picked = |free: &str| {
             two.pick(&free.parse().unwrap())
@@ -247,10 +251,10 @@ mod tests {
     }
 
     #[test]
-    fn tasks_keep_what_they_name() {
+    fn fixed_ports_are_not_assigned_dynamically() {
         let mut listed = spec("None", &json!([]));
         listed.resources.insert(PORTS, "9-10");
         let specs = [listed, spec("", &json!([{"containerPort": 80}]))];
-        assert_eq!(named(&specs).to_string(), "9-10,80");
+        assert_eq!(fixed_ports(&specs).to_string(), "9-10,80");
     }
 }

@@ -23,7 +23,7 @@ pub struct TaskReferences {
 impl TaskReferences {
     /// Collects all references of a task.
     #[must_use]
-    pub fn of(task: &TaskSpec) -> Self {
+    pub fn from_spec(task: &TaskSpec) -> Self {
         let mut found = Self::default();
         found.add_env_from(&task.env_from);
         for container in task.init_containers.iter().chain(&task.containers) {
@@ -124,10 +124,10 @@ impl TaskReferences {
     }
 
     fn add_field(&mut self, field: Option<&ObjectFieldSelector>) {
-        let is_kept_elsewhere = |path: &str| {
+        let is_label_or_annotation = |path: &str| {
             path.starts_with("metadata.labels") || path.starts_with("metadata.annotations")
         };
-        self.metadata |= field.is_some_and(|field| is_kept_elsewhere(&field.field_path));
+        self.metadata |= field.is_some_and(|field| is_label_or_annotation(&field.field_path));
     }
 }
 
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_place_counts() {
+    fn references_are_collected_from_every_field() {
         let env = |from: Value| json!({"containers": [{"name": "a", "env": [{"name": "X", "valueFrom": from}]}]});
         for (spec, expected) in [
             (json!({"command": ["true"], "env": {"A": "$(B)"}}), ""),
@@ -181,7 +181,7 @@ mod tests {
             ),
         ] {
             let task: TaskSpec = serde_json::from_value(spec.clone()).unwrap();
-            let found = TaskReferences::of(&task);
+            let found = TaskReferences::from_spec(&task);
             let secrets = found.secrets.iter().map(|name| format!("!{name}"));
             let mut words: Vec<String> = found.config_maps.iter().cloned().chain(secrets).collect();
             words.extend(found.metadata.then(|| "labels".to_owned()));

@@ -48,7 +48,7 @@ pub fn canonical(name: &str) -> &str {
 }
 
 /// Returns true for resources measured in bytes, which are printed with binary suffixes.
-fn in_bytes(name: &str) -> bool {
+fn is_byte_resource(name: &str) -> bool {
     name == MEM || name == DISK
 }
 

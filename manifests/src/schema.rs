@@ -47,11 +47,11 @@ pub(crate) fn any_objects(generator: &mut SchemaGenerator) -> Schema {
 /// Returns true if a string has one of the Kubernetes formats. Unknown formats accept everything.
 #[must_use]
 pub fn has_format(format: &str, text: &str) -> bool {
-    format::string_has(format, text)
+    format::string_has_format(format, text)
 }
 
 /// Returns `parent.child`, or just `child` at the root.
-fn child(path: &str, name: &str) -> String {
+fn child_path(path: &str, name: &str) -> String {
     if path.is_empty() {
         name.to_owned()
     } else {
@@ -64,6 +64,6 @@ fn is_true(schema: &Value, keyword: &str) -> bool {
 }
 
 /// Returns true for a null that means "unset", because the schema is not `nullable`.
-fn is_stray_null(schema: &Value, value: &Value) -> bool {
+fn is_unset_null(schema: &Value, value: &Value) -> bool {
     value.is_null() && !is_true(schema, "nullable")
 }

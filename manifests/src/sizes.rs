@@ -22,28 +22,29 @@ pub fn resources(spec: &TaskSpec) -> ResourceList {
 #[must_use]
 pub fn limits(spec: &TaskSpec) -> ResourceList {
     let containers = spec.init_containers.iter().chain(&spec.containers);
-    let ceilings: Vec<Resources> = containers.map(limits_of).collect();
-    let is_whole = |name: &str| ceilings.iter().all(|own| !own.get(name).is_zero());
+    let container_limits: Vec<Resources> = containers.map(limits_of).collect();
+    let is_limited_in_all =
+        |name: &str| container_limits.iter().all(|own| !own.get(name).is_zero());
     let sum = total(spec, limits_of);
     // GPUs have no separate limit: a task gets exactly what it requests.
     let limits = sum
         .scalars()
-        .filter(|(name, _)| *name != GPUS && is_whole(name));
+        .filter(|(name, _)| *name != GPUS && is_limited_in_all(name));
     Resources::new(limits).to_list()
 }
 
-fn total(spec: &TaskSpec, of: fn(&Container) -> Resources) -> Resources {
-    let (mut beside, mut before) = (Resources::default(), Resources::default());
+fn total(spec: &TaskSpec, amounts_of: fn(&Container) -> Resources) -> Resources {
+    let (mut sidecars, mut init_max) = (Resources::default(), Resources::default());
     for container in &spec.init_containers {
-        let own = sum(&beside, &of(container));
+        let own = sum(&sidecars, &amounts_of(container));
         if is_sidecar(container) {
-            beside = own.clone();
+            sidecars = own.clone();
         }
-        before = before.max(&own);
+        init_max = init_max.max(&own);
     }
     let together = spec.containers.iter();
-    let together = together.fold(beside, |all, container| sum(&all, &of(container)));
-    together.max(&before)
+    let together = together.fold(sidecars, |all, container| sum(&all, &amounts_of(container)));
+    together.max(&init_max)
 }
 
 /// Returns true for an init container that keeps running alongside the others.
@@ -55,7 +56,7 @@ pub(crate) fn is_sidecar(container: &Container) -> bool {
 /// Returns a container's requests. A request defaults to the limit.
 fn requests_of(container: &Container) -> Resources {
     let requests = container.resources.as_ref();
-    let requests = exact(requests.and_then(|resources| resources.requests.as_ref()));
+    let requests = parse_quantities(requests.and_then(|resources| resources.requests.as_ref()));
     let mut requested = limits_of(container);
     for (name, amount) in requests.scalars() {
         requested.set(name, amount);
@@ -65,11 +66,11 @@ fn requests_of(container: &Container) -> Resources {
 
 fn limits_of(container: &Container) -> Resources {
     let resources = container.resources.as_ref();
-    exact(resources.and_then(|resources| resources.limits.as_ref()))
+    parse_quantities(resources.and_then(|resources| resources.limits.as_ref()))
 }
 
 /// Skips invalid quantities, which validation rejects.
-fn exact(list: Option<&BTreeMap<String, Quantity>>) -> Resources {
+fn parse_quantities(list: Option<&BTreeMap<String, Quantity>>) -> Resources {
     let entries = list.into_iter().flatten();
     let amounts = entries.filter_map(|(name, amount)| {
         let amount: Milli = amount.0.parse().ok()?;
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ceiling_is_one_for_all() {
+    fn limit_applies_only_if_every_container_sets_it() {
         let limited = json!({"name": "a", "resources": {"limits": {
             "cpu": "1", "memory": "1Gi", "nvidia.com/gpu": 1}}});
         let half = json!({"name": "b", "resources": {"limits": {"cpu": "1"}}});

@@ -55,7 +55,7 @@ pub enum TokenError {
     #[error(
         "a join token has the form stoa.<role>.<expiry>.<nonce>.<mac>.<hash>: copy the complete token"
     )]
-    Shape,
+    Malformed,
     /// The role is unknown.
     #[error("a join token's role is `agent` or `server`")]
     Role,
@@ -75,7 +75,7 @@ impl JoinToken {
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let parts: Vec<&str> = text.trim().split('.').collect();
         let ["stoa", role, expiry, nonce, mac, ca_hash] = parts[..] else {
-            return Err(TokenError::Shape);
+            return Err(TokenError::Malformed);
         };
         for (part, length, name) in [
             (nonce, 16, "nonce"),
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trip_and_damage() {
+    fn tokens_round_trip_and_corrupt_ones_are_rejected() {
         let (nonce, hex) = ("0123456789abcdef", "ab".repeat(32));
         let good = format!("stoa.agent.1700000000.{nonce}.{hex}.{hex}");
         let token = JoinToken::parse(&format!("  {good}\n")).unwrap();
@@ -142,9 +142,9 @@ mod tests {
         };
         assert_eq!(odd.issued_s(), None, "later than its end");
         for (text, error) in [
-            (String::new(), TokenError::Shape),
-            (good.replace("stoa", "sota"), TokenError::Shape),
-            (format!("{good}.x"), TokenError::Shape),
+            (String::new(), TokenError::Malformed),
+            (good.replace("stoa", "sota"), TokenError::Malformed),
+            (format!("{good}.x"), TokenError::Malformed),
             (good.replace("agent", "king"), TokenError::Role),
             (good.replace("1700000000", "soon"), TokenError::Expiry),
             (good.replace(nonce, "0123"), TokenError::Hex("nonce")),

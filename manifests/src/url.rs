@@ -19,8 +19,8 @@ pub struct GoUrl {
 ///
 /// # Errors
 /// Returns Go's error message.
-pub fn check_request(text: &str) -> Result<(), String> {
-    read(text, true)
+pub fn validate_request_uri(text: &str) -> Result<(), String> {
+    parse_url(text, true)
         .map(|_| ())
         .map_err(|problem| format!("parse {text:?}: {problem}"))
 }
@@ -32,7 +32,8 @@ impl GoUrl {
     /// Returns Go's error message.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (url, fragment) = text.split_once('#').unwrap_or((text, ""));
-        let parsed = read(url, false).map_err(|problem| format!("parse {url:?}: {problem}"))?;
+        let parsed =
+            parse_url(url, false).map_err(|problem| format!("parse {url:?}: {problem}"))?;
         unescape(fragment, UrlComponent::Plain)
             .map_err(|problem| format!("parse {text:?}: {problem}"))?;
         Ok(parsed)
@@ -60,7 +61,7 @@ impl GoUrl {
     }
 
     /// Returns the decoded query parameters in order, skipping invalid ones.
-    pub fn pairs(&self) -> impl Iterator<Item = (String, String)> {
+    pub fn query_pairs(&self) -> impl Iterator<Item = (String, String)> {
         let parts = self.query.split('&');
         let parts = parts.filter(|part| !part.is_empty() && !part.contains(';'));
         parts.filter_map(|part| {
@@ -71,14 +72,14 @@ impl GoUrl {
     }
 }
 
-fn read(text: &str, is_request: bool) -> Result<GoUrl, String> {
+fn parse_url(text: &str, is_request: bool) -> Result<GoUrl, String> {
     if text.bytes().any(|b| b < b' ' || b == 0x7f) {
         return Err("net/url: invalid control character in URL".to_owned());
     }
     if text.is_empty() && is_request {
         return Err("empty url".to_owned());
     }
-    let (scheme, rest) = scheme(text)?;
+    let (scheme, rest) = split_scheme(text)?;
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let url = GoUrl {
         scheme: scheme.to_ascii_lowercase(),
@@ -119,7 +120,7 @@ fn read(text: &str, is_request: bool) -> Result<GoUrl, String> {
 }
 
 /// Splits off a scheme such as `https:`. The scheme is empty if there is none.
-fn scheme(text: &str) -> Result<(&str, &str), String> {
+fn split_scheme(text: &str) -> Result<(&str, &str), String> {
     let inner = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'-' | b'.');
     match text.split_once(':') {
         Some(("", _)) => Err("missing protocol scheme".to_owned()),
@@ -135,10 +136,10 @@ fn scheme(text: &str) -> Result<(&str, &str), String> {
 
 /// Returns the host and port of `user:password@host:port`.
 fn host_without_userinfo(scheme: &str, netloc: &str) -> Result<String, String> {
-    let Some((user, place)) = netloc.rsplit_once('@') else {
-        return host(scheme, netloc);
+    let Some((user, host_port)) = netloc.rsplit_once('@') else {
+        return parse_host(scheme, netloc);
     };
-    let host = host(scheme, place)?;
+    let host = parse_host(scheme, host_port)?;
     let legal = |c: char| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c);
     if !user.chars().all(legal) {
         return Err("net/url: invalid userinfo".to_owned());
@@ -147,26 +148,26 @@ fn host_without_userinfo(scheme: &str, netloc: &str) -> Result<String, String> {
     Ok(host)
 }
 
-fn host(scheme: &str, place: &str) -> Result<String, String> {
-    match place.rfind('[') {
-        Some(0) => return literal(place),
+fn parse_host(scheme: &str, host_port: &str) -> Result<String, String> {
+    match host_port.rfind('[') {
+        Some(0) => return parse_ip_literal(host_port),
         Some(_) => return Err("invalid IP-literal".to_owned()),
         None => {}
     }
     // Some database URLs list several hosts with ports. HTTP URLs cannot.
     let strict = matches!(scheme, "http" | "https");
     let colon = if strict {
-        place.find(':')
+        host_port.find(':')
     } else {
-        place.rfind(':')
+        host_port.rfind(':')
     };
-    check_port(&place[colon.unwrap_or(place.len())..])?;
-    unescape(place, UrlComponent::Host)
+    check_port(&host_port[colon.unwrap_or(host_port.len())..])?;
+    unescape(host_port, UrlComponent::Host)
 }
 
 /// `[fe80::1%25en0]:80`.
-fn literal(place: &str) -> Result<String, String> {
-    let inner = place.strip_prefix('[').and_then(|s| s.rsplit_once(']'));
+fn parse_ip_literal(host_port: &str) -> Result<String, String> {
+    let inner = host_port.strip_prefix('[').and_then(|s| s.rsplit_once(']'));
     let (inner, port) = inner.ok_or("missing ']' in host")?;
     check_port(port)?;
     let (address, zone) = inner.split_at(inner.find("%25").unwrap_or(inner.len()));
@@ -200,14 +201,14 @@ fn is_port(text: &str) -> bool {
 
 /// Returns the path unchanged if it is validly escaped, and re-escapes it otherwise.
 fn escaped_path(path: &str) -> Result<String, String> {
-    const SOUND: &str = "-._~!$&'()*+,;=:@[]%/";
-    const KEPT: &[u8] = b"-._~$&+,/:;=@";
-    let bytes = decoded(path)?;
-    let is_sound = |c: char| c.is_ascii_alphanumeric() || SOUND.contains(c);
-    if path.chars().all(is_sound) {
+    const VALID_CHARS: &str = "-._~!$&'()*+,;=:@[]%/";
+    const UNESCAPED_CHARS: &[u8] = b"-._~$&+,/:;=@";
+    let bytes = percent_decode(path)?;
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || VALID_CHARS.contains(c);
+    if path.chars().all(is_valid) {
         return Ok(path.to_owned());
     }
-    let escape = |byte: u8| match byte.is_ascii_alphanumeric() || KEPT.contains(&byte) {
+    let escape = |byte: u8| match byte.is_ascii_alphanumeric() || UNESCAPED_CHARS.contains(&byte) {
         true => char::from(byte).to_string(),
         false => format!("%{byte:02X}"),
     };
@@ -228,7 +229,7 @@ enum UrlComponent {
 fn unescape(text: &str, part: UrlComponent) -> Result<String, String> {
     const PUNCTUATION: &str = "-._~!$&'()*+,;=:[]<>\"";
     let legal = |c: char| c.is_ascii_alphanumeric() || PUNCTUATION.contains(c) || !c.is_ascii();
-    let bytes = decoded(text)?;
+    let bytes = percent_decode(text)?;
     if part == UrlComponent::Plain {
         return Ok(String::from_utf8_lossy(&bytes).into_owned());
     }
@@ -240,7 +241,7 @@ fn unescape(text: &str, part: UrlComponent) -> Result<String, String> {
     }
     for (at, _) in text.match_indices('%') {
         let escape = &text[at..at + 3];
-        let byte = decoded(escape)?[0];
+        let byte = percent_decode(escape)?[0];
         let allowed = match part {
             UrlComponent::Plain => true,
             UrlComponent::Host => !byte.is_ascii(),
@@ -254,7 +255,7 @@ fn unescape(text: &str, part: UrlComponent) -> Result<String, String> {
 }
 
 /// Percent-decodes a string.
-fn decoded(text: &str) -> Result<Vec<u8>, String> {
+fn percent_decode(text: &str) -> Result<Vec<u8>, String> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -284,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_go_takes_has_gos_parts() {
+    fn valid_urls_split_as_in_go() {
         // Columns: URL, whether it is a valid request URI, scheme, host, hostname, port, path.
         for (text, request, parts) in [
             (
@@ -346,12 +347,12 @@ mod tests {
             let (hostname, port) = (url.hostname(), url.port());
             let found = format!("{} {} {hostname} {port} {}", url.scheme, url.host, url.path);
             assert_eq!(found, parts, "{text}");
-            assert_eq!(check_request(text).is_ok(), request, "{text}");
+            assert_eq!(validate_request_uri(text).is_ok(), request, "{text}");
         }
     }
 
     #[test]
-    fn what_go_refuses_is_refused_in_its_words() {
+    fn invalid_urls_get_go_error_messages() {
         for (text, problem) in [
             ("", "parse \"\": empty url"),
             (
@@ -408,7 +409,7 @@ mod tests {
                 "parse \"/a\\nb\": net/url: invalid control character in URL",
             ),
         ] {
-            assert_eq!(check_request(text), Err(problem.to_owned()));
+            assert_eq!(validate_request_uri(text), Err(problem.to_owned()));
         }
         for text in ["a:b", "http://[zz]/", "/x#%zz", "1a:b"] {
             let url = GoUrl::parse(text);
@@ -420,10 +421,10 @@ mod tests {
     fn queries() {
         let url = GoUrl::parse("/?a=1&b=x+y%26&a=&c;d=1&%zz=1&e").unwrap();
         let pairs: Vec<String> = url
-            .pairs()
+            .query_pairs()
             .map(|(name, value)| format!("{name}={value}"))
             .collect();
         assert_eq!(pairs, ["a=1", "b=x y&", "a=", "e="]);
-        assert_eq!(GoUrl::parse("/x?").unwrap().pairs().count(), 0);
+        assert_eq!(GoUrl::parse("/x?").unwrap().query_pairs().count(), 0);
     }
 }

@@ -33,12 +33,12 @@ pub use warnings::warnings;
 /// Returns all schema errors followed by all semantic errors. If a field has both, only the
 /// semantic error is kept.
 #[must_use]
-pub fn complete(schema: &Value, kind: &str, object: &Value) -> Vec<FieldError> {
-    let meant = validate(kind, object);
-    let said: BTreeSet<&str> = meant.iter().map(|error| error.path.as_str()).collect();
+pub fn validate_with_schema(schema: &Value, kind: &str, object: &Value) -> Vec<FieldError> {
+    let semantic = validate(kind, object);
+    let semantic_paths: BTreeSet<&str> = semantic.iter().map(|error| error.path.as_str()).collect();
     let mut errors = schema::validate(schema, object);
-    errors.retain(|error| !said.contains(error.path.as_str()));
-    errors.extend(meant);
+    errors.retain(|error| !semantic_paths.contains(error.path.as_str()));
+    errors.extend(semantic);
     errors
 }
 
@@ -114,9 +114,9 @@ struct SemanticValidator {
 }
 
 impl SemanticValidator {
-    fn invalid(&mut self, at: &ValueAtPath<'_>, why: &str) {
+    fn invalid(&mut self, at: &ValueAtPath<'_>, reason: &str) {
         self.errors
-            .push(FieldError::invalid(at.path.clone(), at.value, why));
+            .push(FieldError::invalid(at.path.clone(), at.value, reason));
     }
 
     fn pool(&mut self, root: &ValueAtPath<'_>, spec: &ValueAtPath<'_>) {
@@ -127,21 +127,21 @@ impl SemanticValidator {
         }
         let quota = spec.field("quota");
         let (guarantees, limits) = (quota.field("guarantees"), quota.field("limits"));
-        let promised = self.resources(&guarantees);
-        let ceiling = self.resources(&limits);
+        let guaranteed = self.resources(&guarantees);
+        let limit_amounts = self.resources(&limits);
         for list in [&guarantees, &limits] {
-            self.no_ports(list, "a quota cannot include ports");
+            self.forbid_ports(list, "a quota cannot include ports");
         }
-        if let (Some(promised), Some(ceiling)) = (promised, ceiling) {
-            self.at_least(&limits, &ceiling, &promised, "the guarantee");
+        if let (Some(guaranteed), Some(limit_amounts)) = (guaranteed, limit_amounts) {
+            self.at_min(&limits, &limit_amounts, &guaranteed, "the guarantee");
         }
     }
 
     fn framework(&mut self, spec: &ValueAtPath<'_>) {
         self.pool_name(&spec.field("pool"));
-        self.span(&spec.field("failoverTimeout"));
+        self.duration(&spec.field("failoverTimeout"));
         let timeout = spec.field("offerTimeout");
-        if self.span(&timeout) == Some(Span::default()) {
+        if self.duration(&timeout) == Some(Span::default()) {
             self.invalid(&timeout, "must be a positive duration, e.g. \"30s\"");
         }
         for name in ["minimum", "total"] {
@@ -173,15 +173,16 @@ impl SemanticValidator {
                     );
                 }
             }
-            let own = member.field("spec").field("framework");
-            if own
-                .text()
-                .is_some_and(|own| !own.is_empty() && Some(own) != framework.text())
-            {
-                let theirs = framework.text().unwrap_or_default();
+            let member_framework = member.field("spec").field("framework");
+            if member_framework.text().is_some_and(|member_framework| {
+                !member_framework.is_empty() && Some(member_framework) != framework.text()
+            }) {
+                let group_framework = framework.text().unwrap_or_default();
                 self.invalid(
-                    &own,
-                    &format!("must be unset or equal to the group's framework, {theirs:?}"),
+                    &member_framework,
+                    &format!(
+                        "must be unset or equal to the group's framework, {group_framework:?}"
+                    ),
                 );
             }
             self.task(&member.field("spec"));
@@ -196,8 +197,9 @@ impl SemanticValidator {
             .is_some_and(|held| held.is_zero())
             && resources.value.is_object()
         {
-            let why = "the resources to reserve on each agent, e.g. {cpus: \"2\", mem: 4Gi}";
-            self.errors.push(FieldError::required(resources.path, why));
+            let reason = "the resources to reserve on each agent, e.g. {cpus: \"2\", mem: 4Gi}";
+            self.errors
+                .push(FieldError::required(resources.path, reason));
         }
         let drain = spec.field("drain");
         if *drain.value == true && *spec.field("exclusive").value != true {
@@ -214,7 +216,7 @@ impl SemanticValidator {
     }
 
     fn agent(&mut self, spec: &ValueAtPath<'_>) {
-        self.span(&spec.field("drain").field("deadline"));
+        self.duration(&spec.field("drain").field("deadline"));
         for taint in spec.field("taints").items() {
             let effect = taint.field("effect");
             let known = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -235,7 +237,7 @@ impl SemanticValidator {
             self.pool_name(&reserved.field("pool"));
             let resources = reserved.field("resources");
             self.resources(&resources);
-            self.no_ports(&resources, "ports cannot be reserved");
+            self.forbid_ports(&resources, "ports cannot be reserved");
         }
     }
 
@@ -255,13 +257,13 @@ impl SemanticValidator {
 
     fn label(&mut self, name: &ValueAtPath<'_>) {
         if name.text().is_some_and(|text| !is_label(text)) {
-            let why = "a name must consist of at most 63 lower case letters, digits and '-', e.g. \
+            let reason = "a name must consist of at most 63 lower case letters, digits and '-', e.g. \
                  \"worker-1\"";
-            self.invalid(name, why);
+            self.invalid(name, reason);
         }
     }
 
-    fn span(&mut self, at: &ValueAtPath<'_>) -> Option<Span> {
+    fn duration(&mut self, at: &ValueAtPath<'_>) -> Option<Span> {
         if at.value.is_null() {
             return None;
         }
@@ -292,27 +294,27 @@ impl SemanticValidator {
         }
     }
 
-    fn no_ports(&mut self, list: &ValueAtPath<'_>, why: &str) {
+    fn forbid_ports(&mut self, list: &ValueAtPath<'_>, reason: &str) {
         if list.value.get(PORTS).is_some() {
             self.errors
-                .push(FieldError::forbidden(list.field(PORTS).path, why));
+                .push(FieldError::forbidden(list.field(PORTS).path, reason));
         }
     }
 
     /// Validates that each given limit is at least the corresponding amount in `floor`.
-    fn at_least(
+    fn at_min(
         &mut self,
         limits: &ValueAtPath<'_>,
-        ceiling: &Resources,
+        limit_amounts: &Resources,
         floor: &Resources,
         what: &str,
     ) {
         for (key, limit) in limits.fields() {
             let name = canonical(key);
-            if name != PORTS && ceiling.get(name) < floor.get(name) {
-                let least = Resources::new([(name, floor.get(name))]).to_list();
-                let least = least.get(name).map(ToString::to_string).unwrap_or_default();
-                self.invalid(&limit, &format!("is less than {what}, {least}"));
+            if name != PORTS && limit_amounts.get(name) < floor.get(name) {
+                let min = Resources::new([(name, floor.get(name))]).to_list();
+                let min = min.get(name).map(ToString::to_string).unwrap_or_default();
+                self.invalid(&limit, &format!("is less than {what}, {min}"));
             }
         }
     }

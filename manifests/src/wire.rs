@@ -92,7 +92,7 @@ pub struct HeartbeatAck {
 }
 
 /// Maximum number of runs in one [`AgentInventory`].
-pub const INVENTORY_MAX: usize = 256;
+pub const INVENTORY_RUNS_MAX: usize = 256;
 
 /// Body of `POST /apis/stoa.dev/v1/agents/NAME/inventory`: an agent's runs. The cluster may not
 /// know them all, for example after a restore from a snapshot.
@@ -102,7 +102,7 @@ pub struct AgentInventory {
     /// The cluster id that the agent expects, in decimal. A cluster with a different id rejects the
     /// request.
     pub cluster: String,
-    /// At most [`INVENTORY_MAX`] runs: the latest run of each task.
+    /// At most [`INVENTORY_RUNS_MAX`] runs: the latest run of each task.
     #[serde(default)]
     pub runs: Vec<KnownRun>,
     /// True for the last batch, which completes the inventory.

@@ -21,10 +21,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 use store::ReplicatedStore;
 use support::{StoreTestCluster, TestReplica, converged, leader, must_put};
 
-const RUN: Duration = Duration::from_secs(3);
-const VALUE: usize = 1024;
+const RUN_DURATION: Duration = Duration::from_secs(3);
+const VALUE_BYTES: usize = 1024;
 /// Time for checkpoints to finish and idle threads to exit.
-const QUIET: Duration = Duration::from_secs(12);
+const IDLE_WAIT: Duration = Duration::from_secs(12);
 
 #[tokio::main]
 async fn main() {
@@ -38,17 +38,17 @@ async fn main() {
         cluster.limits = store::StoreLimits::default();
         let replicas = cluster.start_all().await;
         let leading = leader(&replicas).await;
-        rss("idle");
+        print_rss("idle");
         let follower = (leading + 1) % replicas.len();
         for writers in [1, 64, 256] {
             measure("leader", names.len(), &replicas[leading].store, writers).await;
             measure("follower", names.len(), &replicas[follower].store, writers).await;
         }
-        stages(&replicas[leading].store);
-        barriers(&replicas[follower].store).await;
-        rss("loaded");
-        tokio::time::sleep(QUIET).await;
-        rss("quiet");
+        print_stage_metrics(&replicas[leading].store);
+        measure_barriers(&replicas[follower].store).await;
+        print_rss("loaded");
+        tokio::time::sleep(IDLE_WAIT).await;
+        print_rss("quiet");
         let replicas = if replicas.len() == 3 {
             fail_over(&cluster, replicas).await
         } else {
@@ -64,7 +64,7 @@ async fn main() {
     }
 }
 
-fn rss(when: &str) {
+fn print_rss(when: &str) {
     if let Ok(status) = std::fs::read_to_string("/proc/self/status") {
         status
             .lines()
@@ -131,9 +131,9 @@ async fn measure(through: &str, replicas: usize, store: &ReplicatedStore, writer
 
 async fn write(store: ReplicatedStore, writer: usize, started: Instant) -> Vec<Duration> {
     let mut latencies = Vec::new();
-    while started.elapsed() < RUN {
+    while started.elapsed() < RUN_DURATION {
         let begun = Instant::now();
-        let value = vec![latencies.len() as u8; VALUE];
+        let value = vec![latencies.len() as u8; VALUE_BYTES];
         must_put(
             &store,
             format!("key-{writer}-{}", latencies.len() % 100),
@@ -145,9 +145,9 @@ async fn write(store: ReplicatedStore, writer: usize, started: Instant) -> Vec<D
     latencies
 }
 
-async fn barriers(store: &ReplicatedStore) {
+async fn measure_barriers(store: &ReplicatedStore) {
     let (started, mut count) = (Instant::now(), 0_u32);
-    while started.elapsed() < RUN {
+    while started.elapsed() < RUN_DURATION {
         store.barrier().await.unwrap();
         count += 1;
     }
@@ -158,7 +158,7 @@ async fn barriers(store: &ReplicatedStore) {
 }
 
 /// Prints the sums and counts of the store's metrics. Their ratio is the mean cost of each stage.
-fn stages(store: &ReplicatedStore) {
+fn print_stage_metrics(store: &ReplicatedStore) {
     let mut registry = prometheus_client::registry::Registry::default();
     store.register(&mut registry);
     let mut text = String::new();

@@ -11,11 +11,11 @@ fn main() -> std::io::Result<()> {
     let dir = dir.unwrap_or_else(|| PathBuf::from("."));
     let sizes = [256, 1024].map(|bytes| [1, 16, 128].map(|writers| (writers, bytes)));
     println!("bytes  writers  floor p50 µs  log p50 µs  ratio");
-    for row in store::bench::log_floor(&dir, &sizes.concat(), ROUNDS)? {
-        let ratio = row.log_p50_us / row.floor_p50_us;
+    for row in store::bench::compare_log_with_baseline(&dir, &sizes.concat(), ROUNDS)? {
+        let ratio = row.log_p50_us / row.baseline_p50_us;
         println!(
             "{:>5}  {:>7}  {:>12.0}  {:>10.0}  {ratio:>5.2}",
-            row.bytes, row.writers, row.floor_p50_us, row.log_p50_us
+            row.bytes, row.writers, row.baseline_p50_us, row.log_p50_us
         );
     }
     Ok(())

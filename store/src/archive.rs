@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::Header;
 
-pub(crate) use block::{ArchiveBlockHeader, HEAD_BYTES, PROLOGUE_BYTES, check_prologue};
+pub(crate) use block::{ArchiveBlockHeader, HEADER_BYTES, PROLOGUE_BYTES, check_prologue};
 pub(crate) use encode::{Blocks, value_offsets};
 pub(crate) use scan::{DecodedBlock, ItemWithOffset, Scan};
 
@@ -51,7 +51,7 @@ pub(crate) struct Totals {
 pub enum ArchiveDefect {
     /// The magic number is wrong.
     #[error("it is not a Stoa state file")]
-    Foreign,
+    BadMagic,
     /// A newer release wrote it.
     #[error("it has format version {0}, this release reads 1")]
     Version(u32),
@@ -81,7 +81,7 @@ pub enum ArchiveDefect {
 impl ArchiveDefect {
     fn advice(&self) -> &'static str {
         match self {
-            Self::Foreign => "specify a file that was saved as a backup",
+            Self::BadMagic => "specify a file that was saved as a backup",
             Self::Version(_) => "use the release of Stoa that wrote it, or a later one",
             Self::Unreadable(_) => "check the path, its permissions and the disk",
             Self::Truncated

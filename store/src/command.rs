@@ -57,9 +57,9 @@ impl Proposal {
     }
 
     /// True for an entry with exactly one transaction.
-    pub(crate) fn is_lone(&self) -> bool {
+    pub(crate) fn is_single_txn(&self) -> bool {
         match self.0.split_first() {
-            Some((&TXNS, encoded)) => Txns::one(encoded).is_some(),
+            Some((&TXNS, encoded)) => Txns::decode_single(encoded).is_some(),
             Some(_) | None => false,
         }
     }
@@ -82,12 +82,12 @@ pub(crate) fn encode(txn: &Txn) -> Result<Bytes, postcard::Error> {
 /// Returns true if the bytes are exactly one transaction. Every replica must be able to decode what
 /// enters the log.
 pub(crate) fn is_txn(encoded: &[u8]) -> bool {
-    Txns::one(encoded).is_some()
+    Txns::decode_single(encoded).is_some()
 }
 
 impl<'a> Txns<'a> {
     /// Decodes the bytes, if they are exactly one transaction.
-    pub(crate) fn one(encoded: &'a [u8]) -> Option<Txn<&'a [u8]>> {
+    pub(crate) fn decode_single(encoded: &'a [u8]) -> Option<Txn<&'a [u8]>> {
         let mut txns = Self(encoded);
         let txn = txns.next()?.ok()?;
         txns.0.is_empty().then_some(txn)
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_gives_back_its_transactions() {
+    fn an_entry_decodes_to_its_transactions() {
         let txns: Vec<Txn> = (1..4).map(sample).collect();
         let encoded: Vec<Bytes> = txns.iter().map(|txn| encode(txn).unwrap()).collect();
         let entry = Proposal::txns(encoded.iter());

@@ -99,7 +99,7 @@ enum CompactOutcome {
 }
 
 impl CompactOutcome {
-    fn keep(outcome: RememberedOutcome) -> Self {
+    fn from_outcome(outcome: RememberedOutcome) -> Self {
         match outcome {
             RememberedOutcome::Applied {
                 revision,
@@ -111,7 +111,7 @@ impl CompactOutcome {
         }
     }
 
-    fn recall(&self) -> RememberedOutcome {
+    fn to_outcome(&self) -> RememberedOutcome {
         match self {
             Self::Changed(revision) => RememberedOutcome::Applied {
                 revision: *revision,
@@ -126,7 +126,7 @@ impl Dedupe {
     pub(crate) fn get(&mut self, id: u128) -> Option<RememberedOutcome> {
         let nth = *self.index().get(&id)?;
         let at = usize::try_from(nth - self.forgotten).ok()?;
-        self.by_age.get(at).map(|kept| kept.outcome.recall())
+        self.by_age.get(at).map(|kept| kept.outcome.to_outcome())
     }
 
     /// Remembers a request that is not in the table.
@@ -137,9 +137,9 @@ impl Dedupe {
         self.by_age.push_back(CompactRequest {
             id: request.id,
             stamp_ms: request.stamp_ms,
-            outcome: CompactOutcome::keep(request.outcome),
+            outcome: CompactOutcome::from_outcome(request.outcome),
         });
-        self.forget();
+        self.evict_old();
     }
 
     /// Oldest first; inserting these in order into an empty table rebuilds it.
@@ -147,7 +147,7 @@ impl Dedupe {
         self.by_age.iter().map(|kept| DedupeRecord {
             id: kept.id,
             stamp_ms: kept.stamp_ms,
-            outcome: kept.outcome.recall(),
+            outcome: kept.outcome.to_outcome(),
         })
     }
 
@@ -170,7 +170,7 @@ impl Dedupe {
             .get_or_insert_with(|| by_age.iter().map(|kept| kept.id).zip(first..).collect())
     }
 
-    fn forget(&mut self) {
+    fn evict_old(&mut self) {
         while self.by_age.len() > COUNT_MIN {
             let Some(oldest) = self.by_age.front() else {
                 return;
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clone_knows_what_its_original_knew() {
+    fn a_clone_contains_the_same_requests() {
         let mut table = filled((0..COUNT_MAX as u64 + 10).map(|_| 1));
         let mut copy = table.clone();
         for id in [11, 12, COUNT_MAX as u128, COUNT_MAX as u128 + 10] {

@@ -33,7 +33,7 @@ pub(crate) fn state(items: u128, counters: &[u64]) -> u128 {
 }
 
 /// Hashes a number and strings, with the same result on every replica.
-pub(crate) fn words<'a>(number: u128, words: impl Iterator<Item = &'a str>) -> u128 {
+pub(crate) fn strings<'a>(number: u128, words: impl Iterator<Item = &'a str>) -> u128 {
     let mut hasher = Xxh3::with_seed(SEED);
     hasher.update(&number.to_le_bytes());
     for word in words {

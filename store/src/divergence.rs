@@ -10,9 +10,9 @@ use crate::item::NodeId;
 
 /// Every replica samples its digest at multiples of this index, regardless of batching, so that
 /// replicas under load have samples in common.
-const EVERY: u64 = 1024;
+const MILESTONE_INTERVAL: u64 = 1024;
 /// Samples to keep of each type. 64 milestones span 65,000 entries, a few seconds at full load.
-const KEPT: usize = 64;
+const SAMPLES_MAX: usize = 64;
 
 /// The digest of the state right after one log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,16 +31,16 @@ pub(crate) struct DigestSamples {
 
 impl DigestSamples {
     /// Returns true if the digest must be sampled right after the entry at this index.
-    pub(crate) fn due(index: u64) -> bool {
-        index.is_multiple_of(EVERY)
+    pub(crate) fn is_due(index: u64) -> bool {
+        index.is_multiple_of(MILESTONE_INTERVAL)
     }
 
-    pub(crate) fn milestone(&mut self, mark: DigestSample) {
-        push(&mut self.milestones, mark);
+    pub(crate) fn push_milestone(&mut self, sample: DigestSample) {
+        push(&mut self.milestones, sample);
     }
 
-    pub(crate) fn batch(&mut self, mark: DigestSample) {
-        push(&mut self.latest, mark);
+    pub(crate) fn push_batch_end(&mut self, sample: DigestSample) {
+        push(&mut self.latest, sample);
     }
 
     pub(crate) fn all(&self) -> Vec<DigestSample> {
@@ -52,11 +52,11 @@ impl DigestSamples {
     }
 }
 
-fn push(ring: &mut VecDeque<DigestSample>, mark: DigestSample) {
-    if ring.len() == KEPT {
+fn push(ring: &mut VecDeque<DigestSample>, sample: DigestSample) {
+    if ring.len() == SAMPLES_MAX {
         ring.pop_front();
     }
-    ring.push_back(mark);
+    ring.push_back(sample);
 }
 
 /// A digest mismatch at one index. Diverged states never converge again, so the first index is the
@@ -64,7 +64,7 @@ fn push(ring: &mut VecDeque<DigestSample>, mark: DigestSample) {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DigestMismatch {
     pub(crate) index: u64,
-    pub(crate) own: u128,
+    pub(crate) local: u128,
     /// The replicas with a different digest.
     pub(crate) others: BTreeMap<NodeId, u128>,
 }
@@ -83,7 +83,7 @@ pub(crate) enum DigestComparison {
     /// A majority of the voters agrees on another state than this replica's.
     Diverged {
         index: u64,
-        own: u128,
+        local: u128,
         majority: u128,
     },
 }
@@ -95,52 +95,60 @@ pub(crate) fn compare_samples(
     others: &BTreeMap<NodeId, Vec<DigestSample>>,
     voters: &BTreeSet<NodeId>,
 ) -> DigestComparison {
-    let mine: BTreeMap<u64, u128> = own.iter().map(|mark| (mark.index, mark.digest)).collect();
-    let mut gravest = DigestComparison::Unknown;
+    let mine: BTreeMap<u64, u128> = own
+        .iter()
+        .map(|sample| (sample.index, sample.digest))
+        .collect();
+    let mut worst = DigestComparison::Unknown;
     for (index, own) in mine {
-        let held = held_at(index, others);
-        let found = judge(me, index, own, &held, voters);
-        if found.severity() > gravest.severity() {
-            gravest = found;
+        let held = digests_at(index, others);
+        let found = compare_at(me, index, own, &held, voters);
+        if found.severity() > worst.severity() {
+            worst = found;
         }
     }
-    gravest
+    worst
 }
 
-fn held_at(index: u64, others: &BTreeMap<NodeId, Vec<DigestSample>>) -> BTreeMap<NodeId, u128> {
-    let at = |marks: &Vec<DigestSample>| marks.iter().find(|mark| mark.index == index).copied();
+fn digests_at(index: u64, others: &BTreeMap<NodeId, Vec<DigestSample>>) -> BTreeMap<NodeId, u128> {
+    let at =
+        |samples: &Vec<DigestSample>| samples.iter().find(|sample| sample.index == index).copied();
     others
         .iter()
-        .filter_map(|(id, marks)| Some((*id, at(marks)?.digest)))
+        .filter_map(|(id, samples)| Some((*id, at(samples)?.digest)))
         .collect()
 }
 
 /// Compares the digests at one index.
-fn judge(
+fn compare_at(
     me: NodeId,
     index: u64,
-    own: u128,
+    local: u128,
     held: &BTreeMap<NodeId, u128>,
     voters: &BTreeSet<NodeId>,
 ) -> DigestComparison {
     let majority = voters.len() / 2 + 1;
     let holders = |digest: u128| {
         let others = held.iter().filter(|(_, theirs)| **theirs == digest);
-        let me = std::iter::once(me).filter(|_| digest == own);
+        let me = std::iter::once(me).filter(|_| digest == local);
         let all = others.map(|(id, _)| *id).chain(me);
         all.filter(|id| voters.contains(id)).count()
     };
-    let differing = held.iter().filter(|(_, theirs)| **theirs != own);
+    let differing = held.iter().filter(|(_, theirs)| **theirs != local);
     let others: BTreeMap<NodeId, u128> = differing.map(|(id, digest)| (*id, *digest)).collect();
-    let difference = |others| DigestMismatch { index, own, others };
-    match (others.is_empty(), holders(own) >= majority) {
+    let difference = |others| DigestMismatch {
+        index,
+        local,
+        others,
+    };
+    match (others.is_empty(), holders(local) >= majority) {
         (true, true) => DigestComparison::Agree,
         (true, false) => DigestComparison::Unknown,
         (false, true) => DigestComparison::OthersDiffer(difference(others)),
         (false, false) => match others.values().find(|theirs| holders(**theirs) >= majority) {
             Some(&majority) => DigestComparison::Diverged {
                 index,
-                own,
+                local,
                 majority,
             },
             None => DigestComparison::Alarm(difference(others)),
@@ -162,10 +170,14 @@ impl DigestComparison {
 
 impl fmt::Display for DigestMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { index, own, others } = self;
+        let Self {
+            index,
+            local,
+            others,
+        } = self;
         write!(
             f,
-            "after log entry {index} the state here has digest {own:032x}"
+            "after log entry {index} the state here has digest {local:032x}"
         )?;
         for (id, digest) in others {
             write!(f, ", on member {id} {digest:032x}")?;
@@ -178,19 +190,19 @@ impl fmt::Display for DigestMismatch {
 mod tests {
     use super::*;
 
-    fn marks(pairs: &[(u64, u128)]) -> Vec<DigestSample> {
-        let mark = |(index, digest): &(u64, u128)| DigestSample {
+    fn samples(pairs: &[(u64, u128)]) -> Vec<DigestSample> {
+        let sample = |(index, digest): &(u64, u128)| DigestSample {
             index: *index,
             digest: *digest,
         };
-        pairs.iter().map(mark).collect()
+        pairs.iter().map(sample).collect()
     }
 
     /// Summarizes the result for member 1 of `voters`, which applied indexes 5 and 9 with digests
     /// 50 and 90.
-    fn judged(voters: &[NodeId], others: &[(NodeId, &[(u64, u128)])]) -> String {
-        let others = others.iter().map(|(id, pairs)| (*id, marks(pairs)));
-        let own = marks(&[(5, 50), (9, 90)]);
+    fn comparison(voters: &[NodeId], others: &[(NodeId, &[(u64, u128)])]) -> String {
+        let others = others.iter().map(|(id, pairs)| (*id, samples(pairs)));
+        let own = samples(&[(5, 50), (9, 90)]);
         match compare_samples(
             1,
             &own,
@@ -212,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn verdicts() {
+    fn comparison_follows_the_majority_of_voters() {
         type PeerSamples<'a> = &'a [(NodeId, &'a [(u64, u128)])];
         let cases: &[(&[NodeId], PeerSamples<'_>, &str)] = &[
             (&[1], &[], "agree"),
@@ -273,22 +285,26 @@ mod tests {
             (&[2, 3, 4], &[(2, &[(9, 90)]), (3, &[(9, 90)])], "agree"),
         ];
         for (voters, others, expected) in cases {
-            assert_eq!(judged(voters, others), *expected, "{voters:?} {others:?}");
+            assert_eq!(
+                comparison(voters, others),
+                *expected,
+                "{voters:?} {others:?}"
+            );
         }
     }
 
     #[test]
-    fn rings_keep_the_latest_of_either_sort() {
+    fn rings_keep_the_latest_milestones_and_batch_ends() {
         let mut kept = DigestSamples::default();
         for index in 0..200 {
-            let mark = DigestSample { index, digest: 0 };
-            kept.batch(mark);
+            let sample = DigestSample { index, digest: 0 };
+            kept.push_batch_end(sample);
             if index < 70 {
-                kept.milestone(mark);
+                kept.push_milestone(sample);
             }
         }
-        let indexes: Vec<u64> = kept.all().iter().map(|mark| mark.index).collect();
+        let indexes: Vec<u64> = kept.all().iter().map(|sample| sample.index).collect();
         assert_eq!(indexes, (6..70).chain(136..200).collect::<Vec<_>>());
-        assert!(DigestSamples::due(2048) && !DigestSamples::due(2049));
+        assert!(DigestSamples::is_due(2048) && !DigestSamples::is_due(2049));
     }
 }

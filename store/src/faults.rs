@@ -100,7 +100,7 @@ pub enum FailpointAction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailpointBehavior {
     /// Continue normally.
-    Honest,
+    Normal,
     /// Misbehave as the point describes.
     Lie,
 }
@@ -119,7 +119,7 @@ struct FailpointTable {
 struct Armed {
     action: FailpointAction,
     /// Remaining hits, or `None` for unlimited.
-    left: Option<u64>,
+    remaining: Option<u64>,
 }
 
 impl Faults {
@@ -127,7 +127,7 @@ impl Faults {
     pub fn arm(&self, point: Point, action: FailpointAction, times: Option<u64>) {
         let armed = Armed {
             action,
-            left: times,
+            remaining: times,
         };
         self.table().insert(point, armed);
         self.0.any.store(true, Ordering::Relaxed);
@@ -167,8 +167,8 @@ impl Faults {
 
     /// Call this at the point, where blocking is allowed.
     pub(crate) fn hit(&self, point: Point) -> io::Result<FailpointBehavior> {
-        let Some(action) = self.next(point) else {
-            return Ok(FailpointBehavior::Honest);
+        let Some(action) = self.next_action(point) else {
+            return Ok(FailpointBehavior::Normal);
         };
         if let FailpointAction::Delay(delay) = action {
             std::thread::sleep(delay);
@@ -178,8 +178,8 @@ impl Faults {
 
     /// Call this at the point in async code.
     pub(crate) async fn hit_async(&self, point: Point) -> io::Result<FailpointBehavior> {
-        let Some(action) = self.next(point) else {
-            return Ok(FailpointBehavior::Honest);
+        let Some(action) = self.next_action(point) else {
+            return Ok(FailpointBehavior::Normal);
         };
         if let FailpointAction::Delay(delay) = action {
             tokio::time::sleep(delay).await;
@@ -187,14 +187,14 @@ impl Faults {
         perform(point, action)
     }
 
-    fn next(&self, point: Point) -> Option<FailpointAction> {
+    fn next_action(&self, point: Point) -> Option<FailpointAction> {
         if !self.0.any.load(Ordering::Relaxed) {
             return None;
         }
         let mut table = self.table();
         let armed = table.get_mut(&point)?;
         let action = armed.action;
-        if let Some(left) = &mut armed.left {
+        if let Some(left) = &mut armed.remaining {
             *left = left.saturating_sub(1);
             if *left == 0 {
                 table.remove(&point);
@@ -218,7 +218,7 @@ fn perform(point: Point, action: FailpointAction) -> io::Result<FailpointBehavio
         FailpointAction::Abort => std::process::abort(),
         FailpointAction::Lie => Ok(FailpointBehavior::Lie),
         // The delay is over.
-        FailpointAction::Delay(_) => Ok(FailpointBehavior::Honest),
+        FailpointAction::Delay(_) => Ok(FailpointBehavior::Normal),
     }
 }
 
@@ -267,7 +267,7 @@ mod tests {
         let faults = Faults::default();
         assert_eq!(
             faults.hit(Point::WalSync).unwrap(),
-            FailpointBehavior::Honest
+            FailpointBehavior::Normal
         );
         faults.arm_all("wal-sync=fail:full*2,apply=lie").unwrap();
         for _ in 0..2 {
@@ -276,17 +276,17 @@ mod tests {
         }
         assert_eq!(
             faults.hit(Point::WalSync).unwrap(),
-            FailpointBehavior::Honest
+            FailpointBehavior::Normal
         );
         assert_eq!(faults.hit(Point::Apply).unwrap(), FailpointBehavior::Lie);
         faults.disarm(Point::Apply);
-        assert_eq!(faults.hit(Point::Apply).unwrap(), FailpointBehavior::Honest);
+        assert_eq!(faults.hit(Point::Apply).unwrap(), FailpointBehavior::Normal);
     }
 
     #[test]
-    fn texts_that_arm_nothing_say_why() {
+    fn invalid_failpoint_specs_are_explained() {
         let faults = Faults::default();
-        for (text, why) in [
+        for (text, reason) in [
             ("wal-sync", "lacks `=`"),
             ("disk=panic", "no failpoint `disk`"),
             ("wal-sync=explode", "is none of"),
@@ -294,7 +294,7 @@ mod tests {
             ("wal-sync=panic*x", "invalid repeat count"),
         ] {
             let error = faults.arm_all(text).unwrap_err();
-            assert!(error.contains(why), "{text}: {error}");
+            assert!(error.contains(reason), "{text}: {error}");
         }
         for point in Point::ALL {
             assert_eq!(point.name().parse(), Ok(*point));

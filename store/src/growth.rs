@@ -29,7 +29,7 @@ mod tests {
     use crate::state::KvState;
 
     #[test]
-    fn only_what_needs_space_grows() {
+    fn only_transactions_that_need_space_count_as_growth() {
         let mut state = KvState::default();
         let large = vec![1; 1000];
         let put = |key: &'static str, value| TxnOp::Put {

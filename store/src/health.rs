@@ -8,7 +8,7 @@ pub struct StoreHealthCheck {
     /// Why it fails, and what to do; none when it passes.
     pub failure: Option<String>,
     /// If it fails, the replica has stopped and only a restart helps.
-    pub vital: bool,
+    pub fails_liveness: bool,
 }
 
 /// All checks of one replica.
@@ -25,11 +25,11 @@ pub(crate) struct HealthInputs {
     pub(crate) stopped: Option<String>,
     pub(crate) has_leader: bool,
     /// Why the replica cannot reach a quorum.
-    pub(crate) cut_off: Option<String>,
+    pub(crate) partition: Option<String>,
     pub(crate) applied: u64,
     pub(crate) committed: u64,
     /// How the replicas differ.
-    pub(crate) differs: Option<String>,
+    pub(crate) divergence: Option<String>,
     pub(crate) log_space_exhausted: bool,
 }
 
@@ -39,28 +39,28 @@ pub(crate) struct HealthInputs {
 const BEHIND_MAX: u64 = 4096;
 
 impl StoreHealth {
-    pub(crate) fn of(condition: &HealthInputs) -> Self {
+    pub(crate) fn from_inputs(inputs: &HealthInputs) -> Self {
         let HealthInputs {
             stopped,
             has_leader,
-            cut_off,
+            partition,
             applied,
             committed,
-            differs,
+            divergence,
             log_space_exhausted,
-        } = condition;
+        } = inputs;
         let behind = committed.saturating_sub(*applied);
         let check = |name, failure| StoreHealthCheck {
             name,
             failure,
-            vital: false,
+            fails_liveness: false,
         };
-        let fails = |failing: bool, why: &str| failing.then(|| why.to_owned());
+        let fails = |failing: bool, reason: &str| failing.then(|| reason.to_owned());
         let checks = vec![
             StoreHealthCheck {
                 name: "store-running",
                 failure: stopped.clone(),
-                vital: true,
+                fails_liveness: true,
             },
             check(
                 "store-leader",
@@ -69,13 +69,13 @@ impl StoreHealth {
                     "no leader is known: a majority of the replicas must be running and reachable",
                 ),
             ),
-            check("majority", cut_off.clone()),
+            check("majority", partition.clone()),
             check(
                 "store-applied",
                 (behind > BEHIND_MAX)
                     .then(|| format!("{behind} committed entries are not applied yet")),
             ),
-            check("store-agreement", differs.clone()),
+            check("store-agreement", divergence.clone()),
             check(
                 "store-log-space",
                 fails(
@@ -92,7 +92,7 @@ impl StoreHealth {
     pub fn is_live(&self) -> bool {
         self.checks
             .iter()
-            .all(|it| it.failure.is_none() || !it.vital)
+            .all(|it| it.failure.is_none() || !it.fails_liveness)
     }
 
     /// True if clients may send requests here.
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions() {
+    fn each_input_fails_its_check() {
         let well = HealthInputs {
             has_leader: true,
             applied: 10,
@@ -134,7 +134,7 @@ mod tests {
             ),
             (
                 HealthInputs {
-                    cut_off: Some("no response from b".into()),
+                    partition: Some("no response from b".into()),
                     ..well.clone()
                 },
                 Some("majority"),
@@ -150,7 +150,7 @@ mod tests {
             ),
             (
                 HealthInputs {
-                    differs: Some("at 7".into()),
+                    divergence: Some("at 7".into()),
                     ..well.clone()
                 },
                 Some("store-agreement"),
@@ -165,7 +165,7 @@ mod tests {
                 true,
             ),
         ] {
-            let health = StoreHealth::of(&condition);
+            let health = StoreHealth::from_inputs(&condition);
             let found = health.checks.iter().find(|it| it.failure.is_some());
             assert_eq!(found.map(|it| it.name), failing);
             assert_eq!(

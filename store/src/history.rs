@@ -57,7 +57,7 @@ impl HistoryRecord {
 
     /// The change as readers see it.
     pub(crate) fn change(&self) -> KeyChange {
-        let item = |slot: &ItemSlot| slot.item().unwrap_or_else(|unread| unread.abandon());
+        let item = |slot: &ItemSlot| slot.item().unwrap_or_else(|unread| unread.unwind());
         let new = self.new.as_ref().map(item);
         let old = self.old.as_ref().map(item);
         let key = new.as_ref().or(old.as_ref()).map(|item| item.key.clone());
@@ -75,7 +75,7 @@ impl HistoryRecord {
 #[derive(Debug)]
 pub(crate) struct ChangeHistory {
     base: Revision,
-    steps: VecDeque<HistoryRecord>,
+    records: VecDeque<HistoryRecord>,
     bytes: usize,
     bytes_max: usize,
     age_max_ms: u64,
@@ -85,7 +85,7 @@ impl ChangeHistory {
     pub(crate) fn new(base: Revision, bytes_max: usize, age_max_ms: u64) -> Self {
         Self {
             base,
-            steps: VecDeque::new(),
+            records: VecDeque::new(),
             bytes: 0,
             bytes_max,
             age_max_ms,
@@ -98,10 +98,10 @@ impl ChangeHistory {
         *self = Self::new(base, self.bytes_max, self.age_max_ms);
     }
 
-    pub(crate) fn push(&mut self, step: HistoryRecord) {
-        debug_assert_eq!(step.revision, self.last() + 1, "history has no gaps");
-        self.bytes += weight(&step);
-        self.steps.push_back(step);
+    pub(crate) fn push(&mut self, record: HistoryRecord) {
+        debug_assert_eq!(record.revision, self.last() + 1, "history has no gaps");
+        self.bytes += memory_bytes(&record);
+        self.records.push_back(record);
         self.compact();
     }
 
@@ -112,7 +112,7 @@ impl ChangeHistory {
 
     /// Number of changes kept.
     pub(crate) fn len(&self) -> usize {
-        self.steps.len()
+        self.records.len()
     }
 
     /// Memory of the kept changes, at most.
@@ -121,7 +121,7 @@ impl ChangeHistory {
     }
 
     pub(crate) fn last(&self) -> Revision {
-        self.base + self.steps.len() as u64
+        self.base + self.records.len() as u64
     }
 
     /// Up to `limit` changes after the revision, in order.
@@ -131,22 +131,28 @@ impl ChangeHistory {
         limit: usize,
     ) -> Result<Vec<HistoryRecord>, Compacted> {
         let skip = self.offset(revision)?;
-        Ok(self.steps.iter().skip(skip).take(limit).cloned().collect())
+        Ok(self
+            .records
+            .iter()
+            .skip(skip)
+            .take(limit)
+            .cloned()
+            .collect())
     }
 
     /// The view as it was at `revision`, rebuilt from a later view by undoing the changes between.
     pub(crate) fn rewind(
         later: &StoreView,
         revision: Revision,
-        steps: &[HistoryRecord],
+        records: &[HistoryRecord],
     ) -> StoreView {
         let mut slots = later.slots.clone();
         let undone =
-            |step: &&HistoryRecord| (revision + 1..=later.revision).contains(&step.revision);
-        for step in steps.iter().rev().filter(undone) {
-            match &step.old {
+            |record: &&HistoryRecord| (revision + 1..=later.revision).contains(&record.revision);
+        for record in records.iter().rev().filter(undone) {
+            match &record.old {
                 Some(old) => slots.insert(old.clone()),
-                None => slots.remove::<[u8]>(step.key()),
+                None => slots.remove::<[u8]>(record.key()),
             };
         }
         StoreView {
@@ -163,40 +169,42 @@ impl ChangeHistory {
     }
 
     fn compact(&mut self) {
-        let newest_ms = self.steps.back().map_or(0, |change| change.stamp_ms);
+        let newest_ms = self.records.back().map_or(0, |change| change.stamp_ms);
         // Keep at least the newest change, so that one huge value does not expire every watch.
-        while self.steps.len() > 1 {
-            let Some(oldest) = self.steps.front() else {
+        while self.records.len() > 1 {
+            let Some(oldest) = self.records.front() else {
                 return;
             };
             let expired = oldest.stamp_ms.saturating_add(self.age_max_ms) < newest_ms;
             if self.bytes <= self.bytes_max && !expired {
                 return;
             }
-            self.bytes -= weight(oldest);
+            self.bytes -= memory_bytes(oldest);
             self.base = oldest.revision;
-            self.steps.pop_front();
+            self.records.pop_front();
         }
     }
 }
 
 /// Returns an upper bound on a change's memory. The new item is usually shared with the map, and
 /// the old one with an earlier record. Both count, because either may outlive the other owner.
-fn weight(step: &HistoryRecord) -> usize {
+fn memory_bytes(record: &HistoryRecord) -> usize {
     // Memory of an item beside key and value.
-    const SLOT: usize = 96;
+    const SLOT_BYTES: usize = 96;
     let slot = |slot: &Option<ItemSlot>, len: u32| {
         slot.as_ref()
-            .map_or(0, |it| SLOT + it.key().len() + len as usize)
+            .map_or(0, |it| SLOT_BYTES + it.key().len() + len as usize)
     };
-    size_of::<HistoryRecord>() + slot(&step.new, step.new_len) + slot(&step.old, step.old_len)
+    size_of::<HistoryRecord>()
+        + slot(&record.new, record.new_len)
+        + slot(&record.old, record.old_len)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn step(revision: Revision, stamp_ms: u64) -> HistoryRecord {
+    fn record(revision: Revision, stamp_ms: u64) -> HistoryRecord {
         HistoryRecord {
             revision,
             stamp_ms,
@@ -210,13 +218,13 @@ mod tests {
     fn filled(bytes_max: usize, age_max_ms: u64, stamps: &[u64]) -> ChangeHistory {
         let mut history = ChangeHistory::new(10, bytes_max, age_max_ms);
         for (n, stamp) in stamps.iter().enumerate() {
-            history.push(step(11 + n as u64, *stamp));
+            history.push(record(11 + n as u64, *stamp));
         }
         history
     }
 
     #[test]
-    fn bounds() {
+    fn history_is_bounded_by_bytes_and_age() {
         for (bytes_max, age_max_ms, stamps, oldest) in [
             (1 << 20, 1000, &[0, 1, 2][..], 10),
             (0, 1000, &[0, 1, 2], 12),
@@ -232,7 +240,7 @@ mod tests {
             assert_eq!(history.last(), 13);
             assert_eq!(history.after(oldest, 9).unwrap().len() as u64, 13 - oldest);
             assert_eq!(
-                history.after(oldest - 1, 9).map(|steps| steps.len()),
+                history.after(oldest - 1, 9).map(|records| records.len()),
                 Err(Compacted { oldest })
             );
             assert!(history.after(99, 9).unwrap().is_empty());

@@ -53,7 +53,7 @@ impl StateImage {
 
 impl Header {
     /// An empty image to be filled with the items that belong to this header.
-    pub(crate) fn begin(&self) -> StateImage {
+    pub(crate) fn empty_image(&self) -> StateImage {
         StateImage {
             applied: self.applied,
             membership: self.membership.clone(),

@@ -104,7 +104,7 @@ pub struct RaftMember {
     /// Its role, or `Unreachable`.
     pub role: RaftRole,
     /// Whether it has a vote, reachable or not.
-    pub votes: bool,
+    pub is_voter: bool,
     /// Where other replicas reach it.
     pub peer_addr: String,
     /// Where clients reach it.

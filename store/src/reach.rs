@@ -28,10 +28,14 @@ impl PeerReachability<'_> {
         let lost_leader = self
             .leader
             .is_some_and(|id| self.missed(id) >= LEADER_MISSED_PINGS_MAX);
-        !lost_leader && self.configs.iter().all(|voters| self.reaches_most(voters))
+        !lost_leader
+            && self
+                .configs
+                .iter()
+                .all(|voters| self.reaches_majority(voters))
     }
 
-    fn reaches_most(&self, voters: &BTreeSet<NodeId>) -> bool {
+    fn reaches_majority(&self, voters: &BTreeSet<NodeId>) -> bool {
         let reached = voters
             .iter()
             .filter(|id| self.missed(**id) < MISSED_PINGS_MAX);
@@ -131,7 +135,7 @@ mod tests {
     ];
 
     #[test]
-    fn who_reaches_a_majority_decides() {
+    fn quorum_requires_a_reachable_majority() {
         for (name, voters, leader, missed, expected) in TABLE {
             let configs = voters.iter().map(|ids| ids.iter().copied().collect());
             let configs: Vec<BTreeSet<NodeId>> = configs.collect();

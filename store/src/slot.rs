@@ -26,7 +26,7 @@ pub(crate) use window::ReadAheadWindow;
 pub(crate) struct ItemSlot(ThinArc<SlotHeader, u8>);
 
 struct SlotHeader {
-    numbers: ItemRevisions,
+    revisions: ItemRevisions,
     value: Mutex<ValueLocation>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct ItemRevisions {
 }
 
 impl ItemRevisions {
-    pub(crate) fn of(item: &KvItem) -> Self {
+    pub(crate) fn from_item(item: &KvItem) -> Self {
         Self {
             create_revision: item.create_revision,
             mod_revision: item.mod_revision,
@@ -63,10 +63,10 @@ pub(crate) struct ResidentValue(ThinArc<ResidentHeader, u8>);
 /// Values are padded to multiples of this size, header included. The allocator dedicates each page
 /// to one size class. Tree nodes are 280 bytes and long-lived; if values shared their pages,
 /// eviction would leave holes instead of free pages.
-const GRAIN: usize = 128;
+const SIZE_CLASS_BYTES: usize = 128;
 
 /// The size of a `ThinArc`'s two counters plus `ResidentHeader`.
-const HEADER: usize = 24;
+const HEADER_BYTES: usize = 24;
 
 thread_local! {
     /// A buffer in which a value gets its padding.
@@ -84,7 +84,7 @@ struct ResidentHeader {
     retired: AtomicBool,
 }
 
-/// Where a value lies on disk, and the checksum of key, numbers and value.
+/// A value's location on disk, and the checksum of key, revisions and value.
 #[derive(Clone)]
 struct Extent {
     file: Arc<ValueFile>,
@@ -95,20 +95,20 @@ struct Extent {
 
 impl ItemSlot {
     /// A slot with its value in memory.
-    pub(crate) fn new(key: &[u8], value: &[u8], numbers: ItemRevisions) -> Self {
-        let head = SlotHeader {
-            numbers,
+    pub(crate) fn new(key: &[u8], value: &[u8], revisions: ItemRevisions) -> Self {
+        let header = SlotHeader {
+            revisions,
             value: Mutex::new(ValueLocation::Resident(ResidentValue::new(value, false))),
         };
-        Self(ThinArc::from_header_and_slice(head, key))
+        Self(ThinArc::from_header_and_slice(header, key))
     }
 
     pub(crate) fn key(&self) -> &[u8] {
         &self.0.slice
     }
 
-    pub(crate) fn numbers(&self) -> ItemRevisions {
-        self.0.header.header.numbers
+    pub(crate) fn revisions(&self) -> ItemRevisions {
+        self.0.header.header.revisions
     }
 
     pub(crate) fn value_len(&self) -> usize {
@@ -170,11 +170,11 @@ impl ItemSlot {
 
     /// The item as readers see it. Blocks when the value is on disk.
     pub(crate) fn item(&self) -> Result<KvItem, ValueReadError> {
-        Ok(self.with(self.value()?))
+        Ok(self.item_with_value(self.value()?))
     }
 
-    fn with(&self, value: Bytes) -> KvItem {
-        let numbers = self.numbers();
+    fn item_with_value(&self, value: Bytes) -> KvItem {
+        let numbers = self.revisions();
         KvItem {
             key: self.shared_key(),
             value,
@@ -193,23 +193,23 @@ impl ItemSlot {
     /// it. Returns the value, and the bytes that it took if it was already in memory. Blocks if it
     /// was on disk.
     pub(crate) fn retire(&self) -> Result<(ResidentValue, u64), ValueReadError> {
-        let mut place = self.location();
-        let extent = match &*place {
+        let mut location = self.location();
+        let extent = match &*location {
             ValueLocation::Resident(value) => return Ok((value.clone(), value.retire())),
             ValueLocation::OnDisk(extent) => extent,
         };
         let mut bytes = Vec::new();
         self.read(extent, &mut bytes)?;
         let value = ResidentValue::new(&bytes, true);
-        *place = ValueLocation::Resident(value.clone());
+        *location = ValueLocation::Resident(value.clone());
         Ok((value, 0))
     }
 
     /// Redirects readers to the value's copy at this offset of this file. Returns the value that
     /// was in memory.
     pub(crate) fn evict(&self, file: &Arc<ValueFile>, offset: u64) -> Option<ResidentValue> {
-        let mut place = self.location();
-        let value = match &mut *place {
+        let mut location = self.location();
+        let value = match &mut *location {
             ValueLocation::Resident(value) => value,
             ValueLocation::OnDisk(extent) => {
                 extent.file = Arc::clone(file);
@@ -227,7 +227,7 @@ impl ItemSlot {
             len,
             crc: self.checksum(value.bytes()),
         };
-        match std::mem::replace(&mut *place, ValueLocation::OnDisk(extent)) {
+        match std::mem::replace(&mut *location, ValueLocation::OnDisk(extent)) {
             ValueLocation::Resident(value) => Some(value),
             ValueLocation::OnDisk(_) => None,
         }
@@ -242,14 +242,14 @@ impl ItemSlot {
     }
 
     fn read(&self, extent: &Extent, to: &mut Vec<u8>) -> Result<(), ValueReadError> {
-        let whole = |value: &[u8]| self.checksum(value) == extent.crc;
+        let is_valid = |value: &[u8]| self.checksum(value) == extent.crc;
         extent
             .file
-            .append(extent.offset, extent.len as usize, to, whole)
+            .append(extent.offset, extent.len as usize, to, is_valid)
     }
 
     fn checksum(&self, value: &[u8]) -> u32 {
-        let numbers = self.numbers();
+        let numbers = self.revisions();
         let mut hasher = crc32fast::Hasher::new();
         for number in [
             self.key().len() as u64,
@@ -276,7 +276,7 @@ impl ResidentValue {
             len: u32::try_from(value.len()).expect("a value came in one log entry"),
             retired: AtomicBool::new(retired),
         };
-        let padded_len = Self::memory_of(value.len()) as usize - HEADER;
+        let padded_len = Self::memory_of(value.len()) as usize - HEADER_BYTES;
         SCRATCH.with_borrow_mut(|padded| {
             padded.clear();
             padded.extend_from_slice(value);
@@ -289,12 +289,12 @@ impl ResidentValue {
 
     /// Bytes that a value of this length takes in memory.
     pub(crate) fn memory_of(len: usize) -> u64 {
-        (HEADER + len).next_multiple_of(GRAIN) as u64
+        (HEADER_BYTES + len).next_multiple_of(SIZE_CLASS_BYTES) as u64
     }
 
     /// Bytes that it takes in memory.
     pub(crate) fn memory(&self) -> u64 {
-        (HEADER + self.0.slice.len()) as u64
+        (HEADER_BYTES + self.0.slice.len()) as u64
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -322,7 +322,7 @@ impl std::fmt::Debug for ItemSlot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Slot")
             .field("key", &Bytes::copy_from_slice(self.key()))
-            .field("numbers", &self.numbers())
+            .field("numbers", &self.revisions())
             .field("value_len", &self.value_len())
             .finish()
     }
@@ -390,8 +390,8 @@ mod tests {
     }
 
     #[test]
-    fn a_value_reads_the_same_wherever_it_is() {
-        let (slot, file) = (slot(), ValueFile::of(b"..value..", 7));
+    fn a_value_reads_the_same_from_memory_and_disk() {
+        let (slot, file) = (slot(), ValueFile::in_memory(b"..value..", 7));
         let item = slot.item().unwrap();
         assert_eq!((slot.resident_bytes(), slot.len()), (128, 8));
         assert!(!slot.is_read_from(7));
@@ -403,25 +403,25 @@ mod tests {
         slot.append_value(&mut text).unwrap();
         assert_eq!(text, b"its value");
         // A different location.
-        assert!(slot.evict(&ValueFile::of(b"value", 8), 0).is_none());
+        assert!(slot.evict(&ValueFile::in_memory(b"value", 8), 0).is_none());
         assert_eq!(slot.item().unwrap(), item);
         assert_eq!(Arc::strong_count(&file), 1, "the first file is let go");
     }
 
     #[test]
-    fn an_empty_value_is_one_too() {
+    fn empty_values_are_supported() {
         let slot = ItemSlot::new(b"", b"", NUMBERS);
-        slot.evict(&ValueFile::of(b"", 7), 0).unwrap();
+        slot.evict(&ValueFile::in_memory(b"", 7), 0).unwrap();
         assert!(slot.is_read_from(7));
         assert_eq!(value(&slot), b""[..]);
     }
 
     #[test]
-    fn values_are_compared_wherever_they_are() {
+    fn values_are_compared_in_memory_and_on_disk() {
         for evicted in [false, true] {
             let slot = slot();
             if evicted {
-                slot.evict(&ValueFile::of(b"value", 7), 0);
+                slot.evict(&ValueFile::in_memory(b"value", 7), 0);
             }
             for (other, same) in [(&b"value"[..], true), (b"vapue", false), (b"", false)] {
                 assert_eq!(slot.has_value(other).unwrap(), same, "{evicted} {other:?}");
@@ -430,8 +430,8 @@ mod tests {
     }
 
     #[test]
-    fn what_the_past_shows_stays_in_memory() {
-        let (slot, file) = (slot(), ValueFile::of(b"value", 7));
+    fn values_kept_for_the_history_are_not_evicted() {
+        let (slot, file) = (slot(), ValueFile::in_memory(b"value", 7));
         assert_eq!(slot.retire().unwrap().1, 128);
         assert_eq!(slot.retire().unwrap().1, 0, "it counts once");
         assert!(slot.evict(&file, 0).is_none());
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_but_the_value_is_an_error() {
+    fn a_corrupt_value_is_an_error() {
         for (content, offset) in [
             (&b"valuf"[..], 0),
             (b"value", 1),
@@ -456,7 +456,7 @@ mod tests {
             (b"valu", 0),
         ] {
             let slot = slot();
-            slot.evict(&ValueFile::of(content, 7), offset);
+            slot.evict(&ValueFile::in_memory(content, 7), offset);
             let mut kept = b"kept".to_vec();
             slot.append_value(&mut kept).unwrap_err();
             assert_eq!(kept, b"kept", "{content:?}");

@@ -34,7 +34,7 @@ impl StoreView {
 
     /// The revision at which the key's value was last changed.
     pub fn revision_of(&self, key: &[u8]) -> Option<Revision> {
-        self.slot(key).map(|slot| slot.numbers().mod_revision)
+        self.slot(key).map(|slot| slot.revisions().mod_revision)
     }
 
     /// Bytes of key and value under the key.
@@ -51,20 +51,20 @@ impl StoreView {
     pub fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> impl Iterator<Item = KvItem> {
         let mut window = ReadAheadWindow::default();
         let slots = self.slots_between(start, end);
-        slots.map(move |slot| listed(slot, &mut window))
+        slots.map(move |slot| read_with_window(slot, &mut window))
     }
 
     /// Items whose key starts with the prefix, in key order.
     pub fn prefix(&self, prefix: &[u8]) -> impl Iterator<Item = KvItem> {
         let mut window = ReadAheadWindow::default();
         let slots = self.slots_under(prefix);
-        slots.map(move |slot| listed(slot, &mut window))
+        slots.map(move |slot| read_with_window(slot, &mut window))
     }
 
     /// Keys that start with the prefix, in order, each with the revision at which its value was last changed.
     pub fn keys(&self, prefix: &[u8]) -> impl Iterator<Item = (Bytes, Revision)> {
         let slots = self.slots_under(prefix);
-        slots.map(|slot| (slot.shared_key(), slot.numbers().mod_revision))
+        slots.map(|slot| (slot.shared_key(), slot.revisions().mod_revision))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &ItemSlot> {
@@ -81,7 +81,7 @@ impl StoreView {
         end: Bound<&[u8]>,
     ) -> impl Iterator<Item = &ItemSlot> {
         let bounds = if is_empty(start, end) {
-            NOTHING
+            EMPTY_RANGE
         } else {
             (start, end)
         };
@@ -89,7 +89,7 @@ impl StoreView {
     }
 
     fn slots_under(&self, prefix: &[u8]) -> impl Iterator<Item = &ItemSlot> {
-        let end = successor(prefix);
+        let end = prefix_end(prefix);
         let bounds = (
             Bound::Included(prefix),
             end.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
@@ -109,16 +109,16 @@ impl StoreView {
 }
 
 fn read(slot: &ItemSlot) -> KvItem {
-    slot.item().unwrap_or_else(|unread| unread.abandon())
+    slot.item().unwrap_or_else(|unread| unread.unwind())
 }
 
-fn listed(slot: &ItemSlot, window: &mut ReadAheadWindow) -> KvItem {
+fn read_with_window(slot: &ItemSlot, window: &mut ReadAheadWindow) -> KvItem {
     let item = window.item(slot);
-    item.unwrap_or_else(|unread| unread.abandon())
+    item.unwrap_or_else(|unread| unread.unwind())
 }
 
 /// An empty range. The tree panics on inverted bounds, so this replaces them.
-const NOTHING: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Excluded(&[]));
+const EMPTY_RANGE: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Excluded(&[]));
 
 fn is_empty(start: Bound<&[u8]>, end: Bound<&[u8]>) -> bool {
     match (start, end) {
@@ -130,7 +130,7 @@ fn is_empty(start: Bound<&[u8]>, end: Bound<&[u8]>) -> bool {
 }
 
 /// The least key greater than every key with this prefix; none when the prefix is all 0xff.
-fn successor(prefix: &[u8]) -> Option<Vec<u8>> {
+fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|&byte| byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();
     end[last] += 1;
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn successors() {
+    fn prefix_end_follows_every_key_with_the_prefix() {
         for (prefix, end) in [
             (&b"a"[..], Some(b"b".to_vec())),
             (b"a\xff", Some(b"b".to_vec())),
@@ -150,7 +150,7 @@ mod tests {
             (b"\xff\xff", None),
             (b"", None),
         ] {
-            assert_eq!(successor(prefix), end, "{prefix:?}");
+            assert_eq!(prefix_end(prefix), end, "{prefix:?}");
         }
     }
 

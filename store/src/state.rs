@@ -70,15 +70,15 @@ impl KvState {
         &mut self,
         term: u64,
         txn: &Txn<&[u8]>,
-        steps: &mut Vec<HistoryRecord>,
+        records: &mut Vec<HistoryRecord>,
     ) -> Result<TxnOutcome, ValueReadError> {
         if txn.request_id == 0 {
-            return self.apply_txn(term, txn, steps);
+            return self.apply_txn(term, txn, records);
         }
         if let Some(remembered) = self.dedupe.get(txn.request_id) {
-            return self.recall(remembered, txn);
+            return self.replay_outcome(remembered, txn);
         }
-        let outcome = self.apply_txn(term, txn, steps)?;
+        let outcome = self.apply_txn(term, txn, records)?;
         // A transaction without operations only queries its id. The real transaction may still
         // arrive under that id.
         if !txn.ops.is_empty() {
@@ -98,7 +98,7 @@ impl KvState {
     }
 
     /// Notes that this id is in use, so that it is never allocated.
-    pub(crate) fn note_node(&mut self, id: NodeId) {
+    pub(crate) fn reserve_node_id(&mut self, id: NodeId) {
         self.next_node = self.next_node.max(id + 1);
     }
 
@@ -135,7 +135,7 @@ impl KvState {
 
     /// Puts an item back as a snapshot or checkpoint recorded it.
     pub(crate) fn restore_item(&mut self, item: &KvItem) {
-        let numbers = ItemRevisions::of(item);
+        let numbers = ItemRevisions::from_item(item);
         let digest = digest::item(&item.key, &item.value, numbers);
         self.restore(ItemSlot::new(&item.key, &item.value, numbers), digest);
     }
@@ -167,19 +167,23 @@ impl KvState {
         &mut self,
         term: u64,
         txn: &Txn<&[u8]>,
-        steps: &mut Vec<HistoryRecord>,
+        records: &mut Vec<HistoryRecord>,
     ) -> Result<TxnOutcome, ValueReadError> {
-        if let Some(guard) = txn.guards.iter().position(|guard| !self.holds(term, guard)) {
+        if let Some(guard) = txn
+            .guards
+            .iter()
+            .position(|guard| !self.guard_holds(term, guard))
+        {
             return Ok(TxnOutcome::Refused {
                 guard,
-                current: self.guarded(txn, guard)?,
+                current: self.guarded_item(txn, guard)?,
                 revision: self.view.revision,
             });
         }
         let stamp_ms = txn.stamp_ms;
         let ops = txn.ops.iter().map(|op| match op {
-            TxnOp::Put { key, value } => self.put(key, value, stamp_ms, steps),
-            TxnOp::Delete { key } => self.delete(key, stamp_ms, steps),
+            TxnOp::Put { key, value } => self.put(key, value, stamp_ms, records),
+            TxnOp::Delete { key } => self.delete(key, stamp_ms, records),
         });
         let mut revisions = Vec::with_capacity(txn.ops.len());
         for revision in ops {
@@ -191,7 +195,7 @@ impl KvState {
         })
     }
 
-    fn recall(
+    fn replay_outcome(
         &self,
         remembered: RememberedOutcome,
         txn: &Txn<&[u8]>,
@@ -206,25 +210,29 @@ impl KvState {
             },
             RememberedOutcome::Refused { guard, revision } => TxnOutcome::Refused {
                 guard,
-                current: self.guarded(txn, guard)?,
+                current: self.guarded_item(txn, guard)?,
                 revision,
             },
         })
     }
 
-    fn guarded(&self, txn: &Txn<&[u8]>, guard: usize) -> Result<Option<KvItem>, ValueReadError> {
+    fn guarded_item(
+        &self,
+        txn: &Txn<&[u8]>,
+        guard: usize,
+    ) -> Result<Option<KvItem>, ValueReadError> {
         let key = txn.guards.get(guard).and_then(TxnGuard::key);
         let slot = key.and_then(|key| self.slot(key));
         slot.map(ItemSlot::item).transpose()
     }
 
-    fn holds(&self, term: u64, guard: &TxnGuard<&[u8]>) -> bool {
+    fn guard_holds(&self, term: u64, guard: &TxnGuard<&[u8]>) -> bool {
         match guard {
             TxnGuard::Exists(key) => self.slot(key).is_some(),
             TxnGuard::Absent(key) => self.slot(key).is_none(),
             TxnGuard::Revision { key, revision } => self
                 .slot(key)
-                .is_some_and(|slot| slot.numbers().mod_revision == *revision),
+                .is_some_and(|slot| slot.revisions().mod_revision == *revision),
             TxnGuard::Epoch(epoch) => *epoch == term,
         }
     }
@@ -238,15 +246,15 @@ impl KvState {
         key: &[u8],
         value: &[u8],
         stamp_ms: u64,
-        steps: &mut Vec<HistoryRecord>,
+        records: &mut Vec<HistoryRecord>,
     ) -> Result<Revision, ValueReadError> {
         let old = self.slot(key);
         if let Some(old) = old
             && old.has_value(value)?
         {
-            return Ok(old.numbers().mod_revision);
+            return Ok(old.revisions().mod_revision);
         }
-        let old = old.map(ItemSlot::numbers);
+        let old = old.map(ItemSlot::revisions);
         let revision = self.view.revision + 1;
         let numbers = ItemRevisions {
             create_revision: old.map_or(revision, |old| old.create_revision),
@@ -264,12 +272,12 @@ impl KvState {
             None => 0,
         };
         self.view.revision = revision;
-        steps.push(HistoryRecord {
+        records.push(HistoryRecord {
             revision,
             stamp_ms,
             new: Some(new),
             old,
-            new_len: short(value.len()),
+            new_len: len_u32(value.len()),
             old_len,
         });
         Ok(revision)
@@ -279,7 +287,7 @@ impl KvState {
         &mut self,
         key: &[u8],
         stamp_ms: u64,
-        steps: &mut Vec<HistoryRecord>,
+        records: &mut Vec<HistoryRecord>,
     ) -> Result<Revision, ValueReadError> {
         let Some(old) = self.view.slots.remove::<[u8]>(key) else {
             return Ok(0);
@@ -287,7 +295,7 @@ impl KvState {
         let old_len = self.retire_slot(&old)?;
         self.view.revision += 1;
         let revision = self.view.revision;
-        steps.push(HistoryRecord {
+        records.push(HistoryRecord {
             revision,
             stamp_ms,
             new: None,
@@ -305,9 +313,9 @@ impl KvState {
         self.resident.sub(freed);
         // Computed again instead of kept: for a million small objects, the digests would be a tenth
         // of the state.
-        let digest = digest::item(old.key(), value.bytes(), old.numbers());
+        let digest = digest::item(old.key(), value.bytes(), old.revisions());
         self.items_digest = self.items_digest.wrapping_sub(digest);
-        Ok(short(value.bytes().len()))
+        Ok(len_u32(value.bytes().len()))
     }
 }
 
@@ -316,15 +324,15 @@ impl KvState {
     /// Applies a transaction as it comes out of the log.
     pub(crate) fn apply_logged(&mut self, txn: &Txn) -> Vec<HistoryRecord> {
         let encoded = crate::command::encode(txn).unwrap();
-        let decoded = crate::command::Txns::one(&encoded).unwrap();
-        let mut steps = Vec::new();
-        self.apply(1, &decoded, &mut steps).unwrap();
-        steps
+        let decoded = crate::command::Txns::decode_single(&encoded).unwrap();
+        let mut records = Vec::new();
+        self.apply(1, &decoded, &mut records).unwrap();
+        records
     }
 }
 
 /// The length of a value. It came in one log entry, so it fits.
-fn short(len: usize) -> u32 {
+fn len_u32(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
 }
 

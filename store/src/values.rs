@@ -9,12 +9,12 @@ use crate::faults::{Faults, Point};
 /// Memory of an object beside its value, roughly.
 const ITEM_BYTES: u64 = 100;
 /// Values get at least one part in five of the memory for objects.
-const VALUES_PART: u64 = 5;
+const VALUES_MIN_DIVISOR: u64 = 5;
 
 /// Memory left for values, when `items` objects may take `bytes_max` in all.
-pub(crate) fn allowed(bytes_max: u64, items: usize) -> u64 {
+pub(crate) fn value_budget(bytes_max: u64, items: usize) -> u64 {
     let left = bytes_max.saturating_sub(items as u64 * ITEM_BYTES);
-    left.max(bytes_max / VALUES_PART)
+    left.max(bytes_max / VALUES_MIN_DIVISOR)
 }
 
 /// A file that can be read at any offset.
@@ -45,14 +45,14 @@ pub struct ValueReadError {
 impl ValueReadError {
     /// Unwinds the reader's task, which cannot return the error. The replica has already been
     /// notified.
-    pub(crate) fn abandon(self) -> ! {
+    pub(crate) fn unwind(self) -> ! {
         std::panic::resume_unwind(Box::new(self))
     }
 }
 
 impl From<ValueReadError> for io::Error {
-    fn from(unread: ValueReadError) -> Self {
-        Self::new(io::ErrorKind::InvalidData, unread)
+    fn from(error: ValueReadError) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
     }
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct ValueFile {
     name: String,
     owner: u64,
     faults: Faults,
-    on_unread: OnValueReadError,
+    on_read_error: OnValueReadError,
 }
 
 impl ValueFile {
@@ -75,14 +75,14 @@ impl ValueFile {
         name: String,
         owner: u64,
         faults: Faults,
-        on_unread: OnValueReadError,
+        on_read_error: OnValueReadError,
     ) -> Arc<Self> {
         Arc::new(Self {
             file,
             name,
             owner,
             faults,
-            on_unread,
+            on_read_error,
         })
     }
 
@@ -96,7 +96,7 @@ impl ValueFile {
         offset: u64,
         len: usize,
         to: &mut Vec<u8>,
-        whole: impl FnOnce(&[u8]) -> bool,
+        is_valid: impl FnOnce(&[u8]) -> bool,
     ) -> Result<(), ValueReadError> {
         let before = to.len();
         to.resize(before + len, 0);
@@ -105,24 +105,24 @@ impl ValueFile {
             .hit(Point::ValueRead)
             .and_then(|_honest| self.file.read_exact_at(&mut to[before..], offset));
         let reason = match read {
-            Ok(()) if whole(&to[before..]) => return Ok(()),
+            Ok(()) if is_valid(&to[before..]) => return Ok(()),
             Ok(()) => "it does not match its checksum".to_owned(),
             Err(error) => error.to_string(),
         };
         to.truncate(before);
-        let unread = ValueReadError {
+        let error = ValueReadError {
             file: self.name.clone(),
             offset,
             reason,
         };
-        (self.on_unread)(&unread);
-        Err(unread)
+        (self.on_read_error)(&error);
+        Err(error)
     }
 }
 
 impl ValueFile {
     /// Up to `len` bytes from this offset, unchecked; nothing when the file cannot be read. Blocks.
-    pub(crate) fn ahead(&self, offset: u64, len: usize) -> Vec<u8> {
+    pub(crate) fn read_ahead(&self, offset: u64, len: usize) -> Vec<u8> {
         let mut bytes = vec![0; len];
         let honest = self.faults.hit(Point::ValueRead);
         let read = honest.and_then(|_honest| self.file.read_at(&mut bytes, offset));
@@ -144,7 +144,7 @@ pub(crate) mod tests {
     use super::*;
 
     #[test]
-    fn values_have_what_objects_leave() {
+    fn values_get_the_memory_that_keys_leave() {
         for (bytes_max, items, values) in [
             (1_000, 0, 1_000),
             (1_000, 3, 700),
@@ -152,7 +152,11 @@ pub(crate) mod tests {
             (1_000, 1_000_000, 200),
             (0, 3, 0),
         ] {
-            assert_eq!(allowed(bytes_max, items), values, "{bytes_max} {items}");
+            assert_eq!(
+                value_budget(bytes_max, items),
+                values,
+                "{bytes_max} {items}"
+            );
         }
     }
 
@@ -186,10 +190,10 @@ pub(crate) mod tests {
 
     impl ValueFile {
         /// A file with this content.
-        pub(crate) fn of(content: &[u8], owner: u64) -> Arc<Self> {
+        pub(crate) fn in_memory(content: &[u8], owner: u64) -> Arc<Self> {
             let (name, faults) = ("memory".to_owned(), Faults::default());
             let file = InMemory(Arc::new((content.to_vec(), AtomicU64::new(0))));
-            Self::new(Box::new(file), name, owner, faults, Arc::new(|_unread| {}))
+            Self::new(Box::new(file), name, owner, faults, Arc::new(|_error| {}))
         }
 
         /// How often it was read.

@@ -28,7 +28,7 @@ mod tests;
 pub(crate) type Position = (u64, u64);
 
 /// The number of a log's first segment.
-pub(crate) const FIRST: u64 = 1;
+pub(crate) const FIRST_SEGMENT: u64 = 1;
 
 /// A vote on disk: its term, the node voted for, and whether a quorum granted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

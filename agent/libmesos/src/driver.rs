@@ -138,10 +138,10 @@ pub(crate) trait DriverProtocol {
     const PATH: &'static str;
 
     /// Encodes the SUBSCRIBE call from the current state.
-    fn subscription(&self) -> Vec<u8>;
+    fn encode_subscribe(&self) -> Vec<u8>;
 
     /// Wraps a call in its `Call` message. Returns `None` until the server has assigned an ID.
-    fn envelope(&self, call: &DriverCall) -> Option<Vec<u8>>;
+    fn encode_call(&self, call: &DriverCall) -> Option<Vec<u8>>;
 
     /// Handles an event from the server.
     fn on_event(&mut self, shared: &mut DriverState, event: &[u8]);
@@ -154,7 +154,7 @@ pub(crate) trait DriverProtocol {
         &mut self,
         shared: &mut DriverState,
         call: DriverCall,
-        why: Option<String>,
+        reason: Option<String>,
         now: UnixSeconds,
     );
 
@@ -249,11 +249,11 @@ impl<P: DriverProtocol> MesosDriver<P> {
 
     /// Whether the driver should subscribe if it has no stream.
     pub(crate) fn should_subscribe(&self) -> bool {
-        self.shared.may_resubscribe && self.keeps_stream()
+        self.shared.may_resubscribe && self.should_keep_stream()
     }
 
     /// Whether an open stream should stay open: while the driver is running or calls are queued.
-    pub(crate) fn keeps_stream(&self) -> bool {
+    pub(crate) fn should_keep_stream(&self) -> bool {
         self.shared.status == DriverStatus::Running || !self.is_drained()
     }
 
@@ -305,7 +305,7 @@ impl<P: DriverProtocol> MesosDriver<P> {
         if !self.shared.is_connected || self.shared.is_sending {
             return None;
         }
-        let bytes = self.protocol.envelope(self.shared.calls.front()?)?;
+        let bytes = self.protocol.encode_call(self.shared.calls.front()?)?;
         let call = self.shared.calls.pop_front()?;
         self.shared.calls_bytes -= call.size();
         self.shared.is_sending = true;
@@ -330,15 +330,15 @@ impl<P: DriverProtocol> MesosDriver<P> {
             CallOutcome::Stale(_) if call.retry_after_stale() => {
                 self.complete_call(call, CallOutcome::Unreachable, now);
             }
-            CallOutcome::Stale(why) | CallOutcome::Refused(why) => {
+            CallOutcome::Stale(reason) | CallOutcome::Refused(reason) => {
                 self.protocol
-                    .on_call_failed(&mut self.shared, call, Some(why), now);
+                    .on_call_failed(&mut self.shared, call, Some(reason), now);
             }
             CallOutcome::Failed(_) if call.retry_after_failure() => self.shared.requeue(call),
-            CallOutcome::Failed(why) => {
-                let why = call.is_idempotent.then_some(why);
+            CallOutcome::Failed(reason) => {
+                let reason = call.is_idempotent.then_some(reason);
                 self.protocol
-                    .on_call_failed(&mut self.shared, call, why, now);
+                    .on_call_failed(&mut self.shared, call, reason, now);
             }
             CallOutcome::Unknown if call.is_idempotent => self.shared.requeue(call),
             CallOutcome::Unknown => self
@@ -362,7 +362,7 @@ impl<P: DriverProtocol> MesosDriver<P> {
         if has_thrown {
             self.abort();
         }
-        if let Some(call) = callback.then
+        if let Some(call) = callback.acknowledgement
             && self.shared.status == DriverStatus::Running
         {
             self.shared.send_or_drop(call);

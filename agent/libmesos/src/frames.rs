@@ -17,7 +17,7 @@ impl ProtoBuilder {
     }
 
     /// Creates a message that appends to the encoded fields in `bytes`.
-    pub(crate) fn after(bytes: Vec<u8>) -> Self {
+    pub(crate) fn from_bytes(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }
 
@@ -31,7 +31,7 @@ impl ProtoBuilder {
     }
 
     /// Adds one field for each value.
-    pub(crate) fn each<T: AsRef<[u8]>>(
+    pub(crate) fn repeated<T: AsRef<[u8]>>(
         self,
         field: u32,
         values: impl IntoIterator<Item = T>,
@@ -56,7 +56,7 @@ impl ProtoBuilder {
     }
 
     /// Returns the encoded message.
-    pub(crate) fn done(self) -> Vec<u8> {
+    pub(crate) fn build(self) -> Vec<u8> {
         self.0
     }
 
@@ -135,7 +135,7 @@ impl<'a> Iterator for ProtoFieldIter<'a> {
 }
 
 /// Returns every value of a repeated string, bytes or message field.
-pub(crate) fn all(message: &[u8], field: u32) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn repeated(message: &[u8], field: u32) -> impl Iterator<Item = &[u8]> {
     ProtoFieldIter(message).filter_map(move |(number, value)| match value {
         ProtoValue::Bytes(bytes) if number == field => Some(bytes),
         ProtoValue::Bytes(_)
@@ -147,7 +147,7 @@ pub(crate) fn all(message: &[u8], field: u32) -> impl Iterator<Item = &[u8]> {
 
 /// Returns a string, bytes or message field. As in protobuf, the last occurrence wins.
 pub(crate) fn bytes(message: &[u8], field: u32) -> Option<&[u8]> {
-    all(message, field).last()
+    repeated(message, field).last()
 }
 
 /// Returns a string field. Invalid UTF-8 is replaced.
@@ -252,14 +252,17 @@ mod tests {
             .bytes(1, "f-1")
             .number(2, 300)
             .double(4, 604_800.0)
-            .each(12, ["a", "b/c"])
+            .repeated(12, ["a", "b/c"])
             .number(3, u64::MAX)
-            .done();
+            .build();
         assert_eq!(text(&built, 1).as_deref(), Some("f-1"));
         assert_eq!(number(&built, 2), Some(300));
         assert_eq!(number(&built, 3), Some(u64::MAX));
         assert_eq!(double(&built, 4), Some(604_800.0));
-        assert_eq!(all(&built, 12).collect::<Vec<_>>(), [&b"a"[..], b"b/c"]);
+        assert_eq!(
+            repeated(&built, 12).collect::<Vec<_>>(),
+            [&b"a"[..], b"b/c"]
+        );
         assert_eq!(bytes(&built, 5), None);
         assert_eq!(&built[..8], b"\x0a\x03f-1\x10\xac\x02", "as protoc encodes");
     }
@@ -267,16 +270,16 @@ mod tests {
     #[test]
     fn a_field_can_be_replaced() {
         let built = ProtoBuilder::new().bytes(1, "x").number(2, 1).bytes(3, "y");
-        let kept = without(&built.done(), &[1, 3]);
+        let kept = without(&built.build(), &[1, 3]);
         assert_eq!(
-            ProtoBuilder::after(kept).bytes(3, "z").done(),
+            ProtoBuilder::from_bytes(kept).bytes(3, "z").build(),
             b"\x10\x01\x1a\x01z"
         );
     }
 
     #[test]
-    fn damaged_messages_end_early() {
-        let whole = ProtoBuilder::new().number(1, 7).bytes(2, "four").done();
+    fn parsing_stops_at_a_malformed_field() {
+        let whole = ProtoBuilder::new().number(1, 7).bytes(2, "four").build();
         for length in 0..whole.len() {
             assert_eq!(bytes(&whole[..length], 2), None);
         }
@@ -291,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_whole_however_they_are_cut() {
+    fn records_are_reassembled_from_any_split() {
         let stream = b"3\nabc0\n11\nhello\nworld2\nxy";
         for size in 1..stream.len() {
             let mut records = RecordIoReader::default();
@@ -307,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_is_refused() {
+    fn invalid_records_are_rejected() {
         for junk in ["x", "\n", "3 abc", "99999999999\n", "123456789012", "-1\n"] {
             let mut records = RecordIoReader::default();
             records.feed(junk.as_bytes());

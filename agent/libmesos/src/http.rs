@@ -29,7 +29,7 @@ pub(crate) struct CallResponseHead {
 impl CallResponseHead {
     /// Parses the head at the start of `bytes` and returns it with the offset of the body. Returns
     /// `None` if it is incomplete.
-    pub(crate) fn read(bytes: &[u8]) -> Result<Option<(Self, usize)>, String> {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Option<(Self, usize)>, String> {
         let end = bytes.windows(4).position(|window| window == b"\r\n\r\n");
         let Some(end) = end else {
             return if bytes.len() > HEAD_MAX {
@@ -66,7 +66,7 @@ impl CallResponseHead {
     }
 
     /// Whether the server closes the connection after this response.
-    pub(crate) fn closes(&self) -> bool {
+    pub(crate) fn closes_connection(&self) -> bool {
         let connection = self.header("connection").unwrap_or_default();
         connection.to_ascii_lowercase().contains("close")
     }
@@ -78,15 +78,15 @@ enum BodyRemainder {
     /// This many bytes.
     Length(u64),
     /// A chunk size line.
-    Size,
+    ChunkSize,
     /// This many bytes of a chunk, followed by CRLF.
     Chunk(u64),
     /// The CRLF after a chunk.
-    Line,
+    ChunkEnd,
     /// The trailer after the last chunk, up to an empty line.
     Trailer,
     /// Everything until the connection closes.
-    All,
+    UntilClose,
     /// Nothing.
     Nothing,
 }
@@ -94,61 +94,64 @@ enum BodyRemainder {
 /// Incrementally decodes an HTTP body (fixed length, chunked, or until close).
 #[derive(Debug)]
 pub(crate) struct HttpBodyDecoder {
-    left: BodyRemainder,
+    remaining: BodyRemainder,
     line: Vec<u8>,
 }
 
 impl HttpBodyDecoder {
     /// Creates a decoder for the body that follows this head.
-    pub(crate) fn of(head: &CallResponseHead) -> Self {
+    pub(crate) fn from_head(head: &CallResponseHead) -> Self {
         let is_chunked = head
             .header("transfer-encoding")
             .is_some_and(|encoding| encoding.to_ascii_lowercase().ends_with("chunked"));
         let length = head.header("content-length").and_then(|l| l.parse().ok());
-        let left = match length {
-            _ if is_chunked => BodyRemainder::Size,
+        let remaining = match length {
+            _ if is_chunked => BodyRemainder::ChunkSize,
             _ if head.status == 204 || head.status == 304 => BodyRemainder::Nothing,
             Some(0) => BodyRemainder::Nothing,
             Some(length) => BodyRemainder::Length(length),
-            None => BodyRemainder::All,
+            None => BodyRemainder::UntilClose,
         };
         let line = Vec::new();
-        Self { left, line }
+        Self { remaining, line }
     }
 
     /// Whether the whole body has arrived.
     pub(crate) fn is_done(&self) -> bool {
-        self.left == BodyRemainder::Nothing
+        self.remaining == BodyRemainder::Nothing
     }
 
     /// Whether the body would be complete if the connection closed now.
     pub(crate) fn is_done_at_close(&self) -> bool {
-        matches!(self.left, BodyRemainder::Nothing | BodyRemainder::All)
+        matches!(
+            self.remaining,
+            BodyRemainder::Nothing | BodyRemainder::UntilClose
+        )
     }
 
     /// Decodes `bytes` and appends the payload to `out`.
     pub(crate) fn feed(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
         while !bytes.is_empty() && !self.is_done() {
-            match self.left {
-                BodyRemainder::All => {
+            match self.remaining {
+                BodyRemainder::UntilClose => {
                     out.extend_from_slice(bytes);
                     bytes = &[];
                 }
                 BodyRemainder::Length(length) => {
                     let length = take(&mut bytes, length, out);
-                    self.left = match length {
+                    self.remaining = match length {
                         0 => BodyRemainder::Nothing,
                         length => BodyRemainder::Length(length),
                     };
                 }
                 BodyRemainder::Chunk(length) => {
                     let length = take(&mut bytes, length, out);
-                    self.left = match length {
-                        0 => BodyRemainder::Line,
+                    self.remaining = match length {
+                        0 => BodyRemainder::ChunkEnd,
                         length => BodyRemainder::Chunk(length),
                     };
                 }
-                BodyRemainder::Size | BodyRemainder::Line | BodyRemainder::Trailer => {
+                BodyRemainder::ChunkSize | BodyRemainder::ChunkEnd | BodyRemainder::Trailer => {
                     let (byte, rest) = bytes.split_first().unwrap_or((&0, &[]));
                     bytes = rest;
                     self.line.push(*byte);
@@ -167,8 +170,8 @@ impl HttpBodyDecoder {
     fn end_line(&mut self) -> Result<(), String> {
         let line = String::from_utf8_lossy(&self.line).trim().to_owned();
         self.line.clear();
-        self.left = match self.left {
-            BodyRemainder::Size => {
+        self.remaining = match self.remaining {
+            BodyRemainder::ChunkSize => {
                 let digits = line.split(';').next().unwrap_or_default().trim();
                 match u64::from_str_radix(digits, 16) {
                     Ok(0) => BodyRemainder::Trailer,
@@ -176,13 +179,13 @@ impl HttpBodyDecoder {
                     Err(_) => return Err(format!("expected the size of a chunk, not {line:?}")),
                 }
             }
-            BodyRemainder::Line => BodyRemainder::Size,
+            BodyRemainder::ChunkEnd => BodyRemainder::ChunkSize,
             BodyRemainder::Trailer if line.is_empty() => BodyRemainder::Nothing,
             BodyRemainder::Trailer => BodyRemainder::Trailer,
             BodyRemainder::Length(_)
             | BodyRemainder::Chunk(_)
-            | BodyRemainder::All
-            | BodyRemainder::Nothing => self.left,
+            | BodyRemainder::UntilClose
+            | BodyRemainder::Nothing => self.remaining,
         };
         Ok(())
     }
@@ -210,22 +213,25 @@ mod tests {
     }
 
     #[test]
-    fn heads_are_read_once_they_are_whole() {
+    fn a_response_head_is_parsed_once_complete() {
         let response = b"HTTP/1.1 307 Temporary Redirect\r\nLocation: //h:1/x\r\nConnection: Close\r\n\r\nrest";
         let end = response.len() - 4;
         for length in 0..end {
-            assert_eq!(CallResponseHead::read(&response[..length]), Ok(None));
+            assert_eq!(CallResponseHead::parse(&response[..length]), Ok(None));
         }
-        let (head, start) = CallResponseHead::read(response).unwrap().unwrap();
-        assert_eq!((head.status, start, head.closes()), (307, end, true));
+        let (head, start) = CallResponseHead::parse(response).unwrap().unwrap();
+        assert_eq!(
+            (head.status, start, head.closes_connection()),
+            (307, end, true)
+        );
         assert_eq!(head.header("location"), Some("//h:1/x"));
-        assert!(CallResponseHead::read(b"SSH-2.0-x\r\n\r\n").is_err());
-        assert!(CallResponseHead::read(&vec![b'x'; HEAD_MAX + 1]).is_err());
+        assert!(CallResponseHead::parse(b"SSH-2.0-x\r\n\r\n").is_err());
+        assert!(CallResponseHead::parse(&vec![b'x'; HEAD_MAX + 1]).is_err());
     }
 
     #[test]
-    fn bodies_lose_their_framing_however_they_are_cut() {
-        for (headers, wire, body) in [
+    fn bodies_are_decoded_from_any_split() {
+        for (headers, connection, body) in [
             ("Content-Length: 5", "hello", "hello"),
             (
                 "Transfer-Encoding: chunked",
@@ -235,10 +241,10 @@ mod tests {
             ("Content-Length: 0", "", ""),
         ] {
             let head = format!("HTTP/1.1 200 OK\r\n{headers}\r\n\r\n");
-            let (head, _) = CallResponseHead::read(head.as_bytes()).unwrap().unwrap();
-            for size in 1..=wire.len().max(1) {
-                let (mut reader, mut out) = (HttpBodyDecoder::of(&head), Vec::new());
-                for piece in wire.as_bytes().chunks(size) {
+            let (head, _) = CallResponseHead::parse(head.as_bytes()).unwrap().unwrap();
+            for size in 1..=connection.len().max(1) {
+                let (mut reader, mut out) = (HttpBodyDecoder::from_head(&head), Vec::new());
+                for piece in connection.as_bytes().chunks(size) {
                     assert!(!reader.is_done());
                     reader.feed(piece, &mut out).unwrap();
                 }
@@ -250,20 +256,20 @@ mod tests {
 
     #[test]
     fn a_body_without_a_length_ends_with_its_connection() {
-        let (head, _) = CallResponseHead::read(b"HTTP/1.1 200 OK\r\n\r\n")
+        let (head, _) = CallResponseHead::parse(b"HTTP/1.1 200 OK\r\n\r\n")
             .unwrap()
             .unwrap();
-        let (mut body, mut out) = (HttpBodyDecoder::of(&head), Vec::new());
+        let (mut body, mut out) = (HttpBodyDecoder::from_head(&head), Vec::new());
         body.feed(b"hello", &mut out).unwrap();
         assert!(!body.is_done() && body.is_done_at_close());
     }
 
     #[test]
-    fn what_is_no_chunk_is_refused() {
+    fn invalid_chunks_are_rejected() {
         let head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
-        let (head, _) = CallResponseHead::read(head).unwrap().unwrap();
+        let (head, _) = CallResponseHead::parse(head).unwrap().unwrap();
         for junk in ["x\r\n", "-1\r\n", "\r\n", "11111111111111111\r\n"] {
-            let mut body = HttpBodyDecoder::of(&head);
+            let mut body = HttpBodyDecoder::from_head(&head);
             assert!(
                 body.feed(junk.as_bytes(), &mut Vec::new()).is_err(),
                 "{junk:?}"

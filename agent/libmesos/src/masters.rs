@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 /// Mesos's default port.
-const PORT: u16 = 5050;
+const DEFAULT_PORT: u16 = 5050;
 
 /// Redirects to follow before backing off, so that a redirect loop ends.
 const REDIRECTS_MAX: usize = 5;
@@ -36,7 +36,7 @@ pub(crate) enum MasterLocation {
 
 impl MasterLocation {
     /// Parses `host`, `host:port`, `h1:p1,h2:p2`, `zk://h1:p1,h2:p2/path` or `file:///path`.
-    pub(crate) fn read(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let text = text.strip_prefix("mesos://").unwrap_or(text);
         if let Some(path) = text.strip_prefix("file://") {
@@ -48,7 +48,7 @@ impl MasterLocation {
             let rest = rest.rsplit_once('@').map_or(rest, |(_, rest)| rest);
             let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
             let path = format!("/{}", path.trim_end_matches('/'));
-            let hosts = addresses(hosts, 2181)?;
+            let hosts = parse_addresses(hosts, 2181)?;
             return Ok(Self::ZooKeeper { hosts, path });
         }
         if text == "local" {
@@ -57,18 +57,18 @@ impl MasterLocation {
                     .to_owned(),
             );
         }
-        addresses(text, PORT).map(Self::Hosts)
+        parse_addresses(text, DEFAULT_PORT).map(Self::Hosts)
     }
 }
 
 /// Parses a comma-separated list of addresses.
-fn addresses(text: &str, port: u16) -> Result<Vec<String>, String> {
+fn parse_addresses(text: &str, port: u16) -> Result<Vec<String>, String> {
     let parts = text
         .split(',')
         .map(str::trim)
         .filter(|part| !part.is_empty());
     let found: Vec<String> = parts
-        .map(|part| address(part, port))
+        .map(|part| parse_address(part, port))
         .collect::<Result<_, _>>()?;
     if found.is_empty() {
         return Err("the address of the master is empty: expected host:port".to_owned());
@@ -78,8 +78,8 @@ fn addresses(text: &str, port: u16) -> Result<Vec<String>, String> {
 
 /// Adds the default port to an address that has none. Accepts IPv6 addresses in brackets, or bare
 /// without a port.
-fn address(text: &str, port: u16) -> Result<String, String> {
-    let wrong = || format!("the address \"{text}\" is wrong: expected host:port");
+fn parse_address(text: &str, port: u16) -> Result<String, String> {
+    let invalid = || format!("the address \"{text}\" is wrong: expected host:port");
     if text.parse::<std::net::Ipv6Addr>().is_ok() {
         return Ok(format!("[{text}]:{port}"));
     }
@@ -87,30 +87,30 @@ fn address(text: &str, port: u16) -> Result<String, String> {
         return Ok(format!("{text}:{port}"));
     }
     let (host, given) = match text.rsplit_once(':') {
-        Some((host, given)) => (host, given.parse().ok().ok_or_else(wrong)?),
+        Some((host, given)) => (host, given.parse().ok().ok_or_else(invalid)?),
         None => (text, port),
     };
     let is_odd = |c: char| c.is_whitespace() || c == '/' || c == '@';
     let has_brackets = host.starts_with('[') && host.ends_with(']');
     if host.is_empty() || host.contains(is_odd) || (host.contains(':') && !has_brackets) {
-        return Err(wrong());
+        return Err(invalid());
     }
     Ok(format!("{host}:{given}"))
 }
 
 /// The address in a `Location` header: `//host:port/path`, with or without a scheme.
-pub(crate) fn redirect(location: &str) -> Option<String> {
+pub(crate) fn redirect_address(location: &str) -> Option<String> {
     let (_, rest) = location.split_once("//")?;
-    address(rest.split('/').next()?, PORT).ok()
+    parse_address(rest.split('/').next()?, DEFAULT_PORT).ok()
 }
 
 /// Extracts a master's address from its znode, which holds `MasterInfo` as JSON.
-pub(crate) fn announced(json: &[u8]) -> Option<String> {
+pub(crate) fn znode_address(json: &[u8]) -> Option<String> {
     let info: serde_json::Value = serde_json::from_slice(json).ok()?;
     let host = &info["address"]["ip"];
     let host = host.as_str().or(info["address"]["hostname"].as_str())?;
     let port = info["address"]["port"].as_u64()?.try_into().ok()?;
-    address(host, port).ok()
+    parse_address(host, port).ok()
 }
 
 /// The next step of the search for a master.
@@ -126,7 +126,7 @@ pub(crate) enum MasterSearchStep {
 /// The search for a master that accepts the subscription.
 #[derive(Debug)]
 pub(crate) struct MasterSearch {
-    left: VecDeque<String>,
+    untried: VecDeque<String>,
     redirects: usize,
     rounds: u32,
     was_busy: bool,
@@ -142,7 +142,7 @@ impl MasterSearch {
             tenth => tenth.clamp(FIRST_BACKOFF_UNREACHABLE_MS, BACKOFF_MAX_MS),
         };
         Self {
-            left: VecDeque::new(),
+            untried: VecDeque::new(),
             redirects: 0,
             rounds: 0,
             was_busy: false,
@@ -152,13 +152,13 @@ impl MasterSearch {
 
     /// Starts a round over these addresses.
     pub(crate) fn start_round(&mut self, addresses: impl IntoIterator<Item = String>) {
-        self.left = addresses.into_iter().collect();
+        self.untried = addresses.into_iter().collect();
         self.redirects = 0;
     }
 
     /// Returns the next step. `jitter` is a random number from 0 to 1.
     pub(crate) fn next(&mut self, jitter: f64) -> MasterSearchStep {
-        if let Some(address) = self.left.pop_front() {
+        if let Some(address) = self.untried.pop_front() {
             return MasterSearchStep::Try(address);
         }
         let first = if std::mem::take(&mut self.was_busy) {
@@ -175,22 +175,22 @@ impl MasterSearch {
     }
 
     /// Records that a master responded but could not serve.
-    pub(crate) fn busy(&mut self) {
+    pub(crate) fn on_busy(&mut self) {
         self.was_busy = true;
     }
 
     /// Records a redirect to another master.
-    pub(crate) fn redirected(&mut self, to: String) {
+    pub(crate) fn on_redirect(&mut self, to: String) {
         self.redirects += 1;
         if self.redirects <= REDIRECTS_MAX {
-            self.left.retain(|address| *address != to);
-            self.left.push_front(to);
+            self.untried.retain(|address| *address != to);
+            self.untried.push_front(to);
         }
     }
 
     /// Records that a working subscription has ended. `at` is tried last, since it has probably
     /// died.
-    pub(crate) fn broken(&mut self, at: &str, all: impl IntoIterator<Item = String>) {
+    pub(crate) fn on_disconnect(&mut self, at: &str, all: impl IntoIterator<Item = String>) {
         self.rounds = 0;
         self.was_busy = false;
         let others = all.into_iter().filter(|address| address != at);
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn master_strings_are_those_of_mesos() {
+    fn parses_mesos_master_strings() {
         let hosts =
             |hosts: &[&str]| MasterLocation::Hosts(hosts.iter().map(|h| (*h).to_owned()).collect());
         let zk = |hosts: &[&str], path: &str| MasterLocation::ZooKeeper {
@@ -228,7 +228,7 @@ mod tests {
                 MasterLocation::File("/etc/mesos/zk".to_owned()),
             ),
         ] {
-            assert_eq!(MasterLocation::read(text), Ok(place), "{text}");
+            assert_eq!(MasterLocation::parse(text), Ok(place), "{text}");
         }
         for text in [
             "",
@@ -241,12 +241,12 @@ mod tests {
             "a:1:2",
             "a:70000",
         ] {
-            assert!(MasterLocation::read(text).is_err(), "{text:?}");
+            assert!(MasterLocation::parse(text).is_err(), "{text:?}");
         }
     }
 
     #[test]
-    fn redirects_and_announcements_name_a_master() {
+    fn parses_addresses_in_redirects_and_znodes() {
         for (location, address) in [
             ("//h:5051/api/v1/scheduler", Some("h:5051")),
             ("http://h:5051/", Some("h:5051")),
@@ -254,7 +254,7 @@ mod tests {
             ("/elsewhere", None),
             ("", None),
         ] {
-            assert_eq!(redirect(location).as_deref(), address, "{location}");
+            assert_eq!(redirect_address(location).as_deref(), address, "{location}");
         }
         for (json, address) in [
             (
@@ -269,7 +269,7 @@ mod tests {
             (r#"{"hostname":"h"}"#, None),
             ("\n\u{1}", None),
         ] {
-            assert_eq!(announced(json.as_bytes()).as_deref(), address, "{json}");
+            assert_eq!(znode_address(json.as_bytes()).as_deref(), address, "{json}");
         }
     }
 
@@ -290,22 +290,22 @@ mod tests {
         let mut search = MasterSearch::new(0);
         search.start_round(list(&["a:1", "b:1", "c:1"]));
         assert_eq!(search.next(1.0), MasterSearchStep::Try("a:1".to_owned()));
-        search.broken("a:1", list(&["a:1", "b:1", "c:1"]));
+        search.on_disconnect("a:1", list(&["a:1", "b:1", "c:1"]));
         assert_eq!(tried(&mut search), ["b:1", "c:1", "a:1"]);
     }
 
     #[test]
-    fn a_redirect_is_followed_but_not_for_ever() {
+    fn redirects_are_followed_up_to_a_limit() {
         let mut search = MasterSearch::new(0);
         search.start_round(list(&["a:1", "b:1", "c:1"]));
         assert_eq!(search.next(1.0), MasterSearchStep::Try("a:1".to_owned()));
-        search.redirected("c:1".to_owned());
+        search.on_redirect("c:1".to_owned());
         assert_eq!(tried(&mut search), ["c:1", "b:1"]);
         for _ in 0..REDIRECTS_MAX {
-            search.redirected("c:1".to_owned());
+            search.on_redirect("c:1".to_owned());
         }
         assert_eq!(tried(&mut search), ["c:1"]);
-        search.redirected("c:1".to_owned());
+        search.on_redirect("c:1".to_owned());
         assert_eq!(tried(&mut search), [""; 0]);
     }
 
@@ -325,7 +325,7 @@ mod tests {
             let mut search = MasterSearch::new(failover_ms);
             let rests = backoffs.map(|_| {
                 if is_busy {
-                    search.busy();
+                    search.on_busy();
                 }
                 search.next(1.0)
             });

@@ -31,7 +31,7 @@ use tracing::{info, warn};
 use super::files::data_dir::AgentDataDir;
 use super::files::write_atomic;
 use super::kernel::clock;
-use super::sync::report::{StatusUpdate, patch, submit_batch};
+use super::sync::report::{StatusUpdate, status_patch, submit_batch};
 use crate::executor::{
     CallRejection, Effect, Event, EventTime, ExecutorCallKind, ExecutorManager, ExecutorRecord,
     ExecutorReply, ExecutorStatusWrite, LocalAgentInfo, MesosTaskKey,
@@ -70,13 +70,13 @@ pub(crate) struct ExecutorEndpoint {
 
 impl ExecutorEndpoint {
     /// Binds the port used before the agent restarted, or else any free port.
-    pub(crate) async fn open(home: &AgentDataDir) -> io::Result<Self> {
-        let dir = home.executors();
+    pub(crate) async fn open(data_dir: &AgentDataDir) -> io::Result<Self> {
+        let dir = data_dir.executors();
         let (port, key) = (dir.join("port"), dir.join("key"));
-        let before = read(&port)?.and_then(|text| text.trim().parse::<u16>().ok());
-        let listener = listen(before).await?;
+        let previous_port = read(&port)?.and_then(|text| text.trim().parse::<u16>().ok());
+        let listener = listen(previous_port).await?;
         let bound = listener.local_addr()?.port();
-        if before != Some(bound) {
+        if previous_port != Some(bound) {
             write_or_warn(&port, &bound.to_string());
         }
         let key = match read(&key)? {
@@ -95,7 +95,7 @@ impl ExecutorEndpoint {
     }
 
     /// Returns the agent settings that are passed to runs of Mesos frameworks.
-    pub(crate) fn surroundings(&self) -> MesosEnvironment {
+    pub(crate) fn mesos_environment(&self) -> MesosEnvironment {
         let program = std::env::current_exe().ok();
         let library = program.and_then(|program| Some(program.parent()?.join("libmesos.so")));
         let library = library.filter(|library| library.exists());
@@ -108,8 +108,8 @@ impl ExecutorEndpoint {
 }
 
 /// Listens on the previous port, or else on any free port.
-async fn listen(before: Option<u16>) -> io::Result<TcpListener> {
-    let address = (Ipv4Addr::LOCALHOST, before.unwrap_or(0));
+async fn listen(previous_port: Option<u16>) -> io::Result<TcpListener> {
+    let address = (Ipv4Addr::LOCALHOST, previous_port.unwrap_or(0));
     let mut tries = 0;
     loop {
         match TcpListener::bind(address).await {
@@ -117,7 +117,7 @@ async fn listen(before: Option<u16>) -> io::Result<TcpListener> {
                 tries += 1;
                 sleep(PORT_RETRY_INTERVAL).await;
             }
-            Err(error) if before.is_some() => {
+            Err(error) if previous_port.is_some() => {
                 warn!(
                     %error,
                     "cannot bind the previous executor API port; running executors will not be \
@@ -150,7 +150,7 @@ fn read(path: &Path) -> io::Result<Option<String>> {
 #[derive(Debug)]
 struct PendingCall {
     call: u64,
-    host: MesosTaskKey,
+    task: MesosTaskKey,
     request: ExecutorCallKind,
     reply: oneshot::Sender<ExecutorReply>,
 }
@@ -162,7 +162,7 @@ pub(crate) struct ExecutorServer {
     core: Arc<Mutex<ExecutorManager>>,
     journal: Arc<Mutex<ExecutorJournal>>,
     streams: Arc<ExecutorStreams>,
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     events: mpsc::Sender<Event>,
     inbox: mpsc::Receiver<Event>,
 }
@@ -171,20 +171,21 @@ impl ExecutorServer {
     /// Restores the executors' state from the journal.
     pub(crate) async fn recover(
         endpoint: ExecutorEndpoint,
-        home: Arc<AgentDataDir>,
-        place: LocalAgentInfo,
+        data_dir: Arc<AgentDataDir>,
+        agent_info: LocalAgentInfo,
         streams: Arc<ExecutorStreams>,
     ) -> io::Result<Self> {
-        let path = home.executors().join("journal");
-        let recalled = spawn_blocking(move || replay_journal(&path, ExecutorManager::new(place)));
-        let (core, journal) = recalled.await.map_err(io::Error::other).flatten()?;
+        let path = data_dir.executors().join("journal");
+        let replayed =
+            spawn_blocking(move || replay_journal(&path, ExecutorManager::new(agent_info)));
+        let (core, journal) = replayed.await.map_err(io::Error::other).flatten()?;
         let (events, inbox) = mpsc::channel(QUEUE_MAX);
         Ok(Self {
             endpoint,
             core: Arc::new(Mutex::new(core)),
             journal: Arc::new(Mutex::new(journal)),
             streams,
-            home,
+            data_dir,
             events,
             inbox,
         })
@@ -206,14 +207,14 @@ impl ExecutorServer {
         let state = ExecutorApiState::new(
             Arc::clone(&self.core),
             Arc::clone(&self.streams),
-            self.home,
-            self.endpoint.surroundings(),
+            self.data_dir,
+            self.endpoint.mesos_environment(),
             call_sender,
             self.events,
         );
         let stop = CancellationToken::new();
         // Close the streams when the agent stops.
-        let _ends = stop.clone().drop_guard();
+        let _stop_guard = stop.clone().drop_guard();
         let listener = mesos_listener::serve(
             self.endpoint.listener,
             api::options(),
@@ -264,21 +265,21 @@ struct ExecutorLoop {
 
 impl ExecutorLoop {
     async fn run(self, mut inbox: mpsc::Receiver<Event>, mut calls: mpsc::Receiver<PendingCall>) {
-        let mut beats = interval(HEARTBEAT_INTERVAL);
-        beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut heartbeats = interval(HEARTBEAT_INTERVAL);
+        heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let (mut events, mut pending) = (Vec::new(), Vec::new());
             let wake_ms = lock(&self.core).wake_ms();
             tokio::select! {
                 count = inbox.recv_many(&mut events, BURST_MAX) => if count == 0 { return },
                 count = calls.recv_many(&mut pending, BURST_MAX) => if count == 0 { return },
-                () = clock::until(wake_ms) => events.push(Event::Tick),
-                _ = beats.tick() => self.streams.heartbeat(),
+                () = clock::sleep_until(wake_ms) => events.push(Event::Tick),
+                _ = heartbeats.tick() => self.streams.heartbeat(),
             }
             let mut replies = BTreeMap::new();
             for PendingCall {
                 call,
-                host,
+                task: executor,
                 request: kind,
                 reply,
             } in pending
@@ -289,12 +290,16 @@ impl ExecutorLoop {
                     continue;
                 }
                 replies.insert(call, reply);
-                events.push(Event::Called { call, host, kind });
+                events.push(Event::Call {
+                    call,
+                    executor,
+                    kind,
+                });
             }
             let effects = self.handle(events);
-            let is_kept = self.persist(&effects).await;
+            let is_persisted = self.persist(&effects).await;
             for effect in effects {
-                self.perform(effect, is_kept, &mut replies).await;
+                self.perform(effect, is_persisted, &mut replies).await;
             }
             let batch = lock(&self.core).take_writes(now());
             if let Some(batch) = batch {
@@ -318,10 +323,10 @@ impl ExecutorLoop {
             Effect::Respond(..) | Effect::Send(..) | Effect::Close(_) | Effect::Stop(_) => None,
         });
         let records: Vec<ExecutorRecord> = records.collect();
-        let is_taken =
+        let is_accepted =
             |effect: &Effect| matches!(effect, Effect::Respond(_, ExecutorReply::Accepted));
         // A retried call produces no new record, but its first write may have failed.
-        let must_flush = effects.iter().any(is_taken) && lock(&self.journal).is_behind();
+        let must_flush = effects.iter().any(is_accepted) && lock(&self.journal).is_behind();
         if records.is_empty() && !must_flush {
             return true;
         }
@@ -353,9 +358,9 @@ impl ExecutorLoop {
             Effect::Persist(_) => {}
             Effect::Respond(call, reply) => {
                 let reply = if reply == ExecutorReply::Accepted && !is_persisted {
-                    let why = "the agent cannot write to its disk; this call may be lost if the agent \
+                    let reason = "the agent cannot write to its disk; this call may be lost if the agent \
                          restarts";
-                    ExecutorReply::Refused(CallRejection::new(503, why))
+                    ExecutorReply::Refused(CallRejection::new(503, reason))
                 } else {
                     reply
                 };
@@ -381,12 +386,12 @@ impl ExecutorLoop {
 impl StatusUpdate for ExecutorStatusWrite {
     fn operation(&self) -> TransactionOperation {
         let MesosTaskKey { namespace, name } = &self.key;
-        patch(namespace, name, &self.run, self.version, &self.status)
+        status_patch(namespace, name, &self.run, self.version, &self.status)
     }
 }
 
 /// Sends status batches to the servers until the channel closes.
-pub(crate) async fn write(
+pub(crate) async fn write_statuses(
     client: kube::Client,
     mut batches: mpsc::Receiver<Vec<ExecutorStatusWrite>>,
     events: mpsc::Sender<Event>,

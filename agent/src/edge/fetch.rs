@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::files::data_dir::{AgentDataDir, remove_tree};
-use super::files::disk_space::clear;
+use super::files::disk_space::clear_except_logs;
 use crate::disk_space::DiskThreshold;
 use crate::fetch::error::FetchError;
 use crate::fetch::item::{FetchItem, items};
@@ -67,7 +67,7 @@ pub(crate) enum FetchOutcome {
 /// Fetches files for the runs of this agent.
 #[derive(Debug)]
 pub(crate) struct Fetcher {
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     min_free: DiskThreshold,
     timeouts: DownloadTimeouts,
     cache: Arc<FetchCache>,
@@ -79,18 +79,18 @@ pub(crate) struct Fetcher {
 impl Fetcher {
     /// Creates a fetcher that leaves at least `min_free` free on the disk.
     pub(crate) fn new(
-        home: Arc<AgentDataDir>,
+        data_dir: Arc<AgentDataDir>,
         min_free: DiskThreshold,
         timeouts: DownloadTimeouts,
     ) -> Self {
         Self {
             min_free,
             timeouts,
-            cache: Arc::new(FetchCache::new(home.fetch_cache(), CACHE_BYTES_MAX)),
+            cache: Arc::new(FetchCache::new(data_dir.fetch_cache(), CACHE_BYTES_MAX)),
             transfer_slots: Arc::default(),
             extraction_slots: Arc::new(Semaphore::new(EXTRACTIONS_MAX)),
             cancel_tokens: Mutex::default(),
-            home,
+            data_dir,
         }
     }
 
@@ -129,8 +129,8 @@ impl Fetcher {
             () = stop.cancelled() => FetchOutcome::Stopped,
             outcome = self.run(id, stop.clone(), events) => outcome,
         };
-        let drafts = self.staging_dir(id);
-        let removed = spawn_blocking(move || remove_tree(&drafts)).await;
+        let staging_dir = self.staging_dir(id);
+        let removed = spawn_blocking(move || remove_tree(&staging_dir)).await;
         if let Err(error) = removed.map_err(io::Error::other).flatten() {
             warn!(run = %id, %error, "cannot remove the fetcher's staging directory");
         }
@@ -143,10 +143,11 @@ impl Fetcher {
         stop: CancellationToken,
         events: &mpsc::Sender<Event>,
     ) -> FetchOutcome {
-        let (staging_dir, sandbox) = (self.staging_dir(id), self.home.sandbox(id));
-        let (home, run) = (Arc::clone(&self.home), id.clone());
-        let (place, budget) = (sandbox.clone(), staging_dir.clone());
-        let prepared = spawn_blocking(move || prepare(&home, &run, &place, &budget)).await;
+        let (staging_dir, sandbox) = (self.staging_dir(id), self.data_dir.sandbox(id));
+        let (data_dir, run) = (Arc::clone(&self.data_dir), id.clone());
+        let (sandbox_dir, staging) = (sandbox.clone(), staging_dir.clone());
+        let prepared =
+            spawn_blocking(move || prepare(&data_dir, &run, &sandbox_dir, &staging)).await;
         let files = match prepared.map_err(io::Error::other).flatten() {
             Ok(files) => files,
             Err(error) => {
@@ -158,17 +159,17 @@ impl Fetcher {
         }
         let items = match items(&files) {
             Ok(items) => items,
-            Err(why) => return FetchOutcome::Failed(why),
+            Err(reason) => return FetchOutcome::Failed(reason),
         };
-        let budget = |most| Arc::new(DiskBudget::new(most, sandbox.clone(), self.min_free));
+        let staging = |max| Arc::new(DiskBudget::new(max, sandbox.clone(), self.min_free));
         let progress = FetchProgress::new(items.iter().map(FetchItem::name));
         let job = Arc::new(FetchJob {
             staging_dir,
-            web: Downloader::new(self.timeouts.clone(), Arc::clone(&self.transfer_slots)),
+            downloader: Downloader::new(self.timeouts.clone(), Arc::clone(&self.transfer_slots)),
             cache: Arc::clone(&self.cache),
             extraction_slots: Arc::clone(&self.extraction_slots),
-            budget: budget(files.bytes_max),
-            cache_budget: budget(None),
+            budget: staging(files.bytes_max),
+            cache_budget: staging(None),
             progress: Arc::new(Mutex::new(progress)),
             stop,
             sandbox,
@@ -179,13 +180,13 @@ impl Fetcher {
         };
         match fetched {
             Ok(()) => FetchOutcome::Fetched,
-            Err(failed) if matches!(failed.problem, FetchError::Cancelled) => FetchOutcome::Stopped,
+            Err(failed) if matches!(failed.error, FetchError::Cancelled) => FetchOutcome::Stopped,
             Err(failed) => FetchOutcome::Failed(failed.message()),
         }
     }
 
     fn staging_dir(&self, id: &RunId) -> PathBuf {
-        self.home.run(id).path().join("fetched")
+        self.data_dir.run(id).path().join("fetched")
     }
 
     fn cancel_tokens(&self) -> MutexGuard<'_, BTreeMap<RunId, CancellationToken>> {
@@ -198,20 +199,20 @@ impl Fetcher {
 /// Empties the sandbox and creates the staging directory. An agent that stopped before the command
 /// started may have left files behind, including read-only directories.
 fn prepare(
-    home: &AgentDataDir,
+    data_dir: &AgentDataDir,
     id: &RunId,
     sandbox: &Path,
-    drafts: &Path,
+    staging_dir: &Path,
 ) -> io::Result<FetchSpec> {
-    let run = home.run(id);
-    if run.claimed()?.is_some() {
+    let run = data_dir.run(id);
+    if run.read_claim()?.is_some() {
         // A supervisor spawned before the agent restarted already claimed the run. Its command has
         // its files and may have modified them.
         return Ok(FetchSpec::default());
     }
-    remove_tree(drafts)?;
-    clear(sandbox)?;
-    DirBuilder::new().mode(0o700).create(drafts)?;
+    remove_tree(staging_dir)?;
+    clear_except_logs(sandbox)?;
+    DirBuilder::new().mode(0o700).create(staging_dir)?;
     Ok(run.spec()?.unwrap_or_default().files)
 }
 
@@ -219,10 +220,10 @@ fn prepare(
 async fn report_progress(job: &FetchJob, id: &RunId, events: &mpsc::Sender<Event>) {
     let (mut reported, mut interval) = (String::new(), REPORT_INTERVAL);
     loop {
-        let text = job.text();
+        let text = job.progress_message();
         if text != reported {
             reported.clone_from(&text);
-            let note = Event::Noted(id.clone(), RunNote::Message(Some(text)));
+            let note = Event::Note(id.clone(), RunNote::Message(Some(text)));
             if events.send(note).await.is_err() {
                 return;
             }

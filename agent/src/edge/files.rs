@@ -23,10 +23,10 @@ use nix::libc;
 
 /// Replaces a file atomically: after a crash it has either the old or the new content.
 pub(crate) fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".draft");
-    write_private(Path::new(&draft), bytes)?.sync_all()?;
-    fs::rename(&draft, path)?;
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".draft");
+    write_private(Path::new(&temp_path), bytes)?.sync_all()?;
+    fs::rename(&temp_path, path)?;
     path.parent().map_or(Ok(()), sync_dir)
 }
 
@@ -47,28 +47,28 @@ fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
 
 /// Preallocates the temporary file of a later [`write_atomic`] or record write, so that it succeeds
 /// on a full disk. A shared reserve would not work, because tasks can take any space that is freed.
-fn reserve(path: &Path) -> io::Result<()> {
+fn preallocate(path: &Path) -> io::Result<()> {
     /// One block on most file systems, which is enough for most records.
     const RESERVED_BYTES: usize = 4_096;
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".draft");
-    write_private(Path::new(&draft), &[b' '; RESERVED_BYTES]).map(|_file| ())
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".draft");
+    write_private(Path::new(&temp_path), &[b' '; RESERVED_BYTES]).map(|_file| ())
 }
 
 /// Opens a regular file in a sandbox. The run's processes may have another user or mount namespace
 /// and can replace the file, so a symlink must not redirect the agent to a host file and a FIFO
 /// must not block it.
 fn open_regular(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
-    let odd = || io::Error::new(ErrorKind::InvalidInput, "it is no longer a regular file");
+    let not_regular = || io::Error::new(ErrorKind::InvalidInput, "it is no longer a regular file");
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = match options.custom_flags(flags).open(path) {
-        Err(e) if e.raw_os_error() == Some(libc::ELOOP) => return Err(odd()),
+        Err(e) if e.raw_os_error() == Some(libc::ELOOP) => return Err(not_regular()),
         opened => opened?,
     };
     if file.metadata()?.is_file() {
         Ok(file)
     } else {
-        Err(odd())
+        Err(not_regular())
     }
 }
 
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_takes_the_place_of_a_plain_file_is_not_opened() {
+    fn open_regular_rejects_other_file_types() {
         let root = tempfile::tempdir().unwrap();
         let [plain, link, pipe] = ["plain", "link", "pipe"].map(|name| root.path().join(name));
         fs::write(&plain, "text").unwrap();

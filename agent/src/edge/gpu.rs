@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::files::data_dir::AgentDataDir;
 use super::files::write_atomic;
-use crate::gpu::{Gpu, GpuDiscoveryInput, GpuEdits, choose, edits_for, find};
+use crate::gpu::{Gpu, GpuDiscoveryInput, GpuEdits, allocate, edits_for, find};
 use crate::task::RunId;
 
 /// The host paths searched for GPUs.
@@ -37,17 +37,17 @@ impl Default for GpuSearchPaths {
 
 /// Discovers this host's GPUs.
 pub(crate) fn discover(paths: &GpuSearchPaths) -> Vec<Gpu> {
-    let cards = entries(&paths.cards).into_iter();
+    let cards = list_dir(&paths.cards).into_iter();
     let cards = cards.filter_map(|card| fs::read_to_string(card.join("information")).ok());
-    let names = entries(&paths.devices).into_iter();
+    let names = list_dir(&paths.devices).into_iter();
     let names = names.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
-    let mut signs = GpuDiscoveryInput {
+    let mut input = GpuDiscoveryInput {
         dir: paths.devices.clone(),
         names: names.collect(),
-        cards: cards.collect(),
-        files: Vec::new(),
+        information_files: cards.collect(),
+        cdi_files: Vec::new(),
     };
-    for path in paths.cdi_dirs.iter().flat_map(|dir| entries(dir)) {
+    for path in paths.cdi_dirs.iter().flat_map(|dir| list_dir(dir)) {
         let is_ours = path
             .extension()
             .is_some_and(|kind| kind == "json" || kind == "yaml");
@@ -55,12 +55,14 @@ pub(crate) fn discover(paths: &GpuSearchPaths) -> Vec<Gpu> {
             continue;
         }
         let read = fs::read(&path).map_err(|error| error.to_string());
-        match read.and_then(|bytes| manifests::decode::value(&bytes).map_err(|e| e.to_string())) {
-            Ok(file) => signs.files.push(file),
+        match read
+            .and_then(|bytes| manifests::decode::parse_value(&bytes).map_err(|e| e.to_string()))
+        {
+            Ok(file) => input.cdi_files.push(file),
             Err(error) => warn!(error, "ignoring CDI spec {}", path.display()),
         }
     }
-    find(&signs)
+    find(&input)
 }
 
 /// Returns the number of GPUs on this host, or 0 without scanning if `needed` is false.
@@ -73,7 +75,7 @@ pub(crate) fn count(needed: bool) -> usize {
 }
 
 /// Lists a directory in sorted order. A missing directory is treated as empty.
-fn entries(dir: &Path) -> Vec<PathBuf> {
+fn list_dir(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     found.sort();
@@ -83,9 +85,9 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 /// This host's GPUs and their allocation to runs.
 #[derive(Debug)]
 pub(crate) struct GpuAllocator {
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     all: Vec<Gpu>,
-    held: Mutex<BTreeMap<RunId, BTreeSet<String>>>,
+    allocations: Mutex<BTreeMap<RunId, BTreeSet<String>>>,
 }
 
 impl GpuAllocator {
@@ -93,25 +95,25 @@ impl GpuAllocator {
     ///
     /// # Errors
     /// The allocation directory cannot be read or written.
-    pub(crate) fn open(home: Arc<AgentDataDir>, paths: &GpuSearchPaths) -> io::Result<Self> {
+    pub(crate) fn open(data_dir: Arc<AgentDataDir>, paths: &GpuSearchPaths) -> io::Result<Self> {
         let all = discover(paths);
         if !all.is_empty() {
             info!(count = all.len(), "found GPUs on this host");
         }
         let gpus = Self {
-            home,
+            data_dir,
             all,
-            held: Mutex::default(),
+            allocations: Mutex::default(),
         };
-        for path in entries(&gpus.dir()) {
+        for path in list_dir(&gpus.dir()) {
             let name = path.file_name().and_then(|name| name.to_str());
             let run = name.and_then(|name| name.parse::<RunId>().ok());
             match run {
-                Some(run) if !gpus.home.run(&run).is_over()? => {
+                Some(run) if !gpus.data_dir.run(&run).is_finished()? => {
                     // The file was written atomically, so only manual editing can have corrupted
                     // it.
                     let names = serde_json::from_slice(&fs::read(&path)?).unwrap_or_default();
-                    gpus.held().insert(run, names);
+                    gpus.allocations().insert(run, names);
                 }
                 // The file of a finished run, or a leftover temporary file.
                 Some(_) | None => fs::remove_file(&path)?,
@@ -129,7 +131,7 @@ impl GpuAllocator {
         if count == 0 || self.all.is_empty() {
             return Ok(GpuEdits::default());
         }
-        let mut held = self.held();
+        let mut held = self.allocations();
         let own = held.get(run).filter(|own| own.len() == count);
         if let Some(own) = own {
             let own: Vec<&Gpu> = self
@@ -143,9 +145,9 @@ impl GpuAllocator {
         }
         held.remove(run);
         // The servers may learn that a run has finished before its GPUs are released here.
-        held.retain(|other, _| !self.home.run(other).is_over().unwrap_or(false));
+        held.retain(|other, _| !self.data_dir.run(other).is_finished().unwrap_or(false));
         let taken = held.values().flatten().cloned().collect();
-        let chosen = choose(&self.all, &taken, count)?;
+        let chosen = allocate(&self.all, &taken, count)?;
         let names: BTreeSet<String> = chosen.iter().map(|gpu| gpu.name.clone()).collect();
         self.persist(run, &names)
             .map_err(|error| format!("the agent cannot record the GPU allocation: {error}"))?;
@@ -155,7 +157,7 @@ impl GpuAllocator {
 
     /// Releases a finished run's GPUs. Idempotent.
     pub(crate) fn release(&self, run: &RunId) {
-        self.held().remove(run);
+        self.allocations().remove(run);
         match fs::remove_file(self.dir().join(run.to_string())) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 warn!(%run, %error, "cannot remove the run's GPU allocation record; will retry when the agent restarts");
@@ -171,11 +173,13 @@ impl GpuAllocator {
     }
 
     fn dir(&self) -> PathBuf {
-        self.home.root().join("gpus")
+        self.data_dir.root().join("gpus")
     }
 
-    fn held(&self) -> MutexGuard<'_, BTreeMap<RunId, BTreeSet<String>>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn allocations(&self) -> MutexGuard<'_, BTreeMap<RunId, BTreeSet<String>>> {
+        self.allocations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -213,19 +217,19 @@ mod tests {
         places
     }
 
-    fn run(home: &AgentDataDir, uid: &str) -> RunId {
+    fn run(data_dir: &AgentDataDir, uid: &str) -> RunId {
         let id = RunId::new(uid, 0).unwrap();
-        home.run(&id).create(&RunSpec::default()).unwrap();
+        data_dir.run(&id).create(&RunSpec::default()).unwrap();
         id
     }
 
     #[test]
-    fn the_next_agent_knows_who_has_which() {
+    fn allocations_survive_an_agent_restart() {
         let root = tempfile::tempdir().unwrap();
         let places = fake_host(root.path());
-        let home = Arc::new(AgentDataDir::open(&root.path().join("data")).unwrap());
-        let gpus = GpuAllocator::open(Arc::clone(&home), &places).unwrap();
-        let [one, two, three] = ["one", "two", "three"].map(|uid| run(&home, uid));
+        let data_dir = Arc::new(AgentDataDir::open(&root.path().join("data")).unwrap());
+        let gpus = GpuAllocator::open(Arc::clone(&data_dir), &places).unwrap();
+        let [one, two, three] = ["one", "two", "three"].map(|uid| run(&data_dir, uid));
         let first = gpus.allocate(&one, 1).unwrap();
         assert_eq!(first.env["CUDA_VISIBLE_DEVICES"], "GPU-x");
         assert_eq!(first.env["A"], "b");
@@ -234,7 +238,7 @@ mod tests {
         let second = gpus.allocate(&two, 1).unwrap();
         assert_eq!(second.env["NVIDIA_VISIBLE_DEVICES"], "1");
 
-        let gpus = GpuAllocator::open(Arc::clone(&home), &places).unwrap();
+        let gpus = GpuAllocator::open(Arc::clone(&data_dir), &places).unwrap();
         assert_eq!(gpus.allocate(&one, 1).unwrap(), first);
         assert!(gpus.allocate(&three, 1).is_err());
         gpus.release(&two);
@@ -243,24 +247,27 @@ mod tests {
 
         // This run has finished but was never released.
         let end = RunExit::without_start(ExitCause::Forgotten, 1);
-        home.run(&one).write_end(&end).unwrap();
+        data_dir.run(&one).write_exit(&end).unwrap();
         assert_eq!(gpus.allocate(&two, 1).unwrap(), first);
-        home.run(&two).write_end(&end).unwrap();
-        home.run(&three).write_end(&end).unwrap();
-        GpuAllocator::open(Arc::clone(&home), &places).unwrap();
-        assert!(entries(&home.root().join("gpus")).is_empty());
+        data_dir.run(&two).write_exit(&end).unwrap();
+        data_dir.run(&three).write_exit(&end).unwrap();
+        GpuAllocator::open(Arc::clone(&data_dir), &places).unwrap();
+        assert!(list_dir(&data_dir.root().join("gpus")).is_empty());
     }
 
     #[test]
-    fn made_up_gpus_need_nothing() {
+    fn declared_gpus_without_devices_need_no_allocation() {
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
         let nowhere = GpuSearchPaths {
             devices: root.path().join("dev"),
             cards: root.path().join("cards"),
             cdi_dirs: vec![],
         };
-        let gpus = GpuAllocator::open(Arc::clone(&home), &nowhere).unwrap();
-        assert_eq!(gpus.allocate(&run(&home, "u"), 4), Ok(GpuEdits::default()));
+        let gpus = GpuAllocator::open(Arc::clone(&data_dir), &nowhere).unwrap();
+        assert_eq!(
+            gpus.allocate(&run(&data_dir, "u"), 4),
+            Ok(GpuEdits::default())
+        );
     }
 }

@@ -46,7 +46,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The organization (O) in server certificates.
-const SERVERS: &str = "stoa:servers";
+const SERVERS_GROUP: &str = "stoa:servers";
 
 /// Serves forever. Each connection uses the TLS configuration that is current when it is accepted.
 pub(crate) async fn serve(
@@ -64,21 +64,25 @@ pub(crate) async fn serve(
                 let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
                 let router = router.clone();
                 tokio::spawn(async move {
-                    if let Err(error) = connection(stream, acceptor, router).await {
-                        debug!(%peer, %error, "connection");
+                    if let Err(error) = serve_connection(stream, acceptor, router).await {
+                        debug!(%peer, %error, "connection failed");
                     }
                     drop(slot);
                 });
             }
             Err(error) => {
-                debug!(%error, "connection failed");
+                debug!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn connection(stream: TcpStream, acceptor: TlsAcceptor, router: Router) -> io::Result<()> {
+async fn serve_connection(
+    stream: TcpStream,
+    acceptor: TlsAcceptor,
+    router: Router,
+) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
     let certificate = stream
@@ -111,34 +115,34 @@ async fn forbidden() -> (StatusCode, &'static str) {
 fn is_server_certificate(certificate: &[u8]) -> bool {
     X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| {
         let mut groups = parsed.subject().iter_organization();
-        groups.any(|group| group.as_str().is_ok_and(|group| group == SERVERS))
+        groups.any(|group| group.as_str().is_ok_and(|group| group == SERVERS_GROUP))
     })
 }
 
 /// Returns the router for the health and log endpoints.
-pub(crate) fn router(home: Arc<AgentDataDir>) -> Router {
-    let descriptors = host::abilities().open_files_max.unwrap_or(u64::MAX);
-    let most = usize::try_from(descriptors / 8).unwrap_or(LOGS_MAX);
-    with_logs(home, most.min(LOGS_MAX))
+pub(crate) fn router(data_dir: Arc<AgentDataDir>) -> Router {
+    let descriptors = host::features().open_files_max.unwrap_or(u64::MAX);
+    let max = usize::try_from(descriptors / 8).unwrap_or(LOGS_MAX);
+    router_with_limit(data_dir, max.min(LOGS_MAX))
 }
 
 /// Like [`router`], with a limit of `limit` concurrent log streams.
-fn with_logs(home: Arc<AgentDataDir>, limit: usize) -> Router {
+fn router_with_limit(data_dir: Arc<AgentDataDir>, limit: usize) -> Router {
     let state = LogApiState {
-        home,
+        data_dir,
         limit,
         slots: Arc::new(Semaphore::new(limit)),
     };
     Router::new()
         .route("/healthz", get(async || "ok"))
-        .route("/v1/tasks/{uid}/{attempt}/log", get(log))
+        .route("/v1/tasks/{uid}/{attempt}/log", get(get_log))
         .with_state(state)
 }
 
 /// State shared by the log handlers.
 #[derive(Clone, Debug)]
 struct LogApiState {
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     /// The limit on concurrent log streams, and the semaphore that enforces it.
     limit: usize,
     slots: Arc<Semaphore>,
@@ -159,7 +163,7 @@ struct LogQuery {
 }
 
 /// As in Kubernetes, a flag without a value means `true`.
-fn is_on(flag: Option<&String>) -> bool {
+fn is_flag_set(flag: Option<&String>) -> bool {
     flag.is_some_and(|text| !matches!(text.as_str(), "false" | "0"))
 }
 
@@ -182,7 +186,7 @@ impl LogQuery {
     }
 }
 
-async fn log(
+async fn get_log(
     State(state): State<LogApiState>,
     Path((uid, attempt)): Path<(String, u32)>,
     Query(query): Query<LogQuery>,
@@ -192,28 +196,28 @@ async fn log(
     };
     let since_s = match query.since_s() {
         Ok(since_s) => since_s,
-        Err(problem) => return (StatusCode::BAD_REQUEST, problem).into_response(),
+        Err(error) => return (StatusCode::BAD_REQUEST, error).into_response(),
     };
     let Ok(permit) = state.slots.clone().try_acquire_owned() else {
-        let most = state.limit;
+        let max = state.limit;
         let message = format!(
-            "the agent has reached its limit of {most} concurrent log streams; close some of them\n"
+            "the agent has reached its limit of {max} concurrent log streams; close some of them\n"
         );
         return (StatusCode::TOO_MANY_REQUESTS, message).into_response();
     };
-    let (dir, sandbox) = (state.home.run(&id), state.home.sandbox(&id));
+    let (dir, sandbox) = (state.data_dir.run(&id), state.data_dir.sandbox(&id));
     if !dir.path().exists() {
         let message = format!("this agent has no run {id}; its files may have been collected\n");
         return (StatusCode::NOT_FOUND, message).into_response();
     }
     let process = match container::resolve_name(&dir, query.container.as_deref()) {
         Ok(process) => process,
-        Err(problem) => return (StatusCode::BAD_REQUEST, format!("{problem}\n")).into_response(),
+        Err(error) => return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response(),
     };
     let wanted = LogReadOptions {
-        which: query.stream.unwrap_or_default(),
-        follow: is_on(query.follow.as_ref()),
-        timestamps: is_on(query.timestamps.as_ref()),
+        stream: query.stream.unwrap_or_default(),
+        follow: is_flag_set(query.follow.as_ref()),
+        timestamps: is_flag_set(query.timestamps.as_ref()),
         tail_lines: query.tail_lines,
         since_s,
         limit_bytes: query.limit_bytes,
@@ -257,14 +261,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn logs_beyond_the_bound_are_refused_by_its_name() {
+    async fn log_streams_over_the_limit_are_rejected() {
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
         let id = RunId::new("u", 0).unwrap();
-        home.run(&id).create(&RunSpec::default()).unwrap();
-        std::fs::create_dir_all(home.sandbox(&id)).unwrap();
-        std::fs::write(home.sandbox(&id).join("stdout"), "hello\n").unwrap();
-        let router = with_logs(home, 1);
+        data_dir.run(&id).create(&RunSpec::default()).unwrap();
+        std::fs::create_dir_all(data_dir.sandbox(&id)).unwrap();
+        std::fs::write(data_dir.sandbox(&id).join("stdout"), "hello\n").unwrap();
+        let router = router_with_limit(data_dir, 1);
         // Each stream releases its permit when it ends.
         for _ in 0..3 {
             assert_eq!(
@@ -286,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_time_that_is_none_is_the_clients_fault() {
+    async fn invalid_since_time_is_a_bad_request() {
         let root = tempfile::tempdir().unwrap();
         let router = router(Arc::new(AgentDataDir::open(root.path()).unwrap()));
         for (query, words) in [

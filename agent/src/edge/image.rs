@@ -41,7 +41,7 @@ use crate::image::image_store::{ImageGcPressure, ImageNameRecord, key};
 use crate::image::login::{DockerConfig, credentials};
 use crate::image::manifest::Platform;
 use crate::image::name::{ImageName, PullPolicy, RegistryReference};
-use crate::image::progress::text;
+use crate::image::progress::describe;
 use crate::task::RunId;
 use crate::task::container_spec::UnpackedImage;
 use image_store::{ImageStore, with_store};
@@ -80,8 +80,8 @@ pub(crate) struct ImageManager {
     insecure_registries: Vec<String>,
     transfer_slots: Arc<TransferSlots>,
     extraction_slots: Arc<Semaphore>,
-    names: KeyedMutex<Option<LastPull>>,
-    layers: Arc<KeyedMutex<()>>,
+    name_locks: KeyedMutex<Option<LastPull>>,
+    layer_locks: Arc<KeyedMutex<()>>,
 }
 
 /// The result of the last pull of an image reference.
@@ -89,7 +89,7 @@ pub(crate) struct ImageManager {
 struct LastPull {
     at: Instant,
     /// The error, if the pull failed. `None` means that the image is present.
-    fault: Option<ImageErrorKind>,
+    error: Option<ImageErrorKind>,
 }
 
 /// One run's pull of an image.
@@ -109,16 +109,16 @@ impl ImageManager {
     ///
     /// # Errors
     /// The image directory cannot be read or written.
-    pub(crate) fn open(home: Arc<AgentDataDir>) -> io::Result<Self> {
+    pub(crate) fn open(data_dir: Arc<AgentDataDir>) -> io::Result<Self> {
         Ok(Self {
-            store: Arc::new(ImageStore::open(home, Platform::of(ARCH))?),
-            min_free: DiskThreshold::of(0),
+            store: Arc::new(ImageStore::open(data_dir, Platform::from_rust_arch(ARCH))?),
+            min_free: DiskThreshold::from_bytes(0),
             timeouts: DownloadTimeouts::default(),
             insecure_registries: Vec::new(),
             transfer_slots: Arc::default(),
             extraction_slots: Arc::new(Semaphore::new(EXTRACTIONS_MAX)),
-            names: KeyedMutex::default(),
-            layers: Arc::default(),
+            name_locks: KeyedMutex::default(),
+            layer_locks: Arc::default(),
         })
     }
 
@@ -154,11 +154,11 @@ impl ImageManager {
         let pulled = tokio::select! {
             biased;
             () = stop.cancelled() => Err(ImageErrorKind::Cancelled),
-            pulled = Box::pin(self.obtain(request, run, on_progress, own)) => pulled,
+            pulled = Box::pin(self.ensure_present(request, run, on_progress, own)) => pulled,
         };
-        pulled.map_err(|fault| ImageError {
+        pulled.map_err(|error| ImageError {
             image: request.name.clone(),
-            fault,
+            fault: error,
         })
     }
 
@@ -171,13 +171,13 @@ impl ImageManager {
 
     /// Removes images that have been unused for a week, or all unused images under disk pressure.
     /// Blocks on disk I/O and may be slow.
-    pub(crate) fn sweep(&self, pressure: ImageGcPressure) {
-        if let Err(error) = self.store.sweep(pressure) {
+    pub(crate) fn collect_garbage(&self, pressure: ImageGcPressure) {
+        if let Err(error) = self.store.collect_garbage(pressure) {
             warn!(%error, "cannot remove unused images");
         }
     }
 
-    async fn obtain(
+    async fn ensure_present(
         &self,
         request: &ImageRequest,
         run: &RunId,
@@ -199,8 +199,8 @@ impl ImageManager {
             on_progress,
             stop,
         };
-        let may_be_old = request.policy != PullPolicy::Always;
-        if may_be_old && let Some(image) = self.cached(&pull).await? {
+        let may_use_cache = request.policy != PullPolicy::Always;
+        if may_use_cache && let Some(image) = self.cached(&pull).await? {
             return Ok(image);
         }
         if request.policy == PullPolicy::Never {
@@ -211,13 +211,13 @@ impl ImageManager {
         }
         on_progress(format!("pulling {}", request.name));
         let requested = Instant::now();
-        let mut known = self.names.lock(&pull.key).await;
+        let mut known = self.name_locks.lock(&pull.key).await;
         // Reuse the result of a pull that finished while this one waited for the lock.
         let last = known.as_ref().filter(|last| last.at >= requested);
-        if let Some(fault) = last.and_then(|last| last.fault.clone()) {
-            return Err(fault);
+        if let Some(error) = last.and_then(|last| last.error.clone()) {
+            return Err(error);
         }
-        if (may_be_old || last.is_some())
+        if (may_use_cache || last.is_some())
             && let Some(image) = self.cached(&pull).await?
         {
             return Ok(image);
@@ -227,7 +227,7 @@ impl ImageManager {
         let is_shareable = !matches!(pulled, Err(ImageErrorKind::Cancelled));
         *known = is_shareable.then(|| LastPull {
             at: Instant::now(),
-            fault: pulled.as_ref().err().cloned(),
+            error: pulled.as_ref().err().cloned(),
         });
         pulled
     }
@@ -255,9 +255,9 @@ impl ImageManager {
         name: ImageName,
         pull: &PullContext<'_>,
     ) -> Result<UnpackedImage, ImageErrorKind> {
-        let here = self.store.platform();
+        let platform = self.store.platform();
         let found = match name {
-            ImageName::Local(local) => resolve_local(local, here.clone()).await?,
+            ImageName::Local(local) => resolve_local(local, platform.clone()).await?,
             ImageName::Registry(image) => {
                 let registry = self.registry(image, pull.credentials.clone());
                 registry.detect_scheme().await;
@@ -266,10 +266,10 @@ impl ImageManager {
                 {
                     return Ok(image);
                 }
-                registry.find(here).await?
+                registry.resolve(platform).await?
             }
         };
-        self.complete(found, pull).await
+        self.fetch_layers(found, pull).await
     }
 
     /// Returns true if the reference still resolves to the same digest as at the last pull.
@@ -277,13 +277,13 @@ impl ImageManager {
         let key = pull.key.clone();
         let record = with_store(&self.store, move |store| Ok(store.record(&key))).await;
         match record.ok().flatten().and_then(|record| record.version) {
-            Some(known) => registry.version().await == Some(known),
+            Some(known) => registry.current_digest().await == Some(known),
             None => false,
         }
     }
 
     /// Fetches the missing layers.
-    async fn complete(
+    async fn fetch_layers(
         &self,
         found: ResolvedImage,
         pull: &PullContext<'_>,
@@ -291,19 +291,23 @@ impl ImageManager {
         let record = ImageNameRecord {
             name: pull.request.name.clone(),
             id: found.id.clone(),
-            version: found.version.clone(),
+            version: found.resolved_digest.clone(),
         };
-        if let Some(image) = self.take(&record, pull).await? {
+        if let Some(image) = self.acquire(&record, pull).await? {
             return Ok(image);
         }
-        let (id, bytes, run) = (found.id.clone(), found.bytes.clone(), pull.run.clone());
+        let (id, bytes, run) = (
+            found.id.clone(),
+            found.config_json.clone(),
+            pull.run.clone(),
+        );
         let noted = with_store(&self.store, move |store| store.reserve(&id, &bytes, &run)).await;
         noted.map_err(ImageErrorKind::host("store its configuration"))?;
-        let names = found.contents.iter().map(ToString::to_string);
+        let names = found.diff_ids.iter().map(ToString::to_string);
         let dir = self.store.dir().to_path_buf();
         let job = Arc::new(LayerPullJob {
             store: Arc::clone(&self.store),
-            layer_locks: Arc::clone(&self.layers),
+            layer_locks: Arc::clone(&self.layer_locks),
             extraction_slots: Arc::clone(&self.extraction_slots),
             budget: Arc::new(DiskBudget::new(None, dir, self.min_free)),
             progress: Arc::new(Mutex::new(FetchProgress::new(names))),
@@ -314,14 +318,14 @@ impl ImageManager {
             done = job.run() => done?,
             never = report_progress(&job, pull) => match never {},
         }
-        let taken = self.take(&record, pull).await?;
+        let taken = self.acquire(&record, pull).await?;
         taken.ok_or_else(|| {
             ImageErrorKind::Host("part of it was deleted during the pull".to_owned())
         })
     }
 
     /// Returns the image if it is complete on disk, and records that the reference resolves to it.
-    async fn take(
+    async fn acquire(
         &self,
         record: &ImageNameRecord,
         pull: &PullContext<'_>,
@@ -341,9 +345,9 @@ impl ImageManager {
 
     fn registry(&self, image: RegistryReference, credentials: Option<String>) -> RegistryClient {
         let is_plain = is_loopback(&image.host) || self.insecure_registries.contains(&image.host);
-        let web = Downloader::new(self.timeouts.clone(), Arc::clone(&self.transfer_slots));
-        let pauses = self.timeouts.retry_delays.clone();
-        RegistryClient::new(web, image, credentials, is_plain, pauses)
+        let downloader = Downloader::new(self.timeouts.clone(), Arc::clone(&self.transfer_slots));
+        let retry_delays = self.timeouts.retry_delays.clone();
+        RegistryClient::new(downloader, image, credentials, is_plain, retry_delays)
     }
 }
 
@@ -352,7 +356,7 @@ async fn report_progress(job: &LayerPullJob, pull: &PullContext<'_>) -> Infallib
     let mut last = String::new();
     loop {
         sleep(REPORT_INTERVAL).await;
-        let now = text(&pull.request.name, job.stages().into_iter());
+        let now = describe(&pull.request.name, job.stages().into_iter());
         if now != last {
             (pull.on_progress)(now.clone());
             last = now;

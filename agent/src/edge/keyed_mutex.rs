@@ -12,14 +12,14 @@ pub(super) struct KeyedMutex<T>(Mutex<BTreeMap<String, Arc<Turn<T>>>>);
 impl<T: Default> KeyedMutex<T> {
     /// Locks `key` until the returned guard is dropped.
     pub(super) async fn lock(&self, key: &str) -> OwnedMutexGuard<T> {
-        let turn = self.entry(key);
-        turn.lock_owned().await
+        let mutex = self.entry(key);
+        mutex.lock_owned().await
     }
 
     fn entry(&self, key: &str) -> Arc<Turn<T>> {
         let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Drop the mutexes that are neither held nor awaited.
-        locks.retain(|_, turn| Arc::strong_count(turn) > 1);
+        locks.retain(|_, mutex| Arc::strong_count(mutex) > 1);
         Arc::clone(locks.entry(key.to_owned()).or_default())
     }
 }
@@ -31,12 +31,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_at_a_time_wants_the_same() {
-        let turns = KeyedMutex::<u32>::default();
-        let mut first = turns.lock("a").await;
+    async fn same_key_is_locked_exclusively() {
+        let guards = KeyedMutex::<u32>::default();
+        let mut first = guards.lock("a").await;
         *first = 7;
-        assert!(turns.lock("b").now_or_never().is_some());
-        let second = turns.lock("a");
+        assert!(guards.lock("b").now_or_never().is_some());
+        let second = guards.lock("a");
         let mut second = std::pin::pin!(second);
         assert!(second.as_mut().now_or_never().is_none());
         drop(first);

@@ -6,6 +6,7 @@
 
 mod bridge;
 mod flows;
+mod mac;
 mod namespace;
 mod network_dir;
 mod plugins;
@@ -26,17 +27,15 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::files::data_dir::AgentDataDir;
-use super::files::write_atomic;
-use super::kernel::clock;
 use super::keyed_mutex::KeyedMutex;
 use crate::network::cni;
-use crate::network::link::Mac;
-use crate::network::port::{PublishedPort, published};
+use crate::network::port::{PublishedPort, published_ports};
 use crate::network::subnet::Subnet;
 use crate::network::{NetworkOptions, NetworkRecord, dns};
 use crate::task::RunId;
 use crate::task::container_spec::{NetworkMode, RunContainers, RunNetwork};
 use bridge::{BridgeEndpoint, BridgeManager};
+use mac::bridge_mac;
 use network_dir::NetworkDir;
 use plugins::CniAttachment;
 
@@ -54,7 +53,7 @@ pub struct NetworkManager {
 
 #[derive(Debug)]
 struct Inner {
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     options: NetworkOptions,
     bridge: Mutex<BridgeManager>,
     /// Serializes network setup and teardown per run ID.
@@ -71,10 +70,10 @@ impl NetworkManager {
     }
 
     /// Recovers the networks created before the agent restarted.
-    pub(crate) fn open(home: Arc<AgentDataDir>, options: NetworkOptions) -> io::Result<Self> {
-        let owner = bridge_mac(&home.networks())?;
+    pub(crate) fn open(data_dir: Arc<AgentDataDir>, options: NetworkOptions) -> io::Result<Self> {
+        let owner = bridge_mac(&data_dir.networks())?;
         let inner = Inner {
-            home,
+            data_dir,
             bridge: Mutex::new(BridgeManager::new(options.clone(), owner)),
             options,
             locks: KeyedMutex::default(),
@@ -99,31 +98,34 @@ impl NetworkManager {
         pod: &RunContainers,
         ports: &[ContainerPort],
     ) -> Result<RunNetwork, String> {
-        let turn = self.inner.locks.lock(&id.to_string()).await;
+        let guard = self.inner.locks.lock(&id.to_string()).await;
         let (this, id, pod, ports) = (self.clone(), id.clone(), pod.clone(), ports.to_vec());
-        let made = tokio::spawn(async move {
-            let _turn = turn;
-            this.make(&id, &pod, &ports).await
+        let created = tokio::spawn(async move {
+            let _guard = guard;
+            this.set_up(&id, &pod, &ports).await
         });
-        let made = made.await;
-        made.map_err(|panic| format!("the agent cannot create the task's network: {panic}"))?
+        let created = created.await;
+        created.map_err(|panic| format!("the agent cannot create the task's network: {panic}"))?
     }
 
-    async fn make(
+    async fn set_up(
         &self,
         id: &RunId,
         pod: &RunContainers,
         ports: &[ContainerPort],
     ) -> Result<RunNetwork, String> {
-        let left = self.remove(id).await;
-        left.map_err(|e| format!("cannot clean up the task's previous network: {e}"))?;
+        let removed = self.remove(id).await;
+        removed.map_err(|e| format!("cannot clean up the task's previous network: {e}"))?;
         let attached = match &pod.network {
             NetworkMode::Host => {
                 Err("a task on the host network does not need its own network".to_owned())
             }
             NetworkMode::None => self.attach_isolated(id, pod).await,
-            NetworkMode::Bridge => self.attach_bridge(id, pod, published(ports)?).await,
-            NetworkMode::Cni(name) => self.attach_cni(id, pod, name, &published(ports)?).await,
+            NetworkMode::Bridge => self.attach_bridge(id, pod, published_ports(ports)?).await,
+            NetworkMode::Cni(name) => {
+                self.attach_cni(id, pod, name, &published_ports(ports)?)
+                    .await
+            }
         };
         if attached.is_err()
             && let Err(error) = self.remove(id).await
@@ -138,7 +140,7 @@ impl NetworkManager {
     /// # Errors
     /// Teardown is incomplete. A retry may finish it.
     pub async fn release(&self, id: &RunId) -> io::Result<()> {
-        let _turn = self.inner.locks.lock(&id.to_string()).await;
+        let _guard = self.inner.locks.lock(&id.to_string()).await;
         self.remove(id).await
     }
 
@@ -152,14 +154,14 @@ impl NetworkManager {
             result,
         }) = &record
         {
-            let plugged = CniAttachment {
+            let attachment = CniAttachment {
                 options: &self.inner.options,
                 chain,
                 ports,
                 id,
                 dir: &dir,
             };
-            let deleted = plugged.delete(result.as_ref()).await;
+            let deleted = attachment.delete(result.as_ref()).await;
             deleted.map_err(io::Error::other)?;
         }
         self.blocking(move |_| dir.remove()).await
@@ -177,11 +179,11 @@ impl NetworkManager {
     }
 
     async fn collect_once(&self, run_cni_check: bool) {
-        let runs = self.blocking(Inner::runs).await;
+        let runs = self.blocking(Inner::list_runs).await;
         for id in runs.unwrap_or_default() {
             let run = id.clone();
-            let tidied = if self
-                .blocking(move |inner| inner.is_over(&run))
+            let result = if self
+                .blocking(move |inner| inner.is_finished(&run))
                 .await
                 .is_ok_and(|over| over)
             {
@@ -191,7 +193,7 @@ impl NetworkManager {
             } else {
                 Ok(())
             };
-            if let Err(error) = tidied {
+            if let Err(error) = result {
                 warn!(%error, run = %id, "cleanup or CNI CHECK of a task's network failed");
             }
         }
@@ -209,24 +211,25 @@ impl NetworkManager {
         else {
             return Ok(());
         };
-        let plugged = CniAttachment {
+        let attachment = CniAttachment {
             options: &self.inner.options,
             chain: &chain,
             ports: &ports,
             id,
             dir: &dir,
         };
-        plugged.check(&result).await
+        attachment.check(&result).await
     }
 
     async fn attach_isolated(&self, id: &RunId, pod: &RunContainers) -> Result<RunNetwork, String> {
         let (dir, hostname) = (self.inner.network_dir(id), hostname(id, pod));
-        let made = self.blocking(move |_| {
+        let created = self.blocking(move |_| {
             dir.write(&NetworkRecord::LoopbackOnly)?;
-            namespace::create(&dir.namespace(), |_sides| Ok(()))?;
-            attached(&dir, &hostname, None)
+            namespace::create(&dir.namespace(), |_handles| Ok(()))?;
+            write_etc_files(&dir, &hostname, None)
         });
-        made.await
+        created
+            .await
             .map_err(|e| setup_error("create a network namespace", &e))
     }
 
@@ -236,9 +239,9 @@ impl NetworkManager {
         pod: &RunContainers,
         ports: Vec<PublishedPort>,
     ) -> Result<RunNetwork, String> {
-        let held = ports::hold(&ports).await?;
+        let held = ports::reserve(&ports).await?;
         let (id, hostname) = (id.clone(), hostname(id, pod));
-        let made = self.blocking(move |inner| {
+        let created = self.blocking(move |inner| {
             let dir = inner.network_dir(&id);
             let lease = inner.bridge().allocate(&id, ports.clone(), held)?;
             dir.write(&NetworkRecord::Bridged {
@@ -247,14 +250,15 @@ impl NetworkManager {
                 address: lease.address,
                 ports,
             })?;
-            namespace::create(&dir.namespace(), |sides| bridge::connect(sides, &lease))?;
+            namespace::create(&dir.namespace(), |handles| bridge::connect(handles, &lease))?;
             inner.bridge().publish(&id)?;
             Ok(RunNetwork {
                 gateway: Some(lease.subnet.gateway().into()),
-                ..attached(&dir, &hostname, Some(lease.address.into()))?
+                ..write_etc_files(&dir, &hostname, Some(lease.address.into()))?
             })
         });
-        made.await
+        created
+            .await
             .map_err(|e| setup_error("connect the task to a bridge", &e))
     }
 
@@ -268,7 +272,7 @@ impl NetworkManager {
         let wanted = name.to_owned();
         let found = self.blocking(move |inner| Ok(plugins::find(&inner.options, &wanted)));
         let chain = found.await.map_err(|e| e.to_string()).flatten()?;
-        if !ports.is_empty() && !chain.publishes() {
+        if !ports.is_empty() && !chain.supports_port_mappings() {
             return Err(format!(
                 "the network {name} cannot publish ports: none of its plugins has the capability portMappings"
             ));
@@ -279,26 +283,27 @@ impl NetworkManager {
             ports: ports.to_vec(),
             result,
         };
-        let (making, begun) = (dir.clone(), record(None));
-        let made = self.blocking(move |_| {
-            making.write(&begun)?;
-            namespace::create(&making.namespace(), |_sides| Ok(()))
+        let (making, started) = (dir.clone(), record(None));
+        let created = self.blocking(move |_| {
+            making.write(&started)?;
+            namespace::create(&making.namespace(), |_handles| Ok(()))
         });
-        made.await
+        created
+            .await
             .map_err(|e| setup_error("create a network namespace", &e))?;
-        let plugged = CniAttachment {
+        let attachment = CniAttachment {
             options: &self.inner.options,
             chain: &chain,
             ports,
             id,
             dir: &dir,
         };
-        let result = plugged.add().await?;
+        let result = attachment.add().await?;
         let (hostname, done) = (hostname(id, pod), record(Some(result.clone())));
         let written = self.blocking(move |_| {
             dir.write(&done)?;
-            let mut attached = attached(&dir, &hostname, cni::address(&result))?;
-            if let Some(text) = cni::dns(&result).resolvers() {
+            let mut attached = write_etc_files(&dir, &hostname, cni::address(&result))?;
+            if let Some(text) = cni::dns(&result).resolv_conf() {
                 attached
                     .files
                     .extend(dir.write_files(&[("/etc/resolv.conf", text)])?);
@@ -323,7 +328,7 @@ impl NetworkManager {
 
 impl Inner {
     fn network_dir(&self, id: &RunId) -> NetworkDir {
-        NetworkDir(self.home.networks().join(id.to_string()))
+        NetworkDir(self.data_dir.networks().join(id.to_string()))
     }
 
     fn bridge(&self) -> MutexGuard<'_, BridgeManager> {
@@ -331,21 +336,21 @@ impl Inner {
     }
 
     /// Lists the runs that have a network.
-    fn runs(&self) -> io::Result<Vec<RunId>> {
-        let entries = fs::read_dir(self.home.networks())?.flatten();
+    fn list_runs(&self) -> io::Result<Vec<RunId>> {
+        let entries = fs::read_dir(self.data_dir.networks())?.flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         Ok(names.filter_map(|name| name.parse().ok()).collect())
     }
 
-    fn is_over(&self, id: &RunId) -> io::Result<bool> {
-        let run = self.home.run(id);
-        Ok(!run.path().exists() || run.end()?.is_some())
+    fn is_finished(&self, id: &RunId) -> io::Result<bool> {
+        let run = self.data_dir.run(id);
+        Ok(!run.path().exists() || run.exit()?.is_some())
     }
 
     fn recover(&self) -> io::Result<()> {
         let mut endpoints = BTreeMap::new();
         let mut bridges: Vec<(String, Subnet)> = Vec::new();
-        for id in self.runs()? {
+        for id in self.list_runs()? {
             let Some(NetworkRecord::Bridged {
                 bridge,
                 subnet,
@@ -358,10 +363,10 @@ impl Inner {
             if bridges.last().is_none_or(|(name, _)| *name != bridge) {
                 bridges.push((bridge, subnet));
             }
-            let held = ports.iter().filter_map(|port| ports::listen(port).ok());
+            let held = ports.iter().filter_map(|port| ports::bind(port).ok());
             let endpoint = BridgeEndpoint {
                 address,
-                held: held.collect(),
+                reserved_ports: held.collect(),
                 ports,
             };
             endpoints.insert(id, endpoint);
@@ -378,13 +383,17 @@ impl Inner {
         if let Some(veth) = veth {
             bridge::disconnect(&veth)?;
         }
-        self.bridge().leave(id)?;
+        self.bridge().release(id)?;
         Ok(record)
     }
 }
 
 /// Writes the `/etc` files of a run with its own namespace and describes its network.
-fn attached(dir: &NetworkDir, hostname: &str, address: Option<IpAddr>) -> io::Result<RunNetwork> {
+fn write_etc_files(
+    dir: &NetworkDir,
+    hostname: &str,
+    address: Option<IpAddr>,
+) -> io::Result<RunNetwork> {
     let host_conf = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     let upstream = fs::read_to_string(UPSTREAM_RESOLV_CONF).ok();
     let files = [
@@ -392,7 +401,7 @@ fn attached(dir: &NetworkDir, hostname: &str, address: Option<IpAddr>) -> io::Re
         ("/etc/hostname", format!("{hostname}\n")),
         (
             "/etc/resolv.conf",
-            dns::resolvers(&host_conf, upstream.as_deref()),
+            dns::resolv_conf(&host_conf, upstream.as_deref()),
         ),
     ];
     Ok(RunNetwork {
@@ -417,27 +426,4 @@ fn setup_error(what: &str, error: &io::Error) -> String {
         ""
     };
     format!("cannot {what}: {error}{hint}")
-}
-
-/// Returns the MAC address of this agent's bridge. It is derived from a key in the data directory,
-/// so it is stable across restarts.
-fn bridge_mac(dir: &Path) -> io::Result<Mac> {
-    let path = dir.join("key");
-    let before = fs::read_to_string(&path).ok();
-    if let Some(owner) = before.as_deref().and_then(mac_from_key) {
-        return Ok(owner);
-    }
-    let drawn = clock::uuid()?;
-    // The agent still starts on a full disk, but will not recognize this bridge after a restart.
-    if let Err(error) = write_atomic(&path, drawn.as_bytes()) {
-        warn!(%error, "cannot write {}", path.display());
-    }
-    mac_from_key(&drawn).ok_or_else(|| ErrorKind::InvalidData.into())
-}
-
-fn mac_from_key(key: &str) -> Option<Mac> {
-    let number = u32::from_str_radix(key.get(..8)?, 16).ok()?;
-    let [a, b, c, d] = number.to_be_bytes();
-    // 0x02 marks a locally administered address. Runs have 0 as the second byte.
-    Some([0x02, 0x53, a, b, c, d])
 }

@@ -32,7 +32,7 @@ use super::network::NetworkManager;
 use super::volume::{LazyClient, PreparedVolumes, VolumeManager};
 use crate::disk_space::{DiskThreshold, shortage};
 use crate::image::image_store::ImageGcPressure;
-use crate::network::{NetworkOptions, readdress};
+use crate::network::{NetworkOptions, rewrite_agent_endpoint};
 use crate::task::container_spec::{NetworkMode, PreparedResources, RunContainers};
 use crate::task::isolate::plans;
 use crate::task::{Event, ExitCause, RunId, RunNote, RunSpec, StartBlocker};
@@ -57,7 +57,7 @@ pub(crate) enum PrepareOutcome {
 
 /// Prepares and releases the resources of runs.
 pub(crate) struct RunPreparer {
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     pub(crate) fetcher: Fetcher,
     images: Arc<ImageManager>,
     volumes: Arc<VolumeManager>,
@@ -77,7 +77,7 @@ pub(crate) struct PreparerConfig {
     /// Disk space to keep free.
     pub(crate) min_free: DiskThreshold,
     /// Registries that may be accessed over plain HTTP.
-    pub(crate) plain_registries: Vec<String>,
+    pub(crate) insecure_registries: Vec<String>,
     /// Settings for runs that have their own network namespace.
     pub(crate) networks: NetworkOptions,
     /// The host's IP address, if it was given as an IP rather than a name.
@@ -95,8 +95,8 @@ impl fmt::Debug for RunPreparer {
 impl Default for PreparerConfig {
     fn default() -> Self {
         Self {
-            min_free: DiskThreshold::of(0),
-            plain_registries: Vec::new(),
+            min_free: DiskThreshold::from_bytes(0),
+            insecure_registries: Vec::new(),
             networks: NetworkOptions::default(),
             address: None,
             client: LazyClient::default(),
@@ -110,28 +110,33 @@ impl RunPreparer {
     /// # Errors
     /// The data directory cannot be read or written.
     pub(crate) fn open(
-        home: Arc<AgentDataDir>,
+        data_dir: Arc<AgentDataDir>,
         events: mpsc::Sender<Event>,
         config: PreparerConfig,
     ) -> io::Result<Self> {
-        let images = ImageManager::open(home.clone())?;
-        let volumes = VolumeManager::new(home.clone(), config.client).with_events(events.clone());
+        let images = ImageManager::open(data_dir.clone())?;
+        let volumes =
+            VolumeManager::new(data_dir.clone(), config.client).with_events(events.clone());
         Ok(Self {
-            fetcher: Fetcher::new(home.clone(), config.min_free, DownloadTimeouts::default()),
+            fetcher: Fetcher::new(
+                data_dir.clone(),
+                config.min_free,
+                DownloadTimeouts::default(),
+            ),
             images: Arc::new(
                 images
                     .with_min_free(config.min_free)
-                    .with_insecure_registries(config.plain_registries),
+                    .with_insecure_registries(config.insecure_registries),
             ),
             volumes: Arc::new(volumes),
-            networks: NetworkManager::open(home.clone(), config.networks)?,
+            networks: NetworkManager::open(data_dir.clone(), config.networks)?,
             gpus: Arc::new(GpuAllocator::open(
-                home.clone(),
+                data_dir.clone(),
                 &GpuSearchPaths::default(),
             )?),
             address: config.address,
             min_free: config.min_free,
-            home,
+            data_dir,
             events,
             locks: KeyedMutex::default(),
         })
@@ -152,7 +157,7 @@ impl RunPreparer {
 
     async fn prepare_all(&self, id: &RunId, stop: &CancellationToken) -> PrepareOutcome {
         let failed = |message: String| PrepareOutcome::Failed(ExitCause::NotPrepared { message });
-        let spec = match self.home.run(id).spec() {
+        let spec = match self.data_dir.run(id).spec() {
             Ok(spec) => spec.unwrap_or_default(),
             Err(error) => return failed(format!("the agent cannot read the run's spec: {error}")),
         };
@@ -174,7 +179,7 @@ impl RunPreparer {
         let Some(pod) = &spec.container_spec else {
             return PrepareOutcome::Ready;
         };
-        if matches!(self.home.run(id).claimed(), Ok(Some(_))) {
+        if matches!(self.data_dir.run(id).read_claim(), Ok(Some(_))) {
             // A supervisor spawned before the agent restarted already claimed the run. Do not
             // recreate resources that its processes are using.
             return PrepareOutcome::Ready;
@@ -188,10 +193,10 @@ impl RunPreparer {
         let Some(user) = spec.namespace_user.as_ref().and_then(|user| user.id) else {
             return Ok(());
         };
-        if self.home.run(id).claimed()?.is_some() {
+        if self.data_dir.run(id).read_claim()?.is_some() {
             return Ok(());
         }
-        let sandbox = self.home.sandbox(id);
+        let sandbox = self.data_dir.sandbox(id);
         let done = spawn_blocking(move || Sandbox::open(&sandbox)?.chown_all(user));
         done.await.map_err(io::Error::other).flatten()
     }
@@ -205,32 +210,34 @@ impl RunPreparer {
     ) -> Result<(), ExitCause> {
         // Volumes come first, because this step also loads the image pull secrets.
         let prepared = self.prepare_volumes(id, spec, pod, stop).await?;
-        let images = self.images(id, pod, &prepared.pull_secrets, stop).await?;
+        let images = self
+            .pull_images(id, pod, &prepared.pull_secrets, stop)
+            .await?;
         let mut resources = PreparedResources {
             images,
             volumes: prepared.volumes,
             env: prepared.env,
             ports: pod.ports.clone(),
-            changes: self.home.run(id).changes(),
-            profiles: self.profiles(pod)?,
+            changes: self.data_dir.run(id).writable_layers(),
+            profiles: self.read_seccomp_profiles(pod)?,
             ..PreparedResources::default()
         };
         self.assign_gpus(id, spec, &mut resources)?;
         if pod.network != NetworkMode::Host {
             let attached = self.networks.attach(id, pod, &pod.ports).await;
             let attached =
-                attached.map_err(|words| prepare_failure(StartBlocker::HostSetup, words))?;
+                attached.map_err(|message| prepare_failure(StartBlocker::HostSetup, message))?;
             if let Some(gateway) = attached.gateway {
                 let all = resources.env.values_mut();
-                all.for_each(|env| readdress(env, gateway));
+                all.for_each(|env| rewrite_agent_endpoint(env, gateway));
             }
             resources.network = Some(attached);
         }
         let own = resources.network.as_ref().and_then(|own| own.address);
         fill_addresses(&mut resources.env, self.address, own);
-        let wrong = |words| prepare_failure(StartBlocker::HostSetup, words);
-        let plans = plans(spec, &resources, &host::abilities()).map_err(wrong)?;
-        let dir = self.home.run(id);
+        let wrong = |message| prepare_failure(StartBlocker::HostSetup, message);
+        let plans = plans(spec, &resources, &host::features()).map_err(wrong)?;
+        let dir = self.data_dir.run(id);
         let written = dir
             .write_prepared(&resources)
             .and_then(|()| dir.write_plans(&plans));
@@ -251,7 +258,7 @@ impl RunPreparer {
         let count = spec.requests.map_or(0, |requested| requested.gpus);
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let given = self.gpus.allocate(id, count);
-        let given = given.map_err(|words| prepare_failure(StartBlocker::HostSetup, words))?;
+        let given = given.map_err(|message| prepare_failure(StartBlocker::HostSetup, message))?;
         for env in resources.env.values_mut() {
             env.extend(given.env.clone());
         }
@@ -266,15 +273,20 @@ impl RunPreparer {
         pod: &RunContainers,
         stop: &CancellationToken,
     ) -> Result<PreparedVolumes, ExitCause> {
-        let report = self.reporter(id, |words| RunNote::Blocked(StartBlocker::Config, words));
+        let report = self.reporter(id, |message| {
+            RunNote::Blocked(StartBlocker::Config, message)
+        });
         let prepared = self.volumes.prepare(id, spec, pod, &report, stop).await;
-        prepared.map_err(|words| prepare_failure(StartBlocker::Config, words))
+        prepared.map_err(|message| prepare_failure(StartBlocker::Config, message))
     }
 
     /// Reads the run's seccomp profiles from the agent's `seccomp` directory.
-    fn profiles(&self, pod: &RunContainers) -> Result<BTreeMap<String, String>, ExitCause> {
-        let dir = self.home.root().join("seccomp");
-        let texts = pod.profiles().into_iter().map(|name| {
+    fn read_seccomp_profiles(
+        &self,
+        pod: &RunContainers,
+    ) -> Result<BTreeMap<String, String>, ExitCause> {
+        let dir = self.data_dir.root().join("seccomp");
+        let texts = pod.seccomp_profiles().into_iter().map(|name| {
             let file = dir.join(name);
             let text = fs::read_to_string(&file).map_err(|error| {
                 let message = format!(
@@ -292,14 +304,14 @@ impl RunPreparer {
     /// full the message is dropped, since the next one supersedes it.
     fn reporter(&self, id: &RunId, note: fn(String) -> RunNote) -> impl Fn(String) + Send + Sync {
         let (id, events) = (id.clone(), self.events.clone());
-        move |words| {
-            let _busy = events.try_send(Event::Noted(id.clone(), note(words)));
+        move |message| {
+            let _busy = events.try_send(Event::Note(id.clone(), note(message)));
         }
     }
 
-    async fn note(&self, id: &RunId, note: RunNote) {
+    async fn send_note(&self, id: &RunId, note: RunNote) {
         // The send only fails while the agent is shutting down.
-        let _stopping = self.events.send(Event::Noted(id.clone(), note)).await;
+        let _stopping = self.events.send(Event::Note(id.clone(), note)).await;
     }
 
     /// Releases the host resources of a finished run. Idempotent.
@@ -312,14 +324,16 @@ impl RunPreparer {
             warn!(run = %id, %error, "cannot tear down the run's network; will retry when the agent restarts");
         }
         let (run, volumes, images) = (id.clone(), self.volumes.clone(), self.images.clone());
-        let (gpus, dir) = (self.gpus.clone(), self.home.run(id));
+        let (gpus, dir) = (self.gpus.clone(), self.data_dir.run(id));
         let released = spawn_blocking(move || {
             gpus.release(&run);
             images.release(&run);
-            let forgotten = scrub_secrets(&dir);
+            let scrubbed = scrub_secrets(&dir);
             let released = volumes.release(&run);
             // The writable layers are no longer accessible and may be large.
-            remove_tree(&dir.changes()).and(released).and(forgotten)
+            remove_tree(&dir.writable_layers())
+                .and(released)
+                .and(scrubbed)
         });
         if let Err(error) = released.await.map_err(io::Error::other).flatten() {
             warn!(run = %id, %error, "cannot remove the run's volumes; will retry");
@@ -341,14 +355,15 @@ impl RunPreparer {
     async fn collect_images(&self) {
         for tick in 0_u64.. {
             tokio::time::sleep(DISK_CHECK_INTERVAL).await;
-            let (images, home, floor) = (self.images.clone(), self.home.clone(), self.min_free);
+            let (images, data_dir, min_free) =
+                (self.images.clone(), self.data_dir.clone(), self.min_free);
             let swept = spawn_blocking(move || {
-                let is_short =
-                    measure(home.root()).is_ok_and(|now| shortage(now, floor, true).is_some());
+                let is_short = measure(data_dir.root())
+                    .is_ok_and(|now| shortage(now, min_free, true).is_some());
                 if is_short {
-                    images.sweep(ImageGcPressure::Disk);
+                    images.collect_garbage(ImageGcPressure::Disk);
                 } else if tick.is_multiple_of(CHECKS_PER_IMAGE_GC) {
-                    images.sweep(ImageGcPressure::None);
+                    images.collect_garbage(ImageGcPressure::None);
                 }
             });
             if let Err(error) = swept.await {
@@ -359,7 +374,7 @@ impl RunPreparer {
 
     /// Returns false for a plain command, which has no resources besides its files.
     fn has_container_resources(&self, id: &RunId) -> bool {
-        let spec = self.home.run(id).spec();
+        let spec = self.data_dir.run(id).spec();
         spec.map_or(true, |spec| {
             spec.is_some_and(|spec| spec.container_spec.is_some())
         })
@@ -388,8 +403,11 @@ fn scrub_secrets(dir: &RunDir) -> io::Result<()> {
 }
 
 /// Builds the failure cause for a resource that could not be prepared.
-fn prepare_failure(obstacle: StartBlocker, message: String) -> ExitCause {
-    ExitCause::NotProvisioned { obstacle, message }
+fn prepare_failure(blocker: StartBlocker, message: String) -> ExitCause {
+    ExitCause::NotProvisioned {
+        obstacle: blocker,
+        message,
+    }
 }
 
 #[cfg(test)]
@@ -402,9 +420,10 @@ mod tests {
     #[tokio::test]
     async fn preparation_finishes_before_release() {
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
         let (events, _inbox) = mpsc::channel(64);
-        let gatherer = RunPreparer::open(home.clone(), events, PreparerConfig::default()).unwrap();
+        let gatherer =
+            RunPreparer::open(data_dir.clone(), events, PreparerConfig::default()).unwrap();
         let id = RunId::new("u", 0).unwrap();
         // Without a server, its content cannot be loaded.
         let volume = json!({"name": "v", "configMap": {"name": "c"}});
@@ -413,15 +432,15 @@ mod tests {
             container_spec: Some(pod.unwrap()),
             ..RunSpec::default()
         };
-        home.run(&id).create(&spec).unwrap();
+        data_dir.run(&id).create(&spec).unwrap();
         let stop = CancellationToken::new();
         let mut preparing = std::pin::pin!(gatherer.prepare(&id, &stop));
         assert!(preparing.as_mut().now_or_never().is_none());
-        let turn = || gatherer.locks.lock("u.0").now_or_never();
-        assert!(turn().is_none());
+        let guard = || gatherer.locks.lock("u.0").now_or_never();
+        assert!(guard().is_none());
         stop.cancel();
         assert!(matches!(preparing.await, PrepareOutcome::Stopped));
-        assert!(turn().is_some());
+        assert!(guard().is_some());
         gatherer.release(&id).await;
     }
 }

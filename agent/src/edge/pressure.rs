@@ -28,7 +28,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The loop that monitors host pressure and reports its actions to the task manager.
 #[derive(Debug)]
 pub(crate) struct PressureMonitor {
-    pub(crate) home: Arc<AgentDataDir>,
+    pub(crate) data_dir: Arc<AgentDataDir>,
     /// Disk space to keep free.
     pub(crate) min_free: DiskThreshold,
     pub(crate) events: mpsc::Sender<Event>,
@@ -38,19 +38,19 @@ impl PressureMonitor {
     /// Monitors and relieves pressure forever. On kernels without PSI, only disk pressure is
     /// detected.
     pub(crate) async fn run(self) {
-        let (mut relief, mut meter) = (PressureManager::default(), RunUsageMeter::default());
+        let (mut manager, mut meter) = (PressureManager::default(), RunUsageMeter::default());
         let mut has_disk = true;
         loop {
             sleep(CHECK_INTERVAL).await;
-            let strain = self.read_pressure(has_disk);
-            has_disk = !strain.disk;
-            if !relief.observe(strain, clock::now_ms()) {
+            let readings = self.read_pressure(has_disk);
+            has_disk = !readings.disk;
+            if !manager.observe(readings, clock::now_ms()) {
                 meter = RunUsageMeter::default();
                 continue;
             }
-            let (home, short) = (Arc::clone(&self.home), relief.short());
+            let (data_dir, short) = (Arc::clone(&self.data_dir), manager.pressured_resources());
             let measured = spawn_blocking(move || {
-                let runs = meter.measure(&home, &short);
+                let runs = meter.measure(&data_dir, &short);
                 (meter, runs)
             });
             let runs = match measured.await {
@@ -66,8 +66,8 @@ impl PressureMonitor {
             };
             match runs {
                 Ok(runs) => {
-                    if let Some(deed) = relief.step(&runs, clock::now_ms()) {
-                        self.perform(deed).await;
+                    if let Some(action) = manager.step(&runs, clock::now_ms()) {
+                        self.perform(action).await;
                     }
                 }
                 Err(error) => warn!(%error, "cannot measure the resource usage of tasks"),
@@ -76,25 +76,25 @@ impl PressureMonitor {
     }
 
     fn read_pressure(&self, had_disk: bool) -> PressureReadings {
-        let waited = |of: &str, line: &str| {
-            let text = fs::read_to_string(format!("/proc/pressure/{of}")).unwrap_or_default();
+        let avg10 = |resource: &str, line: &str| {
+            let text = fs::read_to_string(format!("/proc/pressure/{resource}")).unwrap_or_default();
             parse_psi_avg10(&text, line).unwrap_or(0)
         };
-        let metrics = measure(self.home.root());
+        let metrics = measure(self.data_dir.root());
         PressureReadings {
-            cpu: waited("cpu", "some"),
-            memory: waited("memory", "full"),
+            cpu: avg10("cpu", "some"),
+            memory: avg10("memory", "full"),
             disk: metrics
                 .is_ok_and(|metrics| shortage(metrics, self.min_free, !had_disk).is_some()),
         }
     }
 
-    async fn perform(&self, deed: PressureAction) {
-        match deed {
-            PressureAction::Freeze(id, why) => match self.set_paused(&id, true).await {
+    async fn perform(&self, action: PressureAction) {
+        match action {
+            PressureAction::Freeze(id, reason) => match self.set_paused(&id, true).await {
                 Ok(()) => {
-                    info!(run = %id, "{why}");
-                    self.send(Event::Noted(id, RunNote::Paused(Some(why))))
+                    info!(run = %id, "{reason}");
+                    self.send(Event::Note(id, RunNote::Paused(Some(reason))))
                         .await;
                 }
                 // If the pressure persists, this run is evicted earlier than it would have been.
@@ -103,24 +103,24 @@ impl PressureMonitor {
             PressureAction::Thaw(id) => match self.set_paused(&id, false).await {
                 Ok(()) => {
                     info!(run = %id, "resumed the run");
-                    self.send(Event::Noted(id, RunNote::Paused(None))).await;
+                    self.send(Event::Note(id, RunNote::Paused(None))).await;
                 }
                 Err(error) => warn!(run = %id, %error, "cannot resume the run"),
             },
             PressureAction::Evict(id, message) => {
                 warn!(run = %id, "evicting the run: {message}");
-                let fault = RunFailure {
+                let failure = RunFailure {
                     stop: StopReason::Evicted,
                     message,
                     grace_ms: None,
                 };
-                self.send(Event::Failing(id, fault)).await;
+                self.send(Event::Failing(id, failure)).await;
             }
         }
     }
 
     async fn set_paused(&self, id: &RunId, pause: bool) -> io::Result<()> {
-        let dir = self.home.run(id);
+        let dir = self.data_dir.run(id);
         let changed = spawn_blocking(move || match dir.spec()? {
             Some(spec) if pause => freezer::pause(&dir, &spec),
             Some(_) | None => freezer::resume(&dir),

@@ -43,19 +43,19 @@ const NETWORK_PROBES_MAX: usize = 256;
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(2);
 
 /// Default grace period between the stop signal and SIGKILL, as in Mesos.
-const GRACE_MS: u64 = 3_000;
+const DEFAULT_GRACE_MS: u64 = 3_000;
 
 /// Minimum time between the stop signal and SIGKILL, however long the preStop hook took. Same as
 /// the kubelet.
-const AFTER_HOOK: Duration = Duration::from_secs(2);
+const GRACE_AFTER_HOOK_MIN: Duration = Duration::from_secs(2);
 
 /// Delay before retrying after a host error such as EMFILE.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// State shared by the probe workers of all runs.
 #[derive(Debug)]
 pub(crate) struct Prober {
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     supervisor: Arc<[String]>,
     /// Keeps the read-only mount of `supervisor[0]` alive.
     _program: Option<ReadOnlyExe>,
@@ -67,7 +67,7 @@ pub(crate) struct Prober {
 impl Prober {
     /// `supervisor` is the executable that enters a container, with its leading arguments.
     pub(crate) fn new(
-        home: Arc<AgentDataDir>,
+        data_dir: Arc<AgentDataDir>,
         supervisor: &[String],
         events: mpsc::Sender<Event>,
     ) -> Self {
@@ -76,13 +76,13 @@ impl Prober {
         // Use the read-only path directly, or the supervisor would re-execute itself for every
         // probe.
         let path = program.as_ref().map(|program| program.path().display());
-        let words = supervisor.iter().skip(1).cloned();
+        let args = supervisor.iter().skip(1).cloned();
         Self {
-            home,
+            data_dir,
             supervisor: path
                 .map(|path| path.to_string())
                 .into_iter()
-                .chain(words)
+                .chain(args)
                 .collect(),
             _program: program,
             events,
@@ -95,7 +95,7 @@ impl Prober {
     /// it just before notifying the task manager that the run has started, so that one status
     /// update carries both. Does nothing for a plain command.
     pub(crate) async fn start(self: &Arc<Self>, id: &RunId) {
-        if self.home.run(id).has_plans() {
+        if self.data_dir.run(id).has_plans() {
             self.report_status(id).await;
             let shared = Arc::clone(self);
             let watch = ProbeWorker {
@@ -109,10 +109,10 @@ impl Prober {
     /// Reports a run's container status to the task manager. Call it just before notifying the task
     /// manager that the run has finished, because later reports are ignored.
     pub(crate) async fn report_status(&self, id: &RunId) {
-        match notes(&self.home.run(id)) {
+        match status_notes(&self.data_dir.run(id)) {
             Ok(notes) => {
                 for note in notes {
-                    self.send(Event::Noted(id.clone(), note)).await;
+                    self.send(Event::Note(id.clone(), note)).await;
                 }
             }
             Err(error) => warn!(run = %id, %error, "cannot read the run's container status"),
@@ -127,8 +127,8 @@ impl Prober {
 
     /// Runs a probe once a permit is available. The wait does not count towards the probe's
     /// timeout.
-    async fn run_probe(&self, target: &ProbeTarget, check: &ProbeSpec) -> Result<(), String> {
-        let slots = match check.action {
+    async fn run_probe(&self, target: &ProbeTarget, probe: &ProbeSpec) -> Result<(), String> {
+        let slots = match probe.action {
             ProbeAction::Command(_) => &self.exec_slots,
             ProbeAction::Http { .. }
             | ProbeAction::Tcp(_)
@@ -137,7 +137,7 @@ impl Prober {
         };
         // The semaphores are never closed.
         let permit = slots.acquire().await;
-        let result = target.probe(check);
+        let result = target.probe(probe);
         tokio::pin!(result);
         match timeout(PERMIT_HOLD_MAX, &mut result).await {
             Ok(result) => result,
@@ -154,15 +154,15 @@ impl Prober {
 ///
 /// # Errors
 /// The records cannot be read.
-pub(crate) fn notes(dir: &RunDir) -> io::Result<Vec<RunNote>> {
-    let Some(ProbedRun { mut state, .. }) = open(dir, 0)? else {
+pub(crate) fn status_notes(dir: &RunDir) -> io::Result<Vec<RunNote>> {
+    let Some(ProbedRun { mut state, .. }) = load_run(dir, 0)? else {
         return Ok(vec![]);
     };
     refresh(&mut state, dir)?;
-    let fault = state.saved_state().fault.map(RunNote::Fault);
-    let standing = state.status(dir.end()?.is_some(), now());
-    let standing = RunNote::Containers(Arc::new(standing));
-    Ok(fault.into_iter().chain([standing]).collect())
+    let failure = state.saved_state().fault.map(RunNote::Failure);
+    let status = state.status(dir.exit()?.is_some(), now());
+    let status = RunNote::Containers(Arc::new(status));
+    Ok(failure.into_iter().chain([status]).collect())
 }
 
 /// Probes one run until it finishes.
@@ -175,27 +175,27 @@ pub(crate) struct ProbeWorker {
 /// The status last reported to the task manager and the probe results last written to disk.
 #[derive(Debug)]
 struct LastProbeReport {
-    standing: Arc<ContainersReport>,
-    health: SavedProbeState,
+    status: Arc<ContainersReport>,
+    saved_state: SavedProbeState,
 }
 
 impl ProbeWorker {
     /// Returns when the run has finished, or immediately for a plain command.
     pub(crate) async fn run(self) {
-        let dir = self.shared.home.run(&self.id);
-        while let Err(error) = self.follow(&dir).await {
+        let dir = self.shared.data_dir.run(&self.id);
+        while let Err(error) = self.monitor(&dir).await {
             if !dir.path().exists() {
                 return;
             }
             warn!(run = %self.id, %error, "cannot monitor the run's processes; retrying");
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn follow(&self, dir: &RunDir) -> io::Result<()> {
+    async fn monitor(&self, dir: &RunDir) -> io::Result<()> {
         let mut hasher = DefaultHasher::new();
         self.id.to_string().hash(&mut hasher);
-        let Some(opened) = open(dir, hasher.finish())? else {
+        let Some(opened) = load_run(dir, hasher.finish())? else {
             return Ok(());
         };
         let ProbedRun {
@@ -210,15 +210,15 @@ impl ProbeWorker {
         let (mut probes, mut stops) = (JoinSet::new(), JoinSet::new());
         let mut last_report = None;
         refresh(&mut state, dir)?;
-        while !is_over(dir)? {
-            let overtime = state.check_deadline(now());
-            for question in state.due_probes(now()) {
-                probes.spawn(self.probe(&endpoint, dir, question));
+        while !is_finished(dir)? {
+            let expired = state.check_deadline(now());
+            for due_probe in state.due_probes(now()) {
+                probes.spawn(self.probe(&endpoint, dir, due_probe));
             }
             self.report_changes(&mut state, dir, &mut last_report).await;
-            if let Some(fault) = overtime {
+            if let Some(failure) = expired {
                 self.shared
-                    .send(Event::Failing(self.id.clone(), fault))
+                    .send(Event::Failing(self.id.clone(), failure))
                     .await;
             }
             let finished = tokio::select! {
@@ -226,37 +226,37 @@ impl ProbeWorker {
                     refresh(&mut state, dir)?;
                     continue;
                 }
-                () = clock::until(state.wake_ms()) => continue,
+                () = clock::sleep_until(state.wake_ms()) => continue,
                 Some(finished) = probes.join_next() => finished,
                 Some(_stopped) = stops.join_next() => continue,
             };
-            let (question, result) = finished.map_err(io::Error::other)?;
-            debug!(run = %self.id, process = question.name, ?result, "probe finished");
-            match state.on_result(&question, result, now()) {
+            let (due_probe, result) = finished.map_err(io::Error::other)?;
+            debug!(run = %self.id, process = due_probe.name, ?result, "probe finished");
+            match state.on_result(&due_probe, result, now()) {
                 None => {}
-                Some(ProbeVerdict::Run(fault)) => {
+                Some(ProbeVerdict::StopRun(failure)) => {
                     // Persist the reason first, in case the agent restarts.
                     self.report_changes(&mut state, dir, &mut last_report).await;
                     self.shared
-                        .send(Event::Failing(self.id.clone(), fault))
+                        .send(Event::Failing(self.id.clone(), failure))
                         .await;
                 }
-                Some(ProbeVerdict::Process {
+                Some(ProbeVerdict::RestartContainer {
                     running,
                     grace_ms: own_ms,
                 }) => {
                     let grace = Duration::from_millis(own_ms.unwrap_or(grace_ms));
-                    let target = self.probe_target(&endpoint, dir, &question.name);
-                    stops.spawn(stop(target, running, grace));
+                    let target = self.probe_target(&endpoint, dir, &due_probe.name);
+                    stops.spawn(stop_process(target, running, grace));
                 }
             }
         }
         Ok(())
     }
 
-    fn probe_target(&self, place: &ProbeEndpoint, dir: &RunDir, name: &str) -> ProbeTarget {
+    fn probe_target(&self, endpoint: &ProbeEndpoint, dir: &RunDir, name: &str) -> ProbeTarget {
         ProbeTarget {
-            endpoint: place.clone(),
+            endpoint: endpoint.clone(),
             dir: dir.clone(),
             name: name.to_owned(),
             supervisor: Arc::clone(&self.shared.supervisor),
@@ -266,27 +266,27 @@ impl ProbeWorker {
     /// Returns a future that runs one probe.
     fn probe(
         &self,
-        place: &ProbeEndpoint,
+        endpoint: &ProbeEndpoint,
         dir: &RunDir,
-        question: DueProbe,
+        due_probe: DueProbe,
     ) -> impl Future<Output = (DueProbe, Result<(), String>)> + Send + use<> {
         let shared = Arc::clone(&self.shared);
-        let target = self.probe_target(place, dir, &question.name);
+        let target = self.probe_target(endpoint, dir, &due_probe.name);
         let was_paused = dir.is_paused();
         async move {
             // An exec probe in a frozen cgroup would be frozen too and never finish.
             let response = if was_paused {
                 Err("the agent has paused the task".to_owned())
             } else {
-                shared.run_probe(&target, &question.probe).await
+                shared.run_probe(&target, &due_probe.probe).await
             };
             // A paused process cannot respond. It becomes unready, but does not fail its other
             // probes.
             let is_paused = was_paused || target.dir.is_paused();
-            if is_paused && question.probe.kind != ProbeKind::Readiness {
-                return (question, Ok(()));
+            if is_paused && due_probe.probe.kind != ProbeKind::Readiness {
+                return (due_probe, Ok(()));
             }
-            (question, response)
+            (due_probe, response)
         }
     }
 
@@ -300,20 +300,23 @@ impl ProbeWorker {
         if !state.has_started() {
             return;
         }
-        let (standing, health) = (state.status(false, now()), state.saved_state());
+        let (status, saved_state) = (state.status(false, now()), state.saved_state());
         let before = last_report.as_ref();
-        if before.is_none_or(|before| before.health != health)
-            && let Err(error) = dir.write_health(&health)
+        if before.is_none_or(|before| before.saved_state != saved_state)
+            && let Err(error) = dir.write_probe_state(&saved_state)
         {
             debug!(run = %self.id, %error, "cannot persist probe results");
         }
-        let has_changed = before.is_none_or(|before| *before.standing != standing);
-        let standing = Arc::new(standing);
+        let has_changed = before.is_none_or(|before| *before.status != status);
+        let status = Arc::new(status);
         if has_changed {
-            let note = RunNote::Containers(Arc::clone(&standing));
-            self.shared.send(Event::Noted(self.id.clone(), note)).await;
+            let note = RunNote::Containers(Arc::clone(&status));
+            self.shared.send(Event::Note(self.id.clone(), note)).await;
         }
-        *last_report = Some(LastProbeReport { standing, health });
+        *last_report = Some(LastProbeReport {
+            status,
+            saved_state,
+        });
     }
 }
 
@@ -326,7 +329,7 @@ struct ProbedRun {
 }
 
 /// Loads a run for probing. Returns `None` for a plain command.
-fn open(dir: &RunDir, spread: u64) -> io::Result<Option<ProbedRun>> {
+fn load_run(dir: &RunDir, jitter_seed: u64) -> io::Result<Option<ProbedRun>> {
     // There may be thousands of plain commands, and this test is cheaper than reading their specs.
     if !dir.has_plans() {
         return Ok(None);
@@ -336,12 +339,12 @@ fn open(dir: &RunDir, spread: u64) -> io::Result<Option<ProbedRun>> {
         return Ok(None);
     };
     let prepared = dir.prepared()?.unwrap_or_default();
-    let endpoint = ProbeEndpoint::of(prepared.network.as_ref());
-    let earlier = dir.health()?.unwrap_or_default();
+    let endpoint = ProbeEndpoint::from_network(prepared.network.as_ref());
+    let earlier = dir.probe_state()?.unwrap_or_default();
     Ok(Some(ProbedRun {
-        state: RunProber::new(pod, prepared, earlier, spread),
+        state: RunProber::new(pod, prepared, earlier, jitter_seed),
         endpoint,
-        grace_ms: spec.grace_ms.unwrap_or(GRACE_MS),
+        grace_ms: spec.grace_ms.unwrap_or(DEFAULT_GRACE_MS),
     }))
 }
 
@@ -350,11 +353,11 @@ fn refresh(state: &mut RunProber, dir: &RunDir) -> io::Result<()> {
     if let Some(started) = dir.started()? {
         state.on_started(started.at_us, now());
     }
-    if dir.killing()?.is_some() {
+    if dir.kill_record()?.is_some() {
         state.on_stopping();
     }
     for name in state.names() {
-        let progress = dir.progress(&name)?.unwrap_or_default();
+        let progress = dir.process_record(&name)?.unwrap_or_default();
         state.observe(&name, progress, now());
     }
     Ok(())
@@ -362,29 +365,29 @@ fn refresh(state: &mut RunProber, dir: &RunDir) -> io::Result<()> {
 
 /// Also returns true if the run's directory is gone, which happens when its exit was reported from
 /// memory on a full disk.
-fn is_over(dir: &RunDir) -> io::Result<bool> {
-    Ok(dir.end()?.is_some() || !dir.path().exists())
+fn is_finished(dir: &RunDir) -> io::Result<bool> {
+    Ok(dir.exit()?.is_some() || !dir.path().exists())
 }
 
 /// Stops a process that failed a probe: runs its preStop hook, sends the stop signal, and sends
 /// SIGKILL after the grace period. A marker file makes the supervisor treat the exit as a failure,
 /// even with code 0.
-async fn stop(target: ProbeTarget, running: (i32, u64), grace: Duration) {
+async fn stop_process(target: ProbeTarget, running: (i32, u64), grace: Duration) {
     let deadline = Instant::now() + grace;
-    let fault = target.dir.fault_marker(&target.name);
-    if let Err(error) = File::create(&fault) {
-        warn!(file = %fault.display(), %error, "cannot record the probe failure");
+    let marker = target.dir.failure_marker(&target.name);
+    if let Err(error) = File::create(&marker) {
+        warn!(file = %marker.display(), %error, "cannot record the probe failure");
     }
     let plans = target.dir.plans().ok().flatten().unwrap_or_default();
     let plan = plans.into_iter().find(|plan| plan.name == target.name);
     let plan = plan.unwrap_or_default();
     let mut last = deadline;
     if let Some(hook) = &plan.hooks.stopping {
-        if let Err(why) = run_pre_stop_hook(&target, hook, deadline).await {
+        if let Err(reason) = run_pre_stop_hook(&target, hook, deadline).await {
             let process = &target.name;
-            warn!(run = %target.dir.path().display(), process, why, "preStop hook failed");
+            warn!(run = %target.dir.path().display(), process, reason, "preStop hook failed");
         }
-        last = deadline.max(Instant::now() + AFTER_HOOK);
+        last = deadline.max(Instant::now() + GRACE_AFTER_HOOK_MIN);
     }
     let signal = Signal::from_named_raw(plan.stop_signal).unwrap_or(Signal::TERM);
     if kill::signal_process(running, signal) {
@@ -393,7 +396,7 @@ async fn stop(target: ProbeTarget, running: (i32, u64), grace: Duration) {
     } else {
         // The process had already exited. Remove the marker, so that it does not apply to the next
         // instance.
-        let _read_by_now = fs::remove_file(&fault);
+        let _read_by_now = fs::remove_file(&marker);
     }
 }
 
@@ -403,7 +406,7 @@ async fn run_pre_stop_hook(
     hook: &[String],
     deadline: Instant,
 ) -> Result<(), String> {
-    match timeout_at(deadline, target.run(hook)).await {
+    match timeout_at(deadline, target.exec(hook)).await {
         Ok(Ok(done)) => done,
         Ok(Err(error)) => Err(format!("cannot run its command: {error}")),
         Err(_elapsed) => Err("it did not finish within the grace period".to_owned()),
@@ -433,10 +436,10 @@ mod tests {
     use crate::task::{ExitCause, RunExit, RunSpec, StopReason};
 
     /// A timeout that even a slow host does not reach.
-    const BOUND: Duration = Duration::from_secs(60);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
     struct ProbeFixture {
-        home: Arc<AgentDataDir>,
+        data_dir: Arc<AgentDataDir>,
         id: RunId,
         inbox: mpsc::Receiver<Event>,
         _root: tempfile::TempDir,
@@ -446,24 +449,24 @@ mod tests {
         /// Creates a run whose processes have not started yet, and its probe worker.
         fn new(members: &serde_json::Value) -> (Self, ProbeWorker) {
             let root = tempfile::tempdir().unwrap();
-            let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+            let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
             let id = RunId::new("u", 0).unwrap();
             let pod: RunContainers = serde_json::from_value(json!({"members": members})).unwrap();
             let spec = RunSpec {
                 container_spec: Some(pod),
                 ..RunSpec::default()
             };
-            home.run(&id).create(&spec).unwrap();
-            home.run(&id).write_plans(&[]).unwrap();
-            home.run(&id).ensure_process_dir().unwrap();
+            data_dir.run(&id).create(&spec).unwrap();
+            data_dir.run(&id).write_plans(&[]).unwrap();
+            data_dir.run(&id).ensure_process_dir().unwrap();
             let (events, inbox) = mpsc::channel(64);
-            let shared = Arc::new(Prober::new(Arc::clone(&home), &[], events));
+            let shared = Arc::new(Prober::new(Arc::clone(&data_dir), &[], events));
             let watch = ProbeWorker {
                 shared,
                 id: id.clone(),
             };
             let stage = Self {
-                home,
+                data_dir,
                 id,
                 inbox,
                 _root: root,
@@ -473,19 +476,19 @@ mod tests {
 
         fn started(&self, name: &str, pid: i32) {
             let progress = ProcessRecord {
-                running: Some((pid, procs::stat(pid).unwrap().ticks)),
+                running: Some((pid, procs::stat(pid).unwrap().start_ticks)),
                 started_us: Some(clock::now_us()),
                 ..ProcessRecord::default()
             };
-            self.home
+            self.data_dir
                 .run(&self.id)
-                .write_progress(name, &progress)
+                .write_process_record(name, &progress)
                 .unwrap();
         }
 
         /// Returns the first event that matches `is_it`.
-        async fn until(&mut self, is_it: impl Fn(&Event) -> bool) -> Event {
-            let found = timeout(BOUND, async {
+        async fn wait_for(&mut self, is_it: impl Fn(&Event) -> bool) -> Event {
+            let found = timeout(TEST_TIMEOUT, async {
                 loop {
                     let event = self.inbox.recv().await.unwrap();
                     if is_it(&event) {
@@ -498,10 +501,10 @@ mod tests {
     }
 
     fn is_ready(event: &Event, wanted: bool) -> bool {
-        let Event::Noted(_, RunNote::Containers(standing)) = event else {
+        let Event::Note(_, RunNote::Containers(status)) = event else {
             return false;
         };
-        standing
+        status
             .ready
             .as_ref()
             .is_some_and(|ready| ready.is_ready == wanted)
@@ -517,33 +520,33 @@ mod tests {
             ProbeFixture::new(&json!([{"role": "main", "container": container}]));
         let watch = tokio::spawn(watch.run());
         stage.started("main", getpid().as_raw_nonzero().get());
-        stage.until(|event| is_ready(event, true)).await;
+        stage.wait_for(|event| is_ready(event, true)).await;
         drop(server);
-        let fault = stage
-            .until(|event| matches!(event, Event::Failing(..)))
+        let failure = stage
+            .wait_for(|event| matches!(event, Event::Failing(..)))
             .await;
-        let Event::Failing(_, fault) = fault else {
+        let Event::Failing(_, failure) = failure else {
             unreachable!()
         };
-        assert_eq!(fault.stop, StopReason::Unhealthy);
+        assert_eq!(failure.stop, StopReason::Unhealthy);
         assert!(
-            fault.message.contains("cannot connect to 127.0.0.1"),
-            "{fault:?}"
+            failure.message.contains("cannot connect to 127.0.0.1"),
+            "{failure:?}"
         );
-        let dir = stage.home.run(&stage.id);
-        let notes = notes(&dir).unwrap();
+        let dir = stage.data_dir.run(&stage.id);
+        let notes = status_notes(&dir).unwrap();
         assert_eq!(
             notes[0],
-            RunNote::Fault(fault.message),
+            RunNote::Failure(failure.message),
             "the next agent knows, too"
         );
         let end = RunExit::without_start(ExitCause::SupervisorLost, 0);
-        dir.write_end(&end).unwrap();
-        timeout(BOUND, watch).await.unwrap().unwrap();
+        dir.write_exit(&end).unwrap();
+        timeout(TEST_TIMEOUT, watch).await.unwrap().unwrap();
     }
 
     #[tokio::test]
-    async fn checks_that_hang_hold_up_no_other() {
+    async fn hanging_probes_do_not_block_others() {
         // The listener accepts connections but never responds.
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = server.local_addr().unwrap().port();
@@ -563,8 +566,8 @@ mod tests {
             let check = probe_specs(&container, &[], true).remove(0);
             let shared = Arc::clone(&watch.shared);
             let target = ProbeTarget {
-                endpoint: ProbeEndpoint::of(None),
-                dir: shared.home.run(&watch.id),
+                endpoint: ProbeEndpoint::from_network(None),
+                dir: shared.data_dir.run(&watch.id),
                 name: "main".to_owned(),
                 supervisor: Arc::new([]),
             };
@@ -578,11 +581,14 @@ mod tests {
         while watch.shared.network_slots.available_permits() > 0 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(timeout(BOUND, request(&responses)).await.unwrap(), Ok(()));
+        assert_eq!(
+            timeout(TEST_TIMEOUT, request(&responses)).await.unwrap(),
+            Ok(())
+        );
     }
 
     #[tokio::test]
-    async fn a_sidecar_is_stopped_alone_and_its_supervisor_knows_why() {
+    async fn failed_probe_stops_only_the_sidecar_and_marks_it_failed() {
         let check = json!({"exec": {}, "periodSeconds": 1, "failureThreshold": 1});
         let container = json!({"name": "beside", "livenessProbe": check});
         let (stage, watch) =
@@ -591,16 +597,22 @@ mod tests {
         stage.started("beside", i32::try_from(sidecar.0.id()).unwrap());
         let watch = tokio::spawn(watch.run());
         let ended = tokio::task::spawn_blocking(move || sidecar.0.wait().unwrap());
-        let ended = timeout(BOUND, ended).await.unwrap().unwrap();
+        let ended = timeout(TEST_TIMEOUT, ended).await.unwrap().unwrap();
         assert!(!ended.success());
-        assert!(stage.home.run(&stage.id).fault_marker("beside").exists());
+        assert!(
+            stage
+                .data_dir
+                .run(&stage.id)
+                .failure_marker("beside")
+                .exists()
+        );
         watch.abort();
     }
 
     #[tokio::test]
-    async fn a_hook_runs_before_a_process_is_stopped_for_a_check() {
+    async fn pre_stop_hook_runs_before_a_failed_probe_stops_the_process() {
         let (stage, watch) = ProbeFixture::new(&json!([]));
-        let dir = stage.home.run(&stage.id);
+        let dir = stage.data_dir.run(&stage.id);
         let mark = dir.path().join("mark");
         let plan = ProcessPlan {
             name: "main".to_owned(),
@@ -614,16 +626,16 @@ mod tests {
             ..ProcessPlan::default()
         };
         dir.write_plans(&[plan]).unwrap();
-        let mut target = watch.probe_target(&ProbeEndpoint::of(None), &dir, "main");
+        let mut target = watch.probe_target(&ProbeEndpoint::from_network(None), &dir, "main");
         // A stand-in for the supervisor that creates the file named by its last argument.
         let script = r#"for word; do :; done; echo > "$word""#;
         target.supervisor = Arc::new(["/bin/sh", "-c", script].map(str::to_owned));
         let mut process = KillOnDrop(Command::new("sleep").arg("1000").spawn().unwrap());
         let pid = i32::try_from(process.0.id()).unwrap();
-        let running = (pid, procs::stat(pid).unwrap().ticks);
-        let stopping = tokio::spawn(stop(target, running, BOUND));
+        let running = (pid, procs::stat(pid).unwrap().start_ticks);
+        let stopping = tokio::spawn(stop_process(target, running, TEST_TIMEOUT));
         let ended = tokio::task::spawn_blocking(move || process.0.wait().unwrap());
-        let ended = timeout(BOUND, ended).await.unwrap().unwrap();
+        let ended = timeout(TEST_TIMEOUT, ended).await.unwrap().unwrap();
         assert_eq!(
             ended.signal(),
             Some(10),

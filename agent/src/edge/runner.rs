@@ -45,7 +45,7 @@ use super::sync::{heartbeat, report, shutdown_notice, watch};
 use super::volume::{self, LazyClient};
 use crate::detect;
 use crate::disk_space::DiskThreshold;
-use crate::options::{Options, advertised};
+use crate::options::{Options, advertised_address};
 use crate::task::{Event, RunState, StatusReport, TaskManager, TaskManagerSettings};
 
 /// An error that prevents an agent from starting.
@@ -56,7 +56,7 @@ pub enum AgentStartError {
     Option(String),
     /// The data directory cannot be used.
     #[error("cannot use the data directory {}", path.display())]
-    Home {
+    DataDir {
         /// The data directory.
         path: PathBuf,
         /// The underlying I/O error.
@@ -110,7 +110,7 @@ pub enum AgentRunError {
 #[derive(Debug)]
 pub struct Service {
     options: Options,
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     endpoint: ExecutorEndpoint,
     listener: TcpListener,
     address: String,
@@ -155,14 +155,14 @@ impl Service {
     /// # Errors
     /// Either is unavailable, or an option is invalid.
     pub async fn start(options: Options) -> Result<(Self, Handle), AgentStartError> {
-        check(&options)?;
+        validate_options(&options)?;
         host::raise_nofile_limit();
         let path = options.data_dir.clone();
-        let home = AgentDataDir::open(&path).map_err(|source| {
+        let data_dir = AgentDataDir::open(&path).map_err(|source| {
             if source.kind() == io::ErrorKind::WouldBlock {
                 AgentStartError::Locked { path: path.clone() }
             } else {
-                AgentStartError::Home {
+                AgentStartError::DataDir {
                     path: path.clone(),
                     source,
                 }
@@ -172,22 +172,25 @@ impl Service {
             address: options.listen,
             source,
         };
-        let home = home.with_log_limits(options.kept);
-        let endpoint = ExecutorEndpoint::open(&home).await;
+        let data_dir = data_dir.with_log_limits(options.log_rotation);
+        let endpoint = ExecutorEndpoint::open(&data_dir).await;
         let endpoint = endpoint.map_err(|source| AgentStartError::Listen {
             address: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             source,
         })?;
         let listener = TcpListener::bind(options.listen).await.map_err(bind)?;
         let bound = listener.local_addr().map_err(bind)?;
-        let address = advertised(
+        let address = advertised_address(
             options.advertise.as_deref(),
             bound,
             &host::hostname(),
             &options.servers,
         );
-        let (found, gpus) = (host::measure(home.root()), gpu::count(options.find_gpus));
-        let resources = detect::offered(found, gpus, options.resources.as_ref());
+        let (found, gpus) = (
+            host::measure(data_dir.root()),
+            gpu::count(options.find_gpus),
+        );
+        let resources = detect::offered_resources(found, gpus, options.resources.as_ref());
         let handle = Handle {
             bound,
             address: address.clone(),
@@ -196,7 +199,7 @@ impl Service {
         Ok((
             Self {
                 options,
-                home: Arc::new(home),
+                data_dir: Arc::new(data_dir),
                 endpoint,
                 listener,
                 address,
@@ -216,12 +219,12 @@ impl Service {
         // One batch is in flight at a time, while the next accumulates.
         let (batches, outbox) = mpsc::channel(1);
         let (run_queries, query_receiver) = mpsc::channel(1);
-        let cgroups = Arc::new(self.cgroups());
+        let cgroups = Arc::new(self.open_cgroups());
         let streams = Arc::<ExecutorStreams>::default();
         let client = LazyClient::default();
-        let preparer = Arc::new(self.preparer(&events, &client)?);
+        let preparer = Arc::new(self.open_preparer(&events, &client)?);
         let runner = EffectRunner::new(
-            self.home.clone(),
+            self.data_dir.clone(),
             cgroups.clone(),
             &self.options.supervisor,
             events.clone(),
@@ -231,13 +234,13 @@ impl Service {
         let core = self.recover(&runner, cgroups.clone()).await?;
         // If the agent is PID 1, its exit stops its container and all tasks with it.
         let kill = self.options.kill_tasks_on_exit || std::process::id() == 1;
-        let mut parts = JoinSet::new();
+        let mut components = JoinSet::new();
         let mut not_enforced = cgroups.not_enforced.clone();
         not_enforced.extend(volume::not_enforced());
-        not_enforced.extend(host::abilities().missing());
+        not_enforced.extend(host::features().missing());
         let name = self.options.name.clone();
-        parts.spawn(preparer.run_maintenance().map(Ok));
-        parts.spawn(self.connect(
+        components.spawn(preparer.run_maintenance().map(Ok));
+        components.spawn(self.connect(
             not_enforced,
             events,
             run_queries,
@@ -248,7 +251,7 @@ impl Service {
         let main_loop = run_main_loop(core, inbox, query_receiver, batches, runner, shutdown, kill);
         let outcome = tokio::select! {
             all_ended = main_loop => Ok(all_ended),
-            Some(ended) = parts.join_next() => match ended {
+            Some(ended) = components.join_next() => match ended {
                 Ok(Ok(())) => Err(AgentRunError::Component("the server connections".to_owned())),
                 Ok(Err(error)) => Err(error),
                 Err(panic) => Err(AgentRunError::Component(panic.to_string())),
@@ -257,7 +260,7 @@ impl Service {
         cgroups.close();
         if outcome? && let Some(client) = client.get() {
             // Stop the heartbeats first, so that none follows the shutdown notice.
-            parts.shutdown().await;
+            components.shutdown().await;
             shutdown_notice::send(client, &name).await;
         }
         Ok(())
@@ -269,10 +272,10 @@ impl Service {
         runner: &EffectRunner,
         cgroups: Arc<Cgroups>,
     ) -> Result<TaskManager, AgentRunError> {
-        let home = self.home.clone();
+        let data_dir = self.data_dir.clone();
         let found = spawn_blocking(move || {
-            let found = recover::runs(&home)?;
-            recover::sweep(&home, &cgroups).map(|()| found)
+            let found = recover::recover_runs(&data_dir)?;
+            recover::remove_leftovers(&data_dir, &cgroups).map(|()| found)
         });
         let found = found
             .await
@@ -281,16 +284,16 @@ impl Service {
         let found = found.map_err(AgentRunError::Recover)?;
         let mut core = TaskManager::new(TaskManagerSettings {
             agent: self.options.name.clone(),
-            sandboxes: self.home.sandboxes(),
+            sandboxes: self.data_dir.sandboxes(),
             pids_max: self.options.pids_max,
             retention_ms: self.options.retention_ms,
-            mesos: self.endpoint.surroundings(),
+            mesos: self.endpoint.mesos_environment(),
         });
         info!(runs = found.len(), "recovered the runs on disk");
         for run in found {
-            let effects = core.adopt(&run.id, run.spec, run.evidence, clock::now_ms());
-            for note in probe::notes(&self.home.run(&run.id)).unwrap_or_default() {
-                core.handle(Event::Noted(run.id.clone(), note), clock::now_ms());
+            let effects = core.adopt(&run.id, run.spec, run.disk_state, clock::now_ms());
+            for note in probe::status_notes(&self.data_dir.run(&run.id)).unwrap_or_default() {
+                core.handle(Event::Note(run.id.clone(), note), clock::now_ms());
             }
             effects
                 .into_iter()
@@ -308,7 +311,7 @@ impl Service {
                     | RunState::Accepted { .. }
                     | RunState::Held
                     | RunState::Fetching { .. }
-                    | RunState::Settling { .. }
+                    | RunState::Aborting { .. }
                     | RunState::Ended { .. }
                     | RunState::Reported { .. },
                 )
@@ -320,7 +323,7 @@ impl Service {
 
     fn enrolment(&self, servers: &SharedServerList) -> Enrolment {
         Enrolment {
-            home: self.home.clone(),
+            data_dir: self.data_dir.clone(),
             token: self.options.token.clone(),
             name: self.options.name.clone(),
             address: self.address.clone(),
@@ -338,21 +341,22 @@ impl Service {
         streams: Arc<ExecutorStreams>,
         connected: LazyClient,
     ) -> Result<(), AgentRunError> {
-        let mut parts = JoinSet::new();
+        let mut tasks = JoinSet::new();
         let servers = SharedServerList::new(&self.options.name, &self.options.servers);
         let enrolment = self.enrolment(&servers);
-        let place = self.agent_info().map_err(AgentRunError::Recover)?;
-        let executors = ExecutorServer::recover(self.endpoint, self.home.clone(), place, streams);
+        let agent_info = self.agent_info().map_err(AgentRunError::Recover)?;
+        let executors =
+            ExecutorServer::recover(self.endpoint, self.data_dir.clone(), agent_info, streams);
         let executors = executors.await.map_err(AgentRunError::Recover)?;
         let executor_events = executors.events();
         let (executor_batches, executor_outbox) = mpsc::channel(1);
         // Executors can reconnect to the agent without any server.
-        parts.spawn(executors.serve(executor_batches, events.clone()));
+        tasks.spawn(executors.serve(executor_batches, events.clone()));
         let identity = enrolment.ensure_identity().await?;
         let tls_configs = AgentTlsConfigs::new(&identity)?;
         let client = client::connect_with(tls_configs.client_config(), servers.clone());
         let client = connected.get_or_init(|| client).clone();
-        let facts = AgentRegistration {
+        let agent = AgentRegistration {
             name: self.options.name.clone(),
             attributes: self.options.attributes,
             reserved: self.options.reserved,
@@ -361,66 +365,65 @@ impl Service {
             boot_id: clock::uuid().map_err(AgentRunError::Recover)?,
             not_enforced,
         };
-        let every_ms = self.options.heartbeat_ms;
+        let period_ms = self.options.heartbeat_ms;
         let inventory = Arc::new(InventoryUploader::open(
-            self.home.root(),
-            facts.clone(),
+            self.data_dir.root(),
+            agent.clone(),
             run_queries.clone(),
         ));
         let disk_monitor = DiskMonitor {
-            home: self.home.clone(),
-            min_free: DiskThreshold::of(self.options.keep_free_bytes),
+            data_dir: self.data_dir.clone(),
+            min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
             events: events.clone(),
         };
         let metrics_state = AgentMetricsState {
-            home: self.home.clone(),
+            data_dir: self.data_dir.clone(),
             servers: servers.clone(),
             run_queries,
         };
-        let streaming_router = streaming::router(self.home.clone(), &self.options.supervisor);
-        let router = http::router(self.home)
+        let router = http::router(self.data_dir.clone())
             .merge(metrics::router(metrics_state))
-            .merge(streaming_router);
-        let (name, tls) = (facts.name.clone(), tls_configs.client_config());
+            .merge(streaming::router(self.data_dir, &self.options.supervisor));
+        let (name, tls) = (agent.name.clone(), tls_configs.client_config());
         let dialer = TunnelDialer::new(name, tls, router.clone(), http::CONNECTIONS_MAX);
         let tls = tls_configs.server_config();
-        parts.spawn(http::serve(self.listener, tls, router));
-        let (ca_sender, ca_receiver) = tokio::sync::watch::channel(String::new());
-        parts.spawn(enrolment.run_renewal(identity, client.clone(), tls_configs, ca_receiver));
-        parts.spawn(dialer.run(servers.clone()));
-        parts.spawn(disk_monitor.run(client.clone(), facts.name.clone()));
-        let (caller, uploader) = (client.clone(), inventory.clone());
-        let beats = heartbeat::beat(caller, facts, servers, uploader, ca_sender, every_ms);
-        parts.spawn(beats);
+        tasks.spawn(http::serve(self.listener, tls, router));
+        let (ca_tx, ca_rx) = tokio::sync::watch::channel(String::new());
+        tasks.spawn(enrolment.run_renewal(identity, client.clone(), tls_configs, ca_rx));
+        tasks.spawn(dialer.run(servers.clone()));
+        tasks.spawn(disk_monitor.run(client.clone(), agent.name.clone()));
+        let (api, uploader) = (client.clone(), inventory.clone());
+        let beats = heartbeat::run(api, agent, servers, uploader, ca_tx, period_ms);
+        tasks.spawn(beats);
         let subscribers = TaskSubscribers {
             runs: events.clone(),
             executors: executor_events.clone(),
         };
         let name = self.options.name;
-        parts.spawn(watch::follow(client.clone(), name, subscribers, inventory));
-        let writer = executor::write(client.clone(), executor_outbox, executor_events);
-        parts.spawn(writer);
-        parts.spawn(report::report(client, outbox, events));
-        match parts.join_next().await {
+        tasks.spawn(watch::run(client.clone(), name, subscribers, inventory));
+        let writer = executor::write_statuses(client.clone(), executor_outbox, executor_events);
+        tasks.spawn(writer);
+        tasks.spawn(report::run(client, outbox, events));
+        match tasks.join_next().await {
             Some(Err(panic)) => Err(AgentRunError::Component(panic.to_string())),
             Some(Ok(())) | None => Ok(()),
         }
     }
 }
 
-fn check(options: &Options) -> Result<(), AgentStartError> {
-    let wrong = |text: &str| Err(AgentStartError::Option(text.to_owned()));
+fn validate_options(options: &Options) -> Result<(), AgentStartError> {
+    let invalid = |text: &str| Err(AgentStartError::Option(text.to_owned()));
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'.';
     if options.name.is_empty() || options.name.len() > 253 || !options.name.bytes().all(plain) {
-        return wrong(
+        return invalid(
             "an agent's name must be a DNS name: lower-case letters, digits, '-' and '.'",
         );
     }
     if options.supervisor.is_empty() {
-        return wrong("no supervisor executable is configured");
+        return invalid("no supervisor executable is configured");
     }
     if options.servers.is_empty() {
-        return wrong("no server is configured; specify at least one as https://host:port");
+        return invalid("no server is configured; specify at least one as https://host:port");
     }
     Ok(())
 }

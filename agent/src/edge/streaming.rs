@@ -55,13 +55,13 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// State shared by the streaming handlers.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamingState {
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     /// The supervisor executable and its leading arguments.
     supervisor: Arc<[String]>,
     stream_slots: Arc<Semaphore>,
     /// Serializes usage measurements, so that many clients cannot occupy the blocking threads
     /// needed to stop tasks.
-    measuring: Arc<Mutex<()>>,
+    usage_lock: Arc<Mutex<()>>,
 }
 
 /// One exec, attach or port-forward session with a run.
@@ -85,12 +85,12 @@ struct StreamingClient {
 }
 
 /// Returns the router for the streaming and usage endpoints.
-pub(crate) fn router(home: Arc<AgentDataDir>, supervisor: &[String]) -> Router {
+pub(crate) fn router(data_dir: Arc<AgentDataDir>, supervisor: &[String]) -> Router {
     let state = StreamingState {
-        home,
+        data_dir,
         supervisor: supervisor.into(),
         stream_slots: Arc::new(Semaphore::new(STREAMS_MAX)),
-        measuring: Arc::default(),
+        usage_lock: Arc::default(),
     };
     Router::new()
         .route("/v1/tasks/{uid}/{attempt}/{what}", get(handle_stream))
@@ -103,29 +103,30 @@ type StreamRejection = (StatusCode, String);
 
 async fn handle_stream(
     State(state): State<StreamingState>,
-    Path((uid, attempt, what)): Path<(String, u32, String)>,
+    Path((uid, attempt, subresource)): Path<(String, u32, String)>,
     Query(pairs): Query<Vec<(String, String)>>,
     request: Request,
 ) -> Response {
-    match open(&state, (&uid, attempt, &what), &pairs, request) {
+    match open_stream(&state, (&uid, attempt, &subresource), &pairs, request) {
         Ok(response) => response,
         Err((status, message)) => (status, message + "\n").into_response(),
     }
 }
 
-fn open(
+fn open_stream(
     state: &StreamingState,
-    (uid, attempt, what): (&str, u32, &str),
+    (uid, attempt, subresource): (&str, u32, &str),
     pairs: &[(String, String)],
     mut request: Request,
 ) -> Result<Response, StreamRejection> {
-    let wrong = |text: String| (StatusCode::BAD_REQUEST, text);
-    let id = RunId::new(uid, attempt).ok_or_else(|| wrong("invalid task uid".to_owned()))?;
-    let is_tunnel = what == "portforward" && offered(request.headers()).contains(&tunnel::PROTOCOL);
+    let bad_request = |text: String| (StatusCode::BAD_REQUEST, text);
+    let id = RunId::new(uid, attempt).ok_or_else(|| bad_request("invalid task uid".to_owned()))?;
+    let is_tunnel = subresource == "portforward"
+        && offered_protocols(request.headers()).contains(&tunnel::PROTOCOL);
     let stream_request = if is_tunnel {
         StreamRequest::Tunnel
     } else {
-        StreamRequest::read(what, pairs).map_err(wrong)?
+        StreamRequest::parse(subresource, pairs).map_err(bad_request)?
     };
     let known: &[&'static str] = if is_tunnel {
         &[tunnel::PROTOCOL]
@@ -133,11 +134,11 @@ fn open(
         &PROTOCOLS
     };
     let mut session = state.session(&id, stream_request)?;
-    let (key, protocol) = handshake(request.headers(), known).map_err(wrong)?;
+    let (key, protocol) = handshake(request.headers(), known).map_err(bad_request)?;
     session.supports_close = protocol == PROTOCOLS[0];
     let upgrade = request.extensions_mut().remove::<OnUpgrade>();
     let upgrade =
-        upgrade.ok_or_else(|| wrong("WebSocket over HTTP/2 is not supported".to_owned()))?;
+        upgrade.ok_or_else(|| bad_request("WebSocket over HTTP/2 is not supported".to_owned()))?;
     let permit = state
         .stream_slots
         .clone()
@@ -159,7 +160,7 @@ fn open(
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let accept = HeaderValue::from_str(&socket::derive_accept_key(key.as_bytes()));
-    let accept = accept.map_err(|e| wrong(e.to_string()))?;
+    let accept = accept.map_err(|e| bad_request(e.to_string()))?;
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
@@ -172,7 +173,7 @@ fn open(
 }
 
 /// Returns the WebSocket subprotocols that the client offers.
-fn offered(headers: &HeaderMap) -> Vec<&str> {
+fn offered_protocols(headers: &HeaderMap) -> Vec<&str> {
     let lines = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
     let lines = lines.filter_map(|line| line.to_str().ok());
     lines
@@ -190,7 +191,7 @@ fn handshake(
     let key = headers.get(header::SEC_WEBSOCKET_KEY);
     let key =
         key.ok_or("exec, attach and port-forward require a WebSocket (Upgrade: websocket)")?;
-    let offered = offered(headers);
+    let offered = offered_protocols(headers);
     let protocol = known.iter().copied().find(|own| offered.contains(own));
     let protocol = protocol.ok_or_else(|| {
         format!(
@@ -208,15 +209,15 @@ impl StreamingState {
         id: &RunId,
         request: StreamRequest,
     ) -> Result<StreamingSession, StreamRejection> {
-        let dir = self.home.run(id);
+        let dir = self.data_dir.run(id);
         let failed = |e: io::Error| (StatusCode::INTERNAL_SERVER_ERROR, e.to_string());
         if dir.spec().map_err(failed)?.is_none() {
             let message = format!("this agent has no run {id}");
             return Err((StatusCode::NOT_FOUND, message));
         }
-        let over = dir.end().map_err(failed)?.is_some();
-        if over || dir.started().map_err(failed)?.is_none() {
-            let state = if over {
+        let has_exited = dir.exit().map_err(failed)?.is_some();
+        if has_exited || dir.started().map_err(failed)?.is_none() {
+            let state = if has_exited {
                 "has ended"
             } else {
                 "has not started yet"
@@ -226,7 +227,7 @@ impl StreamingState {
             return Err((StatusCode::BAD_REQUEST, message));
         }
         Ok(StreamingSession {
-            sandbox: self.home.sandbox(id),
+            sandbox: self.data_dir.sandbox(id),
             dir,
             supervisor: self.supervisor.clone(),
             request,
@@ -258,7 +259,7 @@ impl StreamingSession {
         if !matches!(timeout(HANDSHAKE_TIMEOUT, hello).await, Ok(Some(()))) {
             return;
         }
-        let ending = {
+        let result = {
             let work = async {
                 match &self.request {
                     StreamRequest::Exec(command, streams) => {
@@ -271,24 +272,24 @@ impl StreamingSession {
                         forward::run(&self, ports, &conn, &mut ws_reader).await
                     }
                     StreamRequest::Tunnel => {
-                        if let Err(why) = tunnel::run(&self, &conn, &mut ws_reader).await {
-                            debug!(why, "invalid SPDY frame from a port-forward client");
+                        if let Err(reason) = tunnel::run(&self, &conn, &mut ws_reader).await {
+                            debug!(reason, "invalid SPDY frame from a port-forward client");
                         }
                         None
                     }
                 }
             };
             tokio::select! {
-                ending = work => ending,
-                () = conn.idle() => Some(idle()),
+                result = work => result,
+                () = conn.wait_for_idle_timeout() => Some(idle_error()),
                 () = conn.keep_alive() => None,
             }
         };
         // The SPDY tunnel has no channel for an exit status.
         let is_tunnel = matches!(self.request, StreamRequest::Tunnel);
-        if let Some(ending) = ending.filter(|_| !is_tunnel) {
+        if let Some(result) = result.filter(|_| !is_tunnel) {
             // The client may have disconnected or stopped reading.
-            let _said = timeout(HANDSHAKE_TIMEOUT, conn.send_frame(&ending.write())).await;
+            let _sent = timeout(HANDSHAKE_TIMEOUT, conn.send_frame(&result.to_frame())).await;
         }
         socket::close_gracefully(conn.ws_writer.into_inner(), ws_reader).await;
         drop(permit);
@@ -302,7 +303,7 @@ impl StreamingSession {
     /// Returns the host PID and the start time (in clock ticks) of one of the run's processes.
     fn process(&self, name: &str) -> io::Result<Option<(i32, u64)>> {
         if self.dir.has_plans() {
-            let progress = self.dir.progress(name)?;
+            let progress = self.dir.process_record(name)?;
             return Ok(progress.and_then(|now| now.running));
         }
         let started = self.dir.started()?;
@@ -310,7 +311,7 @@ impl StreamingSession {
     }
 }
 
-fn idle() -> ExecResult {
+fn idle_error() -> ExecResult {
     let hours = IDLE_TIMEOUT.as_secs() / 3_600;
     ExecResult::Failed(format!("the stream was idle for {hours} hours"))
 }
@@ -345,16 +346,16 @@ impl StreamingClient {
     }
 
     /// Returns when the idle timeout expires.
-    async fn idle(&self) {
+    async fn wait_for_idle_timeout(&self) {
         loop {
-            let moved = *self
+            let last_activity = *self
                 .last_activity
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            if moved.elapsed() >= IDLE_TIMEOUT {
+            if last_activity.elapsed() >= IDLE_TIMEOUT {
                 return;
             }
-            sleep_until(moved + IDLE_TIMEOUT).await;
+            sleep_until(last_activity + IDLE_TIMEOUT).await;
         }
     }
 
@@ -362,7 +363,7 @@ impl StreamingClient {
     async fn keep_alive(&self) {
         loop {
             sleep(PING_INTERVAL).await;
-            // `idle` handles a client that stops reading.
+            // `wait_for_idle_timeout` handles a client that stops reading.
             if self.ws_writer.lock().await.ping().await.is_none() {
                 return;
             }
@@ -396,12 +397,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_begin_is_refused_in_words() {
+    async fn invalid_requests_are_rejected_with_a_message() {
         const EXEC: &str = "/v1/tasks/running/0/exec?command=sh&stdout=true";
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
         for (uid, is_started) in [("running", true), ("waiting", false)] {
-            let dir = home.run(&RunId::new(uid, 0).unwrap());
+            let dir = data_dir.run(&RunId::new(uid, 0).unwrap());
             dir.create(&RunSpec::default()).unwrap();
             if is_started {
                 let started = Started {
@@ -412,7 +413,7 @@ mod tests {
                 dir.write_pid(&started).unwrap();
             }
         }
-        let router = router(home, &["/bin/true".to_owned()]);
+        let router = router(data_dir, &["/bin/true".to_owned()]);
         let key = ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
         let protocol = |name| ("sec-websocket-protocol", name);
         for (path, headers, code, words) in [

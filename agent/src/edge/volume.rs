@@ -63,7 +63,7 @@ pub(crate) struct PreparedVolumes {
 
 /// Manages the volumes of all runs.
 pub(crate) struct VolumeManager {
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     provisioner: Arc<VolumeProvisioner>,
     config_client: ConfigClient,
     host: DetectedResources,
@@ -78,18 +78,18 @@ struct TrackedVolumes {
     pod: Arc<RunContainers>,
     /// The version of the objects that its files were rendered from. Empty after an agent restart.
     version: String,
-    watched: Vec<MeasuredVolume>,
+    measured: Vec<MeasuredVolume>,
 }
 
 impl VolumeManager {
-    pub(crate) fn new(home: Arc<AgentDataDir>, client: LazyClient) -> Self {
+    pub(crate) fn new(data_dir: Arc<AgentDataDir>, client: LazyClient) -> Self {
         Self {
-            provisioner: Arc::new(VolumeProvisioner::new(Arc::clone(&home))),
+            provisioner: Arc::new(VolumeProvisioner::new(Arc::clone(&data_dir))),
             config_client: ConfigClient::new(client),
-            host: host::measure(home.root()),
+            host: host::measure(data_dir.root()),
             tracked: Mutex::default(),
             events: None,
-            home,
+            data_dir,
         }
     }
 
@@ -119,7 +119,7 @@ impl VolumeManager {
         let (content, version) = tokio::select! {
             biased;
             () = stop.cancelled() => return Err("cancelled before its volumes were ready".to_owned()),
-            content = self.content(&me, spec, pod, report) => content?,
+            content = self.resolve_content(&me, spec, pod, report) => content?,
         };
         let ResolvedContent {
             env,
@@ -132,14 +132,15 @@ impl VolumeManager {
             Arc::new(pod.clone()),
         );
         let (wanted, memory_bytes) = (Arc::clone(&pod), spec.limits.memory_bytes);
-        let made =
-            spawn_blocking(move || provisioner.make(&run, &wanted, &files, memory_bytes)).await;
-        let (volumes, watched) = made.map_err(|error| error.to_string())??;
+        let created =
+            spawn_blocking(move || provisioner.provision(&run, &wanted, &files, memory_bytes))
+                .await;
+        let (volumes, measured) = created.map_err(|error| error.to_string())??;
         let tracked = TrackedVolumes {
             task_ref: me,
             pod,
             version,
-            watched,
+            measured,
         };
         self.track(id, tracked);
         Ok(PreparedVolumes {
@@ -149,7 +150,7 @@ impl VolumeManager {
         })
     }
 
-    async fn content(
+    async fn resolve_content(
         &self,
         task_ref: &DownwardIdentity,
         spec: &RunSpec,
@@ -157,20 +158,20 @@ impl VolumeManager {
         report: &(dyn Fn(String) + Send + Sync),
     ) -> Result<(ResolvedContent, String), String> {
         let has_no_references = volume::references(pod).is_empty();
-        let mut backoff = Backoff::doubling(MISSING_BACKOFF_MS.0, MISSING_BACKOFF_MS.1);
+        let mut backoff = Backoff::exponential(MISSING_BACKOFF_MS.0, MISSING_BACKOFF_MS.1);
         loop {
             let response = if has_no_references {
                 Ok(TaskConfigSnapshot::default())
             } else {
                 self.config_client.fetch(task_ref).await
             };
-            let made = response.and_then(|config| {
+            let created = response.and_then(|config| {
                 let version = config.version.clone();
-                let known = self.known(task_ref, config);
-                Ok((volume::content(pod, &known, &spec.env)?, version))
+                let sources = self.config_sources(task_ref, config);
+                Ok((volume::resolve_content(pod, &sources, &spec.env)?, version))
             });
-            match made {
-                Ok(made) => return Ok(made),
+            match created {
+                Ok(created) => return Ok(created),
                 Err(VolumeConfigError::Invalid(text)) => return Err(text),
                 Err(VolumeConfigError::Missing(text)) => report(format!("waiting for {text}")),
             }
@@ -178,7 +179,11 @@ impl VolumeManager {
         }
     }
 
-    fn known(&self, task_ref: &DownwardIdentity, config: TaskConfigSnapshot) -> ConfigSources {
+    fn config_sources(
+        &self,
+        task_ref: &DownwardIdentity,
+        config: TaskConfigSnapshot,
+    ) -> ConfigSources {
         ConfigSources {
             identity: task_ref.clone(),
             labels: config.labels,
@@ -190,7 +195,7 @@ impl VolumeManager {
 
     /// Tracks a run if its volumes need refreshing or size checks.
     fn track(&self, id: &RunId, tracked: TrackedVolumes) {
-        if volume::needs_refresh(&tracked.pod) || !tracked.watched.is_empty() {
+        if volume::needs_refresh(&tracked.pod) || !tracked.measured.is_empty() {
             self.tracked().insert(id.clone(), tracked);
         }
     }
@@ -229,9 +234,9 @@ impl VolumeManager {
 
     /// Removes the volumes of finished runs and starts tracking those of the others.
     fn sweep(&self) {
-        for id in self.provisioner.dirs.runs() {
-            let run = self.home.run(&id);
-            let done = match (run.spec(), run.end()) {
+        for id in self.provisioner.dirs.list_runs() {
+            let run = self.data_dir.run(&id);
+            let done = match (run.spec(), run.exit()) {
                 (Ok(Some(spec)), Ok(None)) => {
                     self.recover_run(&id, &spec);
                     Ok(())
@@ -258,11 +263,11 @@ impl VolumeManager {
             task_ref: task_ref(id, spec),
             pod: Arc::new(pod.clone()),
             version: String::new(),
-            watched: self.provisioner.watched(id, pod),
+            measured: self.provisioner.measured_volumes(id, pod),
         };
         // Keep an existing entry: a preparation that finished in the meantime has newer
         // information.
-        if volume::needs_refresh(pod) || !tracked.watched.is_empty() {
+        if volume::needs_refresh(pod) || !tracked.measured.is_empty() {
             self.tracked().entry(id.clone()).or_insert(tracked);
         }
     }
@@ -305,13 +310,13 @@ impl VolumeManager {
 
     async fn update(&self, id: &RunId, tracked: &TrackedVolumes, config: TaskConfigSnapshot) {
         let version = config.version.clone();
-        let known = self.known(&tracked.task_ref, config);
+        let sources = self.config_sources(&tracked.task_ref, config);
         let (provisioner, run, pod) = (
             Arc::clone(&self.provisioner),
             id.clone(),
             Arc::clone(&tracked.pod),
         );
-        let done = spawn_blocking(move || provisioner.update(&run, &pod, &known)).await;
+        let done = spawn_blocking(move || provisioner.update(&run, &pod, &sources)).await;
         match done.map_err(|error| error.to_string()).flatten() {
             Ok(()) if self.set_version(id, &version) => {}
             Ok(()) => {
@@ -338,9 +343,9 @@ impl VolumeManager {
     async fn enforce_size_limits(&self) {
         let all: Vec<(RunId, Vec<MeasuredVolume>)> = {
             let tracked = self.tracked();
-            let watched = tracked.iter().filter(|(_, one)| !one.watched.is_empty());
+            let watched = tracked.iter().filter(|(_, one)| !one.measured.is_empty());
             watched
-                .map(|(id, one)| (id.clone(), one.watched.clone()))
+                .map(|(id, one)| (id.clone(), one.measured.clone()))
                 .collect()
         };
         if all.is_empty() {
@@ -353,27 +358,27 @@ impl VolumeManager {
             };
             all.into_iter().filter_map(full).collect::<Vec<_>>()
         });
-        for (id, complaint) in measured.await.unwrap_or_default() {
-            self.evict(id, complaint).await;
+        for (id, message) in measured.await.unwrap_or_default() {
+            self.evict(id, message).await;
         }
     }
 
-    async fn evict(&self, id: RunId, complaint: String) {
-        info!(run = %id, "{complaint}");
+    async fn evict(&self, id: RunId, message: String) {
+        info!(run = %id, "{message}");
         // Evict only once.
         if let Some(tracked) = self.tracked().get_mut(&id) {
-            tracked.watched.clear();
+            tracked.measured.clear();
         }
         let Some(events) = &self.events else {
             return;
         };
-        let fault = RunFailure {
+        let failure = RunFailure {
             stop: StopReason::Evicted,
-            message: complaint,
+            message,
             grace_ms: None,
         };
         // The send only fails while the agent is shutting down.
-        let _heard = events.send(Event::Failing(id, fault)).await;
+        let _stopping = events.send(Event::Failing(id, failure)).await;
     }
 
     fn tracked(&self) -> MutexGuard<'_, BTreeMap<RunId, TrackedVolumes>> {

@@ -41,19 +41,19 @@ pub(crate) struct CallRejection {
     /// The HTTP status code.
     pub(crate) code: u16,
     /// The error message.
-    pub(crate) why: String,
+    pub(crate) reason: String,
 }
 
 impl CallRejection {
-    pub(crate) fn new(code: u16, why: impl Into<String>) -> Self {
+    pub(crate) fn new(code: u16, reason: impl Into<String>) -> Self {
         Self {
             code,
-            why: why.into(),
+            reason: reason.into(),
         }
     }
 
-    fn invalid(why: &str) -> Self {
-        Self::new(400, format!("Failed to validate executor::Call: {why}"))
+    fn invalid(reason: &str) -> Self {
+        Self::new(400, format!("Failed to validate executor::Call: {reason}"))
     }
 }
 
@@ -64,7 +64,7 @@ const UUID_BYTES: usize = 16;
 ///
 /// # Errors
 /// A 400 rejection that says what is invalid.
-pub(crate) fn read(call: &Value) -> Result<ExecutorCall, CallRejection> {
+pub(crate) fn parse(call: &Value) -> Result<ExecutorCall, CallRejection> {
     let missing =
         |field: &str| CallRejection::invalid(&format!("Expecting '{field}' to be present"));
     let kind = string_at(call, "/type").ok_or_else(|| missing("type"))?;
@@ -72,11 +72,11 @@ pub(crate) fn read(call: &Value) -> Result<ExecutorCall, CallRejection> {
     let framework =
         string_at(call, "/framework_id/value").ok_or_else(|| missing("framework_id"))?;
     let request = match kind {
-        "SUBSCRIBE" => subscribe(call.get("subscribe").ok_or_else(|| missing("subscribe"))?),
+        "SUBSCRIBE" => parse_subscribe(call.get("subscribe").ok_or_else(|| missing("subscribe"))?),
         "UPDATE" => {
             let status = call.pointer("/update/status");
             let status = status.ok_or_else(|| missing("update"))?;
-            check(status, executor)?;
+            validate_status(status, executor)?;
             ExecutorCallKind::Update(status.clone())
         }
         "MESSAGE" => {
@@ -96,7 +96,7 @@ pub(crate) fn read(call: &Value) -> Result<ExecutorCall, CallRejection> {
 
 /// Parses a SUBSCRIBE. Incomplete entries are skipped, since a status without a UUID cannot be
 /// acknowledged.
-fn subscribe(from: &Value) -> ExecutorCallKind {
+fn parse_subscribe(from: &Value) -> ExecutorCallKind {
     let list = |name: &str| {
         from.get(name)
             .and_then(Value::as_array)
@@ -108,19 +108,21 @@ fn subscribe(from: &Value) -> ExecutorCallKind {
     ExecutorCallKind::Subscribe {
         tasks: tasks.map(str::to_owned).collect(),
         updates: updates
-            .filter(|status| is_uuid(status) && string_at(status, "/task_id/value").is_some())
+            .filter(|status| {
+                has_valid_uuid(status) && string_at(status, "/task_id/value").is_some()
+            })
             .cloned()
             .collect(),
     }
 }
 
 /// Validates a status from an executor by Mesos's rules.
-fn check(status: &Value, executor: &str) -> Result<(), CallRejection> {
-    let refuse = |why: &str| Err(CallRejection::invalid(why));
+fn validate_status(status: &Value, executor: &str) -> Result<(), CallRejection> {
+    let refuse = |reason: &str| Err(CallRejection::invalid(reason));
     if status.get("uuid").is_none() {
         return refuse("Expecting 'uuid' to be present");
     }
-    if !is_uuid(status) {
+    if !has_valid_uuid(status) {
         return refuse("Not a valid UUID: it has 16 bytes");
     }
     if string_at(status, "/task_id/value").is_none() {
@@ -149,7 +151,7 @@ fn check(status: &Value, executor: &str) -> Result<(), CallRejection> {
     }
 }
 
-fn is_uuid(status: &Value) -> bool {
+fn has_valid_uuid(status: &Value) -> bool {
     let uuid = string_at(status, "/uuid").and_then(|uuid| STANDARD.decode(uuid).ok());
     uuid.is_some_and(|bytes| bytes.len() == UUID_BYTES)
 }
@@ -190,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_as_mesos_says_it() {
+    fn validation_errors_match_mesos() {
         let table = [
             (call("UPDATE", &json!({})), "'update'"),
             (call("SUBSCRIBE", &json!({})), "'subscribe'"),
@@ -227,15 +229,15 @@ mod tests {
             ),
         ];
         for (call, words) in table {
-            let refusal = read(&call).unwrap_err();
+            let refusal = parse(&call).unwrap_err();
             assert_eq!(refusal.code, 400, "{call}");
-            assert!(refusal.why.contains(words), "{call}: {}", refusal.why);
+            assert!(refusal.reason.contains(words), "{call}: {}", refusal.reason);
         }
     }
 
     #[test]
     fn call_kinds() {
-        let kind = |call: &Value| read(call).unwrap().kind;
+        let kind = |call: &Value| parse(call).unwrap().kind;
         let update = status(&json!({}));
         assert_eq!(
             kind(&call("UPDATE", &update)),

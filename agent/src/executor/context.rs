@@ -98,19 +98,19 @@ pub(crate) enum Effect {
 #[derive(Debug, Default)]
 pub(super) struct DirtyTargets {
     queue: VecDeque<ExecutorTarget>,
-    known: BTreeSet<ExecutorTarget>,
+    queued: BTreeSet<ExecutorTarget>,
 }
 
 impl DirtyTargets {
     pub(super) fn push(&mut self, target: ExecutorTarget) {
-        if self.known.insert(target.clone()) {
+        if self.queued.insert(target.clone()) {
             self.queue.push_back(target);
         }
     }
 
     pub(super) fn pop(&mut self) -> Option<ExecutorTarget> {
         let target = self.queue.pop_front()?;
-        self.known.remove(&target);
+        self.queued.remove(&target);
         Some(target)
     }
 }
@@ -124,7 +124,7 @@ pub(super) struct ExecutorContext<'a> {
     pub(super) now: EventTime,
     pub(super) executor: &'a MesosTaskKey,
     pub(super) effects: &'a mut Vec<Effect>,
-    pub(super) marked: &'a mut DirtyTargets,
+    pub(super) dirty: &'a mut DirtyTargets,
 }
 
 impl ExecutorContext<'_> {
@@ -136,9 +136,9 @@ impl ExecutorContext<'_> {
         }
     }
 
-    pub(super) fn mark(&mut self, task_id: Option<&str>) {
+    pub(super) fn mark_dirty(&mut self, task_id: Option<&str>) {
         let target = self.target(task_id);
-        self.marked.push(target);
+        self.dirty.push(target);
     }
 
     pub(super) fn persist(&mut self, record: ExecutorRecord) {

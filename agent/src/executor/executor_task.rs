@@ -65,8 +65,8 @@ pub(super) struct ExecutorTask {
     pub(super) backoff: WriteBackoff,
     /// The resourceVersion at which this agent first saw the task. Tasks are launched in this
     /// order.
-    pub(super) order: u64,
-    since_ms: u64,
+    pub(super) launch_order: u64,
+    first_seen_ms: u64,
     /// The space available for status updates in the task object, in bytes.
     budget_bytes: usize,
     is_launched: bool,
@@ -75,7 +75,7 @@ pub(super) struct ExecutorTask {
     stored: VecDeque<String>,
     acknowledged: VecDeque<String>,
     /// The stream on which KILL was sent, and the grace period.
-    killed: Option<(u64, Option<u64>)>,
+    kill_sent: Option<(u64, Option<u64>)>,
 }
 
 /// How many acknowledgements are remembered, for an executor that resends updates after a
@@ -85,8 +85,8 @@ const ACKNOWLEDGED_MAX: usize = 32;
 impl ExecutorTask {
     pub(super) fn new(object: MesosTaskVersion, now_ms: u64) -> Self {
         Self {
-            order: object.version,
-            since_ms: now_ms,
+            launch_order: object.version,
+            first_seen_ms: now_ms,
             budget_bytes: status::budget_bytes(object.task_info()),
             backoff: WriteBackoff::default(),
             is_launched: false,
@@ -94,7 +94,7 @@ impl ExecutorTask {
             pending: VecDeque::new(),
             stored: VecDeque::new(),
             acknowledged: VecDeque::new(),
-            killed: None,
+            kill_sent: None,
             object,
         }
     }
@@ -129,11 +129,11 @@ impl ExecutorTask {
         let status = self.object.status();
         let report = status.report.as_ref().and_then(uuid);
         let open: BTreeSet<&str> = status.updates.iter().filter_map(uuid).collect();
-        let is_over = status.state.is_terminal();
+        let is_terminal = status.state.is_terminal();
         let mut known = Vec::new();
         // Once the task is terminal, further updates have no effect.
         while let Some(next) = self.pending.front()
-            && (is_over || uuid(&next.status) == report)
+            && (is_terminal || uuid(&next.status) == report)
         {
             known.extend(uuid(&next.status).map(str::to_owned));
             self.pending.pop_front();
@@ -156,7 +156,7 @@ impl ExecutorTask {
             if let Some(stream) = stream {
                 context.send(stream, event::acknowledged(&id, &uuid));
             }
-            self.remember(uuid);
+            self.remember_acknowledged(uuid);
         }
     }
 
@@ -180,7 +180,7 @@ impl ExecutorTask {
         self.pending.push_back(PendingUpdate { status, bytes });
     }
 
-    fn remember(&mut self, uuid: String) {
+    fn remember_acknowledged(&mut self, uuid: String) {
         self.acknowledged.push_back(uuid);
         if self.acknowledged.len() > ACKNOWLEDGED_MAX {
             self.acknowledged.pop_front();
@@ -190,17 +190,17 @@ impl ExecutorTask {
     /// Sends LAUNCH or KILL if needed.
     pub(super) fn reconcile(&mut self, stream: Option<u64>, context: &mut ExecutorContext<'_>) {
         let id = self.object.task_id().to_owned();
-        context.mark(Some(&id));
+        context.mark_dirty(Some(&id));
         let Some(stream) = stream else { return };
         let is_terminal = self.object.state().is_terminal();
-        if self.loss.is_some() || is_terminal && !self.is_given_up() {
+        if self.loss.is_some() || is_terminal && !self.is_terminated_by_servers() {
             return;
         }
         if is_terminal || self.object.should_stop() {
             let grace_ms = self.grace_ms();
             let reported = Some((stream, grace_ms));
-            if self.is_launched && self.killed != reported {
-                self.killed = reported;
+            if self.is_launched && self.kill_sent != reported {
+                self.kill_sent = reported;
                 context.send(stream, event::kill(&id, grace_ms));
             }
         } else if !self.is_launched {
@@ -212,7 +212,7 @@ impl ExecutorTask {
     /// Whether the servers, not this agent, made the task terminal, for example because an operator
     /// removed the agent. The executor may still be running it on resources that have been
     /// reallocated.
-    fn is_given_up(&self) -> bool {
+    fn is_terminated_by_servers(&self) -> bool {
         let status = self.object.status();
         self.is_launched && status.started_at.is_some() && status.source.as_deref() != Some("Agent")
     }
@@ -275,7 +275,7 @@ impl ExecutorTask {
     /// Handles the end of the executor's run. The next run will not know the task.
     pub(super) fn on_executor_restart(&mut self) {
         self.loss = self.is_launched.then_some(LaunchLoss::ExecutorRestarted);
-        self.killed = None;
+        self.kill_sent = None;
     }
 
     /// Handles a status update from the executor.
@@ -291,11 +291,11 @@ impl ExecutorTask {
         };
         let is_acknowledged =
             self.acknowledged.contains(&update_uuid) || self.object.state().is_terminal();
-        let waits = self
+        let is_pending = self
             .pending
             .iter()
-            .any(|own| uuid(&own.status) == Some(update_uuid.as_str()));
-        if waits || self.stored.contains(&update_uuid) {
+            .any(|pending| uuid(&pending.status) == Some(update_uuid.as_str()));
+        if is_pending || self.stored.contains(&update_uuid) {
             return;
         }
         let id = self.object.task_id().to_owned();
@@ -314,7 +314,7 @@ impl ExecutorTask {
             bytes,
         });
         self.pending.push_back(PendingUpdate { status, bytes });
-        context.mark(Some(&id));
+        context.mark_dirty(Some(&id));
     }
 
     /// The largest status that is stored untruncated. It appears twice in the object: as the latest
@@ -324,30 +324,30 @@ impl ExecutorTask {
     }
 
     /// Total size of the updates that the servers have not stored yet.
-    pub(super) fn waiting_bytes(&self) -> usize {
-        self.pending.iter().map(|said| said.bytes).sum()
+    pub(super) fn pending_bytes(&self) -> usize {
+        self.pending.iter().map(|update| update.bytes).sum()
     }
 
     /// Returns the journal records that describe this task.
-    pub(super) fn records(&self, of: &ExecutorTarget) -> Vec<ExecutorRecord> {
+    pub(super) fn records(&self, target: &ExecutorTarget) -> Vec<ExecutorRecord> {
         if !self.is_launched || self.object.state().is_terminal() && self.stored.is_empty() {
             return Vec::new();
         }
         let known = self.acknowledged.iter().chain(&self.stored);
         let known = known.map(|uuid| ExecutorRecord::Stored {
-            of: of.clone(),
+            of: target.clone(),
             uuid: uuid.clone(),
         });
-        let said = self
+        let update = self
             .pending
             .iter()
-            .map(|said| ExecutorRecord::UpdateReceived {
-                of: of.clone(),
-                status: said.status.clone(),
-                bytes: said.bytes,
+            .map(|update| ExecutorRecord::UpdateReceived {
+                of: target.clone(),
+                status: update.status.clone(),
+                bytes: update.bytes,
             });
         let launched = ExecutorRecord::Launched(self.object.task.clone());
-        [launched].into_iter().chain(known).chain(said).collect()
+        [launched].into_iter().chain(known).chain(update).collect()
     }
 
     /// Replays a journal record of a received update.
@@ -358,7 +358,7 @@ impl ExecutorTask {
     /// Replays a journal record of a stored update.
     pub(super) fn replay_stored(&mut self, stored: String) {
         self.pending
-            .retain(|said| uuid(&said.status) != Some(stored.as_str()));
+            .retain(|update| uuid(&update.status) != Some(stored.as_str()));
         self.stored.push_back(stored);
     }
 }
@@ -368,5 +368,5 @@ fn uuid(status: &Value) -> Option<&str> {
 }
 
 fn is_terminal_status(status: &Value) -> bool {
-    string_at(status, "/state").is_some_and(mesos::status::is_final)
+    string_at(status, "/state").is_some_and(mesos::status::is_terminal)
 }

@@ -28,7 +28,7 @@ pub(super) struct ExecutorInstance {
     stream: Option<u64>,
     has_subscribed: bool,
     /// Since when it has been running without subscribing, in milliseconds.
-    running_ms: Option<u64>,
+    running_since_ms: Option<u64>,
     /// Whether it missed the subscription timeout and is being stopped.
     is_timed_out: bool,
     messages: FrameworkMessages,
@@ -38,11 +38,11 @@ pub(super) struct ExecutorInstance {
 }
 
 /// How long a running executor may take to subscribe, as in Mesos.
-const SUBSCRIBE_MS: u64 = 60_000;
+const SUBSCRIBE_TIMEOUT_MS: u64 = 60_000;
 
 /// Limit on the backlog of data not yet written to the servers. Calls are rejected while it is
 /// exceeded.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+const PENDING_BYTES_MAX: usize = 64 << 20;
 
 /// Size limit of a framework message, in Base64.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -59,7 +59,7 @@ impl ExecutorInstance {
 
     /// Handles a new version of the executor's Task object.
     pub(super) fn observe(&mut self, object: MesosTaskVersion, context: &mut ExecutorContext<'_>) {
-        let before = (self.ready(), self.liveness());
+        let before = (self.active_stream(), self.liveness());
         let known = self.object.as_ref();
         let known = known.map(|known| (known.run == object.run, known.version));
         let is_other = match known {
@@ -74,14 +74,14 @@ impl ExecutorInstance {
         if object.state().is_terminal() {
             self.close_stream(context);
         } else if object.state() == TaskState::Running && !self.has_subscribed {
-            self.running_ms = self.running_ms.or(Some(context.now.ms));
+            self.running_since_ms = self.running_since_ms.or(Some(context.now.ms));
         }
         self.object = Some(object);
-        self.deliver(context);
-        context.mark(None);
+        self.deliver_messages(context);
+        context.mark_dirty(None);
         // Only on a relevant change: every framework message creates a new version, and there may
         // be thousands of tasks.
-        if is_other || before != (self.ready(), self.liveness()) {
+        if is_other || before != (self.active_stream(), self.liveness()) {
             self.reconcile_all(context);
         }
     }
@@ -132,7 +132,7 @@ impl ExecutorInstance {
                 self.executor_tasks.insert(id.clone(), executor_task);
             }
         }
-        let stream = self.ready();
+        let stream = self.active_stream();
         if let Some(executor_task) = self.executor_tasks.get_mut(&id) {
             executor_task.reconcile(stream, context);
         }
@@ -140,29 +140,29 @@ impl ExecutorInstance {
 
     /// Handles deletion of one of the executor's tasks.
     pub(super) fn remove_task(&mut self, id: &str, context: &mut ExecutorContext<'_>) {
-        let stream = self.ready();
+        let stream = self.active_stream();
         if let Some(executor_task) = self.executor_tasks.remove(id) {
             executor_task.on_deleted(stream, context);
         }
     }
 
     /// Returns the stream, unless the executor is shutting down.
-    fn ready(&self) -> Option<u64> {
-        self.stream.filter(|_| !self.is_ending())
+    fn active_stream(&self) -> Option<u64> {
+        self.stream.filter(|_| !self.is_shutting_down())
     }
 
-    fn is_ending(&self) -> bool {
+    fn is_shutting_down(&self) -> bool {
         let is_over =
             |object: &MesosTaskVersion| object.should_stop() || object.state().is_terminal();
         self.is_timed_out || self.object.as_ref().is_none_or(is_over)
     }
 
     /// Returns the task IDs in order of arrival.
-    fn in_order(&self) -> Vec<String> {
+    fn ordered_task_ids(&self) -> Vec<String> {
         let mut executor_tasks: Vec<(u64, &String)> = self
             .executor_tasks
             .iter()
-            .map(|(id, executor_task)| (executor_task.order, id))
+            .map(|(id, executor_task)| (executor_task.launch_order, id))
             .collect();
         executor_tasks.sort_unstable();
         executor_tasks
@@ -172,8 +172,8 @@ impl ExecutorInstance {
     }
 
     fn reconcile_all(&mut self, context: &mut ExecutorContext<'_>) {
-        let stream = self.ready();
-        for id in self.in_order() {
+        let stream = self.active_stream();
+        for id in self.ordered_task_ids() {
             if let Some(executor_task) = self.executor_tasks.get_mut(&id) {
                 executor_task.reconcile(stream, context);
             }
@@ -181,7 +181,7 @@ impl ExecutorInstance {
     }
 
     /// Handles SUBSCRIBE. The call's number becomes the stream ID.
-    pub(super) fn subscribe(
+    pub(super) fn handle_subscribe(
         &mut self,
         call: u64,
         tasks: &[String],
@@ -189,8 +189,8 @@ impl ExecutorInstance {
         context: &mut ExecutorContext<'_>,
     ) {
         context.respond(call, ExecutorReply::Stream);
-        let (Some(object), false) = (self.object.clone(), self.is_ending()) else {
-            context.send(call, event::bare("SHUTDOWN"));
+        let (Some(object), false) = (self.object.clone(), self.is_shutting_down()) else {
+            context.send(call, event::without_body("SHUTDOWN"));
             context.effects.push(Effect::Close(call));
             return;
         };
@@ -202,35 +202,40 @@ impl ExecutorInstance {
         }
         context.send(call, event::subscribed(&object, context.agent_info));
         // Some clients only process an event once the next one starts.
-        context.send(call, event::bare("HEARTBEAT"));
+        context.send(call, event::without_body("HEARTBEAT"));
         // If the backlog is full, skip the updates. The executor resends them when it next
         // subscribes.
-        let is_full = self.refusal().is_some();
+        let is_full = self.check_accepting().is_some();
         for status in updates.into_iter().filter(|_| !is_full) {
             self.on_update(status, context);
         }
         let tasks: BTreeSet<&str> = tasks.iter().map(String::as_str).collect();
-        for id in self.in_order() {
+        for id in self.ordered_task_ids() {
             if let Some(executor_task) = self.executor_tasks.get_mut(&id) {
                 executor_task.on_subscribed(tasks.contains(id.as_str()), call, context);
             }
         }
-        self.deliver(context);
+        self.deliver_messages(context);
     }
 
     /// Handles a closed stream. Returns whether it was this executor's.
-    pub(super) fn closed(&mut self, stream: u64) -> bool {
+    pub(super) fn on_stream_closed(&mut self, stream: u64) -> bool {
         let is_mine = self.stream == Some(stream);
         self.stream = self.stream.filter(|own| *own != stream);
         is_mine
     }
 
     /// Handles an UPDATE call.
-    pub(super) fn update(&mut self, call: u64, status: Value, context: &mut ExecutorContext<'_>) {
+    pub(super) fn handle_update(
+        &mut self,
+        call: u64,
+        status: Value,
+        context: &mut ExecutorContext<'_>,
+    ) {
         let task = string_at(&status, "/task_id/value").unwrap_or_default();
         let is_known = context.is_synced || self.executor_tasks.contains_key(task);
         let early = (!is_known).then(|| CallRejection::new(503, "Agent has not finished recovery"));
-        let reply = match self.refusal().or(early) {
+        let reply = match self.check_accepting().or(early) {
             Some(refusal) => ExecutorReply::Refused(refusal),
             None => {
                 self.on_update(status, context);
@@ -240,20 +245,20 @@ impl ExecutorInstance {
         context.respond(call, reply);
     }
 
-    fn refusal(&mut self) -> Option<CallRejection> {
+    fn check_accepting(&mut self) -> Option<CallRejection> {
         if !self.has_subscribed {
             return Some(CallRejection::new(403, "Executor is not subscribed"));
         }
         if self.budget_bytes > 0 {
             return None;
         }
-        let said: usize = self
+        let update_bytes: usize = self
             .executor_tasks
             .values()
-            .map(ExecutorTask::waiting_bytes)
+            .map(ExecutorTask::pending_bytes)
             .sum();
-        let waiting = said + self.messages.waiting_bytes();
-        self.budget_bytes = WAITING_BYTES_MAX.saturating_sub(waiting);
+        let waiting = update_bytes + self.messages.pending_bytes();
+        self.budget_bytes = PENDING_BYTES_MAX.saturating_sub(waiting);
         (self.budget_bytes == 0).then(|| {
             let text = format!(
                 "{waiting} bytes from this executor are still queued for the servers or its \
@@ -265,8 +270,8 @@ impl ExecutorInstance {
 
     fn on_update(&mut self, mut status: Value, context: &mut ExecutorContext<'_>) {
         let Some(object) = &self.object else { return };
-        let (executor, container) = (object.executor_id(), object.container());
-        status::complete(
+        let (executor, container) = (object.executor_id(), object.container_id());
+        status::fill_in(
             &mut status,
             &context.agent_info.agent,
             executor,
@@ -277,12 +282,12 @@ impl ExecutorInstance {
             .unwrap_or_default()
             .to_owned();
         let mut bytes = status::size(&status);
-        let most = self
+        let max = self
             .executor_tasks
             .get(&id)
             .map(ExecutorTask::status_bytes_max);
-        if let Some(most) = most.filter(|most| bytes > *most) {
-            status::shorten(&mut status, bytes, most);
+        if let Some(max) = max.filter(|max| bytes > *max) {
+            status::truncate(&mut status, bytes, max);
             bytes = status::size(&status);
         }
         self.budget_bytes = self.budget_bytes.saturating_sub(bytes);
@@ -300,29 +305,34 @@ impl ExecutorInstance {
     }
 
     /// Handles a MESSAGE call.
-    pub(super) fn message(&mut self, call: u64, data: String, context: &mut ExecutorContext<'_>) {
+    pub(super) fn handle_message(
+        &mut self,
+        call: u64,
+        data: String,
+        context: &mut ExecutorContext<'_>,
+    ) {
         let refusal = if data.len() > MESSAGE_BYTES_MAX {
-            let why = format!("a message may have at most {MESSAGE_BYTES_MAX} bytes in Base64");
-            Some(CallRejection::new(413, why))
+            let reason = format!("a message may have at most {MESSAGE_BYTES_MAX} bytes in Base64");
+            Some(CallRejection::new(413, reason))
         } else {
-            self.refusal()
+            self.check_accepting()
         };
         if let Some(refusal) = refusal {
             context.respond(call, ExecutorReply::Refused(refusal));
             return;
         }
-        let id = format!("{}-{call}", context.agent_info.start);
+        let id = format!("{}-{call}", context.agent_info.instance_id);
         let message = Letter { id, data };
         self.budget_bytes = self
             .budget_bytes
             .saturating_sub(messages::stored_size(&message));
-        self.messages.post(message);
-        context.mark(None);
+        self.messages.enqueue(message);
+        context.mark_dirty(None);
         context.respond(call, ExecutorReply::Accepted);
     }
 
     /// Delivers each framework message to the executor once.
-    fn deliver(&mut self, context: &mut ExecutorContext<'_>) {
+    fn deliver_messages(&mut self, context: &mut ExecutorContext<'_>) {
         let (Some(object), Some(stream)) = (&self.object, self.stream) else {
             return;
         };
@@ -332,7 +342,7 @@ impl ExecutorInstance {
                 let id = message.id.clone();
                 context.persist(ExecutorRecord::MessageDelivered { to, message_id: id });
                 context.send(stream, event::message(&message.data));
-                context.mark(None);
+                context.mark_dirty(None);
             }
         }
     }
@@ -355,15 +365,15 @@ impl ExecutorInstance {
     }
 
     /// Returns the patch to write to the executor's status, if any.
-    pub(super) fn due(&self, now: EventTime) -> WriteDue<MessagePatch> {
+    pub(super) fn next_patch(&self, now: EventTime) -> WriteDue<MessagePatch> {
         let Some(object) = &self.object else {
             return WriteDue::Nothing;
         };
         if let Some(at_ms) = self.backoff.blocked_until(object.version, now.ms) {
             return WriteDue::Later(at_ms);
         }
-        let mail = self.messages.due(object.status());
-        mail.map_or(WriteDue::Nothing, WriteDue::Now)
+        let patch = self.messages.next_patch(object.status());
+        patch.map_or(WriteDue::Nothing, WriteDue::Now)
     }
 
     /// Handles the response to a write of the executor's status. `message` is the ID of the last
@@ -377,16 +387,16 @@ impl ExecutorInstance {
     ) {
         self.backoff.on_response(version, response, now.ms);
         if let (Some(message), ReportResponse::Stored { .. }) = (message, response) {
-            self.messages.stored(message);
+            self.messages.on_stored(message);
         }
     }
 
     /// Returns the subscription deadline in milliseconds, if the executor has yet to subscribe.
     pub(super) fn subscribe_deadline_ms(&self) -> Option<u64> {
-        let waits = !self.has_subscribed && !self.is_ending();
-        self.running_ms
+        let waits = !self.has_subscribed && !self.is_shutting_down();
+        self.running_since_ms
             .filter(|_| waits)
-            .map(|since_ms| since_ms + SUBSCRIBE_MS)
+            .map(|since_ms| since_ms + SUBSCRIBE_TIMEOUT_MS)
     }
 
     /// Stops the executor if it has missed the subscription deadline.

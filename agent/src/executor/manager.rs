@@ -23,20 +23,20 @@ pub(crate) enum Event {
     /// The full list of this agent's tasks that match [`MesosTaskVersion::is_relevant`].
     Synced(Vec<MesosTaskVersion>),
     /// A task was added or modified.
-    Seen(MesosTaskVersion),
+    Observed(MesosTaskVersion),
     /// A task was deleted or is no longer bound to this agent.
-    Gone(MesosTaskVersion),
+    Deleted(MesosTaskVersion),
     /// A call from an executor that [`ExecutorManager::find`] returned.
-    Called {
+    Call {
         /// Unique number of the call. It is also the stream ID if the call opens a stream.
         call: u64,
         /// The executor.
-        host: MesosTaskKey,
+        executor: MesosTaskKey,
         /// The call's type and payload.
         kind: ExecutorCallKind,
     },
     /// The stream with this ID has closed.
-    Closed(u64),
+    StreamClosed(u64),
     /// The servers' responses to the last batch of writes.
     WriteResponses(Vec<(ExecutorStatusWrite, ReportResponse)>),
     /// The time returned by [`ExecutorManager::wake_ms`] has been reached.
@@ -66,9 +66,9 @@ pub(crate) struct ExecutorManager {
     agent_info: LocalAgentInfo,
     executors: BTreeMap<MesosTaskKey, ExecutorInstance>,
     /// Mesos tasks that have their own process. They are only tracked for the agent's operator API.
-    others: BTreeMap<MesosTaskKey, MesosTaskVersion>,
+    command_tasks: BTreeMap<MesosTaskKey, MesosTaskVersion>,
     timers: BTreeSet<(u64, ExecutorTarget)>,
-    marked: DirtyTargets,
+    dirty: DirtyTargets,
     in_flight: bool,
     /// Whether the initial list has arrived. Until then only the journal is known.
     is_synced: bool,
@@ -79,9 +79,9 @@ impl ExecutorManager {
         Self {
             agent_info,
             executors: BTreeMap::new(),
-            others: BTreeMap::new(),
+            command_tasks: BTreeMap::new(),
             timers: BTreeSet::new(),
-            marked: DirtyTargets::default(),
+            dirty: DirtyTargets::default(),
             in_flight: false,
             is_synced: false,
         }
@@ -91,19 +91,22 @@ impl ExecutorManager {
     pub(crate) fn handle(&mut self, event: Event, now: EventTime) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
-            Event::Synced(all) => self.synced(all, now, &mut effects),
-            Event::Seen(object) => self.seen(object, now, &mut effects),
-            Event::Gone(object) => self.gone(&object, now, &mut effects),
-            Event::Called { call, host, kind } => {
-                match self.context_for(&host, now, &mut effects) {
-                    Some((host, mut context)) => handle_call(host, call, kind, &mut context),
-                    None => {
-                        effects.push(Effect::Respond(call, ExecutorReply::Refused(no_executor())))
-                    }
-                }
-            }
-            Event::Closed(stream) => {
-                let _whose = self.executors.values_mut().any(|host| host.closed(stream));
+            Event::Synced(all) => self.on_synced(all, now, &mut effects),
+            Event::Observed(object) => self.on_observed(object, now, &mut effects),
+            Event::Deleted(object) => self.on_deleted(&object, now, &mut effects),
+            Event::Call {
+                call,
+                executor,
+                kind,
+            } => match self.context_for(&executor, now, &mut effects) {
+                Some((executor, mut context)) => handle_call(executor, call, kind, &mut context),
+                None => effects.push(Effect::Respond(call, ExecutorReply::Refused(no_executor()))),
+            },
+            Event::StreamClosed(stream) => {
+                let _whose = self
+                    .executors
+                    .values_mut()
+                    .any(|executor| executor.on_stream_closed(stream));
             }
             Event::WriteResponses(responses) => self.on_write_responses(responses, now),
             Event::Tick => self.tick(now, &mut effects),
@@ -124,27 +127,27 @@ impl ExecutorManager {
             now,
             executor: key,
             effects,
-            marked: &mut self.marked,
+            dirty: &mut self.dirty,
         };
         Some((self.executors.get_mut(key)?, context))
     }
 
-    fn synced(&mut self, all: Vec<MesosTaskVersion>, now: EventTime, effects: &mut Vec<Effect>) {
+    fn on_synced(&mut self, all: Vec<MesosTaskVersion>, now: EventTime, effects: &mut Vec<Effect>) {
         self.is_synced = true;
         let present: BTreeSet<RunId> = all.iter().map(|object| object.run.clone()).collect();
         let known = self.objects();
         for object in known.iter().filter(|known| !present.contains(&known.run)) {
-            self.gone(object, now, effects);
+            self.on_deleted(object, now, effects);
         }
         for object in all {
-            self.seen(object, now, effects);
+            self.on_observed(object, now, effects);
         }
         // Also re-evaluate everything recovered from the journal, now that the servers' state is
         // known.
-        for (key, host) in &self.executors {
-            let executor_tasks = host.executor_tasks.keys().map(|id| Some(id.clone()));
+        for (key, instance) in &self.executors {
+            let executor_tasks = instance.executor_tasks.keys().map(|id| Some(id.clone()));
             for task_id in executor_tasks.chain([None]) {
-                self.marked.push(ExecutorTarget {
+                self.dirty.push(ExecutorTarget {
                     executor: key.clone(),
                     task_id,
                 });
@@ -152,59 +155,59 @@ impl ExecutorManager {
         }
     }
 
-    fn seen(&mut self, object: MesosTaskVersion, now: EventTime, effects: &mut Vec<Effect>) {
+    fn on_observed(&mut self, object: MesosTaskVersion, now: EventTime, effects: &mut Vec<Effect>) {
         if object.task.spec.agent.as_deref() != Some(self.agent_info.agent.as_str()) {
-            self.gone(&object, now, effects);
+            self.on_deleted(&object, now, effects);
             return;
         }
         let is_executor = object.executor_info().is_some();
         let key = if is_executor {
             object.key()
-        } else if let Some(host) = object.executor_key() {
-            host
+        } else if let Some(instance) = object.executor_key() {
+            instance
         } else {
-            self.others.insert(object.key(), object);
+            self.command_tasks.insert(object.key(), object);
             return;
         };
         self.executors.entry(key.clone()).or_default();
-        let Some((host, mut context)) = self.context_for(&key, now, effects) else {
+        let Some((instance, mut context)) = self.context_for(&key, now, effects) else {
             return;
         };
         if is_executor {
-            host.observe(object, &mut context);
-            if let Some(at_ms) = host.subscribe_deadline_ms() {
+            instance.observe(object, &mut context);
+            if let Some(at_ms) = instance.subscribe_deadline_ms() {
                 let target = context.target(None);
                 self.timers.insert((at_ms, target));
             }
         } else {
-            host.observe_task(object, &mut context);
+            instance.observe_task(object, &mut context);
         }
     }
 
     /// Removes a task, unless a new task has taken its name.
-    fn gone(&mut self, object: &MesosTaskVersion, now: EventTime, effects: &mut Vec<Effect>) {
+    fn on_deleted(&mut self, object: &MesosTaskVersion, now: EventTime, effects: &mut Vec<Effect>) {
         let is_same = |own: &MesosTaskVersion| own.run.uid() == object.run.uid();
         let own = object.key();
-        if self.others.get(&own).is_some_and(is_same) {
-            self.others.remove(&own);
+        if self.command_tasks.get(&own).is_some_and(is_same) {
+            self.command_tasks.remove(&own);
         }
         let key = object.executor_key().unwrap_or(own);
-        let Some((host, mut context)) = self.context_for(&key, now, effects) else {
+        let Some((instance, mut context)) = self.context_for(&key, now, effects) else {
             return;
         };
         if object.executor_key().is_some() {
             let id = object.task_id();
-            if host
+            if instance
                 .executor_tasks
                 .get(id)
                 .is_some_and(|own| is_same(&own.object))
             {
-                host.remove_task(id, &mut context);
+                instance.remove_task(id, &mut context);
             }
-        } else if host.object().is_some_and(is_same) {
-            host.on_deleted(&mut context);
+        } else if instance.object().is_some_and(is_same) {
+            instance.on_deleted(&mut context);
         }
-        if host.is_empty() {
+        if instance.is_empty() {
             self.executors.remove(&key);
         }
     }
@@ -219,11 +222,12 @@ impl ExecutorManager {
                 return;
             };
             if target.task_id.is_none()
-                && let Some((host, mut context)) = self.context_for(&target.executor, now, effects)
+                && let Some((instance, mut context)) =
+                    self.context_for(&target.executor, now, effects)
             {
-                host.enforce_subscribe_deadline(&mut context);
+                instance.enforce_subscribe_deadline(&mut context);
             }
-            self.marked.push(target);
+            self.dirty.push(target);
         }
     }
 
@@ -245,23 +249,26 @@ impl ExecutorManager {
         let all = || {
             self.executors
                 .iter()
-                .filter_map(|(key, host)| Some((key, host.object()?)))
+                .filter_map(|(key, instance)| Some((key, instance.object()?)))
         };
         let own = all().filter(|(_, object)| {
             object.framework() == framework && object.executor_id() == executor
         });
         let named =
             |(key, object): (&MesosTaskKey, &MesosTaskVersion)| (key.clone(), object.run.clone());
-        let (over, living): (Vec<_>, Vec<_>) =
+        let (terminated, live): (Vec<_>, Vec<_>) =
             own.partition(|(_, object)| object.state().is_terminal());
-        let found = if living.is_empty() { over } else { living };
+        let found = if live.is_empty() { terminated } else { live };
         if !found.is_empty() {
             return Ok(found.into_iter().map(named).collect());
         }
         if !self.is_synced {
             return Err(CallRejection::new(503, "Agent has not finished recovery"));
         }
-        let mut others = self.others.values().chain(all().map(|(_, object)| object));
+        let mut others = self
+            .command_tasks
+            .values()
+            .chain(all().map(|(_, object)| object));
         if others.any(|object| object.framework() == framework) {
             Err(no_executor())
         } else {
@@ -271,14 +278,14 @@ impl ExecutorManager {
 
     /// Returns every Mesos task on this agent.
     pub(crate) fn objects(&self) -> Vec<MesosTaskVersion> {
-        let inner = self.executors.values().flat_map(|host| {
-            let executor_tasks = host
+        let inner = self.executors.values().flat_map(|instance| {
+            let executor_tasks = instance
                 .executor_tasks
                 .values()
                 .map(|executor_task| &executor_task.object);
-            host.object().into_iter().chain(executor_tasks)
+            instance.object().into_iter().chain(executor_tasks)
         });
-        self.others.values().chain(inner).cloned().collect()
+        self.command_tasks.values().chain(inner).cloned().collect()
     }
 
     pub(crate) const fn agent_info(&self) -> &LocalAgentInfo {
@@ -320,22 +327,24 @@ impl ExecutorManager {
                 }
             }
             ExecutorRecord::MessageDelivered { to, message_id } => {
-                if let Some(host) = self.executors.get_mut(&to.executor) {
-                    host.replay_delivered(&message_id);
+                if let Some(instance) = self.executors.get_mut(&to.executor) {
+                    instance.replay_delivered(&message_id);
                 }
             }
         }
     }
 
-    fn executor_task(&mut self, of: &ExecutorTarget) -> Option<&mut ExecutorTask> {
-        let host = self.executors.get_mut(&of.executor)?;
-        host.executor_tasks.get_mut(of.task_id.as_ref()?)
+    fn executor_task(&mut self, target: &ExecutorTarget) -> Option<&mut ExecutorTask> {
+        let instance = self.executors.get_mut(&target.executor)?;
+        instance.executor_tasks.get_mut(target.task_id.as_ref()?)
     }
 
     /// Returns a compacted journal that describes the current state.
     pub(crate) fn records(&self) -> Vec<ExecutorRecord> {
-        let hosts = self.executors.iter();
-        hosts.flat_map(|(key, host)| host.records(key)).collect()
+        let instances = self.executors.iter();
+        instances
+            .flat_map(|(key, instance)| instance.records(key))
+            .collect()
     }
 }
 
@@ -344,17 +353,17 @@ fn no_executor() -> CallRejection {
 }
 
 fn handle_call(
-    host: &mut ExecutorInstance,
+    instance: &mut ExecutorInstance,
     call: u64,
     kind: ExecutorCallKind,
     context: &mut ExecutorContext<'_>,
 ) {
     match kind {
         ExecutorCallKind::Subscribe { tasks, updates } => {
-            host.subscribe(call, &tasks, updates, context)
+            instance.handle_subscribe(call, &tasks, updates, context)
         }
-        ExecutorCallKind::Update(status) => host.update(call, status, context),
-        ExecutorCallKind::Message(data) => host.message(call, data, context),
+        ExecutorCallKind::Update(status) => instance.handle_update(call, status, context),
+        ExecutorCallKind::Message(data) => instance.handle_message(call, data, context),
         ExecutorCallKind::Heartbeat => context.respond(call, ExecutorReply::Accepted),
         ExecutorCallKind::Unknown => {
             let refusal = CallRejection::new(501, "This agent does not know this type of call");

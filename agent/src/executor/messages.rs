@@ -24,21 +24,21 @@ pub(super) type MessagePatch = (Value, Option<String>);
 const OBJECT_BYTES_MAX: usize = 512 << 10;
 
 /// JSON overhead of a message, besides its ID and data.
-const FRAME_BYTES: usize = 24;
+const OVERHEAD_BYTES: usize = 24;
 
 /// Returns the size of a message in its object. For short messages the ID dominates.
 pub(super) const fn stored_size(message: &Letter) -> usize {
-    message.id.len() + message.data.len() + FRAME_BYTES
+    message.id.len() + message.data.len() + OVERHEAD_BYTES
 }
 
 impl FrameworkMessages {
     /// Total size of the messages that the servers have not stored yet.
-    pub(super) const fn waiting_bytes(&self) -> usize {
+    pub(super) const fn pending_bytes(&self) -> usize {
         self.bytes
     }
 
     /// Queues a message from the executor to its framework.
-    pub(super) fn post(&mut self, message: Letter) {
+    pub(super) fn enqueue(&mut self, message: Letter) {
         self.bytes += stored_size(&message);
         self.outbox.push_back(message);
     }
@@ -54,8 +54,8 @@ impl FrameworkMessages {
     }
 
     /// Handles a new version of the executor's status.
-    pub(super) fn observe(&mut self, shown: &TaskStatus) {
-        let inbox: BTreeSet<&str> = shown
+    pub(super) fn observe(&mut self, current: &TaskStatus) {
+        let inbox: BTreeSet<&str> = current
             .inbox
             .iter()
             .map(|message| message.id.as_str())
@@ -63,18 +63,18 @@ impl FrameworkMessages {
         self.delivered
             .retain(|message| inbox.contains(message.as_str()));
         // A write may have succeeded even though its response was lost.
-        if let Some(last) = shown.outbox.last() {
-            self.stored(&last.id);
+        if let Some(last) = current.outbox.last() {
+            self.on_stored(&last.id);
         }
     }
 
     /// Records that the servers have stored this message and all earlier ones.
-    pub(super) fn stored(&mut self, id: &str) {
-        if let Some(last) = self.outbox.iter().position(|own| own.id == id) {
+    pub(super) fn on_stored(&mut self, id: &str) {
+        if let Some(last) = self.outbox.iter().position(|message| message.id == id) {
             let bytes: usize = self
                 .outbox
                 .drain(..=last)
-                .map(|own| stored_size(&own))
+                .map(|message| stored_size(&message))
                 .sum();
             self.bytes = self.bytes.saturating_sub(bytes);
         }
@@ -82,17 +82,17 @@ impl FrameworkMessages {
 
     /// Returns the patch, if any, that removes delivered messages from the inbox and appends queued
     /// ones to the outbox.
-    pub(super) fn due(&self, shown: &TaskStatus) -> Option<MessagePatch> {
+    pub(super) fn next_patch(&self, current: &TaskStatus) -> Option<MessagePatch> {
         let mut patch = Map::new();
-        let left = shown.inbox.iter();
+        let left = current.inbox.iter();
         let left: Vec<&Letter> = left
             .filter(|message| !self.delivered.contains(&message.id))
             .collect();
-        if left.len() < shown.inbox.len() {
+        if left.len() < current.inbox.len() {
             patch.insert("inbox".to_owned(), json!(left));
         }
-        let mut messages: Vec<&Letter> = shown.outbox.iter().collect();
-        let mut bytes: usize = shown.outbox.iter().map(stored_size).sum();
+        let mut messages: Vec<&Letter> = current.outbox.iter().collect();
+        let mut bytes: usize = current.outbox.iter().map(stored_size).sum();
         let mut last = None;
         for message in &self.outbox {
             bytes += stored_size(message);
@@ -123,33 +123,36 @@ mod tests {
     #[test]
     fn many_short_messages_fit_into_their_object() {
         let mut messages = FrameworkMessages::default();
-        (0..50_000).for_each(|id| messages.post(message(id)));
-        let (patch, last) = messages.due(&TaskStatus::default()).unwrap();
+        (0..50_000).for_each(|id| messages.enqueue(message(id)));
+        let (patch, last) = messages.next_patch(&TaskStatus::default()).unwrap();
         let bytes = patch.to_string().len();
         assert!(
             bytes > OBJECT_BYTES_MAX / 2 && bytes < 2 * OBJECT_BYTES_MAX,
             "{bytes}"
         );
-        messages.stored(&last.unwrap());
+        messages.on_stored(&last.unwrap());
         let sent = patch["outbox"].as_array().unwrap().len();
-        let (next, _) = messages.due(&TaskStatus::default()).unwrap();
+        let (next, _) = messages.next_patch(&TaskStatus::default()).unwrap();
         assert_eq!(next["outbox"][0]["id"], message(sent).id);
     }
 
     #[test]
     fn a_stored_message_is_not_resent_after_a_lost_response() {
         let mut messages = FrameworkMessages::default();
-        (0..3).for_each(|id| messages.post(message(id)));
-        let shown = TaskStatus {
+        (0..3).for_each(|id| messages.enqueue(message(id)));
+        let current = TaskStatus {
             // The framework has the first one already.
             outbox: vec![message(1)],
             ..TaskStatus::default()
         };
-        messages.observe(&shown);
-        let (patch, last) = messages.due(&shown).unwrap();
+        messages.observe(&current);
+        let (patch, last) = messages.next_patch(&current).unwrap();
         assert_eq!(patch["outbox"], json!([message(1), message(2)]));
         assert_eq!(last, Some(message(2).id));
-        messages.stored(&message(2).id);
-        assert_eq!((messages.waiting_bytes(), messages.due(&shown)), (0, None));
+        messages.on_stored(&message(2).id);
+        assert_eq!(
+            (messages.pending_bytes(), messages.next_patch(&current)),
+            (0, None)
+        );
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct MesosTaskVersion {
 }
 
 /// The default for a task that has no status.
-static NONE: LazyLock<TaskStatus> = LazyLock::new(TaskStatus::default);
+static DEFAULT_STATUS: LazyLock<TaskStatus> = LazyLock::new(TaskStatus::default);
 
 impl MesosTaskVersion {
     /// Returns `None` if the object lacks a uid or resourceVersion. Stored objects have both.
@@ -50,8 +50,8 @@ impl MesosTaskVersion {
                 .mesos
                 .as_mut()
                 .and_then(|mesos| mesos.task.as_mut());
-            let said = status.updates.iter_mut().chain(&mut status.report);
-            for fields in said.chain(info).filter_map(Value::as_object_mut) {
+            let updates = status.updates.iter_mut().chain(&mut status.report);
+            for fields in updates.chain(info).filter_map(Value::as_object_mut) {
                 fields.remove("data");
             }
         }
@@ -96,7 +96,7 @@ impl MesosTaskVersion {
     }
 
     pub(crate) fn status(&self) -> &TaskStatus {
-        self.task.status.as_ref().unwrap_or(&NONE)
+        self.task.status.as_ref().unwrap_or(&DEFAULT_STATUS)
     }
 
     pub(crate) fn state(&self) -> TaskState {
@@ -130,7 +130,7 @@ impl MesosTaskVersion {
     }
 
     /// Returns the run's container ID, as the master reports it.
-    pub(crate) fn container(&self) -> String {
+    pub(crate) fn container_id(&self) -> String {
         format!("{}-{}", self.run.uid(), self.run.attempt())
     }
 

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::condition::{self, Condition};
 use manifests::kinds::TaskStatus;
-use manifests::lifecycle::{TaskEvent, TaskState, next, outcome};
+use manifests::lifecycle::{TaskEvent, TaskState, next_state, terminal_conditions};
 use serde_json::{Value, json};
 
 use super::call::string_at;
@@ -44,7 +44,7 @@ pub(super) fn has_space(
 }
 
 /// Strips the data from a status that does not fit in its object, and notes that in its message.
-pub(super) fn shorten(status: &mut Value, bytes: usize, most: usize) {
+pub(super) fn truncate(status: &mut Value, bytes: usize, max: usize) {
     let Some(fields) = status.as_object_mut() else {
         return;
     };
@@ -54,7 +54,7 @@ pub(super) fn shorten(status: &mut Value, bytes: usize, most: usize) {
         .unwrap_or_default();
     let before: String = before.chars().take(1_000).collect();
     let note = format!(
-        "{before} [stoa: this status had {bytes} bytes, and its data was left out: at most {most} fit beside its task]"
+        "{before} [stoa: this status had {bytes} bytes, and its data was left out: at most {max} fit beside its task]"
     );
     fields.retain(|name, _| {
         matches!(
@@ -101,7 +101,7 @@ pub(super) const fn exited(code: Option<i32>, on_request: bool) -> TaskEvent {
 }
 
 /// Adds the fields that the Mesos agent adds to a status: its origin and timestamp.
-pub(super) fn complete(
+pub(super) fn fill_in(
     status: &mut Value,
     agent: &str,
     executor: &str,
@@ -123,55 +123,58 @@ pub(super) fn complete(
     fields.entry("container_status").or_insert_with(container);
 }
 
-/// Converts an executor's update to a patch of the stored status `shown`.
+/// Converts an executor's update to a patch of the stored status `current`.
 pub(super) fn patch_from_update(
-    shown: &TaskStatus,
+    current: &TaskStatus,
     agent: &str,
     status: &Value,
     now: EventTime,
 ) -> Value {
-    let state = after(shown.state, string_at(status, "/state").unwrap_or_default());
-    let reason = string_at(status, "/reason").map(camel);
+    let state = state_after_report(
+        current.state,
+        string_at(status, "/state").unwrap_or_default(),
+    );
+    let reason = string_at(status, "/reason").map(camel_case);
     let message = string_at(status, "/message").filter(|text| !text.is_empty());
-    let mut patch = patch(shown, agent, state, reason.as_deref(), message, now);
-    patch["report"] = replacing(shown.report.as_ref(), status);
+    let mut patch = patch(current, agent, state, reason.as_deref(), message, now);
+    patch["report"] = merge_patch(current.report.as_ref(), status);
     patch
 }
 
 /// Returns the merge patch that turns `old` into `new`. Removed fields are set to null, or a
 /// framework would receive one update's data with the next.
-fn replacing(old: Option<&Value>, new: &Value) -> Value {
+fn merge_patch(old: Option<&Value>, new: &Value) -> Value {
     let (Some(Value::Object(old)), Value::Object(new)) = (old, new) else {
         return new.clone();
     };
-    let gone = old.keys().filter(|name| !new.contains_key(*name));
-    let gone = gone.map(|name| (name.clone(), Value::Null));
-    let there = new
+    let removed = old.keys().filter(|name| !new.contains_key(*name));
+    let removed = removed.map(|name| (name.clone(), Value::Null));
+    let present = new
         .iter()
-        .map(|(name, value)| (name.clone(), replacing(old.get(name), value)));
-    Value::Object(gone.chain(there).collect())
+        .map(|(name, value)| (name.clone(), merge_patch(old.get(name), value)));
+    Value::Object(removed.chain(present).collect())
 }
 
-/// Converts an inferred state change to a patch of the stored status `shown`.
+/// Converts an inferred state change to a patch of the stored status `current`.
 pub(super) fn patch_from_transition(
-    shown: &TaskStatus,
+    current: &TaskStatus,
     agent: &str,
-    ending: &InferredTransition,
+    transition: &InferredTransition,
     now: EventTime,
 ) -> Value {
-    let state = moved(shown.state, &ending.event);
+    let state = apply_event(current.state, &transition.event);
     patch(
-        shown,
+        current,
         agent,
         state,
-        Some(ending.reason),
-        Some(&ending.message),
+        Some(transition.reason),
+        Some(&transition.message),
         now,
     )
 }
 
 fn patch(
-    shown: &TaskStatus,
+    current: &TaskStatus,
     agent: &str,
     state: TaskState,
     reason: Option<&str>,
@@ -181,9 +184,9 @@ fn patch(
     let at = Timestamp::from_microsecond(now.us).ok();
     let has_started = matches!(state, TaskState::Running | TaskState::Finished);
     let first = has_started.then_some(at).flatten().map(MicroTime);
-    let started_at = shown.started_at.clone().or(first);
+    let started_at = current.started_at.clone().or(first);
     let finished_at = at.filter(|_| state.is_terminal()).map(MicroTime);
-    let mut conditions = shown.conditions.clone();
+    let mut conditions = current.conditions.clone();
     if let Some(started) = &started_at {
         let started = Condition {
             kind: "Started".to_owned(),
@@ -194,7 +197,7 @@ fn patch(
         };
         condition::set(&mut conditions, started);
     }
-    for condition in outcome(state, reason, message, at.map(Time).as_ref()) {
+    for condition in terminal_conditions(state, reason, message, at.map(Time).as_ref()) {
         condition::set(&mut conditions, condition);
     }
     json!({
@@ -210,9 +213,9 @@ fn patch(
 }
 
 /// Returns the task's state after its executor has reported the state `reported`.
-fn after(shown: TaskState, reported: &str) -> TaskState {
-    let Some(reported) = mesos::status::reported(reported) else {
-        return shown;
+fn state_after_report(current: TaskState, reported: &str) -> TaskState {
+    let Some(reported) = mesos::status::parse_executor_state(reported) else {
+        return current;
     };
     let event = match reported {
         TaskState::Starting => TaskEvent::AgentStarting,
@@ -226,29 +229,29 @@ fn after(shown: TaskState, reported: &str) -> TaskState {
         TaskState::Lost | TaskState::Gone | TaskState::GoneByOperator => TaskEvent::Forgotten,
         // Executors never report these states.
         TaskState::Pending | TaskState::Staging | TaskState::Unreachable | TaskState::Unknown => {
-            return shown;
+            return current;
         }
     };
-    moved(shown, &event)
+    apply_event(current, &event)
 }
 
 /// Applies an event leniently. An executor may skip states or report a terminal state that is
 /// invalid from the current one; the task must still terminate.
-fn moved(shown: TaskState, event: &TaskEvent) -> TaskState {
+fn apply_event(current: TaskState, event: &TaskEvent) -> TaskState {
     let is_step = matches!(
         event,
         TaskEvent::AgentStarting | TaskEvent::AgentRunning | TaskEvent::KillRequested
     );
-    match next(shown, event) {
+    match next_state(current, event) {
         Ok(state) => state,
-        Err(_) if is_step => shown,
-        Err(_) => next(shown, &exited(Some(1), false)).unwrap_or(shown),
+        Err(_) if is_step => current,
+        Err(_) => next_state(current, &exited(Some(1), false)).unwrap_or(current),
     }
 }
 
 /// Converts a Mesos reason to CamelCase: `REASON_TASK_KILLED_DURING_LAUNCH` becomes
 /// `TaskKilledDuringLaunch`.
-fn camel(reason: &str) -> String {
+fn camel_case(reason: &str) -> String {
     let words = reason.trim_start_matches("REASON_").split('_');
     let mut text = String::new();
     for word in words {
@@ -264,9 +267,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_move_as_the_lifecycle_allows() {
+    fn state_changes_follow_the_lifecycle() {
         use TaskState::{Dropped, Failed, Finished, Killed, Killing, Running, Staging, Starting};
-        for (shown, said, wanted) in [
+        for (current, updates, wanted) in [
             (Staging, "TASK_STARTING", Starting),
             (Staging, "TASK_RUNNING", Running),
             (Staging, "TASK_FINISHED", Finished),
@@ -282,24 +285,28 @@ mod tests {
             (Running, "nonsense", Running),
             (Finished, "TASK_RUNNING", Finished),
         ] {
-            assert_eq!(after(shown, said), wanted, "{shown} {said}");
+            assert_eq!(
+                state_after_report(current, updates),
+                wanted,
+                "{current} {updates}"
+            );
         }
     }
 
     #[test]
-    fn reasons_are_one_word() {
+    fn reasons_are_converted_to_camel_case() {
         assert_eq!(
-            camel("REASON_CONTAINER_LIMITATION_MEMORY"),
+            camel_case("REASON_CONTAINER_LIMITATION_MEMORY"),
             "ContainerLimitationMemory"
         );
         assert_eq!(
-            (camel(""), camel("ÄB_C")),
+            (camel_case(""), camel_case("ÄB_C")),
             (String::new(), "ÄBC".to_owned())
         );
     }
 
     #[test]
-    fn nothing_of_the_last_report_stays() {
+    fn a_patch_clears_the_fields_of_the_previous_report() {
         for (old, new, patch) in [
             (json!(null), json!({"a": 1}), json!({"a": 1})),
             (
@@ -313,26 +320,26 @@ mod tests {
                 json!({"labels": {"a": null, "b": 3}, "ids": [3]}),
             ),
         ] {
-            assert_eq!(replacing(Some(&old), &new), patch, "{old} {new}");
+            assert_eq!(merge_patch(Some(&old), &new), patch, "{old} {new}");
         }
     }
 
     #[test]
-    fn a_patch_carries_the_words_and_the_times() {
+    fn a_patch_carries_the_message_and_timestamps() {
         let now = EventTime {
             ms: 0,
             us: 1_767_225_600_500_000,
         };
         let mut status = json!({"state": "TASK_FAILED", "reason": "REASON_EXECUTOR_TERMINATED",
             "message": "boom", "uuid": "U", "agent_id": {"value": "wrong"}});
-        complete(&mut status, "a1", "E", "c", now);
+        fill_in(&mut status, "a1", "E", "c", now);
         assert_eq!(status["agent_id"]["value"], "a1");
         assert_eq!(status["timestamp"], 1_767_225_600.5);
-        let shown = TaskStatus {
+        let current = TaskStatus {
             state: TaskState::Running,
             ..TaskStatus::default()
         };
-        let patch = patch_from_update(&shown, "a1", &status, now);
+        let patch = patch_from_update(&current, "a1", &status, now);
         for (path, wanted) in [
             ("/state", json!("Failed")),
             ("/reason", json!("ExecutorTerminated")),

@@ -19,12 +19,12 @@ struct ExecutorFixture {
     calls: u64,
 }
 
-const HOST: &str = "f.e";
+const EXECUTOR: &str = "f.e";
 
-fn place() -> LocalAgentInfo {
+fn agent_info() -> LocalAgentInfo {
     LocalAgentInfo {
         agent: "a1".to_owned(),
-        start: "s".to_owned(),
+        instance_id: "s".to_owned(),
         ..LocalAgentInfo::default()
     }
 }
@@ -56,7 +56,7 @@ impl ExecutorFixture {
     /// Creates a fixture with a started executor, before the first sync.
     fn new() -> Self {
         let mut fixture = Self {
-            hosts: ExecutorManager::new(place()),
+            hosts: ExecutorManager::new(agent_info()),
             version: 0,
             objects: Vec::new(),
             journal: Vec::new(),
@@ -68,11 +68,11 @@ impl ExecutorFixture {
         };
         let info = json!({"executor_id": {"value": "E"}, "command": {"value": "x"}});
         fixture.add(
-            HOST,
+            EXECUTOR,
             &json!({"command": ["x"], "mesos": {"executor": info}}),
         );
-        fixture.after(Event::Synced(Vec::new()));
-        fixture.change(HOST, &json!({"status": {"state": "Running"}}));
+        fixture.handle(Event::Synced(Vec::new()));
+        fixture.change(EXECUTOR, &json!({"status": {"state": "Running"}}));
         fixture
     }
 
@@ -95,7 +95,10 @@ impl ExecutorFixture {
     fn add_task(&mut self, id: &str) -> String {
         let info = json!({"task_id": {"value": id}, "name": id});
         let name = format!("f.{id}");
-        self.add(&name, &json!({"executor": HOST, "mesos": {"task": info}}));
+        self.add(
+            &name,
+            &json!({"executor": EXECUTOR, "mesos": {"task": info}}),
+        );
         self.change(&name, &json!({}))
     }
 
@@ -114,11 +117,11 @@ impl ExecutorFixture {
         self.version += 1;
         merge(&mut self.objects[index], patch);
         self.objects[index]["metadata"]["resourceVersion"] = self.version.to_string().into();
-        self.after(Event::Seen(object(&self.objects[index])))
+        self.handle(Event::Observed(object(&self.objects[index])))
     }
 
     /// Handles one event and describes its effects, except journal records.
-    fn after(&mut self, event: Event) -> String {
+    fn handle(&mut self, event: Event) -> String {
         let mut words = Vec::new();
         for effect in self.hosts.handle(event, self.now) {
             match effect {
@@ -130,7 +133,7 @@ impl ExecutorFixture {
                 Effect::Respond(_, ExecutorReply::Refused(refusal)) => {
                     words.push(refusal.code.to_string())
                 }
-                Effect::Send(_, event) => words.push(brief(&event)),
+                Effect::Send(_, event) => words.push(summarize(&event)),
                 Effect::Close(stream) => words.push(format!("close {stream}")),
                 Effect::Stop(run) => words.push(format!("stop {run}")),
             }
@@ -140,9 +143,13 @@ impl ExecutorFixture {
 
     fn call(&mut self, kind: ExecutorCallKind) -> String {
         self.calls += 1;
-        let (host, _) = self.hosts.find("f", "E").unwrap().remove(0);
+        let (executor, _) = self.hosts.find("f", "E").unwrap().remove(0);
         let call = self.calls;
-        self.after(Event::Called { call, host, kind })
+        self.handle(Event::Call {
+            call,
+            executor,
+            kind,
+        })
     }
 
     fn subscribe(&mut self, tasks: &[&str]) -> String {
@@ -151,7 +158,7 @@ impl ExecutorFixture {
         self.call(ExecutorCallKind::Subscribe { tasks, updates })
     }
 
-    fn say(&mut self, id: &str, state: &str, letter: char) -> String {
+    fn send_update(&mut self, id: &str, state: &str, letter: char) -> String {
         let status = json!({"task_id": {"value": id}, "state": state, "uuid": uuid(letter)});
         self.call(ExecutorCallKind::Update(status))
     }
@@ -193,10 +200,10 @@ impl ExecutorFixture {
                 responses.push((write, ReportResponse::Stored { version }));
                 shown.push(object(task));
             }
-            let responded = self.after(Event::WriteResponses(responses));
+            let responded = self.handle(Event::WriteResponses(responses));
             words.extend(Some(responded).filter(|text| !text.is_empty()));
             for object in shown {
-                let seen = self.after(Event::Seen(object));
+                let seen = self.handle(Event::Observed(object));
                 words.extend(Some(seen).filter(|text| !text.is_empty()));
             }
         }
@@ -208,7 +215,7 @@ impl ExecutorFixture {
         let text = serde_json::to_string(&self.journal).unwrap();
         let records: Vec<ExecutorRecord> = serde_json::from_str(&text).unwrap();
         let replay = |records: Vec<ExecutorRecord>, now| {
-            let mut hosts = ExecutorManager::new(place());
+            let mut hosts = ExecutorManager::new(agent_info());
             for record in records {
                 hosts.replay(record, now);
             }
@@ -222,7 +229,7 @@ impl ExecutorFixture {
 
     fn sync(&mut self) -> String {
         let all = self.objects.iter().map(object).collect();
-        self.after(Event::Synced(all))
+        self.handle(Event::Synced(all))
     }
 }
 
@@ -230,7 +237,7 @@ fn object(task: &Value) -> MesosTaskVersion {
     MesosTaskVersion::new(Arc::new(serde_json::from_value(task.clone()).unwrap())).unwrap()
 }
 
-fn brief(event: &Value) -> String {
+fn summarize(event: &Value) -> String {
     let kind = event["type"].as_str().unwrap();
     let body = &event[kind.to_ascii_lowercase()];
     let task = body
@@ -249,10 +256,10 @@ fn brief(event: &Value) -> String {
 fn a_task_from_its_launch_to_the_last_acknowledgement() {
     let mut fixture = ExecutorFixture::subscribed();
     assert_eq!(fixture.add_task("T"), "LAUNCH T");
-    assert_eq!(fixture.say("T", "TASK_RUNNING", 'A'), "taken");
-    assert_eq!(fixture.say("T", "TASK_FINISHED", 'B'), "taken");
+    assert_eq!(fixture.send_update("T", "TASK_RUNNING", 'A'), "taken");
+    assert_eq!(fixture.send_update("T", "TASK_FINISHED", 'B'), "taken");
     assert_eq!(
-        fixture.say("T", "TASK_FINISHED", 'B'),
+        fixture.send_update("T", "TASK_FINISHED", 'B'),
         "taken",
         "said again"
     );
@@ -278,7 +285,7 @@ fn a_task_from_its_launch_to_the_last_acknowledgement() {
     );
     let again = format!("ACKNOWLEDGED T {}, taken", uuid('C'));
     assert_eq!(
-        fixture.say("T", "TASK_FINISHED", 'C'),
+        fixture.send_update("T", "TASK_FINISHED", 'C'),
         again,
         "updates after the terminal one are ignored"
     );
@@ -294,13 +301,13 @@ fn tasks_wait_for_their_executor_and_keep_their_order() {
     let all = "1: stream, SUBSCRIBED, HEARTBEAT, LAUNCH b, LAUNCH a, LAUNCH c";
     assert_eq!(fixture.subscribe(&[]), all);
     // A new stream closes the previous one, and nothing is launched twice.
-    fixture.say("c", "TASK_RUNNING", 'A');
+    fixture.send_update("c", "TASK_RUNNING", 'A');
     let again = fixture.subscribe(&["a", "b"]);
     assert_eq!(again, "3: stream, close 1, SUBSCRIBED, HEARTBEAT");
 }
 
 #[test]
-fn what_an_executor_never_heard_of_is_dropped() {
+fn a_task_that_its_executor_never_received_is_dropped() {
     let mut fixture = ExecutorFixture::subscribed();
     fixture.add_task("heard");
     fixture.add_task("lost");
@@ -323,7 +330,7 @@ fn a_kill_is_sent_once_per_stream() {
         "KILL T",
         "with another grace"
     );
-    fixture.say("T", "TASK_KILLED", 'A');
+    fixture.send_update("T", "TASK_KILLED", 'A');
     assert_eq!(fixture.write(), "f.T Killed");
 }
 
@@ -340,12 +347,12 @@ fn a_kill_before_the_launch_needs_no_executor() {
 fn tasks_end_with_their_executor() {
     let mut fixture = ExecutorFixture::subscribed();
     fixture.add_task("ran");
-    fixture.say("ran", "TASK_RUNNING", 'A');
+    fixture.send_update("ran", "TASK_RUNNING", 'A');
     fixture.write();
     fixture.add_task("last");
-    fixture.say("last", "TASK_FINISHED", 'B');
+    fixture.send_update("last", "TASK_FINISHED", 'B');
     let over = json!({"status": {"state": "Failed", "message": "exited with code 1"}});
-    assert_eq!(fixture.change(HOST, &over), "close 1");
+    assert_eq!(fixture.change(EXECUTOR, &over), "close 1");
     assert_eq!(fixture.add_task("late"), "");
     assert_eq!(
         fixture.write(),
@@ -357,7 +364,7 @@ fn tasks_end_with_their_executor() {
     assert!(message.ends_with("exited with code 1"), "{message}");
     // A task that was just bound may arrive before its executor.
     fixture.now.ms = fixture.hosts.wake_ms().unwrap();
-    fixture.after(Event::Tick);
+    fixture.handle(Event::Tick);
     assert_eq!(fixture.write(), "f.late Dropped");
 }
 
@@ -366,19 +373,23 @@ fn an_executor_that_never_subscribes_is_stopped() {
     let mut fixture = ExecutorFixture::new();
     fixture.add_task("T");
     fixture.now.ms += 59_000;
-    assert_eq!(fixture.after(Event::Tick), "");
+    assert_eq!(fixture.handle(Event::Tick), "");
     fixture.now.ms += 1_000;
-    assert_eq!(fixture.after(Event::Tick), "stop f-e.0");
+    assert_eq!(fixture.handle(Event::Tick), "stop f-e.0");
     assert_eq!(fixture.write(), "f.T Failed");
     assert_eq!(fixture.status("T")["reason"], "ExecutorRegistrationTimeout");
     assert_eq!(fixture.subscribe(&[]), "1: stream, SHUTDOWN, close 1");
 }
 
 #[test]
-fn messages_go_both_ways_and_each_once() {
+fn messages_are_delivered_once_in_both_directions() {
     let mut fixture = ExecutorFixture::new();
     let inbox = json!({"status": {"inbox": [{"id": "1", "data": "aA=="}]}});
-    assert_eq!(fixture.change(HOST, &inbox), "", "it waits for the stream");
+    assert_eq!(
+        fixture.change(EXECUTOR, &inbox),
+        "",
+        "it waits for the stream"
+    );
     assert!(fixture.subscribe(&[]).ends_with("MESSAGE aA=="));
     assert_eq!(
         fixture.call(ExecutorCallKind::Message("Yg==".to_owned())),
@@ -392,18 +403,18 @@ fn messages_go_both_ways_and_each_once() {
 }
 
 #[test]
-fn another_agent_process_goes_on_where_the_last_one_ended() {
+fn a_restarted_agent_resumes_from_its_journal() {
     let mut fixture = ExecutorFixture::subscribed();
     fixture.add_task("T");
     fixture.add_task("U");
-    fixture.say("T", "TASK_RUNNING", 'A');
+    fixture.send_update("T", "TASK_RUNNING", 'A');
     fixture.write();
-    fixture.say("T", "TASK_FINISHED", 'B');
+    fixture.send_update("T", "TASK_FINISHED", 'B');
     fixture.restart();
     // The executor resubscribes while no server is reachable.
     let back = fixture.subscribe(&["T", "U"]);
     assert!(back.ends_with("SUBSCRIBED, HEARTBEAT"), "{back}");
-    assert_eq!(fixture.say("U", "TASK_RUNNING", 'C'), "taken");
+    assert_eq!(fixture.send_update("U", "TASK_RUNNING", 'C'), "taken");
     assert_eq!(
         fixture.write(),
         "",
@@ -414,10 +425,10 @@ fn another_agent_process_goes_on_where_the_last_one_ended() {
 }
 
 #[test]
-fn who_is_not_known_is_refused_as_mesos_does() {
+fn unknown_callers_are_rejected_as_in_mesos() {
     let mut fixture = ExecutorFixture::new();
     assert_eq!(
-        fixture.say("T", "TASK_RUNNING", 'A'),
+        fixture.send_update("T", "TASK_RUNNING", 'A'),
         "403",
         "not subscribed"
     );
@@ -425,24 +436,30 @@ fn who_is_not_known_is_refused_as_mesos_does() {
     let code =
         |hosts: &ExecutorManager, framework, executor| hosts.find(framework, executor).unwrap_err();
     assert_eq!(
-        code(&fixture.hosts, "f", "other").why,
+        code(&fixture.hosts, "f", "other").reason,
         "Executor cannot be found"
     );
     assert_eq!(
-        code(&fixture.hosts, "g", "E").why,
+        code(&fixture.hosts, "g", "E").reason,
         "Framework cannot be found"
     );
-    assert_eq!(code(&ExecutorManager::new(place()), "f", "E").code, 503);
+    assert_eq!(
+        code(&ExecutorManager::new(agent_info()), "f", "E").code,
+        503
+    );
 }
 
 #[test]
-fn a_status_that_no_object_holds_loses_its_data_and_says_so() {
+fn an_oversized_status_loses_its_data_with_a_note() {
     // The `TaskInfo` counts against the size limit.
     for (info, data, is_whole) in [(1, 600, true), (1, 800, false), (400, 600, false)] {
         let mut fixture = ExecutorFixture::subscribed();
         let text = |kibibytes: usize| "A".repeat(kibibytes << 10);
         let info = json!({"task_id": {"value": "T"}, "data": text(info)});
-        fixture.add("f.T", &json!({"executor": HOST, "mesos": {"task": info}}));
+        fixture.add(
+            "f.T",
+            &json!({"executor": EXECUTOR, "mesos": {"task": info}}),
+        );
         fixture.change("f.T", &json!({}));
         let status = json!({
             "task_id": {"value": "T"}, "state": "TASK_FINISHED", "uuid": uuid('A'), "data": text(data),
@@ -461,13 +478,13 @@ fn a_status_that_no_object_holds_loses_its_data_and_says_so() {
 }
 
 #[test]
-fn an_end_that_a_restored_cluster_lacks_is_said_again() {
+fn a_terminal_update_is_resent_after_a_cluster_restore() {
     let mut fixture = ExecutorFixture::subscribed();
     fixture.add_task("T");
-    fixture.say("T", "TASK_RUNNING", 'A');
+    fixture.send_update("T", "TASK_RUNNING", 'A');
     assert_eq!(fixture.write(), "f.T Running");
     let snapshot = fixture.status("T").clone();
-    fixture.say("T", "TASK_FINISHED", 'B');
+    fixture.send_update("T", "TASK_FINISHED", 'B');
     assert_eq!(fixture.write(), "f.T Finished");
     fixture.change("f.T", &json!({"status": {"updates": []}}));
     let index = fixture.index("f.T");

@@ -53,7 +53,7 @@ impl ExecutorView<'_> {
         }
     }
 
-    fn is_over(&self) -> bool {
+    fn is_terminal(&self) -> bool {
         self.process.state().is_terminal()
     }
 
@@ -74,30 +74,30 @@ impl ExecutorView<'_> {
     }
 
     /// Renders a task for the v1 API.
-    fn task(&self, task: &MesosTaskVersion, place: &LocalAgentInfo) -> Value {
+    fn render_task(&self, task: &MesosTaskVersion, agent_info: &LocalAgentInfo) -> Value {
         let id = task.task_id();
         json!({
             "name": name(task),
             "task_id": {"value": id},
             "framework_id": {"value": task.framework()},
             "executor_id": {"value": self.executor_id()},
-            "agent_id": {"value": place.agent},
+            "agent_id": {"value": agent_info.agent},
             "state": status::state(task.state()),
             "resources": resources(task),
-            "statuses": [status::of(&task.task, id)],
+            "statuses": [status::from_task(&task.task, id)],
         })
     }
 
     /// Renders the executor for `/state`.
-    fn page(&self, place: &LocalAgentInfo) -> Value {
+    fn render_state(&self, agent_info: &LocalAgentInfo) -> Value {
         let queued = |task: &&&MesosTaskVersion| !task.has_started();
         let ended = |task: &&&MesosTaskVersion| task.state().is_terminal();
         let task = |task: &&MesosTaskVersion| {
             json!({
                 "id": task.task_id(), "name": name(task), "framework_id": task.framework(),
-                "executor_id": self.executor_id(), "slave_id": place.agent,
-                "state": status::state(task.state()), "resources": sums(&task.task.spec.resources),
-                "statuses": [page_status(task)],
+                "executor_id": self.executor_id(), "slave_id": agent_info.agent,
+                "state": status::state(task.state()), "resources": resource_totals(&task.task.spec.resources),
+                "statuses": [state_status(task)],
             })
         };
         let tasks = || self.tasks.iter();
@@ -107,9 +107,9 @@ impl ExecutorView<'_> {
             "id": self.executor_id(),
             "name": info.get("name").and_then(Value::as_str).unwrap_or_default(),
             "source": info.get("source").and_then(Value::as_str).unwrap_or_default(),
-            "container": self.process.container(),
-            "directory": format!("{}/{}", place.sandboxes, self.process.run),
-            "resources": sums(&self.process.task.spec.resources),
+            "container": self.process.container_id(),
+            "directory": format!("{}/{}", agent_info.sandboxes_dir, self.process.run),
+            "resources": resource_totals(&self.process.task.spec.resources),
             "tasks": running.map(task).collect::<Vec<Value>>(),
             "queued_tasks": tasks().filter(queued).map(task).collect::<Vec<Value>>(),
             "completed_tasks": tasks().filter(ended).map(task).collect::<Vec<Value>>(),
@@ -122,22 +122,22 @@ fn name(task: &MesosTaskVersion) -> &str {
     name.and_then(Value::as_str).unwrap_or_else(|| task.name())
 }
 
-fn resources(of: &MesosTaskVersion) -> Vec<Value> {
-    amounts::to_mesos(&of.task.spec.resources, "*", false)
+fn resources(task: &MesosTaskVersion) -> Vec<Value> {
+    amounts::to_mesos(&task.task.spec.resources, "*", false)
 }
 
-fn page_status(task: &MesosTaskVersion) -> Value {
-    let status = status::of(&task.task, task.task_id());
+fn state_status(task: &MesosTaskVersion) -> Value {
+    let status = status::from_task(&task.task, task.task_id());
     json!({"state": status["state"], "timestamp": status["timestamp"], "container_status": status["container_status"]})
 }
 
 /// Renders resources for `/state`: a number per scalar resource, and port ranges as a string.
-fn sums(list: &ResourceList) -> Value {
+fn resource_totals(list: &ResourceList) -> Value {
     let exact = list.exact().unwrap_or_default();
     let always = [CPUS, MEM, DISK, GPUS].map(|name| (name, exact.get(name)));
     let scalars = always.into_iter().chain(exact.scalars());
     let mut sums: Map<String, Value> = scalars
-        .map(|(name, amount)| (name.to_owned(), amounts::number(name, amount).into()))
+        .map(|(name, amount)| (name.to_owned(), amounts::to_scalar(name, amount).into()))
         .collect();
     let ports = exact.ports().as_slice().iter();
     let ports: Vec<String> = ports
@@ -150,12 +150,12 @@ fn sums(list: &ResourceList) -> Value {
 }
 
 /// Renders `/state`.
-pub(crate) fn state(place: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Value {
+pub(crate) fn state(agent_info: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Value {
     let (mut frameworks, mut completed) = (Vec::new(), Vec::new());
     for (id, views) in views_by_framework(objects) {
         let page = |over: bool| -> Vec<Value> {
-            let views = views.iter().filter(|view| view.is_over() == over);
-            views.map(|view| view.page(place)).collect()
+            let views = views.iter().filter(|view| view.is_terminal() == over);
+            views.map(|view| view.render_state(agent_info)).collect()
         };
         let info = views.first().map(|view| framework_info(view.process));
         let info = info.unwrap_or_default();
@@ -170,18 +170,18 @@ pub(crate) fn state(place: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Val
             "executors": running, "completed_executors": over,
         }));
     }
-    let sums = sums(&place.resources);
+    let sums = resource_totals(&agent_info.resources);
     json!({
         "version": VERSION,
-        "id": place.agent,
-        "pid": format!("slave(1)@127.0.0.1:{}", place.port),
-        "hostname": place.hostname,
-        "start_time": place.started_s,
+        "id": agent_info.agent,
+        "pid": format!("slave(1)@127.0.0.1:{}", agent_info.port),
+        "hostname": agent_info.hostname,
+        "start_time": agent_info.started_s,
         "resources": sums,
         "unreserved_resources": sums,
         "reserved_resources": {},
-        "attributes": place.attributes,
-        "flags": {"work_dir": place.sandboxes, "port": place.port.to_string()},
+        "attributes": agent_info.attributes,
+        "flags": {"work_dir": agent_info.sandboxes_dir, "port": agent_info.port.to_string()},
         "frameworks": frameworks,
         "completed_frameworks": completed,
     })
@@ -191,19 +191,19 @@ pub(crate) fn state(place: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Val
 /// supported.
 pub(crate) fn get_response(
     call: &str,
-    place: &LocalAgentInfo,
+    agent_info: &LocalAgentInfo,
     objects: &[MesosTaskVersion],
 ) -> Option<Value> {
     let body = match call {
         "GET_HEALTH" => json!({"healthy": true}),
         "GET_VERSION" => json!({"version_info": {"version": VERSION}}),
-        "GET_AGENT" => json!({"agent_info": place.info()}),
-        "GET_TASKS" => tasks(place, objects),
+        "GET_AGENT" => json!({"agent_info": agent_info.info()}),
+        "GET_TASKS" => tasks(agent_info, objects),
         "GET_EXECUTORS" => executors(objects),
         "GET_FRAMEWORKS" => frameworks(objects),
         "GET_CONTAINERS" => containers(objects),
         "GET_STATE" => json!({
-            "get_tasks": tasks(place, objects),
+            "get_tasks": tasks(agent_info, objects),
             "get_executors": executors(objects),
             "get_frameworks": frameworks(objects),
         }),
@@ -213,7 +213,7 @@ pub(crate) fn get_response(
     Some(json!({"type": call, field: body}))
 }
 
-fn tasks(place: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Value {
+fn tasks(agent_info: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Value {
     let (mut queued, mut launched, mut terminated, mut completed) =
         (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for view in views_by_framework(objects).values().flatten() {
@@ -227,7 +227,7 @@ fn tasks(place: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Value {
             } else {
                 &mut terminated
             };
-            list.push(view.task(task, place));
+            list.push(view.render_task(task, agent_info));
         }
     }
     json!({
@@ -242,7 +242,7 @@ fn executors(objects: &[MesosTaskVersion]) -> Value {
         let views = views
             .values()
             .flatten()
-            .filter(|view| view.is_over() == over);
+            .filter(|view| view.is_terminal() == over);
         views
             .map(|view| json!({"executor_info": view.info()}))
             .collect()
@@ -255,7 +255,7 @@ fn frameworks(objects: &[MesosTaskVersion]) -> Value {
     let list = |over: bool| -> Vec<Value> {
         let own = views
             .values()
-            .filter(|views| views.iter().all(ExecutorView::is_over) == over);
+            .filter(|views| views.iter().all(ExecutorView::is_terminal) == over);
         let first = own.filter_map(|views| views.first());
         first
             .map(|view| json!({"framework_info": framework_info(view.process)}))
@@ -266,9 +266,9 @@ fn frameworks(objects: &[MesosTaskVersion]) -> Value {
 
 fn containers(objects: &[MesosTaskVersion]) -> Value {
     let views = views_by_framework(objects);
-    let living = views.values().flatten().filter(|view| !view.is_over());
-    let containers = living.map(|view| {
-        let container = json!({"value": view.process.container()});
+    let live = views.values().flatten().filter(|view| !view.is_terminal());
+    let containers = live.map(|view| {
+        let container = json!({"value": view.process.container_id()});
         json!({
             "framework_id": {"value": view.process.framework()},
             "executor_id": {"value": view.executor_id()},
@@ -316,13 +316,13 @@ mod tests {
     }
 
     #[test]
-    fn the_page_has_executors_in_frameworks_and_tasks_in_executors() {
-        let place = LocalAgentInfo {
+    fn state_nests_tasks_in_executors_in_frameworks() {
+        let agent_info = LocalAgentInfo {
             agent: "a1".to_owned(),
-            sandboxes: "/s".to_owned(),
+            sandboxes_dir: "/s".to_owned(),
             ..LocalAgentInfo::default()
         };
-        let page = state(&place, &objects());
+        let page = state(&agent_info, &objects());
         for (path, wanted) in [
             ("/id", json!("a1")),
             ("/resources/cpus", json!(0.0)),
@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn responses_match_the_mesos_format() {
-        let (place, objects) = (LocalAgentInfo::default(), objects());
+        let (agent_info, objects) = (LocalAgentInfo::default(), objects());
         for (call, path, wanted) in [
             ("GET_HEALTH", "/get_health/healthy", json!(true)),
             (
@@ -384,10 +384,13 @@ mod tests {
             ),
             ("GET_STATE", "/get_state/get_tasks/pending_tasks", json!([])),
         ] {
-            let response = get_response(call, &place, &objects).unwrap();
+            let response = get_response(call, &agent_info, &objects).unwrap();
             assert_eq!(response["type"], call);
             assert_eq!(response.pointer(path), Some(&wanted), "{path}\n{response}");
         }
-        assert_eq!(get_response("LAUNCH_CONTAINER", &place, &objects), None);
+        assert_eq!(
+            get_response("LAUNCH_CONTAINER", &agent_info, &objects),
+            None
+        );
     }
 }

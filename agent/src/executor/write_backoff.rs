@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_version_or_time_lifts_it() {
+    fn a_newer_version_or_the_timeout_ends_the_backoff() {
         let refused = ReportResponse::Refused {
             message: String::new(),
         };

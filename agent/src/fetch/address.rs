@@ -8,7 +8,7 @@ use http::Uri;
 use manifests::validate::uris::redacted;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-/// An HTTP(S) URL. It is displayed without its credentials and query. It is printed without its credentials and its query.
+/// An HTTP(S) URL. It is displayed without its credentials and query.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct FetchUrl {
     /// The URL without userinfo and fragment.
@@ -43,10 +43,10 @@ impl FetchUrl {
         if !matches!(scheme.as_str(), "http" | "https") {
             return Err(format!("the scheme {scheme} is not supported"));
         }
-        let (place, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let (user, host) = match place.rsplit_once('@') {
+        let (user_and_host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let (user, host) = match user_and_host.rsplit_once('@') {
             Some((user, host)) => (Some(user), host),
-            None => (None, place),
+            None => (None, user_and_host),
         };
         if host.is_empty() {
             return Err("it has no host".to_owned());
@@ -57,18 +57,18 @@ impl FetchUrl {
             return Err("its port is not a number from 0 to 65535".to_owned());
         }
         let slash = if path.starts_with('/') { "" } else { "/" };
-        let uri = format!("{scheme}://{host}{slash}{}", escaped(path));
+        let uri = format!("{scheme}://{host}{slash}{}", percent_encode(path));
         Ok(Self {
             uri: uri
                 .parse()
                 .map_err(|error| format!("it is not a URL: {error}"))?,
-            credentials: user.filter(|user| !user.is_empty()).map(credentials),
+            credentials: user.filter(|user| !user.is_empty()).map(decode_userinfo),
             token: None,
         })
     }
 
     /// Sets the credentials: `user:password`.
-    pub(crate) fn for_user(self, credentials: Option<String>) -> Self {
+    pub(crate) fn with_credentials(self, credentials: Option<String>) -> Self {
         Self {
             credentials,
             ..self
@@ -81,7 +81,7 @@ impl FetchUrl {
     }
 
     /// Returns the origin, `https://host:port/`. One connection serves one origin.
-    pub(crate) fn server(&self) -> String {
+    pub(crate) fn origin(&self) -> String {
         let scheme = self.uri.scheme_str().unwrap_or_default();
         let host_port = self
             .uri
@@ -119,8 +119,8 @@ impl FetchUrl {
     ///
     /// # Errors
     /// A description of what is invalid in the location.
-    pub(crate) fn redirected(&self, location: &str) -> Result<Self, String> {
-        let server = self.server();
+    pub(crate) fn resolve_redirect(&self, location: &str) -> Result<Self, String> {
+        let server = self.origin();
         let server = server.trim_end_matches('/');
         let path = self.uri.path();
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'-' | b'.');
@@ -139,7 +139,7 @@ impl FetchUrl {
             format!("{server}{dir}/{location}")
         };
         let mut next = Self::parse(&next)?;
-        if next.credentials.is_none() && next.server() == self.server() {
+        if next.credentials.is_none() && next.origin() == self.origin() {
             next.credentials.clone_from(&self.credentials);
             next.token.clone_from(&self.token);
         }
@@ -149,13 +149,13 @@ impl FetchUrl {
 
 /// Decodes userinfo to `user:password`. A token is often given as a user without a password, and
 /// still needs the colon.
-fn credentials(user: &str) -> String {
+fn decode_userinfo(user: &str) -> String {
     let colon = if user.contains(':') { "" } else { ":" };
     percent_decode_str(user).decode_utf8_lossy().into_owned() + colon
 }
 
 /// Percent-encodes characters that a request may not contain. Existing escapes are kept.
-fn escaped(path: &str) -> String {
+fn percent_encode(path: &str) -> String {
     const ENCODED: &AsciiSet = &CONTROLS
         .add(b' ')
         .add(b'"')
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_as_a_request_names_them() {
+    fn urls_are_parsed_and_escaped() {
         for (text, server, path, credentials) in [
             ("https://h/a/b?c=d#e", "https://h/", "/a/b?c=d", None),
             ("HTTP://h:81", "http://h:81/", "/", None),
@@ -192,7 +192,7 @@ mod tests {
             ("http://@h/a", "http://h/", "/a", None),
         ] {
             let address = FetchUrl::parse(text).unwrap();
-            let found = (address.server(), address.path(), address.credentials());
+            let found = (address.origin(), address.path(), address.credentials());
             assert_eq!(found, (server.to_owned(), path, credentials), "{text}");
         }
         for wrong in ["", "/a", "ftp://h/a", "http:///a", "http://h:x/"] {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn redirections() {
+    fn redirects_are_resolved() {
         let from = FetchUrl::parse("https://u:p@h/x/y?q=1").unwrap();
         for (location, server, path, keeps_user) in [
             ("z", "https://h/", "/x/z", true),
@@ -211,28 +211,28 @@ mod tests {
             ("http://h/z", "http://h/", "/z", false),
             ("https://v:w@b/z", "https://b/", "/z", true),
         ] {
-            let next = from.redirected(location).unwrap();
+            let next = from.resolve_redirect(location).unwrap();
             assert_eq!(
-                (next.server().as_str(), next.path()),
+                (next.origin().as_str(), next.path()),
                 (server, path),
                 "{location}"
             );
             assert_eq!(next.credentials().is_some(), keeps_user, "{location}");
         }
-        assert!(from.redirected("file:///etc/passwd").is_err());
+        assert!(from.resolve_redirect("file:///etc/passwd").is_err());
     }
 
     #[test]
-    fn credentials_are_shown_to_their_own_server_alone() {
+    fn credentials_are_only_sent_to_the_same_origin() {
         let plain = FetchUrl::parse("https://h/x").unwrap();
         assert_eq!(plain.authorization(), None);
-        let user = plain.clone().for_user(Some("u:p".to_owned()));
+        let user = plain.clone().with_credentials(Some("u:p".to_owned()));
         let token = user.clone().with_token(Some("t".to_owned()));
         for (address, expected) in [(&user, "Basic dTpw"), (&token, "Bearer t")] {
             assert_eq!(address.authorization().as_deref(), Some(expected));
-            let same = address.redirected("/y").unwrap();
+            let same = address.resolve_redirect("/y").unwrap();
             assert_eq!(same.authorization().as_deref(), Some(expected));
-            let other = address.redirected("https://storage/y").unwrap();
+            let other = address.resolve_redirect("https://storage/y").unwrap();
             assert_eq!(other.authorization(), None);
         }
     }

@@ -21,7 +21,7 @@ pub(crate) enum FetchError {
     Stalled(u64),
     /// The transfer ended prematurely.
     #[error("the transfer was interrupted after {got} bytes: {why}")]
-    Broken {
+    Interrupted {
         /// Bytes received.
         got: u64,
         /// The cause.
@@ -59,7 +59,7 @@ pub(crate) enum FetchError {
     },
     /// The archive cannot be extracted.
     #[error("it cannot be unpacked: {0}. To keep it packed, write extract: false")]
-    Unpackable(String),
+    UnpackFailed(String),
     /// The fetch was cancelled.
     #[error("the fetch was cancelled")]
     Cancelled,
@@ -78,13 +78,13 @@ impl FetchError {
             Self::HttpStatus(status) => {
                 matches!(status.as_u16(), 408 | 425 | 429 | 500 | 502..=504)
             }
-            Self::Unreachable(_) | Self::Stalled(_) | Self::Broken { .. } => true,
+            Self::Unreachable(_) | Self::Stalled(_) | Self::Interrupted { .. } => true,
             Self::Invalid(_)
             | Self::DigestMismatch { .. }
             | Self::OverQuota(_)
             | Self::NoSpace { .. }
             | Self::Disk { .. }
-            | Self::Unpackable(_)
+            | Self::UnpackFailed(_)
             | Self::Cancelled => false,
         }
     }
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_may_pass_is_tried_again() {
+    fn only_transient_errors_are_retried() {
         let responded = |code| FetchError::HttpStatus(StatusCode::from_u16(code).unwrap());
         for (code, expected) in [
             (404, false),

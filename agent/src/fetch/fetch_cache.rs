@@ -34,19 +34,19 @@ pub(crate) struct CachedFile {
     pub(crate) used_ms: u64,
 }
 
-/// Returns the keys to evict so that at most `most` bytes remain. Files are kept in order of most
-/// recent use, skipping any that do not fit.
-pub(crate) fn to_evict(mut kept: Vec<CachedFile>, most: u64) -> Vec<String> {
-    kept.sort_by_key(|file| std::cmp::Reverse(file.used_ms));
-    let mut left = most;
-    kept.retain(|file| match left.checked_sub(file.size) {
+/// Returns the keys to evict so that at most `bytes_max` bytes remain. Files are kept in order of
+/// most recent use, skipping any that do not fit.
+pub(crate) fn to_evict(mut files: Vec<CachedFile>, bytes_max: u64) -> Vec<String> {
+    files.sort_by_key(|file| std::cmp::Reverse(file.used_ms));
+    let mut left = bytes_max;
+    files.retain(|file| match left.checked_sub(file.size) {
         Some(rest) => {
             left = rest;
             false
         }
         None => true,
     });
-    kept.into_iter().map(|file| file.key).collect()
+    files.into_iter().map(|file| file.key).collect()
 }
 
 #[cfg(test)]
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_used_last_stays() {
+    fn the_most_recently_used_files_are_kept() {
         let kept = |sizes: &[(u64, u64)]| {
             let file = |(used_ms, size): &(u64, u64)| CachedFile {
                 key: used_ms.to_string(),
@@ -71,13 +71,13 @@ mod tests {
             (&[(1, 5), (2, 50)], 20, &["2"]),
             (&[], 0, &[]),
         ];
-        for (sizes, most, expected) in table {
-            assert_eq!(to_evict(kept(sizes), *most), *expected, "{sizes:?} {most}");
+        for (sizes, max, expected) in table {
+            assert_eq!(to_evict(kept(sizes), *max), *expected, "{sizes:?} {max}");
         }
     }
 
     #[test]
-    fn another_digest_is_another_file() {
+    fn the_digest_is_part_of_the_key() {
         let plain = key("http://h/a", None);
         assert_eq!(plain.len(), 64);
         assert_ne!(plain, key("http://h/a", Some("00")));

@@ -28,7 +28,7 @@ pub(crate) enum StreamCompression {
 
 impl StreamCompression {
     /// Detects the compression from a stream's magic bytes.
-    pub(crate) fn of(start: &[u8]) -> Self {
+    pub(crate) fn detect(start: &[u8]) -> Self {
         match start {
             [0x1f, 0x8b, ..] => Self::Gzip,
             // The second pattern is a skippable frame.
@@ -57,7 +57,7 @@ const EXTENSIONS: &[(&str, ArchiveFormat)] = &[
 
 impl ArchiveFormat {
     /// Returns the format for a file name, or `None` if the file is not extracted.
-    pub(crate) fn of(name: &str) -> Option<Self> {
+    pub(crate) fn from_file_name(name: &str) -> Option<Self> {
         let known = |(end, _): &&(&str, Self)| name.len() > end.len() && name.ends_with(end);
         EXTENSIONS.iter().find(known).map(|(_, format)| *format)
     }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packings_are_known_by_their_first_bytes() {
+    fn compression_is_detected_from_magic_bytes() {
         let table: [(&[u8], StreamCompression); 4] = [
             (&[0x1f, 0x8b, 8, 0], StreamCompression::Gzip),
             (&[0x28, 0xb5, 0x2f, 0xfd], StreamCompression::Zstd),
@@ -76,12 +76,12 @@ mod tests {
             (b"", StreamCompression::Plain),
         ];
         for (start, expected) in table {
-            assert_eq!(StreamCompression::of(start), expected, "{start:?}");
+            assert_eq!(StreamCompression::detect(start), expected, "{start:?}");
         }
     }
 
     #[test]
-    fn formats_are_known_by_the_name() {
+    fn formats_are_detected_from_the_file_name() {
         for (name, expected) in [
             ("a.tar", Some(ArchiveFormat::Tar(StreamCompression::Plain))),
             (
@@ -104,7 +104,7 @@ mod tests {
             ("a.jar", None),
             ("tgz", None),
         ] {
-            assert_eq!(ArchiveFormat::of(name), expected, "{name}");
+            assert_eq!(ArchiveFormat::from_file_name(name), expected, "{name}");
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::task::FetchSpec;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FetchItem {
     /// The URL for messages, with secrets removed.
-    pub(crate) shown: String,
+    pub(crate) redacted_url: String,
     /// Where to fetch it from.
     pub(crate) source: FetchSource,
     /// The destination in the sandbox.
@@ -46,24 +46,27 @@ impl FetchItem {
     }
 
     fn new(uri: &Uri, at_top: bool) -> Result<Self, String> {
-        let shown = uris::redacted(&uri.value);
-        let wrong = |why: &str| format!("cannot fetch {shown}: {why}");
-        let source = match uris::parse_source(&uri.value).map_err(|why| wrong(&why))? {
-            UriSource::Web(address) => {
-                FetchSource::Web(FetchUrl::parse(address).map_err(|why| wrong(&why))?)
+        let redacted_url = uris::redacted(&uri.value);
+        let invalid = |reason: &str| format!("cannot fetch {redacted_url}: {reason}");
+        let source = match uris::parse_source(&uri.value).map_err(|reason| invalid(&reason))? {
+            UriSource::Http(address) => {
+                FetchSource::Web(FetchUrl::parse(address).map_err(|reason| invalid(&reason))?)
             }
             UriSource::Local(path) => FetchSource::Local(path.into()),
         };
-        let name = uri.output.as_deref().unwrap_or(uris::name(&uri.value));
-        if let Some(why) = uris::output_path_error(name) {
-            return Err(wrong(&format!("its output {name:?} {why}")));
+        let name = uri
+            .output
+            .as_deref()
+            .unwrap_or(uris::default_file_name(&uri.value));
+        if let Some(reason) = uris::output_path_error(name) {
+            return Err(invalid(&format!("its output {name:?} {reason}")));
         }
-        let destination = SandboxPath::parse(Path::new(name)).map_err(wrong)?;
+        let destination = SandboxPath::parse(Path::new(name)).map_err(invalid)?;
         let digest = match &uri.digest {
             Some(digest) => {
-                let digits = uris::sha256(digest);
-                let why = "its digest is not sha256: and 64 hexadecimal digits";
-                Some(digits.ok_or_else(|| wrong(why))?.to_ascii_lowercase())
+                let digits = uris::sha256_hex(digest);
+                let reason = "its digest is not sha256: and 64 hexadecimal digits";
+                Some(digits.ok_or_else(|| invalid(reason))?.to_ascii_lowercase())
             }
             None => None,
         };
@@ -73,7 +76,7 @@ impl FetchItem {
             destination.parent()
         };
         let is_packed = !uri.executable && uri.extract.unwrap_or(true);
-        let format = ArchiveFormat::of(name).filter(|_| is_packed);
+        let format = ArchiveFormat::from_file_name(name).filter(|_| is_packed);
         Ok(Self {
             source,
             is_executable: uri.executable,
@@ -81,7 +84,7 @@ impl FetchItem {
             is_cached: uri.cache,
             destination,
             digest,
-            shown,
+            redacted_url,
         })
     }
 }
@@ -109,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn files_and_what_becomes_of_them() {
+    fn uris_resolve_to_fetch_items() {
         for (uri, at_top, place, unpacked) in [
             (
                 json!({"value": "http://h/a.tgz?b"}),
@@ -151,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_fetched_says_so_without_secrets() {
+    fn errors_for_invalid_uris_omit_secrets() {
         for (uri, part) in [
             (
                 json!({"value": "s3://u:hunter2@b/a"}),
@@ -168,8 +171,11 @@ mod tests {
                 "64 hexadecimal digits",
             ),
         ] {
-            let why = item(&uri, false).unwrap_err();
-            assert!(why.contains(part) && !why.contains("hunter2"), "{why}");
+            let reason = item(&uri, false).unwrap_err();
+            assert!(
+                reason.contains(part) && !reason.contains("hunter2"),
+                "{reason}"
+            );
         }
     }
 }

@@ -9,9 +9,9 @@ pub(crate) enum FetchStage {
     /// Being downloaded.
     Downloading {
         /// Bytes received.
-        got: u64,
+        received: u64,
         /// Total size in bytes, if known.
-        whole: Option<u64>,
+        total: Option<u64>,
     },
     /// Being extracted.
     Unpacking,
@@ -24,7 +24,7 @@ pub(crate) enum FetchStage {
 pub(crate) struct FetchProgress(Vec<(String, FetchStage)>);
 
 /// Byte counts are only shown from this size on. Smaller files finish too quickly.
-const LARGE: u64 = 10_000_000;
+const SHOW_BYTES_MIN: u64 = 10_000_000;
 
 impl FetchProgress {
     /// Creates the progress of these files, all queued.
@@ -50,13 +50,13 @@ impl FetchProgress {
     }
 
     /// `fetching 12 of 59 files: flink-dist.jar, 84 of 200 MB`.
-    pub(crate) fn text(&self) -> String {
-        let is_there = |(_, stage): &&(String, FetchStage)| *stage == FetchStage::Done;
-        let (there, all) = (self.0.iter().filter(is_there).count(), self.0.len());
-        let is_begun = |stage: FetchStage| !matches!(stage, FetchStage::Done | FetchStage::Queued);
-        let begun = self.0.iter().find(|(_, stage)| is_begun(*stage));
-        let next = || self.0.iter().find(|file| !is_there(file));
-        let Some((name, stage)) = begun.or_else(next) else {
+    pub(crate) fn describe(&self) -> String {
+        let is_done = |(_, stage): &&(String, FetchStage)| *stage == FetchStage::Done;
+        let (done, all) = (self.0.iter().filter(is_done).count(), self.0.len());
+        let is_active = |stage: FetchStage| !matches!(stage, FetchStage::Done | FetchStage::Queued);
+        let active = self.0.iter().find(|(_, stage)| is_active(*stage));
+        let next = || self.0.iter().find(|file| !is_done(file));
+        let Some((name, stage)) = active.or_else(next) else {
             return format!("fetched {all} files");
         };
         let verb = match stage {
@@ -65,21 +65,24 @@ impl FetchProgress {
         };
         let count = match all {
             1 => String::new(),
-            all => format!("{} of {all} files: ", there + 1),
+            all => format!("{} of {all} files: ", done + 1),
         };
-        format!("{verb} {count}{name}{}", amount(*stage))
+        format!("{verb} {count}{name}{}", describe_bytes(*stage))
     }
 }
 
-fn amount(stage: FetchStage) -> String {
+fn describe_bytes(stage: FetchStage) -> String {
     let mega = |bytes: u64| bytes / 1_000_000;
     match stage {
         FetchStage::Downloading {
-            got,
-            whole: Some(whole),
-        } if whole >= LARGE => format!(", {} of {} MB", mega(got), mega(whole)),
-        FetchStage::Downloading { got, whole: None } if got >= LARGE => {
-            format!(", {} MB", mega(got))
+            received,
+            total: Some(total),
+        } if total >= SHOW_BYTES_MIN => format!(", {} of {} MB", mega(received), mega(total)),
+        FetchStage::Downloading {
+            received,
+            total: None,
+        } if received >= SHOW_BYTES_MIN => {
+            format!(", {} MB", mega(received))
         }
         FetchStage::Downloading { .. }
         | FetchStage::Queued
@@ -93,8 +96,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_read_which_file_and_how_far() {
-        let comes = |got, whole| FetchStage::Downloading { got, whole };
+    fn progress_names_the_file_and_the_bytes_received() {
+        let comes = |received, total| FetchStage::Downloading { received, total };
         let (waits, there) = (FetchStage::Queued, FetchStage::Done);
         let large = comes(84_999_999, Some(200_000_000));
         for (stages, expected) in [
@@ -120,7 +123,7 @@ mod tests {
             for (index, stage) in stages.iter().enumerate() {
                 progress.set(index, *stage);
             }
-            assert_eq!(progress.text(), expected, "{stages:?}");
+            assert_eq!(progress.describe(), expected, "{stages:?}");
         }
     }
 }

@@ -20,10 +20,10 @@ pub(crate) struct HttpValidators {
 
 impl HttpValidators {
     /// Reads the validators from response headers.
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
         Self {
-            etag: text(headers, ETAG).map(str::to_owned),
-            last_modified: text(headers, LAST_MODIFIED).map(str::to_owned),
+            etag: header_str(headers, ETAG).map(str::to_owned),
+            last_modified: header_str(headers, LAST_MODIFIED).map(str::to_owned),
         }
     }
 
@@ -63,49 +63,49 @@ pub(crate) enum DownloadAction {
     Redirect(String),
 }
 
-/// Decides what to do after a response, given that `got` bytes have already been downloaded.
+/// Decides what to do after a response, given that `received` bytes have already been downloaded.
 ///
 /// # Errors
 /// The response has an unexpected status.
 pub(crate) fn classify(
     status: StatusCode,
     headers: &HeaderMap,
-    got: u64,
+    received: u64,
 ) -> Result<DownloadAction, FetchError> {
     let refused = FetchError::HttpStatus(status);
     match status {
         StatusCode::OK => Ok(DownloadAction::Start(
-            text(headers, CONTENT_LENGTH).and_then(|length| length.parse().ok()),
+            header_str(headers, CONTENT_LENGTH).and_then(|length| length.parse().ok()),
         )),
         StatusCode::PARTIAL_CONTENT => {
-            let range = text(headers, CONTENT_RANGE).and_then(range);
-            let whole = range.filter(|(from, _)| *from == got);
-            Ok(whole.map_or(DownloadAction::Restart, |(_, whole)| {
-                DownloadAction::Resume(whole)
+            let range = header_str(headers, CONTENT_RANGE).and_then(parse_content_range);
+            let total = range.filter(|(from, _)| *from == received);
+            Ok(total.map_or(DownloadAction::Restart, |(_, total)| {
+                DownloadAction::Resume(total)
             }))
         }
-        StatusCode::RANGE_NOT_SATISFIABLE if got > 0 => Ok(DownloadAction::Restart),
+        StatusCode::RANGE_NOT_SATISFIABLE if received > 0 => Ok(DownloadAction::Restart),
         StatusCode::NOT_MODIFIED => Ok(DownloadAction::NotModified),
         StatusCode::MOVED_PERMANENTLY
         | StatusCode::FOUND
         | StatusCode::SEE_OTHER
         | StatusCode::TEMPORARY_REDIRECT
         | StatusCode::PERMANENT_REDIRECT => {
-            let place = text(headers, LOCATION).ok_or(refused)?;
-            Ok(DownloadAction::Redirect(place.to_owned()))
+            let location = header_str(headers, LOCATION).ok_or(refused)?;
+            Ok(DownloadAction::Redirect(location.to_owned()))
         }
         _ => Err(refused),
     }
 }
 
 /// Parses a `Content-Range` such as `bytes 100-199/200` into the start offset and the total size.
-fn range(text: &str) -> Option<(u64, Option<u64>)> {
-    let (part, whole) = text.strip_prefix("bytes ")?.split_once('/')?;
+fn parse_content_range(text: &str) -> Option<(u64, Option<u64>)> {
+    let (part, total) = text.strip_prefix("bytes ")?.split_once('/')?;
     let (from, _to) = part.split_once('-')?;
-    Some((from.parse().ok()?, whole.parse().ok()))
+    Some((from.parse().ok()?, total.parse().ok()))
 }
 
-fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+fn header_str(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
 
@@ -117,13 +117,13 @@ mod tests {
 
     #[test]
     fn responses_are_classified() {
-        let found = |code: u16, name: HeaderName, value: &'static str, got| {
+        let found = |code: u16, name: HeaderName, value: &'static str, received| {
             let headers = HeaderMap::from_iter([(name, HeaderValue::from_static(value))]);
-            let next = classify(StatusCode::from_u16(code).unwrap(), &headers, got);
+            let next = classify(StatusCode::from_u16(code).unwrap(), &headers, received);
             next.map_err(|problem| problem.to_string())
         };
         let elsewhere = DownloadAction::Redirect("/b".to_owned());
-        for (code, name, value, got, expected) in [
+        for (code, name, value, received, expected) in [
             (
                 200,
                 CONTENT_LENGTH,
@@ -168,7 +168,11 @@ mod tests {
             ),
         ] {
             let expected = expected.map_err(str::to_owned);
-            assert_eq!(found(code, name, value, got), expected, "{code} {value}");
+            assert_eq!(
+                found(code, name, value, received),
+                expected,
+                "{code} {value}"
+            );
         }
     }
 

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::path::{Component, Path, PathBuf};
 
-use manifests::validate::uris::is_output;
+use manifests::validate::uris::is_reserved_output_name;
 
 /// A path relative to the sandbox root, with only normal components. The root is the empty path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,7 @@ impl SandboxPath {
         }
         // A directory of that name would also replace the output file.
         let top = inner.iter().next().and_then(OsStr::to_str);
-        if top.is_some_and(is_output) {
+        if top.is_some_and(is_reserved_output_name) {
             return Err("is where the task's own output goes");
         }
         Ok(Self(inner))
@@ -44,7 +44,7 @@ impl SandboxPath {
     }
 
     /// Whether this is the sandbox root.
-    pub(crate) fn is_top(&self) -> bool {
+    pub(crate) fn is_root(&self) -> bool {
         self.0.as_os_str().is_empty()
     }
 
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_lead_to_a_file() {
+    fn only_normal_path_components_are_allowed() {
         for (path, expected) in [
             ("a/./b//c/", Ok("a/b/c")),
             ("./", Ok("")),
@@ -76,7 +76,7 @@ mod tests {
             ("stdout/a", Err("own output")),
         ] {
             match (SandboxPath::parse(Path::new(path)), expected) {
-                (Err(why), Err(part)) => assert!(why.contains(part), "{path}: {why}"),
+                (Err(reason), Err(part)) => assert!(reason.contains(part), "{path}: {reason}"),
                 (found, expected) => {
                     let found = found.map(|inner| inner.0);
                     assert_eq!(found, expected.map(PathBuf::from), "{path}");
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_read_from_a_dir() {
+    fn a_path_is_resolved_relative_to_a_dir() {
         let archive = SandboxPath::parse(Path::new("lib/a.tgz")).unwrap();
         let dir = archive.parent();
         assert_eq!(
@@ -100,7 +100,7 @@ mod tests {
             SandboxPath::parse(Path::new("a"))
                 .unwrap()
                 .parent()
-                .is_top()
+                .is_root()
         );
     }
 }

@@ -38,36 +38,36 @@ impl Digest {
     /// A description of the expected format.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let digits = text.strip_prefix("sha256:").unwrap_or_default();
-        Self::of_digits(digits)
+        Self::from_hex(digits)
             .ok_or_else(|| format!("{text:?} is not a digest; expected sha256: and 64 hex digits"))
     }
 
     /// Creates a digest from 64 hex digits.
-    pub(crate) fn of_digits(digits: &str) -> Option<Self> {
+    pub(crate) fn from_hex(digits: &str) -> Option<Self> {
         let is_digit = |b: u8| b.is_ascii_digit() || matches!(b, b'a'..=b'f');
         let fits = digits.len() == 64 && digits.bytes().all(is_digit);
         fits.then(|| Self(digits.to_owned()))
     }
 
     /// Computes the digest of these bytes.
-    pub(crate) fn of(bytes: &[u8]) -> Self {
+    pub(crate) fn compute(bytes: &[u8]) -> Self {
         Self(format!("{:x}", Sha256::digest(bytes)))
     }
 
     /// Returns the 64 hex digits.
-    pub(crate) fn digits(&self) -> &str {
+    pub(crate) fn hex(&self) -> &str {
         &self.0
     }
 }
 
 /// Computes the chain IDs of layers from their diff IDs, lowest layer first (OCI image spec,
 /// `config.md`). A chain ID identifies a layer together with all layers below it.
-pub(crate) fn chains(contents: &[Digest]) -> Vec<Digest> {
-    let mut found: Vec<Digest> = Vec::with_capacity(contents.len());
-    for content in contents {
+pub(crate) fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
+    let mut found: Vec<Digest> = Vec::with_capacity(diff_ids.len());
+    for diff_id in diff_ids {
         let next = match found.last() {
-            Some(below) => Digest::of(format!("{below} {content}").as_bytes()),
-            None => content.clone(),
+            Some(below) => Digest::compute(format!("{below} {diff_id}").as_bytes()),
+            None => diff_id.clone(),
         };
         found.push(next);
     }
@@ -79,11 +79,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_digests_are_digests() {
+    fn malformed_digests_are_rejected() {
         let digits = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         let good = format!("sha256:{digits}");
-        assert_eq!(Digest::parse(&good).unwrap(), Digest::of(b"abc"));
-        assert_eq!(Digest::of(b"abc").to_string(), good);
+        assert_eq!(Digest::parse(&good).unwrap(), Digest::compute(b"abc"));
+        assert_eq!(Digest::compute(b"abc").to_string(), good);
         for wrong in [
             digits.to_owned(),
             good.to_uppercase(),
@@ -96,12 +96,15 @@ mod tests {
     }
 
     #[test]
-    fn a_layer_is_named_by_all_below_it() {
-        let [a, b] = [Digest::of(b"a"), Digest::of(b"b")];
-        let found = chains(&[a.clone(), b.clone(), b.clone()]);
+    fn a_chain_id_covers_all_lower_layers() {
+        let [a, b] = [Digest::compute(b"a"), Digest::compute(b"b")];
+        let found = chain_ids(&[a.clone(), b.clone(), b.clone()]);
         assert_eq!(found[0], a);
-        assert_eq!(found[1], Digest::of(format!("{a} {b}").as_bytes()));
-        assert_eq!(found[2], Digest::of(format!("{} {b}", found[1]).as_bytes()));
-        assert!(chains(&[]).is_empty());
+        assert_eq!(found[1], Digest::compute(format!("{a} {b}").as_bytes()));
+        assert_eq!(
+            found[2],
+            Digest::compute(format!("{} {b}", found[1]).as_bytes())
+        );
+        assert!(chain_ids(&[]).is_empty());
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct ImageError {
 
 impl ImageError {
     /// Returns the start failure for this error, which maps to a reason that Kubernetes tools know.
-    pub(crate) const fn obstacle(&self) -> StartBlocker {
+    pub(crate) const fn start_blocker(&self) -> StartBlocker {
         match self.fault {
             ImageErrorKind::InvalidName(_) => StartBlocker::ImageName,
             ImageErrorKind::Absent => StartBlocker::ImageAbsent,
@@ -46,7 +46,7 @@ impl ImageError {
 
     /// Whether the pull was cancelled because the run was stopped. The stop carries its own reason.
     #[cfg(test)]
-    pub(crate) const fn is_stopped(&self) -> bool {
+    pub(crate) const fn is_cancelled(&self) -> bool {
         matches!(self.fault, ImageErrorKind::Cancelled)
     }
 
@@ -151,9 +151,9 @@ pub(crate) enum ImageErrorKind {
 
 impl ImageErrorKind {
     /// Converts a fetch error for an image at `at`, which is a registry, directory or file.
-    pub(crate) fn of(problem: &FetchError, at: &str) -> Self {
+    pub(crate) fn from_fetch_error(error: &FetchError, at: &str) -> Self {
         let at = at.to_owned();
-        match problem {
+        match error {
             FetchError::HttpStatus(code) => match code.as_u16() {
                 401 | 403 => Self::Denied {
                     host: at,
@@ -169,9 +169,9 @@ impl ImageErrorKind {
             FetchError::Invalid(_)
             | FetchError::Unreachable(_)
             | FetchError::Stalled(_)
-            | FetchError::Broken { .. } => Self::Unreachable {
+            | FetchError::Interrupted { .. } => Self::Unreachable {
                 host: at,
-                why: client::chain(problem),
+                why: client::error_chain(error),
             },
             FetchError::DigestMismatch { found, wanted } => Self::DigestMismatch {
                 what: "a layer".to_owned(),
@@ -179,11 +179,11 @@ impl ImageErrorKind {
                 wanted: format!("sha256:{wanted}"),
             },
             FetchError::NoSpace { free } => Self::NoSpace { free: *free },
-            FetchError::Unpackable(why) => {
-                Self::Malformed(format!("a layer cannot be unpacked: {why}"))
+            FetchError::UnpackFailed(reason) => {
+                Self::Malformed(format!("a layer cannot be unpacked: {reason}"))
             }
             FetchError::OverQuota(_) | FetchError::Disk { .. } => {
-                Self::Host(client::chain(problem))
+                Self::Host(client::error_chain(error))
             }
             FetchError::Cancelled => Self::Cancelled,
         }
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_read_what_to_do() {
+    fn errors_say_how_to_fix_them() {
         let responded = |code| FetchError::HttpStatus(StatusCode::from_u16(code).unwrap());
         for (problem, may_pass, part) in [
             (responded(404), false, "h.io has no such image"),
@@ -219,14 +219,14 @@ mod tests {
             ),
             (FetchError::NoSpace { free: 5 }, false, "5 bytes are free"),
             (
-                FetchError::Unpackable("odd".to_owned()),
+                FetchError::UnpackFailed("odd".to_owned()),
                 false,
                 "cannot be unpacked: odd; build",
             ),
         ] {
             let error = ImageError {
                 image: "h.io/a".to_owned(),
-                fault: ImageErrorKind::of(&problem, "h.io"),
+                fault: ImageErrorKind::from_fetch_error(&problem, "h.io"),
             };
             let reported = error.to_string();
             assert!(
@@ -234,7 +234,7 @@ mod tests {
                 "{reported}"
             );
             assert!(reported.contains(part), "{reported}");
-            let found = (error.obstacle(), error.is_transient());
+            let found = (error.start_blocker(), error.is_transient());
             assert_eq!(found, (StartBlocker::Image, may_pass), "{reported}");
         }
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::digest::Digest;
 
 /// How long an unused image is kept.
-const KEPT_MS: u64 = 7 * 24 * 3_600_000;
+const RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Whether the disk is short of space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) struct ImageNameRecord {
 /// found by tasks that have them.
 pub(crate) fn key(name: &str, credentials: Option<&str>) -> String {
     let whole = format!("{}\n{name}", credentials.unwrap_or_default());
-    Digest::of(whole.as_bytes()).digits().to_owned()
+    Digest::compute(whole.as_bytes()).hex().to_owned()
 }
 
 /// An image on disk.
@@ -50,16 +50,16 @@ pub(crate) struct ImageUsage {
 
 /// Returns the images that may be removed. An image in use by a run is never among them.
 pub(crate) fn removable(
-    kept: &[ImageUsage],
+    images: &[ImageUsage],
     used: &BTreeSet<Digest>,
     pressure: ImageGcPressure,
     now_ms: u64,
 ) -> Vec<Digest> {
     let is_old = |image: &&ImageUsage| match pressure {
-        ImageGcPressure::None => image.used_ms.saturating_add(KEPT_MS) < now_ms,
+        ImageGcPressure::None => image.used_ms.saturating_add(RETENTION_MS) < now_ms,
         ImageGcPressure::Disk => true,
     };
-    let free = kept.iter().filter(|image| !used.contains(&image.id));
+    let free = images.iter().filter(|image| !used.contains(&image.id));
     free.filter(is_old).map(|image| image.id.clone()).collect()
 }
 
@@ -68,15 +68,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_used_stays() {
-        let id = |name: &str| Digest::of(name.as_bytes());
-        let now_ms = 10 * KEPT_MS;
-        let kept = [("used", 0), ("old", 1), ("young", now_ms - KEPT_MS)].map(|(name, used_ms)| {
-            ImageUsage {
-                id: id(name),
-                used_ms,
-            }
-        });
+    fn images_in_use_are_kept() {
+        let id = |name: &str| Digest::compute(name.as_bytes());
+        let now_ms = 10 * RETENTION_MS;
+        let kept =
+            [("used", 0), ("old", 1), ("young", now_ms - RETENTION_MS)].map(|(name, used_ms)| {
+                ImageUsage {
+                    id: id(name),
+                    used_ms,
+                }
+            });
         let used = BTreeSet::from([id("used")]);
         assert_eq!(
             removable(&kept, &used, ImageGcPressure::None, now_ms),
@@ -89,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_credentials_is_for_those_who_have_them() {
+    fn the_credentials_are_part_of_the_key() {
         assert_ne!(key("a", None), key("a", Some("u:p")));
         assert_eq!(key("a", None).len(), 64);
     }

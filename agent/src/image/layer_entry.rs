@@ -24,19 +24,19 @@ impl LayerEntry {
     ///
     /// # Errors
     /// The reason why the path is not allowed in an image.
-    pub(crate) fn of(path: &Path) -> Result<Self, &'static str> {
+    pub(crate) fn from_path(path: &Path) -> Result<Self, &'static str> {
         let path = normalize_path(path)?;
         let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
             return Ok(Self::File(path));
         };
-        let Some(gone) = name.as_bytes().strip_prefix(b".wh.") else {
+        let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") else {
             return Ok(Self::File(path));
         };
-        Ok(match gone {
+        Ok(match hidden {
             b".wh..opq" => Self::Opaque(dir.to_path_buf()),
             b"" | b"." | b".." => return Err("is a whiteout without a valid name"),
-            gone if gone.starts_with(b".wh.") => Self::Ignored,
-            gone => Self::Whiteout(dir.join(OsStr::from_bytes(gone))),
+            hidden if hidden.starts_with(b".wh.") => Self::Ignored,
+            hidden => Self::Whiteout(dir.join(OsStr::from_bytes(hidden))),
         })
     }
 }
@@ -70,7 +70,7 @@ pub(crate) fn is_allowed_xattr(attribute: &str) -> bool {
 
 /// Parses a PAX timestamp such as `1700000000.25`, which may be negative, into Unix seconds and
 /// nanoseconds.
-pub(crate) fn time(text: &str) -> Option<(i64, i64)> {
+pub(crate) fn parse_pax_time(text: &str) -> Option<(i64, i64)> {
     let (whole, part) = text.split_once('.').unwrap_or((text, ""));
     let seconds: i64 = whole.parse().ok()?;
     let digits: String = part.chars().chain("000000000".chars()).take(9).collect();
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_what_they_mean() {
+    fn entries_are_classified_by_name() {
         let there = |path: &str| Ok(LayerEntry::File(path.into()));
         let gone = |path: &str| Ok(LayerEntry::Whiteout(path.into()));
         for (path, expected) in [
@@ -102,12 +102,12 @@ mod tests {
             ("../a", Err("leads out of the image")),
             ("a/../../b", Err("leads out of the image")),
         ] {
-            assert_eq!(LayerEntry::of(Path::new(path)), expected, "{path}");
+            assert_eq!(LayerEntry::from_path(Path::new(path)), expected, "{path}");
         }
     }
 
     #[test]
-    fn times_have_parts_of_seconds() {
+    fn fractional_timestamps_are_parsed() {
         for (text, expected) in [
             ("17", Some((17, 0))),
             ("17.25", Some((17, 250_000_000))),
@@ -115,7 +115,7 @@ mod tests {
             ("x", None),
             ("1.x", None),
         ] {
-            assert_eq!(time(text), expected, "{text}");
+            assert_eq!(parse_pax_time(text), expected, "{text}");
         }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct DockerConfig(Vec<(String, String)>);
 impl fmt::Debug for DockerConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list()
-            .entries(self.0.iter().map(|(place, _)| place))
+            .entries(self.0.iter().map(|(registry, _)| registry))
             .finish()
     }
 }
@@ -65,7 +65,7 @@ impl DockerConfig {
     /// # Errors
     /// It is malformed. The message does not quote any of its content.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let text: DockerConfigFile = serde_json::from_slice(bytes).map_err(|_it_would_be_repeated| {
+        let text: DockerConfigFile = serde_json::from_slice(bytes).map_err(|_may_quote_secret| {
             "a Secret in imagePullSecrets is not a Docker configuration; create it with: kubectl \
              create secret docker-registry"
                 .to_owned()
@@ -73,16 +73,18 @@ impl DockerConfig {
         let logins = match text {
             DockerConfigFile::New { auths } | DockerConfigFile::Old(auths) => auths,
         };
-        let found = logins
-            .into_iter()
-            .filter_map(|(place, login)| Some((normalize_registry(&place), login.credentials()?)));
+        let found = logins.into_iter().filter_map(|(registry, login)| {
+            Some((normalize_registry(&registry), login.credentials()?))
+        });
         Ok(Self(found.collect()))
     }
 }
 
 /// Normalises a registry key. Docker's client writes `https://index.docker.io/v1/` for Docker Hub.
-fn normalize_registry(place: &str) -> String {
-    let rest = place.split_once("://").map_or(place, |(_, rest)| rest);
+fn normalize_registry(registry: &str) -> String {
+    let rest = registry
+        .split_once("://")
+        .map_or(registry, |(_, rest)| rest);
     let rest = rest.trim_end_matches('/');
     let rest = rest
         .strip_suffix("/v1")
@@ -101,7 +103,7 @@ pub(crate) fn credentials<'a>(
     image: &RegistryReference,
 ) -> Option<&'a str> {
     let all = configs.iter().flat_map(|config| &config.0);
-    let fitting = all.filter(|(place, _)| fits(place, image));
+    let fitting = all.filter(|(registry, _)| matches_registry(registry, image));
     // On a tie, the first one listed wins.
     let best = fitting.reduce(|best, next| {
         if next.0.len() > best.0.len() {
@@ -115,10 +117,10 @@ pub(crate) fn credentials<'a>(
 
 /// Whether the image matches a registry key: a host, which may contain `*` wildcards, and an
 /// optional path prefix.
-fn fits(place: &str, image: &RegistryReference) -> bool {
-    let (host, path) = match place.split_once('/') {
+fn matches_registry(registry: &str, image: &RegistryReference) -> bool {
+    let (host, path) = match registry.split_once('/') {
         Some((host, path)) => (host, Some(path)),
-        None => (place, None),
+        None => (registry, None),
     };
     let (wanted, port) = split_port(host);
     let (found, own_port) = split_port(&image.host);
@@ -169,7 +171,7 @@ impl Challenge {
         if !scheme.eq_ignore_ascii_case("bearer") {
             return None;
         }
-        let mut parameters = parameters(rest);
+        let mut parameters = parse_parameters(rest);
         Some(Self::Bearer {
             realm: parameters.remove("realm")?,
             service: parameters.remove("service"),
@@ -177,7 +179,7 @@ impl Challenge {
     }
 
     /// Picks one of several challenges, preferring Bearer.
-    pub(crate) fn best<'a>(headers: impl Iterator<Item = &'a str>) -> Option<Self> {
+    pub(crate) fn preferred<'a>(headers: impl Iterator<Item = &'a str>) -> Option<Self> {
         let mut all: Vec<Self> = headers.filter_map(Self::parse).collect();
         all.sort_by_key(|one| matches!(one, Self::Basic));
         all.into_iter().next()
@@ -185,7 +187,7 @@ impl Challenge {
 }
 
 /// Parses challenge parameters such as `a="b,c", d=e`.
-fn parameters(text: &str) -> BTreeMap<String, String> {
+fn parse_parameters(text: &str) -> BTreeMap<String, String> {
     let (mut found, mut rest) = (BTreeMap::new(), text);
     while let Some((name, after)) = rest.split_once('=') {
         let name = name.trim_matches([',', ' ']).to_ascii_lowercase();
@@ -200,15 +202,15 @@ fn parameters(text: &str) -> BTreeMap<String, String> {
 }
 
 /// Builds the URL that issues a pull token for a repository.
-pub(crate) fn token_address(realm: &str, service: Option<&str>, repository: &str) -> String {
+pub(crate) fn token_url(realm: &str, service: Option<&str>, repository: &str) -> String {
     let sign = if realm.contains('?') { '&' } else { '?' };
-    let scope = escaped(&format!("repository:{repository}:pull"));
-    let service = service.map(|service| format!("service={}&", escaped(service)));
+    let scope = percent_encode(&format!("repository:{repository}:pull"));
+    let service = service.map(|service| format!("service={}&", percent_encode(service)));
     format!("{realm}{sign}{}scope={scope}", service.unwrap_or_default())
 }
 
 /// Percent-encodes a query value.
-fn escaped(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'.')
@@ -220,7 +222,7 @@ fn escaped(text: &str) -> String {
 }
 
 /// Extracts the token from a token response. Registries use either field name.
-pub(crate) fn token(response: &[u8]) -> Option<String> {
+pub(crate) fn parse_token(response: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     struct RegistryTokenResponse {
         #[serde(default)]
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn the_credentials_for_the_longest_place_count() {
+    fn the_longest_matching_registry_key_wins() {
         let auth = STANDARD.encode("u:hub");
         let new = json!({"auths": {
             "https://index.docker.io/v1/": {"auth": auth},
@@ -279,8 +281,8 @@ mod tests {
             assert_eq!(credentials(&configs, &image(name)), expected, "{name}");
         }
         assert!(!format!("{configs:?}").contains("u:all"));
-        let why = DockerConfig::parse(b"{\"secret\": 1}").unwrap_err();
-        assert!(!why.contains("secret\": 1"), "{why}");
+        let reason = DockerConfig::parse(b"{\"secret\": 1}").unwrap_err();
+        assert!(!reason.contains("secret\": 1"), "{reason}");
     }
 
     #[test]
@@ -306,18 +308,18 @@ mod tests {
         }
         let both = ["Basic realm=x", "Bearer realm=\"https://a/t\""];
         assert_eq!(
-            Challenge::best(both.into_iter()),
+            Challenge::preferred(both.into_iter()),
             Some(bearer("https://a/t", None))
         );
-        let address = token_address("https://a/t", Some("r s&t"), "library/a");
+        let address = token_url("https://a/t", Some("r s&t"), "library/a");
         assert_eq!(
             address,
             "https://a/t?service=r%20s%26t&scope=repository:library/a:pull"
         );
         assert_eq!(
-            token(br#"{"token": "", "access_token": "x"}"#).as_deref(),
+            parse_token(br#"{"token": "", "access_token": "x"}"#).as_deref(),
             Some("x")
         );
-        assert_eq!(token(b"<html>"), None);
+        assert_eq!(parse_token(b"<html>"), None);
     }
 }

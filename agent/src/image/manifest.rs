@@ -21,13 +21,13 @@ pub(crate) const DOCUMENT_MAX: u64 = 4 << 20;
 const LAYERS_MAX: usize = 500;
 
 /// The `Accept` header of a manifest request.
-pub(crate) const ACCEPTED: &str = "application/vnd.oci.image.index.v1+json, \
+pub(crate) const ACCEPT_HEADER: &str = "application/vnd.oci.image.index.v1+json, \
      application/vnd.docker.distribution.manifest.list.v2+json, \
      application/vnd.oci.image.manifest.v1+json, \
      application/vnd.docker.distribution.manifest.v2+json, */*";
 
 /// The annotation that holds the tag in an OCI layout.
-const TAG: &str = "org.opencontainers.image.ref.name";
+const TAG_ANNOTATION: &str = "org.opencontainers.image.ref.name";
 
 /// An OCI content descriptor: a reference to a blob or manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -47,7 +47,10 @@ pub(crate) struct OciDescriptor {
 impl OciDescriptor {
     /// Returns the image's tag in an OCI layout.
     fn tag(&self) -> Option<&str> {
-        self.annotations.as_ref()?.get(TAG).map(String::as_str)
+        self.annotations
+            .as_ref()?
+            .get(TAG_ANNOTATION)
+            .map(String::as_str)
     }
 }
 
@@ -128,7 +131,7 @@ impl ImageDocument {
 
 impl Platform {
     /// Returns the platform for a Rust architecture name.
-    pub(crate) fn of(architecture: &str) -> Self {
+    pub(crate) fn from_rust_arch(architecture: &str) -> Self {
         let (architecture, variant) = match architecture {
             "x86_64" => ("amd64", None),
             "x86" => ("386", None),
@@ -160,7 +163,7 @@ impl Platform {
         variants.iter().position(|known| *known == variant)
     }
 
-    fn text(&self) -> String {
+    fn display_name(&self) -> String {
         let Self {
             os, architecture, ..
         } = self;
@@ -176,14 +179,14 @@ impl Platform {
 ///
 /// # Errors
 /// No image matches.
-pub(crate) fn pick<'a>(
+pub(crate) fn select_for_platform<'a>(
     offered: &'a [OciDescriptor],
-    here: &Platform,
+    host_platform: &Platform,
 ) -> Result<&'a OciDescriptor, ImageErrorKind> {
     let rank = |one: &&OciDescriptor| {
         one.platform
             .as_ref()
-            .and_then(|platform| here.rank(platform))
+            .and_then(|platform| host_platform.rank(platform))
     };
     let fitting = offered.iter().filter(|one| rank(one).is_some());
     if let Some(best) = fitting.min_by_key(rank) {
@@ -197,7 +200,7 @@ pub(crate) fn pick<'a>(
     let platforms = offered.iter().filter_map(|one| one.platform.as_ref());
     // Signatures and attestations use the platform `unknown`.
     let platforms = platforms.filter(|platform| platform.os != "unknown");
-    let mut texts: Vec<String> = platforms.map(Platform::text).collect();
+    let mut texts: Vec<String> = platforms.map(Platform::display_name).collect();
     texts.sort();
     texts.dedup();
     texts.truncate(10);
@@ -207,12 +210,12 @@ pub(crate) fn pick<'a>(
         } else {
             texts.join(", ")
         },
-        here: here.text(),
+        here: host_platform.display_name(),
     })
 }
 
 /// Returns the images of a layout that have this tag, or all of them if no tag is given.
-pub(crate) fn tagged(images: Vec<OciDescriptor>, tag: Option<&str>) -> Vec<OciDescriptor> {
+pub(crate) fn filter_by_tag(images: Vec<OciDescriptor>, tag: Option<&str>) -> Vec<OciDescriptor> {
     let Some(tag) = tag else {
         return images;
     };
@@ -231,7 +234,7 @@ pub(crate) fn is_ambiguous(images: &[OciDescriptor]) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ParsedImageConfig {
     /// The diff IDs: digests of the uncompressed layers, the lowest first.
-    pub(crate) contents: Vec<Digest>,
+    pub(crate) diff_ids: Vec<Digest>,
     /// The defaults for the container's process.
     pub(crate) process: ImageConfig,
 }
@@ -270,31 +273,34 @@ impl ParsedImageConfig {
     ///
     /// # Errors
     /// It is malformed, or the image is for another platform.
-    pub(crate) fn parse(bytes: &[u8], here: &Platform) -> Result<Self, ImageErrorKind> {
+    pub(crate) fn parse(bytes: &[u8], host_platform: &Platform) -> Result<Self, ImageErrorKind> {
         let fields: ConfigFields = serde_json::from_slice(bytes).map_err(|error| {
             ImageErrorKind::Malformed(format!("its configuration cannot be read: {error}"))
         })?;
-        let own = Platform {
+        let platform = Platform {
             os: fields.os,
             architecture: fields.architecture,
             variant: None,
         };
-        let is_known = !own.os.is_empty() && !own.architecture.is_empty();
-        if is_known && (&own.os, &own.architecture) != (&here.os, &here.architecture) {
+        let is_known = !platform.os.is_empty() && !platform.architecture.is_empty();
+        if is_known
+            && (&platform.os, &platform.architecture)
+                != (&host_platform.os, &host_platform.architecture)
+        {
             return Err(ImageErrorKind::OtherPlatform {
-                offered: own.text(),
-                here: here.text(),
+                offered: platform.display_name(),
+                here: host_platform.display_name(),
             });
         }
-        let contents = fields.rootfs.diff_ids.unwrap_or_default();
-        if contents.len() > LAYERS_MAX {
-            let count = contents.len();
+        let diff_ids = fields.rootfs.diff_ids.unwrap_or_default();
+        if diff_ids.len() > LAYERS_MAX {
+            let count = diff_ids.len();
             return Err(ImageErrorKind::Malformed(format!(
                 "it has {count} layers, but the kernel supports at most {LAYERS_MAX}"
             )));
         }
         Ok(Self {
-            contents,
+            diff_ids,
             process: fields.config.unwrap_or_default().into(),
         })
     }
@@ -349,11 +355,11 @@ mod tests {
     use super::*;
 
     fn digest(of: &str) -> String {
-        Digest::of(of.as_bytes()).to_string()
+        Digest::compute(of.as_bytes()).to_string()
     }
 
     #[test]
-    fn documents_are_known_by_their_fields() {
+    fn the_document_type_is_inferred_from_its_fields() {
         let part = json!({"digest": digest("a"), "size": 1});
         for (document, expected) in [
             (
@@ -397,11 +403,12 @@ mod tests {
             offer("unknown", "unknown", None),
         ]);
         let all: Vec<OciDescriptor> = serde_json::from_value(all).unwrap();
-        for (here, index) in [("x86_64", 2), ("arm", 4), ("aarch64", 5)] {
-            let found = pick(&all, &Platform::of(here)).unwrap();
-            assert_eq!(*found, all[index], "{here}");
+        for (host_platform, index) in [("x86_64", 2), ("arm", 4), ("aarch64", 5)] {
+            let found =
+                select_for_platform(&all, &Platform::from_rust_arch(host_platform)).unwrap();
+            assert_eq!(*found, all[index], "{host_platform}");
         }
-        let fault = pick(&all, &Platform::of("riscv64"))
+        let fault = select_for_platform(&all, &Platform::from_rust_arch("riscv64"))
             .unwrap_err()
             .to_string();
         let offered =
@@ -412,13 +419,14 @@ mod tests {
         );
         let silent: Vec<OciDescriptor> =
             serde_json::from_value(json!([{"digest": digest("a")}])).unwrap();
-        assert!(pick(&silent, &Platform::of("arm")).is_ok());
-        assert!(pick(&[], &Platform::of("arm")).is_err());
+        assert!(select_for_platform(&silent, &Platform::from_rust_arch("arm")).is_ok());
+        assert!(select_for_platform(&[], &Platform::from_rust_arch("arm")).is_err());
     }
 
     #[test]
     fn images_of_a_layout_have_names() {
-        let image = |tag: &str| json!({"digest": digest(tag), "annotations": {TAG: tag}});
+        let image =
+            |tag: &str| json!({"digest": digest(tag), "annotations": {TAG_ANNOTATION: tag}});
         let all = json!([image("a"), image("b"), image("b")]);
         let all: Vec<OciDescriptor> = serde_json::from_value(all).unwrap();
         for (tag, count, must_choose) in [
@@ -427,7 +435,7 @@ mod tests {
             (Some("b"), 2, false),
             (Some("c"), 0, false),
         ] {
-            let found = tagged(all.clone(), tag);
+            let found = filter_by_tag(all.clone(), tag);
             assert_eq!(
                 (found.len(), is_ambiguous(&found)),
                 (count, must_choose),
@@ -437,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_says_what_to_run() {
+    fn the_process_configuration_is_parsed() {
         let config = json!({
             "os": "linux", "architecture": "amd64", "rootfs": {"type": "layers", "diff_ids": [digest("a")]},
             "config": {
@@ -446,7 +454,8 @@ mod tests {
             },
         });
         let bytes = config.to_string();
-        let found = ParsedImageConfig::parse(bytes.as_bytes(), &Platform::of("x86_64")).unwrap();
+        let found = ParsedImageConfig::parse(bytes.as_bytes(), &Platform::from_rust_arch("x86_64"))
+            .unwrap();
         let expected = ImageConfig {
             entrypoint: vec!["/run".to_owned()],
             cmd: vec![],
@@ -459,11 +468,12 @@ mod tests {
             volumes: vec!["/data".to_owned()],
         };
         assert_eq!(
-            (found.process, found.contents),
-            (expected, vec![Digest::of(b"a")])
+            (found.process, found.diff_ids),
+            (expected, vec![Digest::compute(b"a")])
         );
         let fault =
-            ParsedImageConfig::parse(bytes.as_bytes(), &Platform::of("aarch64")).unwrap_err();
+            ParsedImageConfig::parse(bytes.as_bytes(), &Platform::from_rust_arch("aarch64"))
+                .unwrap_err();
         assert!(fault.to_string().contains("is for linux/amd64"), "{fault}");
     }
 

@@ -32,7 +32,7 @@ pub(crate) struct RegistryReference {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LocalImage {
     /// Its storage format.
-    pub(crate) form: LocalImageFormat,
+    pub(crate) format: LocalImageFormat,
     /// The directory or file.
     pub(crate) path: PathBuf,
     /// Selects one image if there are several.
@@ -51,14 +51,14 @@ pub(crate) enum LocalImageFormat {
 }
 
 /// The formats, by their `skopeo` transport prefixes.
-const FORMS: [(&str, LocalImageFormat); 3] = [
+const FORMATS: [(&str, LocalImageFormat); 3] = [
     ("oci:", LocalImageFormat::Layout),
     ("oci-archive:", LocalImageFormat::OciArchive),
     ("docker-archive:", LocalImageFormat::DockerArchive),
 ];
 
 /// Docker Hub, as users write it.
-const DOCKER: &str = "docker.io";
+const DOCKER_HUB: &str = "docker.io";
 
 /// The default tag.
 const LATEST: &str = "latest";
@@ -78,7 +78,7 @@ pub(crate) enum PullPolicy {
 impl PullPolicy {
     /// Returns the task's policy, or Kubernetes' default: `Always` for the mutable tag `latest`.
     /// Local images also default to `Always`, since checking them is cheap.
-    pub(crate) fn of(policy: Option<&str>, image: &str) -> Self {
+    pub(crate) fn for_image(policy: Option<&str>, image: &str) -> Self {
         match policy {
             Some("Always") => Self::Always,
             Some("IfNotPresent") => Self::IfNotPresent,
@@ -100,16 +100,16 @@ impl ImageName {
     /// A description of what is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let known =
-            |(start, form): &(&str, LocalImageFormat)| Some((text.strip_prefix(start)?, *form));
-        match FORMS.iter().find_map(known) {
-            Some((rest, form)) => LocalImage::parse(rest, form).map(Self::Local),
+            |(start, format): &(&str, LocalImageFormat)| Some((text.strip_prefix(start)?, *format));
+        match FORMATS.iter().find_map(known) {
+            Some((rest, format)) => LocalImage::parse(rest, format).map(Self::Local),
             None => RegistryReference::parse(text).map(Self::Registry),
         }
     }
 }
 
 impl LocalImage {
-    fn parse(rest: &str, form: LocalImageFormat) -> Result<Self, String> {
+    fn parse(rest: &str, format: LocalImageFormat) -> Result<Self, String> {
         let (path, tag) = match rest.split_once(':') {
             Some((path, tag)) => (path, Some(tag)),
             None => (rest, None),
@@ -124,7 +124,7 @@ impl LocalImage {
             return Err("the name after the last colon is empty".to_owned());
         }
         Ok(Self {
-            form,
+            format,
             path: path.into(),
             tag: tag.map(str::to_owned),
         })
@@ -150,8 +150,8 @@ impl RegistryReference {
             None => (text, None),
         };
         // A colon before the last slash belongs to a port.
-        let (place, tag) = match rest.rsplit_once(':') {
-            Some((place, tag)) if !tag.contains('/') => (place, tag),
+        let (name, tag) = match rest.rsplit_once(':') {
+            Some((name, tag)) if !tag.contains('/') => (name, tag),
             Some(_) | None => (rest, LATEST),
         };
         if !is_tag(tag) {
@@ -160,21 +160,21 @@ impl RegistryReference {
                  underscores"
             ));
         }
-        let (host, path) = match place.split_once('/') {
+        let (host, path) = match name.split_once('/') {
             Some((host, path)) if is_host(host) => (host, path),
-            Some(_) | None => (DOCKER, place),
+            Some(_) | None => (DOCKER_HUB, name),
         };
         let host = match host {
-            "index.docker.io" | "registry-1.docker.io" => DOCKER,
+            "index.docker.io" | "registry-1.docker.io" => DOCKER_HUB,
             host => host,
         };
         validate_host(host)?;
-        let repository = if host == DOCKER && !path.contains('/') {
+        let repository = if host == DOCKER_HUB && !path.contains('/') {
             format!("library/{path}")
         } else {
             path.to_owned()
         };
-        if repository.len() > 255 || !repository.split('/').all(is_part) {
+        if repository.len() > 255 || !repository.split('/').all(is_path_component) {
             return Err(format!(
                 "{path:?} is not a valid image name; use lower-case letters and digits, separated \
                  by single dots, dashes, underscores or slashes"
@@ -191,13 +191,13 @@ impl RegistryReference {
     /// Returns the server to connect to. For Docker Hub it differs from the name that users write.
     pub(crate) fn server(&self) -> &str {
         match self.host.as_str() {
-            DOCKER => "registry-1.docker.io",
+            DOCKER_HUB => "registry-1.docker.io",
             host => host,
         }
     }
 
     /// Returns the digest or tag to request from the registry.
-    pub(crate) fn version(&self) -> String {
+    pub(crate) fn digest_or_tag(&self) -> String {
         match &self.digest {
             Some(digest) => digest.to_string(),
             None => self.tag.clone(),
@@ -234,7 +234,7 @@ fn validate_host(host: &str) -> Result<(), String> {
 }
 
 /// `[a-z0-9]+` with `.`, `_`, `__` or dashes between, as in `distribution/reference`.
-fn is_part(part: &str) -> bool {
+fn is_path_component(part: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let fits = |between: &str| {
         matches!(between, "" | "." | "_" | "__") || between.bytes().all(|b| b == b'-')
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_registries_by_dockers_rules() {
+    fn registry_references_follow_dockers_rules() {
         let digest = format!("sha256:{}", "0".repeat(64));
         let pinned = format!("a.io/b:1@{digest}");
         let reported = format!("a.io/b@{digest}");
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_says_why() {
+    fn invalid_names_are_rejected_with_a_reason() {
         for (text, part) in [
             ("", "not a valid image name"),
             ("Busybox", "not a valid image name"),
@@ -321,14 +321,14 @@ mod tests {
             ("oci:a", "not an absolute path"),
             ("oci:/a:", "is empty"),
         ] {
-            let why = ImageName::parse(text).unwrap_err();
-            assert!(why.contains(part), "{text}: {why}");
+            let reason = ImageName::parse(text).unwrap_err();
+            assert!(reason.contains(part), "{text}: {reason}");
         }
     }
 
     #[test]
     fn local_directories_and_archives() {
-        for (text, form, path, tag) in [
+        for (text, format, path, tag) in [
             ("oci:/images/a", LocalImageFormat::Layout, "/images/a", None),
             (
                 "oci:/images/a:bb",
@@ -350,7 +350,7 @@ mod tests {
             ),
         ] {
             let expected = LocalImage {
-                form,
+                format,
                 path: path.into(),
                 tag: tag.map(str::to_owned),
             };
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_changed_is_looked_for() {
+    fn mutable_images_default_to_pull_always() {
         let digest = format!("busybox@sha256:{}", "0".repeat(64));
         for (reported, image, expected) in [
             (None, "busybox", PullPolicy::Always),
@@ -375,7 +375,7 @@ mod tests {
             (Some("Always"), "busybox:1", PullPolicy::Always),
         ] {
             assert_eq!(
-                PullPolicy::of(reported, image),
+                PullPolicy::for_image(reported, image),
                 expected,
                 "{reported:?} {image}"
             );

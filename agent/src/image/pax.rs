@@ -4,7 +4,7 @@
 //! Records are parsed by length, because values such as file capabilities are binary and may
 //! contain newlines.
 
-use super::layer_entry::{is_allowed_xattr, time};
+use super::layer_entry::{is_allowed_xattr, parse_pax_time};
 
 /// The PAX records of one entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,12 +13,12 @@ pub(crate) struct PaxRecords {
     pub(crate) link: Option<Vec<u8>>,
     /// The entry's size in the archive, in bytes.
     pub(crate) size: Option<u64>,
-    pub(crate) user: Option<u64>,
-    pub(crate) group: Option<u64>,
+    pub(crate) uid: Option<u64>,
+    pub(crate) gid: Option<u64>,
     /// The mtime, in Unix seconds and nanoseconds.
     pub(crate) modified: Option<(i64, i64)>,
     /// The extended attributes that are allowed in an image.
-    pub(crate) attributes: Vec<(String, Vec<u8>)>,
+    pub(crate) xattrs: Vec<(String, Vec<u8>)>,
     /// Set for a sparse file.
     pub(crate) sparse: Option<SparseFile>,
 }
@@ -41,35 +41,37 @@ impl PaxRecords {
     pub(crate) fn read(&mut self, mut text: &[u8]) -> Option<()> {
         while !text.is_empty() {
             let blank = text.iter().position(|b| *b == b' ')?;
-            let length: usize = number(&text[..blank])?;
+            let length: usize = parse_number(&text[..blank])?;
             let record = text.get(blank + 1..length.checked_sub(1)?)?;
             text = text.get(length..)?;
             let equals = record.iter().position(|b| *b == b'=')?;
             let (key, value) = record.split_at(equals);
-            self.note(std::str::from_utf8(key).ok()?, &value[1..])?;
+            self.apply_record(std::str::from_utf8(key).ok()?, &value[1..])?;
         }
         Some(())
     }
 
-    fn note(&mut self, key: &str, value: &[u8]) -> Option<()> {
+    fn apply_record(&mut self, key: &str, value: &[u8]) -> Option<()> {
         match key {
             "path" => self.path = Some(value.to_vec()),
             "linkpath" => self.link = Some(value.to_vec()),
-            "size" => self.size = Some(number(value)?),
-            "uid" => self.user = Some(number(value)?),
-            "gid" => self.group = Some(number(value)?),
-            "mtime" => self.modified = Some(time(std::str::from_utf8(value).ok()?)?),
+            "size" => self.size = Some(parse_number(value)?),
+            "uid" => self.uid = Some(parse_number(value)?),
+            "gid" => self.gid = Some(parse_number(value)?),
+            "mtime" => self.modified = Some(parse_pax_time(std::str::from_utf8(value).ok()?)?),
             "GNU.sparse.name" => self.sparse_mut().name = Some(value.to_vec()),
-            "GNU.sparse.realsize" | "GNU.sparse.size" => self.sparse_mut().size = number(value)?,
+            "GNU.sparse.realsize" | "GNU.sparse.size" => {
+                self.sparse_mut().size = parse_number(value)?
+            }
             "GNU.sparse.map" => {
-                let numbers = value.split(|b| *b == b',').map(number);
+                let numbers = value.split(|b| *b == b',').map(parse_number);
                 self.sparse_mut().map = Some(numbers.collect::<Option<_>>()?);
             }
             key => {
                 let name = key
                     .strip_prefix("SCHILY.xattr.")
                     .filter(|name| is_allowed_xattr(name));
-                self.attributes
+                self.xattrs
                     .extend(name.map(|name| (name.to_owned(), value.to_vec())));
             }
         }
@@ -81,7 +83,7 @@ impl PaxRecords {
     }
 }
 
-fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
+fn parse_number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
@@ -116,9 +118,9 @@ mod tests {
         assert_eq!(found.read(&text.concat()), Some(()));
         let expected = PaxRecords {
             path: Some("é/long".as_bytes().to_vec()),
-            user: Some(3_000_000),
+            uid: Some(3_000_000),
             modified: Some((5, 500_000_000)),
-            attributes: vec![("security.capability".to_owned(), capability.to_vec())],
+            xattrs: vec![("security.capability".to_owned(), capability.to_vec())],
             sparse: Some(SparseFile {
                 name: Some(b"long".to_vec()),
                 size: 1_024,

@@ -3,23 +3,23 @@
 use crate::fetch::progress::FetchStage;
 
 /// Returns text such as `pulling busybox:1.36: 12 of 40 MB`, from each layer's size and progress.
-pub(crate) fn text(image: &str, layers: impl Iterator<Item = (u64, FetchStage)>) -> String {
-    let (mut come, mut whole, mut is_unpacking) = (0_u64, 0_u64, true);
+pub(crate) fn describe(image: &str, layers: impl Iterator<Item = (u64, FetchStage)>) -> String {
+    let (mut received, mut total, mut is_unpacking) = (0_u64, 0_u64, true);
     for (size, stage) in layers {
         let got = match stage {
             FetchStage::Queued => 0,
-            FetchStage::Downloading { got, .. } => got.min(size),
+            FetchStage::Downloading { received: got, .. } => got.min(size),
             FetchStage::Unpacking | FetchStage::Done => size,
         };
         is_unpacking &= matches!(stage, FetchStage::Unpacking | FetchStage::Done);
-        come = come.saturating_add(got);
-        whole = whole.saturating_add(size);
+        received = received.saturating_add(got);
+        total = total.saturating_add(size);
     }
     let mega = |bytes: u64| bytes / 1_000_000;
-    match mega(whole) {
-        _ if is_unpacking && whole > 0 => format!("unpacking {image}"),
+    match mega(total) {
+        _ if is_unpacking && total > 0 => format!("unpacking {image}"),
         0 => format!("pulling {image}"),
-        all => format!("pulling {image}: {} of {all} MB", mega(come)),
+        all => format!("pulling {image}: {} of {all} MB", mega(received)),
     }
 }
 
@@ -28,8 +28,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_read_how_far_it_is() {
-        let comes = |got| FetchStage::Downloading { got, whole: None };
+    fn pull_progress_is_shown_in_megabytes() {
+        let comes = |received| FetchStage::Downloading {
+            received,
+            total: None,
+        };
         for (layers, expected) in [
             (vec![], "pulling a"),
             (vec![(900, FetchStage::Queued)], "pulling a"),
@@ -45,7 +48,7 @@ mod tests {
                 "unpacking a",
             ),
         ] {
-            assert_eq!(text("a", layers.into_iter()), expected);
+            assert_eq!(describe("a", layers.into_iter()), expected);
         }
     }
 }

@@ -77,20 +77,20 @@ impl CniConfigList {
         }
         // A plugin must be a program in a plugin directory, so its type may not be a path.
         let is_plain = |name: &str| !name.is_empty() && !name.contains('/') && name != "..";
-        if chain.kinds().all(is_plain) {
+        if chain.plugin_types().all(is_plain) {
             Ok(chain)
         } else {
             Err("has a plugin whose type is not the name of a program".to_owned())
         }
     }
 
-    fn kinds(&self) -> impl Iterator<Item = &str> {
-        self.plugins.iter().map(kind)
+    fn plugin_types(&self) -> impl Iterator<Item = &str> {
+        self.plugins.iter().map(plugin_type)
     }
 
     /// Whether any plugin supports port mappings.
-    pub(crate) fn publishes(&self) -> bool {
-        self.plugins.iter().any(is_for_ports)
+    pub(crate) fn supports_port_mappings(&self) -> bool {
+        self.plugins.iter().any(has_port_mappings_capability)
     }
 
     /// Builds a plugin's input, with the previous plugin's result as `prevResult`.
@@ -105,8 +105,8 @@ impl CniConfigList {
         let mut set = |key: &str, value| request.insert(key.to_owned(), value);
         set("name", json!(self.name));
         set("cniVersion", json!(self.cni_version));
-        if is_for_ports(plugin) && !ports.is_empty() {
-            let ports: Vec<Value> = ports.iter().map(mapping).collect();
+        if has_port_mappings_capability(plugin) && !ports.is_empty() {
+            let ports: Vec<Value> = ports.iter().map(port_mapping).collect();
             set("runtimeConfig", json!({ "portMappings": ports }));
         }
         if let Some(result) = result {
@@ -117,16 +117,16 @@ impl CniConfigList {
 }
 
 /// The name of a plugin's program.
-pub(crate) fn kind(plugin: &Map<String, Value>) -> &str {
+pub(crate) fn plugin_type(plugin: &Map<String, Value>) -> &str {
     plugin.get("type").and_then(Value::as_str).unwrap_or("")
 }
 
-fn is_for_ports(plugin: &Map<String, Value>) -> bool {
+fn has_port_mappings_capability(plugin: &Map<String, Value>) -> bool {
     let capabilities = plugin.get("capabilities");
     capabilities.is_some_and(|all| all["portMappings"] == Value::Bool(true))
 }
 
-fn mapping(port: &PublishedPort) -> Value {
+fn port_mapping(port: &PublishedPort) -> Value {
     let mut mapping = json!({
         "hostPort": port.outside,
         "containerPort": port.inside,
@@ -159,18 +159,20 @@ pub(crate) fn dns(result: &Value) -> Dns {
 /// status.
 pub(crate) fn error_message(output: &[u8], stderr: &[u8], status: &str) -> String {
     /// Length limit, since the output is arbitrary.
-    const WORDS_MAX: usize = 1_000;
+    const MESSAGE_CHARS_MAX: usize = 1_000;
     let response: Value = serde_json::from_slice(output).unwrap_or_default();
     let parts = [&response["msg"], &response["details"]];
-    let words: Vec<&str> = parts.into_iter().filter_map(Value::as_str).collect();
-    let words = words.join(": ");
+    let message: Vec<&str> = parts.into_iter().filter_map(Value::as_str).collect();
+    let message = message.join(": ");
     let stderr = String::from_utf8_lossy(stderr);
-    let words = [words.as_str(), stderr.as_ref(), status];
-    let mut words = words
+    let message = [message.as_str(), stderr.as_ref(), status];
+    let mut message = message
         .into_iter()
-        .map(|words| words.trim_matches([' ', ':', '\n']));
-    let words = words.find(|words| !words.is_empty()).unwrap_or_default();
-    words.chars().take(WORDS_MAX).collect()
+        .map(|message| message.trim_matches([' ', ':', '\n']));
+    let message = message
+        .find(|message| !message.is_empty())
+        .unwrap_or_default();
+    message.chars().take(MESSAGE_CHARS_MAX).collect()
 }
 
 #[cfg(test)]
@@ -192,10 +194,13 @@ mod tests {
     }
 
     #[test]
-    fn a_list_and_a_plugin_alone_are_networks() {
+    fn lists_and_single_plugins_are_parsed() {
         let chain = CniConfigList::parse(LIST).unwrap();
-        assert_eq!(chain.kinds().collect::<Vec<_>>(), ["bridge", "portmap"]);
-        assert!(chain.publishes());
+        assert_eq!(
+            chain.plugin_types().collect::<Vec<_>>(),
+            ["bridge", "portmap"]
+        );
+        assert!(chain.supports_port_mappings());
         let alone =
             CniConfigList::parse(r#"{"name": "one", "type": "bridge", "bridge": "b0"}"#).unwrap();
         assert_eq!(
@@ -203,15 +208,15 @@ mod tests {
             ("one", "0.2.0")
         );
         assert_eq!(alone.plugins[0]["bridge"], "b0");
-        assert!(!alone.publishes());
+        assert!(!alone.supports_port_mappings());
     }
 
     #[test]
-    fn what_is_no_network_says_why() {
+    fn invalid_configurations_are_rejected_with_a_reason() {
         let table = [
             ("{", "is not valid JSON"),
             ("[]", "is invalid"),
-            (r#"{"type": "bridge"}"#, "is wrong: missing field `name`"),
+            (r#"{"type": "bridge"}"#, "is invalid: missing field `name`"),
             (r#"{"name": "x", "plugins": []}"#, "needs a name"),
             (r#"{"name": "x", "plugins": [{}]}"#, "has a plugin"),
             (r#"{"name": "x", "type": "../../bin/sh"}"#, "has a plugin"),
@@ -223,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn each_plugin_gets_what_it_is_for() {
+    fn plugin_requests_follow_their_capabilities() {
         let chain = CniConfigList::parse(LIST).unwrap();
         let last = json!({"ips": []});
         let request = |index: usize| chain.request(&chain.plugins[index], &[port()], Some(&last));
@@ -259,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_the_plugins_own_words() {
+    fn errors_quote_the_plugins_message() {
         let said = br#"{"code": 11, "msg": "no free address", "details": "lab is full"}"#;
         let table: [(&[u8], &[u8], &str); 4] = [
             (said, b"log", "no free address: lab is full"),

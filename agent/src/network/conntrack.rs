@@ -5,14 +5,14 @@
 
 use std::net::Ipv4Addr;
 
-use super::message::{ACKNOWLEDGE, DUMP, attribute, find, message, native, nest};
+use super::message::{ACKNOWLEDGE, DUMP, attribute, find_attribute, message, nest, u32_ne};
 
 /// The high byte of the message type is the conntrack subsystem, 1.
 const GET: u16 = (1 << 8) | 1;
 const DELETE: u16 = (1 << 8) | 2;
 
 /// The `nfgenmsg` header, for IPv4.
-const FIXED: [u8; 4] = [2, 0, 0, 0];
+const NFGENMSG: [u8; 4] = [2, 0, 0, 0];
 
 /// `CTA_TUPLE_ORIG`: the addresses and ports of the original direction.
 const TUPLE_ORIG: u16 = 1;
@@ -24,32 +24,33 @@ const UDP: u8 = 17;
 /// return all flows.
 pub(crate) fn dump_request(port: u16) -> Vec<u8> {
     /// Filter flags: match only the protocol and destination port.
-    const SAME: u32 = 8 | 32;
+    const FILTER_FLAGS: u32 = 8 | 32;
     let to = [attribute(1, &[UDP]), attribute(3, &port.to_be_bytes())];
     let attributes = [
         nest(TUPLE_ORIG, &[nest(2, &to)]),
-        nest(25, &[native(1, SAME), native(2, 0)]),
+        nest(25, &[u32_ne(1, FILTER_FLAGS), u32_ne(2, 0)]),
     ];
-    message(GET, DUMP, &FIXED, &attributes)
+    message(GET, DUMP, &NFGENMSG, &attributes)
 }
 
 /// Builds the request that deletes a dumped entry. Returns `None` unless it is a UDP flow to this
-/// port at an address for which `is_own` holds.
+/// port at an address for which `is_local` holds.
 pub(crate) fn delete_request(
-    found: &[u8],
+    entry: &[u8],
     port: u16,
-    is_own: impl Fn(Ipv4Addr) -> bool,
+    is_local: impl Fn(Ipv4Addr) -> bool,
 ) -> Option<Vec<u8>> {
-    let flow = find(found.get(FIXED.len()..)?, TUPLE_ORIG)?;
-    let (addresses, ports) = (find(flow, 1)?, find(flow, 2)?);
-    let to: [u8; 4] = find(addresses, 2)?.try_into().ok()?;
-    let is_it = find(ports, 1)? == [UDP] && find(ports, 3)? == port.to_be_bytes();
-    let is_it = is_it && is_own(to.into());
-    is_it.then(|| {
+    let flow = find_attribute(entry.get(NFGENMSG.len()..)?, TUPLE_ORIG)?;
+    let (addresses, ports) = (find_attribute(flow, 1)?, find_attribute(flow, 2)?);
+    let to: [u8; 4] = find_attribute(addresses, 2)?.try_into().ok()?;
+    let is_match =
+        find_attribute(ports, 1)? == [UDP] && find_attribute(ports, 3)? == port.to_be_bytes();
+    let is_match = is_match && is_local(to.into());
+    is_match.then(|| {
         message(
             DELETE,
             ACKNOWLEDGE,
-            &FIXED,
+            &NFGENMSG,
             &[nest(TUPLE_ORIG, &[flow.to_vec()])],
         )
     })
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_flows_to_an_own_port_are_forgotten() {
+    fn only_flows_to_a_local_port_are_deleted() {
         let own = Ipv4Addr::new(10, 0, 0, 5);
         let flow = |protocol: u8, to: [u8; 4], port: u16| {
             let addresses = [attribute(1, &[10, 0, 0, 9]), attribute(2, &to)];
@@ -70,7 +71,7 @@ mod tests {
                 attribute(3, &port.to_be_bytes()),
             ];
             let parts = [nest(1, &addresses), nest(2, &ports)];
-            [FIXED.to_vec(), nest(TUPLE_ORIG, &parts)].concat()
+            [NFGENMSG.to_vec(), nest(TUPLE_ORIG, &parts)].concat()
         };
         let wanted = flow(UDP, own.octets(), 53);
         let message = delete_request(&wanted, 53, |to| to == own).unwrap();

@@ -16,21 +16,21 @@ pub(crate) fn hosts(hostname: &str, address: Option<IpAddr>) -> String {
 /// Generates a run's `/etc/resolv.conf` from the host's. A run cannot reach name servers on the
 /// host's loopback, so `upstream`, the file with systemd-resolved's upstream servers, is the
 /// fallback.
-pub(crate) fn resolvers(host: &str, upstream: Option<&str>) -> String {
+pub(crate) fn resolv_conf(host: &str, upstream: Option<&str>) -> String {
     let has_server = |text: &&str| {
         text.lines()
-            .any(|line| server(line).is_some_and(is_reachable))
+            .any(|line| nameserver(line).is_some_and(is_reachable))
     };
     let mut files = [Some(host), upstream].into_iter().flatten();
     let text = files.find(has_server).unwrap_or(host);
     let lines = text
         .lines()
-        .filter(|line| server(line).is_none_or(is_reachable));
+        .filter(|line| nameserver(line).is_none_or(is_reachable));
     lines.flat_map(|line| [line, "\n"]).collect()
 }
 
 /// Returns the address in a `nameserver` line.
-fn server(line: &str) -> Option<&str> {
+fn nameserver(line: &str) -> Option<&str> {
     let mut words = line.split_whitespace();
     (words.next() == Some("nameserver")).then(|| words.next().unwrap_or_default())
 }
@@ -55,7 +55,7 @@ pub(crate) struct Dns {
 
 impl Dns {
     /// Generates `/etc/resolv.conf`. Returns `None` if there are no name servers.
-    pub(crate) fn resolvers(&self) -> Option<String> {
+    pub(crate) fn resolv_conf(&self) -> Option<String> {
         let servers = self.nameservers.iter();
         let mut lines: Vec<String> = servers.map(|name| format!("nameserver {name}\n")).collect();
         if lines.is_empty() {
@@ -77,14 +77,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_knows_its_own_name() {
+    fn hosts_maps_the_hostname_of_the_run() {
         let with = hosts("web", Some([10, 209, 0, 2].into()));
         assert!(with.ends_with("\n10.209.0.2\tweb\n"), "{with}");
         assert!(hosts("web", None).ends_with("\n127.0.1.1\tweb\n"));
     }
 
     #[test]
-    fn name_servers_are_those_that_a_run_can_reach() {
+    fn unreachable_name_servers_are_omitted() {
         let stub = "# by systemd\nnameserver 127.0.0.53\noptions edns0\nsearch lan\n";
         let real = "nameserver 192.168.1.1\nsearch lan\n";
         let mixed = "nameserver 127.0.0.1\nnameserver 9.9.9.9\nnameserver fe80::1%eth0\n";
@@ -101,16 +101,16 @@ mod tests {
             ("", None, ""),
         ];
         for (host, beyond, wanted) in table {
-            assert_eq!(resolvers(host, beyond), wanted, "{host:?}");
+            assert_eq!(resolv_conf(host, beyond), wanted, "{host:?}");
         }
     }
 
     #[test]
     fn a_plugin_may_name_servers() {
-        assert_eq!(Dns::default().resolvers(), None);
+        assert_eq!(Dns::default().resolv_conf(), None);
         let response = r#"{"nameservers": ["10.1.0.1"], "search": ["a", "b"], "x": 1}"#;
         let dns: Dns = serde_json::from_str(response).unwrap();
         let wanted = "nameserver 10.1.0.1\nsearch a b\n";
-        assert_eq!(dns.resolvers().as_deref(), Some(wanted));
+        assert_eq!(dns.resolv_conf().as_deref(), Some(wanted));
     }
 }

@@ -3,7 +3,8 @@
 use std::net::Ipv4Addr;
 
 use super::message::{
-    ACKNOWLEDGE, CREATE, DUMP, EXCLUSIVE, attribute, find, integer, message, native, nest, text,
+    ACKNOWLEDGE, CREATE, DUMP, EXCLUSIVE, attribute, find_attribute, message, nest, read_i32,
+    string, u32_ne,
 };
 use super::subnet::Subnet;
 
@@ -17,7 +18,7 @@ pub(crate) type Mac = [u8; 6];
 pub(crate) const LOOPBACK: InterfaceIndex = 1;
 
 /// The name of a run's interface inside its namespace.
-pub(crate) const INSIDE: &str = "eth0";
+pub(crate) const CONTAINER_INTERFACE: &str = "eth0";
 
 const NEW_LINK: u16 = 16;
 const DELETE_LINK: u16 = 17;
@@ -40,75 +41,80 @@ const ALIAS: u16 = 20;
 const NAMESPACE: u16 = 28;
 
 /// Builds an `ifinfomsg` header. With `up`, it sets `IFF_UP`.
-fn interface(family: u8, index: InterfaceIndex, up: bool) -> Vec<u8> {
+fn ifinfomsg(family: u8, index: InterfaceIndex, up: bool) -> Vec<u8> {
     let up = u32::from(up).to_ne_bytes();
     let index = index.to_ne_bytes();
     [[family, 0, 0, 0].as_slice(), &index, &up, &up].concat()
 }
 
 /// Creates a bridge and brings it up. Its MAC address identifies the agent that owns it.
-pub(crate) fn bridge(name: &str, owner: Mac) -> Vec<u8> {
-    let kind = nest(LINK_INFO, &[text(1, "bridge")]);
-    let attributes = [text(NAME, name), attribute(ADDRESS, &owner), kind];
+pub(crate) fn create_bridge(name: &str, owner: Mac) -> Vec<u8> {
+    let kind = nest(LINK_INFO, &[string(1, "bridge")]);
+    let attributes = [string(NAME, name), attribute(ADDRESS, &owner), kind];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
-    message(NEW_LINK, flags, &interface(0, 0, true), &attributes)
+    message(NEW_LINK, flags, &ifinfomsg(0, 0, true), &attributes)
 }
 
 /// Creates a veth pair from a bridge into the network namespace that is open as file descriptor
 /// `namespace`.
-pub(crate) fn veth_pair(name: &str, bridge: InterfaceIndex, namespace: u32, inner: Mac) -> Vec<u8> {
+pub(crate) fn create_veth_pair(
+    name: &str,
+    bridge: InterfaceIndex,
+    namespace: u32,
+    inner: Mac,
+) -> Vec<u8> {
     let ends = [
-        interface(0, 0, false),
-        text(NAME, INSIDE),
+        ifinfomsg(0, 0, false),
+        string(NAME, CONTAINER_INTERFACE),
         attribute(ADDRESS, &inner),
-        native(NAMESPACE, namespace),
+        u32_ne(NAMESPACE, namespace),
     ];
-    let kind = nest(LINK_INFO, &[text(1, "veth"), nest(2, &[nest(1, &ends)])]);
-    let attributes = [text(NAME, name), native(MASTER, bridge), kind];
+    let kind = nest(LINK_INFO, &[string(1, "veth"), nest(2, &[nest(1, &ends)])]);
+    let attributes = [string(NAME, name), u32_ne(MASTER, bridge), kind];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
-    message(NEW_LINK, flags, &interface(0, 0, true), &attributes)
+    message(NEW_LINK, flags, &ifinfomsg(0, 0, true), &attributes)
 }
 
 /// Enables hairpin mode on a bridge port. A run needs it to reach its own published port on hosts
 /// where bridged traffic passes through netfilter.
-pub(crate) fn hairpin(index: InterfaceIndex) -> Vec<u8> {
+pub(crate) fn enable_hairpin(index: InterfaceIndex) -> Vec<u8> {
     let port = nest(PROTINFO, &[attribute(4, &[1])]);
     message(
         SET_LINK,
         ACKNOWLEDGE,
-        &interface(BRIDGE, index, false),
+        &ifinfomsg(BRIDGE, index, false),
         &[port],
     )
 }
 
 /// Sets an interface's alias, which `ip link` shows.
-pub(crate) fn set_alias(index: InterfaceIndex, words: &str) -> Vec<u8> {
-    let words = attribute(ALIAS, words.as_bytes());
-    message(SET_LINK, ACKNOWLEDGE, &interface(0, index, false), &[words])
+pub(crate) fn set_alias(index: InterfaceIndex, alias: &str) -> Vec<u8> {
+    let alias = attribute(ALIAS, alias.as_bytes());
+    message(SET_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, false), &[alias])
 }
 
 /// Brings an interface up.
 pub(crate) fn set_up(index: InterfaceIndex) -> Vec<u8> {
-    message(SET_LINK, ACKNOWLEDGE, &interface(0, index, true), &[])
+    message(SET_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, true), &[])
 }
 
 /// Requests an interface by name.
-pub(crate) fn look_up(name: &str) -> Vec<u8> {
+pub(crate) fn get_by_name(name: &str) -> Vec<u8> {
     message(
         GET_LINK,
         ACKNOWLEDGE,
-        &interface(0, 0, false),
-        &[text(NAME, name)],
+        &ifinfomsg(0, 0, false),
+        &[string(NAME, name)],
     )
 }
 
 /// Deletes an interface, and with it its veth peer.
 pub(crate) fn delete(index: InterfaceIndex) -> Vec<u8> {
-    message(DELETE_LINK, ACKNOWLEDGE, &interface(0, index, false), &[])
+    message(DELETE_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, false), &[])
 }
 
 /// Assigns an address in a subnet to an interface.
-pub(crate) fn assign(index: InterfaceIndex, address: Ipv4Addr, subnet: Subnet) -> Vec<u8> {
+pub(crate) fn add_address(index: InterfaceIndex, address: Ipv4Addr, subnet: Subnet) -> Vec<u8> {
     let fixed = [[IPV4, subnet.prefix(), 0, 0], index.to_ne_bytes()].concat();
     let octets = address.octets();
     let attributes = [attribute(2, &octets), attribute(1, &octets)];
@@ -117,16 +123,16 @@ pub(crate) fn assign(index: InterfaceIndex, address: Ipv4Addr, subnet: Subnet) -
 }
 
 /// Adds a default route through this gateway.
-pub(crate) fn default_route(index: InterfaceIndex, gateway: Ipv4Addr) -> Vec<u8> {
+pub(crate) fn add_default_route(index: InterfaceIndex, gateway: Ipv4Addr) -> Vec<u8> {
     /// The `rtmsg` header: main table, `RTPROT_STATIC`, universe scope, unicast.
-    const FIXED: [u8; 12] = [IPV4, 0, 0, 0, 254, 4, 0, 1, 0, 0, 0, 0];
-    let attributes = [attribute(5, &gateway.octets()), native(4, index)];
+    const RTMSG: [u8; 12] = [IPV4, 0, 0, 0, 254, 4, 0, 1, 0, 0, 0, 0];
+    let attributes = [attribute(5, &gateway.octets()), u32_ne(4, index)];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
-    message(NEW_ROUTE, flags, &FIXED, &attributes)
+    message(NEW_ROUTE, flags, &RTMSG, &attributes)
 }
 
 /// Requests all IPv4 addresses of the host.
-pub(crate) fn addresses() -> Vec<u8> {
+pub(crate) fn dump_addresses() -> Vec<u8> {
     message(GET_ADDRESS, DUMP, &[IPV4, 0, 0, 0, 0, 0, 0, 0], &[])
 }
 
@@ -138,18 +144,18 @@ pub(crate) struct LinkInfo {
     pub(crate) mac: Option<Mac>,
 }
 
-/// Parses the response to [`look_up`].
+/// Parses the response to [`get_by_name`].
 pub(crate) fn read_link(body: &[u8]) -> Option<LinkInfo> {
-    let index = u32::try_from(integer(body, 4)?).ok()?;
-    let mac = find(body.get(16..)?, ADDRESS).and_then(|mac| mac.try_into().ok());
+    let index = u32::try_from(read_i32(body, 4)?).ok()?;
+    let mac = find_attribute(body.get(16..)?, ADDRESS).and_then(|mac| mac.try_into().ok());
     Some(LinkInfo { index, mac })
 }
 
-/// Parses one response to [`addresses`] into an address and a prefix length.
+/// Parses one response to [`dump_addresses`] into an address and a prefix length.
 pub(crate) fn read_address(body: &[u8]) -> Option<(Ipv4Addr, u8)> {
     let attributes = body.get(8..)?;
-    let octets: [u8; 4] = find(attributes, 2)
-        .or_else(|| find(attributes, 1))?
+    let octets: [u8; 4] = find_attribute(attributes, 2)
+        .or_else(|| find_attribute(attributes, 1))?
         .try_into()
         .ok()?;
     Some((octets.into(), *body.get(1)?))
@@ -179,27 +185,27 @@ mod tests {
 
     /// The expected bytes come from messages that a kernel accepted.
     #[test]
-    fn messages_are_what_the_kernel_takes() {
+    fn messages_match_bytes_that_a_kernel_accepted() {
         let address = Ipv4Addr::new(10, 209, 0, 2);
         let block: Subnet = "10.209.0.0/21".parse().unwrap();
         let table = [
             (
-                bridge("stoa0", [2, 1, 2, 3, 4, 5]),
+                create_bridge("stoa0", [2, 1, 2, 3, 4, 5]),
                 "48000000100005060000000000000000000000000000000001000000010000000a00030073746f61300000000a\
                  0001000201020304050000100012800b0001006272696467650000",
             ),
             (
-                veth_pair("stoa0-0002", 3, 9, mac_for(address)),
+                create_veth_pair("stoa0-0002", 3, 9, mac_for(address)),
                 "80000000100005060000000000000000000000000000000001000000010000000f00030073746f61302d303030\
                  32000008000a0003000000480012800900010076657468000000003800028034000180000000000000000000000000\
                  000000000900030065746830000000000a00010002000ad10002000008001c0009000000",
             ),
             (
-                assign(2, address, block),
+                add_address(2, address, block),
                 "280000001400050600000000000000000215000002000000080002000ad10002080001000ad10002",
             ),
             (
-                default_route(2, block.gateway()),
+                add_default_route(2, block.gateway()),
                 "2c00000018000506000000000000000002000000fe04000100000000080005000ad100010800040002000000",
             ),
         ];
@@ -211,7 +217,7 @@ mod tests {
     #[test]
     fn responses_are_parsed() {
         let link = [
-            interface(0, 7, true),
+            ifinfomsg(0, 7, true),
             attribute(ADDRESS, &[2, 0, 0, 0, 0, 1]),
         ]
         .concat();

@@ -19,7 +19,7 @@ pub(crate) const APPEND: u16 = 0x800;
 /// `NLA_F_NESTED`: the attribute contains other attributes.
 const NESTED: u16 = 0x8000;
 
-const HEADER: usize = 16;
+const HEADER_BYTES: usize = 16;
 
 /// Encodes an attribute. The value must be under 64 KiB. A longer one gets a wrong length, which
 /// the kernel rejects.
@@ -39,26 +39,26 @@ pub(crate) fn nest(kind: u16, items: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// Encodes a NUL-terminated string attribute.
-pub(crate) fn text(kind: u16, value: &str) -> Vec<u8> {
+pub(crate) fn string(kind: u16, value: &str) -> Vec<u8> {
     attribute(kind, &[value.as_bytes(), b"\0"].concat())
 }
 
 /// Encodes a `u32` attribute in native byte order.
-pub(crate) fn native(kind: u16, value: u32) -> Vec<u8> {
+pub(crate) fn u32_ne(kind: u16, value: u32) -> Vec<u8> {
     attribute(kind, &value.to_ne_bytes())
 }
 
 /// Encodes a `u32` attribute in network byte order, as nftables expects.
-pub(crate) fn number(kind: u16, value: u32) -> Vec<u8> {
+pub(crate) fn u32_be(kind: u16, value: u32) -> Vec<u8> {
     attribute(kind, &value.to_be_bytes())
 }
 
 /// Encodes a message from its type, flags, fixed part and attributes.
 pub(crate) fn message(kind: u16, flags: u16, fixed: &[u8], attributes: &[Vec<u8>]) -> Vec<u8> {
     let attributes = attributes.concat();
-    let length = HEADER + fixed.len() + attributes.len();
+    let length = HEADER_BYTES + fixed.len() + attributes.len();
     let length = u32::try_from(length).unwrap_or(u32::MAX);
-    let mut bytes = Vec::with_capacity(HEADER + fixed.len() + attributes.len());
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + fixed.len() + attributes.len());
     bytes.extend(length.to_ne_bytes());
     bytes.extend(kind.to_ne_bytes());
     bytes.extend((flags | REQUEST).to_ne_bytes());
@@ -89,12 +89,12 @@ pub(crate) fn parse_responses(mut bytes: &[u8]) -> Vec<NetlinkResponse> {
     const ERROR: u16 = 2;
     const DONE: u16 = 3;
     let mut responses = Vec::new();
-    while let Some((length, kind)) = head(bytes) {
-        let Some(body) = bytes.get(HEADER..length) else {
+    while let Some((length, kind)) = parse_header(bytes) {
+        let Some(body) = bytes.get(HEADER_BYTES..length) else {
             break;
         };
         responses.push(match kind {
-            ERROR => match integer(body, 0) {
+            ERROR => match read_i32(body, 0) {
                 Some(0) => NetlinkResponse::Done,
                 Some(error) => NetlinkResponse::Errno(error.saturating_neg()),
                 None => break,
@@ -108,20 +108,20 @@ pub(crate) fn parse_responses(mut bytes: &[u8]) -> Vec<NetlinkResponse> {
 }
 
 /// Returns the length and type of the first message.
-fn head(bytes: &[u8]) -> Option<(usize, u16)> {
-    let length = usize::try_from(integer(bytes, 0)?).ok()?;
+fn parse_header(bytes: &[u8]) -> Option<(usize, u16)> {
+    let length = usize::try_from(read_i32(bytes, 0)?).ok()?;
     let kind = bytes.get(4..6)?.first_chunk()?;
-    (length >= HEADER).then_some((length, u16::from_ne_bytes(*kind)))
+    (length >= HEADER_BYTES).then_some((length, u16::from_ne_bytes(*kind)))
 }
 
 /// Reads a native-endian `i32` at this offset.
-pub(crate) fn integer(bytes: &[u8], at: usize) -> Option<i32> {
+pub(crate) fn read_i32(bytes: &[u8], at: usize) -> Option<i32> {
     let bytes = bytes.get(at..)?.first_chunk()?;
     Some(i32::from_ne_bytes(*bytes))
 }
 
 /// Returns the value of the first attribute of this type.
-pub(crate) fn find(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
+pub(crate) fn find_attribute(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
         let kind = u16::from_ne_bytes(*attributes.get(2..)?.first_chunk()?);
@@ -138,32 +138,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_found() {
+    fn attributes_round_trip() {
         let attributes = [
-            text(3, "stoa0"),
-            nest(18, &[text(1, "bridge")]),
-            native(9, 7),
+            string(3, "stoa0"),
+            nest(18, &[string(1, "bridge")]),
+            u32_ne(9, 7),
         ]
         .concat();
         assert_eq!(attributes.len() % 4, 0);
-        assert_eq!(find(&attributes, 3), Some(b"stoa0\0".as_slice()));
-        let inner = find(&attributes, 18).unwrap();
-        assert_eq!(find(inner, 1), Some(b"bridge\0".as_slice()));
-        assert_eq!(integer(find(&attributes, 9).unwrap(), 0), Some(7));
-        assert_eq!(find(&attributes, 4), None);
+        assert_eq!(find_attribute(&attributes, 3), Some(b"stoa0\0".as_slice()));
+        let inner = find_attribute(&attributes, 18).unwrap();
+        assert_eq!(find_attribute(inner, 1), Some(b"bridge\0".as_slice()));
+        assert_eq!(
+            read_i32(find_attribute(&attributes, 9).unwrap(), 0),
+            Some(7)
+        );
+        assert_eq!(find_attribute(&attributes, 4), None);
         for cut in 0..attributes.len() {
-            let _no_panic = find(&attributes[..cut], 9);
+            let _no_panic = find_attribute(&attributes[..cut], 9);
         }
     }
 
     #[test]
     fn responses_are_classified() {
-        let found = message(16, 0, &[1; 4], &[native(1, 5)]);
+        let found = message(16, 0, &[1; 4], &[u32_ne(1, 5)]);
         let refused = message(2, 0, &(-17_i32).to_ne_bytes(), &[]);
         let done = message(2, 0, &[0; 4], &[]);
         let all = [found.clone(), refused, done, message(3, 0, &[0; 4], &[])].concat();
         let wanted = [
-            NetlinkResponse::Payload(found[HEADER..].to_vec()),
+            NetlinkResponse::Payload(found[HEADER_BYTES..].to_vec()),
             NetlinkResponse::Errno(17),
             NetlinkResponse::Done,
             NetlinkResponse::Done,

@@ -32,7 +32,7 @@ mod expressions;
 
 use std::net::Ipv4Addr;
 
-use super::message::{ACKNOWLEDGE, APPEND, CREATE, message, nest, number, text};
+use super::message::{ACKNOWLEDGE, APPEND, CREATE, message, nest, string, u32_be};
 use super::port::{PortProtocol, PublishedPort};
 use super::subnet::Subnet;
 
@@ -126,8 +126,8 @@ fn padded_port(port: u16) -> [u8; 4] {
 }
 
 /// Builds a batch that atomically creates or replaces the table of a bridge.
-pub(crate) fn replace(bridge: &str, subnet: Subnet, forwards: &[DnatEntry]) -> Vec<u8> {
-    let table = || text(1, bridge);
+pub(crate) fn replace_table(bridge: &str, subnet: Subnet, forwards: &[DnatEntry]) -> Vec<u8> {
+    let table = || string(1, bridge);
     let mut messages = vec![
         // Create the table first, because deleting a missing table fails.
         nft_message(NEW_TABLE, CREATE, &[table()]),
@@ -140,7 +140,7 @@ pub(crate) fn replace(bridge: &str, subnet: Subnet, forwards: &[DnatEntry]) -> V
         messages.push(chain.message(bridge));
         let rules = (chain.rules)(bridge, subnet);
         messages.extend(rules.iter().map(|rule| {
-            let parts = [table(), text(2, chain.name), nest(4, rule)];
+            let parts = [table(), string(2, chain.name), nest(4, rule)];
             nft_message(NEW_RULE, CREATE | APPEND, &parts)
         }));
     }
@@ -150,18 +150,18 @@ pub(crate) fn replace(bridge: &str, subnet: Subnet, forwards: &[DnatEntry]) -> V
 
 /// Builds a batch that publishes ports. It fails as a whole if a port is already forwarded
 /// elsewhere or the table is missing.
-pub(crate) fn open(bridge: &str, forwards: &[DnatEntry]) -> Vec<u8> {
+pub(crate) fn publish_ports(bridge: &str, forwards: &[DnatEntry]) -> Vec<u8> {
     batch(bridge, &elements(NEW_ELEMENTS, bridge, forwards))
 }
 
 /// Builds a batch that unpublishes ports. It fails as a whole if a port is not published.
-pub(crate) fn close(bridge: &str, forwards: &[DnatEntry]) -> Vec<u8> {
+pub(crate) fn unpublish_ports(bridge: &str, forwards: &[DnatEntry]) -> Vec<u8> {
     batch(bridge, &elements(DELETE_ELEMENTS, bridge, forwards))
 }
 
 /// Builds a batch that deletes the table if it exists.
-pub(crate) fn remove(bridge: &str) -> Vec<u8> {
-    let table = [text(1, bridge)];
+pub(crate) fn delete_table(bridge: &str) -> Vec<u8> {
+    let table = [string(1, bridge)];
     let messages = [
         batch_delimiter(BATCH_BEGIN),
         nft_message(NEW_TABLE, CREATE, &table),
@@ -173,7 +173,7 @@ pub(crate) fn remove(bridge: &str) -> Vec<u8> {
 
 /// Wraps messages in an atomic batch. It appends a no-op whose acknowledgement signals completion.
 fn batch(bridge: &str, messages: &[Vec<u8>]) -> Vec<u8> {
-    let last = nft_message(NEW_TABLE, CREATE | ACKNOWLEDGE, &[text(1, bridge)]);
+    let last = nft_message(NEW_TABLE, CREATE | ACKNOWLEDGE, &[string(1, bridge)]);
     [
         batch_delimiter(BATCH_BEGIN),
         messages.concat(),
@@ -207,14 +207,14 @@ fn map(bridge: &str, name: &str, id: u32, key: &[u32]) -> Vec<u8> {
     };
     let length: u32 = key.iter().map(|_field| 4_u32).sum();
     let parts = [
-        text(1, bridge),
-        text(2, name),
-        number(3, SET_MAP),
-        number(4, kind(key)),
-        number(5, length),
-        number(6, kind(&[ADDRESS, SERVICE])),
-        number(7, 8),
-        number(10, id),
+        string(1, bridge),
+        string(2, name),
+        u32_be(3, SET_MAP),
+        u32_be(4, kind(key)),
+        u32_be(5, length),
+        u32_be(6, kind(&[ADDRESS, SERVICE])),
+        u32_be(7, 8),
+        u32_be(10, id),
     ];
     nft_message(NEW_MAP, CREATE, &parts)
 }
@@ -227,7 +227,7 @@ fn elements(kind: u16, bridge: &str, forwards: &[DnatEntry]) -> Vec<Vec<u8>> {
         let of_map = forwards.iter().filter(|forward| forward.map() == map);
         let elements: Vec<_> = of_map.map(|one| one.element(with_target)).collect();
         messages.extend(elements.chunks(ELEMENTS_MAX).map(|elements| {
-            let parts = [text(1, bridge), text(2, map), nest(3, elements)];
+            let parts = [string(1, bridge), string(2, map), nest(3, elements)];
             nft_message(kind, flags, &parts)
         }));
     }
@@ -252,35 +252,35 @@ const CHAINS: [NftChain; 5] = [
         kind: "filter",
         hook: 0,
         priority: -300,
-        rules: guard,
+        rules: guard_rules,
     },
     NftChain {
         name: "forward",
         kind: "filter",
         hook: 2,
         priority: 0,
-        rules: forward,
+        rules: forward_rules,
     },
     NftChain {
         name: "prerouting",
         kind: "nat",
         hook: 0,
         priority: -100,
-        rules: prerouting,
+        rules: prerouting_rules,
     },
     NftChain {
         name: "output",
         kind: "nat",
         hook: 3,
         priority: -100,
-        rules: publish,
+        rules: dnat_rules,
     },
     NftChain {
         name: "postrouting",
         kind: "nat",
         hook: 4,
         priority: 100,
-        rules: postrouting,
+        rules: postrouting_rules,
     },
 ];
 
@@ -289,21 +289,21 @@ impl NftChain {
         /// The chain's default policy.
         const ACCEPT: u32 = 1;
         let hook = [
-            number(1, self.hook),
-            number(2, self.priority.cast_unsigned()),
+            u32_be(1, self.hook),
+            u32_be(2, self.priority.cast_unsigned()),
         ];
         let parts = [
-            text(1, bridge),
-            text(3, self.name),
+            string(1, bridge),
+            string(3, self.name),
             nest(4, &hook),
-            number(5, ACCEPT),
-            text(7, self.kind),
+            u32_be(5, ACCEPT),
+            string(7, self.kind),
         ];
         nft_message(NEW_CHAIN, CREATE, &parts)
     }
 }
 
-fn guard(bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
+fn guard_rules(bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
     let parts = [
         expressions::iifname(bridge, true),
         expressions::daddr_loopback(),
@@ -312,7 +312,7 @@ fn guard(bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
     vec![parts.concat()]
 }
 
-fn forward(bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
+fn forward_rules(bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
     let parts = [
         expressions::oifname(bridge, true),
         expressions::iifname(bridge, false),
@@ -323,37 +323,41 @@ fn forward(bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
     vec![parts.concat()]
 }
 
-fn prerouting(bridge: &str, subnet: Subnet) -> Vec<NftRule> {
+fn prerouting_rules(bridge: &str, subnet: Subnet) -> Vec<NftRule> {
     let to_loopback = [expressions::daddr_loopback(), expressions::accept()].concat();
-    [vec![to_loopback], publish(bridge, subnet)].concat()
+    [vec![to_loopback], dnat_rules(bridge, subnet)].concat()
 }
 
-fn publish(_bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
-    let of_address = expressions::dnat_by_address(ADDRESSES);
-    let of_host = [expressions::daddr_local(), expressions::dnat_by_port(PORTS)].concat();
-    vec![of_address, of_host]
+fn dnat_rules(_bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
+    let by_address = expressions::dnat_by_address(ADDRESSES);
+    let by_port = [expressions::daddr_local(), expressions::dnat_by_port(PORTS)].concat();
+    vec![by_address, by_port]
 }
 
-fn postrouting(bridge: &str, subnet: Subnet) -> Vec<NftRule> {
+fn postrouting_rules(bridge: &str, subnet: Subnet) -> Vec<NftRule> {
     let to_others = [
         expressions::saddr_in(subnet),
         expressions::oifname(bridge, false),
         expressions::masquerade(),
     ];
-    let of_loopback = [
+    let from_loopback = [
         expressions::oifname(bridge, true),
         expressions::saddr_loopback(),
         expressions::masquerade(),
     ];
     // Masquerade run-to-run traffic through a published port. Otherwise the reply would bypass NAT,
     // and the client would not recognise it.
-    let of_runs = [
+    let from_runs = [
         expressions::oifname(bridge, true),
         expressions::ct_dnat(),
         expressions::saddr_in(subnet),
         expressions::masquerade(),
     ];
-    vec![to_others.concat(), of_loopback.concat(), of_runs.concat()]
+    vec![
+        to_others.concat(),
+        from_loopback.concat(),
+        from_runs.concat(),
+    ]
 }
 
 #[cfg(test)]
@@ -383,9 +387,9 @@ mod tests {
     /// A kernel accepted the table with this digest, and `nft` printed it as shown above. After
     /// changing the table, run `agent/tests/agent/network.rs` before you update the digest.
     #[test]
-    fn the_table_is_the_one_that_was_tried() {
+    fn the_table_matches_the_golden_digest() {
         let block = "10.209.0.0/21".parse().unwrap();
-        let digest = Sha256::digest(replace("stoa0", block, &forwards()));
+        let digest = Sha256::digest(replace_table("stoa0", block, &forwards()));
         let start: Vec<u8> = digest.iter().copied().take(8).collect();
         assert_eq!(start, GOLDEN);
     }

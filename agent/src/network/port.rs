@@ -54,14 +54,14 @@ impl fmt::Display for PortProtocol {
 ///
 /// # Errors
 /// A message that says which port is invalid and what is supported.
-pub(crate) fn published(ports: &[ContainerPort]) -> Result<Vec<PublishedPort>, String> {
+pub(crate) fn published_ports(ports: &[ContainerPort]) -> Result<Vec<PublishedPort>, String> {
     let open = ports
         .iter()
         .filter(|port| port.host_port.is_some_and(|port| port != 0));
-    open.map(publish).collect()
+    open.map(parse_port).collect()
 }
 
-fn publish(port: &ContainerPort) -> Result<PublishedPort, String> {
+fn parse_port(port: &ContainerPort) -> Result<PublishedPort, String> {
     let number = |port: i32| {
         let number = u16::try_from(port).ok().filter(|port| *port != 0);
         number.ok_or_else(|| format!("cannot publish port {port}: ports are 1 to 65535"))
@@ -109,8 +109,8 @@ mod tests {
     }
 
     #[test]
-    fn ports_as_tasks_name_them() {
-        let one = |port| published(&[port]).map(|mut ports| ports.pop());
+    fn container_ports_are_converted_to_published_ports() {
+        let one = |port| published_ports(&[port]).map(|mut ports| ports.pop());
         let open = |protocol, address, outside, inside| {
             Ok(Some(PublishedPort {
                 protocol,

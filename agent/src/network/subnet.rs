@@ -40,12 +40,12 @@ impl Default for Subnet {
     "{0:?} is not a valid subnet; use an IPv4 network with a prefix of 8 to 30 bits, such as \
      10.209.0.0/16"
 )]
-pub struct NotASubnet(String);
+pub struct InvalidSubnet(String);
 
 impl FromStr for Subnet {
-    type Err = NotASubnet;
+    type Err = InvalidSubnet;
 
-    fn from_str(text: &str) -> Result<Self, NotASubnet> {
+    fn from_str(text: &str) -> Result<Self, InvalidSubnet> {
         let parsed = text.split_once('/').and_then(|(network, prefix)| {
             let subnet = Self {
                 network: network.parse().ok()?,
@@ -54,14 +54,14 @@ impl FromStr for Subnet {
             let fits = (8..=PREFIX_MAX).contains(&subnet.prefix);
             (fits && subnet.bits() & !subnet.mask_bits() == 0).then_some(subnet)
         });
-        parsed.ok_or_else(|| NotASubnet(text.to_owned()))
+        parsed.ok_or_else(|| InvalidSubnet(text.to_owned()))
     }
 }
 
 impl TryFrom<String> for Subnet {
-    type Error = NotASubnet;
+    type Error = InvalidSubnet;
 
-    fn try_from(text: String) -> Result<Self, NotASubnet> {
+    fn try_from(text: String) -> Result<Self, InvalidSubnet> {
         text.parse()
     }
 }
@@ -106,10 +106,10 @@ impl Subnet {
 
     /// The address of the bridge.
     pub(crate) fn gateway(self) -> Ipv4Addr {
-        self.at(1)
+        self.address_at(1)
     }
 
-    fn at(self, offset: u32) -> Ipv4Addr {
+    fn address_at(self, offset: u32) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.bits().saturating_add(offset))
     }
 
@@ -134,7 +134,7 @@ impl Subnet {
             .unwrap_or(u32::MAX);
         (0..count.min(BLOCKS_MAX)).map(move |index| {
             let block = Self {
-                network: self.at(index << (32 - u32::from(prefix))),
+                network: self.address_at(index << (32 - u32::from(prefix))),
                 prefix,
             };
             (format!("stoa{index}"), block)
@@ -145,23 +145,25 @@ impl Subnet {
 /// The address allocator of a block. It allocates round-robin, so that a released address is not
 /// reused at once.
 #[derive(Debug)]
-pub(crate) struct Leases {
+pub(crate) struct IpLeases {
     subnet: Subnet,
     taken: BTreeSet<u32>,
     next: u32,
 }
 
 /// The first allocatable offset, after the network address and the bridge.
-const FIRST: u32 = 2;
+const FIRST_OFFSET: u32 = 2;
 
-impl Leases {
+impl IpLeases {
     /// Creates an allocator with these addresses already leased.
     pub(crate) fn new(subnet: Subnet, taken: impl IntoIterator<Item = Ipv4Addr>) -> Self {
         let taken: BTreeSet<u32> = taken
             .into_iter()
             .filter_map(|address| subnet.offset(address))
             .collect();
-        let next = taken.last().map_or(FIRST, |last| last.saturating_add(1));
+        let next = taken
+            .last()
+            .map_or(FIRST_OFFSET, |last| last.saturating_add(1));
         Self {
             subnet,
             taken,
@@ -170,21 +172,21 @@ impl Leases {
     }
 
     /// Leases a free address, if there is one.
-    pub(crate) fn take(&mut self) -> Option<Ipv4Addr> {
+    pub(crate) fn allocate(&mut self) -> Option<Ipv4Addr> {
         // The last address is the broadcast address.
         let end = !self.subnet.mask_bits();
-        let from = self.next.clamp(FIRST, end);
-        let mut places = (from..end).chain(FIRST..from);
-        let free = places.find(|place| !self.taken.contains(place))?;
+        let from = self.next.clamp(FIRST_OFFSET, end);
+        let mut offsets = (from..end).chain(FIRST_OFFSET..from);
+        let free = offsets.find(|offset| !self.taken.contains(offset))?;
         self.taken.insert(free);
         self.next = free + 1;
-        Some(self.subnet.at(free))
+        Some(self.subnet.address_at(free))
     }
 
     /// Releases an address.
     pub(crate) fn release(&mut self, address: Ipv4Addr) {
-        if let Some(place) = self.subnet.offset(address) {
-            self.taken.remove(&place);
+        if let Some(offset) = self.subnet.offset(address) {
+            self.taken.remove(&offset);
         }
     }
 
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn subnets_are_read_whole_or_not_at_all() {
+    fn subnets_are_parsed_strictly() {
         for text in ["10.209.0.0/16", "192.168.7.4/30", "10.0.0.0/8"] {
             assert_eq!(subnet(text).to_string(), text);
         }
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_overlaps_is_seen_from_both_sides() {
+    fn overlap_is_symmetric() {
         let table = [
             ([10_u8, 209, 8, 1], 21, true),
             ([10, 209, 0, 1], 21, false),
@@ -250,10 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn an_address_rests_before_it_is_given_out_again() {
+    fn a_released_address_is_not_reused_at_once() {
         let block = subnet("10.1.2.0/29");
-        let mut leases = Leases::new(block, [Ipv4Addr::new(10, 1, 2, 3)]);
-        let mut take = || leases.take().map(|address| address.octets()[3]);
+        let mut leases = IpLeases::new(block, [Ipv4Addr::new(10, 1, 2, 3)]);
+        let mut take = || leases.allocate().map(|address| address.octets()[3]);
         assert_eq!([take(), take(), take()], [Some(4), Some(5), Some(6)]);
         assert_eq!([take(), take()], [Some(2), None]);
         for last in [2, 3, 4, 5, 6] {
@@ -261,6 +263,6 @@ mod tests {
             leases.release(Ipv4Addr::new(10, 1, 2, last));
         }
         assert!(leases.is_idle());
-        assert_eq!(leases.take(), Some(Ipv4Addr::new(10, 1, 2, 3)));
+        assert_eq!(leases.allocate(), Some(Ipv4Addr::new(10, 1, 2, 3)));
     }
 }

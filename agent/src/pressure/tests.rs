@@ -4,15 +4,21 @@ use super::*;
 
 const MIB: u64 = 1 << 20;
 
-const CALM: PressureReadings = PressureReadings {
+const NO_PRESSURE: PressureReadings = PressureReadings {
     cpu: 0,
     memory: 0,
     disk: false,
 };
 
-const NO_MEMORY: PressureReadings = PressureReadings { memory: 60, ..CALM };
+const MEMORY_PRESSURE: PressureReadings = PressureReadings {
+    memory: 60,
+    ..NO_PRESSURE
+};
 
-const BUSY: PressureReadings = PressureReadings { cpu: 99, ..CALM };
+const CPU_PRESSURE: PressureReadings = PressureReadings {
+    cpu: 99,
+    ..NO_PRESSURE
+};
 
 fn id(name: &str) -> RunId {
     RunId::new(name, 0).unwrap()
@@ -38,7 +44,7 @@ fn run(name: &str, priority: i32, memory_mib: u64, cpu: u64) -> RunPressureUsage
 
 /// Returns the actions taken in this period, each with its second. The agent polls every five
 /// seconds.
-fn after(
+fn actions_during(
     relief: &mut PressureManager,
     strain: PressureReadings,
     runs: &[RunPressureUsage],
@@ -59,7 +65,7 @@ fn after(
 }
 
 #[test]
-fn memory_is_taken_back_from_the_least_important_that_took_too_much() {
+fn memory_pressure_targets_the_lowest_priority_run_over_its_request() {
     let executor = RunPressureUsage {
         is_executor: true,
         ..run("executor", -9, 900, 0)
@@ -75,7 +81,7 @@ fn memory_is_taken_back_from_the_least_important_that_took_too_much() {
     let mut relief = PressureManager::default();
     // More runs are frozen while the first freeze has no effect, and then the worst offender is
     // evicted.
-    let actions = after(&mut relief, NO_MEMORY, &runs, [0, 50]);
+    let actions = actions_during(&mut relief, MEMORY_PRESSURE, &runs, [0, 50]);
     assert_eq!(
         actions,
         [
@@ -86,42 +92,54 @@ fn memory_is_taken_back_from_the_least_important_that_took_too_much() {
         ]
     );
     runs.retain(|run| run.id != id("large"));
-    let actions = after(&mut relief, CALM, &runs, [50, 100]);
+    let actions = actions_during(&mut relief, NO_PRESSURE, &runs, [50, 100]);
     assert_eq!(actions, ["55 resume important", "65 resume small"]);
-    assert!(!relief.observe(CALM, 100_000));
+    assert!(!relief.observe(NO_PRESSURE, 100_000));
 }
 
 #[test]
 fn cpu_pressure_freezes_only_lower_priorities_and_evicts_nothing() {
     let equals = [run("one", 0, 0, 2_000), run("two", 0, 0, 400)];
-    assert!(after(&mut PressureManager::default(), BUSY, &equals, [0, 600]).is_empty());
+    assert!(
+        actions_during(
+            &mut PressureManager::default(),
+            CPU_PRESSURE,
+            &equals,
+            [0, 600]
+        )
+        .is_empty()
+    );
     let runs = [
         run("burner", 0, 0, 2_000),
         run("modest", 0, 0, 600),
         run("service", 1, 0, 1_500),
     ];
     let mut relief = PressureManager::default();
-    let actions = after(&mut relief, BUSY, &runs, [0, 400]);
+    let actions = actions_during(&mut relief, CPU_PRESSURE, &runs, [0, 400]);
     assert_eq!(
         actions,
         ["15 pause burner", "315 resume burner", "375 pause burner"]
     );
-    let actions = after(&mut relief, CALM, &runs, [400, 500]);
+    let actions = actions_during(&mut relief, NO_PRESSURE, &runs, [400, 500]);
     assert_eq!(actions, ["400 resume burner"]);
 }
 
 #[test]
-fn a_short_shortage_passes() {
+fn brief_pressure_causes_no_action() {
     let runs = [run("large", 0, 900, 0)];
     let mut relief = PressureManager::default();
     for start in [0, 20, 40] {
-        assert!(after(&mut relief, NO_MEMORY, &runs, [start, start + 15]).is_empty());
-        assert!(after(&mut relief, CALM, &runs, [start + 15, start + 20]).is_empty());
+        assert!(
+            actions_during(&mut relief, MEMORY_PRESSURE, &runs, [start, start + 15]).is_empty()
+        );
+        assert!(
+            actions_during(&mut relief, NO_PRESSURE, &runs, [start + 15, start + 20]).is_empty()
+        );
     }
 }
 
 #[test]
-fn a_full_disk() {
+fn disk_pressure_freezes_and_then_evicts() {
     let runs = [RunPressureUsage {
         disk: UsageAndRequest {
             used: 10_000 * MIB,
@@ -129,8 +147,11 @@ fn a_full_disk() {
         },
         ..run("filler", 0, 0, 0)
     }];
-    let full = PressureReadings { disk: true, ..CALM };
-    let actions = after(&mut PressureManager::default(), full, &runs, [0, 100]);
+    let full = PressureReadings {
+        disk: true,
+        ..NO_PRESSURE
+    };
+    let actions = actions_during(&mut PressureManager::default(), full, &runs, [0, 100]);
     assert_eq!(actions, ["15 pause filler", "45 end filler"]);
 }
 
@@ -149,7 +170,7 @@ fn messages_give_the_reason() {
         requested: 500,
     };
     assert_eq!(
-        messages::paused(PressureResource::Cpu, share),
+        messages::frozen(PressureResource::Cpu, share),
         "paused, because the host is short of CPU. The task uses 1.5 cpus, and requested 0.5 \
          cpus. It resumes automatically"
     );

@@ -7,7 +7,7 @@ use super::spec::{ProbeKind, ProbeSpec};
 
 /// Minimum interval between changes of the reported not-ready reason. Some probes fail with
 /// different output every time.
-const WHY_AGAIN_MS: u64 = 60_000;
+const REASON_INTERVAL_MS: u64 = 60_000;
 
 /// The probe state of one container since its last start.
 #[derive(Clone, Debug)]
@@ -15,7 +15,7 @@ pub(crate) struct ContainerProber {
     probes: Vec<ProbeTracker>,
     results: ProbeResults,
     /// Why it is not ready, and when that reason was recorded.
-    why: Option<(String, u64)>,
+    reason: Option<(String, u64)>,
     /// Whether it is being stopped for a failed probe. No more probes run.
     has_failed: bool,
 }
@@ -37,16 +37,16 @@ struct ProbeTracker {
     /// When it is due.
     next_ms: u64,
     /// Whether an attempt is in flight.
-    is_busy: bool,
+    is_in_flight: bool,
     /// The last result, and how many times in a row it occurred.
-    last: (bool, u32),
+    streak: (bool, u32),
 }
 
 /// A probe failure that requires stopping the container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ProbeFailure {
     /// Which probe failed, and its last error.
-    pub(crate) why: String,
+    pub(crate) reason: String,
     /// The grace period. `None` means the task's own.
     pub(crate) grace_ms: Option<u64>,
 }
@@ -54,12 +54,12 @@ pub(crate) struct ProbeFailure {
 impl ContainerProber {
     /// Creates the probe state of a container that started at `since_ms`.
     pub(crate) fn new(probes: Vec<ProbeSpec>, since_ms: u64) -> Self {
-        let has = |purpose| probes.iter().any(|probe| probe.kind == purpose);
-        let known = ProbeResults {
+        let has = |kind| probes.iter().any(|probe| probe.kind == kind);
+        let results = ProbeResults {
             is_started: !has(ProbeKind::Startup),
             is_ready: !has(ProbeKind::Readiness),
         };
-        Self::with(probes, known, |probe| {
+        Self::from_parts(probes, results, |probe| {
             since_ms.saturating_add(probe.delay_ms)
         })
     }
@@ -68,16 +68,16 @@ impl ContainerProber {
     /// is any number that differs between runs, so that they are not all probed at once.
     pub(crate) fn resumed(
         probes: Vec<ProbeSpec>,
-        known: ProbeResults,
+        results: ProbeResults,
         now_ms: u64,
         spread: u64,
     ) -> Self {
-        Self::with(probes, known, |probe| {
+        Self::from_parts(probes, results, |probe| {
             now_ms.saturating_add(spread % probe.period_ms.max(1))
         })
     }
 
-    fn with(
+    fn from_parts(
         probes: Vec<ProbeSpec>,
         results: ProbeResults,
         first_ms: impl Fn(&ProbeSpec) -> u64,
@@ -85,13 +85,13 @@ impl ContainerProber {
         let tracker = |probe: ProbeSpec| ProbeTracker {
             next_ms: first_ms(&probe),
             probe,
-            is_busy: false,
-            last: (true, 0),
+            is_in_flight: false,
+            streak: (true, 0),
         };
         Self {
             probes: probes.into_iter().map(tracker).collect(),
             results,
-            why: None,
+            reason: None,
             has_failed: false,
         }
     }
@@ -113,8 +113,8 @@ impl ContainerProber {
     }
 
     /// Returns why it is not ready, from the last recorded failure.
-    pub(crate) fn why(&self) -> Option<&str> {
-        self.why.as_ref().map(|(why, _since)| why.as_str())
+    pub(crate) fn reason(&self) -> Option<&str> {
+        self.reason.as_ref().map(|(reason, _since)| reason.as_str())
     }
 
     /// Returns when the next probe is due, in milliseconds.
@@ -128,7 +128,7 @@ impl ContainerProber {
 
     /// Returns the probes that are due, with their indexes. Each is in flight until
     /// [`Self::on_result`].
-    pub(crate) fn due(&mut self, now_ms: u64) -> Vec<(usize, ProbeSpec)> {
+    pub(crate) fn take_due(&mut self, now_ms: u64) -> Vec<(usize, ProbeSpec)> {
         let open: Vec<bool> = self
             .probes
             .iter()
@@ -137,7 +137,7 @@ impl ContainerProber {
         let mut due = Vec::new();
         for (number, (tracker, is_open)) in self.probes.iter_mut().zip(open).enumerate() {
             if is_open && tracker.next_ms <= now_ms {
-                tracker.is_busy = true;
+                tracker.is_in_flight = true;
                 tracker.next_ms = now_ms.saturating_add(tracker.probe.period_ms);
                 due.push((number, tracker.probe.clone()));
             }
@@ -149,53 +149,55 @@ impl ContainerProber {
     /// failure threshold.
     pub(crate) fn on_result(
         &mut self,
-        number: usize,
+        index: usize,
         result: Result<(), String>,
         now_ms: u64,
     ) -> Option<ProbeFailure> {
-        let tracker = self.probes.get_mut(number)?;
-        tracker.is_busy = false;
-        tracker.count(result.is_ok());
-        let (count, probe) = (tracker.last.1, &tracker.probe);
+        let tracker = self.probes.get_mut(index)?;
+        tracker.is_in_flight = false;
+        tracker.record(result.is_ok());
+        let (count, probe) = (tracker.streak.1, &tracker.probe);
         match (probe.kind, result) {
             (ProbeKind::Startup, Ok(())) => {
-                if count >= probe.successes {
-                    (self.results.is_started, self.why) = (true, None);
+                if count >= probe.success_threshold {
+                    (self.results.is_started, self.reason) = (true, None);
                 }
             }
             (ProbeKind::Readiness, Ok(())) => {
-                if count >= probe.successes {
-                    (self.results.is_ready, self.why) = (true, None);
+                if count >= probe.success_threshold {
+                    (self.results.is_ready, self.reason) = (true, None);
                 }
             }
             (ProbeKind::Liveness, Ok(())) => {}
-            (ProbeKind::Readiness, Err(why)) => {
-                self.results.is_ready &= count < probe.failures;
-                self.explain(why, now_ms);
+            (ProbeKind::Readiness, Err(reason)) => {
+                self.results.is_ready &= count < probe.failure_threshold;
+                self.record_reason(reason, now_ms);
             }
-            (ProbeKind::Startup | ProbeKind::Liveness, Err(why)) if count >= probe.failures => {
+            (ProbeKind::Startup | ProbeKind::Liveness, Err(reason))
+                if count >= probe.failure_threshold =>
+            {
                 self.has_failed = true;
-                let why = probe.failed(count, &why);
+                let reason = probe.failure_message(count, &reason);
                 let grace_ms = probe.grace_ms;
-                return Some(ProbeFailure { why, grace_ms });
+                return Some(ProbeFailure { reason, grace_ms });
             }
-            (ProbeKind::Startup, Err(why)) => self.explain(why, now_ms),
+            (ProbeKind::Startup, Err(reason)) => self.record_reason(reason, now_ms),
             (ProbeKind::Liveness, Err(_once)) => {}
         }
         None
     }
 
-    fn explain(&mut self, why: String, now_ms: u64) {
-        let is_fresh = |since_ms: u64| now_ms.saturating_sub(since_ms) < WHY_AGAIN_MS;
+    fn record_reason(&mut self, reason: String, now_ms: u64) {
+        let is_fresh = |since_ms: u64| now_ms.saturating_sub(since_ms) < REASON_INTERVAL_MS;
         if self.results.is_ready && self.results.is_started {
             return;
         }
         if !self
-            .why
+            .reason
             .as_ref()
             .is_some_and(|(_, since_ms)| is_fresh(*since_ms))
         {
-            self.why = Some((why, now_ms));
+            self.reason = Some((reason, now_ms));
         }
     }
 
@@ -205,14 +207,14 @@ impl ContainerProber {
             ProbeKind::Startup => !self.results.is_started,
             ProbeKind::Readiness | ProbeKind::Liveness => self.results.is_started,
         };
-        has_turn && !tracker.is_busy && !self.has_failed
+        has_turn && !tracker.is_in_flight && !self.has_failed
     }
 }
 
 impl ProbeTracker {
-    const fn count(&mut self, is_success: bool) {
-        let (before, count) = self.last;
-        self.last = if before == is_success {
+    const fn record(&mut self, is_success: bool) {
+        let (before, count) = self.streak;
+        self.streak = if before == is_success {
             (is_success, count.saturating_add(1))
         } else {
             (is_success, 1)
@@ -221,7 +223,7 @@ impl ProbeTracker {
 }
 
 impl ProbeSpec {
-    fn failed(&self, count: u32, why: &str) -> String {
+    fn failure_message(&self, count: u32, reason: &str) -> String {
         let what = match self.kind {
             ProbeKind::Startup => "startup probe",
             ProbeKind::Readiness => "readiness probe",
@@ -232,7 +234,7 @@ impl ProbeSpec {
         } else {
             format!(" {count} times")
         };
-        format!("its {what} failed{times}: {why}")
+        format!("its {what} failed{times}: {reason}")
     }
 }
 
@@ -258,12 +260,12 @@ mod tests {
 
     /// Feeds one result to each probe that comes due: `+` for success, `-` for failure. Returns one
     /// line per result: second, probe, result and container state.
-    fn play(prober: &mut ContainerProber, results: &str) -> String {
+    fn simulate(prober: &mut ContainerProber, results: &str) -> String {
         let mut reported = String::new();
         let (mut results, mut now_ms) = (results.chars(), 0);
         'all: while let Some(at_ms) = prober.wake_ms() {
             now_ms = at_ms.max(now_ms);
-            for (number, probe) in prober.due(now_ms) {
+            for (number, probe) in prober.take_due(now_ms) {
                 let Some(response) = results.next() else {
                     break 'all;
                 };
@@ -275,7 +277,7 @@ mod tests {
                 let failed = prober.on_result(number, result, now_ms);
                 let name = format!("{:?}", probe.kind);
                 let is = match (failed, prober.results().is_started, prober.ready()) {
-                    (Some(failed), ..) => failed.why,
+                    (Some(failed), ..) => failed.reason,
                     (None, false, _) => "starting".to_owned(),
                     (None, true, None) => "started".to_owned(),
                     (None, true, Some(true)) => "ready".to_owned(),
@@ -302,8 +304,8 @@ mod tests {
 6 Liveness + ready
 9 Readiness + ready
 ";
-        assert_eq!(play(&mut prober, "--++++"), expected);
-        assert_eq!(prober.why(), None);
+        assert_eq!(simulate(&mut prober, "--++++"), expected);
+        assert_eq!(prober.reason(), None);
     }
 
     #[test]
@@ -313,7 +315,7 @@ mod tests {
         let expected = "0 Startup - starting
 10 Startup - its startup probe failed 2 times: no
 ";
-        assert_eq!(play(&mut prober, "----"), expected);
+        assert_eq!(simulate(&mut prober, "----"), expected);
         assert_eq!(prober.wake_ms(), None, "no more probes run");
     }
 
@@ -331,17 +333,17 @@ mod tests {
 60 Readiness - ready
 70 Readiness - not ready
 ";
-        assert_eq!(play(&mut prober, "+-++-+--"), expected);
-        assert_eq!(prober.why(), Some("no"));
+        assert_eq!(simulate(&mut prober, "+-++-+--"), expected);
+        assert_eq!(prober.reason(), Some("no"));
         let live = json!({"livenessProbe": {"terminationGracePeriodSeconds": 7}});
         let mut prober = ContainerProber::new(all(&live), 0);
-        let reported = play(&mut prober, "--+---");
+        let reported = simulate(&mut prober, "--+---");
         assert!(reported.ends_with("50 Liveness - its liveness probe failed 3 times: no\n"));
         assert_eq!(reported.lines().count(), 6);
     }
 
     #[test]
-    fn a_new_agent_goes_on_with_what_is_known_and_holds_nothing_against_it() {
+    fn resumed_probing_keeps_results_and_counts_no_failures() {
         let probes = json!({"startupProbe": {}, "readinessProbe": {}, "livenessProbe": {}});
         let known = ProbeResults {
             is_started: true,
@@ -359,18 +361,18 @@ mod tests {
 123 Readiness - not ready
 123 Liveness - its liveness probe failed 3 times: no
 ";
-        assert_eq!(play(&mut prober, "------"), expected);
+        assert_eq!(simulate(&mut prober, "------"), expected);
     }
 
     #[test]
-    fn a_process_that_says_something_else_each_time_is_quoted_once_a_minute() {
+    fn the_not_ready_reason_changes_at_most_once_a_minute() {
         let mut prober = ContainerProber::new(all(&json!({"readinessProbe": {}})), 0);
         let mut reported = Vec::new();
         for turn in 0..13 {
             let now_ms = turn * 10_000;
-            let number = prober.due(now_ms)[0].0;
+            let number = prober.take_due(now_ms)[0].0;
             prober.on_result(number, Err(turn.to_string()), now_ms);
-            reported.push(prober.why().unwrap().to_owned());
+            reported.push(prober.reason().unwrap().to_owned());
         }
         reported.dedup();
         assert_eq!(reported, ["0", "6", "12"]);

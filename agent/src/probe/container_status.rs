@@ -18,18 +18,18 @@ use crate::task::container_spec::{
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ContainerObservation {
     /// The supervisor's record. It is the default value before the first start.
-    pub(crate) progress: ProcessRecord,
+    pub(crate) record: ProcessRecord,
     /// Its probe results, or `None` while it is not running.
-    pub(crate) known: Option<ProbeResults>,
+    pub(crate) results: Option<ProbeResults>,
 }
 
-/// Returns the status of each container. `is_over` means that the run and all its containers have
+/// Returns the status of each container. `has_ended` means that the run and all its containers have
 /// ended.
 pub(crate) fn statuses(
     pod: &RunContainers,
     images: &BTreeMap<String, UnpackedImage>,
-    facts: &BTreeMap<String, ContainerObservation>,
-    is_over: bool,
+    observations: &BTreeMap<String, ContainerObservation>,
+    has_ended: bool,
 ) -> Vec<ContainerStatus> {
     let has_init = pod
         .containers
@@ -38,10 +38,10 @@ pub(crate) fn statuses(
     let unknown = ContainerObservation::default();
     let status = |container: &RunContainer| {
         let name = &container.spec.name;
-        let ContainerObservation { progress, known } = facts.get(name).unwrap_or(&unknown);
-        let known = known.filter(|_| progress.running.is_some() && !is_over);
+        let ContainerObservation { record, results } = observations.get(name).unwrap_or(&unknown);
+        let results = results.filter(|_| record.running.is_some() && !has_ended);
         let waits_for_others = has_init && container.role == ContainerRole::Main;
-        let (state, last_state) = states(container, progress, waits_for_others, is_over);
+        let (state, last_state) = states(container, record, waits_for_others, has_ended);
         // An init container counts as ready once it has succeeded.
         let is_done = container.role == ContainerRole::Init && has_succeeded(&state);
         ContainerStatus {
@@ -51,9 +51,9 @@ pub(crate) fn statuses(
                 .get(name)
                 .map(|image| image.id.clone())
                 .unwrap_or_default(),
-            ready: is_done || known.is_some_and(|known| known.is_started && known.is_ready),
-            started: Some(known.is_some_and(|known| known.is_started)),
-            restart_count: i32::try_from(progress.restarts).unwrap_or(i32::MAX),
+            ready: is_done || results.is_some_and(|results| results.is_started && results.is_ready),
+            started: Some(results.is_some_and(|results| results.is_started)),
+            restart_count: i32::try_from(record.restarts).unwrap_or(i32::MAX),
             state: Some(state),
             last_state,
             ..ContainerStatus::default()
@@ -65,22 +65,22 @@ pub(crate) fn statuses(
 /// Returns the current state and the last termination state.
 fn states(
     container: &RunContainer,
-    progress: &ProcessRecord,
+    record: &ProcessRecord,
     waits_for_others: bool,
-    is_over: bool,
+    has_ended: bool,
 ) -> (ContainerState, Option<ContainerState>) {
-    let end = ended(progress);
-    if progress.running.is_some() {
-        return if is_over {
-            (unknown_end(progress), end)
+    let end = last_termination(record);
+    if record.running.is_some() {
+        return if has_ended {
+            (unknown_termination(record), end)
         } else {
-            (running(progress), end)
+            (running(record), end)
         };
     }
     match end {
         None if waits_for_others => (waiting("PodInitializing", None), None),
         None => (waiting("ContainerCreating", None), None),
-        Some(end) if !is_over && starts_again(container, progress) => {
+        Some(end) if !has_ended && will_restart(container, record) => {
             let message = "it has exited, and will restart after a backoff".to_owned();
             (waiting("CrashLoopBackOff", Some(message)), Some(end))
         }
@@ -97,11 +97,8 @@ pub(crate) fn is_restarted(container: &RunContainer, has_failed: bool) -> bool {
     }
 }
 
-fn starts_again(container: &RunContainer, progress: &ProcessRecord) -> bool {
-    is_restarted(
-        container,
-        progress.ended.is_none_or(|(code, _at)| code != 0),
-    )
+fn will_restart(container: &RunContainer, record: &ProcessRecord) -> bool {
+    is_restarted(container, record.ended.is_none_or(|(code, _at)| code != 0))
 }
 
 fn waiting(reason: &str, message: Option<String>) -> ContainerState {
@@ -115,9 +112,9 @@ fn waiting(reason: &str, message: Option<String>) -> ContainerState {
     }
 }
 
-fn running(progress: &ProcessRecord) -> ContainerState {
+fn running(record: &ProcessRecord) -> ContainerState {
     let running = ContainerStateRunning {
-        started_at: progress.started_us.and_then(time),
+        started_at: record.started_us.and_then(time),
     };
     ContainerState {
         running: Some(running),
@@ -126,22 +123,22 @@ fn running(progress: &ProcessRecord) -> ContainerState {
 }
 
 /// Returns the last termination, if any. A failed start counts as one.
-fn ended(progress: &ProcessRecord) -> Option<ContainerState> {
+fn last_termination(record: &ProcessRecord) -> Option<ContainerState> {
     /// Exit code of a container that could not be started.
     const NOT_STARTED: i32 = 128;
-    let refused = progress.refused.clone();
-    let (code, at_us) = match progress.ended {
+    let refused = record.refused.clone();
+    let (code, at_us) = match record.ended {
         Some((code, at_us)) => (code, Some(at_us)),
         None if refused.is_some() => (NOT_STARTED, None),
         None => return None,
     };
     let reason = match code {
         _ if refused.is_some() => "StartError",
-        _ if progress.out_of_memory => "OOMKilled",
+        _ if record.out_of_memory => "OOMKilled",
         0 => "Completed",
         _ => "Error",
     };
-    let started_us = progress.started_us.filter(|started_us| {
+    let started_us = record.started_us.filter(|started_us| {
         // The recorded start may belong to the next restart.
         at_us.is_some_and(|at_us| *started_us <= at_us)
     });
@@ -158,14 +155,14 @@ fn ended(progress: &ProcessRecord) -> Option<ContainerState> {
 
 /// The termination state of a container whose exit was not observed, because its supervisor or the
 /// host died.
-fn unknown_end(progress: &ProcessRecord) -> ContainerState {
+fn unknown_termination(record: &ProcessRecord) -> ContainerState {
     /// The exit code for SIGKILL, as in Kubernetes.
-    const CODE: i32 = 137;
+    const SIGKILL_EXIT_CODE: i32 = 137;
     terminated(ContainerStateTerminated {
-        exit_code: CODE,
+        exit_code: SIGKILL_EXIT_CODE,
         reason: Some("ContainerStatusUnknown".to_owned()),
         message: Some("its exit status was not recorded".to_owned()),
-        started_at: progress.started_us.and_then(time),
+        started_at: record.started_us.and_then(time),
         ..ContainerStateTerminated::default()
     })
 }
@@ -203,17 +200,18 @@ mod tests {
     }
 
     /// Summarises a status.
-    fn brief(container: &RunContainer, progress: ProcessRecord, is_over: bool) -> String {
+    fn summarize(container: &RunContainer, record: ProcessRecord, is_over: bool) -> String {
         let pod = RunContainers {
             containers: vec![container.clone()],
             ..RunContainers::default()
         };
-        let known = Some(ProbeResults {
+        let results = Some(ProbeResults {
             is_started: true,
             is_ready: true,
         });
-        let facts = BTreeMap::from([("web".to_owned(), ContainerObservation { progress, known })]);
-        let all = statuses(&pod, &BTreeMap::new(), &facts, is_over);
+        let observations =
+            BTreeMap::from([("web".to_owned(), ContainerObservation { record, results })]);
+        let all = statuses(&pod, &BTreeMap::new(), &observations, is_over);
         let state = |state: Option<ContainerState>| {
             let state = state.unwrap_or_default();
             let waiting = state.waiting.and_then(|waiting| waiting.reason);
@@ -237,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_a_process() {
+    fn container_statuses_follow_the_process_record() {
         let fresh = ProcessRecord::default();
         let running = ProcessRecord {
             running: Some((7, 70)),
@@ -266,7 +264,7 @@ mod tests {
         let init = container(ContainerRole::Init, None);
         let sidecar = container(ContainerRole::Sidecar, Some("Always"));
         let stubborn = container(ContainerRole::Main, Some("OnFailure"));
-        for (container, progress, is_over, expected) in [
+        for (container, record, is_over, expected) in [
             (&main, fresh, false, "ContainerCreating, -"),
             (&main, running.clone(), false, "running, -, ready"),
             (&main, again, false, "running, Error 1, ready"),
@@ -281,8 +279,8 @@ mod tests {
             (&stubborn, ended(1), false, "CrashLoopBackOff, Error 1"),
             (&stubborn, ended(0), false, "Completed 0, -"),
         ] {
-            let found = brief(container, progress.clone(), is_over);
-            assert_eq!(found, expected, "{progress:?}");
+            let found = summarize(container, record.clone(), is_over);
+            assert_eq!(found, expected, "{record:?}");
         }
     }
 }

@@ -6,7 +6,7 @@
 pub(crate) const PATH: &str = "/grpc.health.v1.Health/Check";
 
 /// Length of the gRPC message prefix.
-const HEAD: usize = 5;
+const PREFIX_BYTES: usize = 5;
 
 /// `HealthCheckRequest { service: 1 }`.
 pub(crate) fn request(service: &str) -> Vec<u8> {
@@ -27,7 +27,7 @@ pub(crate) fn request(service: &str) -> Vec<u8> {
 ///
 /// # Errors
 /// A message, unless the service is SERVING.
-pub(crate) fn judge(status: Option<&str>, body: &[u8]) -> Result<(), String> {
+pub(crate) fn check_response(status: Option<&str>, body: &[u8]) -> Result<(), String> {
     match status {
         Some("0") => {}
         Some("5") => return Err("the service is unknown".to_owned()),
@@ -35,7 +35,7 @@ pub(crate) fn judge(status: Option<&str>, body: &[u8]) -> Result<(), String> {
         Some(code) => return Err(format!("gRPC status {code}")),
         None => return Err("it does not speak gRPC".to_owned()),
     }
-    match serving(body.get(HEAD..).unwrap_or_default()) {
+    match serving_status(body.get(PREFIX_BYTES..).unwrap_or_default()) {
         Some(1) => Ok(()),
         Some(2) => Err("it is not serving".to_owned()),
         Some(3) => Err("the service is unknown".to_owned()),
@@ -45,7 +45,7 @@ pub(crate) fn judge(status: Option<&str>, body: &[u8]) -> Result<(), String> {
 
 /// Decodes `HealthCheckResponse { status: 1 }`. A zero status is omitted, and other fields may
 /// follow.
-fn serving(message: &[u8]) -> Option<u8> {
+fn serving_status(message: &[u8]) -> Option<u8> {
     match message {
         [0x08, status, ..] => Some(*status),
         _ => None,
@@ -84,7 +84,7 @@ mod tests {
             (Some("14"), message(1), Some("gRPC status 14")),
             (None, message(1), Some("it does not speak gRPC")),
         ] {
-            let found = judge(status, &body).err();
+            let found = check_response(status, &body).err();
             assert_eq!(found.as_deref(), expected, "{status:?} {body:?}");
         }
     }

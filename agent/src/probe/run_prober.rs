@@ -37,7 +37,7 @@ pub(crate) struct RunProber {
     pod: RunContainers,
     prepared: PreparedResources,
     /// The state saved by the previous agent process.
-    earlier: SavedProbeState,
+    saved_state: SavedProbeState,
     /// A per-run value that staggers resumed probes.
     spread: u64,
     containers: BTreeMap<String, ProbedContainer>,
@@ -45,13 +45,13 @@ pub(crate) struct RunProber {
     deadline_ms: Option<u64>,
     is_stopping: bool,
     readiness: Option<Readiness>,
-    fault: Option<String>,
+    failure_message: Option<String>,
 }
 
 /// The probe state of one container.
 #[derive(Clone, Debug, Default)]
 struct ProbedContainer {
-    progress: ProcessRecord,
+    record: ProcessRecord,
     /// Its prober, or `None` while it is not running.
     prober: Option<ContainerProber>,
     /// Whether it is being stopped for a failed probe.
@@ -94,7 +94,7 @@ pub(crate) struct DueProbe {
     pub(crate) name: String,
     /// Its PID and start time, so that a result from before a restart can be ignored.
     pub(crate) running: (i32, u64),
-    number: usize,
+    index: usize,
     pub(crate) probe: ProbeSpec,
 }
 
@@ -102,9 +102,9 @@ pub(crate) struct DueProbe {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ProbeVerdict {
     /// Stop the run.
-    Run(RunFailure),
+    StopRun(RunFailure),
     /// Stop this container. Its supervisor restarts it.
-    Process {
+    RestartContainer {
         /// The PID and process start time.
         running: (i32, u64),
         /// The grace period. `None` means the task's own.
@@ -113,12 +113,12 @@ pub(crate) enum ProbeVerdict {
 }
 
 impl RunProber {
-    /// Creates the probe state of a run. `earlier` is the state saved by the previous agent
+    /// Creates the probe state of a run. `saved_state` is the state saved by the previous agent
     /// process.
     pub(crate) fn new(
         pod: RunContainers,
         prepared: PreparedResources,
-        earlier: SavedProbeState,
+        saved_state: SavedProbeState,
         spread: u64,
     ) -> Self {
         Self {
@@ -129,8 +129,8 @@ impl RunProber {
             deadline_ms: None,
             is_stopping: false,
             readiness: None,
-            fault: earlier.fault.clone(),
-            earlier,
+            failure_message: saved_state.fault.clone(),
+            saved_state,
         }
     }
 
@@ -145,9 +145,9 @@ impl RunProber {
     /// Records the run's start time, in Unix microseconds.
     pub(crate) fn on_started(&mut self, at_us: i64, now: ProbeTime) {
         if self.deadline_ms.is_none() {
-            let most_ms = self.pod.run_max_ms;
+            let max_ms = self.pod.run_max_ms;
             self.deadline_ms =
-                most_ms.map(|most_ms| now.to_monotonic_ms(at_us).saturating_add(most_ms));
+                max_ms.map(|max_ms| now.to_monotonic_ms(at_us).saturating_add(max_ms));
         }
     }
 
@@ -155,7 +155,7 @@ impl RunProber {
     pub(crate) fn has_started(&self) -> bool {
         let mut probed_containers = self.containers.values();
         probed_containers
-            .any(|probed_container| probed_container.progress != ProcessRecord::default())
+            .any(|probed_container| probed_container.record != ProcessRecord::default())
     }
 
     /// Records that the run is being stopped. From now on no probe stops anything.
@@ -164,35 +164,35 @@ impl RunProber {
     }
 
     /// Handles the supervisor's record of a container.
-    pub(crate) fn observe(&mut self, name: &str, progress: ProcessRecord, now: ProbeTime) {
+    pub(crate) fn observe(&mut self, name: &str, record: ProcessRecord, now: ProbeTime) {
         let Some(container) = self.pod.containers.iter().find(|one| one.spec.name == name) else {
             return;
         };
         let is_new = self
             .containers
             .get(name)
-            .is_none_or(|probed_container| probed_container.progress.running != progress.running);
+            .is_none_or(|probed_container| probed_container.record.running != record.running);
         let probed_container = self.containers.entry(name.to_owned()).or_default();
         if is_new {
             probed_container.has_failed = false;
-            probed_container.prober = progress.running.map(|running| {
+            probed_container.prober = record.running.map(|running| {
                 let is_on_host = self.prepared.network.is_none();
                 let probes = probe_specs(&container.spec, &self.pod.ports, is_on_host);
-                let shown = self.earlier.processes.remove(name);
-                match shown.filter(|shown| shown.running == running) {
-                    Some(shown) => {
-                        ContainerProber::resumed(probes, shown.known, now.ms, self.spread)
+                let saved = self.saved_state.processes.remove(name);
+                match saved.filter(|saved| saved.running == running) {
+                    Some(saved) => {
+                        ContainerProber::resumed(probes, saved.known, now.ms, self.spread)
                     }
                     None => ContainerProber::new(
                         probes,
-                        progress
+                        record
                             .started_us
                             .map_or(now.ms, |at| now.to_monotonic_ms(at)),
                     ),
                 }
             });
         }
-        probed_container.progress = progress;
+        probed_container.record = record;
     }
 
     /// Returns when the next probe or the deadline is due, in milliseconds.
@@ -219,15 +219,15 @@ impl RunProber {
         for (name, probed_container) in &mut self.containers {
             let (Some(prober), Some(running)) = (
                 &mut probed_container.prober,
-                probed_container.progress.running,
+                probed_container.record.running,
             ) else {
                 continue;
             };
-            let due = prober.due(now.ms).into_iter();
-            due_probes.extend(due.map(|(number, probe)| DueProbe {
+            let due = prober.take_due(now.ms).into_iter();
+            due_probes.extend(due.map(|(index, probe)| DueProbe {
                 name: name.clone(),
                 running,
-                number,
+                index,
                 probe,
             }));
         }
@@ -238,10 +238,10 @@ impl RunProber {
     pub(crate) fn check_deadline(&mut self, now: ProbeTime) -> Option<RunFailure> {
         self.deadline_ms
             .filter(|at_ms| *at_ms <= now.ms && !self.is_stopping)?;
-        let most = Span::from_ms(self.pod.run_max_ms?);
-        let message = format!("ran longer than its maxRunTime of {most}");
+        let max = Span::from_ms(self.pod.run_max_ms?);
+        let message = format!("ran longer than its maxRunTime of {max}");
         self.is_stopping = true;
-        self.fault = Some(message.clone());
+        self.failure_message = Some(message.clone());
         Some(RunFailure {
             stop: StopReason::DeadlineExceeded,
             message,
@@ -258,11 +258,12 @@ impl RunProber {
     ) -> Option<ProbeVerdict> {
         let probed_container = self.containers.get_mut(&due_probe.name)?;
         let running = probed_container
-            .progress
+            .record
             .running
             .filter(|running| *running == due_probe.running)?;
         let prober = probed_container.prober.as_mut()?;
-        let ProbeFailure { why, grace_ms } = prober.on_result(due_probe.number, result, now.ms)?;
+        let ProbeFailure { reason, grace_ms } =
+            prober.on_result(due_probe.index, result, now.ms)?;
         if self.is_stopping {
             return None;
         }
@@ -270,16 +271,16 @@ impl RunProber {
         let mut containers = self.pod.containers.iter();
         let container = containers.find(|container| container.spec.name == due_probe.name)?;
         if is_restarted(container, true) {
-            return Some(ProbeVerdict::Process { running, grace_ms });
+            return Some(ProbeVerdict::RestartContainer { running, grace_ms });
         }
         let message = if self.pod.containers.len() == 1 {
-            why
+            reason
         } else {
-            format!("{}: {why}", due_probe.name)
+            format!("{}: {reason}", due_probe.name)
         };
         self.is_stopping = true;
-        self.fault = Some(message.clone());
-        Some(ProbeVerdict::Run(RunFailure {
+        self.failure_message = Some(message.clone());
+        Some(ProbeVerdict::StopRun(RunFailure {
             stop: StopReason::Unhealthy,
             message,
             grace_ms,
@@ -288,33 +289,33 @@ impl RunProber {
 
     /// Returns the state to save for the next agent process.
     pub(crate) fn saved_state(&self) -> SavedProbeState {
-        let shown = self
+        let saved = self
             .containers
             .iter()
             .filter_map(|(name, probed_container)| {
-                let shown = SavedContainerProbes {
-                    running: probed_container.progress.running?,
+                let saved = SavedContainerProbes {
+                    running: probed_container.record.running?,
                     known: probed_container.prober.as_ref()?.results(),
                 };
-                Some((name.clone(), shown))
+                Some((name.clone(), saved))
             });
         SavedProbeState {
-            processes: shown.collect(),
-            fault: self.fault.clone(),
+            processes: saved.collect(),
+            fault: self.failure_message.clone(),
         }
     }
 
-    /// Returns the status to report to the servers. `is_over` means that the run has ended.
-    pub(crate) fn status(&mut self, is_over: bool, now: ProbeTime) -> ContainersReport {
-        let facts = self.containers.iter().map(|(name, probed_container)| {
-            let facts = ContainerObservation {
-                progress: probed_container.progress.clone(),
-                known: probed_container.results(),
+    /// Returns the status to report to the servers. `has_ended` means that the run has ended.
+    pub(crate) fn status(&mut self, has_ended: bool, now: ProbeTime) -> ContainersReport {
+        let observations = self.containers.iter().map(|(name, probed_container)| {
+            let observations = ContainerObservation {
+                record: probed_container.record.clone(),
+                results: probed_container.results(),
             };
-            (name.clone(), facts)
+            (name.clone(), observations)
         });
-        let facts: BTreeMap<String, ContainerObservation> = facts.collect();
-        let containers = statuses(&self.pod, &self.prepared.images, &facts, is_over);
+        let observations: BTreeMap<String, ContainerObservation> = observations.collect();
+        let containers = statuses(&self.pod, &self.prepared.images, &observations, has_ended);
         self.readiness = self.compute_readiness(now);
         ContainersReport {
             ready: self.readiness.clone(),
@@ -334,12 +335,12 @@ impl RunProber {
         };
         let mut probed = self.pod.containers.iter().filter(has_probe).peekable();
         probed.peek()?;
-        let why = if self.is_stopping {
+        let reason = if self.is_stopping {
             Some("the task is being stopped".to_owned())
         } else {
             probed.find_map(|container| self.not_ready_reason(&container.spec.name))
         };
-        let is_ready = why.is_none();
+        let is_ready = reason.is_none();
         let before = self.readiness.as_ref();
         let before = before.filter(|before| before.is_ready == is_ready);
         // It has been unready since it started. Use that time, so that every agent process reports
@@ -347,13 +348,13 @@ impl RunProber {
         let starts = self
             .containers
             .values()
-            .filter_map(|probed_container| probed_container.progress.started_us);
+            .filter_map(|probed_container| probed_container.record.started_us);
         let start_us = starts
             .min()
             .filter(|_| !is_ready && self.readiness.is_none());
         Some(Readiness {
             is_ready,
-            why,
+            reason,
             since_us: before.map_or(start_us.unwrap_or(now.us), |before| before.since_us),
         })
     }
@@ -370,8 +371,8 @@ impl RunProber {
         if prober.ready() != Some(false) {
             return None;
         }
-        let why = prober.why().unwrap_or("it has not been probed yet");
-        Some(format!("{name}: {why}"))
+        let reason = prober.reason().unwrap_or("it has not been probed yet");
+        Some(format!("{name}: {reason}"))
     }
 }
 
@@ -437,7 +438,7 @@ mod tests {
             let ready = prober.status(false, at(second)).ready.unwrap();
             (
                 ready.is_ready,
-                ready.why.unwrap_or_default(),
+                ready.reason.unwrap_or_default(),
                 ready.since_us / 1_000_000,
             )
         };
@@ -466,32 +467,32 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_probe_ends_the_run_unless_the_process_starts_again_in_it() {
+    fn a_failed_probe_stops_the_run_unless_the_container_restarts() {
         let bad = Err("HTTP 503".to_owned());
         let main = container("main", "main", "livenessProbe");
         let beside = container("beside", "sidecar", "livenessProbe");
         let mut alone = run_prober(&json!([main]), SavedProbeState::default());
         alone.observe("main", running(7, 0), at(0));
-        let why = "its liveness probe failed: HTTP 503";
+        let reason = "its liveness probe failed: HTTP 503";
         let fault = |message: &str| {
-            ProbeVerdict::Run(RunFailure {
+            ProbeVerdict::StopRun(RunFailure {
                 stop: StopReason::Unhealthy,
                 message: message.to_owned(),
                 grace_ms: None,
             })
         };
-        assert_eq!(complete_probes(&mut alone, 0, &bad), [fault(why)]);
-        assert_eq!(alone.saved_state().fault.as_deref(), Some(why));
+        assert_eq!(complete_probes(&mut alone, 0, &bad), [fault(reason)]);
+        assert_eq!(alone.saved_state().fault.as_deref(), Some(reason));
         let mut both = run_prober(&json!([beside, main]), SavedProbeState::default());
         both.observe("beside", running(6, 0), at(0));
-        let process = ProbeVerdict::Process {
+        let process = ProbeVerdict::RestartContainer {
             running: (6, 1),
             grace_ms: None,
         };
         assert_eq!(complete_probes(&mut both, 0, &bad), [process]);
         both.observe("beside", running(8, 9), at(9));
         both.observe("main", running(7, 9), at(9));
-        let named = format!("main: {why}");
+        let named = format!("main: {reason}");
         let ended = complete_probes(&mut both, 9, &bad);
         assert_eq!(ended.last(), Some(&fault(&named)));
     }
@@ -510,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_agent_knew_the_next_one_goes_on_with() {
+    fn probe_state_survives_an_agent_restart() {
         let containers = json!([container("main", "main", "readinessProbe")]);
         let mut first = run_prober(&containers, SavedProbeState::default());
         first.observe("main", running(7, 0), at(0));

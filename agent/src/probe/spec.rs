@@ -58,21 +58,21 @@ pub(crate) struct ProbeSpec {
     /// Interval between attempts.
     pub(super) period_ms: u64,
     /// Consecutive successes needed to pass.
-    pub(super) successes: u32,
+    pub(super) success_threshold: u32,
     /// Consecutive failures needed to fail.
-    pub(super) failures: u32,
+    pub(super) failure_threshold: u32,
 }
 
-/// Returns a container's probes. `got` holds the task's ports as allocated. `is_on_host` means that
-/// the task uses the host network and so listens on `hostPort`.
+/// Returns a container's probes. `allocated` holds the task's ports as allocated. `is_on_host`
+/// means that the task uses the host network and so listens on `hostPort`.
 pub(crate) fn probe_specs(
     container: &Container,
-    got: &[ContainerPort],
+    allocated: &[ContainerPort],
     is_on_host: bool,
 ) -> Vec<ProbeSpec> {
     let ports = ProbePortResolver {
-        own: container.ports.as_deref().unwrap_or_default(),
-        got,
+        declared: container.ports.as_deref().unwrap_or_default(),
+        allocated,
         is_on_host,
     };
     let probes = [
@@ -81,20 +81,20 @@ pub(crate) fn probe_specs(
         (ProbeKind::Liveness, &container.liveness_probe),
     ];
     let named = probes.into_iter();
-    let named = named.filter_map(|(purpose, probe)| Some((purpose, probe.as_ref()?)));
+    let named = named.filter_map(|(kind, probe)| Some((kind, probe.as_ref()?)));
     named
-        .map(|(purpose, probe)| ProbeSpec::new(purpose, probe, &ports))
+        .map(|(kind, probe)| ProbeSpec::new(kind, probe, &ports))
         .collect()
 }
 
 impl ProbeSpec {
     fn new(kind: ProbeKind, probe: &Probe, ports: &ProbePortResolver<'_>) -> Self {
         // Zero means the default, as in Kubernetes.
-        let number = |value: Option<i32>, otherwise: u32| match value.map(u32::try_from) {
+        let number = |value: Option<i32>, default: u32| match value.map(u32::try_from) {
             Some(Ok(number)) if number > 0 => number,
-            Some(_) | None => otherwise,
+            Some(_) | None => default,
         };
-        let ms = |value, otherwise| u64::from(number(value, otherwise)) * 1_000;
+        let ms = |value, default| u64::from(number(value, default)) * 1_000;
         let grace_s = probe.termination_grace_period_seconds;
         let grace_s = grace_s.and_then(|seconds| u64::try_from(seconds).ok());
         Self {
@@ -104,8 +104,8 @@ impl ProbeSpec {
             grace_ms: grace_s.map(|seconds| seconds.saturating_mul(1_000)),
             delay_ms: ms(probe.initial_delay_seconds, 0),
             period_ms: ms(probe.period_seconds, 10),
-            successes: number(probe.success_threshold, 1),
-            failures: number(probe.failure_threshold, 3),
+            success_threshold: number(probe.success_threshold, 1),
+            failure_threshold: number(probe.failure_threshold, 3),
         }
     }
 }
@@ -126,7 +126,7 @@ fn action_of(probe: &Probe, ports: &ProbePortResolver<'_>) -> Result<ProbeAction
         let headers = http.http_headers.iter().flatten();
         return Ok(ProbeAction::Http {
             is_secure: http.scheme.as_deref() == Some("HTTPS"),
-            port: ports.find(&http.port)?,
+            port: ports.resolve(&http.port)?,
             path: format!("{slash}{path}"),
             headers: headers
                 .map(|header| (header.name.clone(), header.value.clone()))
@@ -135,11 +135,11 @@ fn action_of(probe: &Probe, ports: &ProbePortResolver<'_>) -> Result<ProbeAction
     }
     if let Some(tcp) = &probe.tcp_socket {
         ensure_local_host("tcpSocket.host", tcp.host.as_deref())?;
-        return ports.find(&tcp.port).map(ProbeAction::Tcp);
+        return ports.resolve(&tcp.port).map(ProbeAction::Tcp);
     }
     if let Some(grpc) = &probe.grpc {
         return Ok(ProbeAction::Grpc {
-            port: ports.find(&IntOrString::Int(grpc.port))?,
+            port: ports.resolve(&IntOrString::Int(grpc.port))?,
             service: grpc.service.clone().unwrap_or_default(),
         });
     }
@@ -160,31 +160,34 @@ fn ensure_local_host(field: &str, host: Option<&str>) -> Result<(), String> {
 
 /// Resolves a probe's port by name or number.
 struct ProbePortResolver<'a> {
-    own: &'a [ContainerPort],
-    got: &'a [ContainerPort],
+    declared: &'a [ContainerPort],
+    allocated: &'a [ContainerPort],
     is_on_host: bool,
 }
 
 impl ProbePortResolver<'_> {
-    fn find(&self, wanted: &IntOrString) -> Result<u16, String> {
+    fn resolve(&self, wanted: &IntOrString) -> Result<u16, String> {
         let number = match wanted {
             IntOrString::Int(number) => *number,
             IntOrString::String(name) => match name.parse() {
                 Ok(number) => number,
-                Err(_name) => self.named(name)?,
+                Err(_name) => self.resolve_name(name)?,
             },
         };
         let port = u16::try_from(number).ok().filter(|port| *port > 0);
         port.ok_or_else(|| format!("{number} is not a valid port; use 1 to 65535"))
     }
 
-    fn named(&self, name: &str) -> Result<i32, String> {
-        let is_it = |port: &&ContainerPort| port.name.as_deref() == Some(name);
-        let own = self.own.iter().find(is_it);
-        let own = own.ok_or_else(|| format!("the container has no port named {name:?}"))?;
-        let got = self.got.iter().find(is_it).unwrap_or(own);
-        let at_host = got.host_port.filter(|port| self.is_on_host && *port > 0);
-        Ok(at_host.unwrap_or(got.container_port))
+    fn resolve_name(&self, name: &str) -> Result<i32, String> {
+        let has_name = |port: &&ContainerPort| port.name.as_deref() == Some(name);
+        let declared = self.declared.iter().find(has_name);
+        let declared =
+            declared.ok_or_else(|| format!("the container has no port named {name:?}"))?;
+        let allocated = self.allocated.iter().find(has_name).unwrap_or(declared);
+        let at_host = allocated
+            .host_port
+            .filter(|port| self.is_on_host && *port > 0);
+        Ok(at_host.unwrap_or(allocated.container_port))
     }
 }
 
@@ -194,15 +197,15 @@ mod tests {
 
     use super::*;
 
-    fn check(probe: &Value, is_on_host: bool) -> ProbeSpec {
+    fn spec_for(probe: &Value, is_on_host: bool) -> ProbeSpec {
         let container = json!({
             "name": "main", "livenessProbe": probe,
             "ports": [{"name": "web", "containerPort": 80, "hostPort": 0}],
         });
-        let got = json!([{"name": "web", "containerPort": 80, "hostPort": 31_000}]);
-        let got: Vec<ContainerPort> = serde_json::from_value(got).unwrap();
+        let allocated = json!([{"name": "web", "containerPort": 80, "hostPort": 31_000}]);
+        let allocated: Vec<ContainerPort> = serde_json::from_value(allocated).unwrap();
         let container = serde_json::from_value(container).unwrap();
-        let mut all = probe_specs(&container, &got, is_on_host);
+        let mut all = probe_specs(&container, &allocated, is_on_host);
         assert_eq!(all.len(), 1);
         all.remove(0)
     }
@@ -215,7 +218,7 @@ mod tests {
             path: path.to_owned(),
             headers: vec![],
         };
-        let never = |why: &str| ProbeAction::Invalid(why.to_owned());
+        let never = |reason: &str| ProbeAction::Invalid(reason.to_owned());
         let service = String::new();
         let elsewhere = "tcpSocket.host is 10.0.0.9, but a probe may only target the task itself; omit it, or \
              put the host in a header";
@@ -259,38 +262,43 @@ mod tests {
                 never("70000 is not a valid port; use 1 to 65535"),
             ),
         ] {
-            assert_eq!(check(&probe, false).action, expected, "{probe}");
+            assert_eq!(spec_for(&probe, false).action, expected, "{probe}");
         }
         let at_host = json!({"tcpSocket": {"port": "web"}});
-        assert_eq!(check(&at_host, true).action, ProbeAction::Tcp(31_000));
+        assert_eq!(spec_for(&at_host, true).action, ProbeAction::Tcp(31_000));
     }
 
     #[test]
-    fn what_is_left_out_is_as_in_kubernetes() {
+    fn defaults_match_kubernetes() {
         let times = |probe: ProbeSpec| {
             let ProbeSpec {
                 timeout_ms,
                 grace_ms,
                 delay_ms,
                 period_ms,
-                successes,
-                failures,
+                success_threshold,
+                failure_threshold,
                 ..
             } = probe;
             (
-                delay_ms, period_ms, timeout_ms, successes, failures, grace_ms,
+                delay_ms,
+                period_ms,
+                timeout_ms,
+                success_threshold,
+                failure_threshold,
+                grace_ms,
             )
         };
         let defaults = (0, 10_000, 1_000, 1, 3, None);
-        assert_eq!(times(check(&json!({}), false)), defaults);
+        assert_eq!(times(spec_for(&json!({}), false)), defaults);
         let zeros = json!({"periodSeconds": 0, "timeoutSeconds": -1, "failureThreshold": 0});
-        assert_eq!(times(check(&zeros, false)), defaults);
+        assert_eq!(times(spec_for(&zeros, false)), defaults);
         let all = json!({
             "initialDelaySeconds": 1, "periodSeconds": 2, "timeoutSeconds": 3, "successThreshold": 4,
             "failureThreshold": 5, "terminationGracePeriodSeconds": 6,
         });
         assert_eq!(
-            times(check(&all, false)),
+            times(spec_for(&all, false)),
             (1_000, 2_000, 3_000, 4, 5, Some(6_000))
         );
     }

@@ -140,7 +140,7 @@ pub struct HostFeatures {
     /// overlayfs is available for image layers.
     pub overlay: bool,
     /// seccomp filters are available.
-    pub filters: bool,
+    pub seccomp: bool,
     /// User namespaces and idmapped layers are available (Linux 5.19 or newer).
     pub user_namespaces: bool,
     /// The uids of the per-namespace users are mapped in the agent's own user namespace.
@@ -151,17 +151,17 @@ impl HostFeatures {
     /// Returns the abilities that the agent reports to the servers, so that it only gets tasks that
     /// it can run.
     #[must_use]
-    pub fn reported(&self) -> Vec<&'static str> {
+    pub fn abilities(&self) -> Vec<&'static str> {
         let images = self.users && self.mounts && self.overlay;
         let table = [
             (images, Ability::Images),
             (self.mounts, Ability::Mounts),
             (self.users, Ability::Users),
-            (self.filters, Ability::Seccomp),
+            (self.seccomp, Ability::Seccomp),
             (images && self.user_namespaces, Ability::UserNamespaces),
             (self.has_namespace_users(), Ability::NamespaceUser),
         ];
-        let able = table.into_iter().filter(|(can, _)| *can);
+        let able = table.into_iter().filter(|(features, _)| *features);
         able.map(|(_, ability)| ability.name()).collect()
     }
 
@@ -176,33 +176,40 @@ impl HostFeatures {
     #[must_use]
     pub fn missing(&self) -> Vec<String> {
         let table = [
-            (self.users, USERS),
-            (self.mounts, MOUNTS),
-            (self.overlay || !self.mounts, OVERLAY),
-            (self.filters, FILTERS),
+            (self.users, USERS_UNSUPPORTED),
+            (self.mounts, MOUNTS_UNSUPPORTED),
+            (self.overlay || !self.mounts, OVERLAY_UNSUPPORTED),
+            (self.seccomp, SECCOMP_UNSUPPORTED),
         ];
-        let missing = table.into_iter().filter(|(can, _)| !can);
-        missing.map(|(_, words)| words.to_owned()).collect()
+        let missing = table.into_iter().filter(|(is_supported, _)| !is_supported);
+        missing.map(|(_, message)| message.to_owned()).collect()
     }
 }
 
-const USERS: &str = "users: only an agent that runs as root can start commands as another user";
-const MOUNTS: &str = "images and volumes: the agent may not mount here; it has to run as root, outside of \
+const USERS_UNSUPPORTED: &str =
+    "users: only an agent that runs as root can start commands as another user";
+const MOUNTS_UNSUPPORTED: &str = "images and volumes: the agent may not mount here; it has to run as root, outside of \
                       containers that forbid it, on Linux 5.12 or newer";
-const OVERLAY: &str = "images: this kernel has no overlayfs";
-const USER_NAMESPACES: &str =
+const OVERLAY_UNSUPPORTED: &str = "images: this kernel has no overlayfs";
+const USER_NAMESPACES_UNSUPPORTED: &str =
     "hostUsers: this requires Linux 5.19 or newer, and user.max_user_namespaces above 0";
-pub(super) const NAMESPACE_USER: &str = "namespaceUser: this agent cannot run a command as the unprivileged user of its \
+pub(super) const NAMESPACE_USER_UNSUPPORTED: &str = "namespaceUser: this agent cannot run a command as the unprivileged user of its \
                                          namespace; it has to run as the host's root, with the permission to mount";
-const FILTERS: &str = "seccomp: this kernel does not filter system calls";
+const SECCOMP_UNSUPPORTED: &str = "seccomp: this kernel does not filter system calls";
 
 /// Checks that this host supports all of these steps.
 ///
 /// # Errors
 /// One message that lists every unsupported feature.
-pub(super) fn check(steps: &[IsolationStep], can: &HostFeatures) -> Result<(), String> {
+pub(super) fn check_supported(
+    steps: &[IsolationStep],
+    features: &HostFeatures,
+) -> Result<(), String> {
     let mut problems: Vec<String> = Vec::new();
-    for problem in steps.iter().filter_map(|step| step.problem(can)) {
+    for problem in steps
+        .iter()
+        .filter_map(|step| step.unsupported_reason(features))
+    {
         // Several steps may need the same feature.
         if !problems.contains(&problem) {
             problems.push(problem);
@@ -217,28 +224,30 @@ pub(super) fn check(steps: &[IsolationStep], can: &HostFeatures) -> Result<(), S
 
 impl IsolationStep {
     /// Returns why this host cannot apply the step, if it cannot.
-    fn problem(&self, can: &HostFeatures) -> Option<String> {
-        let unless = |able: bool, words: &str| (!able).then(|| words.to_owned());
+    fn unsupported_reason(&self, features: &HostFeatures) -> Option<String> {
+        let unless =
+            |is_supported: bool, message: &str| (!is_supported).then(|| message.to_owned());
         match self {
             Self::Limit {
                 of: RlimitResource::OpenFiles,
                 to,
             } => {
-                let most = can.open_files_max.filter(|most| to > most)?;
-                Some(format!("{self}: this host allows {most}"))
+                let max = features.open_files_max.filter(|max| to > max)?;
+                Some(format!("{self}: this host allows {max}"))
             }
             Self::Unknown => Some(self.to_string()),
-            Self::Root(tree) if tree.has_layers() => {
-                unless(can.mounts, MOUNTS).or_else(|| unless(can.overlay, OVERLAY))
-            }
+            Self::Root(tree) if tree.has_layers() => unless(features.mounts, MOUNTS_UNSUPPORTED)
+                .or_else(|| unless(features.overlay, OVERLAY_UNSUPPORTED)),
             Self::Root(_)
             | Self::Namespaces { .. }
             | Self::Network { .. }
-            | Self::Hostname { .. } => unless(can.mounts, MOUNTS),
-            Self::Users => unless(can.user_namespaces, USER_NAMESPACES),
-            Self::Identity(_) => unless(can.users, USERS),
-            Self::NamespaceUser { .. } => unless(can.has_namespace_users(), NAMESPACE_USER),
-            Self::SystemCalls { .. } => unless(can.filters, FILTERS),
+            | Self::Hostname { .. } => unless(features.mounts, MOUNTS_UNSUPPORTED),
+            Self::Users => unless(features.user_namespaces, USER_NAMESPACES_UNSUPPORTED),
+            Self::Identity(_) => unless(features.users, USERS_UNSUPPORTED),
+            Self::NamespaceUser { .. } => {
+                unless(features.has_namespace_users(), NAMESPACE_USER_UNSUPPORTED)
+            }
+            Self::SystemCalls { .. } => unless(features.seccomp, SECCOMP_UNSUPPORTED),
             Self::Session
             | Self::Cgroup { .. }
             | Self::Limit {
@@ -358,19 +367,19 @@ mod tests {
         }
     }
 
-    const CAN: HostFeatures = HostFeatures {
+    const FEATURES: HostFeatures = HostFeatures {
         open_files_max: Some(4_096),
         users: false,
         mounts: false,
         overlay: false,
-        filters: false,
+        seccomp: false,
         user_namespaces: false,
         namespace_user_ids: false,
     };
 
     #[test]
-    fn a_plan_is_a_list_that_reads_and_is_written_whole() {
-        let steps = spec(1_024).plan(&CAN).unwrap();
+    fn a_plan_round_trips_through_json() {
+        let steps = spec(1_024).plan(&FEATURES).unwrap();
         let words: Vec<String> = steps.iter().map(IsolationStep::to_string).collect();
         let wanted = [
             "a session of its own",
@@ -391,30 +400,42 @@ mod tests {
 
     #[test]
     fn unsupported_steps_are_reported() {
-        let refused = spec(5_000).plan(&CAN).unwrap_err();
+        let refused = spec(5_000).plan(&FEATURES).unwrap_err();
         assert_eq!(refused, "a limit of 5000 open files: this host allows 4096");
         assert!(spec(5_000).plan(&HostFeatures::default()).is_ok());
-        assert_eq!(CAN.missing(), [USERS, MOUNTS, FILTERS]);
+        assert_eq!(
+            FEATURES.missing(),
+            [USERS_UNSUPPORTED, MOUNTS_UNSUPPORTED, SECCOMP_UNSUPPORTED]
+        );
         let identity = IsolationStep::Identity(ProcessIdentity::default());
-        assert_eq!(identity.problem(&CAN).as_deref(), Some(USERS));
-        let layered = IsolationStep::Root(MountTree::of_layers(vec!["/l".into()], "/c".into()));
-        assert_eq!(layered.problem(&CAN).as_deref(), Some(MOUNTS));
+        assert_eq!(
+            identity.unsupported_reason(&FEATURES).as_deref(),
+            Some(USERS_UNSUPPORTED)
+        );
+        let layered = IsolationStep::Root(MountTree::from_layers(vec!["/l".into()], "/c".into()));
+        assert_eq!(
+            layered.unsupported_reason(&FEATURES).as_deref(),
+            Some(MOUNTS_UNSUPPORTED)
+        );
         let mounts = HostFeatures {
             mounts: true,
-            ..CAN
+            ..FEATURES
         };
-        assert_eq!(layered.problem(&mounts).as_deref(), Some(OVERLAY));
         assert_eq!(
-            IsolationStep::Root(MountTree::default()).problem(&mounts),
+            layered.unsupported_reason(&mounts).as_deref(),
+            Some(OVERLAY_UNSUPPORTED)
+        );
+        assert_eq!(
+            IsolationStep::Root(MountTree::default()).unsupported_reason(&mounts),
             None
         );
     }
 
     #[test]
-    fn a_step_of_a_later_release_is_read_and_refused() {
+    fn a_step_from_a_newer_release_is_parsed_and_rejected() {
         let step: IsolationStep =
             serde_json::from_str(r#"{"type": "seccomp", "deny": ["x"]}"#).unwrap();
         assert_eq!(step, IsolationStep::Unknown);
-        assert!(step.problem(&CAN).is_some());
+        assert!(step.unsupported_reason(&FEATURES).is_some());
     }
 }

@@ -61,7 +61,7 @@ impl RunContainers {
     /// Returns the `localhostProfile` names, for [`PreparedResources::profiles`]. They are paths in
     /// the agent's seccomp directory. Names that would escape it are skipped.
     #[must_use]
-    pub(crate) fn profiles(&self) -> BTreeSet<&str> {
+    pub(crate) fn seccomp_profiles(&self) -> BTreeSet<&str> {
         let own = self.containers.iter().filter_map(|container| {
             let security = container.spec.security_context.as_ref()?;
             security.seccomp_profile.as_ref()
@@ -77,11 +77,11 @@ impl RunContainers {
 
     /// Whether its containers need only the standard devices.
     #[must_use]
-    pub(crate) fn has_few_devices(&self) -> bool {
-        let whole = self.security.privileged;
+    pub(crate) fn needs_only_standard_devices(&self) -> bool {
+        let task_privileged = self.security.privileged;
         self.containers.iter().all(|container| {
             let own = container.spec.security_context.as_ref();
-            let privileged = own.and_then(|own| own.privileged).or(whole);
+            let privileged = own.and_then(|own| own.privileged).or(task_privileged);
             container.spec.image.is_some() && privileged != Some(true)
         })
     }

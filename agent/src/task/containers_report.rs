@@ -26,7 +26,7 @@ pub struct Readiness {
     /// Whether it is ready.
     pub is_ready: bool,
     /// Why it is not ready.
-    pub why: Option<String>,
+    pub reason: Option<String>,
     /// When readiness last changed, in Unix microseconds.
     pub since_us: i64,
 }
@@ -49,7 +49,7 @@ impl ContainersReport {
         named.into_iter().collect()
     }
 
-    /// Returns the `PollableFd` condition, if the run has readiness probes.
+    /// Returns the `Ready` condition, if the run has readiness probes.
     pub(super) fn condition(&self, finished_us: Option<i64>) -> Option<Condition> {
         let ready = self.ready.as_ref()?;
         let (status, reason, message) = if finished_us.is_some() {
@@ -57,7 +57,7 @@ impl ContainersReport {
         } else if ready.is_ready {
             ("True", None, None)
         } else {
-            ("False", Some("ContainersNotReady"), ready.why.clone())
+            ("False", Some("ContainersNotReady"), ready.reason.clone())
         };
         let since = Timestamp::from_microsecond(finished_us.unwrap_or(ready.since_us));
         Some(Condition {

@@ -151,12 +151,12 @@ impl RunExit {
     /// incomplete whatever its exit code.
     #[must_use]
     pub(crate) fn terminal_status(&self, killed: Option<StopReason>) -> TerminalStatus {
-        let verdict = self.cause.terminal_status(self.host_out_of_memory);
-        let Some(stop) = killed.or_else(|| self.interruption()) else {
-            return verdict;
+        let status = self.cause.terminal_status(self.host_out_of_memory);
+        let Some(stop) = killed.or_else(|| self.stop_reason()) else {
+            return status;
         };
         let state = match stop {
-            StopReason::Requested => lifecycle::state_after_exit(verdict.exit_code, true),
+            StopReason::Requested => lifecycle::state_after_exit(status.exit_code, true),
             StopReason::SpecChanged | StopReason::AgentStopped | StopReason::AgentRebooted => {
                 TaskState::Killed
             }
@@ -173,12 +173,12 @@ impl RunExit {
             state,
             reason: Some(stop.reason()),
             message: Some(message.to_owned()),
-            ..verdict
+            ..status
         }
     }
 
     /// Returns why the run was stopped, as far as the exit record shows.
-    const fn interruption(&self) -> Option<StopReason> {
+    const fn stop_reason(&self) -> Option<StopReason> {
         match self.cause {
             ExitCause::KilledBeforeStart { stop } => Some(stop),
             ExitCause::AgentRebooted => Some(StopReason::AgentRebooted),
@@ -210,8 +210,8 @@ impl RunExit {
 
 impl ExitCause {
     fn terminal_status(&self, host_out_of_memory: bool) -> TerminalStatus {
-        let of_host = host_out_of_memory.then_some(OomScope::Host);
-        let short = |limit: bool| limit.then_some(OomScope::Limit).or(of_host);
+        let host_scope = host_out_of_memory.then_some(OomScope::Host);
+        let scope = |limit: bool| limit.then_some(OomScope::Limit).or(host_scope);
         match self {
             Self::Exited { code: 0, .. } => TerminalStatus {
                 state: TaskState::Finished,
@@ -221,11 +221,11 @@ impl ExitCause {
             Self::Exited {
                 code,
                 out_of_memory,
-            } => exited(*code, short(*out_of_memory)),
+            } => exited(*code, scope(*out_of_memory)),
             Self::Signaled {
                 signal,
                 out_of_memory,
-            } => signaled(*signal, short(*out_of_memory)),
+            } => signaled(*signal, scope(*out_of_memory)),
             Self::NotLaunched { code, message } => TerminalStatus {
                 exit_code: Some(*code),
                 ..failed("LaunchFailed", message)
@@ -256,9 +256,13 @@ impl ExitCause {
 }
 
 /// Builds the status of a failed command. `how` completes the sentence "the command ...".
-fn ended(how: &str, shortage: Option<OomScope>, otherwise: &'static str) -> TerminalStatus {
-    match shortage {
-        None => failed(otherwise, &format!("the command {how}")),
+fn command_failure(
+    how: &str,
+    oom_scope: Option<OomScope>,
+    default_reason: &'static str,
+) -> TerminalStatus {
+    match oom_scope {
+        None => failed(default_reason, &format!("the command {how}")),
         Some(OomScope::Limit) => failed(
             "MemoryLimit",
             &format!("used more memory than its limit; the command {how}"),
@@ -281,19 +285,19 @@ fn failed(reason: &'static str, message: &str) -> TerminalStatus {
     }
 }
 
-fn exited(code: i32, shortage: Option<OomScope>) -> TerminalStatus {
+fn exited(code: i32, oom_scope: Option<OomScope>) -> TerminalStatus {
     let how = format!("exited with code {code}");
     TerminalStatus {
         exit_code: Some(code),
-        ..ended(&how, shortage, "CommandFailed")
+        ..command_failure(&how, oom_scope, "CommandFailed")
     }
 }
 
-fn signaled(signal: i32, shortage: Option<OomScope>) -> TerminalStatus {
+fn signaled(signal: i32, oom_scope: Option<OomScope>) -> TerminalStatus {
     let how = format!("was ended by signal {signal}");
     TerminalStatus {
         exit_code: Some(SIGNAL_BASE + signal),
         signal: Some(signal),
-        ..ended(&how, shortage, "CommandSignaled")
+        ..command_failure(&how, oom_scope, "CommandSignaled")
     }
 }

@@ -51,15 +51,15 @@ impl fmt::Display for RunId {
 /// The error for an invalid run ID string.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a run; its form is <uid>.<attempt>")]
-pub struct NotARun(String);
+pub struct InvalidRunId(String);
 
 impl FromStr for RunId {
-    type Err = NotARun;
+    type Err = InvalidRunId;
 
-    fn from_str(text: &str) -> Result<Self, NotARun> {
-        let wrong = || NotARun(text.to_owned());
-        let (uid, attempt) = text.rsplit_once('.').ok_or_else(wrong)?;
-        let attempt = attempt.parse().map_err(|_not_a_number| wrong())?;
-        Self::new(uid, attempt).ok_or_else(wrong)
+    fn from_str(text: &str) -> Result<Self, InvalidRunId> {
+        let invalid = || InvalidRunId(text.to_owned());
+        let (uid, attempt) = text.rsplit_once('.').ok_or_else(invalid)?;
+        let attempt = attempt.parse().map_err(|_not_a_number| invalid())?;
+        Self::new(uid, attempt).ok_or_else(invalid)
     }
 }

@@ -49,10 +49,10 @@ struct PlanContext<'a> {
 pub fn plans(
     spec: &RunSpec,
     prepared: &PreparedResources,
-    can: &HostFeatures,
+    features: &HostFeatures,
 ) -> Result<Vec<ProcessPlan>, String> {
     let Some(pod) = &spec.container_spec else {
-        return Ok(vec![plain(spec, can)?]);
+        return Ok(vec![plain_command_plan(spec, features)?]);
     };
     let (mut plans, mut problems) = (Vec::new(), Vec::new());
     for container in &pod.containers {
@@ -64,7 +64,7 @@ pub fn plans(
             container,
             image: prepared.images.get(name),
         };
-        match context.plan(can) {
+        match context.plan(features) {
             Ok(plan) => plans.push(plan),
             Err(problem) if name == MAIN => problems.push(problem),
             Err(problem) => problems.push(format!("{name}: {problem}")),
@@ -78,14 +78,14 @@ pub fn plans(
 }
 
 /// Builds the plan of a plain command without container settings.
-fn plain(spec: &RunSpec, can: &HostFeatures) -> Result<ProcessPlan, String> {
+fn plain_command_plan(spec: &RunSpec, features: &HostFeatures) -> Result<ProcessPlan, String> {
     Ok(ProcessPlan {
         name: MAIN.to_owned(),
         command: spec.command.clone(),
         env: spec.env.clone(),
         working_dir: spec.sandbox.clone(),
-        steps: command_steps(spec, can)?,
-        stop_signal: command::TERM,
+        steps: command_steps(spec, features)?,
+        stop_signal: command::SIGTERM,
         ..ProcessPlan::default()
     })
 }
@@ -99,12 +99,12 @@ impl PlanContext<'_> {
             .filter(|_| self.image.is_none())
     }
 
-    fn plan(&self, can: &HostFeatures) -> Result<ProcessPlan, String> {
+    fn plan(&self, features: &HostFeatures) -> Result<ProcessPlan, String> {
         let container = &self.container.spec;
         let env = self.env();
         let privileges = self.privileges()?;
         let working_dir = self.working_dir();
-        let steps = self.steps(&privileges, &working_dir, can)?;
+        let steps = self.steps(&privileges, &working_dir, features)?;
         Ok(ProcessPlan {
             name: container.name.clone(),
             role: self.container.role,
@@ -124,9 +124,9 @@ impl PlanContext<'_> {
         &self,
         privileges: &ContainerPrivileges,
         working_dir: &Path,
-        can: &HostFeatures,
+        features: &HostFeatures,
     ) -> Result<Vec<IsolationStep>, String> {
-        let mut steps = self.spec.plan(can)?;
+        let mut steps = self.spec.plan(features)?;
         steps.push(IsolationStep::Descriptors);
         if self.image.is_some() {
             let of = vec![UnsharedNamespace::Ipc];
@@ -144,10 +144,13 @@ impl PlanContext<'_> {
             let of = vec![UnsharedNamespace::Cgroup];
             steps.push(IsolationStep::Namespaces { of });
         }
-        steps.extend(self.tree(privileges, working_dir)?.map(IsolationStep::Root));
+        steps.extend(
+            self.mount_tree(privileges, working_dir)?
+                .map(IsolationStep::Root),
+        );
         steps.extend(self.pod.own_users.then_some(IsolationStep::Users));
         steps.extend(privileges.steps());
-        confine::check(&steps, can).map(|()| steps)
+        confine::check_supported(&steps, features).map(|()| steps)
     }
 
     fn restart_policy(&self) -> ProcessRestartPolicy {

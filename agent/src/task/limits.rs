@@ -28,14 +28,14 @@ impl CgroupLimits {
     /// if the task sets no PID limit.
     #[must_use]
     pub fn new(request: &Resources, limits: &Resources, pids_max: u64) -> Self {
-        let thousandths = |from: &Resources| u64::try_from(from.get(CPUS).get()).unwrap_or(0);
+        let millicores = |from: &Resources| u64::try_from(from.get(CPUS).get()).unwrap_or(0);
         let bytes = |from: &Resources| Some(from.get(MEM).floor()).filter(|bytes| *bytes > 0);
         let pids = Some(limits.get(PIDS)).filter(|pids| !pids.is_zero());
         Self {
-            cpu_request: thousandths(request),
-            cpu_limit: Some(thousandths(limits)).filter(|limit| *limit > 0),
+            cpu_request: millicores(request),
+            cpu_limit: Some(millicores(limits)).filter(|limit| *limit > 0),
             memory_bytes: bytes(limits).or_else(|| bytes(request)),
-            pids_max: pids.map_or(pids_max, |pids| pids.floor().clamp(1, PIDS_TOP)),
+            pids_max: pids.map_or(pids_max, |pids| pids.floor().clamp(1, PID_MAX_LIMIT)),
             few_devices: false,
         }
     }
@@ -91,7 +91,7 @@ pub struct CgroupSetting {
 }
 
 /// The kernel's maximum number of PIDs. It rejects a higher limit.
-const PIDS_TOP: u64 = 1 << 22;
+const PID_MAX_LIMIT: u64 = 1 << 22;
 
 /// The CFS period for a hard CPU limit: the default of both the kernel and Mesos.
 const PERIOD_US: u64 = 100_000;
@@ -102,11 +102,11 @@ const QUOTA_MIN_US: u64 = 1_000;
 /// Returns the files to write for one controller. It is empty if the run has no such limit.
 #[must_use]
 pub fn settings(
-    of: CgroupController,
+    controller: CgroupController,
     hierarchy: CgroupVersion,
     limits: &CgroupLimits,
 ) -> Vec<CgroupSetting> {
-    match (of, hierarchy) {
+    match (controller, hierarchy) {
         (CgroupController::Cpu, CgroupVersion::V1) => cpu_v1(limits),
         (CgroupController::Cpu, CgroupVersion::V2) => cpu_v2(limits),
         (CgroupController::Memory, CgroupVersion::V1) => memory(
@@ -135,7 +135,7 @@ fn required(file: &'static str, value: String) -> CgroupSetting {
 }
 
 /// Allows `mknod` for any device, and access to null, zero, full, the random devices and terminals.
-const DEVICES: [&str; 11] = [
+const STANDARD_DEVICE_RULES: [&str; 11] = [
     "c *:* m",
     "b *:* m",
     "c 1:3 rwm",
@@ -154,7 +154,7 @@ fn devices(limits: &CgroupLimits) -> Vec<CgroupSetting> {
     if !limits.few_devices {
         return vec![];
     }
-    let allowed = DEVICES.map(|device| required("devices.allow", device.to_owned()));
+    let allowed = STANDARD_DEVICE_RULES.map(|device| required("devices.allow", device.to_owned()));
     let mut settings = vec![required("devices.deny", "a".to_owned())];
     settings.extend(allowed);
     settings
@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_that_is_named_holds_whatever_was_requested() {
+    fn an_explicit_limit_overrides_the_request() {
         let exact = |text: Option<&str>| {
             let list: ResourceList = text.map(|text| ("mem", text)).into_iter().collect();
             list.exact().unwrap()
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_may_name_its_most_processes() {
+    fn a_task_may_set_its_pid_limit() {
         for (limit, wanted) in [
             (None, "64"),
             (Some("0"), "64"),
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kill_for_lack_of_memory_is_blamed_on_whoever_lacked_it() {
+    fn oom_kills_are_attributed_to_the_limit_or_the_host() {
         use OomScope::{Host, Limit};
         let v1 = |kills| format!("oom_kill_disable 0\nunder_oom 0\noom_kill {kills}\n");
         let v2 = |max, oom, kills| {

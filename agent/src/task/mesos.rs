@@ -66,7 +66,7 @@ impl MesosEnvironment {
         let grace_ns = executor
             .and_then(|info| info.pointer("/shutdown_grace_period/nanoseconds"))
             .and_then(Value::as_i64);
-        let grace = duration(grace_ns.unwrap_or(GRACE_NS));
+        let grace = format_duration(grace_ns.unwrap_or(GRACE_NS));
         set("MESOS_EXECUTOR_SHUTDOWN_GRACE_PERIOD", &grace);
         if let Some(info) = executor {
             set("MESOS_EXECUTOR_ID", string_at(info, "/executor_id/value"));
@@ -92,7 +92,7 @@ fn string_at<'a>(info: &'a Value, path: &str) -> &'a str {
 }
 
 /// Formats a duration as Mesos does, in the largest unit that gives a whole number.
-fn duration(ns: i64) -> String {
+fn format_duration(ns: i64) -> String {
     let units = [(1_000_000_000, "secs"), (1_000_000, "ms"), (1_000, "us")];
     let whole = units.into_iter().find(|(size, _)| ns % size == 0);
     whole.map_or_else(
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_of_a_framework_finds_its_way() {
+    fn a_mesos_command_gets_the_mesos_variables() {
         let spec = json!({"framework": "f", "mesos": {"task": {"task_id": {"value": "T 1"}}}});
         let env = variables(
             &spec,
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_executor_can_prove_who_it_is() {
+    fn an_executor_gets_an_authentication_token() {
         let info = json!({
             "executor_id": {"value": "E"}, "shutdown_grace_period": {"nanoseconds": 1_500_000_000},
         });
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn other_tasks_have_nothing_of_it() {
+    fn other_tasks_get_no_mesos_variables() {
         let env = variables(&json!({"framework": "f", "command": ["true"]}), &[]);
         assert_eq!(env.len(), 1, "{env:?}");
     }

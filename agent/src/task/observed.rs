@@ -29,7 +29,7 @@ pub struct ObservedTask {
 }
 
 /// The default grace period, as in Mesos.
-pub(super) const GRACE_MS: u64 = 3_000;
+pub(super) const DEFAULT_GRACE_MS: u64 = 3_000;
 
 /// The default grace period of a Mesos executor, which must stop its tasks first.
 const EXECUTOR_GRACE_MS: u64 = 5_000;
@@ -47,10 +47,10 @@ impl ObservedTask {
             .and_then(|policy| policy.grace_period);
         let mesos = task.spec.mesos.as_ref();
         let is_executor = mesos.is_some_and(|mesos| mesos.executor.is_some());
-        let otherwise_ms = if is_executor {
+        let default_ms = if is_executor {
             EXECUTOR_GRACE_MS
         } else {
-            GRACE_MS
+            DEFAULT_GRACE_MS
         };
         let is_killed = task.spec.killed || task.metadata.deletion_timestamp.is_some();
         let stop = if is_killed {
@@ -67,7 +67,7 @@ impl ObservedTask {
             // come from different clocks.
             has_started: status.started_at.is_some(),
             stop,
-            grace_ms: grace.map_or(otherwise_ms, |grace| grace.ms()),
+            grace_ms: grace.map_or(default_ms, |grace| grace.ms()),
             task: Box::new(task),
         })
     }

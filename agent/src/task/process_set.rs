@@ -2,10 +2,10 @@
 //! is over.
 //!
 //! The supervisor reports events to a [`ProcessSet`] and performs the actions from
-//! [`ProcessSet::actions`].
+//! [`ProcessSet::take_actions`].
 
 use super::container_spec::{ContainerRole, ProcessPlan, ProcessRestartPolicy};
-use super::observed::GRACE_MS;
+use super::observed::DEFAULT_GRACE_MS;
 
 /// Backoff before the second restart. The first restart is immediate, and the backoff then doubles,
 /// as in the kubelet.
@@ -37,11 +37,11 @@ pub(crate) struct ProcessSet {
     slots: Vec<ProcessSlot>,
     grace_ms: u64,
     /// The deadline for all processes to exit, once the run is being stopped.
-    stop_ms: Option<u64>,
+    stop_deadline_ms: Option<u64>,
     /// The first process that failed and will not restart.
-    failed: Option<usize>,
+    first_failed: Option<usize>,
     /// The process that exited last, not counting sidecars.
-    last: Option<usize>,
+    last_exited: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,10 +85,10 @@ impl ProcessSet {
         };
         Self {
             slots: plans.iter().map(slot).collect(),
-            grace_ms: grace_ms.unwrap_or(GRACE_MS),
-            stop_ms: None,
-            failed: None,
-            last: None,
+            grace_ms: grace_ms.unwrap_or(DEFAULT_GRACE_MS),
+            stop_deadline_ms: None,
+            first_failed: None,
+            last_exited: None,
         }
     }
 
@@ -101,7 +101,7 @@ impl ProcessSet {
 
     /// Records that the process has exited or failed to exec.
     pub(crate) fn on_exited(&mut self, index: usize, is_success: bool, now_ms: u64) {
-        let is_stopping = self.stop_ms.is_some();
+        let is_stopping = self.stop_deadline_ms.is_some();
         let Some(slot) = self.slots.get_mut(index) else {
             return;
         };
@@ -111,9 +111,9 @@ impl ProcessSet {
         } else {
             slot.back_off(now_ms);
         }
-        if slot.role != ContainerRole::Sidecar && self.failed.is_none() {
-            self.last = Some(index);
-            self.failed = (is_final && !is_success).then_some(index);
+        if slot.role != ContainerRole::Sidecar && self.first_failed.is_none() {
+            self.last_exited = Some(index);
+            self.first_failed = (is_final && !is_success).then_some(index);
         }
     }
 
@@ -128,8 +128,10 @@ impl ProcessSet {
 
     /// Stops the run by this deadline. Later calls can only move the deadline earlier.
     pub(crate) fn stop(&mut self, by_ms: u64) {
-        let by_ms = self.stop_ms.map_or(by_ms, |earlier| earlier.min(by_ms));
-        self.stop_ms = Some(by_ms);
+        let by_ms = self
+            .stop_deadline_ms
+            .map_or(by_ms, |earlier| earlier.min(by_ms));
+        self.stop_deadline_ms = Some(by_ms);
         for slot in &mut self.slots {
             match &mut slot.state {
                 SlotState::Alive {
@@ -150,13 +152,13 @@ impl ProcessSet {
     }
 
     /// Returns the actions that are due. Each is returned once.
-    pub(crate) fn actions(&mut self, now_ms: u64) -> Vec<ProcessAction> {
-        if self.stop_ms.is_none() && self.is_done() {
+    pub(crate) fn take_actions(&mut self, now_ms: u64) -> Vec<ProcessAction> {
+        if self.stop_deadline_ms.is_none() && self.should_stop() {
             self.stop_gracefully(now_ms);
         }
-        let mut actions = match self.stop_ms {
-            Some(by_ms) => self.stops(by_ms, now_ms),
-            None => self.starts(now_ms),
+        let mut actions = match self.stop_deadline_ms {
+            Some(by_ms) => self.stop_actions(by_ms, now_ms),
+            None => self.start_actions(now_ms),
         };
         for (index, slot) in self.slots.iter_mut().enumerate() {
             if let SlotState::Alive { kill_ms, .. } = &mut slot.state
@@ -173,7 +175,7 @@ impl ProcessSet {
     #[must_use]
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         let times = self.slots.iter().filter_map(|slot| match slot.state {
-            SlotState::Alive { kill_ms, .. } => kill_ms.or(self.stop_ms),
+            SlotState::Alive { kill_ms, .. } => kill_ms.or(self.stop_deadline_ms),
             SlotState::BackingOff { until_ms } => Some(until_ms),
             SlotState::New | SlotState::Done => None,
         });
@@ -183,31 +185,31 @@ impl ProcessSet {
     /// Whether no process is left and none will start.
     #[must_use]
     pub(crate) fn is_over(&self) -> bool {
-        self.stop_ms.is_some() && !self.slots.iter().any(ProcessSlot::is_alive)
+        self.stop_deadline_ms.is_some() && !self.slots.iter().any(ProcessSlot::is_alive)
     }
 
     /// Returns the process whose exit status is the run's: the first that failed, or else the last
     /// to exit. Returns `None` if none started.
     #[must_use]
     pub(crate) fn deciding_process(&self) -> Option<usize> {
-        self.failed.or(self.last)
+        self.first_failed.or(self.last_exited)
     }
 
     /// Whether all main processes have exited, or a process has failed permanently.
-    fn is_done(&self) -> bool {
+    fn should_stop(&self) -> bool {
         let mut mains = self
             .slots
             .iter()
             .filter(|slot| slot.role == ContainerRole::Main);
-        self.failed.is_some() || mains.all(|slot| matches!(slot.state, SlotState::Done))
+        self.first_failed.is_some() || mains.all(|slot| matches!(slot.state, SlotState::Done))
     }
 
-    fn starts(&mut self, now_ms: u64) -> Vec<ProcessAction> {
+    fn start_actions(&mut self, now_ms: u64) -> Vec<ProcessAction> {
         let mut actions = Vec::new();
-        let mut is_free = true;
+        let mut is_unblocked = true;
         for (index, slot) in self.slots.iter_mut().enumerate() {
             let is_due = match slot.state {
-                SlotState::New => is_free,
+                SlotState::New => is_unblocked,
                 SlotState::BackingOff { until_ms } => until_ms <= now_ms,
                 SlotState::Alive { .. } | SlotState::Done => false,
             };
@@ -216,13 +218,13 @@ impl ProcessSet {
                 slot.state = SlotState::Alive { since_ms, kill_ms };
                 actions.push(ProcessAction::Start(index));
             }
-            is_free &= slot.unblocks_next();
+            is_unblocked &= slot.unblocks_next();
         }
         actions
     }
 
     /// Stops init and main processes together, then the sidecars one at a time in reverse order.
-    fn stops(&mut self, by_ms: u64, now_ms: u64) -> Vec<ProcessAction> {
+    fn stop_actions(&mut self, by_ms: u64, now_ms: u64) -> Vec<ProcessAction> {
         let is_late = by_ms <= now_ms;
         let is_left = |slot: &ProcessSlot| slot.is_alive() && slot.role != ContainerRole::Sidecar;
         let has_others = self.slots.iter().any(is_left);
@@ -305,7 +307,7 @@ mod tests {
     /// Runs a scenario with one step per line: `TIME EVENT [PROCESS] > ACTIONS`. Events: `begins`,
     /// `ends`, `fails`, `stop` (with its deadline) and `-`. Actions: `+` starts a process, `?`
     /// sends its stop signal, `!` kills it.
-    fn play(processes: &mut ProcessSet, scenario: &str) {
+    fn run_scenario(processes: &mut ProcessSet, scenario: &str) {
         for line in scenario.lines().map(str::trim) {
             let (happens, wanted) = line.split_once('>').unwrap();
             let words: Vec<&str> = happens.split_whitespace().collect();
@@ -319,7 +321,7 @@ mod tests {
                 word => assert_eq!(word, "-"),
             }
             let actions = processes
-                .actions(now_ms)
+                .take_actions(now_ms)
                 .into_iter()
                 .map(|order| match order {
                     ProcessAction::Start(index) => format!("+{index}"),
@@ -343,7 +345,7 @@ mod tests {
             (Main, ProcessRestartPolicy::Never),
             (Main, ProcessRestartPolicy::Never),
         ]);
-        play(
+        run_scenario(
             &mut processes,
             "0 - > +0
              1 begins 0 >
@@ -359,7 +361,7 @@ mod tests {
              6007 - > !1",
         );
         assert!(!processes.is_over());
-        play(&mut processes, "6008 ends 1 >");
+        run_scenario(&mut processes, "6008 ends 1 >");
         assert!(processes.is_over());
         assert_eq!(processes.deciding_process(), Some(5));
     }
@@ -368,7 +370,7 @@ mod tests {
     fn the_first_failure_ends_the_run() {
         let never = ProcessRestartPolicy::Never;
         let mut mains = process_set(&[(ContainerRole::Main, never), (ContainerRole::Main, never)]);
-        play(
+        run_scenario(
             &mut mains,
             "0 - > +0 +1
              1 fails 1 > ?0
@@ -377,7 +379,7 @@ mod tests {
         assert!(mains.is_over());
         assert_eq!(mains.deciding_process(), Some(1));
         let mut init = process_set(&[(ContainerRole::Init, never), (ContainerRole::Main, never)]);
-        play(
+        run_scenario(
             &mut init,
             "0 - > +0
              1 fails 0 >",
@@ -387,35 +389,35 @@ mod tests {
     }
 
     #[test]
-    fn what_keeps_failing_starts_again_after_longer_and_longer_backoffs() {
+    fn a_failing_process_restarts_with_exponential_backoff() {
         let mut processes = process_set(&[(ContainerRole::Main, ProcessRestartPolicy::OnFailure)]);
         let mut now_ms = 0;
         for backoff_ms in [0, 10_000, 20_000, 40_000, 80_000, 160_000, 300_000, 300_000] {
-            assert_eq!(processes.actions(now_ms), [ProcessAction::Start(0)]);
+            assert_eq!(processes.take_actions(now_ms), [ProcessAction::Start(0)]);
             processes.on_exited(0, false, now_ms);
             assert_eq!(processes.wake_ms(), Some(now_ms + backoff_ms));
             now_ms += backoff_ms;
             let early_ms = now_ms.saturating_sub(1);
-            assert!(backoff_ms == 0 || processes.actions(early_ms).is_empty());
+            assert!(backoff_ms == 0 || processes.take_actions(early_ms).is_empty());
         }
-        assert_eq!(processes.actions(now_ms), [ProcessAction::Start(0)]);
+        assert_eq!(processes.take_actions(now_ms), [ProcessAction::Start(0)]);
         now_ms += BACKOFF_RESET_MS;
         processes.on_exited(0, false, now_ms);
-        assert_eq!(processes.actions(now_ms), [ProcessAction::Start(0)]);
+        assert_eq!(processes.take_actions(now_ms), [ProcessAction::Start(0)]);
         processes.on_exited(0, true, now_ms);
-        assert!(processes.actions(now_ms).is_empty());
+        assert!(processes.take_actions(now_ms).is_empty());
         assert!(processes.is_over());
     }
 
     #[test]
-    fn a_run_that_is_stopped_starts_nothing_and_keeps_to_the_shortest_grace() {
+    fn a_stopping_run_starts_nothing_and_uses_the_shortest_grace_period() {
         let always = ProcessRestartPolicy::Always;
         let mut processes = process_set(&[
             (ContainerRole::Sidecar, always),
             (ContainerRole::Main, always),
             (ContainerRole::Main, always),
         ]);
-        play(
+        run_scenario(
             &mut processes,
             "0 - > +0
              0 begins 0 > +1 +2
@@ -432,11 +434,11 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_the_supervisor_itself_stops_may_start_again() {
+    fn a_process_stopped_by_the_supervisor_may_restart() {
         let mut processes = process_set(&[(ContainerRole::Main, ProcessRestartPolicy::Always)]);
-        play(&mut processes, "0 - > +0");
+        run_scenario(&mut processes, "0 - > +0");
         processes.on_terminating(0, 0);
-        play(
+        run_scenario(
             &mut processes,
             "4999 - >
              5000 - > !0

@@ -29,7 +29,7 @@ pub(crate) struct ExecFailure {
     /// The OS error.
     pub error: String,
     /// Whether exec failed with ENOENT although the file exists.
-    pub is_part_missing: bool,
+    pub is_interpreter_missing: bool,
     /// Whether it is a directory.
     pub is_directory: bool,
     /// Whether its mode has an execute bit.
@@ -55,13 +55,13 @@ enum ExecutableFormat<'a> {
 /// Whether the file is text without a shebang, which a shell runs as a script.
 #[must_use]
 pub(crate) fn is_plain_text(head: &[u8]) -> bool {
-    matches!(format(head), ExecutableFormat::Text)
+    matches!(detect_format(head), ExecutableFormat::Text)
 }
 
 /// Returns the error message for a script with CRLF line endings, if it is one.
 #[must_use]
-pub(crate) fn windows_script(program: &str, file: &str, head: &[u8]) -> Option<String> {
-    let ExecutableFormat::Script(line) = format(head) else {
+pub(crate) fn crlf_script_error(program: &str, file: &str, head: &[u8]) -> Option<String> {
+    let ExecutableFormat::Script(line) = detect_format(head) else {
         return None;
     };
     let line = line.strip_suffix(b"\r")?;
@@ -73,33 +73,33 @@ pub(crate) fn windows_script(program: &str, file: &str, head: &[u8]) -> Option<S
     ))
 }
 
-/// Returns the exit code and message for a program that could not be started. `refused` is the
+/// Returns the exit code and message for a program that could not be started. `failure` is the
 /// first candidate that exists. `path` and `sandbox` say where it was searched for.
 #[must_use]
 pub(crate) fn explain(
     program: &str,
     path: &str,
     sandbox: &str,
-    refused: Option<&ExecFailure>,
+    failure: Option<&ExecFailure>,
 ) -> (u8, String) {
-    let Some(refused) = refused else {
-        let why = missing(program, path, sandbox);
-        return (NOT_FOUND, format!("cannot run {program:?}: {why}"));
+    let Some(failure) = failure else {
+        let reason = not_found_reason(program, path, sandbox);
+        return (NOT_FOUND, format!("cannot run {program:?}: {reason}"));
     };
-    let code = if refused.is_part_missing {
+    let code = if failure.is_interpreter_missing {
         NOT_FOUND
     } else {
         NOT_EXECUTABLE
     };
-    let windows = windows_script(program, &refused.file, &refused.head);
-    let message = windows.filter(|_| refused.is_part_missing);
+    let windows = crlf_script_error(program, &failure.file, &failure.head);
+    let message = windows.filter(|_| failure.is_interpreter_missing);
     (
         code,
-        message.unwrap_or_else(|| format!("cannot run {program:?}: {}", refused.why())),
+        message.unwrap_or_else(|| format!("cannot run {program:?}: {}", failure.reason())),
     )
 }
 
-fn missing(program: &str, path: &str, sandbox: &str) -> String {
+fn not_found_reason(program: &str, path: &str, sandbox: &str) -> String {
     if program.starts_with('/') {
         return "there is no such file on this host".to_owned();
     }
@@ -108,22 +108,22 @@ fn missing(program: &str, path: &str, sandbox: &str) -> String {
             "there is no such file in {sandbox}, where the command starts; name it by its full path"
         );
     }
-    let why = format!("there is no program of this name in PATH={path}");
+    let reason = format!("there is no program of this name in PATH={path}");
     if program.contains(char::is_whitespace) {
-        return format!("{why}; each argument must be a separate item in spec.command");
+        return format!("{reason}; each argument must be a separate item in spec.command");
     }
-    why
+    reason
 }
 
 impl ExecFailure {
-    fn why(&self) -> String {
+    fn reason(&self) -> String {
         let Self { file, error, .. } = self;
         let text = String::from_utf8_lossy;
         if self.is_directory {
             return format!("{file} is a directory");
         }
-        if self.is_part_missing {
-            return match format(&self.head) {
+        if self.is_interpreter_missing {
+            return match detect_format(&self.head) {
                 ExecutableFormat::Script(line) => {
                     let mut words = line.split(|byte| byte.is_ascii_whitespace());
                     let interpreter = words.find(|word| !word.is_empty()).unwrap_or_default();
@@ -146,7 +146,7 @@ impl ExecFailure {
         if !self.is_executable {
             return format!("{file} has no execute permission; give it one with: chmod +x {file}");
         }
-        match format(&self.head) {
+        match detect_format(&self.head) {
             ExecutableFormat::Elf {
                 arch: Some(arch), ..
             } if arch != std::env::consts::ARCH => format!(
@@ -162,7 +162,7 @@ impl ExecFailure {
     }
 }
 
-fn format(head: &[u8]) -> ExecutableFormat<'_> {
+fn detect_format(head: &[u8]) -> ExecutableFormat<'_> {
     if let Some(text) = head.strip_prefix(b"#!") {
         let line = text.split(|byte| *byte == b'\n').next();
         return ExecutableFormat::Script(line.unwrap_or_default());

@@ -1,7 +1,7 @@
 //! Recovers a run's state from its files after an agent restart.
 
 use super::exit::{ExitCause, RunExit};
-use super::run::{HANGS_MS, RunAction, RunState, Started};
+use super::run::{LAUNCH_TIMEOUT_MS, RunAction, RunState, Started};
 use super::stop::{Kill, KillStage, StopReason};
 
 /// What a run's files show.
@@ -35,9 +35,10 @@ pub enum DowntimeCause {
 }
 
 /// Returns the recovered state and the actions to take at once. A claimed run that has not ended
-/// must have a live supervisor: for a dead one, the I/O layer first writes the exit from [`lost`].
+/// must have a live supervisor: for a dead one, the I/O layer first writes the exit from
+/// [`lost_exit`].
 #[must_use]
-pub fn recover(evidence: RunDiskState, now_ms: u64) -> (RunState, Vec<RunAction>) {
+pub fn recover(disk_state: RunDiskState, now_ms: u64) -> (RunState, Vec<RunAction>) {
     let RunDiskState {
         claimed,
         started,
@@ -45,7 +46,7 @@ pub fn recover(evidence: RunDiskState, now_ms: u64) -> (RunState, Vec<RunAction>
         ended_for_ms: _,
         kill,
         reported,
-    } = evidence;
+    } = disk_state;
     let killed = kill.map(|kill| kill.stop);
     if reported {
         return (RunState::Reported { end, killed }, vec![]);
@@ -72,7 +73,7 @@ pub fn recover(evidence: RunDiskState, now_ms: u64) -> (RunState, Vec<RunAction>
                 since_ms: now_ms,
                 kill,
             };
-            (run, vec![RunAction::WakeAt(now_ms + HANGS_MS)])
+            (run, vec![RunAction::WakeAt(now_ms + LAUNCH_TIMEOUT_MS)])
         }
         (false, Some(_) | None, Some(_) | None) => (RunState::Held, vec![]),
     }
@@ -80,8 +81,8 @@ pub fn recover(evidence: RunDiskState, now_ms: u64) -> (RunState, Vec<RunAction>
 
 /// Builds the exit of a run whose supervisor died without writing one.
 #[must_use]
-pub fn lost(absence: DowntimeCause, started: Option<Started>, now_us: i64) -> RunExit {
-    let (cause, stopped) = match absence {
+pub fn lost_exit(downtime: DowntimeCause, started: Option<Started>, now_us: i64) -> RunExit {
+    let (cause, stopped) = match downtime {
         DowntimeCause::Crashed => (ExitCause::SupervisorLost, None),
         DowntimeCause::Stopped => (ExitCause::SupervisorLost, Some(StopReason::AgentStopped)),
         DowntimeCause::Restarted | DowntimeCause::Rebooted => (ExitCause::AgentRebooted, None),
@@ -99,11 +100,11 @@ const SHUTDOWN_SIGNALS: [i32; 2] = [9, 15];
 /// Reinterprets an exit that was written while the agent was down. A run killed by a shutdown
 /// counts as stopped, not failed.
 #[must_use]
-pub(crate) fn reinterpret_exit(end: RunExit, absence: DowntimeCause) -> RunExit {
+pub(crate) fn reinterpret_exit(end: RunExit, downtime: DowntimeCause) -> RunExit {
     let is_stopped = end.stopped.is_some()
         || matches!(end.cause, ExitCause::Signaled { signal, out_of_memory: false }
             if SHUTDOWN_SIGNALS.contains(&signal) && !end.host_out_of_memory);
-    let stopped = match absence {
+    let stopped = match downtime {
         DowntimeCause::Crashed => end.stopped,
         DowntimeCause::Stopped => is_stopped.then_some(StopReason::AgentStopped),
         DowntimeCause::Restarted | DowntimeCause::Rebooted => {

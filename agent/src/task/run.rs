@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::exit::{ExitCause, RunExit};
 use super::stop::{Kill, KillStage, StopReason};
-use enter::{fetch, force, launch, settle, terminate};
+use enter::{abort, fetch, force_kill, launch, terminate};
 
-pub(super) use enter::HANGS_MS;
+pub(super) use enter::LAUNCH_TIMEOUT_MS;
 
 /// A started command: the content of a run's `pid` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ pub enum RunState {
         kill: Option<Kill>,
     },
     /// It will not be started, and that is being written to disk.
-    Settling {
+    Aborting {
         /// The stop reason, in case a supervisor has started it anyway.
         stop: StopReason,
     },
@@ -95,13 +95,13 @@ pub enum RunEvent {
     /// The checkpoint is on disk.
     Checkpointed {
         /// Whether files must be fetched before the command starts.
-        lacks_files: bool,
+        needs_fetch: bool,
     },
     /// The servers still want a held run here.
     Confirmed {
         /// Whether files must be fetched before the command starts. The previous agent's progress
         /// is unknown, so they are fetched again.
-        lacks_files: bool,
+        needs_fetch: bool,
     },
     /// All its files have been fetched.
     Fetched,
@@ -137,7 +137,7 @@ pub enum RunAction {
     Spawn,
     /// Cancel any fetch, and record on disk that the run has ended without starting. Reply with
     /// `Ended`.
-    Settle(ExitCause),
+    Abort(ExitCause),
     /// Record the kill on disk, then send every process its stop signal. Reply with `TooLate` if
     /// the command has already exited.
     Terminate(Kill),
@@ -154,20 +154,20 @@ impl RunState {
     #[must_use]
     pub fn step(self, event: RunEvent, now_ms: u64) -> (Self, Vec<RunAction>) {
         match event {
-            RunEvent::SlotGranted => self.slot_granted(now_ms),
-            RunEvent::Checkpointed { lacks_files } => self.checkpointed(lacks_files, now_ms),
-            RunEvent::Confirmed { lacks_files } => self.confirmed(lacks_files, now_ms),
-            RunEvent::Fetched => self.fetched(),
-            RunEvent::Started(started) => self.started(started, now_ms),
-            RunEvent::Ended(end) => self.ended(end),
+            RunEvent::SlotGranted => self.on_slot_granted(now_ms),
+            RunEvent::Checkpointed { needs_fetch } => self.on_checkpointed(needs_fetch, now_ms),
+            RunEvent::Confirmed { needs_fetch } => self.on_confirmed(needs_fetch, now_ms),
+            RunEvent::Fetched => self.on_fetched(),
+            RunEvent::Started(started) => self.on_started(started, now_ms),
+            RunEvent::Ended(end) => self.on_ended(end),
             RunEvent::Kill { grace_ms, stop } => {
                 let deadline_ms = now_ms.saturating_add(grace_ms);
-                self.kill(Kill { deadline_ms, stop })
+                self.on_kill(Kill { deadline_ms, stop })
             }
-            RunEvent::TooLate => self.too_late(),
-            RunEvent::Tick => self.tick(now_ms),
-            RunEvent::Acknowledged => self.acknowledged(),
-            RunEvent::Reopened => self.reopened(),
+            RunEvent::TooLate => self.on_too_late(),
+            RunEvent::Tick => self.on_tick(now_ms),
+            RunEvent::Acknowledged => self.on_acknowledged(),
+            RunEvent::Reopened => self.on_reopened(),
         }
     }
 
@@ -181,13 +181,13 @@ impl RunState {
             | Self::Held
             | Self::Fetching { .. }
             | Self::Launching { .. }
-            | Self::Settling { .. }
+            | Self::Aborting { .. }
             | Self::Running { .. }
             | Self::Killing { .. } => false,
         }
     }
 
-    fn slot_granted(self, now_ms: u64) -> (Self, Vec<RunAction>) {
+    fn on_slot_granted(self, now_ms: u64) -> (Self, Vec<RunAction>) {
         match self {
             // Waiting → Accepted
             Self::Waiting {
@@ -200,7 +200,7 @@ impl RunState {
             | Self::Held
             | Self::Fetching { .. }
             | Self::Launching { .. }
-            | Self::Settling { .. }
+            | Self::Aborting { .. }
             | Self::Running { .. }
             | Self::Killing { .. }
             | Self::Ended { .. }
@@ -208,20 +208,20 @@ impl RunState {
         }
     }
 
-    fn checkpointed(self, lacks_files: bool, now_ms: u64) -> (Self, Vec<RunAction>) {
+    fn on_checkpointed(self, needs_fetch: bool, now_ms: u64) -> (Self, Vec<RunAction>) {
         match self {
             // Accepted → Fetching
-            Self::Accepted { kill: None } if lacks_files => fetch(now_ms),
+            Self::Accepted { kill: None } if needs_fetch => fetch(now_ms),
             // Accepted → Launching
             Self::Accepted { kill: None } => launch(now_ms),
-            // Accepted → Settling
-            Self::Accepted { kill: Some(stop) } => settle(stop),
+            // Accepted → Aborting
+            Self::Accepted { kill: Some(stop) } => abort(stop),
             // A stale event.
             Self::Waiting { .. }
             | Self::Held
             | Self::Fetching { .. }
             | Self::Launching { .. }
-            | Self::Settling { .. }
+            | Self::Aborting { .. }
             | Self::Running { .. }
             | Self::Killing { .. }
             | Self::Ended { .. }
@@ -229,10 +229,10 @@ impl RunState {
         }
     }
 
-    fn confirmed(self, lacks_files: bool, now_ms: u64) -> (Self, Vec<RunAction>) {
+    fn on_confirmed(self, needs_fetch: bool, now_ms: u64) -> (Self, Vec<RunAction>) {
         match self {
             // Held → Fetching
-            Self::Held if lacks_files => fetch(now_ms),
+            Self::Held if needs_fetch => fetch(now_ms),
             // Held → Waiting
             Self::Held => (Self::Waiting { checkpointed: true }, vec![]),
             // Already confirmed or started.
@@ -240,7 +240,7 @@ impl RunState {
             | Self::Accepted { .. }
             | Self::Fetching { .. }
             | Self::Launching { .. }
-            | Self::Settling { .. }
+            | Self::Aborting { .. }
             | Self::Running { .. }
             | Self::Killing { .. }
             | Self::Ended { .. }
@@ -248,7 +248,7 @@ impl RunState {
         }
     }
 
-    fn fetched(self) -> (Self, Vec<RunAction>) {
+    fn on_fetched(self) -> (Self, Vec<RunAction>) {
         match self {
             // Fetching → Waiting
             Self::Fetching { .. } => (Self::Waiting { checkpointed: true }, vec![]),
@@ -257,7 +257,7 @@ impl RunState {
             | Self::Accepted { .. }
             | Self::Held
             | Self::Launching { .. }
-            | Self::Settling { .. }
+            | Self::Aborting { .. }
             | Self::Running { .. }
             | Self::Killing { .. }
             | Self::Ended { .. }
@@ -265,7 +265,7 @@ impl RunState {
         }
     }
 
-    fn started(self, started: Started, now_ms: u64) -> (Self, Vec<RunAction>) {
+    fn on_started(self, started: Started, now_ms: u64) -> (Self, Vec<RunAction>) {
         match self {
             // Launching → Running
             Self::Launching { kill: None, .. } => (Self::Running { started }, vec![]),
@@ -273,9 +273,9 @@ impl RunState {
             Self::Launching {
                 kill: Some(kill), ..
             } => terminate(started, kill),
-            // Settling, Accepted → Killing: a supervisor from an earlier agent process started it
+            // Aborting, Accepted → Killing: a supervisor from an earlier agent process started it
             // first.
-            Self::Settling { stop } | Self::Accepted { kill: Some(stop) } => {
+            Self::Aborting { stop } | Self::Accepted { kill: Some(stop) } => {
                 let deadline_ms = now_ms;
                 terminate(started, Kill { deadline_ms, stop })
             }
@@ -292,7 +292,7 @@ impl RunState {
         }
     }
 
-    fn ended(self, end: RunExit) -> (Self, Vec<RunAction>) {
+    fn on_ended(self, end: RunExit) -> (Self, Vec<RunAction>) {
         let killed = match &self {
             Self::Accepted { kill } => *kill,
             Self::Launching { kill, .. } => kill.map(|kill| kill.stop),
@@ -305,7 +305,7 @@ impl RunState {
             Self::Waiting { .. }
             | Self::Held
             | Self::Fetching { .. }
-            | Self::Settling { .. }
+            | Self::Aborting { .. }
             | Self::Running { .. } => None,
             // A run ends only once.
             Self::Ended { .. } | Self::Reported { .. } => return (self, vec![]),
@@ -314,22 +314,22 @@ impl RunState {
         (Self::Ended { end, killed }, vec![])
     }
 
-    fn kill(self, requested: Kill) -> (Self, Vec<RunAction>) {
+    fn on_kill(self, requested: Kill) -> (Self, Vec<RunAction>) {
         match self {
             // Accepted: it is killed as soon as its checkpoint is written.
             Self::Accepted { kill } => {
                 let stop = kill.map_or(requested.stop, |earlier| earlier.min(requested.stop));
                 (Self::Accepted { kill: Some(stop) }, vec![])
             }
-            // Waiting, Held, Fetching → Settling
-            Self::Waiting { .. } | Self::Held | Self::Fetching { .. } => settle(requested.stop),
+            // Waiting, Held, Fetching → Aborting
+            Self::Waiting { .. } | Self::Held | Self::Fetching { .. } => abort(requested.stop),
             // Launching: it is killed as soon as it has a process, or when the launch hangs.
             Self::Launching { since_ms, kill } => {
-                let kill = kill.map_or(requested, |earlier| earlier.and(requested));
-                let hangs_ms = kill.deadline_ms.max(since_ms + HANGS_MS);
+                let kill = kill.map_or(requested, |earlier| earlier.merge(requested));
+                let hung_at_ms = kill.deadline_ms.max(since_ms + LAUNCH_TIMEOUT_MS);
                 let kill = Some(kill);
                 let run = Self::Launching { since_ms, kill };
-                (run, vec![RunAction::WakeAt(hangs_ms)])
+                (run, vec![RunAction::WakeAt(hung_at_ms)])
             }
             // Running → Killing
             Self::Running { started } => terminate(started, requested),
@@ -338,8 +338,8 @@ impl RunState {
                 started,
                 kill,
                 stage: stage @ (KillStage::Signaled | KillStage::TooLate),
-            } if kill.and(requested) != kill => {
-                let kill = kill.and(requested);
+            } if kill.merge(requested) != kill => {
+                let kill = kill.merge(requested);
                 let run = Self::Killing {
                     started,
                     kill,
@@ -349,13 +349,13 @@ impl RunState {
             }
             // Already stopping or ended.
             Self::Killing { .. }
-            | Self::Settling { .. }
+            | Self::Aborting { .. }
             | Self::Ended { .. }
             | Self::Reported { .. } => (self, vec![]),
         }
     }
 
-    fn too_late(self) -> (Self, Vec<RunAction>) {
+    fn on_too_late(self) -> (Self, Vec<RunAction>) {
         match self {
             // Killing: the signal came too late.
             Self::Killing {
@@ -378,14 +378,14 @@ impl RunState {
             | Self::Held
             | Self::Fetching { .. }
             | Self::Launching { .. }
-            | Self::Settling { .. }
+            | Self::Aborting { .. }
             | Self::Running { .. }
             | Self::Ended { .. }
             | Self::Reported { .. } => (self, vec![]),
         }
     }
 
-    fn tick(self, now_ms: u64) -> (Self, Vec<RunAction>) {
+    fn on_tick(self, now_ms: u64) -> (Self, Vec<RunAction>) {
         match self {
             // Killing: send SIGKILL, and repeat every second in case a process was forked
             // meanwhile.
@@ -394,7 +394,7 @@ impl RunState {
                 kill,
                 stage,
             } if now_ms >= kill.deadline_ms => {
-                let (kill, actions) = force(kill, now_ms);
+                let (kill, actions) = force_kill(kill, now_ms);
                 let stage = stage.forced();
                 let run = Self::Killing {
                     started,
@@ -407,8 +407,8 @@ impl RunState {
             Self::Launching {
                 since_ms,
                 kill: Some(kill),
-            } if now_ms >= kill.deadline_ms.max(since_ms + HANGS_MS) => {
-                let (kill, actions) = force(kill, now_ms);
+            } if now_ms >= kill.deadline_ms.max(since_ms + LAUNCH_TIMEOUT_MS) => {
+                let (kill, actions) = force_kill(kill, now_ms);
                 let kill = Some(kill);
                 (Self::Launching { since_ms, kill }, actions)
             }
@@ -419,7 +419,7 @@ impl RunState {
             | Self::Held
             | Self::Fetching { .. }
             | Self::Launching { .. }
-            | Self::Settling { .. }
+            | Self::Aborting { .. }
             | Self::Running { .. }
             | Self::Ended { .. }
             | Self::Reported { .. } => (self, vec![]),

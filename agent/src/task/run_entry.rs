@@ -81,15 +81,15 @@ pub(super) struct RunEntry {
     pub(super) spec: RunSpec,
     pub(super) notes: RunNotes,
     /// Whether the servers no longer need this run.
-    pub(super) gone: bool,
+    pub(super) is_abandoned: bool,
     /// When its files may be garbage-collected, in milliseconds.
-    pub(super) collect_ms: Option<u64>,
+    pub(super) gc_at_ms: Option<u64>,
     /// Until when the files of the ended run are kept even under disk pressure, in milliseconds.
-    pub(super) keep_ms: u64,
+    pub(super) keep_until_ms: u64,
     /// The grace period, from the latest version of the task.
     pub(super) grace_ms: u64,
     /// Whether it is queued to be checked for a status report.
-    pub(super) is_marked: bool,
+    pub(super) is_dirty: bool,
     /// Whether it was reported to a different cluster, and the current one has not listed its task
     /// yet.
     pub(super) is_foreign: bool,
@@ -97,7 +97,7 @@ pub(super) struct RunEntry {
     /// The last report from this agent process that the servers stored.
     reported: Option<ObservedStatus>,
     /// When a pending change other than the state will be reported, in milliseconds.
-    detail_ms: Option<u64>,
+    detail_due_ms: Option<u64>,
     backoff: Option<ReportBackoff>,
     /// Consecutive failed reports.
     failures: u32,
@@ -114,7 +114,7 @@ struct ReportBackoff {
 
 /// Debounce for changes other than the state. A task whose progress changes constantly costs one
 /// write per second.
-const DETAIL_MS: u64 = 1_000;
+const DETAIL_DEBOUNCE_MS: u64 = 1_000;
 
 /// Backoff after the first failed report. It doubles with each further failure.
 const BACKOFF_MS: u64 = 1_000;
@@ -128,39 +128,39 @@ impl RunEntry {
             run,
             notes: RunNotes::new(spec.not_enforced.clone()),
             spec,
-            gone: false,
-            collect_ms: None,
-            keep_ms: 0,
-            grace_ms: observed::GRACE_MS,
-            is_marked: false,
+            is_abandoned: false,
+            gc_at_ms: None,
+            keep_until_ms: 0,
+            grace_ms: observed::DEFAULT_GRACE_MS,
+            is_dirty: false,
             is_foreign: false,
             stored: None,
             reported: None,
-            detail_ms: None,
+            detail_due_ms: None,
             backoff: None,
             failures: 0,
         }
     }
 
     /// Records a version of the task. Returns false if it is not newer than the last.
-    pub(super) fn observe(&mut self, seen: &ObservedTask) -> bool {
+    pub(super) fn observe(&mut self, observed: &ObservedTask) -> bool {
         if self
             .stored
             .as_ref()
-            .is_some_and(|shown| seen.version <= shown.version)
+            .is_some_and(|stored| observed.version <= stored.version)
         {
             return false;
         }
         if self.spec.name.is_empty() {
             // The checkpoint was lost in a power failure. A report only needs the task's name.
-            self.spec = RunSpec::empty(&seen.task);
+            self.spec = RunSpec::empty(&observed.task);
         }
-        self.grace_ms = seen.grace_ms;
+        self.grace_ms = observed.grace_ms;
         self.is_foreign = false;
         self.stored = Some(StoredStatus {
-            version: seen.version,
-            status: seen.task.status.clone().unwrap_or_default(),
-            stop: seen.stop,
+            version: observed.version,
+            status: observed.task.status.clone().unwrap_or_default(),
+            stop: observed.stop,
         });
         true
     }
@@ -174,17 +174,17 @@ impl RunEntry {
     }
 
     /// Records that the servers stored a report as this version.
-    pub(super) fn on_stored(&mut self, version: u64, truth: ObservedStatus) {
+    pub(super) fn on_stored(&mut self, version: u64, observed: ObservedStatus) {
         (self.backoff, self.failures) = (None, 0);
         // The watch may already have shown a later version.
-        if let Some(shown) = &mut self.stored
-            && shown.version <= version
+        if let Some(stored) = &mut self.stored
+            && stored.version <= version
         {
-            shown.version = version;
-            shown.status.state = truth.state();
-            shown.status.conditions = truth.conditions(&shown.status.conditions);
+            stored.version = version;
+            stored.status.state = observed.state();
+            stored.status.conditions = observed.conditions(&stored.status.conditions);
         }
-        self.reported = Some(truth);
+        self.reported = Some(observed);
     }
 
     /// Records a failed report of `state`, and backs off exponentially.
@@ -200,52 +200,55 @@ impl RunEntry {
 
     /// Returns the stored state.
     pub(super) fn stored_state(&self) -> Option<TaskState> {
-        self.stored.as_ref().map(|shown| shown.status.state)
+        self.stored.as_ref().map(|stored| stored.status.state)
     }
 
     /// Returns the report that is due, if any. A state change is reported at once. Other changes
-    /// are reported after [`DETAIL_MS`], with the values at that time.
-    pub(super) fn report(&mut self, id: &RunId, agent: &str, now_ms: u64) -> ReportDue {
-        let (Some(shown), false) = (&self.stored, self.gone) else {
+    /// are reported after [`DETAIL_DEBOUNCE_MS`], with the values at that time.
+    pub(super) fn next_report(&mut self, id: &RunId, agent: &str, now_ms: u64) -> ReportDue {
+        let (Some(stored), false) = (&self.stored, self.is_abandoned) else {
             return ReportDue::Nothing;
         };
-        let account = StoredTaskState {
-            state: shown.status.state,
-            stop: shown.stop,
+        let stored_state = StoredTaskState {
+            state: stored.status.state,
+            stop: stored.stop,
         };
-        let Some(observed) = ObservedStatus::of(&self.run, &self.notes, account, now_ms) else {
+        let Some(observed) = ObservedStatus::from_run(&self.run, &self.notes, stored_state, now_ms)
+        else {
             return ReportDue::Nothing;
         };
         let state = observed.state();
-        if state == shown.status.state {
+        if state == stored.status.state {
             // The agent only reasserts the state, since other fields may have other writers.
             let is_reported = match &self.reported {
                 Some(reported) => *reported == observed,
-                None => observed.is_shown_in(&shown.status, agent),
+                None => observed.is_reflected_in(&stored.status, agent),
             };
             if is_reported {
-                self.detail_ms = None;
+                self.detail_due_ms = None;
                 return ReportDue::Nothing;
             }
-            let at_ms = *self.detail_ms.get_or_insert(now_ms + DETAIL_MS);
+            let at_ms = *self
+                .detail_due_ms
+                .get_or_insert(now_ms + DETAIL_DEBOUNCE_MS);
             if now_ms < at_ms {
                 return ReportDue::Later(at_ms);
             }
         }
-        if let Some(silence) = self.backoff
-            && shown.version <= silence.version
-            && silence.state == state
-            && now_ms < silence.until_ms
+        if let Some(backoff) = self.backoff
+            && stored.version <= backoff.version
+            && backoff.state == state
+            && now_ms < backoff.until_ms
         {
-            return ReportDue::Later(silence.until_ms);
+            return ReportDue::Later(backoff.until_ms);
         }
-        self.detail_ms = None;
+        self.detail_due_ms = None;
         ReportDue::Now(Box::new(StatusReport {
             id: id.clone(),
             namespace: self.spec.namespace.clone(),
             name: self.spec.name.clone(),
-            version: shown.version,
-            status: observed.patch(agent, &shown.status.conditions),
+            version: stored.version,
+            status: observed.patch(agent, &stored.status.conditions),
             observed,
         }))
     }

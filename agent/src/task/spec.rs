@@ -118,12 +118,12 @@ pub struct FetchSpec {
 impl FetchSpec {
     fn new(task: &Task, request: &Resources, limits: &Resources) -> Self {
         let bytes = |from: &Resources| Some(from.get(DISK).floor()).filter(|bytes| *bytes > 0);
-        let of_mesos = task.spec.mesos.is_some();
-        let requested = bytes(request).filter(|_| !of_mesos);
+        let is_mesos = task.spec.mesos.is_some();
+        let requested = bytes(request).filter(|_| !is_mesos);
         Self {
             uris: task.spec.uris.clone(),
             bytes_max: bytes(limits).or(requested),
-            at_top: of_mesos,
+            at_top: is_mesos,
         }
     }
 
@@ -155,7 +155,7 @@ impl Default for LogRotation {
 }
 
 /// The default `PATH`.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 impl RunSpec {
     /// Builds the checkpoint of a run, without its cgroups.
@@ -166,7 +166,7 @@ impl RunSpec {
         task: &Task,
         id: &RunId,
         agent: &str,
-        home: &Path,
+        sandbox: &Path,
         pids_max: u64,
     ) -> Result<Self, String> {
         let mut problems = Vec::new();
@@ -183,12 +183,12 @@ impl RunSpec {
         {
             problems.push("spec: arguments and env may not contain a zero byte".to_owned());
         }
-        let named = |name: &&String| name.is_empty() || name.contains('=');
-        if let Some(name) = task.spec.env.keys().find(named) {
+        let is_invalid = |name: &&String| name.is_empty() || name.contains('=');
+        if let Some(name) = task.spec.env.keys().find(is_invalid) {
             problems.push(format!("spec.env: {name:?} is not a valid variable name"));
         }
-        let request = exact("resources", &task.spec.resources, &mut problems);
-        let limits = exact("limits", &task.spec.limits, &mut problems);
+        let request = exact_resources("resources", &task.spec.resources, &mut problems);
+        let limits = exact_resources("limits", &task.spec.limits, &mut problems);
         if !problems.is_empty() {
             return Err(problems.join("; "));
         }
@@ -199,14 +199,14 @@ impl RunSpec {
         let grace = task.spec.kill_policy.as_ref();
         let grace = grace.and_then(|policy| policy.grace_period);
         spec.grace_ms = grace.map(|grace| grace.ms());
-        spec.container_spec = RunContainers::of(task);
+        spec.container_spec = RunContainers::from_task(task);
         spec.requests = Some(RunRequests::new(task, &request));
         spec.namespace_user = task
             .spec
             .runs_as_namespace_user()
             .then(NamespaceUser::default);
-        spec.sandbox = home.to_path_buf();
-        spec.env = environment(task, id, agent, home);
+        spec.sandbox = sandbox.to_path_buf();
+        spec.env = environment(task, id, agent, sandbox);
         Ok(spec)
     }
 
@@ -214,7 +214,7 @@ impl RunSpec {
     ///
     /// # Errors
     /// One message that lists every unsupported feature.
-    pub fn plan(&self, can: &HostFeatures) -> Result<Vec<IsolationStep>, String> {
+    pub fn plan(&self, features: &HostFeatures) -> Result<Vec<IsolationStep>, String> {
         let mut steps = vec![IsolationStep::Session];
         let groups = self.cgroups.iter().cloned();
         steps.extend(groups.map(|path| IsolationStep::Cgroup { path }));
@@ -228,12 +228,12 @@ impl RunSpec {
             to,
         }));
         steps.push(IsolationStep::Umask { mask: 0o022 });
-        confine::check(&steps, can).map(|()| steps)
+        confine::check_supported(&steps, features).map(|()| steps)
     }
 
     /// Whether anything must be fetched or prepared before the run can start.
     #[must_use]
-    pub(crate) fn lacks_files(&self) -> bool {
+    pub(crate) fn needs_fetch(&self) -> bool {
         !self.files.is_empty() || self.container_spec.is_some()
     }
 
@@ -250,10 +250,10 @@ impl RunSpec {
     }
 }
 
-fn exact(field: &str, list: &ResourceList, problems: &mut Vec<String>) -> Resources {
-    list.exact().unwrap_or_else(|wrong| {
+fn exact_resources(field: &str, list: &ResourceList, problems: &mut Vec<String>) -> Resources {
+    list.exact().unwrap_or_else(|errors| {
         problems.extend(
-            wrong
+            errors
                 .iter()
                 .map(|p| format!("spec.{field}.{}: {}", p.key, p.message)),
         );
@@ -266,7 +266,7 @@ fn exact(field: &str, list: &ResourceList, problems: &mut Vec<String>) -> Resour
 fn environment(task: &Task, id: &RunId, agent: &str, home: &Path) -> BTreeMap<String, String> {
     let home = home.display().to_string();
     let mut env = BTreeMap::from([
-        ("PATH".to_owned(), PATH.to_owned()),
+        ("PATH".to_owned(), DEFAULT_PATH.to_owned()),
         ("HOME".to_owned(), home.clone()),
     ]);
     let header = RunSpec::empty(task);

@@ -32,7 +32,7 @@ pub enum RunNote {
     /// The status of its containers. It lasts until the next such note.
     Containers(Arc<ContainersReport>),
     /// Why the agent itself is stopping the run. It is never cleared.
-    Fault(String),
+    Failure(String),
     /// Why the agent has frozen the run, or `None` once it is thawed.
     Paused(Option<String>),
 }
@@ -45,7 +45,7 @@ pub(super) struct RunNotes {
     blocker: Option<StartBlocker>,
     conditions: Vec<Condition>,
     containers: Option<Arc<ContainersReport>>,
-    fault: Option<String>,
+    failure: Option<String>,
     paused: Option<String>,
 }
 
@@ -57,15 +57,15 @@ impl RunNotes {
         }
     }
 
-    pub(super) fn take(&mut self, note: RunNote) {
+    pub(super) fn apply(&mut self, note: RunNote) {
         match note {
             RunNote::Message(message) => (self.message, self.blocker) = (message, None),
-            RunNote::Blocked(obstacle, message) => {
-                (self.message, self.blocker) = (Some(message), Some(obstacle));
+            RunNote::Blocked(blocker, message) => {
+                (self.message, self.blocker) = (Some(message), Some(blocker));
             }
             RunNote::Condition(condition) => _ = condition::set(&mut self.conditions, condition),
             RunNote::Containers(containers_report) => self.containers = Some(containers_report),
-            RunNote::Fault(fault) => self.fault = Some(fault),
+            RunNote::Failure(fault) => self.failure = Some(fault),
             RunNote::Paused(paused) => self.paused = paused,
         }
     }
@@ -82,7 +82,7 @@ pub(super) struct StoredTaskState {
 /// Everything that the agent reports about a run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ObservedStatus {
-    verdict: TerminalStatus,
+    summary: TerminalStatus,
     started_us: Option<i64>,
     finished_us: Option<i64>,
     not_enforced: Vec<String>,
@@ -92,10 +92,10 @@ pub(super) struct ObservedStatus {
 
 impl ObservedStatus {
     /// Returns `None` while there is nothing to report.
-    pub(super) fn of(
+    pub(super) fn from_run(
         run: &RunState,
         notes: &RunNotes,
-        shown: StoredTaskState,
+        stored: StoredTaskState,
         now_ms: u64,
     ) -> Option<Self> {
         let (started_us, finished_us) = match run {
@@ -108,11 +108,11 @@ impl ObservedStatus {
             | RunState::Held
             | RunState::Fetching { .. }
             | RunState::Launching { .. }
-            | RunState::Settling { .. }
+            | RunState::Aborting { .. }
             | RunState::Reported { .. } => (None, None),
         };
         Some(Self {
-            verdict: verdict(run, notes, shown, now_ms)?,
+            summary: summarize(run, notes, stored, now_ms)?,
             started_us,
             finished_us,
             not_enforced: notes.not_enforced.clone(),
@@ -122,7 +122,7 @@ impl ObservedStatus {
     }
 
     pub(super) const fn state(&self) -> TaskState {
-        self.verdict.state
+        self.summary.state
     }
 
     /// Returns the conditions after this report. A merge patch replaces whole lists, so other
@@ -153,8 +153,10 @@ impl ObservedStatus {
                 reason,
                 message,
                 ..
-            } = &self.verdict;
-            for outcome in lifecycle::outcome(*state, *reason, message.as_deref(), at.as_ref()) {
+            } = &self.summary;
+            for outcome in
+                lifecycle::terminal_conditions(*state, *reason, message.as_deref(), at.as_ref())
+            {
                 condition::set(&mut conditions, outcome);
             }
         }
@@ -171,13 +173,13 @@ impl ObservedStatus {
             json!(self.not_enforced)
         };
         let mut patch = json!({
-            "state": self.verdict.state,
+            "state": self.summary.state,
             "source": "Agent",
             "agent": agent,
-            "reason": self.verdict.reason,
-            "message": self.verdict.message,
-            "exitCode": self.verdict.exit_code,
-            "signal": self.verdict.signal,
+            "reason": self.summary.reason,
+            "message": self.summary.message,
+            "exitCode": self.summary.exit_code,
+            "signal": self.summary.signal,
             "startedAt": micros(self.started_us),
             "finishedAt": micros(self.finished_us),
             "notEnforced": limits,
@@ -190,21 +192,21 @@ impl ObservedStatus {
     }
 
     /// Whether the patch would leave this status unchanged.
-    pub(super) fn is_shown_in(&self, status: &TaskStatus, agent: &str) -> bool {
+    pub(super) fn is_reflected_in(&self, status: &TaskStatus, agent: &str) -> bool {
         let patch = self.patch(agent, &status.conditions);
-        let shown = serde_json::to_value(status).unwrap_or_default();
-        let is_shown = |(field, value)| shown.get(field).unwrap_or(&Value::Null) == value;
+        let stored = serde_json::to_value(status).unwrap_or_default();
+        let is_stored = |(field, value)| stored.get(field).unwrap_or(&Value::Null) == value;
         patch
             .as_object()
-            .is_some_and(|patch| patch.iter().all(is_shown))
+            .is_some_and(|patch| patch.iter().all(is_stored))
     }
 }
 
 /// Returns the state with its reason and message, or `None` while there is nothing to report.
-fn verdict(
+fn summarize(
     run: &RunState,
     notes: &RunNotes,
-    shown: StoredTaskState,
+    stored: StoredTaskState,
     now_ms: u64,
 ) -> Option<TerminalStatus> {
     let (state, reason, message) = match run {
@@ -221,20 +223,20 @@ fn verdict(
         // No user requested this stop, so report Running. The servers would treat a task in Killing
         // as killed, not failed.
         RunState::Killing { kill, .. } if kill.stop.is_failure() => {
-            let message = notes.fault.clone();
+            let message = notes.failure.clone();
             (TaskState::Running, Some(kill.stop.reason()), message)
         }
         RunState::Killing { kill, stage, .. } => {
-            let message = (*stage == KillStage::Forced).then(|| FORCED.to_owned());
+            let message = (*stage == KillStage::Forced).then(|| FORCED_MESSAGE.to_owned());
             (TaskState::Killing, Some(kill.stop.reason()), message)
         }
-        RunState::Ended { end, killed } => return Some(final_status(end, *killed, notes, shown)),
+        RunState::Ended { end, killed } => return Some(final_status(end, *killed, notes, stored)),
         RunState::Launching { .. }
         | RunState::Fetching { .. }
         | RunState::Waiting { .. }
         | RunState::Accepted { .. }
         | RunState::Held
-        | RunState::Settling { .. }
+        | RunState::Aborting { .. }
         | RunState::Reported { .. } => return None,
     };
     Some(TerminalStatus {
@@ -250,33 +252,33 @@ fn final_status(
     end: &RunExit,
     killed: Option<StopReason>,
     notes: &RunNotes,
-    shown: StoredTaskState,
+    stored: StoredTaskState,
 ) -> TerminalStatus {
     // The stored state shows a stop that the agent may not have recorded, because it died or its
     // disk was full. If no user requested it, the agent was shutting down.
-    let is_killing = shown.state == TaskState::Killing;
+    let is_killing = stored.state == TaskState::Killing;
     let is_known = is_killing && !end.is_success();
-    let by_their_account = is_known.then(|| shown.stop.unwrap_or(StopReason::AgentStopped));
+    let stored_reason = is_known.then(|| stored.stop.unwrap_or(StopReason::AgentStopped));
     // The servers reject a failure for a task that is Killing.
-    let by_ours = killed.filter(|stop| !(is_killing && stop.is_failure()));
-    let stop_reason = by_ours.or(by_their_account);
-    let verdict = end.terminal_status(stop_reason);
-    if let (Some(fault), Some(true)) = (&notes.fault, stop_reason.map(StopReason::is_failure)) {
+    let local_reason = killed.filter(|stop| !(is_killing && stop.is_failure()));
+    let stop_reason = local_reason.or(stored_reason);
+    let status = end.terminal_status(stop_reason);
+    if let (Some(fault), Some(true)) = (&notes.failure, stop_reason.map(StopReason::is_failure)) {
         let message = Some(fault.clone());
-        return TerminalStatus { message, ..verdict };
+        return TerminalStatus { message, ..status };
     }
-    if end.is_refusal() && killed.is_none() && shown.state == TaskState::Staging {
+    if end.is_refusal() && killed.is_none() && stored.state == TaskState::Staging {
         let state = TaskState::Dropped;
-        return TerminalStatus { state, ..verdict };
+        return TerminalStatus { state, ..status };
     }
-    verdict
+    status
 }
 
 /// The reason of a run that the agent has frozen.
 const PAUSED: &str = "Paused";
 
 /// The message of a run that has survived SIGKILL for a second, and so is stuck in the kernel.
-const FORCED: &str = "outlived its grace period, and SIGKILL has not ended it yet";
+const FORCED_MESSAGE: &str = "outlived its grace period, and SIGKILL has not ended it yet";
 
 fn timestamp(at_us: i64) -> Option<Timestamp> {
     Timestamp::from_microsecond(at_us).ok()

@@ -102,7 +102,7 @@ pub struct Kill {
 impl Kill {
     /// Merges a second kill into this one. As in Mesos, it can only shorten the grace period.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub fn merge(self, other: Self) -> Self {
         Self {
             deadline_ms: self.deadline_ms.min(other.deadline_ms),
             stop: self.stop.min(other.stop),

@@ -45,13 +45,13 @@ pub enum Event {
     /// The complete list of tasks bound to this agent.
     Synced(Vec<ObservedTask>),
     /// A task was added or changed.
-    Seen(Box<ObservedTask>),
+    Observed(Box<ObservedTask>),
     /// The task with this uid was deleted or is no longer bound to this agent.
-    Gone(String),
+    Deleted(String),
     /// A lifecycle event of a run.
     Run(RunId, RunEvent),
     /// A status detail of a run that does not change its state.
-    Noted(RunId, RunNote),
+    Note(RunId, RunNote),
     /// A run must be stopped because of a failure, such as a failed probe.
     Failing(RunId, RunFailure),
     /// A run's checkpoint has been written. Lists the limits that are not enforced.
@@ -64,7 +64,7 @@ pub enum Event {
     KillAll,
     /// The disk is nearly full: remove the files of unneeded runs now, above all those of deleted
     /// tasks. Send it repeatedly while the pressure lasts, since more runs end meanwhile.
-    SpaceShort,
+    DiskPressure,
 }
 
 /// Why the agent stops a run on its own initiative.
@@ -91,7 +91,7 @@ pub(crate) enum Effect {
     Spawn(RunId),
     /// Cancel any fetch, and record on disk that the run has ended without starting. Reply with
     /// `Ended`.
-    Settle(RunId, RunSpec, ExitCause),
+    Abort(RunId, RunSpec, ExitCause),
     /// Record the kill on disk, then send every process its stop signal. Reply with `TooLate` if
     /// the command has already exited.
     Terminate(RunId, Kill),
@@ -111,7 +111,7 @@ pub(crate) struct TaskManager {
     timers: BTreeSet<(u64, RunId)>,
     launch_queue: LaunchQueue,
     /// Runs that may have something to report.
-    marked: VecDeque<RunId>,
+    dirty: VecDeque<RunId>,
     in_flight: bool,
     /// Whether the agent is shutting down, so that nothing new is started.
     is_shutting_down: bool,
@@ -126,7 +126,7 @@ impl TaskManager {
             runs: BTreeMap::new(),
             timers: BTreeSet::new(),
             launch_queue: LaunchQueue::default(),
-            marked: VecDeque::new(),
+            dirty: VecDeque::new(),
             in_flight: false,
             is_shutting_down: false,
         }
@@ -138,17 +138,17 @@ impl TaskManager {
         &mut self,
         id: &RunId,
         spec: RunSpec,
-        evidence: RunDiskState,
+        disk_state: RunDiskState,
         now_ms: u64,
     ) -> Vec<Effect> {
-        let ended_for_ms = evidence.ended_for_ms;
-        let (run, actions) = recover(evidence, now_ms);
+        let ended_for_ms = disk_state.ended_for_ms;
+        let (run, actions) = recover(disk_state, now_ms);
         let mut entry = RunEntry::new(run, spec);
         let kept_ms = self.settings.retention_ms.saturating_sub(ended_for_ms);
-        entry.keep_ms = now_ms.saturating_add(kept_ms);
+        entry.keep_until_ms = now_ms.saturating_add(kept_ms);
         self.runs.insert(id.clone(), entry);
         let mut effects = Vec::new();
-        self.translate(id, actions, &mut effects);
+        self.push_effects(id, actions, &mut effects);
         effects
     }
 
@@ -156,30 +156,30 @@ impl TaskManager {
     pub(crate) fn handle(&mut self, event: Event, now_ms: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
-            Event::Synced(all) => self.synced(&all, now_ms, &mut effects),
-            Event::Seen(seen) => self.seen(&seen, now_ms, &mut effects),
-            Event::Gone(uid) => self.gone(&uid, now_ms, &mut effects),
+            Event::Synced(all) => self.on_synced(&all, now_ms, &mut effects),
+            Event::Observed(observed) => self.on_observed(&observed, now_ms, &mut effects),
+            Event::Deleted(uid) => self.on_deleted(&uid, now_ms, &mut effects),
             Event::Run(id, run_event) => self.apply(&id, run_event, now_ms, &mut effects),
-            Event::Noted(id, note) => {
+            Event::Note(id, note) => {
                 if let Some(entry) = self.runs.get_mut(&id) {
-                    entry.notes.take(note);
-                    self.mark(&id);
+                    entry.notes.apply(note);
+                    self.mark_dirty(&id);
                 }
             }
-            Event::Failing(id, fault) => self.fail(&id, fault, now_ms, &mut effects),
+            Event::Failing(id, failure) => self.fail(&id, failure, now_ms, &mut effects),
             Event::Prepared(id, not_enforced) => {
-                let mut lacks_files = false;
+                let mut needs_fetch = false;
                 if let Some(entry) = self.runs.get_mut(&id) {
                     entry.notes = RunNotes::new(not_enforced);
-                    lacks_files = entry.spec.lacks_files();
+                    needs_fetch = entry.spec.needs_fetch();
                 }
-                let checkpointed = RunEvent::Checkpointed { lacks_files };
+                let checkpointed = RunEvent::Checkpointed { needs_fetch };
                 self.apply(&id, checkpointed, now_ms, &mut effects);
             }
             Event::ReportResponses(responses) => self.on_responses(responses, now_ms, &mut effects),
             Event::Tick => self.tick(now_ms, &mut effects),
             Event::KillAll => self.kill_all(now_ms, &mut effects),
-            Event::SpaceShort => self.make_space(now_ms, &mut effects),
+            Event::DiskPressure => self.reclaim_disk_space(now_ms, &mut effects),
         }
         self.fill_launch_slots(now_ms, &mut effects);
         effects
@@ -196,12 +196,12 @@ impl TaskManager {
     pub(crate) fn is_busy(&self) -> bool {
         self.runs.values().any(|entry| match entry.run {
             RunState::Held | RunState::Reported { .. } => false,
-            RunState::Ended { .. } => !entry.gone && entry.stored_state().is_some(),
+            RunState::Ended { .. } => !entry.is_abandoned && entry.stored_state().is_some(),
             RunState::Waiting { .. }
             | RunState::Accepted { .. }
             | RunState::Fetching { .. }
             | RunState::Launching { .. }
-            | RunState::Settling { .. }
+            | RunState::Aborting { .. }
             | RunState::Running { .. }
             | RunState::Killing { .. } => true,
         })
@@ -224,32 +224,32 @@ impl TaskManager {
             .collect()
     }
 
-    fn apply(&mut self, id: &RunId, what: RunEvent, now_ms: u64, effects: &mut Vec<Effect>) {
+    fn apply(&mut self, id: &RunId, event: RunEvent, now_ms: u64, effects: &mut Vec<Effect>) {
         let Some(entry) = self.runs.get_mut(id) else {
             return;
         };
         let before = mem::replace(&mut entry.run, RunState::Held);
         let (kind, was_over) = (mem::discriminant(&before), before.is_over());
-        let (after, actions) = before.step(what, now_ms);
-        let has_moved = mem::discriminant(&after) != kind;
-        let is_given_up = entry.gone && after.is_over() && !was_over;
+        let (after, actions) = before.step(event, now_ms);
+        let has_changed = mem::discriminant(&after) != kind;
+        let is_given_up = entry.is_abandoned && after.is_over() && !was_over;
         entry.run = after;
-        if has_moved {
-            entry.notes.take(RunNote::Message(None));
+        if has_changed {
+            entry.notes.apply(RunNote::Message(None));
             // Before the actions, because this cancels the launch timer and they may set one for
             // the same time.
             self.on_transition(id, was_over, now_ms);
         }
-        self.translate(id, actions, effects);
-        self.mark(id);
+        self.push_effects(id, actions, effects);
+        self.mark_dirty(id);
         if is_given_up {
             self.apply(id, RunEvent::Acknowledged, now_ms, effects);
-            self.collect_later(id, now_ms);
+            self.schedule_gc(id, now_ms);
         }
     }
 
     /// Stops a run for a failure, unless it is already stopping or has ended.
-    fn fail(&mut self, id: &RunId, fault: RunFailure, now_ms: u64, effects: &mut Vec<Effect>) {
+    fn fail(&mut self, id: &RunId, failure: RunFailure, now_ms: u64, effects: &mut Vec<Effect>) {
         let Some(entry) = self.runs.get_mut(id) else {
             return;
         };
@@ -260,10 +260,10 @@ impl TaskManager {
         ) {
             return;
         }
-        entry.notes.take(RunNote::Fault(fault.message));
+        entry.notes.apply(RunNote::Failure(failure.message));
         let kill_request = RunEvent::Kill {
-            grace_ms: fault.grace_ms.unwrap_or(entry.grace_ms),
-            stop: fault.stop,
+            grace_ms: failure.grace_ms.unwrap_or(entry.grace_ms),
+            stop: failure.stop,
         };
         self.apply(id, kill_request, now_ms, effects);
     }
@@ -276,11 +276,11 @@ impl TaskManager {
         ) {
             self.timers.insert((now_ms + STARTING_AFTER_MS, id.clone()));
         }
-        self.keep_after(id, was_over, now_ms);
+        self.start_retention(id, was_over, now_ms);
         self.update_launch_queue(id, was_over);
     }
 
-    fn translate(&mut self, id: &RunId, actions: Vec<RunAction>, effects: &mut Vec<Effect>) {
+    fn push_effects(&mut self, id: &RunId, actions: Vec<RunAction>, effects: &mut Vec<Effect>) {
         for action in actions {
             let id = id.clone();
             let spec = || {
@@ -293,7 +293,7 @@ impl TaskManager {
                 RunAction::Checkpoint => effects.push(Effect::Checkpoint(id.clone(), spec())),
                 RunAction::Fetch => effects.push(Effect::Fetch(id)),
                 RunAction::Spawn => effects.push(Effect::Spawn(id)),
-                RunAction::Settle(cause) => effects.push(Effect::Settle(id.clone(), spec(), cause)),
+                RunAction::Abort(cause) => effects.push(Effect::Abort(id.clone(), spec(), cause)),
                 RunAction::Terminate(kill) => effects.push(Effect::Terminate(id, kill)),
                 RunAction::Destroy => effects.push(Effect::Destroy(id)),
                 RunAction::WakeAt(at_ms) => _ = self.timers.insert((at_ms, id)),
@@ -315,7 +315,7 @@ impl TaskManager {
             let Some(entry) = self.runs.get(&id) else {
                 continue;
             };
-            if entry.collect_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+            if entry.gc_at_ms.is_some_and(|at_ms| at_ms <= now_ms) {
                 self.runs.remove(&id);
                 effects.push(Effect::Remove(id));
             } else {

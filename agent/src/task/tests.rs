@@ -33,14 +33,14 @@ fn exited(code: i32) -> RunExit {
 }
 
 /// A kill that a user requested.
-fn by(deadline_ms: u64) -> Kill {
+fn kill_by(deadline_ms: u64) -> Kill {
     Kill {
         deadline_ms,
         stop: StopReason::Requested,
     }
 }
 
-fn brief(run: &RunState) -> String {
+fn describe_state(run: &RunState) -> String {
     match run {
         RunState::Waiting { checkpointed } => {
             let found = if *checkpointed { " on disk" } else { "" };
@@ -55,7 +55,7 @@ fn brief(run: &RunState) -> String {
                 kill.map_or(String::new(), |kill| format!("+kill {}", kill.deadline_ms))
             )
         }
-        RunState::Settling { .. } => "Settling".to_owned(),
+        RunState::Aborting { .. } => "Settling".to_owned(),
         RunState::Running { .. } => "Running".to_owned(),
         RunState::Killing { kill, stage, .. } => {
             let stage = match stage {
@@ -70,12 +70,12 @@ fn brief(run: &RunState) -> String {
     }
 }
 
-fn brief_action(action: &RunAction) -> String {
+fn describe_action(action: &RunAction) -> String {
     match action {
         RunAction::Checkpoint => "checkpoint".to_owned(),
         RunAction::Fetch => "fetch".to_owned(),
         RunAction::Spawn => "spawn".to_owned(),
-        RunAction::Settle(_) => "settle".to_owned(),
+        RunAction::Abort(_) => "settle".to_owned(),
         RunAction::Terminate(kill) => format!("terminate by {}", kill.deadline_ms),
         RunAction::Destroy => "destroy".to_owned(),
         RunAction::WakeAt(at_ms) => format!("wake {at_ms}"),
@@ -84,7 +84,7 @@ fn brief_action(action: &RunAction) -> String {
 }
 
 /// Every state × every event at time 1,000. Transitions that change nothing are omitted.
-const MOVES: &str = "\
+const TRANSITIONS: &str = "\
 Waiting × turn → Accepted; checkpoint
 Waiting × started → Running
 Waiting × ended → Ended
@@ -138,10 +138,10 @@ Reported × reopened → Ended killed
 ";
 
 #[test]
-fn every_state_and_everything_that_can_happen() {
+fn transition_table() {
     let killing = |deadline_ms, stage| RunState::Killing {
         started: STARTED,
-        kill: by(deadline_ms),
+        kill: kill_by(deadline_ms),
         stage,
     };
     let runs = [
@@ -161,9 +161,9 @@ fn every_state_and_everything_that_can_happen() {
         },
         RunState::Launching {
             since_ms: 0,
-            kill: Some(by(1_090)),
+            kill: Some(kill_by(1_090)),
         },
-        RunState::Settling {
+        RunState::Aborting {
             stop: StopReason::Requested,
         },
         RunState::Running { started: STARTED },
@@ -196,16 +196,16 @@ fn every_state_and_everything_that_can_happen() {
         ("turn", RunEvent::SlotGranted),
         (
             "checkpointed",
-            RunEvent::Checkpointed { lacks_files: false },
+            RunEvent::Checkpointed { needs_fetch: false },
         ),
         (
             "checkpointed, lacks files",
-            RunEvent::Checkpointed { lacks_files: true },
+            RunEvent::Checkpointed { needs_fetch: true },
         ),
-        ("confirmed", RunEvent::Confirmed { lacks_files: false }),
+        ("confirmed", RunEvent::Confirmed { needs_fetch: false }),
         (
             "confirmed, lacks files",
-            RunEvent::Confirmed { lacks_files: true },
+            RunEvent::Confirmed { needs_fetch: true },
         ),
         ("fetched", RunEvent::Fetched),
         ("started", RunEvent::Started(STARTED)),
@@ -220,28 +220,34 @@ fn every_state_and_everything_that_can_happen() {
     for run in &runs {
         for (name, event) in &events {
             let (after, actions) = run.clone().step(event.clone(), 1_000);
-            let actions: Vec<String> = actions.iter().map(brief_action).collect();
+            let actions: Vec<String> = actions.iter().map(describe_action).collect();
             if after == *run && actions.is_empty() {
                 continue;
             }
-            write!(table, "{} × {name} → {}", brief(run), brief(&after)).unwrap();
+            write!(
+                table,
+                "{} × {name} → {}",
+                describe_state(run),
+                describe_state(&after)
+            )
+            .unwrap();
             let colon = if actions.is_empty() { "" } else { "; " };
             writeln!(table, "{colon}{}", actions.join(", ")).unwrap();
         }
     }
-    assert_eq!(table, MOVES);
+    assert_eq!(table, TRANSITIONS);
 }
 
 #[test]
 fn a_kill_ends_a_launch_that_hangs() {
     let launching = |kill| RunState::Launching {
         since_ms: 1_000,
-        kill: Some(by(kill)),
+        kill: Some(kill_by(kill)),
     };
     let tick = |run: RunState, now_ms| {
         let (after, actions) = run.step(RunEvent::Tick, now_ms);
-        let actions: Vec<String> = actions.iter().map(brief_action).collect();
-        format!("{}: {}", brief(&after), actions.join(", "))
+        let actions: Vec<String> = actions.iter().map(describe_action).collect();
+        format!("{}: {}", describe_state(&after), actions.join(", "))
     };
     assert_eq!(tick(launching(1_050), 5_999), "Launching+kill 1050: ");
     let forced = "Launching+kill 7000: destroy, wake 7000";
@@ -250,7 +256,7 @@ fn a_kill_ends_a_launch_that_hangs() {
 }
 
 #[test]
-fn what_the_files_of_a_run_prove() {
+fn the_state_is_recovered_from_the_files_of_a_run() {
     let none = RunDiskState::default();
     let claimed = RunDiskState {
         claimed: true,
@@ -269,7 +275,7 @@ fn what_the_files_of_a_run_prove() {
         (claimed.clone(), "Launching", 1),
         (
             RunDiskState {
-                kill: Some(by(1_500)),
+                kill: Some(kill_by(1_500)),
                 ..claimed
             },
             "Launching+kill 1500",
@@ -278,7 +284,7 @@ fn what_the_files_of_a_run_prove() {
         (running.clone(), "Running", 0),
         (
             RunDiskState {
-                kill: Some(by(1_500)),
+                kill: Some(kill_by(1_500)),
                 ..running
             },
             "Killing 1500",
@@ -287,7 +293,7 @@ fn what_the_files_of_a_run_prove() {
         (ended.clone(), "Ended", 0),
         (
             RunDiskState {
-                kill: Some(by(9)),
+                kill: Some(kill_by(9)),
                 ..ended.clone()
             },
             "Ended killed",
@@ -313,7 +319,7 @@ fn what_the_files_of_a_run_prove() {
     for (evidence, wanted, actions) in table {
         let (run, does) = recover(evidence.clone(), 1_000);
         assert_eq!(
-            (brief(&run).as_str(), does.len()),
+            (describe_state(&run).as_str(), does.len()),
             (wanted, actions),
             "{evidence:?}"
         );
@@ -321,7 +327,7 @@ fn what_the_files_of_a_run_prove() {
 }
 
 #[test]
-fn what_an_end_means() {
+fn exits_map_to_terminal_statuses() {
     let exited = |code, out_of_memory| ExitCause::Exited {
         code,
         out_of_memory,
@@ -425,7 +431,7 @@ fn what_an_end_means() {
 }
 
 #[test]
-fn what_ended_while_no_agent_was_there() {
+fn exits_during_agent_downtime_are_reinterpreted() {
     let signaled = |signal| {
         end(ExitCause::Signaled {
             signal,
@@ -472,7 +478,7 @@ fn what_ended_while_no_agent_was_there() {
         let found = ends
             .clone()
             .map(|end| reason(reinterpret_exit(end, absence)));
-        let lost = reason(lost(absence, Some(STARTED), 2_000_000));
+        let lost = reason(lost_exit(absence, Some(STARTED), 2_000_000));
         assert_eq!(
             format!("{lost}: {}", found.join(" ")),
             wanted,
@@ -482,7 +488,7 @@ fn what_ended_while_no_agent_was_there() {
 }
 
 #[test]
-fn run_ids_are_harmless_file_names() {
+fn run_ids_are_safe_file_names() {
     let id = RunId::new("0b1c-2", 3).unwrap();
     assert_eq!(id.to_string().parse::<RunId>().unwrap(), id);
     for bad in ["", "../x", "a/b", "a.b", "ä", &"x".repeat(65)] {
@@ -499,7 +505,12 @@ struct ManagerFixture {
     now_ms: u64,
 }
 
-fn seen(attempt: u32, version: u64, state: &str, more: &serde_json::Value) -> ObservedTask {
+fn observed_task(
+    attempt: u32,
+    version: u64,
+    state: &str,
+    more: &serde_json::Value,
+) -> ObservedTask {
     let mut task = json!({
         "apiVersion": "stoa.dev/v1", "kind": "Task",
         "metadata": {"name": "t", "namespace": "n", "uid": "u", "resourceVersion": version.to_string()},
@@ -537,16 +548,16 @@ impl ManagerFixture {
     }
 
     /// Handles one event and describes its effects.
-    fn after(&mut self, event: Event) -> String {
+    fn handle(&mut self, event: Event) -> String {
         let effects = self.manager.handle(event, self.now_ms);
         let word = |effect: &Effect| match effect {
             Effect::Checkpoint(id, _) => format!("checkpoint {}", id.attempt()),
             Effect::Fetch(id) => format!("fetch {}", id.attempt()),
             Effect::Spawn(id) => format!("spawn {}", id.attempt()),
-            Effect::Settle(id, _, ExitCause::KilledBeforeStart { stop }) => {
+            Effect::Abort(id, _, ExitCause::KilledBeforeStart { stop }) => {
                 format!("settle {} KilledBeforeStart {stop:?}", id.attempt())
             }
-            Effect::Settle(id, _, cause) => format!("settle {} {cause:?}", id.attempt()),
+            Effect::Abort(id, _, cause) => format!("settle {} {cause:?}", id.attempt()),
             Effect::Terminate(id, kill) => {
                 format!("terminate {} by {}", id.attempt(), kill.deadline_ms)
             }
@@ -557,8 +568,8 @@ impl ManagerFixture {
         effects.iter().map(word).collect::<Vec<_>>().join(", ")
     }
 
-    fn seen(&mut self, attempt: u32, version: u64, state: &str) -> String {
-        self.after(Event::Seen(Box::new(seen(
+    fn observe(&mut self, attempt: u32, version: u64, state: &str) -> String {
+        self.handle(Event::Observed(Box::new(observed_task(
             attempt,
             version,
             state,
@@ -567,11 +578,11 @@ impl ManagerFixture {
     }
 
     fn run(&mut self, attempt: u32, event: RunEvent) -> String {
-        self.after(Event::Run(RunId::new("u", attempt).unwrap(), event))
+        self.handle(Event::Run(RunId::new("u", attempt).unwrap(), event))
     }
 
     fn prepared(&mut self, attempt: u32) -> String {
-        self.after(Event::Prepared(
+        self.handle(Event::Prepared(
             RunId::new("u", attempt).unwrap(),
             vec!["mem: no".to_owned()],
         ))
@@ -590,14 +601,14 @@ impl ManagerFixture {
             .into_iter()
             .map(|r| (r, ReportResponse::Stored { version }))
             .collect();
-        let effects = self.after(Event::ReportResponses(responses));
+        let effects = self.handle(Event::ReportResponses(responses));
         [reported.join(", "), effects].join("; ")
     }
 
     /// Creates a running first attempt, reported as Running in version 12.
     fn running() -> Self {
         let mut fixture = Self::new();
-        assert_eq!(fixture.seen(0, 10, "Staging"), "checkpoint 0");
+        assert_eq!(fixture.observe(0, 10, "Staging"), "checkpoint 0");
         assert_eq!(fixture.report(11), "");
         assert_eq!(fixture.prepared(0), "spawn 0");
         assert_eq!(
@@ -614,23 +625,25 @@ impl ManagerFixture {
 #[test]
 fn a_task_from_binding_to_its_end() {
     let mut fixture = ManagerFixture::running();
-    assert_eq!(fixture.seen(0, 12, "Running"), "");
+    assert_eq!(fixture.observe(0, 12, "Running"), "");
     assert_eq!(fixture.report(13), "", "nothing is said twice");
     assert_eq!(fixture.run(0, RunEvent::Ended(exited(0))), "");
     assert!(fixture.manager.is_busy());
     assert_eq!(fixture.report(13), "0 Finished; mark 0");
     assert!(!fixture.manager.is_busy());
-    assert_eq!(fixture.seen(0, 13, "Finished"), "");
-    assert_eq!(fixture.after(Event::Gone("u".to_owned())), "");
+    assert_eq!(fixture.observe(0, 13, "Finished"), "");
+    assert_eq!(fixture.handle(Event::Deleted("u".to_owned())), "");
     fixture.now_ms += 60_000;
-    assert_eq!(fixture.after(Event::Tick), "remove 0");
+    assert_eq!(fixture.handle(Event::Tick), "remove 0");
 }
 
 #[test]
-fn a_report_is_the_whole_truth_against_a_version() {
+fn a_report_has_the_full_status_and_a_version_precondition() {
     let mut fixture = ManagerFixture::new();
     let bound = json!({"status": {"conditions": [{"type": "Scheduled", "status": "True"}]}});
-    fixture.after(Event::Seen(Box::new(seen(0, 10, "Staging", &bound))));
+    fixture.handle(Event::Observed(Box::new(observed_task(
+        0, 10, "Staging", &bound,
+    ))));
     fixture.prepared(0);
     fixture.run(0, RunEvent::Ended(exited(3)));
     let batch = fixture.manager.take_reports(1_000).unwrap();
@@ -665,11 +678,11 @@ fn a_report_is_the_whole_truth_against_a_version() {
 #[test]
 fn a_slow_launch_is_reported_as_starting() {
     let mut fixture = ManagerFixture::new();
-    fixture.seen(0, 10, "Staging");
+    fixture.observe(0, 10, "Staging");
     fixture.prepared(0);
     assert_eq!(fixture.manager.wake_ms(), Some(1_200));
     fixture.now_ms = 1_200;
-    assert_eq!(fixture.after(Event::Tick), "");
+    assert_eq!(fixture.handle(Event::Tick), "");
     assert_eq!(fixture.report(11), "0 Starting; ");
 }
 
@@ -680,11 +693,11 @@ fn a_delete_kills_with_grace_and_then_by_force() {
         "metadata": {"deletionTimestamp": "2024-01-01T00:00:00Z"},
         "spec": {"killPolicy": {"gracePeriod": "5s"}},
     });
-    let event = Event::Seen(Box::new(seen(0, 13, "Running", &deleted)));
-    assert_eq!(fixture.after(event), "terminate 0 by 6000");
+    let event = Event::Observed(Box::new(observed_task(0, 13, "Running", &deleted)));
+    assert_eq!(fixture.handle(event), "terminate 0 by 6000");
     assert_eq!(fixture.report(14), "0 Killing; ");
     fixture.now_ms = 6_000;
-    assert_eq!(fixture.after(Event::Tick), "destroy 0");
+    assert_eq!(fixture.handle(Event::Tick), "destroy 0");
     let killed = end(ExitCause::Signaled {
         signal: 9,
         out_of_memory: false,
@@ -694,31 +707,34 @@ fn a_delete_kills_with_grace_and_then_by_force() {
 }
 
 #[test]
-fn force_comes_at_its_time_though_the_launch_had_a_timer_for_it_too() {
+fn the_sigkill_timer_survives_a_launch_timer_for_the_same_time() {
     let mut fixture = ManagerFixture::new();
-    fixture.seen(0, 10, "Staging");
+    fixture.observe(0, 10, "Staging");
     fixture.prepared(0);
     let killed = json!({"spec": {"killed": true, "killPolicy": {"gracePeriod": "5s"}}});
-    let event = Event::Seen(Box::new(seen(0, 11, "Staging", &killed)));
-    assert_eq!(fixture.after(event), "");
+    let event = Event::Observed(Box::new(observed_task(0, 11, "Staging", &killed)));
+    assert_eq!(fixture.handle(event), "");
     assert_eq!(
         fixture.run(0, RunEvent::Started(STARTED)),
         "terminate 0 by 6000"
     );
     // The timer for a slow launch.
     fixture.now_ms = 1_200;
-    assert_eq!(fixture.after(Event::Tick), "");
+    assert_eq!(fixture.handle(Event::Tick), "");
     assert_eq!(fixture.manager.wake_ms(), Some(6_000));
     fixture.now_ms = 6_000;
-    assert_eq!(fixture.after(Event::Tick), "destroy 0");
+    assert_eq!(fixture.handle(Event::Tick), "destroy 0");
 }
 
 #[test]
-fn a_kill_before_the_start_is_written_down_first() {
+fn a_kill_before_the_start_is_persisted_first() {
     let mut fixture = ManagerFixture::new();
     let killed = json!({"spec": {"killed": true}});
-    let event = Event::Seen(Box::new(seen(0, 10, "Staging", &killed)));
-    assert_eq!(fixture.after(event), "settle 0 KilledBeforeStart Requested");
+    let event = Event::Observed(Box::new(observed_task(0, 10, "Staging", &killed)));
+    assert_eq!(
+        fixture.handle(event),
+        "settle 0 KilledBeforeStart Requested"
+    );
     assert_eq!(fixture.report(11), "", "not said before it is on disk");
     let stop = StopReason::Requested;
     let end = RunExit::without_start(ExitCause::KilledBeforeStart { stop }, 5);
@@ -729,9 +745,9 @@ fn a_kill_before_the_start_is_written_down_first() {
 #[test]
 fn the_state_is_reported_again_if_the_stored_one_differs() {
     let mut fixture = ManagerFixture::running();
-    assert_eq!(fixture.seen(0, 20, "Unreachable"), "");
+    assert_eq!(fixture.observe(0, 20, "Unreachable"), "");
     assert_eq!(fixture.report(21), "0 Running; ");
-    assert_eq!(fixture.seen(0, 19, "Staging"), "", "a stale version");
+    assert_eq!(fixture.observe(0, 19, "Staging"), "", "a stale version");
     assert_eq!(fixture.report(22), "");
 }
 
@@ -744,59 +760,59 @@ fn a_stale_report_waits_for_the_next_version() {
         .into_iter()
         .map(|report| (report, ReportResponse::Stale))
         .collect();
-    assert_eq!(fixture.after(Event::ReportResponses(responses)), "");
+    assert_eq!(fixture.handle(Event::ReportResponses(responses)), "");
     assert_eq!(fixture.report(14), "", "the same would fail the same way");
-    fixture.seen(0, 15, "Running");
+    fixture.observe(0, 15, "Running");
     assert_eq!(fixture.report(16), "0 Finished; mark 0");
 }
 
 #[test]
-fn a_refused_report_waits_longer_each_time_and_is_never_dropped() {
+fn a_rejected_report_is_retried_with_backoff() {
     let mut fixture = ManagerFixture::running();
     fixture.now_ms = 2_000;
-    fixture.after(Event::Tick);
+    fixture.handle(Event::Tick);
     fixture.run(0, RunEvent::Ended(exited(0)));
     for pause_s in [1, 2, 4, 8, 16, 32, 60, 60] {
         let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
         let message = "no".to_owned();
         let refused = ReportResponse::Refused { message };
         let responses = batch.into_iter().map(|r| (r, refused.clone())).collect();
-        assert_eq!(fixture.after(Event::ReportResponses(responses)), "");
+        assert_eq!(fixture.handle(Event::ReportResponses(responses)), "");
         assert_eq!(fixture.report(14), "");
         assert_eq!(
             fixture.manager.wake_ms(),
             Some(fixture.now_ms + pause_s * 1_000)
         );
         fixture.now_ms += pause_s * 1_000 - 1;
-        fixture.after(Event::Tick);
+        fixture.handle(Event::Tick);
         assert_eq!(fixture.report(14), "", "not before its time");
         fixture.now_ms += 1;
-        fixture.after(Event::Tick);
+        fixture.handle(Event::Tick);
     }
     assert_eq!(fixture.report(14), "0 Finished; mark 0");
 }
 
 #[test]
-fn another_state_does_not_wait_for_a_refused_one() {
+fn a_new_state_skips_the_backoff_of_a_rejected_report() {
     let mut fixture = ManagerFixture::running();
-    fixture.seen(0, 20, "Unreachable");
+    fixture.observe(0, 20, "Unreachable");
     let batch = fixture.manager.take_reports(1_000).unwrap();
     assert_eq!(batch[0].state().to_string(), "Running");
     let message = "no".to_owned();
     let refused = ReportResponse::Refused { message };
     let responses = batch.into_iter().map(|r| (r, refused.clone())).collect();
-    fixture.after(Event::ReportResponses(responses));
+    fixture.handle(Event::ReportResponses(responses));
     assert_eq!(fixture.report(21), "");
     fixture.run(0, RunEvent::Ended(exited(0)));
     assert_eq!(fixture.report(21), "0 Finished; mark 0");
 }
 
 #[test]
-fn a_later_attempt_ends_what_is_left_of_the_earlier() {
+fn a_later_attempt_stops_the_earlier_one() {
     let mut fixture = ManagerFixture::running();
-    assert_eq!(fixture.seen(1, 30, "Staging"), "terminate 0 by 4000");
+    assert_eq!(fixture.observe(1, 30, "Staging"), "terminate 0 by 4000");
     assert_eq!(
-        fixture.seen(0, 31, "Running"),
+        fixture.observe(0, 31, "Running"),
         "",
         "late word of the first attempt"
     );
@@ -814,12 +830,12 @@ fn a_later_attempt_ends_what_is_left_of_the_earlier() {
 }
 
 #[test]
-fn a_later_attempt_begins_when_the_earlier_is_over() {
+fn a_later_attempt_starts_after_the_earlier_has_ended() {
     let killed = json!({"spec": {"killed": true}});
-    let kill = Event::Seen(Box::new(seen(1, 31, "Staging", &killed)));
+    let kill = Event::Observed(Box::new(observed_task(1, 31, "Staging", &killed)));
     let ended = || Event::Run(RunId::new("u", 0).unwrap(), RunEvent::Ended(exited(0)));
-    let again = Event::Seen(Box::new(seen(1, 31, "Staging", &json!({}))));
-    let third = Event::Seen(Box::new(seen(2, 31, "Staging", &json!({}))));
+    let again = Event::Observed(Box::new(observed_task(1, 31, "Staging", &json!({}))));
+    let third = Event::Observed(Box::new(observed_task(2, 31, "Staging", &json!({}))));
     let given_up = "settle 1 KilledBeforeStart Requested";
     let table = [
         (vec![ended()], "mark 0, checkpoint 1"),
@@ -828,7 +844,7 @@ fn a_later_attempt_begins_when_the_earlier_is_over() {
             vec![kill, ended()],
             "settle 1 KilledBeforeStart Requested; mark 0",
         ),
-        (vec![Event::Gone("u".to_owned())], given_up),
+        (vec![Event::Deleted("u".to_owned())], given_up),
         (
             vec![Event::KillAll, ended()],
             "settle 1 KilledBeforeStart AgentStopped; mark 0",
@@ -840,8 +856,8 @@ fn a_later_attempt_begins_when_the_earlier_is_over() {
     ];
     for (events, wanted) in table {
         let mut fixture = ManagerFixture::running();
-        assert_eq!(fixture.seen(1, 30, "Staging"), "terminate 0 by 4000");
-        let found: Vec<String> = events.iter().map(|e| fixture.after(e.clone())).collect();
+        assert_eq!(fixture.observe(1, 30, "Staging"), "terminate 0 by 4000");
+        let found: Vec<String> = events.iter().map(|e| fixture.handle(e.clone())).collect();
         assert_eq!(found.join("; "), wanted, "{events:?}");
     }
 }
@@ -852,7 +868,7 @@ fn a_held_run_waits_for_the_earlier_attempt_too() {
     let id = RunId::new("u", 1).unwrap();
     let held = (RunSpec::default(), RunDiskState::default());
     fixture.manager.adopt(&id, held.0, held.1, 1_000);
-    assert_eq!(fixture.seen(1, 30, "Staging"), "terminate 0 by 4000");
+    assert_eq!(fixture.observe(1, 30, "Staging"), "terminate 0 by 4000");
     let effects = fixture.run(0, RunEvent::Ended(exited(0)));
     assert_eq!(effects, "mark 0, spawn 1");
 }
@@ -863,22 +879,22 @@ fn with_file() -> serde_json::Value {
 }
 
 #[test]
-fn files_are_fetched_between_checkpoint_and_launch_and_hold_up_nobody() {
+fn files_are_fetched_before_launch_without_blocking_other_runs() {
     let mut fixture = ManagerFixture::new();
-    let bound = Event::Seen(Box::new(seen(0, 10, "Staging", &with_file())));
-    assert_eq!(fixture.after(bound), "checkpoint 0");
+    let bound = Event::Observed(Box::new(observed_task(0, 10, "Staging", &with_file())));
+    assert_eq!(fixture.handle(bound), "checkpoint 0");
     assert_eq!(fixture.prepared(0), "fetch 0");
     for n in 0..LAUNCHES_MAX {
-        let mut other = seen(0, 10, "Staging", &json!({}));
+        let mut other = observed_task(0, 10, "Staging", &json!({}));
         other.id = RunId::new(&format!("t{n:02}"), 0).unwrap();
-        let begins = fixture.after(Event::Seen(Box::new(other)));
+        let begins = fixture.handle(Event::Observed(Box::new(other)));
         assert_eq!(begins, "checkpoint 0", "{n}");
     }
     fixture.now_ms += 200;
-    fixture.after(Event::Tick);
+    fixture.handle(Event::Tick);
     let id = RunId::new("u", 0).unwrap();
     let note = RunNote::Message(Some("fetching f".to_owned()));
-    fixture.after(Event::Noted(id, note));
+    fixture.handle(Event::Note(id, note));
     let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
     let reported = &batch[0].status;
     assert_eq!(
@@ -895,16 +911,19 @@ fn files_are_fetched_between_checkpoint_and_launch_and_hold_up_nobody() {
 #[test]
 fn a_kill_does_not_wait_for_files_and_a_new_agent_fetches_them_again() {
     let mut fixture = ManagerFixture::new();
-    let bound = || seen(0, 10, "Staging", &with_file());
+    let bound = || observed_task(0, 10, "Staging", &with_file());
     let id = RunId::new("u", 0).unwrap();
     let spec = RunSpec::new(&bound().task, &id, "a1", "/s".as_ref(), 64).unwrap();
     assert_eq!(spec.files.bytes_max, Some(1 << 20));
     fixture
         .manager
         .adopt(&id, spec, RunDiskState::default(), 1_000);
-    assert_eq!(fixture.after(Event::Seen(Box::new(bound()))), "fetch 0");
+    assert_eq!(
+        fixture.handle(Event::Observed(Box::new(bound()))),
+        "fetch 0"
+    );
     let settled = "settle 0 KilledBeforeStart Requested";
-    assert_eq!(fixture.after(Event::Gone("u".to_owned())), settled);
+    assert_eq!(fixture.handle(Event::Deleted("u".to_owned())), settled);
     assert_eq!(fixture.run(0, RunEvent::Fetched), "");
 }
 
@@ -921,7 +940,7 @@ fn the_disk_request_limits_fetched_files_except_for_mesos_tasks() {
     ] {
         let mut task = with_file();
         json_merge(&mut task["spec"], &more);
-        let task = seen(0, 10, "Staging", &task).task;
+        let task = observed_task(0, 10, "Staging", &task).task;
         let id = RunId::new("u", 0).unwrap();
         let spec = RunSpec::new(&task, &id, "a1", "/s".as_ref(), 64).unwrap();
         assert_eq!(spec.files.bytes_max, expected, "{more}");
@@ -932,16 +951,16 @@ fn the_disk_request_limits_fetched_files_except_for_mesos_tasks() {
 fn bind(fixture: &mut ManagerFixture, tasks: usize) -> usize {
     let all = (0..tasks).map(|n| {
         let uid = format!("t{n:02}");
-        let mut one = seen(0, 10, "Staging", &json!({"metadata": {"uid": uid}}));
+        let mut one = observed_task(0, 10, "Staging", &json!({"metadata": {"uid": uid}}));
         one.id = RunId::new(&uid, 0).unwrap();
         one
     });
-    let effects = fixture.after(Event::Synced(all.collect()));
+    let effects = fixture.handle(Event::Synced(all.collect()));
     effects.matches("checkpoint").count()
 }
 
 #[test]
-fn so_many_are_launched_at_a_time_in_the_order_in_which_they_came() {
+fn concurrent_launches_are_limited_and_fifo() {
     let mut fixture = ManagerFixture::new();
     assert_eq!(bind(&mut fixture, LAUNCHES_MAX + 3), LAUNCHES_MAX);
     let id = |n: usize| RunId::new(&format!("t{n:02}"), 0).unwrap();
@@ -964,37 +983,37 @@ fn so_many_are_launched_at_a_time_in_the_order_in_which_they_came() {
 }
 
 #[test]
-fn a_kill_waits_for_no_launch() {
+fn a_kill_does_not_wait_for_a_launch_slot() {
     let mut fixture = ManagerFixture::running();
     let last = format!("t{LAUNCHES_MAX:02}");
-    let mut all = vec![seen(0, 12, "Running", &json!({}))];
+    let mut all = vec![observed_task(0, 12, "Running", &json!({}))];
     all.extend((0..=LAUNCHES_MAX).map(|n| {
-        let mut one = seen(0, 10, "Staging", &json!({}));
+        let mut one = observed_task(0, 10, "Staging", &json!({}));
         one.id = RunId::new(&format!("t{n:02}"), 0).unwrap();
         one
     }));
-    fixture.after(Event::Synced(all));
+    fixture.handle(Event::Synced(all));
     let id = RunId::new(&last, 0).unwrap();
     assert!(matches!(
         fixture.manager.run(&id),
         Some(RunState::Waiting { .. })
     ));
     assert_eq!(
-        fixture.after(Event::Gone(last)),
+        fixture.handle(Event::Deleted(last)),
         "settle 0 KilledBeforeStart Requested",
         "one that waits for its turn"
     );
     assert_eq!(
-        fixture.after(Event::Gone("u".to_owned())),
+        fixture.handle(Event::Deleted("u".to_owned())),
         "terminate 0 by 4000",
         "one that runs"
     );
 }
 
 /// Sends a note for the first attempt.
-fn noted(fixture: &mut ManagerFixture, note: RunNote) {
+fn send_note(fixture: &mut ManagerFixture, note: RunNote) {
     let id = RunId::new("u", 0).unwrap();
-    assert_eq!(fixture.after(Event::Noted(id, note)), "");
+    assert_eq!(fixture.handle(Event::Note(id, note)), "");
 }
 
 fn message(text: &str) -> RunNote {
@@ -1007,12 +1026,12 @@ fn details_are_reported_once_a_second_including_the_last() {
     let mut reported = Vec::new();
     // Ten changes per second for 3.5 seconds.
     for n in 0..35 {
-        noted(&mut fixture, message(&format!("step {n}")));
+        send_note(&mut fixture, message(&format!("step {n}")));
         if let Some(batch) = fixture.manager.take_reports(fixture.now_ms) {
             reported.push(batch[0].status["message"].as_str().unwrap().to_owned());
             let version = 13 + reported.len() as u64;
             let taken = |report| (report, ReportResponse::Stored { version });
-            fixture.after(Event::ReportResponses(
+            fixture.handle(Event::ReportResponses(
                 batch.into_iter().map(taken).collect(),
             ));
         }
@@ -1020,24 +1039,24 @@ fn details_are_reported_once_a_second_including_the_last() {
     }
     assert_eq!(reported, ["step 10", "step 21", "step 32"]);
     fixture.now_ms = 5_299;
-    fixture.after(Event::Tick);
+    fixture.handle(Event::Tick);
     assert_eq!(fixture.report(20), "", "not before its time");
     assert_eq!(fixture.manager.wake_ms(), Some(5_300));
     fixture.now_ms = 5_300;
-    fixture.after(Event::Tick);
+    fixture.handle(Event::Tick);
     let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
     assert_eq!(batch[0].status["message"], "step 34");
 }
 
 #[test]
-fn a_change_of_state_takes_everything_along_at_once() {
+fn a_state_change_reports_pending_details_at_once() {
     let mut fixture = ManagerFixture::running();
     let healthy = |status: &str| {
         let condition = json!({"type": "Healthy", "status": status});
         RunNote::Condition(serde_json::from_value(condition).unwrap())
     };
-    noted(&mut fixture, healthy("True"));
-    noted(&mut fixture, message("warming up"));
+    send_note(&mut fixture, healthy("True"));
+    send_note(&mut fixture, message("warming up"));
     assert_eq!(fixture.report(13), "");
     fixture.run(0, RunEvent::Ended(exited(0)));
     let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
@@ -1074,21 +1093,23 @@ fn changes_during_agent_downtime_are_reported() {
         };
         let id = RunId::new("u", 0).unwrap();
         fixture.manager.adopt(&id, spec, evidence, 1_000);
-        fixture.after(Event::Seen(Box::new(seen(0, 12, "Running", &status))));
+        fixture.handle(Event::Observed(Box::new(observed_task(
+            0, 12, "Running", &status,
+        ))));
         assert_eq!(fixture.report(13), "");
         fixture.now_ms = 2_000;
-        fixture.after(Event::Tick);
+        fixture.handle(Event::Tick);
         assert_eq!(fixture.report(13), wanted);
     }
 }
 
 #[test]
-fn what_the_servers_gave_up_is_stopped() {
+fn a_run_that_the_servers_marked_terminal_is_stopped() {
     for event in [
         Event::Synced(vec![]),
-        Event::Gone("u".to_owned()),
-        Event::Seen(Box::new(seen(0, 30, "GoneByOperator", &json!({})))),
-        Event::Seen(Box::new(seen(
+        Event::Deleted("u".to_owned()),
+        Event::Observed(Box::new(observed_task(0, 30, "GoneByOperator", &json!({})))),
+        Event::Observed(Box::new(observed_task(
             0,
             30,
             "Staging",
@@ -1097,48 +1118,48 @@ fn what_the_servers_gave_up_is_stopped() {
     ] {
         let mut fixture = ManagerFixture::running();
         assert_eq!(
-            fixture.after(event.clone()),
+            fixture.handle(event.clone()),
             "terminate 0 by 4000",
             "{event:?}"
         );
         assert_eq!(fixture.report(31), "");
         assert_eq!(fixture.run(0, RunEvent::Ended(exited(0))), "mark 0");
         fixture.now_ms = 61_000;
-        assert_eq!(fixture.after(Event::Tick), "remove 0");
+        assert_eq!(fixture.handle(Event::Tick), "remove 0");
     }
 }
 
 #[test]
-fn files_that_nobody_needs_go_at_once_when_space_is_short() {
+fn unneeded_files_are_removed_under_disk_pressure() {
     let mut fixture = ManagerFixture::running();
-    assert_eq!(fixture.after(Event::SpaceShort), "", "it runs");
+    assert_eq!(fixture.handle(Event::DiskPressure), "", "it runs");
     fixture.run(0, RunEvent::Ended(exited(0)));
     fixture.now_ms += 60_000;
     assert_eq!(
-        fixture.after(Event::SpaceShort),
+        fixture.handle(Event::DiskPressure),
         "",
         "its exit has not been reported"
     );
     assert_eq!(fixture.report(13), "0 Finished; mark 0");
     assert_eq!(
-        fixture.after(Event::SpaceShort),
+        fixture.handle(Event::DiskPressure),
         "remove 0",
         "it ended long ago"
     );
-    assert_eq!(fixture.seen(0, 14, "Finished"), "", "and is not missed");
+    assert_eq!(fixture.observe(0, 14, "Finished"), "", "and is not missed");
 
     let mut fixture = ManagerFixture::running();
     fixture.run(0, RunEvent::Ended(exited(0)));
     fixture.report(13);
     assert_eq!(
-        fixture.after(Event::SpaceShort),
+        fixture.handle(Event::DiskPressure),
         "",
         "somebody may look at it"
     );
-    fixture.after(Event::Gone("u".to_owned()));
-    assert_eq!(fixture.after(Event::SpaceShort), "remove 0");
+    fixture.handle(Event::Deleted("u".to_owned()));
+    assert_eq!(fixture.handle(Event::DiskPressure), "remove 0");
     fixture.now_ms += 60_000;
-    assert_eq!(fixture.after(Event::Tick), "", "they go once");
+    assert_eq!(fixture.handle(Event::Tick), "", "they go once");
 }
 
 #[test]
@@ -1169,8 +1190,12 @@ fn a_run_without_a_record() {
         ),
     ];
     for (state, more, wanted) in table {
-        let event = Event::Seen(Box::new(seen(0, 10, state, &more)));
-        assert_eq!(ManagerFixture::new().after(event), wanted, "{state} {more}");
+        let event = Event::Observed(Box::new(observed_task(0, 10, state, &more)));
+        assert_eq!(
+            ManagerFixture::new().handle(event),
+            wanted,
+            "{state} {more}"
+        );
     }
 }
 
@@ -1186,30 +1211,30 @@ fn a_held_run_starts_only_when_the_servers_still_want_it() {
         assert_eq!(effects, []);
         fixture
     };
-    assert_eq!(held().seen(0, 10, "Staging"), "spawn 0");
+    assert_eq!(held().observe(0, 10, "Staging"), "spawn 0");
     assert_eq!(
-        held().seen(0, 10, "GoneByOperator"),
+        held().observe(0, 10, "GoneByOperator"),
         "settle 0 KilledBeforeStart Requested"
     );
     assert_eq!(
-        held().after(Event::Synced(vec![])),
+        held().handle(Event::Synced(vec![])),
         "settle 0 KilledBeforeStart Requested"
     );
     assert_eq!(
-        held().seen(1, 10, "Staging"),
+        held().observe(1, 10, "Staging"),
         "settle 0 KilledBeforeStart Requested"
     );
 }
 
 #[test]
-fn leaving_stops_everything() {
+fn kill_all_stops_every_run() {
     let mut fixture = ManagerFixture::running();
-    assert_eq!(fixture.after(Event::KillAll), "terminate 0 by 4000");
+    assert_eq!(fixture.handle(Event::KillAll), "terminate 0 by 4000");
     assert!(fixture.manager.is_busy());
-    let mut another = seen(0, 30, "Staging", &json!({"metadata": {"uid": "v"}}));
+    let mut another = observed_task(0, 30, "Staging", &json!({"metadata": {"uid": "v"}}));
     another.id = RunId::new("v", 0).unwrap();
-    let event = Event::Seen(Box::new(another));
-    assert_eq!(fixture.after(event), "", "nothing is started any more");
+    let event = Event::Observed(Box::new(another));
+    assert_eq!(fixture.handle(event), "", "nothing is started any more");
 }
 
 /// A task whose command changed after its run was bound.
@@ -1217,14 +1242,14 @@ fn changed(more: &serde_json::Value) -> Event {
     let mut change =
         json!({"status": {"process": {"digest": "another", "resources": {}, "since": 0}}});
     json_merge(&mut change, more);
-    Event::Seen(Box::new(seen(0, 20, "Running", &change)))
+    Event::Observed(Box::new(observed_task(0, 20, "Running", &change)))
 }
 
 #[test]
 fn a_changed_task_has_its_run_stopped_by_its_kill_policy() {
     let policy = json!({"spec": {"killPolicy": {"gracePeriod": "5s"}}});
     let mut fixture = ManagerFixture::running();
-    assert_eq!(fixture.after(changed(&policy)), "terminate 0 by 6000");
+    assert_eq!(fixture.handle(changed(&policy)), "terminate 0 by 6000");
     assert_eq!(fixture.report(21), "0 Killing; ");
     fixture.run(0, RunEvent::Ended(exited(0)));
     let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
@@ -1241,7 +1266,7 @@ fn a_changed_task_has_its_run_stopped_by_its_kill_policy() {
     let staging = json!({"status": {"state": "Staging"}});
     let refused = "settle 0 KilledBeforeStart SpecChanged";
     assert_eq!(
-        fixture.after(changed(&staging)),
+        fixture.handle(changed(&staging)),
         refused,
         "one that was not started"
     );
@@ -1251,9 +1276,11 @@ fn a_changed_task_has_its_run_stopped_by_its_kill_policy() {
 fn a_user_request_is_the_reported_reason() {
     for first in [changed(&json!({})), Event::KillAll] {
         let mut fixture = ManagerFixture::running();
-        fixture.after(first);
+        fixture.handle(first);
         let killed = json!({"spec": {"killed": true}});
-        fixture.after(Event::Seen(Box::new(seen(0, 21, "Running", &killed))));
+        fixture.handle(Event::Observed(Box::new(observed_task(
+            0, 21, "Running", &killed,
+        ))));
         fixture.run(0, RunEvent::Ended(exited(3)));
         let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
         assert_eq!(batch[0].status["reason"], "KillRequested");
@@ -1261,7 +1288,7 @@ fn a_user_request_is_the_reported_reason() {
 }
 
 #[test]
-fn a_task_that_is_stopped_with_its_agent_has_not_done_its_work() {
+fn a_task_stopped_with_its_agent_does_not_count_as_finished() {
     let code = |code| RunEvent::Ended(exited(code));
     let table = [
         (vec![code(0)], "Killed AgentStopped"),
@@ -1272,7 +1299,7 @@ fn a_task_that_is_stopped_with_its_agent_has_not_done_its_work() {
     ];
     for (events, wanted) in table {
         let mut fixture = ManagerFixture::running();
-        assert_eq!(fixture.after(Event::KillAll), "terminate 0 by 4000");
+        assert_eq!(fixture.handle(Event::KillAll), "terminate 0 by 4000");
         assert_eq!(fixture.report(13), "0 Killing; ");
         for event in &events {
             fixture.run(0, event.clone());
@@ -1288,7 +1315,7 @@ fn a_task_that_is_stopped_with_its_agent_has_not_done_its_work() {
 /// The servers accept only `Killed` for a run that is Killing, and `Dropped` only for one that is
 /// Staging.
 #[test]
-fn an_end_fits_what_the_servers_know() {
+fn the_terminal_state_is_valid_from_the_stored_state() {
     let full = || ExitCause::DiskFull {
         message: "full".to_owned(),
     };
@@ -1330,7 +1357,9 @@ fn an_end_fits_what_the_servers_know() {
         fixture
             .manager
             .adopt(&id, RunSpec::default(), evidence, 1_000);
-        fixture.after(Event::Seen(Box::new(seen(0, 20, state, &more))));
+        fixture.handle(Event::Observed(Box::new(observed_task(
+            0, 20, state, &more,
+        ))));
         let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
         let status = &batch[0].status;
         let found = format!("{} {}", status["state"], status["reason"]).replace('"', "");
@@ -1340,7 +1369,7 @@ fn an_end_fits_what_the_servers_know() {
 
 #[test]
 fn stoas_variables_cannot_be_overridden() {
-    let seen = seen(2, 10, "Staging", &json!({}));
+    let seen = observed_task(2, 10, "Staging", &json!({}));
     let spec = RunSpec::new(&seen.task, &seen.id, "a1", "/s/u.2".as_ref(), 64).unwrap();
     let get = |name: &str| spec.env.get(name).map(String::as_str);
     assert_eq!((get("HOME"), get("STOA_TASK")), (Some("/h"), Some("t")));

@@ -11,24 +11,24 @@ use crate::task::isolate::expand;
 
 /// Placeholder for the run's address until its network exists. No real variable can contain a zero
 /// byte.
-pub(super) const OWN_ADDRESS: &str = "\0own\0";
+pub(super) const RUN_ADDRESS: &str = "\0own\0";
 
 /// Placeholder for the host's address.
 pub(super) const HOST_ADDRESS: &str = "\0host\0";
 
-/// Returns the variables that a container declares. The implicit variables in `given` can be
-/// referred to, but are not included.
+/// Returns the variables that a container declares. The variables in `implicit` can be referred to,
+/// but are not included.
 ///
 /// # Errors
 /// The first missing object or invalid field.
 pub(crate) fn environment(
     container: &Container,
-    known: &ConfigSources,
-    given: &BTreeMap<String, String>,
+    sources: &ConfigSources,
+    implicit: &BTreeMap<String, String>,
 ) -> Result<BTreeMap<String, String>, VolumeConfigError> {
     let mut env = BTreeMap::new();
     for source in container.env_from.iter().flatten() {
-        add_all(&mut env, source, known)?;
+        add_env_from(&mut env, source, sources)?;
     }
     for variable in container.env.iter().flatten() {
         let name = &variable.name;
@@ -36,7 +36,7 @@ pub(crate) fn environment(
             let text = format!("env: {name:?} is not a valid variable name");
             return Err(VolumeConfigError::Invalid(text));
         }
-        if let Some(value) = value(variable, container, known, &env, given)? {
+        if let Some(value) = resolve_variable(variable, container, sources, &env, implicit)? {
             env.insert(name.clone(), value);
         }
     }
@@ -55,7 +55,7 @@ pub(crate) fn fill_addresses(
     for value in env.values_mut().flat_map(BTreeMap::values_mut) {
         if value.contains('\0') {
             *value = value
-                .replace(OWN_ADDRESS, &own)
+                .replace(RUN_ADDRESS, &own)
                 .replace(HOST_ADDRESS, &host);
         }
     }
@@ -63,10 +63,10 @@ pub(crate) fn fill_addresses(
 
 /// Adds every key that is a valid variable, as Kubernetes does. A ConfigMap's `binaryData` is only
 /// available as files.
-fn add_all(
+fn add_env_from(
     env: &mut BTreeMap<String, String>,
     source: &EnvFromSource,
-    known: &ConfigSources,
+    sources: &ConfigSources,
 ) -> Result<(), VolumeConfigError> {
     let prefix = source.prefix.as_deref().unwrap_or_default();
     let mut add = |key: &str, value: &str| {
@@ -76,12 +76,13 @@ fn add_all(
         }
     };
     if let Some(one) = &source.config_map_ref
-        && let Some(object) = known.object(ConfigObjectKind::ConfigMap, &one.name, one.optional)?
+        && let Some(object) =
+            sources.object(ConfigObjectKind::ConfigMap, &one.name, one.optional)?
     {
         object.text.iter().for_each(|(key, value)| add(key, value));
     }
     if let Some(one) = &source.secret_ref
-        && let Some(object) = known.object(ConfigObjectKind::Secret, &one.name, one.optional)?
+        && let Some(object) = sources.object(ConfigObjectKind::Secret, &one.name, one.optional)?
     {
         for (key, value) in &object.bytes {
             if let Ok(text) = std::str::from_utf8(&value.0) {
@@ -93,16 +94,16 @@ fn add_all(
 }
 
 /// Returns a variable's value, or `None` if its source is optional and missing.
-fn value(
+fn resolve_variable(
     variable: &EnvVar,
     container: &Container,
-    known: &ConfigSources,
+    sources: &ConfigSources,
     env: &BTreeMap<String, String>,
-    given: &BTreeMap<String, String>,
+    implicit: &BTreeMap<String, String>,
 ) -> Result<Option<String>, VolumeConfigError> {
     let name = &variable.name;
     if let Some(source) = &variable.value_from {
-        let found = from(source, container, known);
+        let found = resolve_value_from(source, container, sources);
         return found.map_err(|problem| match problem {
             VolumeConfigError::Missing(text) => {
                 VolumeConfigError::Missing(format!("{text}, for the variable {name}"))
@@ -119,7 +120,7 @@ fn value(
     }
     let value = |name: &str| {
         env.get(name)
-            .or_else(|| given.get(name))
+            .or_else(|| implicit.get(name))
             .map(String::as_str)
     };
     let expanded = expand(text, value);
@@ -130,37 +131,37 @@ fn value(
     expanded.map(Some).ok_or_else(too_long)
 }
 
-fn from(
+fn resolve_value_from(
     source: &EnvVarSource,
     container: &Container,
-    known: &ConfigSources,
+    sources: &ConfigSources,
 ) -> Result<Option<String>, VolumeConfigError> {
     if let Some(one) = &source.config_map_key_ref {
-        let place = (one.name.as_str(), one.key.as_str());
-        return text(
-            place,
-            known.value(ConfigObjectKind::ConfigMap, place, one.optional)?,
+        let key_ref = (one.name.as_str(), one.key.as_str());
+        return decode_text(
+            key_ref,
+            sources.value(ConfigObjectKind::ConfigMap, key_ref, one.optional)?,
         );
     }
     if let Some(one) = &source.secret_key_ref {
-        let place = (one.name.as_str(), one.key.as_str());
-        return text(
-            place,
-            known.value(ConfigObjectKind::Secret, place, one.optional)?,
+        let key_ref = (one.name.as_str(), one.key.as_str());
+        return decode_text(
+            key_ref,
+            sources.value(ConfigObjectKind::Secret, key_ref, one.optional)?,
         );
     }
     if let Some(one) = &source.field_ref {
-        return known.field_value(&one.field_path).map(Some);
+        return sources.field_value(&one.field_path).map(Some);
     }
     if let Some(one) = &source.resource_field_ref {
-        return known.amount(container, one).map(Some);
+        return sources.resource_value(container, one).map(Some);
     }
     let text = "valueFrom names no source that the agent knows: use configMapKeyRef, secretKeyRef, fieldRef or \
                 resourceFieldRef";
     Err(VolumeConfigError::Invalid(text.to_owned()))
 }
 
-fn text(
+fn decode_text(
     (name, key): (&str, &str),
     value: Option<&[u8]>,
 ) -> Result<Option<String>, VolumeConfigError> {

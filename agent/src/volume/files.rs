@@ -14,7 +14,7 @@ use super::sources::{ConfigObjectKind, ConfigSources};
 use crate::task::container_spec::RunContainers;
 
 /// The default file mode.
-const MODE: i32 = 0o644;
+const DEFAULT_MODE: i32 = 0o644;
 
 /// One file.
 #[derive(Clone, PartialEq, Eq)]
@@ -59,23 +59,23 @@ pub(crate) fn is_secret(volume: &Volume) -> bool {
 pub(crate) fn files(
     volume: &Volume,
     pod: &RunContainers,
-    known: &ConfigSources,
+    sources: &ConfigSources,
 ) -> Result<VolumeFiles, VolumeConfigError> {
-    let (parts, mode) = parts(volume);
-    let mut making = VolumeFilesBuilder {
-        known,
+    let (parts, mode) = projections(volume);
+    let mut builder = VolumeFilesBuilder {
+        sources,
         pod,
-        mode: mode.unwrap_or(MODE),
+        mode: mode.unwrap_or(DEFAULT_MODE),
         files: VolumeFiles::new(),
     };
     for part in &parts {
-        making.add(part)?;
+        builder.add(part)?;
     }
-    Ok(making.files)
+    Ok(builder.files)
 }
 
 /// Converts the volume's sources to projections, and returns them with its default mode.
-fn parts(volume: &Volume) -> (Vec<VolumeProjection>, Option<i32>) {
+fn projections(volume: &Volume) -> (Vec<VolumeProjection>, Option<i32>) {
     if let Some(projected) = &volume.projected {
         let sources = projected.sources.clone().unwrap_or_default();
         return (sources, projected.default_mode);
@@ -108,7 +108,7 @@ fn parts(volume: &Volume) -> (Vec<VolumeProjection>, Option<i32>) {
 }
 
 struct VolumeFilesBuilder<'a> {
-    known: &'a ConfigSources,
+    sources: &'a ConfigSources,
     pod: &'a RunContainers,
     mode: i32,
     files: VolumeFiles,
@@ -139,10 +139,10 @@ impl VolumeFilesBuilder<'_> {
                 one.items.as_deref(),
             )?;
         }
-        let facts = part.downward_api.iter();
-        for one in facts.flat_map(|part| part.items.iter().flatten()) {
+        let downward = part.downward_api.iter();
+        for one in downward.flat_map(|part| part.items.iter().flatten()) {
             let text = self.downward_value(one)?;
-            self.put(&one.path, one.mode, text.as_bytes())?;
+            self.add_file(&one.path, one.mode, text.as_bytes())?;
         }
         Ok(())
     }
@@ -155,23 +155,23 @@ impl VolumeFilesBuilder<'_> {
         optional: Option<bool>,
         items: Option<&[KeyToPath]>,
     ) -> Result<(), VolumeConfigError> {
-        let known = self.known;
-        let Some(object) = known.object(kind, name, optional)? else {
+        let sources = self.sources;
+        let Some(object) = sources.object(kind, name, optional)? else {
             return Ok(());
         };
         if let Some(items) = items.filter(|items| !items.is_empty()) {
             for item in items {
-                if let Some(bytes) = known.value(kind, (name, item.key.as_str()), optional)? {
-                    self.put(&item.path, item.mode, bytes)?;
+                if let Some(bytes) = sources.value(kind, (name, item.key.as_str()), optional)? {
+                    self.add_file(&item.path, item.mode, bytes)?;
                 }
             }
             return Ok(());
         }
         for (key, text) in &object.text {
-            self.put(key, None, text.as_bytes())?;
+            self.add_file(key, None, text.as_bytes())?;
         }
         for (key, bytes) in &object.bytes {
-            self.put(key, None, &bytes.0)?;
+            self.add_file(key, None, &bytes.0)?;
         }
         Ok(())
     }
@@ -184,33 +184,33 @@ impl VolumeFilesBuilder<'_> {
                     format!("{path} is not known yet when files are written: use a variable");
                 return Err(VolumeConfigError::Invalid(text));
             }
-            return self.known.field_value(path);
+            return self.sources.field_value(path);
         }
         let Some(resource) = &file.resource_field_ref else {
             let text = format!("\"{}\" needs fieldRef or resourceFieldRef", file.path);
             return Err(VolumeConfigError::Invalid(text));
         };
         let name = resource.container_name.as_deref();
-        self.known.amount(self.container(name)?, resource)
+        self.sources.resource_value(self.container(name)?, resource)
     }
 
     /// Finds a container by name. The name is optional if there is only one.
     fn container(&self, name: Option<&str>) -> Result<&Container, VolumeConfigError> {
-        let members = &self.pod.containers;
-        let found = match (name, members.as_slice()) {
+        let containers = &self.pod.containers;
+        let found = match (name, containers.as_slice()) {
             (None, [only]) => Some(only),
-            (name, _) => members
+            (name, _) => containers
                 .iter()
-                .find(|member| Some(member.spec.name.as_str()) == name),
+                .find(|container| Some(container.spec.name.as_str()) == name),
         };
         let unknown = || {
             let name = name.unwrap_or_default();
             VolumeConfigError::Invalid(format!("containerName \"{name}\" names no container"))
         };
-        found.map(|member| &member.spec).ok_or_else(unknown)
+        found.map(|container| &container.spec).ok_or_else(unknown)
     }
 
-    fn put(
+    fn add_file(
         &mut self,
         path: &str,
         mode: Option<i32>,
@@ -241,8 +241,8 @@ fn validate_path(path: &str) -> Result<String, VolumeConfigError> {
             }
         }
     }
-    let is_ours = names.first().is_some_and(|name| name.starts_with(".."));
-    if names.is_empty() || is_ours || path.contains('\0') {
+    let is_reserved = names.first().is_some_and(|name| name.starts_with(".."));
+    if names.is_empty() || is_reserved || path.contains('\0') {
         let text = format!("path {path:?} must stay in the volume, and not begin with two dots");
         return Err(VolumeConfigError::Invalid(text));
     }

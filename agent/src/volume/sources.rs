@@ -9,7 +9,7 @@ use manifests::resources::Milli;
 use manifests::wire::{ConfigData, config_key};
 
 use super::VolumeConfigError;
-use super::env::{HOST_ADDRESS, OWN_ADDRESS};
+use super::env::{HOST_ADDRESS, RUN_ADDRESS};
 use crate::detect::DetectedResources;
 
 /// The identity of a run's task and agent.
@@ -124,14 +124,14 @@ impl ConfigSources {
             "metadata.name" => self.identity.name.clone(),
             "metadata.namespace" => self.identity.namespace.clone(),
             "metadata.uid" => self.identity.uid.clone(),
-            "metadata.labels" => lines(&self.labels),
-            "metadata.annotations" => lines(&self.annotations),
+            "metadata.labels" => format_map(&self.labels),
+            "metadata.annotations" => format_map(&self.annotations),
             "spec.nodeName" => self.identity.agent.clone(),
             "spec.serviceAccountName" => "default".to_owned(),
             "status.hostIP" | "status.hostIPs" => HOST_ADDRESS.to_owned(),
-            "status.podIP" | "status.podIPs" => OWN_ADDRESS.to_owned(),
+            "status.podIP" | "status.podIPs" => RUN_ADDRESS.to_owned(),
             _ => {
-                let (map, key) = subscript(path).ok_or_else(unknown)?;
+                let (map, key) = split_subscript(path).ok_or_else(unknown)?;
                 let map = match map {
                     "metadata.labels" => &self.labels,
                     "metadata.annotations" => &self.annotations,
@@ -144,18 +144,18 @@ impl ConfigSources {
 
     /// Resolves a `resourceFieldRef`: a container's request or limit in units of the divisor,
     /// rounded up. A missing limit defaults to the host's capacity.
-    pub(super) fn amount(
+    pub(super) fn resource_value(
         &self,
         container: &Container,
         selector: &ResourceFieldSelector,
     ) -> Result<String, VolumeConfigError> {
-        let wrong = |why: &str| {
-            VolumeConfigError::Invalid(format!("resource \"{}\": {why}", selector.resource))
+        let invalid = |reason: &str| {
+            VolumeConfigError::Invalid(format!("resource \"{}\": {reason}", selector.resource))
         };
         let (list, name) = selector
             .resource
             .split_once('.')
-            .ok_or_else(|| wrong("begins with neither limits. nor requests."))?;
+            .ok_or_else(|| invalid("begins with neither limits. nor requests."))?;
         let resources = container.resources.as_ref();
         let limits = resources.and_then(|all| all.limits.as_ref());
         let limit = limits.and_then(|all| all.get(name));
@@ -164,18 +164,18 @@ impl ConfigSources {
         let (found, otherwise) = match list {
             "limits" => (limit, host_capacity(self.host, name)),
             "requests" => (request.or(limit), 0),
-            _ => return Err(wrong("begins with neither limits. nor requests.")),
+            _ => return Err(invalid("begins with neither limits. nor requests.")),
         };
         let exact = |text: &str| {
             text.parse::<Milli>()
-                .map_err(|error| wrong(&error.to_string()))
+                .map_err(|error| invalid(&error.to_string()))
         };
         let amount = match found {
-            Some(quantity) => exact(&quantity.0)?.wide(),
+            Some(quantity) => exact(&quantity.0)?.as_u128(),
             None => u128::from(otherwise) * 1_000,
         };
         let divisor = selector.divisor.as_ref().map(|divisor| exact(&divisor.0));
-        let divisor = divisor.transpose()?.map_or(0, Milli::wide);
+        let divisor = divisor.transpose()?.map_or(0, Milli::as_u128);
         let divisor = if divisor == 0 { 1_000 } else { divisor };
         Ok(amount.div_ceil(divisor).to_string())
     }
@@ -197,21 +197,21 @@ fn value<'a>(object: &'a ConfigData, key: &str) -> Option<&'a [u8]> {
 }
 
 /// Splits `metadata.labels['app']` into map and key.
-fn subscript(path: &str) -> Option<(&str, &str)> {
+fn split_subscript(path: &str) -> Option<(&str, &str)> {
     let (map, rest) = path.split_once("['")?;
     Some((map, rest.strip_suffix("']")?))
 }
 
 /// Formats one `key="value"` per line, as the kubelet does.
-fn lines(map: &BTreeMap<String, String>) -> String {
+fn format_map(map: &BTreeMap<String, String>) -> String {
     let lines = map
         .iter()
-        .map(|(key, value)| format!("{key}={}", quoted(value)));
+        .map(|(key, value)| format!("{key}={}", go_quote(value)));
     lines.collect::<Vec<_>>().join("\n")
 }
 
 /// Quotes a string with Go's escapes.
-fn quoted(text: &str) -> String {
+fn go_quote(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {
         match c {

@@ -12,7 +12,7 @@ use crate::detect::DetectedResources;
 use crate::task::container_spec::RunContainer;
 
 /// The ConfigMap `c` and the Secret `s`, each with one text key and one binary key.
-fn known() -> ConfigSources {
+fn sources() -> ConfigSources {
     let word = |text: &str| text.to_owned();
     let binary = ByteString(vec![0xff, 0]);
     let map = ConfigData {
@@ -60,7 +60,7 @@ fn known() -> ConfigSources {
     }
 }
 
-fn shown(env: &BTreeMap<String, String>) -> String {
+fn format_env(env: &BTreeMap<String, String>) -> String {
     let words = env.iter().map(|(name, value)| format!("{name}={value}"));
     words.collect::<Vec<_>>().join(" ")
 }
@@ -71,8 +71,8 @@ fn env_of(container: Value) -> String {
     container["name"] = "main".into();
     let container: Container = serde_json::from_value(container).unwrap();
     let given = [("STOA_TASK".to_owned(), "t".to_owned())].into();
-    match environment(&container, &known(), &given) {
-        Ok(env) => shown(&env),
+    match environment(&container, &sources(), &given) {
+        Ok(env) => format_env(&env),
         Err(VolumeConfigError::Missing(text)) => format!("?{text}"),
         Err(VolumeConfigError::Invalid(text)) => format!("!{text}"),
     }
@@ -161,14 +161,14 @@ fn variables_of_the_run_can_be_referred_to() {
             ports: vec![serde_json::from_value(port).unwrap()],
             ..RunContainers::default()
         };
-        let made = content(&pod, &known(), &all.clone().into());
+        let made = resolve_content(&pod, &sources(), &all.clone().into());
         let made = made.unwrap_or_else(|problem| panic!("{problem:?}"));
-        assert_eq!(shown(&made.env["main"]), expected);
+        assert_eq!(format_env(&made.env["main"]), expected);
     }
 }
 
 #[test]
-fn references_do_not_multiply() {
+fn nested_references_are_bounded_in_size() {
     let name = |n: usize| format!("V{n}");
     let wide =
         |n: usize| json!({"name": name(n), "value": format!("$({})", name(n - 1)).repeat(100)});
@@ -210,7 +210,7 @@ fn amounts_are_rounded_up() {
 }
 
 #[test]
-fn addresses_come_last() {
+fn address_placeholders_are_filled_in_later() {
     let field = |path: &str| json!({"fieldRef": {"fieldPath": path}});
     let container = json!({"name": "main", "env": [
         {"name": "IP", "valueFrom": field("status.podIP")},
@@ -218,7 +218,7 @@ fn addresses_come_last() {
         {"name": "URL", "value": "http://$(IP):80"},
     ]});
     let container: Container = serde_json::from_value(container).unwrap();
-    let env = environment(&container, &known(), &BTreeMap::new());
+    let env = environment(&container, &sources(), &BTreeMap::new());
     let env = env.unwrap_or_else(|problem| panic!("{problem:?}"));
     let (host, own) = (
         Some(IpAddr::from([10, 0, 0, 1])),
@@ -239,7 +239,7 @@ fn addresses_come_last() {
     ] {
         let mut all = [("main".to_owned(), env.clone())].into();
         fill_addresses(&mut all, host, own);
-        assert_eq!(shown(&all["main"]), expected);
+        assert_eq!(format_env(&all["main"]), expected);
     }
 }
 
@@ -253,7 +253,7 @@ fn files_of(source: Value) -> String {
         containers: vec![RunContainer::default()],
         ..RunContainers::default()
     };
-    match files(&volume, &pod, &known()) {
+    match files(&volume, &pod, &sources()) {
         Ok(files) => {
             let line = |(path, file): (&String, &VolumeFile)| {
                 let text = String::from_utf8_lossy(&file.bytes);
@@ -314,7 +314,7 @@ fn files_by_kubernetes_rules() {
 }
 
 #[test]
-fn secrets_lie_in_memory() {
+fn volumes_with_a_secret_are_detected() {
     for (source, expected) in [
         (json!({"name": "v", "secret": {"secretName": "s"}}), true),
         (json!({"name": "v", "configMap": {"name": "c"}}), false),
@@ -339,7 +339,7 @@ fn credentials_of_both_types() {
             pull_secrets: vec![name.to_owned()],
             ..RunContainers::default()
         };
-        let made = content(&pod, &known(), &BTreeMap::new());
+        let made = resolve_content(&pod, &sources(), &BTreeMap::new());
         let made = made.unwrap_or_else(|problem| panic!("{problem:?}"));
         assert_eq!(made.pull_secrets, [expected.as_bytes()]);
         assert!(references(&pod).secrets.contains(name) && !needs_refresh(&pod));

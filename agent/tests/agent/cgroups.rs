@@ -83,7 +83,7 @@ fn remove(group: &Path) {
 }
 
 /// Checks whether this host lets a test limit memory.
-pub(crate) fn limit_memory() -> Result<(), String> {
+pub(crate) fn can_limit_memory() -> Result<(), String> {
     let groups = TestCgroups::new(&format!("memory-{}", std::process::id()));
     let files = ["memory.limit_in_bytes", "memory.max"];
     let mut limits = groups

@@ -49,7 +49,7 @@ pub(crate) struct FakeClusterServer {
 }
 
 impl FakeClusterServer {
-    pub(crate) fn cut(&self) {
+    pub(crate) fn partition(&self) {
         self.is_cut.store(true, Ordering::SeqCst);
     }
 
@@ -77,7 +77,7 @@ pub(crate) struct FakeCluster {
     tokens: AtomicU64,
 }
 
-fn names(common: &str, organisation: &str) -> CertificateParams {
+fn certificate_params(common: &str, organisation: &str) -> CertificateParams {
     let mut params = CertificateParams::new(["stoa-server".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, common);
     params
@@ -117,7 +117,7 @@ impl FakeCluster {
             shown: Mutex::default(),
             tokens: AtomicU64::new(0),
         });
-        cluster.open(listener);
+        cluster.start_server(listener);
         cluster
     }
 
@@ -129,12 +129,12 @@ impl FakeCluster {
     }
 
     /// Adds a server to the cluster.
-    pub(crate) async fn grow(self: &Arc<Self>) {
+    pub(crate) async fn add_server(self: &Arc<Self>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        self.open(listener);
+        self.start_server(listener);
     }
 
-    fn open(self: &Arc<Self>, listener: TcpListener) {
+    fn start_server(self: &Arc<Self>, listener: TcpListener) {
         let server = Arc::new(FakeClusterServer {
             address: listener.local_addr().unwrap(),
             is_cut: AtomicBool::new(false),
@@ -149,20 +149,20 @@ impl FakeCluster {
     }
 
     /// Agents get certificates that expire in this year from now on.
-    pub(crate) fn set_last_year(&self, year: i32) {
+    pub(crate) fn set_expiry_year(&self, year: i32) {
         self.last_year.store(year, Ordering::SeqCst);
     }
 
-    pub(crate) fn shown(&self) -> Option<CertificateDer<'static>> {
+    pub(crate) fn last_client_certificate(&self) -> Option<CertificateDer<'static>> {
         self.shown.lock().unwrap().clone()
     }
 
-    pub(crate) fn tokens(&self) -> u64 {
+    pub(crate) fn token_uses(&self) -> u64 {
         self.tokens.load(Ordering::SeqCst)
     }
 
     /// Simulates deletion of the Agent object.
-    pub(crate) fn forget_agent(&self) {
+    pub(crate) fn delete_agent(&self) {
         self.store.lock().unwrap().agent = None;
     }
 
@@ -172,7 +172,7 @@ impl FakeCluster {
         organisation: &str,
     ) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
         let key = KeyPair::generate().unwrap();
-        let certificate = names("somebody", organisation)
+        let certificate = certificate_params("somebody", organisation)
             .signed_by(&key, &self.issuer)
             .unwrap();
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
@@ -200,7 +200,7 @@ impl FakeCluster {
     }
 
     /// Makes every report of this task fail with this code, until called with `None`.
-    pub(crate) fn refuse(&self, refused: Option<(&str, u16)>) {
+    pub(crate) fn reject_reports(&self, refused: Option<(&str, u16)>) {
         *self.refused.lock().unwrap() = refused.map(|(name, code)| (name.to_owned(), code));
     }
 
@@ -360,11 +360,11 @@ fn router(cluster: Arc<FakeCluster>) -> Router {
         )
         .route("/apis/stoa.dev/v1/agents/{name}/status", patch(patch_agent))
         .route("/apis/stoa.dev/v1/agents/{name}/heartbeat", post(heartbeat))
-        .layer(from_fn_with_state(cluster.clone(), unless_down))
+        .layer(from_fn_with_state(cluster.clone(), reject_if_down))
         .with_state(cluster)
 }
 
-async fn unless_down(
+async fn reject_if_down(
     State(cluster): State<Arc<FakeCluster>>,
     request: Request,
     next: Next,
@@ -396,7 +396,7 @@ async fn join(
     let request: Value = serde_json::from_slice(&body).unwrap();
     let mut csr =
         CertificateSigningRequestParams::from_pem(request["csr"].as_str().unwrap()).unwrap();
-    csr.params = names("stoa:agent:a1", "stoa:agents");
+    csr.params = certificate_params("stoa:agent:a1", "stoa:agents");
     csr.params.not_after = rcgen::date_time_ymd(cluster.last_year.load(Ordering::SeqCst), 1, 1);
     let certificate = csr.signed_by(&cluster.issuer).unwrap();
     let chain = certificate.pem() + &cluster.ca_pem;

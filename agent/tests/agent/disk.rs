@@ -19,7 +19,7 @@ fn shell(script: &str) -> Value {
 struct SmallTmpfs(PathBuf);
 
 impl SmallTmpfs {
-    fn over(path: &Path, size: &str) -> Result<Self, String> {
+    fn mount_over(path: &Path, size: &str) -> Result<Self, String> {
         let mut mount = Command::new("mount");
         let mount = mount.args(["-t", "tmpfs", "-o", size, "small"]).arg(path);
         let mounted = mount.output().map_err(|e| format!("mount: {e}"))?;
@@ -47,7 +47,7 @@ struct SmallDiskHost {
 /// Checks whether this host allows mounting a tmpfs.
 pub(crate) fn can_mount() -> Result<(), String> {
     let root = tempfile::tempdir().unwrap();
-    SmallTmpfs::over(root.path(), "size=1m").map(drop)
+    SmallTmpfs::mount_over(root.path(), "size=1m").map(drop)
 }
 
 fn pressure(host: &TestHost) -> Value {
@@ -69,10 +69,10 @@ fn until_pressure(host: &TestHost, status: &str) -> Value {
     })
 }
 
-pub(crate) fn output_is_kept_within_its_bound_and_reads_as_one() {
+pub(crate) fn rotated_output_is_bounded_and_reads_as_one_log() {
     let mut host = TestHost::new();
     host.start_with(|options| {
-        options.kept = LogRotation {
+        options.log_rotation = LogRotation {
             file_bytes: 100_000,
             files: 3,
         };
@@ -100,7 +100,7 @@ pub(crate) fn output_is_kept_within_its_bound_and_reads_as_one() {
 /// A task that never exits fills the disk.
 pub(crate) fn on_a_full_disk_tasks_are_stopped_and_deleted_and_the_next_one_runs() {
     let host = TestHost::new();
-    let _small = SmallTmpfs::over(host.data.path(), "size=12m").unwrap();
+    let _small = SmallTmpfs::mount_over(host.data.path(), "size=12m").unwrap();
     let mut full = SmallDiskHost { host, _small };
     let host = &mut full.host;
     host.start();
@@ -139,7 +139,7 @@ fn fill(path: &Path) {
 
 pub(crate) fn an_agent_with_a_full_disk_ends_runs_rejects_new_ones_and_restarts() {
     let host = TestHost::new();
-    let _small = SmallTmpfs::over(host.data.path(), "size=4m").unwrap();
+    let _small = SmallTmpfs::mount_over(host.data.path(), "size=4m").unwrap();
     let mut full = SmallDiskHost { host, _small };
     let host = &mut full.host;
     let filler = host.data.path().join("filler");

@@ -13,7 +13,7 @@ use super::test_host::TestHost;
 use super::wait;
 
 /// Whether an agent has started this binary as an executor.
-pub(crate) fn is_one() -> bool {
+pub(crate) fn is_executor_process() -> bool {
     std::env::var_os("MESOS_EXECUTOR_ID").is_some()
 }
 
@@ -26,7 +26,7 @@ fn variable(name: &str) -> String {
 pub(crate) fn run() -> ExitCode {
     let mut executor = SelfExecExecutor::default();
     loop {
-        match executor.hear() {
+        match executor.handle_events() {
             Ok(true) => return ExitCode::SUCCESS,
             // The agent is down.
             Ok(false) | Err(_) => thread::sleep(Duration::from_millis(20)),
@@ -38,27 +38,27 @@ pub(crate) fn run() -> ExitCode {
 struct SelfExecExecutor {
     /// Unacknowledged tasks, which are resent when subscribing again.
     tasks: Vec<Value>,
-    said: u64,
+    output: u64,
 }
 
 impl SelfExecExecutor {
     /// Subscribes and handles events until the stream ends. Returns true on SHUTDOWN.
-    fn hear(&mut self) -> std::io::Result<bool> {
+    fn handle_events(&mut self) -> std::io::Result<bool> {
         let subscribe = json!({"unacknowledged_tasks": self.tasks, "unacknowledged_updates": []});
         let stream = send(&call("SUBSCRIBE", "subscribe", &subscribe), "")?;
         let mut stream = BufReader::new(stream);
-        let head = head(&mut stream)?;
+        let head = read_head(&mut stream)?;
         assert!(head.starts_with("HTTP/1.1 200"), "{head}");
-        while let Some(event) = next(&mut stream)? {
+        while let Some(event) = next_event(&mut stream)? {
             let kind = event["type"].as_str().unwrap().to_owned();
             writeln!(std::io::stdout(), "{kind}")?;
             match kind.as_str() {
                 "LAUNCH" => {
                     let task = event["launch"]["task"].clone();
-                    self.say(&task["task_id"], "TASK_RUNNING");
+                    self.send_update(&task["task_id"], "TASK_RUNNING");
                     self.tasks.push(task);
                 }
-                "KILL" => self.say(&event["kill"]["task_id"], "TASK_KILLED"),
+                "KILL" => self.send_update(&event["kill"]["task_id"], "TASK_KILLED"),
                 "ACKNOWLEDGED" => {
                     let id = &event["acknowledged"]["task_id"];
                     self.tasks.retain(|task| task["task_id"] != *id);
@@ -74,9 +74,9 @@ impl SelfExecExecutor {
         Ok(false)
     }
 
-    fn say(&mut self, task: &Value, state: &str) {
-        self.said += 1;
-        let uuid = format!("AAAAAAAAAAAAAAA{:05}AA==", self.said);
+    fn send_update(&mut self, task: &Value, state: &str) {
+        self.output += 1;
+        let uuid = format!("AAAAAAAAAAAAAAA{:05}AA==", self.output);
         let status =
             json!({"task_id": task, "state": state, "uuid": uuid, "source": "SOURCE_EXECUTOR"});
         let update = call("UPDATE", "update", &json!({"status": status}));
@@ -126,7 +126,7 @@ fn read_response(mut stream: TcpStream) -> (u16, String) {
     (code, body.to_owned())
 }
 
-fn head(stream: &mut impl BufRead) -> std::io::Result<String> {
+fn read_head(stream: &mut impl BufRead) -> std::io::Result<String> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         if stream.read_line(&mut head)? == 0 {
@@ -137,7 +137,7 @@ fn head(stream: &mut impl BufRead) -> std::io::Result<String> {
 }
 
 /// Reads the next event. Each chunk is one record.
-fn next(stream: &mut impl BufRead) -> std::io::Result<Option<Value>> {
+fn next_event(stream: &mut impl BufRead) -> std::io::Result<Option<Value>> {
     let mut length = String::new();
     if stream.read_line(&mut length)? == 0 {
         return Ok(None);
@@ -170,14 +170,14 @@ fn launch(host: &TestHost, name: &str) {
 }
 
 /// Waits until the executor has received this many events of a type.
-fn until_heard(host: &TestHost, kind: &str, count: usize) {
+fn until_received(host: &TestHost, kind: &str, count: usize) {
     let path = host.sandbox("host", 0).join("stdout");
     wait::until(|| {
-        let heard = fs::read_to_string(&path).unwrap_or_default();
-        if heard.lines().filter(|line| *line == kind).count() >= count {
+        let received = fs::read_to_string(&path).unwrap_or_default();
+        if received.lines().filter(|line| *line == kind).count() >= count {
             Ok(())
         } else {
-            Err(format!("{kind} is missing: {heard}"))
+            Err(format!("{kind} is missing: {received}"))
         }
     });
 }
@@ -198,10 +198,10 @@ pub(crate) fn an_executor_runs_its_tasks_and_outlives_its_agent() {
     assert_eq!(update["executor_id"], json!({"value": "E"}));
     assert!(update["timestamp"].as_f64().unwrap() > 1.0e9);
     host.cluster.put("one", &json!({"status": {"updates": []}}));
-    until_heard(&host, "ACKNOWLEDGED", 1);
+    until_received(&host, "ACKNOWLEDGED", 1);
     host.kill();
     host.start();
-    until_heard(&host, "SUBSCRIBED", 2);
+    until_received(&host, "SUBSCRIBED", 2);
     launch(&host, "two");
     host.until_state("two", "Running");
     host.cluster.put("one", &json!({"spec": {"killed": true}}));
@@ -219,11 +219,11 @@ pub(crate) fn an_executor_runs_its_tasks_and_outlives_its_agent() {
         }
     });
     assert_eq!(host.cluster.states("one"), ["Staging", "Running", "Killed"]);
-    let heard = fs::read_to_string(host.sandbox("host", 0).join("stdout")).unwrap();
+    let received = fs::read_to_string(host.sandbox("host", 0).join("stdout")).unwrap();
     assert_eq!(
-        heard.lines().filter(|line| *line == "LAUNCH").count(),
+        received.lines().filter(|line| *line == "LAUNCH").count(),
         2,
-        "{heard}"
+        "{received}"
     );
 }
 
@@ -235,15 +235,15 @@ pub(crate) fn an_executor_that_is_stopped_shuts_down_and_its_tasks_end() {
     host.cluster.put("host", &json!({"spec": {"killed": true}}));
     let status = host.until_state("host", "Finished");
     assert_eq!(status["exitCode"], 0, "it had the time to end by itself");
-    until_heard(&host, "SHUTDOWN", 1);
+    until_received(&host, "SHUTDOWN", 1);
     let status = host.until_state("one", "Failed");
     assert_eq!(status["reason"], "ExecutorTerminated");
 }
 
-pub(crate) fn nobody_else_speaks_for_an_executor() {
+pub(crate) fn other_processes_cannot_impersonate_an_executor() {
     let host = TestHost::started();
     launch_executor(&host);
-    until_heard(&host, "SUBSCRIBED", 1);
+    until_received(&host, "SUBSCRIBED", 1);
     let address = endpoint(&host);
     let message = json!({
         "type": "MESSAGE", "message": {"data": "aGVsbG8="}, "framework_id": {"value": "f"},
@@ -261,9 +261,12 @@ pub(crate) fn nobody_else_speaks_for_an_executor() {
             .unwrap(),
         )
     };
-    let (code, why) = post("");
-    assert_eq!(code, 403, "{why}");
-    assert!(why.contains("MESOS_EXECUTOR_AUTHENTICATION_TOKEN"), "{why}");
+    let (code, reason) = post("");
+    assert_eq!(code, 403, "{reason}");
+    assert!(
+        reason.contains("MESOS_EXECUTOR_AUTHENTICATION_TOKEN"),
+        "{reason}"
+    );
     assert_eq!(post("Authorization: Bearer wrong\r\n").0, 401);
     let spec: Value =
         serde_json::from_slice(&fs::read(host.run_dir("host", 0).join("spec.json")).unwrap())
@@ -290,7 +293,7 @@ pub(crate) fn nobody_else_speaks_for_an_executor() {
 pub(crate) fn bad_calls_get_the_same_responses_as_in_mesos() {
     let host = TestHost::started();
     launch_executor(&host);
-    until_heard(&host, "SUBSCRIBED", 1);
+    until_received(&host, "SUBSCRIBED", 1);
     let address = endpoint(&host);
     let json = "Content-Type: application/json\r\n";
     let named = |kind: &str, framework: &str, executor: &str| {

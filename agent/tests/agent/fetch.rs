@@ -52,15 +52,15 @@ pub(crate) fn a_task_has_its_files_before_its_command_starts() {
 }
 
 /// Returns a server that accepts connections and never responds, and a task that fetches from it.
-fn waiting() -> (TcpListener, Value) {
+fn stalled_fetch() -> (TcpListener, Value) {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}/app.jar", silent.local_addr().unwrap());
     (silent, task(&["true"], &json!([{"value": address}])))
 }
 
-pub(crate) fn a_task_that_waits_for_files_says_so_and_holds_up_nobody() {
+pub(crate) fn a_stalled_fetch_is_reported_and_blocks_no_other_task() {
     let host = TestHost::started();
-    let (_silent, waiting) = waiting();
+    let (_silent, waiting) = stalled_fetch();
     let names: Vec<String> = (0..20).map(|n| format!("t{n}")).collect();
     for name in &names {
         host.cluster.put(name, &waiting);
@@ -79,10 +79,10 @@ pub(crate) fn a_task_that_waits_for_files_says_so_and_holds_up_nobody() {
     }
 }
 
-pub(crate) fn a_new_agent_fetches_what_the_last_one_did_not() {
+pub(crate) fn a_restarted_agent_repeats_an_unfinished_fetch() {
     let mut host = TestHost::started();
     let path = host.data.path().join("file");
-    let (_silent, mut waiting) = waiting();
+    let (_silent, mut waiting) = stalled_fetch();
     let slow = waiting["spec"]["uris"][0].take();
     waiting["spec"]["uris"] = json!([{"value": path}, slow]);
     fs::write(&path, "old").unwrap();

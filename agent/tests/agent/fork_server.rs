@@ -9,7 +9,7 @@ use super::test_host::TestHost;
 use super::wait::until;
 
 /// Returns a process's arguments and its parent's PID.
-fn look(pid: u32) -> Option<(String, u32)> {
+fn args_and_parent(pid: u32) -> Option<(String, u32)> {
     let words = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let parent = stat.rsplit_once(')')?.1.split_whitespace().nth(1)?;
@@ -18,7 +18,7 @@ fn look(pid: u32) -> Option<(String, u32)> {
 }
 
 /// Returns a process's private memory, in KiB.
-fn own_kib(pid: u32) -> u64 {
+fn private_kib(pid: u32) -> u64 {
     let smaps = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
     let own = |line: &&str| line.starts_with("Private_Dirty:") || line.starts_with("Swap:");
     let sizes = smaps.lines().filter(own).map(|line| {
@@ -34,7 +34,7 @@ fn fork_server(host: &TestHost) -> Result<u32, String> {
     let all = fs::read_dir("/proc").unwrap().flatten();
     let mut pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     let is_it = |pid: &u32| {
-        look(*pid).is_some_and(|(words, parent)| {
+        args_and_parent(*pid).is_some_and(|(words, parent)| {
             parent == std::process::id() && words.contains("--nursery") && words.contains(&root)
         })
     };
@@ -54,7 +54,7 @@ fn supervisor(host: &TestHost, name: &str) -> u32 {
     u32::try_from(claim["pid"].as_u64().unwrap()).unwrap()
 }
 
-pub(crate) fn runs_outlive_the_fork_server_and_the_next_one_makes_supervisors_too() {
+pub(crate) fn runs_outlive_the_fork_server_and_it_is_restarted() {
     let host = TestHost::started();
     let sleep = json!({"spec": {"command": ["sleep", "1000"]}});
     let mut supervisors = Vec::new();
@@ -63,17 +63,17 @@ pub(crate) fn runs_outlive_the_fork_server_and_the_next_one_makes_supervisors_to
         host.cluster.put(name, &sleep);
         host.until_state(name, "Running");
         let (server_pid, supervisor) = (fork_server(&host).unwrap(), supervisor(&host, name));
-        assert_eq!(look(supervisor).unwrap().1, server_pid, "{name}");
+        assert_eq!(args_and_parent(supervisor).unwrap().1, server_pid, "{name}");
         assert!(!nurseries.contains(&server_pid), "it was killed");
-        let own_kib = own_kib(supervisor);
+        let own_kib = private_kib(supervisor);
         assert!(own_kib < 1_024, "{own_kib} KiB are its own");
         nurseries.push(server_pid);
         supervisors.push(supervisor);
         kill(server_pid);
-        until(|| look(server_pid).map_or(Ok(()), |(words, _)| gone(&words)));
+        until(|| args_and_parent(server_pid).map_or(Ok(()), |(words, _)| check_exited(&words)));
     }
     for supervisor in supervisors {
-        let (words, _) = look(supervisor).unwrap();
+        let (words, _) = args_and_parent(supervisor).unwrap();
         assert!(words.contains("--nursery"), "{words}");
     }
     for name in ["first", "second", "third"] {
@@ -82,7 +82,7 @@ pub(crate) fn runs_outlive_the_fork_server_and_the_next_one_makes_supervisors_to
 }
 
 /// A zombie has no arguments.
-fn gone(words: &str) -> Result<(), String> {
+fn check_exited(words: &str) -> Result<(), String> {
     if words.trim().is_empty() {
         Ok(())
     } else {
@@ -90,7 +90,7 @@ fn gone(words: &str) -> Result<(), String> {
     }
 }
 
-pub(crate) fn a_fork_server_that_dies_in_the_midst_of_launches_costs_no_run() {
+pub(crate) fn no_run_is_lost_if_the_fork_server_dies_during_launches() {
     const COUNT: usize = 40;
     let host = TestHost::started();
     let task = json!({"spec": {"command": ["sh", "-c", "echo ran"]}});

@@ -73,12 +73,12 @@ pub(crate) fn can_isolate() -> Result<(), String> {
     Err(String::from_utf8_lossy(&done.stderr).trim().to_owned())
 }
 
-const CAN: HostFeatures = HostFeatures {
+const FEATURES: HostFeatures = HostFeatures {
     open_files_max: None,
     users: true,
     mounts: true,
     overlay: true,
-    filters: true,
+    seccomp: true,
     user_namespaces: true,
     namespace_user_ids: true,
 };
@@ -169,7 +169,7 @@ impl IsolatedRun {
             container_spec: Some(self.pod),
             ..RunSpec::default()
         };
-        let plans: Vec<ProcessPlan> = plans(&spec, &self.prepared, &CAN).unwrap();
+        let plans: Vec<ProcessPlan> = plans(&spec, &self.prepared, &FEATURES).unwrap();
         let run = agent.join("run");
         fs::write(run.join("spec.json"), serde_json::to_vec(&spec).unwrap()).unwrap();
         fs::write(run.join("plans.json"), serde_json::to_vec(&plans).unwrap()).unwrap();
@@ -326,10 +326,10 @@ fn root_of_a_user_namespace_is_nobody_on_the_host() {
                   echo more >> /etc/passwd && echo changed > /dev/stdout
                   touch $STOA_SANDBOX/own $STOA_SANDBOX/given && chown 1033 $STOA_SANDBOX/given
                   stat -c %u /proc/sys/kernel";
-    let (said, root) = IsolatedRun::image(script)
+    let (output, root) = IsolatedRun::image(script)
         .with(|case| case.pod.own_users = true)
         .run();
-    assert_eq!(said, "0 0 1 65536\n0\n0\n0\nchanged\n65534\n");
+    assert_eq!(output, "0 0 1 65536\n0\n0\n0\nchanged\n65534\n");
     // The ID mapping does not affect ownership on disk.
     let owner = |name| {
         fs::metadata(root.path().join("agent/sandboxes/u.0").join(name))

@@ -53,7 +53,7 @@ impl Origins {
         (origins, port)
     }
 
-    fn of(&self, path: &str) -> Option<ConnectionOrigin> {
+    fn origin_of(&self, path: &str) -> Option<ConnectionOrigin> {
         wait::until(|| {
             let seen = self.0.lock().unwrap();
             let found = seen.iter().find(|(own, _)| own == path);
@@ -95,7 +95,7 @@ fn with_and_without_cgroups() -> [TestHost; 2] {
     [TestHost::started(), without]
 }
 
-pub(crate) fn a_process_of_a_task_is_not_the_hosts() {
+pub(crate) fn a_task_connection_is_not_attributed_to_the_host() {
     for host in with_and_without_cgroups() {
         let runtime = Runtime::new().unwrap();
         let (origins, port) = Origins::serve(&runtime);
@@ -104,14 +104,14 @@ pub(crate) fn a_process_of_a_task_is_not_the_hosts() {
         let command = bash(&format!("send {port} 'GET /child'; {script}"));
         let task = json!({"spec": {"command": command, "env": {"DAEMON": daemon}}});
         host.cluster.put("t", &task);
-        assert_eq!(origins.of("/child"), Some(ConnectionOrigin::Task));
-        assert_eq!(origins.of("/daemon"), Some(ConnectionOrigin::Task));
+        assert_eq!(origins.origin_of("/child"), Some(ConnectionOrigin::Task));
+        assert_eq!(origins.origin_of("/daemon"), Some(ConnectionOrigin::Task));
         get(TcpStream::connect(("127.0.0.1", port)).unwrap(), "/tool");
-        assert_eq!(origins.of("/tool"), Some(ConnectionOrigin::Host));
+        assert_eq!(origins.origin_of("/tool"), Some(ConnectionOrigin::Host));
     }
 }
 
-pub(crate) fn what_the_agent_sends_for_a_task_is_not_the_hosts() {
+pub(crate) fn a_connection_made_for_a_task_is_not_attributed_to_the_host() {
     let (host, runtime) = (TestHost::started(), Runtime::new().unwrap());
     let (origins, port) = Origins::serve(&runtime);
     let task = json!({"spec": {
@@ -120,8 +120,8 @@ pub(crate) fn what_the_agent_sends_for_a_task_is_not_the_hosts() {
         "readinessProbe": {"httpGet": {"port": port, "path": "/probe"}},
     }});
     host.cluster.put("t", &task);
-    assert_eq!(origins.of("/fetch"), Some(ConnectionOrigin::Agent));
-    assert_eq!(origins.of("/probe"), Some(ConnectionOrigin::Agent));
+    assert_eq!(origins.origin_of("/fetch"), Some(ConnectionOrigin::Agent));
+    assert_eq!(origins.origin_of("/probe"), Some(ConnectionOrigin::Agent));
 
     let port = executor_port(&host);
     let uris = json!([{"value": format!("http://127.0.0.1:{port}/state")}]);

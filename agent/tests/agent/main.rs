@@ -33,7 +33,7 @@ use std::process::ExitCode;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {
-    if executor::is_one() {
+    if executor::is_executor_process() {
         return executor::run();
     }
     libtest_mimic::run(&Arguments::from_args(), trials()).exit_code()
@@ -52,85 +52,85 @@ macro_rules! trials {
 fn trials() -> Vec<Trial> {
     let mut trials = trials! {
         service {
-            an_agent_joins_registers_beats_and_runs_a_task
+            an_agent_joins_registers_heartbeats_and_runs_a_task
             a_run_outlives_its_agent_and_its_end_is_reported_later
-            a_living_run_is_adopted_and_followed_to_its_end
+            a_live_run_is_adopted_and_its_exit_reported
             however_often_the_agent_dies_each_task_runs_once
             a_kill_sends_sigterm_and_then_sigkill_after_the_grace
-            a_kill_goes_on_after_the_agent_died_in_the_middle_of_it
+            a_kill_resumes_after_an_agent_crash
             a_run_whose_supervisor_died_fails_and_leaves_nothing
-            a_run_from_before_a_reboot_is_not_taken_for_alive
+            a_run_from_before_a_reboot_counts_as_ended
             statuses_are_kept_until_the_servers_are_back
-            a_status_that_is_refused_holds_up_no_other
+            a_rejected_status_blocks_no_other
             one_bad_status_among_many_is_found_in_a_few_steps
-            what_cannot_be_launched_says_why
+            a_launch_failure_is_reported_with_its_cause
             a_task_that_is_gone_is_stopped_and_collected
-            a_retry_is_a_run_of_its_own
+            a_retry_is_a_separate_run
             kill_tasks_on_exit_stops_the_tasks
             a_run_stopped_with_its_agent_reports_that_reason
             a_run_whose_container_was_restarted_reports_that_reason
-            a_damaged_record_costs_one_run_at_most
-            a_changed_task_makes_way_for_its_next_run
+            a_corrupt_record_affects_only_its_own_run
+            a_spec_change_stops_the_current_run
             two_agents_do_not_share_a_data_directory
         }
         servers {
-            an_agent_leaves_a_server_that_has_lost_the_others
+            an_agent_fails_over_from_a_partitioned_server
             an_agent_whose_object_was_deleted_registers_again
             a_certificate_is_renewed_and_used_without_a_restart
             a_locked_out_agent_rejoins_with_a_fresh_token_and_keeps_its_tasks
         }
         fetch {
             a_task_has_its_files_before_its_command_starts
-            a_task_that_waits_for_files_says_so_and_holds_up_nobody
-            a_new_agent_fetches_what_the_last_one_did_not
+            a_stalled_fetch_is_reported_and_blocks_no_other_task
+            a_restarted_agent_repeats_an_unfinished_fetch
         }
         executor {
             an_executor_runs_its_tasks_and_outlives_its_agent
             an_executor_that_is_stopped_shuts_down_and_its_tasks_end
-            nobody_else_speaks_for_an_executor
+            other_processes_cannot_impersonate_an_executor
             bad_calls_get_the_same_responses_as_in_mesos
         }
         loopback {
-            a_process_of_a_task_is_not_the_hosts
-            what_the_agent_sends_for_a_task_is_not_the_hosts
+            a_task_connection_is_not_attributed_to_the_host
+            a_connection_made_for_a_task_is_not_attributed_to_the_host
             a_task_reads_its_own_sandbox_and_nothing_else
             ids_do_not_make_a_task_an_executor
         }
         disk {
-            output_is_kept_within_its_bound_and_reads_as_one
+            rotated_output_is_bounded_and_reads_as_one_log
         }
         supervisor {
             exit_causes_are_distinguished
-            a_program_that_cannot_be_started_says_why
-            signals_of_a_command_are_as_usual
-            an_end_is_seen_though_ends_of_children_were_ignored
+            exec_failures_are_explained
+            a_command_starts_with_default_signal_handling
+            an_exit_is_seen_even_if_sigchld_was_ignored
             a_supervisor_that_gets_sigterm_lets_its_command_finish
             a_command_has_its_sandbox_outputs_session_and_nothing_else
             a_run_is_never_started_twice
-            of_many_supervisors_one_starts_the_command
+            only_one_of_many_supervisors_starts_the_command
             nothing_outlives_the_command
             a_command_dies_with_its_supervisor
             supervisors_are_small
         }
         fork_server {
-            runs_outlive_the_fork_server_and_the_next_one_makes_supervisors_too
-            a_fork_server_that_dies_in_the_midst_of_launches_costs_no_run
+            runs_outlive_the_fork_server_and_it_is_restarted
+            no_run_is_lost_if_the_fork_server_dies_during_launches
         }
         multi_process {
             processes_start_in_order_and_stop_in_reverse
             the_first_failure_ends_the_run_for_all
             hooks_run_beside_their_process
             the_agent_stops_a_run_through_its_supervisor
-            a_process_with_a_fault_has_failed
-            what_a_process_leaves_behind_ends_with_it
-            a_process_that_failed_starts_again
-            a_visitor_is_where_the_process_is
+            a_process_stopped_for_a_probe_counts_as_failed
+            leftover_children_are_killed_with_their_process
+            a_failed_process_is_restarted
+            exec_joins_the_environment_of_the_process
         }
         upgrade {
             a_checkpoint_of_the_first_release_is_launched
-            an_output_that_is_no_file_holds_up_nothing
-            a_run_of_the_first_release_is_followed_to_its_end
-            a_kill_that_the_first_release_began_goes_on
+            a_pipe_as_output_does_not_block_the_launch
+            a_run_of_the_first_release_is_adopted
+            a_kill_started_by_the_first_release_resumes
             exits_that_the_first_release_did_not_report_are_reported
         }
     };
@@ -139,7 +139,7 @@ fn trials() -> Vec<Trial> {
         trials.push(if_supported(allowed.clone(), name, test));
     }
     trials.push(if_supported(
-        cgroups::limit_memory(),
+        cgroups::can_limit_memory(),
         "service::memory_beyond_the_limit_fails_the_task_for_that_reason",
         service::memory_beyond_the_limit_fails_the_task_for_that_reason,
     ));
@@ -154,17 +154,17 @@ fn trials() -> Vec<Trial> {
         disk::an_agent_with_a_full_disk_ends_runs_rejects_new_ones_and_restarts,
     ));
     trials.push(if_supported(
-        cgroups::limit_memory(),
+        cgroups::can_limit_memory(),
         "service::a_lack_of_memory_of_the_host_is_not_blamed_on_the_task",
         service::a_lack_of_memory_of_the_host_is_not_blamed_on_the_task,
     ));
     trials.push(if_supported(
-        multi_process::can_separate(),
+        multi_process::can_create_pid_namespaces(),
         "multi_process::pid_1_forwards_signals_and_reports_the_exit",
         multi_process::pid_1_forwards_signals_and_reports_the_exit,
     ));
     trials.push(if_supported(
-        paused::can_pause(),
+        paused::can_freeze(),
         "paused::a_paused_run_goes_on_with_the_next_agent_and_when_it_is_stopped",
         paused::a_paused_run_goes_on_with_the_next_agent_and_when_it_is_stopped,
     ));
@@ -190,19 +190,21 @@ fn trials() -> Vec<Trial> {
             network::plugins_make_and_remove_a_network,
         ),
     ];
-    let allow = network::can_make_namespaces();
+    let allow = network::can_create_namespaces();
     trials.extend(networks.map(|(name, test)| if_supported(allow.clone(), name, test)));
     trials
 }
 
 /// Creates a test that not every host supports. If it is skipped, its name says why.
-fn if_supported(allow: Result<(), String>, name: &str, test: fn()) -> Trial {
-    match allow {
+fn if_supported(support: Result<(), String>, name: &str, test: fn()) -> Trial {
+    match support {
         Ok(()) => Trial::test(name, move || {
             test();
             Ok(())
         }),
-        Err(why) => Trial::test(format!("{name} SKIPPED: {why}"), move || Err(why.into()))
-            .with_ignored_flag(true),
+        Err(reason) => Trial::test(format!("{name} SKIPPED: {reason}"), move || {
+            Err(reason.into())
+        })
+        .with_ignored_flag(true),
     }
 }

@@ -35,7 +35,7 @@ fn plan(name: &str, role: ContainerRole, script: &str) -> ProcessPlan {
 }
 
 impl MultiProcessRun {
-    fn of(plans: impl IntoIterator<Item = ProcessPlan>) -> Self {
+    fn from_plans(plans: impl IntoIterator<Item = ProcessPlan>) -> Self {
         let root = tempfile::tempdir().unwrap();
         let run = Self { root };
         let spec = RunSpec {
@@ -49,10 +49,14 @@ impl MultiProcessRun {
         };
         let plans: Vec<ProcessPlan> = plans.into_iter().map(place).collect();
         fs::create_dir(run.sandbox()).unwrap();
-        fs::create_dir(run.record("")).unwrap();
-        fs::write(run.record("spec.json"), serde_json::to_vec(&spec).unwrap()).unwrap();
+        fs::create_dir(run.record_path("")).unwrap();
+        fs::write(
+            run.record_path("spec.json"),
+            serde_json::to_vec(&spec).unwrap(),
+        )
+        .unwrap();
         let plans = serde_json::to_vec(&plans).unwrap();
-        fs::write(run.record("plans.json"), plans).unwrap();
+        fs::write(run.record_path("plans.json"), plans).unwrap();
         run
     }
 
@@ -60,28 +64,32 @@ impl MultiProcessRun {
         self.root.path().join("sandbox")
     }
 
-    fn record(&self, name: &str) -> PathBuf {
+    fn record_path(&self, name: &str) -> PathBuf {
         self.root.path().join("run").join(name)
     }
 
     fn start(&self) -> Child {
         let mut command = Command::new(SUPERVISOR);
-        command.arg("--dir").arg(self.record("")).spawn().unwrap()
+        command
+            .arg("--dir")
+            .arg(self.record_path(""))
+            .spawn()
+            .unwrap()
     }
 
     /// Supervises the run until it ends.
-    fn end(&self) -> RunExit {
+    fn run_to_exit(&self) -> RunExit {
         assert!(self.start().wait().unwrap().success());
-        self.ended()
+        self.read_exit()
     }
 
-    fn ended(&self) -> RunExit {
-        serde_json::from_slice(&fs::read(self.record("exit")).unwrap()).unwrap()
+    fn read_exit(&self) -> RunExit {
+        serde_json::from_slice(&fs::read(self.record_path("exit")).unwrap()).unwrap()
     }
 
     /// Returns a process's record, once it has been written.
-    fn progress(&self, name: &str) -> Option<ProcessRecord> {
-        let record = self.record("members").join(format!("{name}.json"));
+    fn read_record(&self, name: &str) -> Option<ProcessRecord> {
+        let record = self.record_path("members").join(format!("{name}.json"));
         serde_json::from_slice(&fs::read(record).ok()?).ok()
     }
 
@@ -107,20 +115,23 @@ fn hook(script: &str) -> Option<Vec<String>> {
 }
 
 /// A script that runs until it gets SIGTERM, and logs that.
-fn stays(name: &str) -> String {
+fn until_sigterm(name: &str) -> String {
     format!("trap 'echo {name} >> order; exit 0' TERM; : > {name}.up; while :; do sleep 0.02; done")
 }
 
 /// A script that waits for a file and then runs a command.
-fn after(file: &str, then: &str) -> String {
+fn after_file(file: &str, then: &str) -> String {
     format!("until [ -e {file} ]; do sleep 0.02; done; {then}")
 }
 
 pub(crate) fn processes_start_in_order_and_stop_in_reverse() {
-    let one = stays("one");
-    let two = stays("two");
-    let main = after("one.up", &after("two.up", "echo main >> order; echo hello"));
-    let run = MultiProcessRun::of([
+    let one = until_sigterm("one");
+    let two = until_sigterm("two");
+    let main = after_file(
+        "one.up",
+        &after_file("two.up", "echo main >> order; echo hello"),
+    );
+    let run = MultiProcessRun::from_plans([
         plan(
             "first",
             ContainerRole::Init,
@@ -131,34 +142,34 @@ pub(crate) fn processes_start_in_order_and_stop_in_reverse() {
         plan("second", ContainerRole::Init, "echo second >> order"),
         plan("main", ContainerRole::Main, &main),
     ]);
-    assert_eq!(run.end().cause, exited(0));
+    assert_eq!(run.run_to_exit().cause, exited(0));
     assert_eq!(run.file("order"), "first\nsecond\nmain\ntwo\none\n");
     assert_eq!(run.file("first.stdout"), "out\n");
     assert_eq!(run.file("first.stderr"), "err\n");
     assert_eq!(run.file("stdout"), "hello\n");
-    let progress = run.progress("two").unwrap();
+    let progress = run.read_record("two").unwrap();
     assert_eq!((progress.running, progress.restarts), (None, 0));
     assert_eq!(progress.ended.unwrap().0, 0);
 }
 
 pub(crate) fn the_first_failure_ends_the_run_for_all() {
-    let run = MultiProcessRun::of([
-        plan("web", ContainerRole::Main, &stays("web")),
-        plan("job", ContainerRole::Main, &after("web.up", "exit 3")),
+    let run = MultiProcessRun::from_plans([
+        plan("web", ContainerRole::Main, &until_sigterm("web")),
+        plan("job", ContainerRole::Main, &after_file("web.up", "exit 3")),
     ]);
-    assert_eq!(run.end().cause, exited(3));
+    assert_eq!(run.run_to_exit().cause, exited(3));
     assert_eq!(run.file("order"), "web\n");
     let missing = ProcessPlan {
         command: vec!["no-such-program".to_owned()],
         ..plan("init", ContainerRole::Init, "")
     };
-    let run = MultiProcessRun::of([missing, plan("main", ContainerRole::Main, ": > ran")]);
-    let cause = run.end().cause;
+    let run = MultiProcessRun::from_plans([missing, plan("main", ContainerRole::Main, ": > ran")]);
+    let cause = run.run_to_exit().cause;
     assert!(
         matches!(cause, ExitCause::NotLaunched { code: 127, .. }),
         "{cause:?}"
     );
-    assert!(run.progress("init").unwrap().refused.is_some());
+    assert!(run.read_record("init").unwrap().refused.is_some());
     assert!(!run.sandbox().join("ran").exists());
 }
 
@@ -168,11 +179,11 @@ pub(crate) fn hooks_run_beside_their_process() {
             started: hook("echo hooked; pwd > started"),
             stopping: hook("echo hook >> order"),
         },
-        ..plan("web", ContainerRole::Main, &stays("web"))
+        ..plan("web", ContainerRole::Main, &until_sigterm("web"))
     };
-    let job = after("web.up", &after("started", "exit 4"));
-    let run = MultiProcessRun::of([web, plan("job", ContainerRole::Main, &job)]);
-    assert_eq!(run.end().cause, exited(4));
+    let job = after_file("web.up", &after_file("started", "exit 4"));
+    let run = MultiProcessRun::from_plans([web, plan("job", ContainerRole::Main, &job)]);
+    assert_eq!(run.run_to_exit().cause, exited(4));
     let sandbox = run.sandbox().canonicalize().unwrap();
     assert_eq!(run.file("started").trim(), sandbox.to_str().unwrap());
     assert_eq!(run.file("order"), "hook\nweb\n");
@@ -184,7 +195,7 @@ pub(crate) fn hooks_run_beside_their_process() {
         },
         ..plan("web", ContainerRole::Main, "exec sleep 1000")
     };
-    let cause = MultiProcessRun::of([spoiled]).end().cause;
+    let cause = MultiProcessRun::from_plans([spoiled]).run_to_exit().cause;
     let ExitCause::NotLaunched { message, .. } = &cause else {
         panic!("{cause:?}");
     };
@@ -201,20 +212,20 @@ pub(crate) fn the_agent_stops_a_run_through_its_supervisor() {
         (1_000_000_000_000, exited(0), "main\nside\n"),
         (1, killed, ""),
     ] {
-        let run = MultiProcessRun::of([
-            plan("side", ContainerRole::Sidecar, &stays("side")),
-            plan("main", ContainerRole::Main, &stays("main")),
+        let run = MultiProcessRun::from_plans([
+            plan("side", ContainerRole::Sidecar, &until_sigterm("side")),
+            plan("main", ContainerRole::Main, &until_sigterm("main")),
         ]);
         let mut supervisor = run.start();
         run.until_file("side.up");
         run.until_file("main.up");
         let stop = StopReason::Requested;
         let kill = serde_json::to_vec(&Kill { deadline_ms, stop }).unwrap();
-        fs::write(run.record("killing"), kill).unwrap();
+        fs::write(run.record_path("killing"), kill).unwrap();
         request_stop(&mut supervisor);
         let order_was = fs::read_to_string(run.sandbox().join("order")).unwrap_or_default();
         assert_eq!(order_was, order);
-        let end = run.ended();
+        let end = run.read_exit();
         assert_eq!((end.cause, end.stopped), (cause, None));
     }
 }
@@ -228,57 +239,59 @@ fn request_stop(supervisor: &mut Child) {
 }
 
 /// As after a failed liveness probe: the process counts as failed although it exits with 0.
-pub(crate) fn a_process_with_a_fault_has_failed() {
-    let run = MultiProcessRun::of([plan("main", ContainerRole::Main, &stays("main"))]);
+pub(crate) fn a_process_stopped_for_a_probe_counts_as_failed() {
+    let run =
+        MultiProcessRun::from_plans([plan("main", ContainerRole::Main, &until_sigterm("main"))]);
     let mut supervisor = run.start();
     run.until_file("main.up");
     until_true("the start is written down", || {
-        run.progress("main").is_some()
+        run.read_record("main").is_some()
     });
-    let (command, _) = run.progress("main").unwrap().running.unwrap();
-    fs::write(run.record("members/main.fault"), "").unwrap();
+    let (command, _) = run.read_record("main").unwrap().running.unwrap();
+    fs::write(run.record_path("members/main.fault"), "").unwrap();
     let mut kill = Command::new("kill");
     kill.args(["-TERM", &command.to_string()]);
     assert!(kill.status().unwrap().success());
     assert!(supervisor.wait().unwrap().success());
-    let cause = run.ended().cause;
+    let cause = run.read_exit().cause;
     assert!(
         matches!(cause, ExitCause::Signaled { signal: 15, .. }),
         "{cause:?}"
     );
 }
 
-pub(crate) fn what_a_process_leaves_behind_ends_with_it() {
+pub(crate) fn leftover_children_are_killed_with_their_process() {
     let look = "for i in $(seq 500); do kill -0 $(cat left) 2>/dev/null || exit 0; sleep 0.02; done; exit 7";
-    let run = MultiProcessRun::of([
+    let run = MultiProcessRun::from_plans([
         plan("init", ContainerRole::Init, "sleep 1000 & echo $! > left"),
         plan("main", ContainerRole::Main, look),
     ]);
-    assert_eq!(run.end().cause, exited(0));
+    assert_eq!(run.run_to_exit().cause, exited(0));
 }
 
-pub(crate) fn a_process_that_failed_starts_again() {
+pub(crate) fn a_failed_process_is_restarted() {
     let script = "echo ran; [ -e once ] && exit 0; : > once; exit 1";
     let main = ProcessPlan {
         restart: ProcessRestartPolicy::OnFailure,
         ..plan("main", ContainerRole::Main, script)
     };
-    let run = MultiProcessRun::of([main]);
-    assert_eq!(run.end().cause, exited(0));
+    let run = MultiProcessRun::from_plans([main]);
+    assert_eq!(run.run_to_exit().cause, exited(0));
     assert_eq!(run.file("stdout"), "ran\nran\n");
-    assert_eq!(run.progress("main").unwrap().restarts, 1);
+    assert_eq!(run.read_record("main").unwrap().restarts, 1);
 }
 
-pub(crate) fn a_visitor_is_where_the_process_is() {
-    let run = MultiProcessRun::of([plan("main", ContainerRole::Main, &stays("main"))]);
+pub(crate) fn exec_joins_the_environment_of_the_process() {
+    let run =
+        MultiProcessRun::from_plans([plan("main", ContainerRole::Main, &until_sigterm("main"))]);
     let mut supervisor = run.start();
     run.until_file("main.up");
     until_true("the start is written down", || {
-        run.progress("main").is_some()
+        run.read_record("main").is_some()
     });
     let enter = |member: &str, script: &str| {
         let mut command = Command::new(SUPERVISOR);
-        command.arg("--enter").arg("--dir").arg(run.record(""));
+        command.arg("--enter").arg("--dir").arg(run.record_path(""));
         command.args(["--member", member, "--", "sh", "-c", script]);
         command.output().unwrap()
     };
@@ -292,7 +305,7 @@ pub(crate) fn a_visitor_is_where_the_process_is() {
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(said.contains("there is no process \"other\""), "{said}");
     let mut command = Command::new(SUPERVISOR);
-    command.arg("--enter").arg("--dir").arg(run.record(""));
+    command.arg("--enter").arg("--dir").arg(run.record_path(""));
     command.args(["--member", "main", "--", "sh", "-c"]);
     let mut visitor = command
         .arg("sleep 1000 & echo $! > child.new; mv child.new child; wait")
@@ -311,7 +324,7 @@ pub(crate) fn a_visitor_is_where_the_process_is() {
 }
 
 /// Checks whether this host lets this user create PID namespaces.
-pub(crate) fn can_separate() -> Result<(), String> {
+pub(crate) fn can_create_pid_namespaces() -> Result<(), String> {
     let tried = Command::new("unshare")
         .args(["--pid", "--fork", "true"])
         .output();
@@ -329,20 +342,23 @@ pub(crate) fn pid_1_forwards_signals_and_reports_the_exit() {
     };
     let trapping =
         "trap 'echo term; exit 5' TERM; echo $$; kill -TERM 1; while :; do sleep 0.02; done";
-    let run = MultiProcessRun::of([apart(trapping)]);
-    assert_eq!(run.end().cause, exited(5));
+    let run = MultiProcessRun::from_plans([apart(trapping)]);
+    assert_eq!(run.run_to_exit().cause, exited(5));
     assert_eq!(run.file("stdout"), "2\nterm\n");
-    let run = MultiProcessRun::of([apart("sleep 1000 & kill -KILL $$")]);
+    let run = MultiProcessRun::from_plans([apart("sleep 1000 & kill -KILL $$")]);
     let signaled = ExitCause::Signaled {
         signal: 9,
         out_of_memory: false,
     };
-    assert_eq!(run.end().cause, signaled);
+    assert_eq!(run.run_to_exit().cause, signaled);
     // Each start needs its own namespace.
     let twice = "[ -e once ] && exit 0; : > once; exit 1";
     let again = ProcessPlan {
         restart: ProcessRestartPolicy::OnFailure,
         ..apart(twice)
     };
-    assert_eq!(MultiProcessRun::of([again]).end().cause, exited(0));
+    assert_eq!(
+        MultiProcessRun::from_plans([again]).run_to_exit().cause,
+        exited(0)
+    );
 }

@@ -23,9 +23,9 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks whether this host lets a test create namespaces and mounts.
-pub(crate) fn can_make_namespaces() -> Result<(), String> {
+pub(crate) fn can_create_namespaces() -> Result<(), String> {
     let attempt = || {
-        leave().map_err(|e| format!("namespaces cannot be made here: {e}"))?;
+        unshare_namespaces().map_err(|e| format!("namespaces cannot be made here: {e}"))?;
         let dir = tempfile::tempdir().unwrap();
         let refused = |e| format!("mounts cannot be made here: {e}");
         mount_bind(dir.path(), dir.path()).map_err(refused)?;
@@ -35,7 +35,7 @@ pub(crate) fn can_make_namespaces() -> Result<(), String> {
 }
 
 /// Unshares this thread's network and mount namespaces.
-fn leave() -> std::io::Result<()> {
+fn unshare_namespaces() -> std::io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET)?;
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     Ok(mount_change("/", private)?)
@@ -45,7 +45,7 @@ fn leave() -> std::io::Result<()> {
 /// directory.
 fn in_own_namespace(test: fn(&Path)) {
     let play = move || {
-        leave().unwrap();
+        unshare_namespaces().unwrap();
         let dir = tempfile::tempdir().unwrap();
         // A loopback-only run has the right setup, so its namespace serves as the test's host.
         let maker =
@@ -77,7 +77,7 @@ fn inside<T: Send>(run: &RunNetwork, work: impl FnOnce() -> T + Send) -> T {
 }
 
 /// Blocks on a future. The runtime's threads start here, so they inherit the test's namespace.
-fn wait<T>(future: impl Future<Output = T>) -> T {
+fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build().unwrap().block_on(future)
 }
@@ -97,7 +97,7 @@ fn attach(
         hostname: Some(name.to_owned()),
         ..RunContainers::default()
     };
-    wait(networks.attach(&id(name), &pod, ports))
+    block_on(networks.attach(&id(name), &pod, ports))
 }
 
 fn port(outside: i32, inside: i32) -> ContainerPort {
@@ -110,7 +110,7 @@ fn port(outside: i32, inside: i32) -> ContainerPort {
 
 /// Connects to an address and has the listener respond. Returns the peer address that the listener
 /// sees.
-fn call(address: impl Into<SocketAddr>, listener: &TcpListener) -> Ipv4Addr {
+fn connect_and_accept(address: impl Into<SocketAddr>, listener: &TcpListener) -> Ipv4Addr {
     let address = address.into();
     let mut caller = TcpStream::connect_timeout(&address, TIMEOUT).unwrap();
     caller.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -118,9 +118,9 @@ fn call(address: impl Into<SocketAddr>, listener: &TcpListener) -> Ipv4Addr {
     let (mut called, from) = super::wait::until(|| listener.accept().map_err(|e| e.to_string()));
     called.write_all(b"hello").unwrap();
     drop(called);
-    let mut heard = String::new();
-    caller.read_to_string(&mut heard).unwrap();
-    assert_eq!(heard, "hello");
+    let mut received = String::new();
+    caller.read_to_string(&mut received).unwrap();
+    assert_eq!(received, "hello");
     match from {
         SocketAddr::V4(from) => *from.ip(),
         SocketAddr::V6(from) => panic!("{from}"),
@@ -136,7 +136,7 @@ fn interfaces() -> Vec<String> {
 }
 
 /// Returns the run directories that an agent has left behind.
-fn left(data: &Path) -> Vec<String> {
+fn leftover_runs(data: &Path) -> Vec<String> {
     let entries = fs::read_dir(data.join("networks")).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.filter(|name| name != "key").collect()
@@ -147,7 +147,7 @@ pub(crate) fn a_published_port_leads_to_its_run() {
         let executors = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let own = executors.local_addr().unwrap().port();
         let options = NetworkOptions {
-            executors: Some(own),
+            executor_port: Some(own),
             ..NetworkOptions::default()
         };
         let networks = NetworkManager::standalone(data, options).unwrap();
@@ -157,15 +157,17 @@ pub(crate) fn a_published_port_leads_to_its_run() {
         let server = inside(&web, || TcpListener::bind(("0.0.0.0", 80)).unwrap());
 
         // From the host, via loopback and via the run's own address.
-        call(([127, 0, 0, 1], 8080), &server);
-        call((web.address.unwrap(), 80), &server);
+        connect_and_accept(([127, 0, 0, 1], 8080), &server);
+        connect_and_accept((web.address.unwrap(), 80), &server);
         // From another run via both addresses, and from the run itself.
-        inside(&other, || call((gateway, 8080), &server));
-        let from = inside(&other, || call((web.address.unwrap(), 80), &server));
+        inside(&other, || connect_and_accept((gateway, 8080), &server));
+        let from = inside(&other, || {
+            connect_and_accept((web.address.unwrap(), 80), &server)
+        });
         assert_eq!(other.address.unwrap(), from);
-        inside(&web, || call((gateway, 8080), &server));
+        inside(&web, || connect_and_accept((gateway, 8080), &server));
         // A run can reach the agent's executor API, although that listens on loopback.
-        inside(&other, || call((gateway, own), &executors));
+        inside(&other, || connect_and_accept((gateway, own), &executors));
 
         let refused = attach(&networks, "late", NetworkMode::Bridge, &[port(8080, 1)]);
         let refused = refused.unwrap_err();
@@ -179,7 +181,7 @@ pub(crate) fn a_published_port_leads_to_its_run() {
         assert_eq!(inside(&web, first).trim(), "0");
 
         // A run that is stopped during network setup leaves nothing behind.
-        wait(async {
+        block_on(async {
             let pod = RunContainers {
                 network: NetworkMode::Bridge,
                 ..RunContainers::default()
@@ -194,10 +196,10 @@ pub(crate) fn a_published_port_leads_to_its_run() {
         assert!(hosts.contains("\tweb\n"), "{hosts}");
         assert_eq!(interfaces().len(), 3, "the bridge and two veth pairs");
         for name in ["web", "web", "other", "never"] {
-            wait(networks.release(&id(name))).unwrap();
+            block_on(networks.release(&id(name))).unwrap();
         }
         assert_eq!(interfaces(), [""; 0]);
-        assert_eq!(left(data), [""; 0]);
+        assert_eq!(leftover_runs(data), [""; 0]);
     });
 }
 
@@ -222,7 +224,7 @@ pub(crate) fn datagrams_that_were_early_reach_the_run_later() {
         });
         assert_eq!(length, 5);
         for name in ["first", "run"] {
-            wait(networks.release(&id(name))).unwrap();
+            block_on(networks.release(&id(name))).unwrap();
         }
     });
 }
@@ -234,15 +236,15 @@ pub(crate) fn networks_outlive_their_agent() {
         let web = attach(&first, "web", NetworkMode::Bridge, &[port(8080, 80)]).unwrap();
         let server = inside(&web, || TcpListener::bind(("0.0.0.0", 80)).unwrap());
         drop(first);
-        call(([127, 0, 0, 1], 8080), &server);
+        connect_and_accept(([127, 0, 0, 1], 8080), &server);
 
         let second = open();
-        call(([127, 0, 0, 1], 8080), &server);
+        connect_and_accept(([127, 0, 0, 1], 8080), &server);
         let other = attach(&second, "other", NetworkMode::Bridge, &[]).unwrap();
         assert_ne!(other.address, web.address);
         assert_eq!(other.gateway, web.gateway);
         for name in ["web", "other"] {
-            wait(second.release(&id(name))).unwrap();
+            block_on(second.release(&id(name))).unwrap();
         }
         assert_eq!(interfaces(), [""; 0]);
     });
@@ -258,10 +260,12 @@ pub(crate) fn agents_of_one_host_have_bridges_of_their_own() {
         let there = attach(&two, "there", NetworkMode::Bridge, &[port(8081, 80)]).unwrap();
         assert_ne!(here.gateway, there.gateway);
         let server = inside(&there, || TcpListener::bind(("0.0.0.0", 80)).unwrap());
-        inside(&here, || call((here.gateway.unwrap(), 8081), &server));
-        wait(one.release(&id("here"))).unwrap();
-        call(([127, 0, 0, 1], 8081), &server);
-        wait(two.release(&id("there"))).unwrap();
+        inside(&here, || {
+            connect_and_accept((here.gateway.unwrap(), 8081), &server)
+        });
+        block_on(one.release(&id("here"))).unwrap();
+        connect_and_accept(([127, 0, 0, 1], 8081), &server);
+        block_on(two.release(&id("there"))).unwrap();
         assert_eq!(interfaces(), [""; 0]);
     });
 }
@@ -297,7 +301,7 @@ pub(crate) fn plugins_make_and_remove_a_network() {
         let network = |name: &str| NetworkMode::Cni(name.to_owned());
         let run = attach(&networks, "run", network("lab"), &[]).unwrap();
         assert_eq!(run.address, Some([10, 5, 0, 2].into()));
-        wait(networks.release(&id("run"))).unwrap();
+        block_on(networks.release(&id("run"))).unwrap();
         let calls = fs::read_to_string(dir.join("calls")).unwrap();
         assert_eq!(calls, "ADD run.0 eth0\nDEL run.0 eth0\n");
 

@@ -9,7 +9,7 @@ use super::test_host::TestHost;
 use super::wait::until_true;
 
 /// Checks whether the cgroup v1 freezer is usable here.
-pub(crate) fn can_pause() -> Result<(), String> {
+pub(crate) fn can_freeze() -> Result<(), String> {
     let group = freezer()
         .ok_or("no freezer is mounted")?
         .join("stoa-test-can-pause");
@@ -30,7 +30,7 @@ fn freezer() -> Option<PathBuf> {
 }
 
 /// Freezes the command, as the agent does.
-fn pause(dir: &Path, group: &Path) {
+fn freeze(dir: &Path, group: &Path) {
     let origin = group.parent().unwrap();
     let record = json!({"group": group, "origin": origin});
     fs::write(dir.join("paused"), record.to_string()).unwrap();
@@ -53,13 +53,13 @@ pub(crate) fn a_paused_run_goes_on_with_the_next_agent_and_when_it_is_stopped() 
     let group = freezer()
         .unwrap()
         .join(format!("stoa-test-{}", std::process::id()));
-    pause(&dir, &group);
+    freeze(&dir, &group);
     host.kill();
     host.start();
     until_true("the run to go on", || {
         !dir.join("paused").exists() && !group.exists()
     });
-    pause(&dir, &group);
+    freeze(&dir, &group);
     host.cluster.put("t", &json!({"spec": {"killed": true}}));
     assert_eq!(host.until_state("t", "Killed")["signal"], 15);
     until_true("the group to be removed", || !group.exists());

@@ -9,7 +9,7 @@ use super::wait;
 
 /// The partitioned server keeps its connections open and still responds. Only the rejected
 /// heartbeats reveal that its watches are stale.
-pub(crate) fn an_agent_leaves_a_server_that_has_lost_the_others() {
+pub(crate) fn an_agent_fails_over_from_a_partitioned_server() {
     let mut host = TestHost::new();
     host.add_server();
     host.add_server();
@@ -27,7 +27,7 @@ pub(crate) fn an_agent_leaves_a_server_that_has_lost_the_others() {
     let used = servers.iter().filter(|server| server.heartbeats() > 0);
     let used: Vec<_> = used.collect();
     assert_eq!(used.len(), 1, "an agent stays with one server");
-    used[0].cut();
+    used[0].partition();
     // The watch on the partitioned server does not deliver this task.
     host.cluster.put("after", &run);
     host.until_state("after", "Finished");
@@ -41,7 +41,7 @@ pub(crate) fn an_agent_leaves_a_server_that_has_lost_the_others() {
 pub(crate) fn an_agent_whose_object_was_deleted_registers_again() {
     let host = TestHost::started();
     wait::until_true("heartbeats", || host.cluster.heartbeats() > 0);
-    host.cluster.forget_agent();
+    host.cluster.delete_agent();
     wait::until_true("the agent's new object", || {
         let agent = host.cluster.agent();
         agent.is_some_and(|agent| agent["status"]["bootId"].is_string())
@@ -51,12 +51,12 @@ pub(crate) fn an_agent_whose_object_was_deleted_registers_again() {
 pub(crate) fn a_certificate_is_renewed_and_used_without_a_restart() {
     let mut host = TestHost::new();
     // This certificate is in the last third of its lifetime.
-    host.cluster.set_last_year(2_040);
+    host.cluster.set_expiry_year(2_040);
     host.start();
     let path = host.data.path().join("pki/agent.crt");
     wait::until_true("the first certificate", || path.exists());
     host.stop();
-    host.cluster.set_last_year(4_000);
+    host.cluster.set_expiry_year(4_000);
     let first = CertificateDer::from_pem_file(&path).unwrap();
     host.start_with(|options| options.token = None);
     let second = wait::until(|| {
@@ -67,12 +67,16 @@ pub(crate) fn a_certificate_is_renewed_and_used_without_a_restart() {
         Ok(present)
     });
     wait::until_true("servers see the new one", || {
-        host.cluster.shown().as_ref() == Some(&second)
+        host.cluster.last_client_certificate().as_ref() == Some(&second)
     });
     wait::until_true("the endpoint shows the new one", || {
         host.endpoint_certificate() == second
     });
-    assert_eq!(host.cluster.tokens(), 1, "a token is for the first time");
+    assert_eq!(
+        host.cluster.token_uses(),
+        1,
+        "a token is for the first time"
+    );
 }
 
 pub(crate) fn a_locked_out_agent_rejoins_with_a_fresh_token_and_keeps_its_tasks() {
@@ -100,5 +104,5 @@ pub(crate) fn a_locked_out_agent_rejoins_with_a_fresh_token_and_keeps_its_tasks(
     let starts = std::fs::read_to_string(sandbox.join("starts")).unwrap();
     assert_eq!(starts, "started\n");
     assert_eq!(std::fs::read(&key_path).unwrap(), key, "it owns the name");
-    assert_eq!(host.cluster.tokens(), 1, "a token is the last resort");
+    assert_eq!(host.cluster.token_uses(), 1, "a token is the last resort");
 }

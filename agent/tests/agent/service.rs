@@ -25,7 +25,7 @@ fn open_gate(sandbox: &Path) {
     fs::write(sandbox.join("go"), "now\n").unwrap();
 }
 
-fn runs(sandbox: &Path) -> usize {
+fn start_count(sandbox: &Path) -> usize {
     fs::read_to_string(sandbox.join("ran")).map_or(0, |text| text.lines().count())
 }
 
@@ -40,7 +40,7 @@ fn pid_of(host: &TestHost, name: &str, file: &str) -> i64 {
         .unwrap()
 }
 
-fn send(signal: &str, pid: i64) {
+fn send_signal(signal: &str, pid: i64) {
     assert!(
         Command::new("kill")
             .args([signal, &pid.to_string()])
@@ -55,7 +55,7 @@ fn is_alive(pid: i64) -> bool {
     !stat.is_empty() && !stat.contains(") Z ")
 }
 
-pub(crate) fn an_agent_joins_registers_beats_and_runs_a_task() {
+pub(crate) fn an_agent_joins_registers_heartbeats_and_runs_a_task() {
     let mut host = TestHost::new();
     host.start_with(|options| {
         options
@@ -119,10 +119,10 @@ pub(crate) fn a_run_outlives_its_agent_and_its_end_is_reported_later() {
         (&status["exitCode"], &status["reason"]),
         (&json!(7), &json!("CommandFailed"))
     );
-    assert_eq!(runs(&sandbox), 1);
+    assert_eq!(start_count(&sandbox), 1);
 }
 
-pub(crate) fn a_living_run_is_adopted_and_followed_to_its_end() {
+pub(crate) fn a_live_run_is_adopted_and_its_exit_reported() {
     let mut host = TestHost::started();
     host.cluster.put("long", &command(GATED));
     let sandbox = host.sandbox("long", 0);
@@ -135,7 +135,7 @@ pub(crate) fn a_living_run_is_adopted_and_followed_to_its_end() {
     open_gate(&sandbox);
     let after = host.until_state("long", "Failed");
     assert_eq!(
-        (runs(&sandbox), &after["startedAt"]),
+        (start_count(&sandbox), &after["startedAt"]),
         (1, &before["startedAt"])
     );
     assert_eq!(
@@ -205,7 +205,7 @@ pub(crate) fn a_kill_sends_sigterm_and_then_sigkill_after_the_grace() {
     );
 }
 
-pub(crate) fn a_kill_goes_on_after_the_agent_died_in_the_middle_of_it() {
+pub(crate) fn a_kill_resumes_after_an_agent_crash() {
     let mut host = TestHost::started();
     let stubborn = "trap '' TERM; : > ready; while :; do sleep 0.05; done";
     host.cluster.put("t", &command(&["sh", "-c", stubborn]));
@@ -229,13 +229,13 @@ pub(crate) fn a_run_whose_supervisor_died_fails_and_leaves_nothing() {
     until_gated(&host.sandbox("t", 0));
     host.until_state("t", "Running");
     let pid = pid_of(&host, "t", "pid");
-    send("-KILL", pid_of(&host, "t", "claim"));
+    send_signal("-KILL", pid_of(&host, "t", "claim"));
     assert_eq!(host.until_state("t", "Failed")["reason"], "SupervisorLost");
     assert!(!is_alive(pid));
-    assert_eq!(runs(&host.sandbox("t", 0)), 1);
+    assert_eq!(start_count(&host.sandbox("t", 0)), 1);
 }
 
-pub(crate) fn a_run_from_before_a_reboot_is_not_taken_for_alive() {
+pub(crate) fn a_run_from_before_a_reboot_counts_as_ended() {
     let mut host = TestHost::started();
     host.cluster.put("t", &command(GATED));
     until_gated(&host.sandbox("t", 0));
@@ -250,7 +250,7 @@ pub(crate) fn a_run_from_before_a_reboot_is_not_taken_for_alive() {
     assert_eq!(host.until_state("t", "Killed")["reason"], "AgentRebooted");
     host.stop();
     host.start();
-    send("-KILL", supervisor);
+    send_signal("-KILL", supervisor);
     wait::until_true("the end of the command", || !is_alive(pid));
 }
 
@@ -271,10 +271,10 @@ pub(crate) fn statuses_are_kept_until_the_servers_are_back() {
     });
 }
 
-pub(crate) fn a_status_that_is_refused_holds_up_no_other() {
+pub(crate) fn a_rejected_status_blocks_no_other() {
     for code in [422, 500, 503] {
         let host = TestHost::started();
-        host.cluster.refuse(Some(("bad", code)));
+        host.cluster.reject_reports(Some(("bad", code)));
         host.cluster.put("bad", &command(&["true"]));
         for name in ["good1", "good2", "good3"] {
             host.cluster.put(name, &command(&["true"]));
@@ -283,7 +283,7 @@ pub(crate) fn a_status_that_is_refused_holds_up_no_other() {
             host.until_state(name, "Finished");
         }
         assert_eq!(host.cluster.states("bad"), ["Staging"], "{code}");
-        host.cluster.refuse(None);
+        host.cluster.reject_reports(None);
         host.until_state("bad", "Finished");
     }
 }
@@ -306,7 +306,7 @@ pub(crate) fn one_bad_status_among_many_is_found_in_a_few_steps() {
         let end = host.run_dir(name, 0).join("exit");
         wait::until_true("the end on disk", || end.exists());
     }
-    host.cluster.refuse(Some(("t7", 422)));
+    host.cluster.reject_reports(Some(("t7", 422)));
     let before = host.cluster.transactions();
     host.cluster.set_down(false);
     for name in names.iter().filter(|name| *name != "t7") {
@@ -316,7 +316,7 @@ pub(crate) fn one_bad_status_among_many_is_found_in_a_few_steps() {
     assert!(transactions < 24, "{transactions} for 32 ends");
 }
 
-pub(crate) fn what_cannot_be_launched_says_why() {
+pub(crate) fn a_launch_failure_is_reported_with_its_cause() {
     let host = TestHost::started();
     host.cluster
         .put("typo", &command(&["no-such-program", "-x"]));
@@ -358,7 +358,7 @@ pub(crate) fn a_task_that_is_gone_is_stopped_and_collected() {
     });
 }
 
-pub(crate) fn a_retry_is_a_run_of_its_own() {
+pub(crate) fn a_retry_is_a_separate_run() {
     let host = TestHost::started();
     host.cluster.put(
         "t",
@@ -414,7 +414,7 @@ pub(crate) fn a_run_stopped_with_its_agent_reports_that_reason() {
         let (pid, supervisor) = (pid_of(&host, "t", "pid"), pid_of(&host, "t", "claim"));
         host.stop();
         for signal in signals {
-            send(signal, supervisor);
+            send_signal(signal, supervisor);
         }
         wait::until_true("the end of both", || {
             !is_alive(pid) && !is_alive(supervisor)
@@ -433,7 +433,7 @@ pub(crate) fn a_run_whose_container_was_restarted_reports_that_reason() {
     host.until_state("t", "Running");
     host.kill();
     let supervisor = pid_of(&host, "t", "claim");
-    send("-KILL", supervisor);
+    send_signal("-KILL", supervisor);
     wait::until_true("its end", || !is_alive(supervisor));
     fs::write(host.data.path().join("first"), "another").unwrap();
     host.start();
@@ -442,7 +442,7 @@ pub(crate) fn a_run_whose_container_was_restarted_reports_that_reason() {
 }
 
 /// A corrupt record does not keep the agent from starting.
-pub(crate) fn a_damaged_record_costs_one_run_at_most() {
+pub(crate) fn a_corrupt_record_affects_only_its_own_run() {
     for damaged in ["spec.json", "claim", "pid", "killing", "reported"] {
         let mut host = TestHost::started();
         for name in ["t", "other"] {
@@ -465,7 +465,7 @@ pub(crate) fn a_damaged_record_costs_one_run_at_most() {
     }
 }
 
-pub(crate) fn a_changed_task_makes_way_for_its_next_run() {
+pub(crate) fn a_spec_change_stops_the_current_run() {
     let host = TestHost::started();
     host.cluster.put("t", &command(GATED));
     until_gated(&host.sandbox("t", 0));

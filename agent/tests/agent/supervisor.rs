@@ -18,11 +18,11 @@ struct SupervisorTestRun {
 }
 
 impl SupervisorTestRun {
-    fn of(command: &[&str]) -> Self {
-        Self::with(command, vec![])
+    fn from_command(command: &[&str]) -> Self {
+        Self::with_cgroups(command, vec![])
     }
 
-    fn with(command: &[&str], cgroups: Vec<PathBuf>) -> Self {
+    fn with_cgroups(command: &[&str], cgroups: Vec<PathBuf>) -> Self {
         let root = tempfile::tempdir().unwrap();
         let spec = RunSpec {
             command: command.iter().map(|&word| word.to_owned()).collect(),
@@ -51,7 +51,7 @@ impl SupervisorTestRun {
         command
     }
 
-    fn end(&self) -> RunExit {
+    fn exit(&self) -> RunExit {
         read(&self.root.path().join("run/exit")).unwrap()
     }
 
@@ -94,9 +94,9 @@ pub(crate) fn exit_causes_are_distinguished() {
         (&["no-such-program"], missing),
     ];
     for (command, cause) in table {
-        let run = SupervisorTestRun::of(command);
+        let run = SupervisorTestRun::from_command(command);
         assert!(run.supervise().success(), "{command:?}");
-        let end = run.end();
+        let end = run.exit();
         assert_eq!(end.cause, cause, "{command:?}");
         let launched = !matches!(end.cause, ExitCause::NotLaunched { .. });
         assert_eq!(end.started_us.is_some(), launched, "{command:?}");
@@ -118,7 +118,7 @@ fn patched(at: impl Fn(&[u8]) -> usize, bytes: &[u8]) -> Vec<u8> {
 
 /// Each kind of non-executable file gets a shell's exit code and a helpful message.
 #[expect(clippy::too_many_lines, reason = "one table, one row for each fault")]
-pub(crate) fn a_program_that_cannot_be_started_says_why() {
+pub(crate) fn exec_failures_are_explained() {
     // The loader's path is delimited by NULs. Change its second character.
     let loader = |program: &[u8]| {
         let found = program.windows(4).position(|bytes| bytes == b"/ld-");
@@ -201,14 +201,14 @@ pub(crate) fn a_program_that_cannot_be_started_says_why() {
         ),
     ];
     for (program, content, mode, code, words) in table {
-        let run = SupervisorTestRun::of(&[program, "argument"]);
+        let run = SupervisorTestRun::from_command(&[program, "argument"]);
         if mode > 0 {
             let file = run.root.path().join("sandbox").join(program);
             fs::write(&file, content).unwrap();
             fs::set_permissions(&file, Permissions::from_mode(mode)).unwrap();
         }
         assert!(run.supervise().success(), "{program}");
-        let end = run.end();
+        let end = run.exit();
         let (found, message) = if let ExitCause::NotLaunched { code, message } = &end.cause {
             (*code, message.as_str())
         } else if let ExitCause::Exited { code, .. } = end.cause {
@@ -220,17 +220,18 @@ pub(crate) fn a_program_that_cannot_be_started_says_why() {
         assert!(message.contains(words), "{program}: {message}");
         assert_eq!(message.is_empty(), words.is_empty(), "{program}: {message}");
     }
-    let run = SupervisorTestRun::of(&["/etc"]);
+    let run = SupervisorTestRun::from_command(&["/etc"]);
     run.supervise();
     let message = "cannot run \"/etc\": /etc is a directory".to_owned();
     let cause = ExitCause::NotLaunched { code: 126, message };
-    assert_eq!(run.end().cause, cause);
+    assert_eq!(run.exit().cause, cause);
 }
 
 /// Ignored and blocked signals are inherited, for example from a script's `&`, `nohup` or Rust's
 /// runtime.
-pub(crate) fn signals_of_a_command_are_as_usual() {
-    let run = SupervisorTestRun::of(&["grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status"]);
+pub(crate) fn a_command_starts_with_default_signal_handling() {
+    let run =
+        SupervisorTestRun::from_command(&["grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status"]);
     let supervisor = run.command();
     let mut command = Command::new("env");
     command
@@ -245,8 +246,8 @@ pub(crate) fn signals_of_a_command_are_as_usual() {
 }
 
 /// A parent may ignore SIGCHLD, and its children inherit that.
-pub(crate) fn an_end_is_seen_though_ends_of_children_were_ignored() {
-    let run = SupervisorTestRun::of(&["sh", "-c", "exit 3"]);
+pub(crate) fn an_exit_is_seen_even_if_sigchld_was_ignored() {
+    let run = SupervisorTestRun::from_command(&["sh", "-c", "exit 3"]);
     let supervisor = run.command();
     let mut command = Command::new("timeout");
     command.args(["-s", "KILL", "60", "env", "--ignore-signal=CHLD"]);
@@ -254,7 +255,7 @@ pub(crate) fn an_end_is_seen_though_ends_of_children_were_ignored() {
         .arg(supervisor.get_program())
         .args(supervisor.get_args());
     assert!(command.status().unwrap().success());
-    let cause = run.end().cause;
+    let cause = run.exit().cause;
     assert!(
         matches!(cause, ExitCause::Exited { code: 3, .. }),
         "{cause:?}"
@@ -265,7 +266,7 @@ pub(crate) fn an_end_is_seen_though_ends_of_children_were_ignored() {
 pub(crate) fn a_supervisor_that_gets_sigterm_lets_its_command_finish() {
     let polite = "trap 'echo bye; exit 0' TERM; : > ready; while :; do sleep 0.05; done";
     for signal in ["-TERM", "-INT"] {
-        let run = SupervisorTestRun::of(&["sh", "-c", polite]);
+        let run = SupervisorTestRun::from_command(&["sh", "-c", polite]);
         let mut supervisor = run.command().spawn().unwrap();
         let ready = run.root.path().join("sandbox/ready");
         until_true("the command is ready", || ready.exists());
@@ -273,7 +274,7 @@ pub(crate) fn a_supervisor_that_gets_sigterm_lets_its_command_finish() {
         kill.args([signal, &supervisor.id().to_string()]);
         assert!(kill.status().unwrap().success());
         assert!(supervisor.wait().unwrap().success());
-        let end = run.end();
+        let end = run.exit();
         assert_eq!(run.output("stdout"), "bye\n");
         assert_eq!(end.stopped, Some(StopReason::AgentStopped), "{end:?}");
     }
@@ -281,7 +282,7 @@ pub(crate) fn a_supervisor_that_gets_sigterm_lets_its_command_finish() {
 
 pub(crate) fn a_command_has_its_sandbox_outputs_session_and_nothing_else() {
     let script = "echo out; echo err >&2; pwd; cut -d' ' -f1,5,6 /proc/$$/stat; ls /proc/self/fd | wc -l; env";
-    let run = SupervisorTestRun::of(&["sh", "-c", script]);
+    let run = SupervisorTestRun::from_command(&["sh", "-c", script]);
     run.supervise();
     assert_eq!(run.output("stderr"), "err\n");
     let started: Started = read(&run.root.path().join("run/pid")).unwrap();
@@ -314,17 +315,20 @@ pub(crate) fn a_command_has_its_sandbox_outputs_session_and_nothing_else() {
 }
 
 pub(crate) fn a_run_is_never_started_twice() {
-    let run = SupervisorTestRun::of(&["sh", "-c", "echo ran; exit 3"]);
+    let run = SupervisorTestRun::from_command(&["sh", "-c", "echo ran; exit 3"]);
     assert!(run.supervise().success());
-    let first = run.end();
+    let first = run.exit();
     for _ in 0..3 {
         assert_eq!(run.supervise().code(), Some(75));
     }
-    assert_eq!((run.output("stdout").as_str(), run.end()), ("ran\n", first));
+    assert_eq!(
+        (run.output("stdout").as_str(), run.exit()),
+        ("ran\n", first)
+    );
 }
 
-pub(crate) fn of_many_supervisors_one_starts_the_command() {
-    let run = SupervisorTestRun::of(&["sh", "-c", "echo ran"]);
+pub(crate) fn only_one_of_many_supervisors_starts_the_command() {
+    let run = SupervisorTestRun::from_command(&["sh", "-c", "echo ran"]);
     let children: Vec<_> = (0..8).map(|_| run.command().spawn().unwrap()).collect();
     let codes = children
         .into_iter()
@@ -342,10 +346,10 @@ pub(crate) fn nothing_outlives_the_command() {
     // A daemon in its own session, and a child in the command's session.
     let script =
         "sleep 1000 & echo $!; setsid sh -c 'echo $$; exec sleep 1000' & sleep 0.2; exit 5";
-    let run = SupervisorTestRun::of(&["sh", "-c", script]);
+    let run = SupervisorTestRun::from_command(&["sh", "-c", script]);
     run.supervise();
     assert_eq!(
-        run.end().cause,
+        run.exit().cause,
         ExitCause::Exited {
             code: 5,
             out_of_memory: false
@@ -363,7 +367,7 @@ pub(crate) fn nothing_outlives_the_command() {
 }
 
 pub(crate) fn a_command_dies_with_its_supervisor() {
-    let run = SupervisorTestRun::of(&["sleep", "1000"]);
+    let run = SupervisorTestRun::from_command(&["sleep", "1000"]);
     let mut supervisor = run.command().spawn().unwrap();
     let started: Started = until(|| read(&run.root.path().join("run/pid")));
     supervisor.kill().unwrap();
@@ -384,7 +388,7 @@ pub(crate) fn a_command_dies_with_its_supervisor() {
 }
 
 pub(crate) fn supervisors_are_small() {
-    let run = SupervisorTestRun::of(&["sleep", "1000"]);
+    let run = SupervisorTestRun::from_command(&["sleep", "1000"]);
     let mut supervisor = run.command().spawn().unwrap();
     let started: Started = until(|| read(&run.root.path().join("run/pid")));
     let smaps = fs::read_to_string(format!("/proc/{}/smaps_rollup", supervisor.id())).unwrap();

@@ -151,7 +151,7 @@ impl TestHost {
 
     /// Adds a server to the cluster.
     pub(crate) fn add_server(&self) {
-        self.servers.block_on(self.cluster.grow());
+        self.servers.block_on(self.cluster.add_server());
     }
 
     /// Returns the certificate that the agent's endpoint presents.
@@ -184,14 +184,14 @@ impl Drop for TestHost {
         {
             for file in ["claim", "pid"] {
                 if !entry.path().join("exit").exists() {
-                    kill_named(&entry.path().join(file));
+                    kill_pid_in_file(&entry.path().join(file));
                 }
             }
         }
     }
 }
 
-fn kill_named(file: &Path) {
+fn kill_pid_in_file(file: &Path) {
     let claim: Option<Value> = std::fs::read(file)
         .ok()
         .and_then(|text| serde_json::from_slice(&text).ok());

@@ -44,7 +44,7 @@ fn checkpoint(host: &TestHost, name: &str) {
 }
 
 /// Returns the field names of a record.
-fn form(text: &str) -> Vec<String> {
+fn field_names(text: &str) -> Vec<String> {
     let record: Map<String, Value> = serde_json::from_str(text).unwrap();
     record.keys().cloned().collect()
 }
@@ -77,7 +77,7 @@ pub(crate) fn a_checkpoint_of_the_first_release_is_launched() {
 }
 
 /// Its output is a pipe that nobody reads. The launch must not wait for a reader.
-pub(crate) fn an_output_that_is_no_file_holds_up_nothing() {
+pub(crate) fn a_pipe_as_output_does_not_block_the_launch() {
     let mut host = TestHost::new();
     host.cluster
         .put("t", &json!({"spec": {"command": ["true"]}}));
@@ -96,7 +96,7 @@ pub(crate) fn an_output_that_is_no_file_holds_up_nothing() {
     assert_eq!(status["reason"], "LaunchFailed", "{status}");
 }
 
-pub(crate) fn a_run_of_the_first_release_is_followed_to_its_end() {
+pub(crate) fn a_run_of_the_first_release_is_adopted() {
     let mut host = TestHost::new();
     let running = json!({"spec": {"command": ["true"]}, "status": {"state": "Running"}});
     host.cluster.put("t", &running);
@@ -107,7 +107,11 @@ pub(crate) fn a_run_of_the_first_release_is_followed_to_its_end() {
     wait::until_true("the command runs", || dir.join("pid").exists());
     for (file, of_first_release) in [("claim", CLAIM), ("pid", PID)] {
         let present = fs::read_to_string(dir.join(file)).unwrap();
-        assert_eq!(form(&present), form(of_first_release), "{file}");
+        assert_eq!(
+            field_names(&present),
+            field_names(of_first_release),
+            "{file}"
+        );
     }
     host.start();
     open_gate(&host.sandbox("t", 0));
@@ -117,7 +121,7 @@ pub(crate) fn a_run_of_the_first_release_is_followed_to_its_end() {
     assert_eq!(output.matches("uid-t").count(), 1, "it ran once: {output}");
 }
 
-pub(crate) fn a_kill_that_the_first_release_began_goes_on() {
+pub(crate) fn a_kill_started_by_the_first_release_resumes() {
     let mut host = TestHost::new();
     let killed = json!({"spec": {"command": ["true"]}, "status": {"state": "Killing"}});
     host.cluster.put("t", &killed);

@@ -3,15 +3,15 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-const BOUND: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Polls `look` until it succeeds. Panics with its last error on timeout.
-pub(crate) fn until<T>(mut look: impl FnMut() -> Result<T, String>) -> T {
+/// Polls `check` until it succeeds. Panics with its last error on timeout.
+pub(crate) fn until<T>(mut check: impl FnMut() -> Result<T, String>) -> T {
     let begun = Instant::now();
     loop {
-        match look() {
+        match check() {
             Ok(found) => return found,
-            Err(reason) => assert!(begun.elapsed() < BOUND, "gave up waiting: {reason}"),
+            Err(reason) => assert!(begun.elapsed() < TIMEOUT, "gave up waiting: {reason}"),
         }
         thread::sleep(Duration::from_millis(5));
     }

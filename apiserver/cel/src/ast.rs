@@ -5,7 +5,7 @@ use std::sync::Arc;
 /// An expression and its character offset in the source.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Expr {
-    pub(crate) at: usize,
+    pub(crate) offset: usize,
     pub(crate) kind: ExprKind,
 }
 
@@ -58,7 +58,7 @@ pub(crate) enum ExprKind {
         receiver: Option<Box<Expr>>,
         args: Vec<Expr>,
     },
-    Fold(Box<Comprehension>),
+    Comprehension(Box<Comprehension>),
 }
 
 /// A binary operator that always evaluates both operands.
@@ -104,9 +104,9 @@ pub(crate) struct Comprehension {
     pub(crate) kind: ComprehensionKind,
     pub(crate) range: Expr,
     /// The first variable: the element, or the index or key if there is a second variable.
-    pub(crate) first: String,
+    pub(crate) first_variable: String,
     /// The second variable, if any: the element or map value.
-    pub(crate) second: Option<String>,
+    pub(crate) second_variable: Option<String>,
     pub(crate) filter: Option<Expr>,
     pub(crate) body: Expr,
 }
@@ -153,10 +153,13 @@ impl Expr {
                 receiver.iter().for_each(|receiver| receiver.walk(visit));
                 args.iter().for_each(|arg| arg.walk(visit));
             }
-            ExprKind::Fold(fold) => {
-                fold.range.walk(visit);
-                fold.filter.iter().for_each(|filter| filter.walk(visit));
-                fold.body.walk(visit);
+            ExprKind::Comprehension(comprehension) => {
+                comprehension.range.walk(visit);
+                comprehension
+                    .filter
+                    .iter()
+                    .for_each(|filter| filter.walk(visit));
+                comprehension.body.walk(visit);
             }
         }
     }

@@ -19,7 +19,7 @@ pub(crate) fn check<'s>(
     problems: &mut CompileIssues,
 ) -> CelType<'s> {
     match &expr.kind {
-        ExprKind::Literal(literal) => of_literal(literal),
+        ExprKind::Literal(literal) => literal_type(literal),
         ExprKind::Ident(name) => ident(expr, name, scope, problems),
         ExprKind::Select {
             operand,
@@ -32,11 +32,11 @@ pub(crate) fn check<'s>(
                 return kind.clone();
             }
             let of = check(operand, scope, problems);
-            wrap_optional(*optional, select(expr.at, &of, field, problems))
+            wrap_optional(*optional, select(expr.offset, &of, field, problems))
         }
         ExprKind::Has { operand, field } => {
             let of = check(operand, scope, problems);
-            select(expr.at, &of, field, problems);
+            select(expr.offset, &of, field, problems);
             CelType::Bool
         }
         ExprKind::Index {
@@ -46,49 +46,64 @@ pub(crate) fn check<'s>(
         } => {
             let of = check(operand, scope, problems);
             let by = check(index, scope, problems);
-            wrap_optional(*optional, at(expr.at, &of, &by, problems))
+            wrap_optional(*optional, index_type(expr.offset, &of, &by, problems))
         }
-        ExprKind::List(items) => {
-            let items = items.iter().map(|(item, optional)| {
-                let kind = check(item, scope, problems);
-                let kind = if *optional {
-                    unwrap_optional(kind)
-                } else {
-                    kind
-                };
-                (item.at, kind)
-            });
-            let items: Vec<_> = items.collect();
-            CelType::list(common(&items, problems))
-        }
+        ExprKind::List(items) => list_type(items, scope, problems),
         ExprKind::Map(entries) => map(entries, scope, problems),
-        ExprKind::And(terms) | ExprKind::Or(terms) => terms_of(terms, scope, problems),
+        ExprKind::And(terms) | ExprKind::Or(terms) => logical_terms(terms, scope, problems),
         ExprKind::Not(operand) => {
             let of = check(operand, scope, problems);
-            unary(expr.at, "!_", of, &[CelType::Bool], problems);
+            unary(expr.offset, "!_", of, &[CelType::Bool], problems);
             CelType::Bool
         }
         ExprKind::Negate(operand) => {
             let of = check(operand, scope, problems);
             let signed = [CelType::Int, CelType::Double, CelType::Duration];
-            unary(expr.at, "-_", of, &signed, problems)
+            unary(expr.offset, "-_", of, &signed, problems)
         }
-        ExprKind::Conditional(parts) => conditional(expr.at, parts, scope, problems),
+        ExprKind::Conditional(parts) => conditional(expr.offset, parts, scope, problems),
         ExprKind::Binary(operator, sides) => {
             let left = check(&sides[0], scope, problems);
             let right = check(&sides[1], scope, problems);
-            binary(expr.at, *operator, left, right, problems)
+            binary(expr.offset, *operator, left, right, problems)
         }
         ExprKind::Call {
             name,
             receiver,
             args,
-        } => call(expr.at, name, receiver.as_deref(), args, scope, problems),
-        ExprKind::Fold(fold) => folded(fold, scope, problems),
+        } => call(
+            expr.offset,
+            name,
+            receiver.as_deref(),
+            args,
+            scope,
+            problems,
+        ),
+        ExprKind::Comprehension(comprehension) => {
+            comprehension_type(comprehension, scope, problems)
+        }
     }
 }
 
-fn of_literal<'s>(literal: &CelLiteral) -> CelType<'s> {
+fn list_type<'s>(
+    items: &'s [(Expr, bool)],
+    scope: &TypeScope<'s>,
+    problems: &mut CompileIssues,
+) -> CelType<'s> {
+    let items = items.iter().map(|(item, optional)| {
+        let kind = check(item, scope, problems);
+        let kind = if *optional {
+            unwrap_optional(kind)
+        } else {
+            kind
+        };
+        (item.offset, kind)
+    });
+    let items: Vec<_> = items.collect();
+    CelType::list(common_type(&items, problems))
+}
+
+fn literal_type<'s>(literal: &CelLiteral) -> CelType<'s> {
     match literal {
         CelLiteral::Null => CelType::Null,
         CelLiteral::Bool(_) => CelType::Bool,
@@ -113,12 +128,12 @@ fn ident<'s>(
         return CelType::Meta;
     }
     let text = format!("undeclared reference to '{name}' (in container '')");
-    problems.push(CompileIssue::new(expr.at, text));
+    problems.push(CompileIssue::new(expr.offset, text));
     CelType::Dyn
 }
 
 fn select<'s>(
-    place: usize,
+    offset: usize,
     of: &CelType<'s>,
     field: &str,
     problems: &mut CompileIssues,
@@ -128,7 +143,7 @@ fn select<'s>(
         Err(true) => format!("undefined field '{field}'"),
         Err(false) => format!("type '{of}' does not support field selection"),
     };
-    problems.push(CompileIssue::new(place, text));
+    problems.push(CompileIssue::new(offset, text));
     CelType::Dyn
 }
 
@@ -148,8 +163,8 @@ fn unwrap_optional(kind: CelType<'_>) -> CelType<'_> {
     }
 }
 
-fn at<'s>(
-    place: usize,
+fn index_type<'s>(
+    offset: usize,
     of: &CelType<'s>,
     by: &CelType<'s>,
     problems: &mut CompileIssues,
@@ -163,15 +178,17 @@ fn at<'s>(
         CelType::Map(parts) if by.is_assignable_to(&parts[0], &mut bound) => {
             return parts[1].clone();
         }
-        CelType::Optional(inner) => return CelType::optional(at(place, inner, by, problems)),
+        CelType::Optional(inner) => {
+            return CelType::optional(index_type(offset, inner, by, problems));
+        }
         _ => {}
     }
-    mismatch(place, "_[_]", &[of.clone(), by.clone()], false, problems)
+    report_no_overload(offset, "_[_]", &[of.clone(), by.clone()], false, problems)
 }
 
 /// Returns the common type of the items. Kubernetes requires homogeneous items, unless one of them
 /// is `dyn`.
-fn common<'s>(items: &[(usize, CelType<'s>)], problems: &mut CompileIssues) -> CelType<'s> {
+fn common_type<'s>(items: &[(usize, CelType<'s>)], problems: &mut CompileIssues) -> CelType<'s> {
     let Some((_, first)) = items.first() else {
         return CelType::Dyn;
     };
@@ -195,10 +212,10 @@ fn map<'s>(
 ) -> CelType<'s> {
     let (mut keys, mut values) = (Vec::new(), Vec::new());
     for (key, value, optional) in entries {
-        keys.push((key.at, check(key, scope, problems)));
+        keys.push((key.offset, check(key, scope, problems)));
         let kind = check(value, scope, problems);
         values.push((
-            value.at,
+            value.offset,
             if *optional {
                 unwrap_optional(kind)
             } else {
@@ -206,11 +223,11 @@ fn map<'s>(
             },
         ));
     }
-    CelType::map(common(&keys, problems), common(&values, problems))
+    CelType::map(common_type(&keys, problems), common_type(&values, problems))
 }
 
-fn mismatch<'s>(
-    place: usize,
+fn report_no_overload<'s>(
+    offset: usize,
     name: &str,
     given: &[CelType<'_>],
     method: bool,
@@ -222,11 +239,11 @@ fn mismatch<'s>(
         _ => format!("({})", words.join(", ")),
     };
     let text = format!("found no matching overload for '{name}' applied to '{given}'");
-    problems.push(CompileIssue::new(place, text));
+    problems.push(CompileIssue::new(offset, text));
     CelType::Dyn
 }
 
-fn terms_of<'s>(
+fn logical_terms<'s>(
     terms: &'s [Expr],
     scope: &TypeScope<'s>,
     problems: &mut CompileIssues,
@@ -235,14 +252,14 @@ fn terms_of<'s>(
         let kind = check(term, scope, problems);
         if !matches!(kind, CelType::Bool | CelType::Dyn) {
             let text = format!("expected type 'bool' but found '{kind}'");
-            problems.push(CompileIssue::new(term.at, text));
+            problems.push(CompileIssue::new(term.offset, text));
         }
     }
     CelType::Bool
 }
 
 fn unary<'s>(
-    place: usize,
+    offset: usize,
     name: &str,
     of: CelType<'s>,
     allowed: &[CelType<'s>],
@@ -251,11 +268,11 @@ fn unary<'s>(
     if of == CelType::Dyn || allowed.contains(&of) {
         return of;
     }
-    mismatch(place, name, &[of], false, problems)
+    report_no_overload(offset, name, &[of], false, problems)
 }
 
 fn conditional<'s>(
-    place: usize,
+    offset: usize,
     parts: &'s [Expr; 3],
     scope: &TypeScope<'s>,
     problems: &mut CompileIssues,
@@ -269,8 +286,8 @@ fn conditional<'s>(
             then
         };
     }
-    mismatch(
-        place,
+    report_no_overload(
+        offset,
         "_?_:_",
         &[condition, then, otherwise],
         false,
@@ -279,7 +296,7 @@ fn conditional<'s>(
 }
 
 fn call<'s>(
-    place: usize,
+    offset: usize,
     name: &str,
     receiver: Option<&'s Expr>,
     args: &'s [Expr],
@@ -292,11 +309,12 @@ fn call<'s>(
         .chain(args)
         .map(|arg| check(arg, scope, problems))
         .collect();
-    let known = signatures::of(name).map(|all| all.iter().filter(|one| one.method == method));
+    let known =
+        signatures::overloads(name).map(|all| all.iter().filter(|one| one.method == method));
     let mut known = known.into_iter().flatten().peekable();
     if known.peek().is_none() {
         let text = format!("undeclared reference to '{name}' (in container '')");
-        problems.push(CompileIssue::new(place, text));
+        problems.push(CompileIssue::new(offset, text));
         return CelType::Dyn;
     }
     let mut found: Vec<CelType<'s>> = Vec::new();
@@ -311,25 +329,25 @@ fn call<'s>(
         }
     }
     match found.as_slice() {
-        [] => mismatch(place, name, &given, method, problems),
+        [] => report_no_overload(offset, name, &given, method, problems),
         [first, rest @ ..] if rest.iter().all(|other| other == first) => first.clone(),
         _ => CelType::Dyn,
     }
 }
 
 /// Returns the types of a comprehension's first and second variable.
-fn variables<'s>(
-    fold: &'s Comprehension,
+fn variable_types<'s>(
+    comprehension: &'s Comprehension,
     range: &CelType<'s>,
     problems: &mut CompileIssues,
 ) -> [CelType<'s>; 2] {
     let optional = matches!(
-        fold.kind,
+        comprehension.kind,
         ComprehensionKind::OptMap | ComprehensionKind::OptFlatMap
     );
     match range {
         CelType::Optional(inner) if optional => [(**inner).clone(), CelType::Dyn],
-        CelType::List(item) if !optional && fold.second.is_none() => {
+        CelType::List(item) if !optional && comprehension.second_variable.is_none() => {
             [(**item).clone(), CelType::Dyn]
         }
         CelType::List(item) if !optional => [CelType::Int, (**item).clone()],
@@ -339,51 +357,55 @@ fn variables<'s>(
             let text = format!(
                 "expression of type '{other}' cannot be range of a comprehension (must be list, map, or dynamic)"
             );
-            problems.push(CompileIssue::new(fold.range.at, text));
+            problems.push(CompileIssue::new(comprehension.range.offset, text));
             [CelType::Dyn, CelType::Dyn]
         }
     }
 }
 
-fn folded<'s>(
-    fold: &'s Comprehension,
+fn comprehension_type<'s>(
+    comprehension: &'s Comprehension,
     scope: &TypeScope<'s>,
     problems: &mut CompileIssues,
 ) -> CelType<'s> {
-    let range = check(&fold.range, scope, problems);
-    let [first, second] = variables(fold, &range, problems);
+    let range = check(&comprehension.range, scope, problems);
+    let [first, second] = variable_types(comprehension, &range, problems);
     let inner = scope.with(
-        std::iter::once((fold.first.as_str(), first.clone()))
-            .chain(fold.second.as_deref().map(|name| (name, second))),
+        std::iter::once((comprehension.first_variable.as_str(), first.clone())).chain(
+            comprehension
+                .second_variable
+                .as_deref()
+                .map(|name| (name, second)),
+        ),
     );
     let wants_bool = |expr: &'s Expr, problems: &mut CompileIssues| {
         let kind = check(expr, &inner, problems);
         if !matches!(kind, CelType::Bool | CelType::Dyn) {
             let text = format!("expected type 'bool' but found '{kind}'");
-            problems.push(CompileIssue::new(expr.at, text));
+            problems.push(CompileIssue::new(expr.offset, text));
         }
     };
-    if let Some(filter) = &fold.filter {
+    if let Some(filter) = &comprehension.filter {
         wants_bool(filter, problems);
     }
-    match fold.kind {
+    match comprehension.kind {
         ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => {
-            wants_bool(&fold.body, problems);
+            wants_bool(&comprehension.body, problems);
             CelType::Bool
         }
         ComprehensionKind::Filter => {
-            wants_bool(&fold.body, problems);
+            wants_bool(&comprehension.body, problems);
             CelType::list(first)
         }
         ComprehensionKind::SortBy => {
-            check(&fold.body, &inner, problems);
+            check(&comprehension.body, &inner, problems);
             CelType::list(first)
         }
         ComprehensionKind::Map | ComprehensionKind::TransformList => {
-            CelType::list(check(&fold.body, &inner, problems))
+            CelType::list(check(&comprehension.body, &inner, problems))
         }
         ComprehensionKind::TransformMap => {
-            let value = check(&fold.body, &inner, problems);
+            let value = check(&comprehension.body, &inner, problems);
             let key = match &range {
                 CelType::Map(parts) => parts[0].clone(),
                 CelType::List(_) => CelType::Int,
@@ -392,8 +414,10 @@ fn folded<'s>(
             CelType::map(key, value)
         }
         ComprehensionKind::TransformMapEntry | ComprehensionKind::OptFlatMap => {
-            check(&fold.body, &inner, problems)
+            check(&comprehension.body, &inner, problems)
         }
-        ComprehensionKind::OptMap => CelType::optional(check(&fold.body, &inner, problems)),
+        ComprehensionKind::OptMap => {
+            CelType::optional(check(&comprehension.body, &inner, problems))
+        }
     }
 }

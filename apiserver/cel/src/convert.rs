@@ -3,18 +3,22 @@
 use jiff::Timestamp;
 
 /// The range of Unix seconds that CEL allows: the years 1 to 9999.
-const SECONDS: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
+const UNIX_SECONDS_RANGE: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
 /// Parses an RFC 3339 timestamp.
-pub(crate) fn timestamp(text: &str) -> Option<Timestamp> {
+pub(crate) fn parse_timestamp(text: &str) -> Option<Timestamp> {
     // jiff accepts more formats than RFC 3339 allows.
     let shaped = text.len() >= 20 && matches!(text.as_bytes()[10], b'T' | b't');
     let time: Timestamp = text.parse().ok().filter(|_| shaped)?;
-    SECONDS.contains(&time.as_second()).then_some(time)
+    UNIX_SECONDS_RANGE
+        .contains(&time.as_second())
+        .then_some(time)
 }
 
 pub(crate) fn in_range(time: Timestamp) -> Option<Timestamp> {
-    SECONDS.contains(&time.as_second()).then_some(time)
+    UNIX_SECONDS_RANGE
+        .contains(&time.as_second())
+        .then_some(time)
 }
 
 pub(crate) fn timestamp_text(time: Timestamp) -> String {
@@ -33,7 +37,7 @@ const UNITS: [(&str, f64); 8] = [
 ];
 
 /// Parses a Go duration such as `1h30m` into nanoseconds.
-pub(crate) fn duration(text: &str) -> Option<i64> {
+pub(crate) fn parse_duration(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -51,7 +55,7 @@ pub(crate) fn duration(text: &str) -> Option<i64> {
         let split = after.find(|c: char| c.is_ascii_digit() || c == '.');
         let (unit, after) = after.split_at(split.unwrap_or(after.len()));
         let (_, scale) = UNITS.iter().find(|(name, _)| *name == unit)?;
-        total += amount(number, *scale)?;
+        total += to_nanos(number, *scale)?;
         rest = after;
     }
     i64::try_from(if negative { -total } else { total }).ok()
@@ -61,7 +65,7 @@ pub(crate) fn duration(text: &str) -> Option<i64> {
     clippy::cast_possible_truncation,
     reason = "bounded by the preceding check"
 )]
-fn amount(number: &str, scale: f64) -> Option<i128> {
+fn to_nanos(number: &str, scale: f64) -> Option<i128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() || number.len() > 40 {
         return None;
@@ -119,7 +123,7 @@ mod tests {
             ("h", None),
             ("9999999999999h", None),
         ] {
-            assert_eq!(duration(text), nanos, "{text}");
+            assert_eq!(parse_duration(text), nanos, "{text}");
         }
         assert_eq!(duration_text(5_400_000_000_000), "5400s");
         assert_eq!(duration_text(1_500_000_000), "1.5s");
@@ -131,7 +135,7 @@ mod tests {
         assert_eq!(double_text(3.0), "3");
         assert_eq!(double_text(1e21), "1e+21");
         assert_eq!(double_text(1e-7), "1e-07");
-        assert!(timestamp("2026-01-02T03:04:05.5Z").is_some());
-        assert!(timestamp("2026-01-02").is_none());
+        assert!(parse_timestamp("2026-01-02T03:04:05.5Z").is_some());
+        assert!(parse_timestamp("2026-01-02").is_none());
     }
 }

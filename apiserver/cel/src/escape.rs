@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_back() {
+    fn escaped_names_are_unescaped() {
         for (written, name) in [
             ("a", "a"),
             ("a__dot__b__dash__c__slash__d", "a.b-c/d"),

@@ -14,29 +14,29 @@ use super::{fold, functions, operators};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
     /// The evaluation exceeded its cost budget.
-    Budget,
+    BudgetExceeded,
     /// No overload of an operator or function accepts these values.
-    Overload,
+    NoSuchOverload,
     /// Any other error, with its message.
-    Text(String),
+    Other(String),
 }
 
 impl Error {
-    pub(crate) fn text(text: impl Into<String>) -> Self {
-        Self::Text(text.into())
+    pub(crate) fn other(text: impl Into<String>) -> Self {
+        Self::Other(text.into())
     }
 
     pub(crate) fn no_such_key(name: &str) -> Self {
-        Self::Text(format!("no such key: {name}"))
+        Self::Other(format!("no such key: {name}"))
     }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Budget => "operation cancelled: actual cost limit exceeded",
-            Self::Overload => "no such overload",
-            Self::Text(text) => text,
+            Self::BudgetExceeded => "operation cancelled: actual cost limit exceeded",
+            Self::NoSuchOverload => "no such overload",
+            Self::Other(text) => text,
         })
     }
 }
@@ -50,7 +50,7 @@ impl CostMeter {
         Self(Cell::new(budget))
     }
 
-    pub(crate) fn left(&self) -> u64 {
+    pub(crate) fn remaining(&self) -> u64 {
         self.0.get()
     }
 
@@ -63,7 +63,7 @@ impl CostMeter {
             }
             None => {
                 self.0.set(0);
-                Err(Error::Budget)
+                Err(Error::BudgetExceeded)
             }
         }
     }
@@ -96,7 +96,7 @@ pub(crate) struct LocalBinding<'s, 'a> {
 
 /// Evaluates expressions against a set of variables.
 pub(crate) struct Evaluator<'r, 'a> {
-    pub(crate) names: &'r dyn VariableResolver<'a>,
+    pub(crate) variables: &'r dyn VariableResolver<'a>,
     pub(crate) meter: &'r CostMeter,
 }
 
@@ -110,7 +110,7 @@ impl<'a> Evaluator<'_, 'a> {
     ) -> Result<Value<'a>, Error> {
         self.meter.charge(1)?;
         match &expr.kind {
-            ExprKind::Literal(literal) => Ok(Value::of_literal(literal)),
+            ExprKind::Literal(literal) => Ok(Value::from_literal(literal)),
             ExprKind::Ident(name) => self.variable(name, scope),
             ExprKind::Select {
                 operand,
@@ -125,12 +125,16 @@ impl<'a> Evaluator<'_, 'a> {
             } => self.index(operand, index, *optional, scope),
             ExprKind::List(items) => self.list(items, scope),
             ExprKind::Map(entries) => self.map(entries, scope),
-            ExprKind::And(terms) => self.terms(terms, false, scope),
-            ExprKind::Or(terms) => self.terms(terms, true, scope),
-            ExprKind::Not(operand) => self.truth(operand, scope).map(|b| Value::Bool(!b)),
+            ExprKind::And(terms) => self.logical_terms(terms, false, scope),
+            ExprKind::Or(terms) => self.logical_terms(terms, true, scope),
+            ExprKind::Not(operand) => self.eval_bool(operand, scope).map(|b| Value::Bool(!b)),
             ExprKind::Negate(operand) => negate(&self.eval(operand, scope)?),
             ExprKind::Conditional(parts) => {
-                let chosen = if self.truth(&parts[0], scope)? { 1 } else { 2 };
+                let chosen = if self.eval_bool(&parts[0], scope)? {
+                    1
+                } else {
+                    2
+                };
                 self.eval(&parts[chosen], scope)
             }
             ExprKind::Binary(operator, sides) => {
@@ -143,26 +147,30 @@ impl<'a> Evaluator<'_, 'a> {
                 receiver,
                 args,
             } => self.call(name, receiver.as_deref(), args, scope),
-            ExprKind::Fold(fold) => fold::eval(self, fold, scope),
+            ExprKind::Comprehension(comprehension) => fold::eval(self, comprehension, scope),
         }
     }
 
-    pub(crate) fn truth(&self, expr: &Expr, scope: LocalBindings<'_, 'a>) -> Result<bool, Error> {
+    pub(crate) fn eval_bool(
+        &self,
+        expr: &Expr,
+        scope: LocalBindings<'_, 'a>,
+    ) -> Result<bool, Error> {
         match self.eval(expr, scope)? {
             Value::Bool(b) => Ok(b),
-            _ => Err(Error::Overload),
+            _ => Err(Error::NoSuchOverload),
         }
     }
 
     fn variable(&self, name: &str, scope: LocalBindings<'_, 'a>) -> Result<Value<'a>, Error> {
-        if let Some(value) = bound(scope, name) {
+        if let Some(value) = find_binding(scope, name) {
             return Ok(value.clone());
         }
-        if let Some(value) = self.names.get(name) {
+        if let Some(value) = self.variables.get(name) {
             return Ok(value);
         }
         let kind = functions::type_named(name).map(Value::Type);
-        kind.ok_or_else(|| Error::text(format!("no such attribute(s): {name}")))
+        kind.ok_or_else(|| Error::other(format!("no such attribute(s): {name}")))
     }
 
     fn select(
@@ -180,9 +188,9 @@ impl<'a> Evaluator<'_, 'a> {
             });
         }
         let value = self.eval(operand, scope)?;
-        pick(&value, optional, |inner| match inner {
+        select_optional(&value, optional, |inner| match inner {
             Value::Map(map) => map.field(field).ok_or_else(|| Error::no_such_key(field)),
-            _ => Err(Error::Overload),
+            _ => Err(Error::NoSuchOverload),
         })
     }
 
@@ -195,8 +203,8 @@ impl<'a> Evaluator<'_, 'a> {
         scope: LocalBindings<'_, 'a>,
     ) -> Option<Result<Value<'a>, Error>> {
         match &operand.kind {
-            ExprKind::Ident(name) if bound(scope, name).is_none() => {
-                self.names.qualified(name, field)
+            ExprKind::Ident(name) if find_binding(scope, name).is_none() => {
+                self.variables.qualified(name, field)
             }
             _ => None,
         }
@@ -217,9 +225,9 @@ impl<'a> Evaluator<'_, 'a> {
             Value::Optional(None) => false,
             Value::Optional(Some(inner)) => match &**inner {
                 Value::Map(map) => map.field(field).is_some(),
-                _ => return Err(Error::Overload),
+                _ => return Err(Error::NoSuchOverload),
             },
-            _ => return Err(Error::Overload),
+            _ => return Err(Error::NoSuchOverload),
         };
         Ok(Value::Bool(present))
     }
@@ -233,7 +241,7 @@ impl<'a> Evaluator<'_, 'a> {
     ) -> Result<Value<'a>, Error> {
         let value = self.eval(operand, scope)?;
         let index = self.eval(index, scope)?;
-        pick(&value, optional, |inner| at(inner, &index))
+        select_optional(&value, optional, |inner| element_at(inner, &index))
     }
 
     fn list(
@@ -241,15 +249,15 @@ impl<'a> Evaluator<'_, 'a> {
         items: &[(Expr, bool)],
         scope: LocalBindings<'_, 'a>,
     ) -> Result<Value<'a>, Error> {
-        let mut made = Vec::with_capacity(items.len());
+        let mut result = Vec::with_capacity(items.len());
         for (item, optional) in items {
             match (self.eval(item, scope)?, optional) {
                 (Value::Optional(None), true) => {}
-                (Value::Optional(Some(inner)), true) => made.push((*inner).clone()),
-                (value, _) => made.push(value),
+                (Value::Optional(Some(inner)), true) => result.push((*inner).clone()),
+                (value, _) => result.push(value),
             }
         }
-        Ok(made.into())
+        Ok(result.into())
     }
 
     fn map(
@@ -257,28 +265,28 @@ impl<'a> Evaluator<'_, 'a> {
         entries: &[(Expr, Expr, bool)],
         scope: LocalBindings<'_, 'a>,
     ) -> Result<Value<'a>, Error> {
-        let mut made = BTreeMap::new();
+        let mut result = BTreeMap::new();
         for (key, value, optional) in entries {
             let shown = self.eval(key, scope)?;
-            let key = operators::key(&shown)?;
+            let key = operators::to_map_key(&shown)?;
             let value = match (self.eval(value, scope)?, optional) {
                 (Value::Optional(None), true) => continue,
                 (Value::Optional(Some(inner)), true) => (*inner).clone(),
                 (value, _) => value,
             };
-            if made.insert(key, value).is_some() {
-                return Err(Error::text(format!(
+            if result.insert(key, value).is_some() {
+                return Err(Error::other(format!(
                     "Failed with repeated key: {}",
                     shown.display()
                 )));
             }
         }
-        Ok(made.into())
+        Ok(result.into())
     }
 
     /// Evaluates `&&` or `||`. One deciding term (`false` or `true` respectively) determines the
     /// result, even if another term fails.
-    fn terms(
+    fn logical_terms(
         &self,
         terms: &[Expr],
         decides: bool,
@@ -286,10 +294,10 @@ impl<'a> Evaluator<'_, 'a> {
     ) -> Result<Value<'a>, Error> {
         let mut failed = None;
         for term in terms {
-            match self.truth(term, scope) {
+            match self.eval_bool(term, scope) {
                 Ok(b) if b == decides => return Ok(Value::Bool(decides)),
                 Ok(_) => {}
-                Err(Error::Budget) => return Err(Error::Budget),
+                Err(Error::BudgetExceeded) => return Err(Error::BudgetExceeded),
                 Err(error) => failed = failed.or(Some(error)),
             }
         }
@@ -309,7 +317,7 @@ impl<'a> Evaluator<'_, 'a> {
                 (Value::Optional(None), _) => self.eval(other, scope),
                 (Value::Optional(Some(inner)), "orValue") => Ok((*inner).clone()),
                 (some @ Value::Optional(Some(_)), _) => Ok(some),
-                _ => Err(Error::Overload),
+                _ => Err(Error::NoSuchOverload),
             };
         }
         let mut values = Vec::with_capacity(args.len() + 1);
@@ -321,7 +329,7 @@ impl<'a> Evaluator<'_, 'a> {
 }
 
 /// Looks up a comprehension variable.
-fn bound<'s, 'a>(mut scope: LocalBindings<'s, 'a>, name: &str) -> Option<&'s Value<'a>> {
+fn find_binding<'s, 'a>(mut scope: LocalBindings<'s, 'a>, name: &str) -> Option<&'s Value<'a>> {
     while let Some(inner) = scope {
         if inner.name == name {
             return Some(&inner.value);
@@ -332,7 +340,7 @@ fn bound<'s, 'a>(mut scope: LocalBindings<'s, 'a>, name: &str) -> Option<&'s Val
 }
 
 /// Selects a field or element from a value, or from the content of an optional.
-fn pick<'a>(
+fn select_optional<'a>(
     value: &Value<'a>,
     optional: bool,
     select: impl FnOnce(&Value<'a>) -> Result<Value<'a>, Error>,
@@ -344,12 +352,12 @@ fn pick<'a>(
     };
     match select(inner) {
         Ok(found) if optional => Ok(Value::Optional(Some(Arc::new(found)))),
-        Err(Error::Text(_)) if optional => Ok(Value::Optional(None)),
+        Err(Error::Other(_)) if optional => Ok(Value::Optional(None)),
         other => other,
     }
 }
 
-fn at<'a>(value: &Value<'a>, index: &Value<'_>) -> Result<Value<'a>, Error> {
+fn element_at<'a>(value: &Value<'a>, index: &Value<'_>) -> Result<Value<'a>, Error> {
     match (value, index) {
         (Value::Map(map @ CelMap::Computed(_)), key) => {
             let found = map.get(key);
@@ -361,13 +369,13 @@ fn at<'a>(value: &Value<'a>, index: &Value<'_>) -> Result<Value<'a>, Error> {
         (Value::Map(_), key) => Err(Error::no_such_key(&key.display())),
         (Value::List(list), Value::Int(n)) => {
             let found = usize::try_from(*n).ok().and_then(|n| list.get(n));
-            found.ok_or_else(|| Error::text(format!("index out of bounds: {n}")))
+            found.ok_or_else(|| Error::other(format!("index out of bounds: {n}")))
         }
         (Value::List(list), Value::Uint(n)) => {
             let found = usize::try_from(*n).ok().and_then(|n| list.get(n));
-            found.ok_or_else(|| Error::text(format!("index out of bounds: {n}")))
+            found.ok_or_else(|| Error::other(format!("index out of bounds: {n}")))
         }
-        _ => Err(Error::Overload),
+        _ => Err(Error::NoSuchOverload),
     }
 }
 
@@ -377,15 +385,15 @@ fn negate<'a>(value: &Value<'a>) -> Result<Value<'a>, Error> {
             let negative = n.checked_neg();
             negative
                 .map(Value::Int)
-                .ok_or_else(|| Error::text("integer overflow"))
+                .ok_or_else(|| Error::other("integer overflow"))
         }
         Value::Double(n) => Ok(Value::Double(-n)),
         Value::Duration(n) => {
             let negative = n.checked_neg();
             negative
                 .map(Value::Duration)
-                .ok_or_else(|| Error::text("duration overflow"))
+                .ok_or_else(|| Error::other("duration overflow"))
         }
-        _ => Err(Error::Overload),
+        _ => Err(Error::NoSuchOverload),
     }
 }

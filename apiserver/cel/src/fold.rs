@@ -40,7 +40,7 @@ pub(crate) fn eval<'a>(
                 }
             }
         }
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     }
     finish(fold.kind, state)
 }
@@ -67,9 +67,9 @@ fn step<'a>(
     scope: OuterBindings<'_, 'a>,
 ) -> Result<bool, Error> {
     evaluator.meter.charge(1)?;
-    let single = fold.second.is_none();
+    let single = fold.second_variable.is_none();
     let first = LocalBinding {
-        name: &fold.first,
+        name: &fold.first_variable,
         value: if single && !keyed {
             value.clone()
         } else {
@@ -77,29 +77,29 @@ fn step<'a>(
         },
         outer: scope,
     };
-    let second = fold.second.as_deref().map(|name| LocalBinding {
+    let second = fold.second_variable.as_deref().map(|name| LocalBinding {
         name,
         value: value.clone(),
         outer: Some(&first),
     });
     let inner = Some(second.as_ref().unwrap_or(&first));
     if let Some(filter) = &fold.filter
-        && !evaluator.truth(filter, inner)?
+        && !evaluator.eval_bool(filter, inner)?
     {
         return Ok(false);
     }
     match fold.kind {
         ComprehensionKind::All | ComprehensionKind::Exists => Ok(record_predicate(
-            evaluator.truth(&fold.body, inner),
+            evaluator.eval_bool(&fold.body, inner),
             fold.kind,
             state,
         )?),
         ComprehensionKind::ExistsOne => {
-            state.count += usize::from(evaluator.truth(&fold.body, inner)?);
+            state.count += usize::from(evaluator.eval_bool(&fold.body, inner)?);
             Ok(false)
         }
         ComprehensionKind::Filter => {
-            if evaluator.truth(&fold.body, inner)? {
+            if evaluator.eval_bool(&fold.body, inner)? {
                 state.list.push(first.value.clone());
             }
             Ok(false)
@@ -114,15 +114,15 @@ fn step<'a>(
             Ok(false)
         }
         ComprehensionKind::TransformMap => {
-            let made = evaluator.eval(&fold.body, inner)?;
-            state.map.insert(operators::key(&key)?, made);
+            let result = evaluator.eval(&fold.body, inner)?;
+            state.map.insert(operators::to_map_key(&key)?, result);
             Ok(false)
         }
         ComprehensionKind::TransformMapEntry => {
             merge(&evaluator.eval(&fold.body, inner)?, state)?;
             Ok(false)
         }
-        ComprehensionKind::OptMap | ComprehensionKind::OptFlatMap => Err(Error::Overload),
+        ComprehensionKind::OptMap | ComprehensionKind::OptFlatMap => Err(Error::NoSuchOverload),
     }
 }
 
@@ -135,20 +135,24 @@ fn record_predicate(
 ) -> Result<bool, Error> {
     match verdict {
         Ok(b) => state.decided = b == (how == ComprehensionKind::Exists),
-        Err(Error::Budget) => return Err(Error::Budget),
+        Err(Error::BudgetExceeded) => return Err(Error::BudgetExceeded),
         Err(error) => state.failed = state.failed.take().or(Some(error)),
     }
     Ok(state.decided)
 }
 
-fn merge<'a>(made: &Value<'a>, state: &mut ComprehensionState<'a>) -> Result<(), Error> {
-    let Value::Map(map) = made else {
-        return Err(Error::Overload);
+fn merge<'a>(result: &Value<'a>, state: &mut ComprehensionState<'a>) -> Result<(), Error> {
+    let Value::Map(map) = result else {
+        return Err(Error::NoSuchOverload);
     };
     for (key, value) in map.iter() {
-        if state.map.insert(operators::key(&key)?, value).is_some() {
+        if state
+            .map
+            .insert(operators::to_map_key(&key)?, value)
+            .is_some()
+        {
             let key = key.display();
-            return Err(Error::text(format!(
+            return Err(Error::other(format!(
                 "insert failed: key {key} already exists"
             )));
         }
@@ -172,8 +176,10 @@ fn finish<'a>(how: ComprehensionKind, state: ComprehensionState<'a>) -> Result<V
         ComprehensionKind::TransformMap | ComprehensionKind::TransformMapEntry => {
             Value::Map(CelMap::Computed(Arc::new(state.map)))
         }
-        ComprehensionKind::SortBy => super::functions::sorted(state.list, &state.keys)?,
-        ComprehensionKind::OptMap | ComprehensionKind::OptFlatMap => return Err(Error::Overload),
+        ComprehensionKind::SortBy => super::functions::sort_by_keys(state.list, &state.keys)?,
+        ComprehensionKind::OptMap | ComprehensionKind::OptFlatMap => {
+            return Err(Error::NoSuchOverload);
+        }
     })
 }
 
@@ -186,10 +192,10 @@ fn optional<'a>(
     let inner = match range {
         Value::Optional(None) => return Ok(Value::Optional(None)),
         Value::Optional(Some(inner)) => (**inner).clone(),
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     };
     let inner = LocalBinding {
-        name: &fold.first,
+        name: &fold.first_variable,
         value: inner,
         outer: scope,
     };

@@ -16,7 +16,7 @@ use super::eval::{CostMeter, Error};
 use super::kinds::ExtensionValue;
 use super::value::{CelList, CelString, Value};
 
-pub(crate) use lists::sorted;
+pub(crate) use lists::sort_by_keys;
 
 type FunctionResult<'a> = Result<Value<'a>, Error>;
 
@@ -27,7 +27,7 @@ pub(crate) fn call<'a>(
     args: &[Value<'a>],
     meter: &CostMeter,
 ) -> FunctionResult<'a> {
-    meter.charge(args.iter().map(Value::weight).sum())?;
+    meter.charge(args.iter().map(Value::cost_size).sum())?;
     let found = if method {
         strings::call(name, args, meter)
             .or_else(|| lists::call(name, args, meter))
@@ -37,17 +37,17 @@ pub(crate) fn call<'a>(
             .or_else(|| authz::method(name, args, meter))
             .or_else(|| formats::call(name, args))
             .or_else(|| optional_method(name, args))
-            .or_else(|| core(name, args))
+            .or_else(|| call_standard(name, args))
     } else {
-        core(name, args)
+        call_standard(name, args)
             .or_else(|| special::function(name, args))
             .or_else(|| formats::function(name, args))
             .or_else(|| lists::function(name, args, meter))
             .or_else(|| optional_function(name, args))
             .or_else(|| strings::function(name, args))
     };
-    let value = found.unwrap_or(Err(Error::Overload))?;
-    meter.charge(value.weight())?;
+    let value = found.unwrap_or(Err(Error::NoSuchOverload))?;
+    meter.charge(value.cost_size())?;
     Ok(value)
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn type_named(name: &str) -> Option<&'static str> {
 }
 
 /// Dispatches the standard functions: `size`, `type` and the conversions.
-fn core<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
+fn call_standard<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     Some(match (name, args) {
         ("size", [value]) => size(value),
         ("type", [value]) => Ok(Value::Type(value.type_name())),
@@ -94,14 +94,14 @@ fn size<'a>(value: &Value<'a>) -> FunctionResult<'a> {
         Value::Bytes(bytes) => bytes.len(),
         Value::List(list) => list.len(),
         Value::Map(map) => map.len(),
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     };
     Ok(Value::Int(i64::try_from(size).unwrap_or(i64::MAX)))
 }
 
-fn unconvertible<'a>(value: &Value<'_>, wanted: &str) -> FunctionResult<'a> {
+fn conversion_error<'a>(value: &Value<'_>, wanted: &str) -> FunctionResult<'a> {
     let from = value.type_name();
-    Err(Error::text(format!(
+    Err(Error::other(format!(
         "type conversion error from '{from}' to '{wanted}'"
     )))
 }
@@ -111,18 +111,18 @@ fn unconvertible<'a>(value: &Value<'_>, wanted: &str) -> FunctionResult<'a> {
     reason = "checked to be within range"
 )]
 fn int<'a>(value: &Value<'a>) -> FunctionResult<'a> {
-    let overflow = || Error::text("integer overflow");
+    let overflow = || Error::other("integer overflow");
     Ok(Value::Int(match value {
         Value::Int(n) => *n,
-        Value::Uint(n) => i64::try_from(*n).map_err(|_odd| overflow())?,
+        Value::Uint(n) => i64::try_from(*n).map_err(|_error| overflow())?,
         Value::Double(n) if n.abs() < 9.223_372_036_854_775e18 => *n as i64,
         Value::Double(_) => return Err(overflow()),
         Value::String(text) => text
             .parse()
-            .or_else(|_odd| unconvertible(value, "int").map(|_| 0))?,
+            .or_else(|_error| conversion_error(value, "int").map(|_| 0))?,
         Value::Timestamp(time) => time.as_second(),
         Value::Duration(nanos) => *nanos,
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     }))
 }
 
@@ -132,16 +132,16 @@ fn int<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     reason = "checked to be within range"
 )]
 fn uint<'a>(value: &Value<'a>) -> FunctionResult<'a> {
-    let overflow = || Error::text("unsigned integer overflow");
+    let overflow = || Error::other("unsigned integer overflow");
     Ok(Value::Uint(match value {
         Value::Uint(n) => *n,
-        Value::Int(n) => u64::try_from(*n).map_err(|_odd| overflow())?,
+        Value::Int(n) => u64::try_from(*n).map_err(|_error| overflow())?,
         Value::Double(n) if (0.0..1.8e19).contains(n) => *n as u64,
         Value::Double(_) => return Err(overflow()),
         Value::String(text) => text
             .parse()
-            .or_else(|_odd| unconvertible(value, "uint").map(|_| 0))?,
-        _ => return Err(Error::Overload),
+            .or_else(|_error| conversion_error(value, "uint").map(|_| 0))?,
+        _ => return Err(Error::NoSuchOverload),
     }))
 }
 
@@ -152,8 +152,8 @@ fn double<'a>(value: &Value<'a>) -> FunctionResult<'a> {
         Value::Uint(n) => *n as f64,
         Value::String(text) => text
             .parse()
-            .or_else(|_odd| unconvertible(value, "double").map(|_| 0.0))?,
-        _ => return Err(Error::Overload),
+            .or_else(|_error| conversion_error(value, "double").map(|_| 0.0))?,
+        _ => return Err(Error::NoSuchOverload),
     }))
 }
 
@@ -162,7 +162,7 @@ fn string<'a>(value: &Value<'a>) -> FunctionResult<'a> {
         Value::String(_) => Ok(value.clone()),
         Value::Bytes(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) => Ok(text.to_owned().into()),
-            Err(_) => Err(Error::text(
+            Err(_) => Err(Error::other(
                 "invalid UTF-8 in bytes, cannot convert to string",
             )),
         },
@@ -172,7 +172,7 @@ fn string<'a>(value: &Value<'a>) -> FunctionResult<'a> {
         | Value::Double(_)
         | Value::Timestamp(_)
         | Value::Duration(_) => Ok(value.display().into_owned().into()),
-        Value::Special(special) if !matches!(&**special, ExtensionValue::Authz(_)) => {
+        Value::Extension(special) if !matches!(&**special, ExtensionValue::Authz(_)) => {
             Ok(value.display().into_owned().into())
         }
         Value::Null
@@ -180,7 +180,7 @@ fn string<'a>(value: &Value<'a>) -> FunctionResult<'a> {
         | Value::Map(_)
         | Value::Type(_)
         | Value::Optional(_)
-        | Value::Special(_) => Err(Error::Overload),
+        | Value::Extension(_) => Err(Error::NoSuchOverload),
     }
 }
 
@@ -188,7 +188,7 @@ fn bytes<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     match value {
         Value::Bytes(_) => Ok(value.clone()),
         Value::String(text) => Ok(Value::Bytes(text.as_bytes().into())),
-        _ => Err(Error::Overload),
+        _ => Err(Error::NoSuchOverload),
     }
 }
 
@@ -198,37 +198,37 @@ fn boolean<'a>(value: &Value<'a>) -> FunctionResult<'a> {
         Value::String(text) => match &**text {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
-            _ => unconvertible(value, "bool"),
+            _ => conversion_error(value, "bool"),
         },
-        _ => Err(Error::Overload),
+        _ => Err(Error::NoSuchOverload),
     }
 }
 
 fn timestamp<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     let time = match value {
         Value::Timestamp(time) => Some(*time),
-        Value::String(text) => convert::timestamp(text),
+        Value::String(text) => convert::parse_timestamp(text),
         Value::Int(n) => jiff::Timestamp::from_second(*n)
             .ok()
             .and_then(convert::in_range),
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     };
     match time {
         Some(time) => Ok(Value::Timestamp(time)),
-        None => unconvertible(value, "google.protobuf.Timestamp"),
+        None => conversion_error(value, "google.protobuf.Timestamp"),
     }
 }
 
 fn duration<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     let nanos = match value {
         Value::Duration(nanos) => Some(*nanos),
-        Value::String(text) => convert::duration(text),
+        Value::String(text) => convert::parse_duration(text),
         Value::Int(n) => Some(*n),
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     };
     match nanos {
         Some(nanos) => Ok(Value::Duration(nanos)),
-        None => unconvertible(value, "google.protobuf.Duration"),
+        None => conversion_error(value, "google.protobuf.Duration"),
     }
 }
 
@@ -242,7 +242,7 @@ fn optional_function<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResul
         ("optional.of", [value]) => some(value.clone()),
         ("optional.ofNonZeroValue", [value]) if is_zero(value) => Value::Optional(None),
         ("optional.ofNonZeroValue", [value]) => some(value.clone()),
-        ("optional.unwrap", [Value::List(list)]) => unwrapped(list),
+        ("optional.unwrap", [Value::List(list)]) => unwrap_optionals(list),
         _ => return None,
     }))
 }
@@ -259,11 +259,11 @@ fn is_zero(value: &Value<'_>) -> bool {
         Value::List(list) => list.len() == 0,
         Value::Map(map) => map.len() == 0,
         Value::Optional(inner) => inner.is_none(),
-        Value::Timestamp(_) | Value::Type(_) | Value::Special(_) => false,
+        Value::Timestamp(_) | Value::Type(_) | Value::Extension(_) => false,
     }
 }
 
-fn unwrapped<'a>(list: &CelList<'a>) -> Value<'a> {
+fn unwrap_optionals<'a>(list: &CelList<'a>) -> Value<'a> {
     let held = list.iter().filter_map(|item| match item {
         Value::Optional(inner) => inner.map(|inner| (*inner).clone()),
         other => Some(other),
@@ -275,12 +275,12 @@ fn optional_method<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<
     Some(match (name, args) {
         ("hasValue", [Value::Optional(inner)]) => Ok(Value::Bool(inner.is_some())),
         ("value", [Value::Optional(Some(inner))]) => Ok((**inner).clone()),
-        ("value", [Value::Optional(None)]) => Err(Error::text("optional.none() dereference")),
-        ("unwrapOpt", [Value::List(list)]) => Ok(unwrapped(list)),
+        ("value", [Value::Optional(None)]) => Err(Error::other("optional.none() dereference")),
+        ("unwrapOpt", [Value::List(list)]) => Ok(unwrap_optionals(list)),
         _ => return None,
     })
 }
 
-fn text_of(text: &str) -> Value<'static> {
+fn string_value(text: &str) -> Value<'static> {
     Value::String(CelString::Shared(text.into()))
 }

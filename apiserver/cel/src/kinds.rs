@@ -38,7 +38,7 @@ impl ExtensionValue {
             Self::Cidr(_) => "net.CIDR",
             Self::Semver(_) => "kubernetes.Semver",
             Self::Format(_) => "kubernetes.NamedFormat",
-            Self::Authz(right) => right.type_name(),
+            Self::Authz(authz) => authz.type_name(),
         }
     }
 
@@ -67,7 +67,7 @@ impl fmt::Display for ExtensionValue {
             Self::Cidr(cidr) => cidr.fmt(f),
             Self::Semver(version) => f.write_str(&version.text),
             Self::Format(name) => f.write_str(name),
-            Self::Authz(right) => right.fmt(f),
+            Self::Authz(authz) => authz.fmt(f),
         }
     }
 }

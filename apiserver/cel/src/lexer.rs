@@ -8,7 +8,7 @@ use super::problem::CompileIssue;
 /// A token and its character offset in the source.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Token {
-    pub(crate) at: usize,
+    pub(crate) offset: usize,
     pub(crate) kind: CelTokenKind,
 }
 
@@ -31,16 +31,16 @@ const PUNCTUATION: [&str; 28] = [
 ];
 
 /// Splits source text into tokens.
-pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, CompileIssue> {
+pub(crate) fn tokenize(text: &str) -> Result<Vec<Token>, CompileIssue> {
     let chars: Vec<char> = text.chars().collect();
-    let mut lexer = Lexer { chars, at: 0 };
+    let mut lexer = Lexer { chars, offset: 0 };
     let mut found = Vec::new();
     loop {
         lexer.skip_blank();
-        let at = lexer.at;
+        let offset = lexer.offset;
         let kind = lexer.next_token()?;
         let ends = kind == CelTokenKind::End;
-        found.push(Token { at, kind });
+        found.push(Token { offset, kind });
         if ends {
             return Ok(found);
         }
@@ -49,12 +49,12 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, CompileIssue> {
 
 struct Lexer {
     chars: Vec<char>,
-    at: usize,
+    offset: usize,
 }
 
 impl Lexer {
     fn peek(&self, ahead: usize) -> Option<char> {
-        self.chars.get(self.at + ahead).copied()
+        self.chars.get(self.offset + ahead).copied()
     }
 
     fn looking_at(&self, text: &str) -> bool {
@@ -66,10 +66,10 @@ impl Lexer {
     fn skip_blank(&mut self) {
         while let Some(c) = self.peek(0) {
             if matches!(c, ' ' | '\t' | '\n' | '\r' | '\u{c}') {
-                self.at += 1;
+                self.offset += 1;
             } else if self.looking_at("//") {
                 while self.peek(0).is_some_and(|c| c != '\n') {
-                    self.at += 1;
+                    self.offset += 1;
                 }
             } else {
                 return;
@@ -96,21 +96,21 @@ impl Lexer {
         let sign = PUNCTUATION.iter().find(|sign| self.looking_at(sign));
         let Some(sign) = sign else {
             let text = format!("Syntax error: token recognition error at: '{c}'");
-            return Err(CompileIssue::new(self.at, text));
+            return Err(CompileIssue::new(self.offset, text));
         };
-        self.at += sign.len();
+        self.offset += sign.len();
         Ok(CelTokenKind::Punct(sign))
     }
 
     fn ident(&mut self) -> CelTokenKind {
-        let start = self.at;
+        let start = self.offset;
         while self
             .peek(0)
             .is_some_and(|c| c.is_ascii_alphanumeric() || c == '_')
         {
-            self.at += 1;
+            self.offset += 1;
         }
-        let text: String = self.chars[start..self.at].iter().collect();
+        let text: String = self.chars[start..self.offset].iter().collect();
         match text.as_str() {
             "true" => CelTokenKind::Literal(CelLiteral::Bool(true)),
             "false" => CelTokenKind::Literal(CelLiteral::Bool(false)),
@@ -120,12 +120,12 @@ impl Lexer {
     }
 
     fn quoted(&mut self) -> Result<CelTokenKind, CompileIssue> {
-        let start = self.at;
-        self.at += 1;
+        let start = self.offset;
+        self.offset += 1;
         while let Some(c) = self.peek(0) {
-            self.at += 1;
+            self.offset += 1;
             if c == '`' {
-                let text = self.chars[start + 1..self.at - 1].iter().collect();
+                let text = self.chars[start + 1..self.offset - 1].iter().collect();
                 return Ok(CelTokenKind::Quoted(text));
             }
         }
@@ -134,39 +134,39 @@ impl Lexer {
     }
 
     fn number(&mut self) -> Result<CelTokenKind, CompileIssue> {
-        let start = self.at;
+        let start = self.offset;
         if self.looking_at("0x") || self.looking_at("0X") {
-            self.at += 2;
-            self.take(|c| c.is_ascii_hexdigit());
-            let digits: String = self.chars[start + 2..self.at].iter().collect();
+            self.offset += 2;
+            self.skip_while(|c| c.is_ascii_hexdigit());
+            let digits: String = self.chars[start + 2..self.offset].iter().collect();
             return self.integer(start, &digits, 16);
         }
-        self.take(|c| c.is_ascii_digit());
+        self.skip_while(|c| c.is_ascii_digit());
         let mut fraction = false;
         if self.peek(0) == Some('.') && self.peek(1).is_some_and(|c| c.is_ascii_digit()) {
             fraction = true;
-            self.at += 1;
-            self.take(|c| c.is_ascii_digit());
+            self.offset += 1;
+            self.skip_while(|c| c.is_ascii_digit());
         }
         let sign = usize::from(matches!(self.peek(1), Some('+' | '-')));
         if matches!(self.peek(0), Some('e' | 'E'))
             && self.peek(1 + sign).is_some_and(|c| c.is_ascii_digit())
         {
             fraction = true;
-            self.at += 1 + sign;
-            self.take(|c| c.is_ascii_digit());
+            self.offset += 1 + sign;
+            self.skip_while(|c| c.is_ascii_digit());
         }
-        let text: String = self.chars[start..self.at].iter().collect();
+        let text: String = self.chars[start..self.offset].iter().collect();
         if fraction {
-            let number = text.parse().map_err(|_odd| invalid(start, "double"))?;
+            let number = text.parse().map_err(|_error| invalid(start, "double"))?;
             return Ok(CelTokenKind::Literal(CelLiteral::Double(number)));
         }
         self.integer(start, &text, 10)
     }
 
-    fn take(&mut self, belongs: impl Fn(char) -> bool) {
+    fn skip_while(&mut self, belongs: impl Fn(char) -> bool) {
         while self.peek(0).is_some_and(&belongs) {
-            self.at += 1;
+            self.offset += 1;
         }
     }
 
@@ -180,7 +180,7 @@ impl Lexer {
     ) -> Result<CelTokenKind, CompileIssue> {
         let number = u64::from_str_radix(digits, radix).ok();
         if matches!(self.peek(0), Some('u' | 'U')) {
-            self.at += 1;
+            self.offset += 1;
             let number = number.ok_or_else(|| invalid(start, "uint"))?;
             return Ok(CelTokenKind::Literal(CelLiteral::Uint(number)));
         }
@@ -204,11 +204,11 @@ impl Lexer {
         let Some(quote @ ('"' | '\'')) = self.peek(prefix) else {
             return Ok(None);
         };
-        let start = self.at;
-        self.at += prefix;
+        let start = self.offset;
+        self.offset += prefix;
         let triple = self.peek(1) == Some(quote) && self.peek(2) == Some(quote);
         let width = if triple { 3 } else { 1 };
-        self.at += width;
+        self.offset += width;
         let mut text = LiteralBuffer::default();
         loop {
             let Some(c) = self.peek(0) else {
@@ -216,20 +216,20 @@ impl Lexer {
             };
             let closes = (0..width).all(|n| self.peek(n) == Some(quote));
             if closes {
-                self.at += width;
+                self.offset += width;
                 return text.finish(start, bytes).map(Some);
             }
             if !triple && matches!(c, '\n' | '\r') {
                 return Err(unclosed(start, quote));
             }
-            self.at += 1;
+            self.offset += 1;
             if c == '\\' && !raw {
                 self.escape(&mut text, bytes)?;
             } else if c == '\\' {
                 text.push(c);
                 if let Some(next) = self.peek(0) {
                     text.push(next);
-                    self.at += 1;
+                    self.offset += 1;
                 }
             } else {
                 text.push(c);
@@ -238,10 +238,10 @@ impl Lexer {
     }
 
     fn escape(&mut self, text: &mut LiteralBuffer, bytes: bool) -> Result<(), CompileIssue> {
-        let at = self.at - 1;
+        let at = self.offset - 1;
         let bad = || CompileIssue::new(at, "Syntax error: invalid escape sequence");
         let c = self.peek(0).ok_or_else(bad)?;
-        self.at += 1;
+        self.offset += 1;
         let plain = match c {
             'a' => Some('\u{7}'),
             'b' => Some('\u{8}'),
@@ -262,18 +262,18 @@ impl Lexer {
             'u' if !bytes => (4, 16),
             'U' if !bytes => (8, 16),
             '0'..='3' => {
-                self.at -= 1;
+                self.offset -= 1;
                 (3, 8)
             }
             _ => return Err(bad()),
         };
-        let end = (self.at + digits).min(self.chars.len());
-        let code: String = self.chars[self.at..end].iter().collect();
+        let end = (self.offset + digits).min(self.chars.len());
+        let code: String = self.chars[self.offset..end].iter().collect();
         let code = u32::from_str_radix(&code, radix)
             .ok()
             .filter(|_| code.len() == digits);
         let code = code.ok_or_else(bad)?;
-        self.at = end;
+        self.offset = end;
         match u8::try_from(code) {
             Ok(byte) if bytes => text.bytes.push(byte),
             _ => text.push(char::from_u32(code).ok_or_else(bad)?),
@@ -297,7 +297,7 @@ impl LiteralBuffer {
             return Ok(CelTokenKind::Literal(CelLiteral::Bytes(self.bytes.into())));
         }
         let text = String::from_utf8(self.bytes);
-        let text = text.map_err(|_odd| invalid(at, "string"))?;
+        let text = text.map_err(|_error| invalid(at, "string"))?;
         Ok(CelTokenKind::Literal(CelLiteral::String(Arc::from(text))))
     }
 }

@@ -42,9 +42,9 @@ mod types;
 mod value;
 
 pub use eval::{Error, VariableResolver};
-pub use functions::regexes::compiles;
+pub use functions::regexes::validate_schema_pattern;
 pub use kinds::authz::{CelAuthorizer, CelAuthzDecision, CelResourceAttributes};
 pub use program::{CALL_COST_MAX, CelProgram, CostBudget, EvaluationError, OBJECT_COST_MAX};
-pub use shape::{ValueShape, entries, flag};
+pub use shape::{ValueShape, flag, map_value_schema};
 pub use types::CelType;
 pub use value::Value;

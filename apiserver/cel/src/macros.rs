@@ -6,19 +6,22 @@ use super::signatures;
 
 /// Builds the node for a call, expanding it if it is a macro.
 pub(super) fn call(
-    at: usize,
+    offset: usize,
     name: String,
     receiver: Option<Box<Expr>>,
     mut args: Vec<Expr>,
 ) -> Result<Expr, CompileIssue> {
     if name == "has" && receiver.is_none() && args.len() == 1 {
         let arg = args.remove(0);
-        let (place, kind) = (arg.at, arg.kind);
+        let (arg_offset, kind) = (arg.offset, arg.kind);
         let ExprKind::Select { operand, field, .. } = kind else {
-            return Err(CompileIssue::new(place, "invalid argument to has() macro"));
+            return Err(CompileIssue::new(
+                arg_offset,
+                "invalid argument to has() macro",
+            ));
         };
         let kind = ExprKind::Has { operand, field };
-        return Ok(Expr { at, kind });
+        return Ok(Expr { offset, kind });
     }
     if let Some(ExprKind::Ident(prefix)) = receiver.as_deref().map(|receiver| &receiver.kind) {
         let name = format!("{prefix}.{name}");
@@ -28,18 +31,18 @@ pub(super) fn call(
                 receiver: None,
                 args,
             };
-            return Ok(Expr { at, kind });
+            return Ok(Expr { offset, kind });
         }
     }
     match (receiver, macro_of(&name, args.len())) {
-        (Some(receiver), Some(how)) => fold(at, how, *receiver, args),
+        (Some(receiver), Some(how)) => comprehension(offset, how, *receiver, args),
         (receiver, _) => {
             let kind = ExprKind::Call {
                 name,
                 receiver,
                 args,
             };
-            Ok(Expr { at, kind })
+            Ok(Expr { offset, kind })
         }
     }
 }
@@ -66,8 +69,8 @@ fn macro_of(name: &str, args: usize) -> Option<(ComprehensionKind, usize)> {
     })
 }
 
-fn fold(
-    at: usize,
+fn comprehension(
+    offset: usize,
     (kind, variables): (ComprehensionKind, usize),
     range: Expr,
     mut args: Vec<Expr>,
@@ -81,20 +84,23 @@ fn fold(
     let mut names = Vec::with_capacity(variables);
     for arg in args {
         let ExprKind::Ident(name) = arg.kind else {
-            return Err(CompileIssue::new(arg.at, "argument must be a simple name"));
+            return Err(CompileIssue::new(
+                arg.offset,
+                "argument must be a simple name",
+            ));
         };
         names.push(name);
     }
-    let second = if variables == 2 { names.pop() } else { None };
-    let first = names.pop().expect("a macro has at least one variable");
+    let second_variable = if variables == 2 { names.pop() } else { None };
+    let first_variable = names.pop().expect("a macro has at least one variable");
     let fold = Comprehension {
         kind,
         range,
-        first,
-        second,
+        first_variable,
+        second_variable,
         filter,
         body,
     };
-    let kind = ExprKind::Fold(Box::new(fold));
-    Ok(Expr { at, kind })
+    let kind = ExprKind::Comprehension(Box::new(fold));
+    Ok(Expr { offset, kind })
 }

@@ -38,7 +38,7 @@ pub(crate) fn apply<'a>(
 
 /// Evaluates `==`. Values of different types are unequal, except for numbers.
 pub(crate) fn equal(left: &Value<'_>, right: &Value<'_>, meter: &CostMeter) -> Result<bool, Error> {
-    meter.charge(1 + left.weight().min(right.weight()))?;
+    meter.charge(1 + left.cost_size().min(right.cost_size()))?;
     Ok(match (left, right) {
         (Value::Null, Value::Null) => true,
         (Value::Bool(a), Value::Bool(b)) => a == b,
@@ -47,12 +47,12 @@ pub(crate) fn equal(left: &Value<'_>, right: &Value<'_>, meter: &CostMeter) -> R
         (Value::Timestamp(a), Value::Timestamp(b)) => a == b,
         (Value::Duration(a), Value::Duration(b)) => a == b,
         (Value::Type(a), Value::Type(b)) => a == b,
-        (Value::Special(a), Value::Special(b)) => a.equals(b).ok_or(Error::Overload)?,
+        (Value::Extension(a), Value::Extension(b)) => a.equals(b).ok_or(Error::NoSuchOverload)?,
         (Value::Optional(None), Value::Optional(None)) => true,
         (Value::Optional(Some(a)), Value::Optional(Some(b))) => equal(a, b, meter)?,
         (Value::List(a), Value::List(b)) => lists_equal(a, b, meter)?,
         (Value::Map(a), Value::Map(b)) => maps_equal(a, b, meter)?,
-        _ => numbers(left, right) == Some(Some(Ordering::Equal)),
+        _ => compare_numbers(left, right) == Some(Some(Ordering::Equal)),
     })
 }
 
@@ -92,7 +92,7 @@ fn maps_equal(a: &CelMap<'_>, b: &CelMap<'_>, meter: &CostMeter) -> Result<bool,
                 fields
                     .get(&**name)
                     .zip(shape)
-                    .map(|(value, shape)| shape.read(value))
+                    .map(|(value, shape)| shape.to_value(value))
             }
             (CelMap::Json(..) | CelMap::Computed(_), _) => b.get(&key),
         };
@@ -105,7 +105,7 @@ fn maps_equal(a: &CelMap<'_>, b: &CelMap<'_>, meter: &CostMeter) -> Result<bool,
 }
 
 /// Orders two numbers. Returns `None` if either is not a number, and `Some(None)` if either is NaN.
-fn numbers(left: &Value<'_>, right: &Value<'_>) -> Option<Option<Ordering>> {
+fn compare_numbers(left: &Value<'_>, right: &Value<'_>) -> Option<Option<Ordering>> {
     Some(match (left, right) {
         (Value::Int(a), Value::Int(b)) => Some(a.cmp(b)),
         (Value::Uint(a), Value::Uint(b)) => Some(a.cmp(b)),
@@ -122,7 +122,7 @@ fn numbers(left: &Value<'_>, right: &Value<'_>) -> Option<Option<Ordering>> {
 
 /// Orders two values. Returns `None` if either is NaN.
 pub(crate) fn compare(left: &Value<'_>, right: &Value<'_>) -> Result<Option<Ordering>, Error> {
-    if let Some(order) = numbers(left, right) {
+    if let Some(order) = compare_numbers(left, right) {
         return Ok(order);
     }
     Ok(Some(match (left, right) {
@@ -131,8 +131,8 @@ pub(crate) fn compare(left: &Value<'_>, right: &Value<'_>) -> Result<Option<Orde
         (Value::Bytes(a), Value::Bytes(b)) => a.cmp(b),
         (Value::Timestamp(a), Value::Timestamp(b)) => a.cmp(b),
         (Value::Duration(a), Value::Duration(b)) => a.cmp(b),
-        (Value::Special(a), Value::Special(b)) => a.compare(b).ok_or(Error::Overload)?,
-        _ => return Err(Error::Overload),
+        (Value::Extension(a), Value::Extension(b)) => a.compare(b).ok_or(Error::NoSuchOverload)?,
+        _ => return Err(Error::NoSuchOverload),
     }))
 }
 
@@ -141,7 +141,7 @@ fn contains(container: &Value<'_>, element: &Value<'_>, meter: &CostMeter) -> Re
     match container {
         Value::List(list) => list_has(list, element, meter),
         Value::Map(map) => Ok(map.get(element).is_some()),
-        _ => Err(Error::Overload),
+        _ => Err(Error::NoSuchOverload),
     }
 }
 
@@ -159,11 +159,11 @@ pub(crate) fn list_has(
 }
 
 fn overflow(what: &str) -> Error {
-    Error::text(format!("{what}overflow"))
+    Error::other(format!("{what}overflow"))
 }
 
 fn add<'a>(left: &Value<'a>, right: &Value<'a>, meter: &CostMeter) -> Result<Value<'a>, Error> {
-    meter.charge(left.weight() + right.weight())?;
+    meter.charge(left.cost_size() + right.cost_size())?;
     Ok(match (left, right) {
         (Value::Int(a), Value::Int(b)) => {
             Value::Int(a.checked_add(*b).ok_or_else(|| overflow("integer "))?)
@@ -182,9 +182,9 @@ fn add<'a>(left: &Value<'a>, right: &Value<'a>, meter: &CostMeter) -> Result<Val
             Value::Duration(a.checked_add(*b).ok_or_else(|| overflow("duration "))?)
         }
         (Value::Timestamp(t), Value::Duration(d)) | (Value::Duration(d), Value::Timestamp(t)) => {
-            shifted(*t, *d)?
+            add_duration(*t, *d)?
         }
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     })
 }
 
@@ -202,16 +202,16 @@ fn concat_lists<'a>(
     };
     let kind = shape.list_type();
     for item in b.iter() {
-        let mut place = None;
+        let mut index = None;
         if kind != "atomic" {
             for (n, own) in items.iter().enumerate() {
                 if same_item(own, &item, *shape, meter)? {
-                    place = Some(n);
+                    index = Some(n);
                     break;
                 }
             }
         }
-        match place {
+        match index {
             Some(n) => items[n] = item,
             None => items.push(item),
         }
@@ -238,7 +238,7 @@ fn same_item(
     Ok(true)
 }
 
-fn shifted<'a>(time: jiff::Timestamp, nanos: i64) -> Result<Value<'a>, Error> {
+fn add_duration<'a>(time: jiff::Timestamp, nanos: i64) -> Result<Value<'a>, Error> {
     let moved = time.checked_add(SignedDuration::from_nanos(nanos)).ok();
     let moved = moved.and_then(convert::in_range);
     moved
@@ -260,13 +260,13 @@ fn subtract<'a>(left: &Value<'a>, right: &Value<'a>) -> Result<Value<'a>, Error>
             Value::Duration(a.checked_sub(*b).ok_or_else(|| overflow("duration "))?)
         }
         (Value::Timestamp(t), Value::Duration(d)) => {
-            shifted(*t, d.checked_neg().ok_or_else(|| overflow("timestamp "))?)?
+            add_duration(*t, d.checked_neg().ok_or_else(|| overflow("timestamp "))?)?
         }
         (Value::Timestamp(a), Value::Timestamp(b)) => {
             let nanos = i64::try_from(a.duration_since(*b).as_nanos());
-            Value::Duration(nanos.map_err(|_odd| overflow("timestamp "))?)
+            Value::Duration(nanos.map_err(|_error| overflow("timestamp "))?)
         }
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     })
 }
 
@@ -280,41 +280,41 @@ fn multiply<'a>(left: &Value<'a>, right: &Value<'a>) -> Result<Value<'a>, Error>
                 .ok_or_else(|| overflow("unsigned integer "))?,
         ),
         (Value::Double(a), Value::Double(b)) => Value::Double(a * b),
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     })
 }
 
 fn divide<'a>(left: &Value<'a>, right: &Value<'a>) -> Result<Value<'a>, Error> {
     Ok(match (left, right) {
         (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0)) => {
-            return Err(Error::text("division by zero"));
+            return Err(Error::other("division by zero"));
         }
         (Value::Int(a), Value::Int(b)) => {
             Value::Int(a.checked_div(*b).ok_or_else(|| overflow("integer "))?)
         }
         (Value::Uint(a), Value::Uint(b)) => Value::Uint(a / b),
         (Value::Double(a), Value::Double(b)) => Value::Double(a / b),
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     })
 }
 
 fn modulo<'a>(left: &Value<'a>, right: &Value<'a>) -> Result<Value<'a>, Error> {
     Ok(match (left, right) {
         (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0)) => {
-            return Err(Error::text("modulus by zero"));
+            return Err(Error::other("modulus by zero"));
         }
         (Value::Int(a), Value::Int(b)) => {
             Value::Int(a.checked_rem(*b).ok_or_else(|| overflow("integer "))?)
         }
         (Value::Uint(a), Value::Uint(b)) => Value::Uint(a % b),
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     })
 }
 
 /// Converts a value to a map key.
-pub(crate) fn key(value: &Value<'_>) -> Result<CelMapKey, Error> {
+pub(crate) fn to_map_key(value: &Value<'_>) -> Result<CelMapKey, Error> {
     let fits = !matches!(value, Value::Double(_));
-    CelMapKey::of(value)
+    CelMapKey::from_value(value)
         .filter(|_| fits)
-        .ok_or_else(|| Error::text(format!("unsupported key type: {}", value.type_name())))
+        .ok_or_else(|| Error::other(format!("unsupported key type: {}", value.type_name())))
 }

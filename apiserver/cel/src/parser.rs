@@ -2,7 +2,7 @@
 //! evaluation can overflow the stack.
 
 use super::ast::{BinaryOperator, CelLiteral, Expr, ExprKind};
-use super::lexer::{CelTokenKind, Token, tokens};
+use super::lexer::{CelTokenKind, Token, tokenize};
 use super::macros::call;
 use super::problem::CompileIssue;
 
@@ -47,7 +47,7 @@ pub(crate) fn parse(text: &str) -> Result<Expr, CompileIssue> {
         return Err(CompileIssue::new(0, text));
     }
     let mut parser = CelParser {
-        tokens: tokens(text)?,
+        tokens: tokenize(text)?,
         next: 0,
         depth: 0,
     };
@@ -78,7 +78,7 @@ impl CelParser {
 
     fn accept(&mut self, sign: &str) -> Option<usize> {
         let token = self.peek();
-        let at = token.at;
+        let at = token.offset;
         (matches!(token.kind, CelTokenKind::Punct(own) if own == sign)).then(|| self.next += 1)?;
         Some(at)
     }
@@ -91,7 +91,7 @@ impl CelParser {
     }
 
     fn mismatched(&self, expected: &str) -> CompileIssue {
-        let (at, found) = (self.peek().at, self.found());
+        let (at, found) = (self.peek().offset, self.found());
         CompileIssue::new(
             at,
             format!("Syntax error: mismatched input '{found}' expecting {expected}"),
@@ -99,7 +99,7 @@ impl CelParser {
     }
 
     fn unexpected(&self) -> CompileIssue {
-        let (at, found) = (self.peek().at, self.found());
+        let (at, found) = (self.peek().offset, self.found());
         CompileIssue::new(
             at,
             format!("Syntax error: extraneous input '{found}' expecting <EOF>"),
@@ -123,14 +123,14 @@ impl CelParser {
 
     /// Runs `parse` one level deeper, enforcing the depth limit. Every recursive rule goes through
     /// here.
-    fn deeper<T>(
+    fn nested<T>(
         &mut self,
         parse: impl FnOnce(&mut Self) -> Result<T, CompileIssue>,
     ) -> Result<T, CompileIssue> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             let text = format!("expression recursion limit exceeded: {DEPTH_MAX}");
-            return Err(CompileIssue::new(self.peek().at, text));
+            return Err(CompileIssue::new(self.peek().offset, text));
         }
         let parsed = parse(self);
         self.depth -= 1;
@@ -138,16 +138,16 @@ impl CelParser {
     }
 
     fn expression(&mut self) -> Result<Expr, CompileIssue> {
-        self.deeper(|parser| {
+        self.nested(|parser| {
             let condition = parser.or()?;
-            let Some(at) = parser.accept("?") else {
+            let Some(offset) = parser.accept("?") else {
                 return Ok(condition);
             };
-            let then = parser.deeper(Self::or)?;
+            let then = parser.nested(Self::or)?;
             parser.expect(":")?;
             let otherwise = parser.expression()?;
             let kind = ExprKind::Conditional(Box::new([condition, then, otherwise]));
-            Ok(Expr { at, kind })
+            Ok(Expr { offset, kind })
         })
     }
 
@@ -167,7 +167,7 @@ impl CelParser {
         make: fn(Vec<Expr>) -> ExprKind,
     ) -> Result<Expr, CompileIssue> {
         let first = term(self)?;
-        let Some(at) = self.accept(sign) else {
+        let Some(offset) = self.accept(sign) else {
             return Ok(first);
         };
         let mut terms = vec![first, term(self)?];
@@ -175,7 +175,7 @@ impl CelParser {
             terms.push(term(self)?);
         }
         Ok(Expr {
-            at,
+            offset,
             kind: make(terms),
         })
     }
@@ -219,12 +219,12 @@ impl CelParser {
         let mut left = operand(self)?;
         let mut levels = self.depth;
         while let Some(operator) = operator(&self.peek().kind) {
-            let at = self.advance().at;
+            let offset = self.advance().offset;
             levels += 1;
-            self.check_depth(levels, at)?;
+            self.check_depth(levels, offset)?;
             let right = operand(self)?;
             let kind = ExprKind::Binary(operator, Box::new([left, right]));
-            left = Expr { at, kind };
+            left = Expr { offset, kind };
         }
         Ok(left)
     }
@@ -238,18 +238,18 @@ impl CelParser {
     }
 
     fn unary(&mut self) -> Result<Expr, CompileIssue> {
-        if let Some(at) = self.accept("!") {
-            let operand = self.deeper(Self::unary)?;
+        if let Some(offset) = self.accept("!") {
+            let operand = self.nested(Self::unary)?;
             let kind = ExprKind::Not(Box::new(operand));
-            return Ok(Expr { at, kind });
+            return Ok(Expr { offset, kind });
         }
-        if let Some(at) = self.accept("-") {
-            return self.deeper(|parser| parser.negated(at));
+        if let Some(offset) = self.accept("-") {
+            return self.nested(|parser| parser.negated(offset));
         }
         self.member()
     }
 
-    fn negated(&mut self, at: usize) -> Result<Expr, CompileIssue> {
+    fn negated(&mut self, offset: usize) -> Result<Expr, CompileIssue> {
         let number = match self.peek().kind {
             CelTokenKind::Literal(CelLiteral::Int(n)) => Some(CelLiteral::Int(n.wrapping_neg())),
             CelTokenKind::Literal(CelLiteral::Double(n)) => Some(CelLiteral::Double(-n)),
@@ -258,10 +258,10 @@ impl CelParser {
         if let Some(literal) = number {
             self.next += 1;
             let kind = ExprKind::Literal(literal);
-            return self.suffixes(Expr { at, kind });
+            return self.suffixes(Expr { offset, kind });
         }
         let kind = ExprKind::Negate(Box::new(self.unary()?));
-        Ok(Expr { at, kind })
+        Ok(Expr { offset, kind })
     }
 
     fn member(&mut self) -> Result<Expr, CompileIssue> {
@@ -272,9 +272,9 @@ impl CelParser {
     fn suffixes(&mut self, mut expr: Expr) -> Result<Expr, CompileIssue> {
         let mut levels = self.depth;
         loop {
-            let at = self.peek().at;
-            expr = if let Some(at) = self.accept(".") {
-                self.selected(expr, at)?
+            let offset = self.peek().offset;
+            expr = if let Some(offset) = self.accept(".") {
+                self.selected(expr, offset)?
             } else if self.accept(".?").is_some() {
                 let field = self.field()?;
                 let operand = Box::new(expr);
@@ -283,20 +283,25 @@ impl CelParser {
                     field,
                     optional: true,
                 };
-                Expr { at, kind }
+                Expr { offset, kind }
             } else if self.accept("[").is_some() {
-                self.indexed(expr, at, false)?
+                self.indexed(expr, offset, false)?
             } else if self.accept("[?").is_some() {
-                self.indexed(expr, at, true)?
+                self.indexed(expr, offset, true)?
             } else {
                 return Ok(expr);
             };
             levels += 1;
-            self.check_depth(levels, at)?;
+            self.check_depth(levels, offset)?;
         }
     }
 
-    fn indexed(&mut self, operand: Expr, at: usize, optional: bool) -> Result<Expr, CompileIssue> {
+    fn indexed(
+        &mut self,
+        operand: Expr,
+        offset: usize,
+        optional: bool,
+    ) -> Result<Expr, CompileIssue> {
         let index = Box::new(self.expression()?);
         self.expect("]")?;
         let operand = Box::new(operand);
@@ -305,7 +310,7 @@ impl CelParser {
             index,
             optional,
         };
-        Ok(Expr { at, kind })
+        Ok(Expr { offset, kind })
     }
 
     fn field(&mut self) -> Result<String, CompileIssue> {
@@ -322,20 +327,20 @@ impl CelParser {
     }
 
     /// Parses `.name` or `.name(...)`.
-    fn selected(&mut self, operand: Expr, at: usize) -> Result<Expr, CompileIssue> {
+    fn selected(&mut self, operand: Expr, offset: usize) -> Result<Expr, CompileIssue> {
         let quoted = matches!(self.peek().kind, CelTokenKind::Quoted(_));
         let field = self.field()?;
         let operand = Box::new(operand);
-        if !quoted && let Some(at) = self.accept("(") {
+        if !quoted && let Some(offset) = self.accept("(") {
             let args = self.list(")")?;
-            return call(at, field, Some(operand), args);
+            return call(offset, field, Some(operand), args);
         }
         let kind = ExprKind::Select {
             operand,
             field,
             optional: false,
         };
-        Ok(Expr { at, kind })
+        Ok(Expr { offset, kind })
     }
 
     /// Parses comma-separated expressions up to the closing bracket.
@@ -352,22 +357,22 @@ impl CelParser {
     }
 
     fn primary(&mut self) -> Result<Expr, CompileIssue> {
-        let Token { at, kind } = self.peek().clone();
+        let Token { offset, kind } = self.peek().clone();
         match kind {
             CelTokenKind::Literal(CelLiteral::Int(i64::MIN)) => {
-                Err(CompileIssue::new(at, "invalid int literal"))
+                Err(CompileIssue::new(offset, "invalid int literal"))
             }
             CelTokenKind::Literal(literal) => {
                 self.next += 1;
                 let kind = ExprKind::Literal(literal);
-                Ok(Expr { at, kind })
+                Ok(Expr { offset, kind })
             }
-            CelTokenKind::Ident(name) => self.name(at, name),
+            CelTokenKind::Ident(name) => self.name(offset, name),
             CelTokenKind::Punct(".") => {
                 self.next += 1;
                 let name = self.field()?;
                 self.next -= 1;
-                self.name(at, name)
+                self.name(offset, name)
             }
             CelTokenKind::Punct("(") => {
                 self.next += 1;
@@ -375,33 +380,33 @@ impl CelParser {
                 self.expect(")")?;
                 Ok(inner)
             }
-            CelTokenKind::Punct("[" | "[?") => self.list_literal(at),
-            CelTokenKind::Punct("{") => self.map_literal(at),
+            CelTokenKind::Punct("[" | "[?") => self.list_literal(offset),
+            CelTokenKind::Punct("{") => self.map_literal(offset),
             CelTokenKind::Punct(_) | CelTokenKind::Quoted(_) | CelTokenKind::End => Err(self.mismatched(
                 "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}",
             )),
         }
     }
 
-    fn name(&mut self, at: usize, name: String) -> Result<Expr, CompileIssue> {
+    fn name(&mut self, offset: usize, name: String) -> Result<Expr, CompileIssue> {
         if RESERVED.contains(&name.as_str()) {
             return Err(CompileIssue::new(
-                at,
+                offset,
                 format!("reserved identifier: {name}"),
             ));
         }
         self.next += 1;
-        if let Some(at) = self.accept("(") {
+        if let Some(offset) = self.accept("(") {
             let args = self.list(")")?;
-            return call(at, name, None, args);
+            return call(offset, name, None, args);
         }
         Ok(Expr {
-            at,
+            offset,
             kind: ExprKind::Ident(name),
         })
     }
 
-    fn list_literal(&mut self, at: usize) -> Result<Expr, CompileIssue> {
+    fn list_literal(&mut self, offset: usize) -> Result<Expr, CompileIssue> {
         // The lexer emits `[?` as one token here too.
         let mut optional = self.advance().kind == CelTokenKind::Punct("[?");
         let mut items = Vec::new();
@@ -414,10 +419,10 @@ impl CelParser {
             }
         }
         let kind = ExprKind::List(items);
-        Ok(Expr { at, kind })
+        Ok(Expr { offset, kind })
     }
 
-    fn map_literal(&mut self, at: usize) -> Result<Expr, CompileIssue> {
+    fn map_literal(&mut self, offset: usize) -> Result<Expr, CompileIssue> {
         self.next += 1;
         let mut entries = Vec::new();
         while self.accept("}").is_none() {
@@ -431,7 +436,7 @@ impl CelParser {
             }
         }
         let kind = ExprKind::Map(entries);
-        Ok(Expr { at, kind })
+        Ok(Expr { offset, kind })
     }
 }
 

@@ -6,22 +6,22 @@ use std::fmt::Write as _;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CompileIssue {
     /// Character offset in the source.
-    pub(crate) at: usize,
-    pub(crate) text: String,
+    pub(crate) offset: usize,
+    pub(crate) message: String,
 }
 
 impl CompileIssue {
-    pub(crate) fn new(at: usize, text: impl Into<String>) -> Self {
+    pub(crate) fn new(offset: usize, text: impl Into<String>) -> Self {
         Self {
-            at,
-            text: text.into(),
+            offset,
+            message: text.into(),
         }
     }
 
     /// Formats the error as `ERROR: <input>:1:5: text`, followed by the source line and a caret
     /// under the position.
-    pub(crate) fn show(&self, source: &str) -> String {
-        let before: Vec<char> = source.chars().take(self.at).collect();
+    pub(crate) fn render(&self, source: &str) -> String {
+        let before: Vec<char> = source.chars().take(self.offset).collect();
         let line = before.iter().filter(|c| **c == '\n').count();
         let column = before.iter().rev().take_while(|c| **c != '\n').count();
         let shown = source.split('\n').nth(line).unwrap_or_default();
@@ -32,7 +32,7 @@ impl CompileIssue {
         }
         let wide = shown.chars().nth(column).is_some_and(|c| !c.is_ascii());
         mark.push(if wide { '\u{ff3e}' } else { '^' });
-        let (line, column, text) = (line + 1, column + 1, &self.text);
+        let (line, column, text) = (line + 1, column + 1, &self.message);
         let mut out = format!("ERROR: <input>:{line}:{column}: {text}");
         // Writing into a string cannot fail.
         _ = write!(out, "\n | {shown}\n | {mark}");
@@ -41,8 +41,8 @@ impl CompileIssue {
 }
 
 /// Formats all errors, separated by newlines.
-pub(crate) fn show(problems: &[CompileIssue], source: &str) -> String {
-    let shown: Vec<String> = problems.iter().map(|p| p.show(source)).collect();
+pub(crate) fn render(problems: &[CompileIssue], source: &str) -> String {
+    let shown: Vec<String> = problems.iter().map(|p| p.render(source)).collect();
     shown.join("\n")
 }
 
@@ -51,15 +51,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_points_at_its_place() {
+    fn a_rendered_issue_points_at_its_position() {
         let problem = CompileIssue::new(4, "undefined field 'x'");
         assert_eq!(
-            problem.show("self.x > 1"),
+            problem.render("self.x > 1"),
             "ERROR: <input>:1:5: undefined field 'x'\n | self.x > 1\n | ....^"
         );
         let second = CompileIssue::new(6, "x");
         assert_eq!(
-            second.show("true\n\té"),
+            second.render("true\n\té"),
             "ERROR: <input>:2:2: x\n |  é\n | .\u{ff3e}"
         );
     }

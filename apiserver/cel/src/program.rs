@@ -49,12 +49,12 @@ impl CostBudget {
         let granted = self.0.min(CALL_COST_MAX);
         let meter = CostMeter::new(granted);
         let result = evaluate(&meter);
-        self.0 -= granted - meter.left();
+        self.0 -= granted - meter.remaining();
         result.map_err(|error| match error {
-            Error::Budget if self.0 == 0 => EvaluationError::BudgetSpent,
-            Error::Budget => EvaluationError::CallTooCostly(error.to_string()),
-            Error::Overload => EvaluationError::NoSuchOverload,
-            Error::Text(text) => EvaluationError::Failed(text),
+            Error::BudgetExceeded if self.0 == 0 => EvaluationError::BudgetSpent,
+            Error::BudgetExceeded => EvaluationError::CallCostExceeded(error.to_string()),
+            Error::NoSuchOverload => EvaluationError::NoSuchOverload,
+            Error::Other(text) => EvaluationError::Failed(text),
         })
     }
 }
@@ -69,7 +69,7 @@ pub enum EvaluationError {
     BudgetSpent,
     /// This evaluation exceeded the per-call cost limit.
     #[error("{0}")]
-    CallTooCostly(String),
+    CallCostExceeded(String),
     /// No overload of an operator or function accepts the given values.
     #[error("no such overload")]
     NoSuchOverload,
@@ -82,9 +82,9 @@ pub enum EvaluationError {
 #[derive(Clone, Debug)]
 pub struct CelResultType {
     /// The type's name as used in error messages.
-    pub shown: String,
+    pub name: String,
     /// The type that other expressions see when they reference this one as a variable.
-    pub composed: CelType<'static>,
+    pub variable_type: CelType<'static>,
 }
 
 /// A compiled expression. It is cheap to evaluate and can be shared between threads.
@@ -111,26 +111,32 @@ impl CelProgram {
     /// container '')`, the source line, and a caret.
     pub fn compile(text: &str, variables: &[&str]) -> Result<Self, String> {
         let dynamic = variables.iter().map(|name| (*name, CelType::Dyn));
-        Self::typed(text, &dynamic.collect::<Vec<_>>()).map(|(program, _)| program)
+        Self::compile_typed(text, &dynamic.collect::<Vec<_>>()).map(|(program, _)| program)
     }
 
     /// Compiles an expression whose variables have known types. Also returns its result type.
     ///
     /// # Errors
     /// Same as [`Self::compile`].
-    pub fn typed(
+    pub fn compile_typed(
         text: &str,
         variables: &[(&str, CelType<'_>)],
     ) -> Result<(Self, CelResultType), String> {
-        let expr = parse(text).map_err(|p| problem::show(&[p], text))?;
+        let expr = parse(text).map_err(|p| problem::render(&[p], text))?;
         let mut problems = Vec::new();
-        let kind = check(&expr, &TypeScope::of(variables), &mut problems);
-        let (shown, composed) = (kind.to_string(), kind.composed());
+        let kind = check(&expr, &TypeScope::new(variables), &mut problems);
+        let (name, variable_type) = (kind.to_string(), kind.as_variable_type());
         if problems.is_empty() {
-            Ok((Self { expr }, CelResultType { shown, composed }))
+            Ok((
+                Self { expr },
+                CelResultType {
+                    name,
+                    variable_type,
+                },
+            ))
         } else {
-            problems.sort_by_key(|problem| problem.at);
-            Err(problem::show(&problems, text))
+            problems.sort_by_key(|problem| problem.offset);
+            Err(problem::render(&problems, text))
         }
     }
 
@@ -143,7 +149,7 @@ impl CelProgram {
 
     /// Returns the error of the first literal regular expression that does not compile, if any.
     #[must_use]
-    pub fn broken_pattern(&self) -> Option<String> {
+    pub fn pattern_error(&self) -> Option<String> {
         let mut found = None;
         self.expr.walk(&mut |expr| {
             let ExprKind::Call { name, args, .. } = &expr.kind else {
@@ -152,7 +158,9 @@ impl CelProgram {
             if let ("matches" | "find" | "findAll", [first, ..]) = (name.as_str(), &args[..])
                 && let ExprKind::Literal(CelLiteral::String(pattern)) = &first.kind
             {
-                found = found.take().or_else(|| regexes::check(pattern).err());
+                found = found
+                    .take()
+                    .or_else(|| regexes::validate_rule_pattern(pattern).err());
             }
         });
         found
@@ -170,7 +178,7 @@ impl CelProgram {
     ) -> Result<Json, EvaluationError> {
         let read: Vec<_> = variables
             .iter()
-            .map(|(name, value)| (*name, ValueShape::Untyped.read(value)))
+            .map(|(name, value)| (*name, ValueShape::Untyped.to_value(value)))
             .collect();
         budget.run(|meter| self.run(&read, meter)?.to_json(meter))
     }
@@ -192,7 +200,7 @@ impl CelProgram {
     ///
     /// # Errors
     /// Same as [`Self::evaluate`], or the result is not a string.
-    pub fn text(
+    pub fn evaluate_string(
         &self,
         variables: &[(&str, &Json)],
         budget: &mut CostBudget,
@@ -205,7 +213,7 @@ impl CelProgram {
 
     /// Returns every field `F` that the expression references as `variable.F`.
     #[must_use]
-    pub fn fields_of(&self, variable: &str) -> BTreeSet<String> {
+    pub fn referenced_fields(&self, variable: &str) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
         self.expr.walk(&mut |expr| match &expr.kind {
             ExprKind::Select { operand, field, .. } | ExprKind::Has { operand, field }
@@ -225,10 +233,10 @@ impl CelProgram {
     /// errors.
     pub fn run<'a>(
         &self,
-        names: &dyn VariableResolver<'a>,
+        variables: &dyn VariableResolver<'a>,
         meter: &CostMeter,
     ) -> Result<Value<'a>, Error> {
-        Evaluator { names, meter }.eval(&self.expr, None)
+        Evaluator { variables, meter }.eval(&self.expr, None)
     }
 }
 

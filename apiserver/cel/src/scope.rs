@@ -8,7 +8,7 @@ pub(crate) struct TypeScope<'s> {
 }
 
 impl<'s> TypeScope<'s> {
-    pub(crate) fn of(variables: &[(&'s str, CelType<'s>)]) -> Self {
+    pub(crate) fn new(variables: &[(&'s str, CelType<'s>)]) -> Self {
         Self {
             variables: variables.to_vec(),
         }

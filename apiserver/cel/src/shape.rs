@@ -25,14 +25,14 @@ pub enum ValueShape<'a> {
 impl<'a> ValueShape<'a> {
     /// Returns the shape for a schema.
     #[must_use]
-    pub fn of(schema: &'a Json) -> Self {
+    pub fn from_schema(schema: &'a Json) -> Self {
         Self::Schema(schema, flag(schema, "x-kubernetes-embedded-resource"))
     }
 
     /// Returns the shape of a list's items.
     pub(crate) fn item(self) -> Self {
         match self {
-            Self::Schema(schema, _) => schema.get("items").map_or(Self::Untyped, Self::of),
+            Self::Schema(schema, _) => schema.get("items").map_or(Self::Untyped, Self::from_schema),
             Self::Untyped | Self::Metadata => Self::Untyped,
         }
     }
@@ -67,7 +67,7 @@ impl<'a> ValueShape<'a> {
             Self::Metadata => {
                 matches!(name, "name" | "generateName").then_some((plain, Self::Untyped))
             }
-            Self::Schema(schema, _) if entries(schema).is_some() => {
+            Self::Schema(schema, _) if map_value_schema(schema).is_some() => {
                 Some((plain, self.child(name)?))
             }
             Self::Schema(..) => {
@@ -84,35 +84,37 @@ impl<'a> ValueShape<'a> {
             Self::Untyped => Some(Self::Untyped),
             Self::Metadata => matches!(name, "name" | "generateName").then_some(Self::Untyped),
             Self::Schema(schema, object) => {
-                if let Some(inner) = entries(schema) {
-                    return Some(Self::of(inner));
+                if let Some(inner) = map_value_schema(schema) {
+                    return Some(Self::from_schema(inner));
                 }
                 match name {
                     "metadata" if object => return Some(Self::Metadata),
                     "apiVersion" | "kind" if object => return Some(Self::Untyped),
                     _ => {}
                 }
-                schema.get("properties")?.get(name).map(Self::of)
+                schema.get("properties")?.get(name).map(Self::from_schema)
             }
         }
     }
 
     /// Converts a JSON value to a CEL value of this shape.
     #[must_use]
-    pub fn read(self, value: &'a Json) -> Value<'a> {
+    pub fn to_value(self, value: &'a Json) -> Value<'a> {
         let schema = match self {
             Self::Schema(schema, _) if !flag(schema, "x-kubernetes-int-or-string") => schema,
-            Self::Schema(..) | Self::Untyped | Self::Metadata => return self.plain(value),
+            Self::Schema(..) | Self::Untyped | Self::Metadata => {
+                return self.to_untyped_value(value);
+            }
         };
         let text = |name: &str| schema.get(name).and_then(Json::as_str).unwrap_or_default();
         match (value, text("type")) {
             (Json::Number(number), "number") => Value::Double(number.as_f64().unwrap_or(f64::NAN)),
             (Json::String(string), "string") => formatted(string, text("format")),
-            _ => self.plain(value),
+            _ => self.to_untyped_value(value),
         }
     }
 
-    fn plain(self, value: &'a Json) -> Value<'a> {
+    fn to_untyped_value(self, value: &'a Json) -> Value<'a> {
         match value {
             Json::Null => Value::Null,
             Json::Bool(b) => Value::Bool(*b),
@@ -126,7 +128,7 @@ impl<'a> ValueShape<'a> {
 
 /// Returns the schema of a map's values, or `None` if the schema is not a map.
 #[must_use]
-pub fn entries(schema: &Json) -> Option<&Json> {
+pub fn map_value_schema(schema: &Json) -> Option<&Json> {
     schema
         .get("additionalProperties")
         .filter(|inner| inner.is_object())
@@ -155,12 +157,12 @@ fn number_of<'a>(number: &serde_json::Number, shape: ValueShape<'_>) -> Value<'a
 fn formatted<'a>(text: &'a str, format: &str) -> Value<'a> {
     let plain = Value::String(CelString::Borrowed(text));
     match format {
-        "date-time" => convert::timestamp(text).map_or(plain, Value::Timestamp),
+        "date-time" => convert::parse_timestamp(text).map_or(plain, Value::Timestamp),
         "date" => {
-            let start = convert::timestamp(&format!("{text}T00:00:00Z"));
+            let start = convert::parse_timestamp(&format!("{text}T00:00:00Z"));
             start.map_or(plain, Value::Timestamp)
         }
-        "duration" => convert::duration(text).map_or(plain, Value::Duration),
+        "duration" => convert::parse_duration(text).map_or(plain, Value::Duration),
         "byte" => {
             use base64::Engine as _;
             let bytes = base64::engine::general_purpose::STANDARD.decode(text);

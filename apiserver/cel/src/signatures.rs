@@ -248,12 +248,12 @@ pub(crate) struct Signature {
 }
 
 /// Returns all overloads of a function.
-pub(crate) fn of(name: &str) -> Option<&'static [Signature]> {
-    static READ: OnceLock<BTreeMap<String, Vec<Signature>>> = OnceLock::new();
-    let all = READ.get_or_init(|| {
+pub(crate) fn overloads(name: &str) -> Option<&'static [Signature]> {
+    static PARSED: OnceLock<BTreeMap<String, Vec<Signature>>> = OnceLock::new();
+    let all = PARSED.get_or_init(|| {
         let mut all: BTreeMap<String, Vec<Signature>> = BTreeMap::new();
         for line in TABLE.lines().filter(|line| !line.is_empty()) {
-            let (name, signature) = read(line);
+            let (name, signature) = parse_line(line);
             all.entry(name).or_default().push(signature);
         }
         all
@@ -266,29 +266,29 @@ pub(crate) fn is_qualified(name: &str) -> bool {
     QUALIFIED.contains(&name) || name == "format.date"
 }
 
-fn read(line: &str) -> (String, Signature) {
-    let (call, gives) = line
+fn parse_line(line: &str) -> (String, Signature) {
+    let (call, result_type) = line
         .rsplit_once(") ")
         .expect("every signature ends with a result type");
-    let start = opening(call);
+    let start = argument_list_start(call);
     let (head, args) = (&call[..start], &call[start + 1..]);
     let (receiver, name) = match head.rsplit_once('.') {
         Some(_) if is_qualified(head) => (None, head),
         Some((receiver, name)) => (Some(receiver), name),
         None => (None, head),
     };
-    let args = split(args);
-    let params = receiver.into_iter().chain(args).map(named).collect();
+    let args = split_arguments(args);
+    let params = receiver.into_iter().chain(args).map(parse_type).collect();
     let signature = Signature {
         params,
         method: receiver.is_some(),
-        result: named(gives),
+        result: parse_type(result_type),
     };
     (name.to_owned(), signature)
 }
 
 /// Returns the position of the parenthesis that opens the argument list: the last unclosed one.
-fn opening(call: &str) -> usize {
+fn argument_list_start(call: &str) -> usize {
     let mut depth = 0;
     for (at, c) in call.char_indices().rev() {
         match c {
@@ -302,7 +302,7 @@ fn opening(call: &str) -> usize {
 }
 
 /// Splits at commas that are not inside parentheses.
-fn split(text: &str) -> Vec<&str> {
+fn split_arguments(text: &str) -> Vec<&str> {
     let (mut parts, mut depth, mut start) = (Vec::new(), 0, 0);
     for (at, c) in text.char_indices() {
         match c {
@@ -321,13 +321,13 @@ fn split(text: &str) -> Vec<&str> {
     parts
 }
 
-fn named(name: &str) -> CelType<'static> {
+fn parse_type(name: &str) -> CelType<'static> {
     if let Some((outer, inner)) = name.split_once('(') {
-        let parts = split(inner.strip_suffix(')').unwrap_or(inner));
+        let parts = split_arguments(inner.strip_suffix(')').unwrap_or(inner));
         return match outer {
-            "list" => CelType::list(named(parts[0])),
-            "optional" => CelType::optional(named(parts[0])),
-            _ => CelType::map(named(parts[0]), named(parts[1])),
+            "list" => CelType::list(parse_type(parts[0])),
+            "optional" => CelType::optional(parse_type(parts[0])),
+            _ => CelType::map(parse_type(parts[0]), parse_type(parts[1])),
         };
     }
     match name {
@@ -362,20 +362,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_read() {
-        let all = of("sort").unwrap();
+    fn signature_lines_are_parsed() {
+        let all = overloads("sort").unwrap();
         assert_eq!((all.len(), all[0].method), (1, true));
         assert_eq!(all[0].params, [CelType::list(CelType::Parameter('A'))]);
-        let flatten = of("flatten").unwrap();
+        let flatten = overloads("flatten").unwrap();
         assert_eq!(flatten[0].params[0].to_string(), "list(list(A))");
         assert_eq!(
-            of("getQuery").unwrap()[0].result.to_string(),
+            overloads("getQuery").unwrap()[0].result.to_string(),
             "map(string, list(string))"
         );
-        assert!(!of("ip.isCanonical").unwrap()[0].method);
-        assert!(of("date").is_none() && of("format.date").is_some());
+        assert!(!overloads("ip.isCanonical").unwrap()[0].method);
+        assert!(overloads("date").is_none() && overloads("format.date").is_some());
         for name in QUALIFIED {
-            assert!(of(name).is_some(), "{name}");
+            assert!(overloads(name).is_some(), "{name}");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::fmt;
 use serde_json::Value as Json;
 
 use super::escape::unescape;
-use super::shape::{entries, flag};
+use super::shape::{flag, map_value_schema};
 
 /// A static CEL type.
 #[derive(Clone, Debug, PartialEq)]
@@ -70,16 +70,16 @@ impl<'s> CelType<'s> {
     /// Returns the type that a schema describes (`common.SchemaDeclType`), or `None` if such a
     /// field is not visible to rules.
     #[must_use]
-    pub fn of(schema: &'s Json, root: bool) -> Option<Self> {
+    pub fn from_schema(schema: &'s Json, root: bool) -> Option<Self> {
         if flag(schema, "x-kubernetes-int-or-string") {
             return Some(Self::Dyn);
         }
         let word = |name: &str| schema.get(name).and_then(Json::as_str).unwrap_or_default();
         let embedded = root || flag(schema, "x-kubernetes-embedded-resource");
         Some(match word("type") {
-            "array" => Self::list(Self::of(schema.get("items")?, false)?),
-            "object" => match entries(schema) {
-                Some(inner) => Self::map(Self::String, Self::of(inner, false)?),
+            "array" => Self::list(Self::from_schema(schema.get("items")?, false)?),
+            "object" => match map_value_schema(schema) {
+                Some(inner) => Self::map(Self::String, Self::from_schema(inner, false)?),
                 None => Self::Object(schema, embedded),
             },
             "string" => match word("format") {
@@ -115,7 +115,9 @@ impl<'s> CelType<'s> {
                     _ => {}
                 }
                 let found = schema.get("properties").and_then(|all| all.get(&*name));
-                found.and_then(|schema| Self::of(schema, false)).ok_or(true)
+                found
+                    .and_then(|schema| Self::from_schema(schema, false))
+                    .ok_or(true)
             }
             Self::Null
             | Self::Bool
@@ -180,7 +182,7 @@ impl<'s> CelType<'s> {
 
     /// Returns the type that other expressions see when they reference a variable of this type
     /// (`convertCelTypeToDeclType`). Kubernetes extension types become `dyn`.
-    pub(crate) fn composed(&self) -> CelType<'static> {
+    pub(crate) fn as_variable_type(&self) -> CelType<'static> {
         match self {
             Self::Null => CelType::Null,
             Self::Bool => CelType::Bool,
@@ -191,8 +193,10 @@ impl<'s> CelType<'s> {
             Self::Bytes => CelType::Bytes,
             Self::Timestamp => CelType::Timestamp,
             Self::Duration => CelType::Duration,
-            Self::List(item) => CelType::list(item.composed()),
-            Self::Map(parts) => CelType::map(parts[0].composed(), parts[1].composed()),
+            Self::List(item) => CelType::list(item.as_variable_type()),
+            Self::Map(parts) => {
+                CelType::map(parts[0].as_variable_type(), parts[1].as_variable_type())
+            }
             Self::Dyn
             | Self::Optional(_)
             | Self::Object(..)

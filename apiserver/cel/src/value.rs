@@ -44,7 +44,7 @@ pub enum Value<'a> {
     /// `optional.of(x)` or `optional.none()`.
     Optional(Option<Arc<Value<'a>>>),
     /// A value of a Kubernetes extension type.
-    Special(Arc<ExtensionValue>),
+    Extension(Arc<ExtensionValue>),
 }
 
 /// A CEL string.
@@ -91,7 +91,7 @@ impl<'a> CelList<'a> {
 
     pub(crate) fn get(&self, index: usize) -> Option<Value<'a>> {
         match self {
-            Self::Json(items, shape) => Some(shape.item().read(items.get(index)?)),
+            Self::Json(items, shape) => Some(shape.item().to_value(items.get(index)?)),
             Self::Computed(items) => items.get(index).cloned(),
         }
     }
@@ -116,7 +116,7 @@ pub enum CelMapKey {
 }
 
 impl CelMapKey {
-    pub(crate) fn of(value: &Value<'_>) -> Option<Self> {
+    pub(crate) fn from_value(value: &Value<'_>) -> Option<Self> {
         match value {
             Value::Bool(b) => Some(Self::Bool(*b)),
             Value::Int(n) => Some(Self::Number((*n).into())),
@@ -136,11 +136,11 @@ impl CelMapKey {
             | Value::Duration(_)
             | Value::Type(_)
             | Value::Optional(_)
-            | Value::Special(_) => None,
+            | Value::Extension(_) => None,
         }
     }
 
-    fn value<'a>(&self) -> Value<'a> {
+    fn to_value<'a>(&self) -> Value<'a> {
         match self {
             Self::Bool(b) => Value::Bool(*b),
             Self::Number(n) => match i64::try_from(*n) {
@@ -173,7 +173,7 @@ impl<'a> CelMap<'a> {
         match self {
             Self::Json(fields, shape) => {
                 let (name, shape) = shape.field(name)?;
-                fields.get(name.as_ref()).map(|value| shape.read(value))
+                fields.get(name.as_ref()).map(|value| shape.to_value(value))
             }
             Self::Computed(entries) => entries.get(&CelMapKey::String(name.into())).cloned(),
         }
@@ -184,7 +184,7 @@ impl<'a> CelMap<'a> {
         match (self, key) {
             (Self::Json(..), Value::String(name)) => self.field(name),
             (Self::Json(..), _) => None,
-            (Self::Computed(entries), key) => entries.get(&CelMapKey::of(key)?).cloned(),
+            (Self::Computed(entries), key) => entries.get(&CelMapKey::from_value(key)?).cloned(),
         }
     }
 
@@ -193,12 +193,12 @@ impl<'a> CelMap<'a> {
             Self::Json(fields, shape) => Box::new(fields.iter().filter_map(|(name, value)| {
                 let shape = shape.child(name)?;
                 let name = Value::String(CelString::Borrowed(name));
-                Some((name, shape.read(value)))
+                Some((name, shape.to_value(value)))
             })),
             Self::Computed(entries) => Box::new(
                 entries
                     .iter()
-                    .map(|(key, value)| (key.value(), value.clone())),
+                    .map(|(key, value)| (key.to_value(), value.clone())),
             ),
         }
     }
@@ -211,7 +211,7 @@ impl<'a> From<BTreeMap<CelMapKey, Value<'a>>> for Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    pub(crate) fn of_literal(literal: &CelLiteral) -> Self {
+    pub(crate) fn from_literal(literal: &CelLiteral) -> Self {
         match literal {
             CelLiteral::Null => Self::Null,
             CelLiteral::Bool(b) => Self::Bool(*b),
@@ -240,12 +240,12 @@ impl<'a> Value<'a> {
             Self::Duration(_) => "google.protobuf.Duration",
             Self::Type(_) => "type",
             Self::Optional(_) => "optional_type",
-            Self::Special(special) => special.type_name(),
+            Self::Extension(special) => special.type_name(),
         }
     }
 
     /// The size in bytes or entries, which determines the cost of an operation.
-    pub(crate) fn weight(&self) -> usize {
+    pub(crate) fn cost_size(&self) -> usize {
         match self {
             Self::String(text) => text.len() / 10,
             Self::Bytes(bytes) => bytes.len() / 10,
@@ -260,7 +260,7 @@ impl<'a> Value<'a> {
             | Self::Duration(_)
             | Self::Type(_)
             | Self::Optional(_)
-            | Self::Special(_) => 0,
+            | Self::Extension(_) => 0,
         }
     }
 
@@ -270,7 +270,7 @@ impl<'a> Value<'a> {
     /// # Errors
     /// The budget is exhausted.
     pub fn to_json(&self, meter: &CostMeter) -> Result<Json, Error> {
-        meter.charge(1 + self.weight())?;
+        meter.charge(1 + self.cost_size())?;
         Ok(match self {
             Self::Null => Json::Null,
             Self::Bool(b) => (*b).into(),
@@ -295,7 +295,7 @@ impl<'a> Value<'a> {
             | Self::Timestamp(_)
             | Self::Duration(_)
             | Self::Type(_)
-            | Self::Special(_) => self.display().into_owned().into(),
+            | Self::Extension(_) => self.display().into_owned().into(),
         })
     }
 
@@ -318,7 +318,7 @@ impl<'a> Value<'a> {
                     .into()
             }
             Self::List(_) | Self::Map(_) | Self::Optional(_) => Cow::Borrowed(self.type_name()),
-            Self::Special(special) => special.to_string().into(),
+            Self::Extension(special) => special.to_string().into(),
         }
     }
 }

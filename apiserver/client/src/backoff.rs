@@ -13,14 +13,14 @@ pub struct Backoff {
 impl Backoff {
     /// Returns a backoff with a constant delay.
     #[must_use]
-    pub const fn steady(ms: u64) -> Self {
-        Self::doubling(ms, ms)
+    pub const fn constant(ms: u64) -> Self {
+        Self::exponential(ms, ms)
     }
 
     /// Returns a backoff that doubles from `first_ms` up to `max_ms`, with jitter so that clients
     /// do not all retry at once.
     #[must_use]
-    pub const fn doubling(first_ms: u64, max_ms: u64) -> Self {
+    pub const fn exponential(first_ms: u64, max_ms: u64) -> Self {
         Self {
             first_ms,
             next_ms: first_ms,
@@ -52,12 +52,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backoff_double_up_to_a_bound_and_are_spread() {
-        let mut backoff = Backoff::doubling(100, 500);
+    fn backoff_doubles_up_to_the_maximum_with_jitter() {
+        let mut backoff = Backoff::exponential(100, 500);
         let pauses = |backoff: &mut Backoff, dice| [0; 5].map(|_| backoff.next(dice).as_millis());
         assert_eq!(pauses(&mut backoff, 0), [100, 200, 400, 500, 500]);
         backoff.reset();
         assert_eq!(backoff.next(50).as_millis(), 50, "half at least");
-        assert_eq!(pauses(&mut Backoff::steady(300), 77), [300; 5]);
+        assert_eq!(pauses(&mut Backoff::constant(300), 77), [300; 5]);
     }
 }

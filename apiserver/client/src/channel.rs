@@ -35,7 +35,7 @@ pub enum ChannelFrame {
 impl ChannelFrame {
     /// Parses a message. Returns `None` if it has no channel number.
     #[must_use]
-    pub fn read(mut message: Bytes) -> Option<Self> {
+    pub fn parse(mut message: Bytes) -> Option<Self> {
         if message.is_empty() {
             return None;
         }
@@ -48,7 +48,7 @@ impl ChannelFrame {
 
     /// Serializes the message.
     #[must_use]
-    pub fn write(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         match self {
             Self::End(channel) => Bytes::copy_from_slice(&[CLOSE, *channel]),
             Self::Data(channel, data) => {
@@ -70,7 +70,7 @@ pub fn resize(columns: u16, rows: u16) -> ChannelFrame {
 
 /// Parses the columns and rows of a `RESIZE` message. Returns `None` if it is malformed.
 #[must_use]
-pub fn size(data: &[u8]) -> Option<(u16, u16)> {
+pub fn parse_resize(data: &[u8]) -> Option<(u16, u16)> {
     let size: Value = serde_json::from_slice(data).ok()?;
     let number = |name: &str| u16::try_from(size.get(name)?.as_u64()?).ok();
     Some((number("Width")?, number("Height")?))
@@ -89,7 +89,7 @@ pub enum ExecResult {
 impl ExecResult {
     /// Returns the `ERROR` message that carries this result.
     #[must_use]
-    pub fn write(&self) -> ChannelFrame {
+    pub fn to_frame(&self) -> ChannelFrame {
         let status = match self {
             Self::Exit(0) => json!({"metadata": {}, "status": "Success"}),
             Self::Exit(code) => json!({
@@ -106,7 +106,7 @@ impl ExecResult {
 
     /// Parses the payload of an `ERROR` message.
     #[must_use]
-    pub fn read(data: &[u8]) -> Self {
+    pub fn parse(data: &[u8]) -> Self {
         let Ok(status) = serde_json::from_slice::<Value>(data) else {
             return Self::Failed(String::from_utf8_lossy(data).trim().to_owned());
         };
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames() {
+    fn frames_round_trip() {
         let data = |channel, text: &'static str| ChannelFrame::Data(channel, text.into());
         for (bytes, frame) in [
             (&b""[..], None),
@@ -140,16 +140,16 @@ mod tests {
                 Some(data(RESIZE, "{\"Width\":80,\"Height\":24}")),
             ),
         ] {
-            let read = ChannelFrame::read(Bytes::from_static(bytes));
+            let read = ChannelFrame::parse(Bytes::from_static(bytes));
             assert_eq!(read, frame, "{bytes:?}");
             if let Some(frame) = read {
-                assert_eq!(frame.write(), bytes, "{frame:?}");
+                assert_eq!(frame.encode(), bytes, "{frame:?}");
             }
         }
     }
 
     #[test]
-    fn sizes() {
+    fn terminal_sizes_round_trip() {
         for (text, expected) in [
             ("{\"Width\":80,\"Height\":24}", Some((80, 24))),
             ("{\"Width\":80}", None),
@@ -158,29 +158,29 @@ mod tests {
             ("80x24", None),
             ("", None),
         ] {
-            assert_eq!(size(text.as_bytes()), expected, "{text}");
+            assert_eq!(parse_resize(text.as_bytes()), expected, "{text}");
         }
         let ChannelFrame::Data(RESIZE, data) = resize(132, 43) else {
             panic!("another channel");
         };
-        assert_eq!(size(&data), Some((132, 43)));
+        assert_eq!(parse_resize(&data), Some((132, 43)));
     }
 
     #[test]
-    fn endings() {
+    fn exec_results_round_trip() {
         for ending in [
             ExecResult::Exit(0),
             ExecResult::Exit(3),
             ExecResult::Exit(137),
             ExecResult::Failed("there is no process \"web\"".to_owned()),
         ] {
-            let ChannelFrame::Data(ERROR, data) = ending.write() else {
+            let ChannelFrame::Data(ERROR, data) = ending.to_frame() else {
                 panic!("another channel");
             };
-            assert_eq!(ExecResult::read(&data), ending);
+            assert_eq!(ExecResult::parse(&data), ending);
         }
         assert_eq!(
-            ExecResult::read(b"out of order\n"),
+            ExecResult::parse(b"out of order\n"),
             ExecResult::Failed("out of order".to_owned())
         );
     }

@@ -24,7 +24,7 @@ pub struct Validity {
 impl Validity {
     /// Returns the validity period of a certificate, or `None` if it does not parse.
     #[must_use]
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = parse_x509_certificate(certificate).ok()?;
         Some(Self {
             not_before_s: parsed.validity().not_before.timestamp(),
@@ -33,41 +33,41 @@ impl Validity {
     }
 
     /// Returns the validity period of the client certificate.
-    pub(crate) fn of_client(shown: &dyn ResolvesClientCert) -> Option<Self> {
+    pub(crate) fn from_client_cert(resolver: &dyn ResolvesClientCert) -> Option<Self> {
         let any = [
             SignatureScheme::ECDSA_NISTP256_SHA256,
             SignatureScheme::ECDSA_NISTP384_SHA384,
             SignatureScheme::ED25519,
             SignatureScheme::RSA_PSS_SHA256,
         ];
-        Self::of(shown.resolve(&[], &any)?.cert.first()?)
+        Self::from_certificate(resolver.resolve(&[], &any)?.cert.first()?)
     }
 
-    /// Returns an error message if the certificate is not valid at `now_s`. `whose` names its owner
+    /// Returns an error message if the certificate is not valid at `now_s`. `owner` names its owner
     /// in the message.
     #[must_use]
-    pub fn problem(self, whose: &str, now_s: i64) -> Option<String> {
+    pub fn error_at(self, owner: &str, now_s: i64) -> Option<String> {
         let dates = if now_s < self.not_before_s {
-            format!("is not valid until {}", time(self.not_before_s))
+            format!("is not valid until {}", format_time(self.not_before_s))
         } else if now_s > self.not_after_s {
-            format!("expired at {}", time(self.not_after_s))
+            format!("expired at {}", format_time(self.not_after_s))
         } else {
             return None;
         };
-        let now = time(now_s);
+        let now = format_time(now_s);
         Some(format!(
-            "{whose} certificate {dates}, and this host's clock says {now}: correct the clock if \
+            "{owner} certificate {dates}, and this host's clock says {now}: correct the clock if \
              it is wrong, otherwise reissue the certificate"
         ))
     }
 }
 
-/// Returns an explanation if the error was caused by an expired or not yet valid certificate. `own`
-/// is the validity period of the local certificate, if known.
+/// Returns an explanation if the error was caused by an expired or not yet valid certificate.
+/// `local` is the validity period of the local certificate, if known.
 #[must_use]
 pub fn explain_validity_error(
     error: &(dyn Error + 'static),
-    own: Option<Validity>,
+    local: Option<Validity>,
     now_s: Option<i64>,
 ) -> Option<String> {
     let seconds = |time: &UnixTime| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
@@ -76,11 +76,11 @@ pub fn explain_validity_error(
             not_before_s,
             not_after_s,
         }
-        .problem("the peer's", seconds(now))
+        .error_at("the peer's", seconds(now))
     };
-    let error = tls(error)?;
+    let error = find_tls_error(error)?;
     if let rustls::Error::AlertReceived(AlertDescription::CertificateExpired) = error {
-        return Some(explain_expired_alert(own, now_s));
+        return Some(explain_expired_alert(local, now_s));
     }
     let rustls::Error::InvalidCertificate(refused) = error else {
         return None;
@@ -95,39 +95,39 @@ pub fn explain_validity_error(
 }
 
 /// Explains a `CertificateExpired` alert from the peer, which carries no details.
-fn explain_expired_alert(own: Option<Validity>, now_s: Option<i64>) -> String {
-    let by_own_clock = own
+fn explain_expired_alert(local: Option<Validity>, now_s: Option<i64>) -> String {
+    let by_local_clock = local
         .zip(now_s)
-        .and_then(|(own, now_s)| own.problem("this host's", now_s));
-    if let Some(problem) = by_own_clock {
+        .and_then(|(local, now_s)| local.error_at("this host's", now_s));
+    if let Some(problem) = by_local_clock {
         return problem;
     }
     let mut text =
         "according to the peer's clock, this host's certificate has expired or is not yet valid"
             .to_owned();
-    if let Some(own) = own {
+    if let Some(local) = local {
         text += &format!(
             "; it is valid from {} to {}",
-            time(own.not_before_s),
-            time(own.not_after_s)
+            format_time(local.not_before_s),
+            format_time(local.not_after_s)
         );
     }
     if let Some(now_s) = now_s {
-        text += &format!("; this host's clock says {}", time(now_s));
+        text += &format!("; this host's clock says {}", format_time(now_s));
     }
     text + ": correct whichever clock is wrong"
 }
 
 /// Finds the rustls error in the source chain. `io::Error` hides its inner error from `source`, so
 /// it is unwrapped explicitly.
-fn tls<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    fn within<'a>(cause: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    fn unwrap_io<'a>(cause: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
         if let Some(found) = cause.downcast_ref::<rustls::Error>() {
             return Some(found);
         }
-        within(cause.downcast_ref::<io::Error>()?.get_ref()?)
+        unwrap_io(cause.downcast_ref::<io::Error>()?.get_ref()?)
     }
-    causes(error).find_map(within)
+    causes(error).find_map(unwrap_io)
 }
 
 /// Iterates over an error and its sources.
@@ -143,7 +143,7 @@ pub(crate) fn causes<'a>(
 }
 
 /// Formats Unix seconds as RFC 3339.
-fn time(second: i64) -> String {
+fn format_time(second: i64) -> String {
     Timestamp::from_second(second).map_or_else(|_| format!("second {second}"), |at| at.to_string())
 }
 
@@ -152,7 +152,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::error::chain;
+    use crate::error::error_chain;
 
     const NOW_S: i64 = 1_800_000_000;
     const NOW: &str = "2027-01-15T08:00:00Z";
@@ -190,17 +190,17 @@ mod tests {
             let text = explain_validity_error(&error, Some(own), Some(NOW_S)).unwrap();
             assert!(text.contains("clock"), "{text}");
             assert!(times.iter().all(|time| text.contains(time)), "{text}");
-            assert!(chain(&error).contains("clock"), "{error}");
+            assert!(error_chain(&error).contains("clock"), "{error}");
         }
     }
 
     #[test]
-    fn a_certificate_that_holds_here_may_not_hold_there() {
+    fn peer_rejection_of_a_locally_valid_certificate_suggests_clock_skew() {
         let own = Validity {
             not_before_s: NOW_S - 60,
             not_after_s: NOW_S + 60,
         };
-        assert_eq!(own.problem("its", NOW_S), None);
+        assert_eq!(own.error_at("its", NOW_S), None);
         let alert = rustls::Error::AlertReceived(AlertDescription::CertificateExpired);
         let text = explain_validity_error(&alert, Some(own), Some(NOW_S)).unwrap();
         for part in ["the peer's clock", "2027-01-15T07:59:00Z", NOW] {
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn other_errors_are_not_about_clocks() {
+    fn other_errors_get_no_clock_skew_hint() {
         let unknown = rustls::Error::from(CertificateError::UnknownIssuer);
         assert_eq!(explain_validity_error(&wrapped(unknown), None, None), None);
         assert_eq!(

@@ -35,7 +35,7 @@ impl FailureStatus {
     /// Parses an error response with this status code. Proxies and old servers respond in plain
     /// text.
     #[must_use]
-    pub fn read(code: u16, body: &[u8]) -> Self {
+    pub fn from_response(code: u16, body: &[u8]) -> Self {
         let status: Value = serde_json::from_slice(body).unwrap_or_default();
         let text = |value: &Value| value.as_str().map(str::to_owned);
         let plain = || String::from_utf8_lossy(body).trim().to_owned();
@@ -127,7 +127,7 @@ impl ApiRequestError {
         let Self::NoResponse(error) = self else {
             return true;
         };
-        let unmade = matches!(
+        let not_built = matches!(
             **error,
             kube::Error::HttpError(_) | kube::Error::BuildRequest(_) | kube::Error::Auth(_)
         );
@@ -135,14 +135,14 @@ impl ApiRequestError {
             let sending = cause.downcast_ref::<hyper_util::client::legacy::Error>();
             sending.is_some_and(hyper_util::client::legacy::Error::is_connect)
         });
-        !unmade && !unconnected
+        !not_built && !unconnected
     }
 }
 
 /// Formats an error and its sources on one line, skipping repeated text. Adds a clock skew hint if
 /// a certificate has expired or is not yet valid.
 #[must_use]
-pub fn chain(error: &(dyn Error + 'static)) -> String {
+pub fn error_chain(error: &(dyn Error + 'static)) -> String {
     let mut text = String::new();
     for cause in causes(error).map(ToString::to_string) {
         if text.is_empty() {
@@ -153,9 +153,9 @@ pub fn chain(error: &(dyn Error + 'static)) -> String {
     }
     // Skip the hint if an inner error already gave a more detailed one.
     if !text.contains("clock")
-        && let Some(words) = explain_validity_error(error, None, None)
+        && let Some(hint) = explain_validity_error(error, None, None)
     {
-        text = format!("{text}: {words}");
+        text = format!("{text}: {hint}");
     }
     text
 }
@@ -168,7 +168,7 @@ mod tests {
     fn a_failure_is_read_from_a_status_or_from_plain_text() {
         let status = br#"{"kind":"Status","code":409,"reason":"Conflict","message":"no",
             "details":{"causes":[{"field":"guards[1]"},{"reason":"x"},{"field":"operations[0].spec"}]}}"#;
-        let failure = FailureStatus::read(409, status);
+        let failure = FailureStatus::from_response(409, status);
         let expected = FailureStatus {
             code: 409,
             reason: "Conflict".into(),
@@ -176,7 +176,7 @@ mod tests {
             fields: vec!["guards[1]".into(), "operations[0].spec".into()],
         };
         assert_eq!(failure, expected);
-        let plain = FailureStatus::read(404, b"404 page not found\n");
+        let plain = FailureStatus::from_response(404, b"404 page not found\n");
         assert_eq!(plain.to_string(), "404 page not found");
         assert_eq!(plain.reason, "HTTP 404");
     }
@@ -199,8 +199,8 @@ mod tests {
             assert_eq!(refused(code, "").is_transient(), passing, "{code}");
         }
         let broken = kube::Error::ReadEvents(std::io::Error::other("broken"));
-        let unreached = ApiRequestError::from(broken);
-        assert!(unreached.is_transient() && unreached.was_sent());
+        let unreachable = ApiRequestError::from(broken);
+        assert!(unreachable.is_transient() && unreachable.was_sent());
     }
 
     #[test]
@@ -208,6 +208,6 @@ mod tests {
         let inner = std::io::Error::other("disk on fire");
         let outer = ApiRequestError::from(kube::Error::ReadEvents(inner));
         let text = "the API server did not respond: Error reading events stream: disk on fire";
-        assert_eq!(chain(&outer), text);
+        assert_eq!(error_chain(&outer), text);
     }
 }

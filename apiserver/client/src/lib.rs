@@ -44,6 +44,6 @@ pub use edge::list_watch::ListWatcher;
 pub use edge::objects::{MetadataSource, ObjectSource};
 pub use edge::servers::SharedServerList;
 pub use edge::submit::submit;
-pub use error::{ApiRequestError, FailureStatus, chain};
+pub use error::{ApiRequestError, FailureStatus, error_chain};
 pub use list_watch::ListWatchUpdate;
 pub use transaction::TransactionOutcome;

@@ -53,7 +53,7 @@ pub enum ListWatchCursor {
 impl ListWatchCursor {
     /// Advances past a page and returns its updates.
     #[must_use]
-    pub(crate) fn paged<T>(&mut self, page: ListedPage<T>) -> Vec<ListWatchUpdate<T>> {
+    pub(crate) fn on_page<T>(&mut self, page: ListedPage<T>) -> Vec<ListWatchUpdate<T>> {
         let mut changes = Vec::with_capacity(page.items.len() + 2);
         if *self == Self::Unlisted {
             changes.push(ListWatchUpdate::Reset);
@@ -78,9 +78,9 @@ impl ListWatchCursor {
 
     /// Handles a failure. Restarts the list if the resourceVersion has expired or the server
     /// rejects the continue token. Otherwise the same request is retried.
-    pub fn failed(&mut self, refused: &ApiRequestError) {
+    pub fn on_error(&mut self, error: &ApiRequestError) {
         let listing = matches!(self, Self::Listing(_));
-        if refused.is_expired() || listing && !refused.is_transient() {
+        if error.is_expired() || listing && !error.is_transient() {
             *self = Self::Unlisted;
         }
     }
@@ -99,7 +99,7 @@ mod tests {
         }
     }
 
-    fn refused(code: u16) -> ApiRequestError {
+    fn status_error(code: u16) -> ApiRequestError {
         FailureStatus {
             code,
             ..FailureStatus::default()
@@ -108,9 +108,9 @@ mod tests {
     }
 
     #[test]
-    fn pages_then_a_watch_and_a_new_list_when_history_is_gone() {
+    fn cursor_lists_then_watches_and_relists_on_expiry() {
         let mut cursor = ListWatchCursor::default();
-        let changes = cursor.paged(page(&[1, 2], Some("more")));
+        let changes = cursor.on_page(page(&[1, 2], Some("more")));
         assert_eq!(
             changes,
             [
@@ -119,13 +119,13 @@ mod tests {
                 ListWatchUpdate::Item(2)
             ]
         );
-        cursor.failed(&refused(503));
+        cursor.on_error(&status_error(503));
         assert_eq!(
             cursor,
             ListWatchCursor::Listing("more".into()),
             "the same page again"
         );
-        let changes = cursor.paged(page(&[3], None));
+        let changes = cursor.on_page(page(&[3], None));
         assert_eq!(
             changes,
             [
@@ -135,14 +135,14 @@ mod tests {
         );
         cursor.advance("9".into());
         cursor.advance(String::new());
-        cursor.failed(&refused(500));
+        cursor.on_error(&status_error(500));
         assert_eq!(cursor, ListWatchCursor::Watching("9".into()));
-        cursor.failed(&refused(410));
+        cursor.on_error(&status_error(410));
         assert_eq!(cursor, ListWatchCursor::Unlisted);
         for code in [400, 410] {
             let mut listing = ListWatchCursor::Listing("old".into());
-            listing.failed(&refused(code));
-            assert_eq!(listing.paged(page(&[], None))[0], ListWatchUpdate::Reset);
+            listing.on_error(&status_error(code));
+            assert_eq!(listing.on_page(page(&[], None))[0], ListWatchUpdate::Reset);
         }
     }
 }

@@ -27,7 +27,7 @@ pub fn server_name() -> ServerName<'static> {
 ///
 /// # Errors
 /// rustls rejects its default protocol versions.
-pub fn by_hash(ca_hash: &str) -> Result<ClientConfig, Error> {
+pub fn config_from_ca_hash(ca_hash: &str) -> Result<ClientConfig, Error> {
     let provider = Arc::new(ring::default_provider());
     let verifier = CaHashVerifier {
         ca_hash: ca_hash.to_owned(),
@@ -45,14 +45,14 @@ pub fn by_hash(ca_hash: &str) -> Result<ClientConfig, Error> {
 ///
 /// # Errors
 /// The certificates or the key are invalid or do not match.
-pub fn by_certificate(
+pub fn config_with_client_cert(
     ca_certs: &[CertificateDer<'static>],
     certificate: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
 ) -> Result<ClientConfig, Error> {
     ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots(ca_certs)?)
+        .with_root_certificates(root_store(ca_certs)?)
         .with_client_auth_cert(vec![certificate], key)
 }
 
@@ -60,7 +60,7 @@ pub fn by_certificate(
 ///
 /// # Errors
 /// One of them is not a valid certificate.
-pub fn roots(ca_certs: &[CertificateDer<'_>]) -> Result<RootCertStore, Error> {
+pub fn root_store(ca_certs: &[CertificateDer<'_>]) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
     for ca in ca_certs {
         roots.add(ca.clone().into_owned())?;
@@ -89,7 +89,7 @@ impl ServerCertVerifier for CaHashVerifier {
         let ca = intermediates.iter().find(is_ours);
         let ca = ca.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let provider = Arc::clone(&self.provider);
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots(from_ref(ca))?), provider)
+        WebPkiServerVerifier::builder_with_provider(Arc::new(root_store(from_ref(ca))?), provider)
             .build()
             .map_err(|error| Error::General(error.to_string()))?
             .verify_server_cert(

@@ -21,7 +21,7 @@ pub enum ProxyProtocol {
 }
 
 impl ProxyProtocol {
-    const fn of(scheme: &str) -> Option<Self> {
+    const fn from_scheme(scheme: &str) -> Option<Self> {
         Some(match scheme.as_bytes() {
             b"http" => Self::Http,
             b"https" => Self::Https,
@@ -38,7 +38,7 @@ impl ProxyProtocol {
         }
     }
 
-    const fn port(self) -> u16 {
+    const fn default_port(self) -> u16 {
         match self {
             Self::Http => 80,
             Self::Https => 443,
@@ -85,10 +85,10 @@ impl Proxy {
     /// Returns a message that describes the problem.
     pub fn parse(url: &str) -> Result<Self, String> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-        let protocol = ProxyProtocol::of(&scheme.to_lowercase())
+        let protocol = ProxyProtocol::from_scheme(&scheme.to_lowercase())
             .ok_or_else(|| format!("unsupported scheme {scheme:?}: use http, https or socks5"))?;
-        let ca = rest.split(['/', '?', '#']).next().unwrap_or_default();
-        let (credentials, address) = match ca.rsplit_once('@') {
+        let userinfo_and_host = rest.split(['/', '?', '#']).next().unwrap_or_default();
+        let (credentials, address) = match userinfo_and_host.rsplit_once('@') {
             Some((credentials, address)) => (
                 Some(
                     percent_decode_str(credentials)
@@ -97,24 +97,26 @@ impl Proxy {
                 ),
                 address,
             ),
-            None => (None, ca),
+            None => (None, userinfo_and_host),
         };
-        let (host, port) = split(address).ok_or("the port must be a number from 0 to 65535")?;
+        let (host, port) =
+            split_host_port(address).ok_or("the port must be a number from 0 to 65535")?;
         if host.is_empty() {
             return Err("the host is missing".to_owned());
         }
         Ok(Self {
             protocol,
             host: host.to_owned(),
-            port: port.unwrap_or(protocol.port()),
+            port: port.unwrap_or(protocol.default_port()),
             credentials: credentials.filter(|text| !text.is_empty()),
         })
     }
 
     /// Parses the value of an environment variable, in which the scheme is optional.
-    fn of_variable(text: &str) -> Option<Self> {
+    fn from_env_value(text: &str) -> Option<Self> {
         let known = text.split_once("://").map(|(scheme, _)| scheme);
-        let known = known.is_some_and(|scheme| ProxyProtocol::of(&scheme.to_lowercase()).is_some());
+        let known = known
+            .is_some_and(|scheme| ProxyProtocol::from_scheme(&scheme.to_lowercase()).is_some());
         let url = if known {
             text.to_owned()
         } else {
@@ -126,11 +128,11 @@ impl Proxy {
 
 /// Splits `host`, `host:port`, `[v6]:port`, `[v6]` or `v6` into host and port. Returns `None` if
 /// the port is invalid.
-fn split(address: &str) -> Option<(&str, Option<u16>)> {
-    let bare = |host: &str| host.parse::<std::net::Ipv6Addr>().is_ok();
+fn split_host_port(address: &str) -> Option<(&str, Option<u16>)> {
+    let is_bare_ipv6 = |host: &str| host.parse::<std::net::Ipv6Addr>().is_ok();
     let (host, port) = match address.strip_prefix('[').and_then(|a| a.split_once(']')) {
         Some((host, rest)) => (host, rest.strip_prefix(':')),
-        None if bare(address) => (address, None),
+        None if is_bare_ipv6(address) => (address, None),
         None => match address.rsplit_once(':') {
             Some((host, port)) => (host, Some(port)),
             None => (address, None),
@@ -150,61 +152,62 @@ pub struct ProxyEnv {
     /// `HTTP_PROXY`: for plain HTTP servers.
     pub http: String,
     /// `NO_PROXY`: servers that are contacted directly.
-    pub exempt: String,
+    pub no_proxy: String,
 }
 
 impl ProxyEnv {
     /// Reads each variable in upper case, falling back to lower case if it is empty.
     pub fn read(read: impl Fn(&str) -> Option<String>) -> Self {
         let first = |name: &str| {
-            let capitals = read(name).filter(|text| !text.is_empty());
-            capitals.or_else(|| read(&name.to_lowercase()))
+            let upper_case = read(name).filter(|text| !text.is_empty());
+            upper_case.or_else(|| read(&name.to_lowercase()))
         };
         let text = |name| first(name).unwrap_or_default();
         Self {
             https: text("HTTPS_PROXY"),
             http: text("HTTP_PROXY"),
-            exempt: text("NO_PROXY"),
+            no_proxy: text("NO_PROXY"),
         }
     }
 
     /// Returns the proxy for a server, if any. An invalid value is ignored, as in Go.
     #[must_use]
     pub(crate) fn proxy_for(&self, server: &Uri) -> Option<Proxy> {
-        let (variable, usual) = match server.scheme_str()? {
+        let (variable, default_port) = match server.scheme_str()? {
             "https" => (&self.https, 443),
             "http" => (&self.http, 80),
             _ => return None,
         };
         let host = server.host()?.trim_matches(['[', ']']).to_lowercase();
-        let port = server.port_u16().unwrap_or(usual);
+        let port = server.port_u16().unwrap_or(default_port);
         if variable.is_empty() || self.is_direct(&host, port) {
             return None;
         }
-        Proxy::of_variable(variable)
+        Proxy::from_env_value(variable)
     }
 
     fn is_direct(&self, host: &str, port: u16) -> bool {
         let address = host.parse::<IpAddr>().ok();
         let address = address.map(|address| address.to_canonical());
-        let is_here = host == "localhost" || address.is_some_and(|address| address.is_loopback());
-        let mut exempt = self.exempt.split(',').map(str::trim);
-        is_here || exempt.any(|entry| exempts(&entry.to_lowercase(), host, address, port))
+        let is_local = host == "localhost" || address.is_some_and(|address| address.is_loopback());
+        let mut exempt = self.no_proxy.split(',').map(str::trim);
+        is_local || exempt.any(|entry| no_proxy_matches(&entry.to_lowercase(), host, address, port))
     }
 }
 
 /// Returns true if a `NO_PROXY` entry matches the server.
-fn exempts(entry: &str, host: &str, address: Option<IpAddr>, port: u16) -> bool {
+fn no_proxy_matches(entry: &str, host: &str, address: Option<IpAddr>, port: u16) -> bool {
     if entry == "*" {
         return true;
     }
-    if let Some((network, bits)) = network(entry) {
+    if let Some((network, bits)) = parse_cidr(entry) {
         return address.is_some_and(|address| cidr_contains(network, bits, address));
     }
-    let Some((name, of_port)) = split(entry).filter(|(name, _)| !name.is_empty()) else {
+    let Some((name, entry_port)) = split_host_port(entry).filter(|(name, _)| !name.is_empty())
+    else {
         return false;
     };
-    if of_port.is_some_and(|of_port| of_port != port) {
+    if entry_port.is_some_and(|entry_port| entry_port != port) {
         return false;
     }
     if let Ok(named) = name.parse::<IpAddr>() {
@@ -219,12 +222,12 @@ fn exempts(entry: &str, host: &str, address: Option<IpAddr>, port: u16) -> bool 
 }
 
 /// Parses a CIDR such as `10.0.0.0/8`.
-fn network(entry: &str) -> Option<(IpAddr, u32)> {
+fn parse_cidr(entry: &str) -> Option<(IpAddr, u32)> {
     let (network, bits) = entry.split_once('/')?;
     let network: IpAddr = network.parse().ok()?;
     let bits: u32 = bits.parse().ok()?;
-    let most = if network.is_ipv4() { 32 } else { 128 };
-    (bits <= most).then_some((network, bits))
+    let max_bits = if network.is_ipv4() { 32 } else { 128 };
+    (bits <= max_bits).then_some((network, bits))
 }
 
 fn cidr_contains(network: IpAddr, bits: u32, address: IpAddr) -> bool {
@@ -274,23 +277,23 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_is_read_in_capitals_first() {
+    fn upper_case_variables_take_precedence() {
         let read = |pairs: &'static [(&'static str, &'static str)]| {
             let found = move |name: &str| pairs.iter().find(|(key, _)| *key == name);
             ProxyEnv::read(|name| found(name).map(|(_, value)| (*value).to_owned()))
         };
         let both = read(&[("HTTPS_PROXY", "a"), ("https_proxy", "b")]);
         let small = read(&[("HTTPS_PROXY", ""), ("https_proxy", "b"), ("no_proxy", "c")]);
-        assert_eq!((&*both.https, &*both.exempt), ("a", ""));
-        assert_eq!((&*small.https, &*small.exempt), ("b", "c"));
+        assert_eq!((&*both.https, &*both.no_proxy), ("a", ""));
+        assert_eq!((&*small.https, &*small.no_proxy), ("b", "c"));
     }
 
     #[test]
-    fn each_scheme_has_a_variable_of_its_own() {
+    fn each_scheme_uses_its_own_variable() {
         let variables = ProxyEnv {
             https: "secure:1".to_owned(),
             http: "socks5://plain:2".to_owned(),
-            exempt: String::new(),
+            no_proxy: String::new(),
         };
         for (server, proxy) in [
             ("https://s:7443", Some("http://secure:1")),
@@ -309,7 +312,7 @@ mod tests {
 
     /// Columns: `NO_PROXY` value, servers contacted directly, servers contacted through the proxy.
     #[test]
-    fn exceptions_are_those_of_go() {
+    fn no_proxy_matches_as_in_go() {
         let table: &[(&str, &[&str], &[&str])] = &[
             ("*", &["a", "1.2.3.4"], &[]),
             ("a.b", &["a.b", "x.a.b", "A.B:9"], &["xa.b", "b"]),
@@ -329,7 +332,7 @@ mod tests {
         for (exempt, direct, others) in table {
             let variables = ProxyEnv {
                 https: "p".to_owned(),
-                exempt: (*exempt).to_owned(),
+                no_proxy: (*exempt).to_owned(),
                 ..ProxyEnv::default()
             };
             for (servers, proxied) in [(direct, false), (others, true)] {

@@ -27,7 +27,7 @@ pub struct ServerList {
     configured: Vec<String>,
     /// In order of preference.
     all: Vec<KnownServer>,
-    in_use: CurrentServer,
+    current: CurrentServer,
     failures: u64,
 }
 
@@ -41,8 +41,8 @@ struct KnownServer {
 #[derive(Clone, Debug)]
 struct RecordedServerFailure {
     /// Sequence number, which orders failures by age.
-    number: u64,
-    why: String,
+    sequence: u64,
+    reason: String,
 }
 
 impl ServerList {
@@ -52,22 +52,22 @@ impl ServerList {
         let trimmed = configured
             .iter()
             .map(|url| url.trim_end_matches('/').to_owned());
-        let mut roster = Self {
+        let mut list = Self {
             client: client.to_owned(),
             configured: trimmed.collect(),
             all: Vec::new(),
-            in_use: CurrentServer::default(),
+            current: CurrentServer::default(),
             failures: 0,
         };
-        roster.all = roster.known(&roster.in_order(&roster.configured));
-        roster.in_use.url = roster.preferred().unwrap_or_default().to_owned();
-        roster
+        list.all = list.build_entries(&list.sort_by_preference(&list.configured));
+        list.current.url = list.preferred().unwrap_or_default().to_owned();
+        list
     }
 
     /// Returns the current server.
     #[must_use]
-    pub const fn in_use(&self) -> &CurrentServer {
-        &self.in_use
+    pub const fn current(&self) -> &CurrentServer {
+        &self.current
     }
 
     /// Returns all known servers in order of preference.
@@ -78,7 +78,7 @@ impl ServerList {
     /// Returns the preferred server, unless it is the current one.
     #[must_use]
     pub fn failback_target(&self) -> Option<&str> {
-        self.preferred().filter(|url| *url != self.in_use.url)
+        self.preferred().filter(|url| *url != self.current.url)
     }
 
     /// Returns each server that failed and has not responded since, with the reason.
@@ -86,7 +86,7 @@ impl ServerList {
     pub(crate) fn failed_servers(&self) -> Vec<(&str, &str)> {
         let failed = self.all.iter().filter_map(|known| {
             let failure = known.failure.as_ref()?;
-            Some((known.url.as_str(), failure.why.as_str()))
+            Some((known.url.as_str(), failure.reason.as_str()))
         });
         failed.collect()
     }
@@ -94,20 +94,20 @@ impl ServerList {
     /// Records a failed request and switches to the most preferred server that has not failed, or
     /// else the one whose failure is oldest. Requests from earlier generations are ignored, so
     /// concurrent failures cause only one failover. Returns true if the current server changed.
-    pub fn fail_over(&mut self, left: &CurrentServer, why: &str) -> bool {
-        if *left != self.in_use {
+    pub fn fail_over(&mut self, failed: &CurrentServer, reason: &str) -> bool {
+        if *failed != self.current {
             return false;
         }
         self.failures += 1;
         let failure = RecordedServerFailure {
-            number: self.failures,
-            why: why.to_owned(),
+            sequence: self.failures,
+            reason: reason.to_owned(),
         };
-        if let Some(known) = self.all.iter_mut().find(|known| known.url == left.url) {
+        if let Some(known) = self.all.iter_mut().find(|known| known.url == failed.url) {
             known.failure = Some(failure);
         }
         let failed_at =
-            |known: &&KnownServer| known.failure.as_ref().map_or(0, |failure| failure.number);
+            |known: &&KnownServer| known.failure.as_ref().map_or(0, |failure| failure.sequence);
         // `min_by_key` returns the first minimum, which is the most preferred.
         let next = self.all.iter().min_by_key(failed_at);
         let next = next.map(|known| known.url.clone());
@@ -116,33 +116,33 @@ impl ServerList {
 
     /// Returns true if the server has a recorded failure for [`Self::record_success`] to clear.
     #[must_use]
-    pub fn has_failed(&self, by: &CurrentServer) -> bool {
-        let doubted = |known: &KnownServer| known.url == by.url && known.failure.is_some();
-        self.all.iter().any(doubted)
+    pub fn has_failed(&self, server: &CurrentServer) -> bool {
+        let has_failure = |known: &KnownServer| known.url == server.url && known.failure.is_some();
+        self.all.iter().any(has_failure)
     }
 
     /// Clears the server's recorded failure after a successful response.
-    pub fn record_success(&mut self, by: &CurrentServer) {
-        if let Some(known) = self.all.iter_mut().find(|known| known.url == by.url) {
+    pub fn record_success(&mut self, server: &CurrentServer) {
+        if let Some(known) = self.all.iter_mut().find(|known| known.url == server.url) {
             known.failure = None;
         }
     }
 
     /// Updates the list with the cluster's current servers. Returns true if it changed.
-    pub fn learn(&mut self, learned: &[String]) -> bool {
-        if learned.is_empty() {
+    pub fn set_discovered(&mut self, discovered: &[String]) -> bool {
+        if discovered.is_empty() {
             return false;
         }
-        let mut urls = self.in_order(learned);
+        let mut urls = self.sort_by_preference(discovered);
         let others = self.configured.iter().filter(|url| !urls.contains(url));
         let others: Vec<String> = others.cloned().collect();
         // Advertised addresses come first. A configured address may be an alias of one of them.
-        urls.extend(self.in_order(&others));
+        urls.extend(self.sort_by_preference(&others));
         if self.urls().eq(urls.iter().map(String::as_str)) {
             return false;
         }
-        self.all = self.known(&urls);
-        if !urls.contains(&self.in_use.url)
+        self.all = self.build_entries(&urls);
+        if !urls.contains(&self.current.url)
             && let Some(first) = urls.first()
         {
             self.switch_to(first);
@@ -152,11 +152,11 @@ impl ServerList {
 
     /// Switches to this server if it is known. Returns true if the current server changed.
     pub fn switch_to(&mut self, url: &str) -> bool {
-        let is_new = url != self.in_use.url && self.urls().any(|known| known == url);
+        let is_new = url != self.current.url && self.urls().any(|known| known == url);
         if is_new {
-            self.in_use = CurrentServer {
+            self.current = CurrentServer {
                 url: url.to_owned(),
-                generation: self.in_use.generation + 1,
+                generation: self.current.generation + 1,
             };
         }
         is_new
@@ -166,7 +166,7 @@ impl ServerList {
         self.urls().next()
     }
 
-    fn in_order(&self, urls: &[String]) -> Vec<String> {
+    fn sort_by_preference(&self, urls: &[String]) -> Vec<String> {
         let mut urls = urls.to_vec();
         urls.sort_by_cached_key(|url| Reverse(weight(&self.client, url)));
         urls.dedup();
@@ -174,7 +174,7 @@ impl ServerList {
     }
 
     /// Builds entries for these servers, keeping their recorded failures.
-    fn known(&self, urls: &[String]) -> Vec<KnownServer> {
+    fn build_entries(&self, urls: &[String]) -> Vec<KnownServer> {
         let failure = |url: &str| {
             let known = self.all.iter().find(|known| known.url == url);
             known.and_then(|known| known.failure.clone())
@@ -204,17 +204,17 @@ mod tests {
     }
 
     /// Counts how many of 900 agents use each server.
-    fn spread(roster: impl Fn(&str) -> ServerList) -> BTreeMap<String, usize> {
+    fn spread(list: impl Fn(&str) -> ServerList) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
         for number in 0..900 {
-            let url = roster(&format!("a{number}")).in_use().url.clone();
+            let url = list(&format!("a{number}")).current().url.clone();
             *counts.entry(url).or_default() += 1;
         }
         counts
     }
 
     #[test]
-    fn agents_spread_over_the_servers_and_over_those_that_are_left() {
+    fn agents_spread_evenly_before_and_after_a_server_fails() {
         let all = urls("s1 s2 s3");
         let counts = spread(|agent| ServerList::new(agent, &all));
         assert_eq!(counts.len(), 3);
@@ -223,12 +223,12 @@ mod tests {
             "{counts:?}"
         );
         let counts = spread(|agent| {
-            let mut roster = ServerList::new(agent, &all);
-            let first = roster.in_use().clone();
+            let mut list = ServerList::new(agent, &all);
+            let first = list.current().clone();
             if first.url == all[0] {
-                assert!(roster.fail_over(&first, "gone"));
+                assert!(list.fail_over(&first, "gone"));
             }
-            roster
+            list
         });
         assert_eq!(counts.len(), 2);
         assert!(
@@ -238,15 +238,15 @@ mod tests {
     }
 
     #[test]
-    fn a_new_server_draws_only_its_share() {
+    fn new_server_takes_only_its_share_of_clients() {
         let (three, four) = (urls("s1 s2 s3"), urls("s1 s2 s3 s4"));
         let mut drawn = 0;
         for number in 0..900 {
-            let mut roster = ServerList::new(&format!("a{number}"), &three);
-            let before = roster.in_use().clone();
-            assert!(roster.learn(&four) && !roster.learn(&four));
-            assert_eq!(*roster.in_use(), before, "nobody moves at once");
-            if let Some(home) = roster.failback_target() {
+            let mut list = ServerList::new(&format!("a{number}"), &three);
+            let before = list.current().clone();
+            assert!(list.set_discovered(&four) && !list.set_discovered(&four));
+            assert_eq!(*list.current(), before, "nobody moves at once");
+            if let Some(home) = list.failback_target() {
                 assert_eq!(home, "https://s4:1");
                 drawn += 1;
             }
@@ -255,73 +255,73 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_fail_together_move_the_client_once() {
-        let mut roster = ServerList::new("a1", &urls("s1 s2 s3"));
-        let first = roster.in_use().clone();
-        assert!(roster.fail_over(&first, "503"));
-        let second = roster.in_use().clone();
+    fn concurrent_failures_cause_one_failover() {
+        let mut list = ServerList::new("a1", &urls("s1 s2 s3"));
+        let first = list.current().clone();
+        assert!(list.fail_over(&first, "503"));
+        let second = list.current().clone();
         for _ in 0..5 {
-            assert!(!roster.fail_over(&first, "503"));
+            assert!(!list.fail_over(&first, "503"));
         }
-        assert_eq!(*roster.in_use(), second);
+        assert_eq!(*list.current(), second);
         // Stale failures are also ignored after the client has returned to that server.
-        assert!(roster.switch_to(&first.url));
-        assert!(!roster.fail_over(&first, "503"));
-        assert_eq!(roster.in_use().url, first.url);
+        assert!(list.switch_to(&first.url));
+        assert!(!list.fail_over(&first, "503"));
+        assert_eq!(list.current().url, first.url);
     }
 
     #[test]
     fn a_failed_server_is_tried_last_until_it_responds() {
-        let mut roster = ServerList::new("a1", &urls("s1 s2 s3"));
-        let order: Vec<String> = roster.urls().map(str::to_owned).collect();
-        let fail = |roster: &mut ServerList| {
-            let now = roster.in_use().clone();
-            roster.fail_over(&now, "silent");
-            roster.in_use().url.clone()
+        let mut list = ServerList::new("a1", &urls("s1 s2 s3"));
+        let order: Vec<String> = list.urls().map(str::to_owned).collect();
+        let fail = |list: &mut ServerList| {
+            let now = list.current().clone();
+            list.fail_over(&now, "silent");
+            list.current().url.clone()
         };
-        let tried: Vec<String> = (0..4).map(|_| fail(&mut roster)).collect();
+        let tried: Vec<String> = (0..4).map(|_| fail(&mut list)).collect();
         assert_eq!(
             tried,
             [&order[1], &order[2], &order[0], &order[1]].map(Clone::clone)
         );
-        assert_eq!(roster.failed_servers().len(), 3);
-        let now = roster.in_use().clone();
-        assert!(roster.has_failed(&now));
-        roster.record_success(&now);
-        assert!(!roster.has_failed(&now));
-        let reported = roster.failed_servers();
+        assert_eq!(list.failed_servers().len(), 3);
+        let now = list.current().clone();
+        assert!(list.has_failed(&now));
+        list.record_success(&now);
+        assert!(!list.has_failed(&now));
+        let reported = list.failed_servers();
         assert_eq!(reported.len(), 2);
         assert!(
-            reported.iter().all(|(_, why)| *why == "silent"),
+            reported.iter().all(|(_, reason)| *reason == "silent"),
             "{reported:?}"
         );
-        assert_eq!(roster.failback_target(), Some(order[0].as_str()));
+        assert_eq!(list.failback_target(), Some(order[0].as_str()));
     }
 
     #[test]
-    fn one_server_is_never_left() {
-        let mut roster = ServerList::new("a1", &urls("s1"));
-        let only = roster.in_use().clone();
-        assert!(!roster.fail_over(&only, "503"));
-        assert_eq!((roster.in_use(), roster.failback_target()), (&only, None));
+    fn single_server_has_no_failover() {
+        let mut list = ServerList::new("a1", &urls("s1"));
+        let only = list.current().clone();
+        assert!(!list.fail_over(&only, "503"));
+        assert_eq!((list.current(), list.failback_target()), (&only, None));
         let mut none = ServerList::new("a1", &[]);
         assert!(!none.fail_over(&CurrentServer::default(), "nobody"));
     }
 
     #[test]
-    fn learned_servers_come_first_and_configured_ones_are_never_forgotten() {
-        let mut roster = ServerList::new("a1", &["https://old:1/".to_owned()]);
-        assert_eq!(roster.in_use().url, "https://old:1");
-        assert!(roster.learn(&urls("s1 s2")) && !roster.learn(&[]));
-        assert_eq!(roster.urls().len(), 3);
-        assert_eq!(roster.urls().last(), Some("https://old:1"));
-        assert_eq!(roster.in_use().url, "https://old:1", "it goes on serving");
-        let home = roster.failback_target().map(str::to_owned).unwrap();
-        assert!(roster.switch_to(&home) && !roster.switch_to("https://unknown:1"));
+    fn discovered_servers_come_first_and_configured_ones_are_kept() {
+        let mut list = ServerList::new("a1", &["https://old:1/".to_owned()]);
+        assert_eq!(list.current().url, "https://old:1");
+        assert!(list.set_discovered(&urls("s1 s2")) && !list.set_discovered(&[]));
+        assert_eq!(list.urls().len(), 3);
+        assert_eq!(list.urls().last(), Some("https://old:1"));
+        assert_eq!(list.current().url, "https://old:1", "it goes on serving");
+        let home = list.failback_target().map(str::to_owned).unwrap();
+        assert!(list.switch_to(&home) && !list.switch_to("https://unknown:1"));
         // The current server has left the cluster.
         let others = urls("s1 s2").into_iter().filter(|url| *url != home);
         let others: Vec<String> = others.collect();
-        assert!(roster.learn(&others));
-        assert_eq!(roster.in_use().url, others[0]);
+        assert!(list.set_discovered(&others));
+        assert_eq!(list.current().url, others[0]);
     }
 }

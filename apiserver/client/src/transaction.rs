@@ -19,7 +19,7 @@ pub enum TransactionOutcome {
     /// All operations were written.
     Applied(TransactionResult),
     /// A server rejected it. Nothing was written.
-    Refused(FailureStatus),
+    Rejected(FailureStatus),
     /// The client gave up before it learned the outcome.
     Unknown(UnresolvedTransaction),
 }
@@ -28,7 +28,7 @@ pub enum TransactionOutcome {
 #[derive(Debug)]
 pub struct UnresolvedTransaction {
     /// The error from the last attempt.
-    pub last: ApiRequestError,
+    pub last_error: ApiRequestError,
     /// False if it is certain that nothing was written.
     pub may_be_written: bool,
     /// Number of attempts that got a response but no definite outcome.
@@ -49,23 +49,23 @@ impl TransactionAttempts {
     ///
     /// # Errors
     /// Returns the server's status if the rejection is final. The transaction must not be resent.
-    pub fn failed(
+    pub fn record_failure(
         &mut self,
-        last: ApiRequestError,
+        last_error: ApiRequestError,
         elapsed: Duration,
     ) -> Result<UnresolvedTransaction, FailureStatus> {
-        self.may_be_written |= match last {
+        self.may_be_written |= match last_error {
             ApiRequestError::Status(failure) if failure.is_final_rejection() => {
                 return Err(*failure);
             }
             // Overloaded, no leader, or a certificate that is not known yet: the server did not
             // start the write.
             ApiRequestError::Status(ref failure) => !matches!(failure.code, 401 | 408 | 429 | 503),
-            ApiRequestError::NoResponse(_) => last.was_sent(),
+            ApiRequestError::NoResponse(_) => last_error.was_sent(),
         };
-        self.responses += u32::from(last.code().is_some());
+        self.responses += u32::from(last_error.code().is_some());
         Ok(UnresolvedTransaction {
-            last,
+            last_error,
             may_be_written: self.may_be_written,
             responses: self.responses,
             elapsed,
@@ -82,14 +82,14 @@ impl FailureStatus {
     pub(crate) fn is_final_rejection(&self) -> bool {
         match self.code {
             401 | 408 | 429 => false,
-            500 => self.operation().is_some() || self.is_guard_failure(),
+            500 => self.operation_index().is_some() || self.is_guard_failure(),
             code => (400..500).contains(&code),
         }
     }
 
     /// Returns the index of the first operation that the status names.
     #[must_use]
-    pub fn operation(&self) -> Option<usize> {
+    pub fn operation_index(&self) -> Option<usize> {
         self.fields.iter().find_map(|field| {
             let (index, _) = field.strip_prefix("operations[")?.split_once(']')?;
             index.parse().ok()
@@ -115,12 +115,12 @@ mod tests {
         }
     }
 
-    fn broken() -> ApiRequestError {
+    fn connection_error() -> ApiRequestError {
         kube::Error::ReadEvents(std::io::Error::other("broken")).into()
     }
 
     #[test]
-    fn a_refusal_names_a_guard_or_an_operation() {
+    fn rejection_names_a_guard_or_an_operation() {
         for (field, operation, guarded) in [
             ("operations[3].spec.x", Some(3), false),
             ("operations[12]", Some(12), false),
@@ -129,13 +129,13 @@ mod tests {
             ("guards[1]", None, true),
         ] {
             let rejection = failure(409, field);
-            assert_eq!(rejection.operation(), operation, "{field}");
+            assert_eq!(rejection.operation_index(), operation, "{field}");
             assert_eq!(rejection.is_guard_failure(), guarded, "{field}");
         }
     }
 
     #[test]
-    fn only_a_judgement_ends_the_matter() {
+    fn only_a_final_rejection_stops_retries() {
         for (code, field, judged, may_be_written) in [
             (400, "", true, false),
             (401, "", false, false),
@@ -152,7 +152,7 @@ mod tests {
             (504, "", false, true),
         ] {
             let mut attempts = TransactionAttempts::default();
-            match attempts.failed(failure(code, field).into(), Duration::ZERO) {
+            match attempts.record_failure(failure(code, field).into(), Duration::ZERO) {
                 Ok(unresolved) => {
                     assert!(!judged, "{code} {field}");
                     assert_eq!(unresolved.may_be_written, may_be_written, "{code}");
@@ -164,19 +164,19 @@ mod tests {
     }
 
     #[test]
-    fn a_unresolved_stays_until_a_server_judges() {
+    fn outcome_stays_unknown_until_a_server_decides() {
         let mut attempts = TransactionAttempts::default();
         let second = Duration::from_secs(1);
-        let unresolved = attempts.failed(broken(), second).unwrap();
+        let unresolved = attempts.record_failure(connection_error(), second).unwrap();
         assert_eq!((unresolved.may_be_written, unresolved.responses), (true, 0));
         let unresolved = attempts
-            .failed(failure(503, "").into(), second * 2)
+            .record_failure(failure(503, "").into(), second * 2)
             .unwrap();
         assert_eq!((unresolved.may_be_written, unresolved.responses), (true, 1));
         assert_eq!(unresolved.elapsed, second * 2);
         assert!(
             attempts
-                .failed(failure(409, "").into(), second * 3)
+                .record_failure(failure(409, "").into(), second * 3)
                 .is_err()
         );
     }

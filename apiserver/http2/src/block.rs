@@ -11,7 +11,7 @@ pub struct PartialHeaderBlock {
     /// Its stream.
     pub stream: u32,
     /// Whether END_STREAM was set.
-    pub ends: bool,
+    pub end_stream: bool,
     bytes: Vec<u8>,
     frames: usize,
 }
@@ -19,10 +19,10 @@ pub struct PartialHeaderBlock {
 impl PartialHeaderBlock {
     /// Starts a block from a HEADERS frame without END_HEADERS.
     #[must_use]
-    pub fn begin(head: Http2FrameHeader, part: &[u8]) -> Self {
+    pub fn new(head: Http2FrameHeader, part: &[u8]) -> Self {
         Self {
             stream: head.stream,
-            ends: head.has(frame::END_STREAM),
+            end_stream: head.has(frame::END_STREAM),
             bytes: part.to_vec(),
             frames: 1,
         }
@@ -62,7 +62,7 @@ impl PartialHeaderBlock {
 /// The frame is shorter than its flags require.
 pub fn fragment(head: Http2FrameHeader, payload: &[u8]) -> Result<&[u8], Http2ErrorCode> {
     let bytes = frame::unpadded(head, payload)?;
-    if head.has(frame::PRIORITIZED) {
+    if head.has(frame::PRIORITY_FLAG) {
         return bytes.get(5..).ok_or(Http2ErrorCode::FrameSize);
     }
     Ok(bytes)

@@ -11,8 +11,8 @@ pub const INITIAL_WINDOW: u32 = 65_535;
 /// returned in a WINDOW_UPDATE.
 #[derive(Debug)]
 pub struct ReceiveWindow {
-    left: u32,
-    owed: u32,
+    available: u32,
+    unannounced: u32,
 }
 
 impl ReceiveWindow {
@@ -20,8 +20,8 @@ impl ReceiveWindow {
     #[must_use]
     pub fn new(window: u32) -> Self {
         Self {
-            left: window,
-            owed: 0,
+            available: window,
+            unannounced: 0,
         }
     }
 
@@ -29,10 +29,10 @@ impl ReceiveWindow {
     ///
     /// # Errors
     /// They exceed the window.
-    pub fn spend(&mut self, bytes: usize) -> Result<(), Http2ErrorCode> {
+    pub fn record_received(&mut self, bytes: usize) -> Result<(), Http2ErrorCode> {
         let bytes = u32::try_from(bytes).map_err(|_large| Http2ErrorCode::FlowControl)?;
-        self.left = self
-            .left
+        self.available = self
+            .available
             .checked_sub(bytes)
             .ok_or(Http2ErrorCode::FlowControl)?;
         Ok(())
@@ -40,15 +40,15 @@ impl ReceiveWindow {
 
     /// Counts consumed bytes and returns the WINDOW_UPDATE increment to send. Returns `None` until
     /// half of the window is consumed, so that few updates are sent.
-    pub fn grant(&mut self, bytes: usize, window: u32) -> Option<u32> {
-        self.owed = self
-            .owed
+    pub fn release(&mut self, bytes: usize, window: u32) -> Option<u32> {
+        self.unannounced = self
+            .unannounced
             .saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
-        if self.owed < window / 2 {
+        if self.unannounced < window / 2 {
             return None;
         }
-        let granted = mem::take(&mut self.owed).min(window - self.left);
-        self.left += granted;
+        let granted = mem::take(&mut self.unannounced).min(window - self.available);
+        self.available += granted;
         Some(granted)
     }
 }
@@ -59,7 +59,7 @@ impl ReceiveWindow {
 /// The window would exceed its maximum.
 pub fn grow(window: &mut i64, more: i64) -> Result<(), Http2ErrorCode> {
     *window += more;
-    if *window > i64::from(frame::MAX) {
+    if *window > i64::from(frame::U31_MAX) {
         return Err(Http2ErrorCode::FlowControl);
     }
     Ok(())
@@ -70,14 +70,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn consumed_bytes_are_granted_again() {
+    fn consumed_bytes_reopen_the_window() {
         let mut intake = ReceiveWindow::new(10);
-        assert_eq!(intake.spend(11), Err(Http2ErrorCode::FlowControl));
-        assert_eq!(intake.spend(10), Ok(()));
-        assert_eq!(intake.grant(4, 10), None);
-        assert_eq!(intake.spend(1), Err(Http2ErrorCode::FlowControl));
-        assert_eq!(intake.grant(2, 10), Some(6));
-        assert_eq!(intake.spend(6), Ok(()));
-        assert_eq!(intake.spend(1), Err(Http2ErrorCode::FlowControl));
+        assert_eq!(intake.record_received(11), Err(Http2ErrorCode::FlowControl));
+        assert_eq!(intake.record_received(10), Ok(()));
+        assert_eq!(intake.release(4, 10), None);
+        assert_eq!(intake.record_received(1), Err(Http2ErrorCode::FlowControl));
+        assert_eq!(intake.release(2, 10), Some(6));
+        assert_eq!(intake.record_received(6), Ok(()));
+        assert_eq!(intake.record_received(1), Err(Http2ErrorCode::FlowControl));
     }
 }

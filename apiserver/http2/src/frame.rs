@@ -4,10 +4,10 @@
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Length of a frame header.
-pub const HEAD: usize = 9;
+pub const HEADER_BYTES: usize = 9;
 
 /// The default maximum payload size. This server never raises its own limit.
-pub const PAYLOAD: usize = 16 << 10;
+pub const DEFAULT_PAYLOAD_MAX: usize = 16 << 10;
 
 /// DATA: a chunk of a body.
 pub const DATA: u8 = 0;
@@ -16,17 +16,17 @@ pub const HEADERS: u8 = 1;
 /// PRIORITY: deprecated.
 pub const PRIORITY: u8 = 2;
 /// RST_STREAM: ends a stream at once.
-pub const RESET: u8 = 3;
+pub const RST_STREAM: u8 = 3;
 /// The sender's settings.
 pub const SETTINGS: u8 = 4;
 /// PUSH_PROMISE: announces a server push.
-pub const PROMISE: u8 = 5;
+pub const PUSH_PROMISE: u8 = 5;
 /// PING: checks that the peer is alive.
 pub const PING: u8 = 6;
 /// Announces that no new streams are accepted.
 pub const GOAWAY: u8 = 7;
 /// WINDOW_UPDATE: enlarges a flow-control window.
-pub const WINDOW: u8 = 8;
+pub const WINDOW_UPDATE: u8 = 8;
 /// CONTINUATION: a further fragment of a header block.
 pub const CONTINUATION: u8 = 9;
 
@@ -39,10 +39,10 @@ pub const END_HEADERS: u8 = 4;
 /// The payload begins with the length of its padding.
 pub const PADDED: u8 = 8;
 /// The header block begins with a priority.
-pub(crate) const PRIORITIZED: u8 = 0x20;
+pub(crate) const PRIORITY_FLAG: u8 = 0x20;
 
 /// The highest stream ID, and the largest window size.
-pub const MAX: u32 = (1 << 31) - 1;
+pub const U31_MAX: u32 = (1 << 31) - 1;
 
 /// Why a stream or a connection ends: the error codes of RFC 9113 §7.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub enum Http2ErrorCode {
     /// The frame has a length that its type does not allow.
     FrameSize = 6,
     /// The stream was not processed; the client may try again.
-    Refused = 7,
+    RefusedStream = 7,
     /// The stream is no longer needed.
     Cancel = 8,
     /// The header block cannot be decompressed.
@@ -83,13 +83,13 @@ pub struct Http2FrameHeader {
 impl Http2FrameHeader {
     /// Parses a frame header. Returns `None` if it is incomplete.
     #[must_use]
-    pub fn read(bytes: &[u8]) -> Option<Self> {
-        let [a, b, c, kind, flags, rest @ ..] = bytes.first_chunk::<HEAD>()?;
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
+        let [a, b, c, kind, flags, rest @ ..] = bytes.first_chunk::<HEADER_BYTES>()?;
         Some(Self {
             length: usize::from(*a) << 16 | usize::from(*b) << 8 | usize::from(*c),
             kind: *kind,
             flags: *flags,
-            stream: u32::from_be_bytes(*rest) & MAX,
+            stream: u32::from_be_bytes(*rest) & U31_MAX,
         })
     }
 
@@ -101,21 +101,21 @@ impl Http2FrameHeader {
 }
 
 /// Writes the header of a frame. The caller writes the payload.
-pub fn head(out: &mut Vec<u8>, length: usize, kind: u8, flags: u8, stream: u32) {
+pub fn write_header(out: &mut Vec<u8>, length: usize, kind: u8, flags: u8, stream: u32) {
     let [.., a, b, c] = length.to_be_bytes();
     let [d, e, f, g] = stream.to_be_bytes();
     out.extend_from_slice(&[a, b, c, kind, flags, d, e, f, g]);
 }
 
 /// Writes a frame.
-pub fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-    head(out, payload.len(), kind, flags, stream);
+pub fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    write_header(out, payload.len(), kind, flags, stream);
     out.extend_from_slice(payload);
 }
 
 /// Writes a SETTINGS frame from pairs of identifier and value.
-pub fn settings(out: &mut Vec<u8>, settings: &[(u16, u32)]) {
-    head(out, 6 * settings.len(), SETTINGS, 0, 0);
+pub fn write_settings(out: &mut Vec<u8>, settings: &[(u16, u32)]) {
+    write_header(out, 6 * settings.len(), SETTINGS, 0, 0);
     for (name, value) in settings {
         out.extend_from_slice(&name.to_be_bytes());
         out.extend_from_slice(&value.to_be_bytes());
@@ -123,23 +123,23 @@ pub fn settings(out: &mut Vec<u8>, settings: &[(u16, u32)]) {
 }
 
 /// Writes a header block directly into `out`, since its length is only known afterwards. Splits it
-/// into several frames if it exceeds the peer's maximum `payload`.
-pub fn headers(
+/// into several frames if it exceeds the peer's `payload_max`.
+pub fn write_header_block(
     out: &mut Vec<u8>,
     (stream, end): (u32, u8),
-    payload: usize,
+    payload_max: usize,
     write: impl FnOnce(&mut Vec<u8>),
 ) {
     let start = out.len();
-    head(out, 0, HEADERS, end | END_HEADERS, stream);
+    write_header(out, 0, HEADERS, end | END_HEADERS, stream);
     write(out);
-    let length = out.len() - start - HEAD;
-    if length <= payload {
+    let length = out.len() - start - HEADER_BYTES;
+    if length <= payload_max {
         out[start..start + 3].copy_from_slice(&length.to_be_bytes()[5..]);
     } else {
-        let block = out.split_off(start + HEAD);
+        let block = out.split_off(start + HEADER_BYTES);
         out.truncate(start);
-        write_split(out, (stream, end), payload, &block);
+        write_split(out, (stream, end), payload_max, &block);
     }
 }
 
@@ -154,23 +154,23 @@ fn write_split(out: &mut Vec<u8>, (stream, end): (u32, u8), payload: usize, bloc
             (CONTINUATION, 0)
         };
         let ends_block = if n == last { END_HEADERS } else { 0 };
-        frame(out, kind, end | ends_block, stream, chunk);
+        write(out, kind, end | ends_block, stream, chunk);
     }
 }
 
 /// Writes an RST_STREAM frame.
-pub fn reset(out: &mut Vec<u8>, stream: u32, reason: Http2ErrorCode) {
-    frame(out, RESET, 0, stream, &(reason as u32).to_be_bytes());
+pub fn write_rst_stream(out: &mut Vec<u8>, stream: u32, reason: Http2ErrorCode) {
+    write(out, RST_STREAM, 0, stream, &(reason as u32).to_be_bytes());
 }
 
 /// Writes a WINDOW_UPDATE for a stream, or for the connection if `stream` is 0.
-pub fn window(out: &mut Vec<u8>, stream: u32, bytes: u32) {
-    frame(out, WINDOW, 0, stream, &bytes.to_be_bytes());
+pub fn write_window_update(out: &mut Vec<u8>, stream: u32, bytes: u32) {
+    write(out, WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
 }
 
 /// Writes a GOAWAY frame: no stream after `last` will be served.
-pub fn goaway(out: &mut Vec<u8>, last: u32, reason: Http2ErrorCode) {
-    head(out, 8, GOAWAY, 0, 0);
+pub fn write_goaway(out: &mut Vec<u8>, last: u32, reason: Http2ErrorCode) {
+    write_header(out, 8, GOAWAY, 0, 0);
     out.extend_from_slice(&last.to_be_bytes());
     out.extend_from_slice(&(reason as u32).to_be_bytes());
 }
@@ -179,7 +179,7 @@ pub fn goaway(out: &mut Vec<u8>, last: u32, reason: Http2ErrorCode) {
 ///
 /// # Errors
 /// It has another length.
-pub fn number(payload: &[u8]) -> Result<u32, Http2ErrorCode> {
+pub fn parse_u32(payload: &[u8]) -> Result<u32, Http2ErrorCode> {
     let bytes = payload
         .try_into()
         .map_err(|_length| Http2ErrorCode::FrameSize)?;
@@ -206,15 +206,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn heads() {
+    fn frame_headers_are_written_and_parsed() {
         let mut out = Vec::new();
-        frame(&mut out, DATA, END_STREAM, 7, b"abc");
-        let head = Http2FrameHeader::read(&out).unwrap();
+        write(&mut out, DATA, END_STREAM, 7, b"abc");
+        let head = Http2FrameHeader::parse(&out).unwrap();
         assert_eq!((head.length, head.kind, head.stream), (3, DATA, 7));
         assert!(head.has(END_STREAM) && !head.has(PADDED));
-        assert_eq!(Http2FrameHeader::read(&out[..8]), None);
+        assert_eq!(Http2FrameHeader::parse(&out[..8]), None);
         let reserved = [0, 0, 1, 0, 0, 0x80, 0, 0, 1];
-        assert_eq!(Http2FrameHeader::read(&reserved).unwrap().stream, 1);
+        assert_eq!(Http2FrameHeader::parse(&reserved).unwrap().stream, 1);
     }
 
     #[test]
@@ -231,16 +231,16 @@ mod tests {
             ),
         ] {
             let mut out = b"before".to_vec();
-            headers(&mut out, (5, END_STREAM), payload, |out| {
+            write_header_block(&mut out, (5, END_STREAM), payload, |out| {
                 out.extend_from_slice(b"abcdefgh");
             });
             let mut rest = &out[6..];
             let (mut frames, mut block) = (Vec::new(), Vec::new());
-            while let Some(head) = Http2FrameHeader::read(rest) {
+            while let Some(head) = Http2FrameHeader::parse(rest) {
                 assert_eq!(head.stream, 5);
                 frames.push((head.kind, head.flags, head.length));
-                block.extend_from_slice(&rest[HEAD..HEAD + head.length]);
-                rest = &rest[HEAD + head.length..];
+                block.extend_from_slice(&rest[HEADER_BYTES..HEADER_BYTES + head.length]);
+                rest = &rest[HEADER_BYTES + head.length..];
             }
             assert_eq!((&frames[..], &block[..]), (expected, &b"abcdefgh"[..]));
         }

@@ -3,7 +3,7 @@
 //! no buffer (decision 020).
 //!
 //! This crate never reads a socket, a clock or a file, and does not interpret requests.
-//! `apiserver/src/edge/http2.rs` connects it to sockets and handlers. The benchmarks in `e2e` build
+//! `apiserver/src/edge/transport/http2.rs` connects it to sockets and handlers. The benchmarks in `e2e` build
 //! clients from its parts.
 //!
 //! Start with `session.rs` (one connection), then `frame.rs`, `request.rs` and `hpack.rs`.

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version, he
 use super::hpack::table::{HpackField, HpackName};
 
 /// Size limit of a request's header list, as the RFC counts it.
-pub const HEAD_BYTES: usize = 64 << 10;
+pub const HEADER_LIST_BYTES_MAX: usize = 64 << 10;
 
 /// Why a header list is not a valid request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Http2RequestHead {
     /// The request without its body.
     pub request: Request<()>,
     /// The value of `content-length`.
-    pub length: Option<u64>,
+    pub content_length: Option<u64>,
 }
 
 /// Collects the fields of one header block.
@@ -41,19 +41,21 @@ pub(crate) struct HeaderCollector {
 
 impl HeaderCollector {
     pub(crate) fn add(&mut self, field: &HpackField) {
-        self.bytes += field.bytes();
-        if self.bytes > HEAD_BYTES || self.is_malformed {
+        self.bytes += field.size();
+        if self.bytes > HEADER_LIST_BYTES_MAX || self.is_malformed {
             return;
         }
         let value = &field.value;
         let fits = match &field.name {
-            HpackName::Method => set(&mut self.method, Method::from_bytes(value.as_bytes()).ok()),
-            HpackName::Scheme => set(&mut self.scheme, scheme(value)),
-            HpackName::Authority => set(
+            HpackName::Method => {
+                set_once(&mut self.method, Method::from_bytes(value.as_bytes()).ok())
+            }
+            HpackName::Scheme => set_once(&mut self.scheme, scheme(value)),
+            HpackName::Authority => set_once(
                 &mut self.authority,
                 Authority::try_from(value.as_bytes()).ok(),
             ),
-            HpackName::Path => set(&mut self.path, path(value)),
+            HpackName::Path => set_once(&mut self.path, path(value)),
             HpackName::Header(name) => return self.header(name, value),
             HpackName::Status | HpackName::Invalid => None,
         };
@@ -75,7 +77,7 @@ impl HeaderCollector {
 
     /// Builds the request.
     pub(crate) fn finish(self) -> Result<Http2RequestHead, HeaderListError> {
-        if self.bytes > HEAD_BYTES {
+        if self.bytes > HEADER_LIST_BYTES_MAX {
             return Err(HeaderListError::TooLarge);
         }
         let (Some(method), Some(scheme), Some(path), false) =
@@ -83,7 +85,7 @@ impl HeaderCollector {
         else {
             return Err(HeaderListError::Malformed);
         };
-        let length = length(&self.headers)?;
+        let content_length = parse_content_length(&self.headers)?;
         let mut parts = http::uri::Parts::default();
         if self.authority.is_some() {
             parts.scheme = Some(scheme);
@@ -95,14 +97,17 @@ impl HeaderCollector {
         *request.uri_mut() = Uri::from_parts(parts).map_err(|_parts| HeaderListError::Malformed)?;
         *request.version_mut() = Version::HTTP_2;
         *request.headers_mut() = self.headers;
-        Ok(Http2RequestHead { request, length })
+        Ok(Http2RequestHead {
+            request,
+            content_length,
+        })
     }
 }
 
 /// Sets a value that must not be set yet.
-fn set<T>(place: &mut Option<T>, value: Option<T>) -> Option<()> {
-    let value = value.filter(|_| place.is_none())?;
-    *place = Some(value);
+fn set_once<T>(slot: &mut Option<T>, value: Option<T>) -> Option<()> {
+    let value = value.filter(|_| slot.is_none())?;
+    *slot = Some(value);
     Some(())
 }
 
@@ -119,7 +124,7 @@ fn path(value: &HeaderValue) -> Option<PathAndQuery> {
         .then(|| PathAndQuery::try_from(bytes).ok())?
 }
 
-fn length(headers: &HeaderMap) -> Result<Option<u64>, HeaderListError> {
+fn parse_content_length(headers: &HeaderMap) -> Result<Option<u64>, HeaderListError> {
     let mut all = headers.get_all(header::CONTENT_LENGTH).iter();
     let (first, second) = (all.next(), all.next());
     match (first, second) {
@@ -161,20 +166,23 @@ mod tests {
     ];
 
     #[test]
-    fn a_request() {
+    fn valid_fields_build_a_request() {
         let fields = [&GET[..], &[("accept", "*/*"), ("content-length", "12")]].concat();
-        let Http2RequestHead { request, length } = collect(&fields).unwrap();
+        let Http2RequestHead {
+            request,
+            content_length,
+        } = collect(&fields).unwrap();
         assert_eq!(request.uri().to_string(), "https://a:1/x?y=z");
         assert_eq!(request.method(), Method::GET);
         assert_eq!(request.headers()["accept"], "*/*");
-        assert_eq!(length, Some(12));
+        assert_eq!(content_length, Some(12));
         let [method, scheme, _, path] = GET;
         let nameless = collect(&[method, scheme, path]).unwrap();
         assert_eq!(nameless.request.uri().to_string(), "/x?y=z");
     }
 
     #[test]
-    fn what_is_none() {
+    fn malformed_header_lists_are_rejected() {
         for more in [
             &[(":path", "/z")][..],
             &[("x", "y"), (":other", "z")],
@@ -191,7 +199,7 @@ mod tests {
             let found = collect(&[&GET[..], more].concat());
             assert_eq!(found.unwrap_err(), HeaderListError::Malformed, "{more:?}");
         }
-        for (place, value) in [
+        for (index, value) in [
             (0, ""),
             (0, "G T"),
             (1, ""),
@@ -202,7 +210,7 @@ mod tests {
             (3, "/ x"),
         ] {
             let mut fields = GET;
-            fields[place].1 = value;
+            fields[index].1 = value;
             assert_eq!(
                 collect(&fields).unwrap_err(),
                 HeaderListError::Malformed,
@@ -220,7 +228,7 @@ mod tests {
         }
         let late = [GET[0], GET[1], GET[2], ("x", "y"), GET[3]];
         assert_eq!(collect(&late).unwrap_err(), HeaderListError::Malformed);
-        let long = "x".repeat(HEAD_BYTES);
+        let long = "x".repeat(HEADER_LIST_BYTES_MAX);
         let large = [&GET[..], &[("x", long.as_str())]].concat();
         assert_eq!(collect(&large).unwrap_err(), HeaderListError::TooLarge);
     }

@@ -17,7 +17,7 @@ use super::flow::{INITIAL_WINDOW, ReceiveWindow};
 use super::frame::{self, Http2ErrorCode, Http2FrameHeader};
 use super::hpack::decode::HpackDecoder;
 use super::hpack::encode;
-use super::request::{HEAD_BYTES, HeaderCollector, HeaderListError, Http2RequestHead};
+use super::request::{HEADER_LIST_BYTES_MAX, HeaderCollector, HeaderListError, Http2RequestHead};
 use super::streams::Http2StreamMap;
 
 /// Maximum concurrent streams. A controller may watch many kinds at once.
@@ -25,7 +25,7 @@ const STREAMS_MAX: usize = 512;
 
 /// The receive window per stream and per connection. It bounds the memory that a peer's request
 /// bodies can occupy.
-const WINDOW: u32 = 1 << 20;
+const RECEIVE_WINDOW: u32 = 1 << 20;
 
 /// The largest payload to send, if the peer allows it.
 const PAYLOAD_MAX: usize = 64 << 10;
@@ -42,14 +42,14 @@ const KEEPALIVE_PING: [u8; 8] = *b"are you?";
 /// An event caused by a frame from the peer.
 #[derive(Debug)]
 pub enum Event {
-    /// A new request. Its body follows unless `ends` is set.
+    /// A new request. Its body follows unless `end_stream` is set.
     Request {
         /// Its stream.
         stream: u32,
         /// Its head.
         head: Box<Http2RequestHead>,
         /// Whether the request has no body.
-        ends: bool,
+        end_stream: bool,
     },
     /// A chunk of a request's body.
     Data {
@@ -58,7 +58,7 @@ pub enum Event {
         /// The chunk.
         data: Bytes,
         /// Whether it is the last chunk.
-        ends: bool,
+        end_stream: bool,
     },
     /// The stream was reset, so its response is no longer needed.
     Reset {
@@ -75,17 +75,17 @@ pub enum Event {
 /// The state of an HTTP/2 connection.
 #[derive(Debug)]
 pub struct Http2Session {
-    stage: Http2Phase,
+    phase: Http2Phase,
     decoder: HpackDecoder,
-    block: Option<Box<PartialHeaderBlock>>,
+    partial_block: Option<Box<PartialHeaderBlock>>,
     streams: Http2StreamMap<Http2StreamState>,
     /// The highest stream ID that the peer has used.
-    last: u32,
+    last_stream: u32,
     /// The connection's send window.
-    window: i64,
+    send_window: i64,
     /// The peer's settings: the initial window of a stream, and the largest payload.
     initial_window: u32,
-    payload: usize,
+    payload_max: usize,
     receive_window: ReceiveWindow,
     abuse_budget: u32,
 }
@@ -106,20 +106,24 @@ enum Http2Phase {
 
 impl Http2Session {
     /// Starts a connection and writes the server preface to `out`.
-    pub fn begin(out: &mut Vec<u8>) -> Self {
-        let settings = [(3, STREAMS_MAX as u32), (4, WINDOW), (6, HEAD_BYTES as u32)];
-        frame::settings(out, &settings);
-        frame::window(out, 0, WINDOW - INITIAL_WINDOW);
+    pub fn new(out: &mut Vec<u8>) -> Self {
+        let settings = [
+            (3, STREAMS_MAX as u32),
+            (4, RECEIVE_WINDOW),
+            (6, HEADER_LIST_BYTES_MAX as u32),
+        ];
+        frame::write_settings(out, &settings);
+        frame::write_window_update(out, 0, RECEIVE_WINDOW - INITIAL_WINDOW);
         Self {
-            stage: Http2Phase::Preface,
+            phase: Http2Phase::Preface,
             decoder: HpackDecoder::default(),
-            block: None,
+            partial_block: None,
             streams: Http2StreamMap::default(),
-            last: 0,
-            window: i64::from(INITIAL_WINDOW),
+            last_stream: 0,
+            send_window: i64::from(INITIAL_WINDOW),
             initial_window: INITIAL_WINDOW,
-            payload: frame::PAYLOAD,
-            receive_window: ReceiveWindow::new(WINDOW),
+            payload_max: frame::DEFAULT_PAYLOAD_MAX,
+            receive_window: ReceiveWindow::new(RECEIVE_WINDOW),
             abuse_budget: ABUSE_BUDGET,
         }
     }
@@ -129,31 +133,31 @@ impl Http2Session {
     ///
     /// # Errors
     /// A connection error, to be passed to [`Http2Session::fail`].
-    pub fn step(
+    pub fn process_frame(
         &mut self,
         bytes: &mut &[u8],
         out: &mut Vec<u8>,
         event: &mut Option<Event>,
     ) -> Result<bool, Http2ErrorCode> {
-        if self.stage == Http2Phase::Preface {
-            return self.preface(bytes);
+        if self.phase == Http2Phase::Preface {
+            return self.read_preface(bytes);
         }
-        let Some(head) = Http2FrameHeader::read(bytes) else {
+        let Some(head) = Http2FrameHeader::parse(bytes) else {
             return Ok(false);
         };
-        if head.length > frame::PAYLOAD {
+        if head.length > frame::DEFAULT_PAYLOAD_MAX {
             return Err(Http2ErrorCode::FrameSize);
         }
-        let Some((whole, rest)) = bytes.split_at_checked(frame::HEAD + head.length) else {
+        let Some((whole, rest)) = bytes.split_at_checked(frame::HEADER_BYTES + head.length) else {
             return Ok(false);
         };
         *bytes = rest;
-        *event = self.frame(head, &whole[frame::HEAD..], out)?;
+        *event = self.on_frame(head, &whole[frame::HEADER_BYTES..], out)?;
         Ok(true)
     }
 
     // Preface → Settings
-    fn preface(&mut self, bytes: &mut &[u8]) -> Result<bool, Http2ErrorCode> {
+    fn read_preface(&mut self, bytes: &mut &[u8]) -> Result<bool, Http2ErrorCode> {
         let length = bytes.len().min(frame::PREFACE.len());
         if bytes[..length] != frame::PREFACE[..length] {
             return Err(Http2ErrorCode::Protocol);
@@ -162,27 +166,31 @@ impl Http2Session {
             return Ok(false);
         }
         *bytes = &bytes[length..];
-        self.stage = Http2Phase::Settings;
+        self.phase = Http2Phase::Settings;
         Ok(true)
     }
 
-    fn frame(
+    fn on_frame(
         &mut self,
         head: Http2FrameHeader,
         payload: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Option<Event>, Http2ErrorCode> {
-        if self.stage == Http2Phase::Settings
+        if self.phase == Http2Phase::Settings
             && (head.kind != frame::SETTINGS || head.has(frame::ACK))
         {
             return Err(Http2ErrorCode::Protocol);
         }
-        if self.block.is_some() && head.kind != frame::CONTINUATION {
+        if self.partial_block.is_some() && head.kind != frame::CONTINUATION {
             return Err(Http2ErrorCode::Protocol);
         }
         let is_streams = matches!(
             head.kind,
-            frame::DATA | frame::HEADERS | frame::PRIORITY | frame::RESET | frame::CONTINUATION
+            frame::DATA
+                | frame::HEADERS
+                | frame::PRIORITY
+                | frame::RST_STREAM
+                | frame::CONTINUATION
         );
         let is_connections = matches!(head.kind, frame::SETTINGS | frame::PING | frame::GOAWAY);
         if is_streams && head.stream == 0 || is_connections && head.stream != 0 {
@@ -190,15 +198,15 @@ impl Http2Session {
         }
         match head.kind {
             frame::DATA => self.on_data(head, payload, out),
-            frame::HEADERS => self.headers(head, payload, out),
-            frame::CONTINUATION => self.continuation(head, payload, out),
+            frame::HEADERS => self.on_headers(head, payload, out),
+            frame::CONTINUATION => self.on_continuation(head, payload, out),
             frame::PRIORITY if payload.len() != 5 => Err(Http2ErrorCode::FrameSize),
-            frame::RESET => self.on_reset(head, payload),
-            frame::SETTINGS => self.settings(head, payload, out),
+            frame::RST_STREAM => self.on_reset(head, payload),
+            frame::SETTINGS => self.on_settings(head, payload, out),
             frame::PING => self.on_ping(head, payload, out),
-            frame::WINDOW => self.on_window_update(head, payload, out),
+            frame::WINDOW_UPDATE => self.on_window_update(head, payload, out),
             frame::GOAWAY if payload.len() < 8 => Err(Http2ErrorCode::FrameSize),
-            frame::PROMISE => Err(Http2ErrorCode::Protocol),
+            frame::PUSH_PROMISE => Err(Http2ErrorCode::Protocol),
             // PRIORITY, GOAWAY and unknown frame types need no reaction.
             _ => Ok(None),
         }
@@ -206,7 +214,7 @@ impl Http2Session {
 
     /// Whether the peer never opened this stream.
     fn is_unknown(&self, stream: u32) -> bool {
-        stream > self.last || stream.is_multiple_of(2)
+        stream > self.last_stream || stream.is_multiple_of(2)
     }
 
     fn charge_abuse(&mut self) -> Result<(), Http2ErrorCode> {
@@ -217,7 +225,7 @@ impl Http2Session {
         Ok(())
     }
 
-    fn headers(
+    fn on_headers(
         &mut self,
         head: Http2FrameHeader,
         payload: &[u8],
@@ -229,111 +237,115 @@ impl Http2Session {
         }
         if head.has(frame::END_HEADERS) {
             let ends = head.has(frame::END_STREAM);
-            return self.block(head.stream, ends, bytes, out);
+            return self.on_header_block(head.stream, ends, bytes, out);
         }
-        self.block = Some(Box::new(PartialHeaderBlock::begin(head, bytes)));
+        self.partial_block = Some(Box::new(PartialHeaderBlock::new(head, bytes)));
         Ok(None)
     }
 
-    fn continuation(
+    fn on_continuation(
         &mut self,
         head: Http2FrameHeader,
         payload: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Option<Event>, Http2ErrorCode> {
-        let mut block = self.block.take().ok_or(Http2ErrorCode::Protocol)?;
-        block.add(head, payload, 2 * HEAD_BYTES)?;
+        let mut block = self.partial_block.take().ok_or(Http2ErrorCode::Protocol)?;
+        block.add(head, payload, 2 * HEADER_LIST_BYTES_MAX)?;
         if head.has(frame::END_HEADERS) {
-            return self.block(block.stream, block.ends, block.bytes(), out);
+            return self.on_header_block(block.stream, block.end_stream, block.bytes(), out);
         }
-        self.block = Some(block);
+        self.partial_block = Some(block);
         Ok(None)
     }
 
     /// Processes a whole header block. It is always decoded, because later blocks refer to its
     /// fields.
-    fn block(
+    fn on_header_block(
         &mut self,
         stream: u32,
-        ends: bool,
+        end_stream: bool,
         bytes: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Option<Event>, Http2ErrorCode> {
         let mut collector = HeaderCollector::default();
-        let unpacked = self.decoder.decode(bytes, |field| collector.add(field));
-        unpacked.map_err(|_broken| Http2ErrorCode::Compression)?;
-        if stream <= self.last {
-            return self.trailers(stream, ends, out);
+        let decoded = self.decoder.decode(bytes, |field| collector.add(field));
+        decoded.map_err(|_broken| Http2ErrorCode::Compression)?;
+        if stream <= self.last_stream {
+            return self.on_trailers(stream, end_stream, out);
         }
-        if let Http2Phase::Draining = self.stage {
+        if let Http2Phase::Draining = self.phase {
             return Ok(None);
         }
-        self.last = stream;
+        self.last_stream = stream;
         if self.streams.len() >= STREAMS_MAX {
-            frame::reset(out, stream, Http2ErrorCode::Refused);
+            frame::write_rst_stream(out, stream, Http2ErrorCode::RefusedStream);
             return Ok(None);
         }
         match collector.finish() {
-            Ok(head) if !ends || head.length.unwrap_or(0) == 0 => {
+            Ok(head) if !end_stream || head.content_length.unwrap_or(0) == 0 => {
                 self.streams.push(
                     stream,
-                    Http2StreamState::new(self.initial_window, head.length, ends),
+                    Http2StreamState::new(self.initial_window, head.content_length, end_stream),
                 );
                 let head = Box::new(head);
-                Ok(Some(Event::Request { stream, head, ends }))
+                Ok(Some(Event::Request {
+                    stream,
+                    head,
+                    end_stream,
+                }))
             }
             Ok(_) | Err(HeaderListError::Malformed) => {
                 self.charge_abuse()?;
-                frame::reset(out, stream, Http2ErrorCode::Protocol);
+                frame::write_rst_stream(out, stream, Http2ErrorCode::Protocol);
                 Ok(None)
             }
             Err(HeaderListError::TooLarge) => {
                 self.charge_abuse()?;
-                self.too_large(stream, ends, out);
+                self.reject_too_large(stream, end_stream, out);
                 Ok(None)
             }
         }
     }
 
-    fn too_large(&self, stream: u32, ends: bool, out: &mut Vec<u8>) {
+    fn reject_too_large(&self, stream: u32, ends: bool, out: &mut Vec<u8>) {
         let mut block = Vec::new();
         let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
         encode::response(&mut block, status, &http::HeaderMap::new());
         let flags = frame::END_HEADERS | frame::END_STREAM;
-        frame::frame(out, frame::HEADERS, flags, stream, &block);
+        frame::write(out, frame::HEADERS, flags, stream, &block);
         if !ends {
-            frame::reset(out, stream, Http2ErrorCode::None);
+            frame::write_rst_stream(out, stream, Http2ErrorCode::None);
         }
     }
 
     /// Processes trailers. They end the body and are otherwise ignored.
-    fn trailers(
+    fn on_trailers(
         &mut self,
         stream: u32,
-        ends: bool,
+        end_stream: bool,
         out: &mut Vec<u8>,
     ) -> Result<Option<Event>, Http2ErrorCode> {
-        let Some(flow) = self.streams.get_mut(stream) else {
+        let Some(stream_state) = self.streams.get_mut(stream) else {
             self.charge_abuse()?;
             return Ok(None);
         };
-        if !ends {
+        if !end_stream {
             return Ok(Some(self.stream_error(
                 stream,
                 Http2ErrorCode::Protocol,
                 out,
             )));
         }
-        if let Err(reason) = flow.receive(0, 0, true) {
+        if let Err(reason) = stream_state.receive(0, 0, true) {
             return Ok(Some(self.stream_error(stream, reason, out)));
         }
-        if flow.is_over() {
+        if stream_state.is_closed() {
             self.streams.remove(stream);
         }
         Ok(Some(Event::Data {
             stream,
             data: Bytes::new(),
-            ends,
+            end_stream,
         }))
     }
 }

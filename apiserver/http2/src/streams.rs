@@ -15,37 +15,37 @@ impl<T> Default for Http2StreamMap<T> {
 
 impl<T> Http2StreamMap<T> {
     /// Adds a stream. Its ID must be higher than all earlier ones.
-    pub fn push(&mut self, stream: u32, what: T) {
+    pub fn push(&mut self, stream: u32, value: T) {
         debug_assert!(self.0.last().is_none_or(|(last, _)| *last < stream));
-        self.0.push((stream, what));
+        self.0.push((stream, value));
     }
 
     /// Returns a stream's value.
     #[must_use]
     pub fn get(&self, stream: u32) -> Option<&T> {
-        let place = self.place(stream)?;
-        self.0.get(place).map(|(_, what)| what)
+        let index = self.index(stream)?;
+        self.0.get(index).map(|(_, value)| value)
     }
 
     /// Returns a stream's value mutably.
     pub fn get_mut(&mut self, stream: u32) -> Option<&mut T> {
-        let place = self.place(stream)?;
-        self.0.get_mut(place).map(|(_, what)| what)
+        let index = self.index(stream)?;
+        self.0.get_mut(index).map(|(_, value)| value)
     }
 
     /// Removes a stream.
     pub fn remove(&mut self, stream: u32) -> Option<T> {
-        let place = self.place(stream)?;
-        let (_, what) = self.0.remove(place);
+        let index = self.index(stream)?;
+        let (_, value) = self.0.remove(index);
         if self.0.is_empty() {
             self.0.shrink_to(SPARE_CAPACITY);
         }
-        Some(what)
+        Some(value)
     }
 
     /// Iterates over all streams in ID order.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut T)> {
-        self.0.iter_mut().map(|(stream, what)| (*stream, what))
+        self.0.iter_mut().map(|(stream, value)| (*stream, value))
     }
 
     /// Returns the number of streams.
@@ -60,7 +60,7 @@ impl<T> Http2StreamMap<T> {
         self.0.is_empty()
     }
 
-    fn place(&self, stream: u32) -> Option<usize> {
+    fn index(&self, stream: u32) -> Option<usize> {
         self.0
             .binary_search_by_key(&stream, |(stream, _)| *stream)
             .ok()
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_come_and_go() {
+    fn streams_are_added_and_removed() {
         let mut streams = Http2StreamMap::default();
         for stream in [1, 3, 7] {
             streams.push(stream, stream * 10);

@@ -84,8 +84,8 @@ impl MesosAuthenticator {
         request: &MesosRequest,
         realm: &str,
     ) -> Result<MesosCaller, MesosResponse> {
-        let presented = Credentials::of(request.header("authorization"));
-        let (mut why, mut wrong) = ("it has no credentials", None);
+        let presented = Credentials::from_header(request.header("authorization"));
+        let (mut reason, mut rejected) = ("it has no credentials", None);
         if let Some(presented) = presented {
             match self.verifier.identify(&presented).await {
                 Ok(Some(identity)) => {
@@ -93,33 +93,37 @@ impl MesosAuthenticator {
                     return Ok(caller.verified_by(Arc::clone(&self.verifier), presented));
                 }
                 Ok(None) => {
-                    why = "its credentials are wrong, expired or revoked";
-                    wrong = Some(presented);
+                    reason = "its credentials are wrong, expired or revoked";
+                    rejected = Some(presented);
                 }
                 Err(Unavailable(error)) => {
                     tracing::debug!(error, "cannot verify credentials right now");
                     tokio::time::sleep(UNAVAILABLE_DELAY).await;
-                    let words = "Stoa cannot verify credentials right now: try again";
-                    return Err(text(StatusCode::SERVICE_UNAVAILABLE, words));
+                    let message = "Stoa cannot verify credentials right now: try again";
+                    return Err(text(StatusCode::SERVICE_UNAVAILABLE, message));
                 }
             }
         }
         // Some clients send placeholder credentials even when none are needed.
-        match self.local.problem(request) {
-            None if self.verifier.may_be_real_credentials(wrong.as_ref()).await => {
+        match self.local.distrust_reason(request) {
+            None if self
+                .verifier
+                .may_be_real_credentials(rejected.as_ref())
+                .await =>
+            {
                 let also = "they may be meant for a principal or an account of this cluster (a local program can send none instead)";
-                Err(unauthorized(why, also, realm))
+                Err(unauthorized(reason, also, realm))
             }
             None => Ok(self.caller(context, CallerIdentity::local())),
-            Some(also) => Err(unauthorized(why, also, realm)),
+            Some(also) => Err(unauthorized(reason, also, realm)),
         }
     }
 
     fn caller(&self, context: &MasterContext, identity: CallerIdentity) -> MesosCaller {
-        let acting = (identity.user.clone(), identity.groups.clone());
-        let client = self.clients.get(&acting).unwrap_or_else(|| {
-            let client = (context.impersonate)(&acting.0, &acting.1);
-            self.clients.put(acting, client.clone());
+        let key = (identity.user.clone(), identity.groups.clone());
+        let client = self.clients.get(&key).unwrap_or_else(|| {
+            let client = (context.impersonate)(&key.0, &key.1);
+            self.clients.put(key, client.clone());
             client
         });
         MesosCaller::new(context, identity, client)
@@ -145,7 +149,7 @@ impl CallerIdentity {
         Self {
             principal: Some(principal.to_owned()),
             issued_at: Some(issued_at),
-            user: format!("{PREFIX}{namespace}:{name}"),
+            user: format!("{SERVICE_ACCOUNT_PREFIX}{namespace}:{name}"),
             groups: vec![
                 "system:serviceaccounts".to_owned(),
                 format!("system:serviceaccounts:{namespace}"),
@@ -158,7 +162,7 @@ impl CallerIdentity {
     /// The identity of a user with a valid token. Users other than ServiceAccounts run their
     /// frameworks in `default`.
     fn user(user: String, groups: Vec<String>) -> Self {
-        let account = user.strip_prefix(PREFIX);
+        let account = user.strip_prefix(SERVICE_ACCOUNT_PREFIX);
         let account = account.and_then(|account| account.split_once(':'));
         let (namespace, name) = account.unwrap_or(("default", user.as_str()));
         Self {
@@ -172,25 +176,25 @@ impl CallerIdentity {
 
     /// Returns the identity only if `name`, as sent by the client, is its own. Frameworks are
     /// distinguished by this name.
-    fn named(self, name: &str) -> Option<Self> {
+    fn filter_by_name(self, name: &str) -> Option<Self> {
         let is_own = self.user == name || self.principal.as_deref() == Some(name);
         is_own.then_some(self)
     }
 }
 
 /// Prefix of ServiceAccount user names.
-const PREFIX: &str = "system:serviceaccount:";
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
-fn unauthorized(why: &str, also: &str, realm: &str) -> MesosResponse {
-    let words = format!(
-        "Stoa cannot authenticate this request: {why}, and {also}.\nSend a principal and its \
+fn unauthorized(reason: &str, also: &str, realm: &str) -> MesosResponse {
+    let message = format!(
+        "Stoa cannot authenticate this request: {reason}, and {also}.\nSend a principal and its \
          secret with HTTP Basic. To create a principal for the ServiceAccount NAME:\nkubectl \
          create secret generic NAME-login --type=kubernetes.io/basic-auth \
          --from-literal=username=NAME --from-literal=password=SECRET\nkubectl annotate secret \
          NAME-login {}=NAME\n",
-        principals::ACCOUNT
+        principals::ACCOUNT_NAME
     );
-    let mut response = text(StatusCode::UNAUTHORIZED, words);
+    let mut response = text(StatusCode::UNAUTHORIZED, message);
     let challenge = HeaderValue::from_str(&format!("Basic realm=\"{realm}\""));
     let challenge = challenge.unwrap_or(HeaderValue::from_static("Basic"));
     response
@@ -211,21 +215,21 @@ impl<K, V> Default for ClearOnFullCache<K, V> {
 
 impl<K: Eq + Hash, V: Clone> ClearOnFullCache<K, V> {
     fn get(&self, key: &K) -> Option<V> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.get(key).cloned()
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.get(key).cloned()
     }
 
     fn put(&self, key: K, value: V) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.len() >= CACHE_ENTRIES_MAX {
-            kept.clear();
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if entries.len() >= CACHE_ENTRIES_MAX {
+            entries.clear();
         }
-        kept.insert(key, value);
+        entries.insert(key, value);
     }
 
     fn remove(&self, key: &K) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.remove(key);
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.remove(key);
     }
 }
 
@@ -234,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_name_their_accounts() {
+    fn token_users_map_to_principal_and_namespace() {
         let identity = |user: &str| CallerIdentity::user(user.to_owned(), Vec::new());
         let account = identity("system:serviceaccount:eng:spark");
         assert_eq!(account.namespace, "eng");
@@ -244,7 +248,11 @@ mod tests {
             ("system:serviceaccount:eng:spark", true),
             ("other", false),
         ] {
-            assert_eq!(account.clone().named(name).is_some(), is_own, "{name}");
+            assert_eq!(
+                account.clone().filter_by_name(name).is_some(),
+                is_own,
+                "{name}"
+            );
         }
         let person = identity("jane");
         assert_eq!(
@@ -254,19 +262,19 @@ mod tests {
     }
 
     #[test]
-    fn a_full_memory_forgets() {
-        let kept = ClearOnFullCache::default();
+    fn a_full_cache_is_cleared() {
+        let entries = ClearOnFullCache::default();
         for number in 0..=CACHE_ENTRIES_MAX {
-            kept.put(number, ());
+            entries.put(number, ());
         }
         assert_eq!(
-            (kept.get(&0), kept.get(&CACHE_ENTRIES_MAX)),
+            (entries.get(&0), entries.get(&CACHE_ENTRIES_MAX)),
             (None, Some(()))
         );
     }
 
     #[test]
-    fn a_refusal_says_what_to_do() {
+    fn a_401_explains_how_to_create_a_principal() {
         let response = unauthorized("a", "b", "mesos-master-scheduler");
         assert_eq!(response.status(), StatusCode::UNAUTHORIZED);
         assert_eq!(

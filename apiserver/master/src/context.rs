@@ -12,7 +12,7 @@ pub(crate) type ImpersonateFn = Arc<dyn Fn(&str, &[String]) -> Client + Send + S
 
 /// Returns whether a user with these groups may use a verb on a `stoa.dev` resource, given by
 /// plural, namespace and name. An empty namespace or name means all. Works without a leader.
-pub(crate) type Authorize =
+pub(crate) type AuthorizeFn =
     Arc<dyn Fn(&str, &[String], &str, &str, (&str, &str)) -> bool + Send + Sync>;
 
 /// Server state shared by all requests.
@@ -23,7 +23,7 @@ pub struct MasterContext {
     /// Creates clients that impersonate users.
     pub impersonate: ImpersonateFn,
     /// The API's authorizer.
-    pub authorize: Authorize,
+    pub authorize: AuthorizeFn,
     /// Name of this server.
     pub server: String,
     /// The advertised address of this endpoint.

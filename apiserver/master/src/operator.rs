@@ -93,9 +93,12 @@ pub async fn handle(
     request: &MesosRequest,
 ) -> MesosResponse {
     let path = normalize_path(&request.path);
-    let result = match (browser::refuse(caller.principal.as_deref(), request), path) {
+    let result = match (
+        browser::check_cross_site(caller.principal.as_deref(), request),
+        path,
+    ) {
         (Some(error), _) => Err(error),
-        (None, path) if CALL_PATHS.iter().any(|own| page::is_at(own, path)) => {
+        (None, path) if CALL_PATHS.iter().any(|own| page::matches_path(own, path)) => {
             call::handle(context, caller, request).await
         }
         (None, path) => page::handle(context, caller, request, path).await,

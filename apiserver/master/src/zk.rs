@@ -19,14 +19,14 @@ pub(crate) use jute::MalformedZkRequest;
 use jute::{JuteReader, JuteWriter};
 
 /// Name prefix of the sequential znodes that Mesos masters create.
-const LABEL: &str = "json.info_";
+const ZNODE_PREFIX: &str = "json.info_";
 
 /// The constant transaction id. A client rejects a server whose zxid is lower than that of its
 /// previous server.
 const ZXID: i64 = 1;
 
 /// Minimum and maximum session timeout in milliseconds: ZooKeeper's defaults.
-const TIMEOUTS_MS: std::ops::RangeInclusive<i32> = 4_000..=40_000;
+const SESSION_TIMEOUT_RANGE_MS: std::ops::RangeInclusive<i32> = 4_000..=40_000;
 
 /// Requests (`ZooDefs.OpCode`).
 mod op {
@@ -69,7 +69,7 @@ pub(crate) struct ZkReply {
     /// The frame to send.
     pub frame: Vec<u8>,
     /// Whether to close the connection afterwards.
-    pub last: bool,
+    pub closes_connection: bool,
 }
 
 /// The protocol state of one client connection.
@@ -89,9 +89,9 @@ impl ZkSession {
     /// Creates a session that reports `master` at this address.
     #[must_use]
     pub(crate) fn new(address: SocketAddr, master: &Value) -> Self {
-        let number = number(address);
+        let number = sequence_number(address);
         Self {
-            child: format!("{LABEL}{number:010}"),
+            child: format!("{ZNODE_PREFIX}{number:010}"),
             data: master.to_string().into_bytes(),
             session: i64::from(number) << 32 | 1,
             timeout_ms: None,
@@ -101,7 +101,7 @@ impl ZkSession {
     /// Returns the session timeout in milliseconds.
     #[must_use]
     pub(crate) fn timeout_ms(&self) -> u64 {
-        let timeout_ms = self.timeout_ms.unwrap_or(*TIMEOUTS_MS.end());
+        let timeout_ms = self.timeout_ms.unwrap_or(*SESSION_TIMEOUT_RANGE_MS.end());
         u64::try_from(timeout_ms).unwrap_or_default()
     }
 
@@ -115,7 +115,7 @@ impl ZkSession {
             return self.handshake(&mut input);
         }
         let (id, request) = (input.int()?, input.int()?);
-        let (code, body) = match self.request(request, &mut input) {
+        let (code, body) = match self.handle_request(request, &mut input) {
             Ok(body) => (0, body),
             Err(ZkRequestError::Refused(refusal)) => (refusal as i32, JuteWriter::default()),
             Err(ZkRequestError::Malformed) => return Err(MalformedZkRequest),
@@ -124,17 +124,20 @@ impl ZkSession {
             .int(id)
             .long(ZXID)
             .int(code)
-            .and(&body);
+            .append(&body);
         Ok(ZkReply {
-            frame: response.frame(),
-            last: request == op::CLOSE,
+            frame: response.into_frame(),
+            closes_connection: request == op::CLOSE,
         })
     }
 
     /// Handles the connect request, which starts or resumes a session.
     fn handshake(&mut self, input: &mut JuteReader<'_>) -> Result<ZkReply, MalformedZkRequest> {
         let (_version, _last_zxid) = (input.int()?, input.long()?);
-        let timeout_ms = input.int()?.clamp(*TIMEOUTS_MS.start(), *TIMEOUTS_MS.end());
+        let timeout_ms = input.int()?.clamp(
+            *SESSION_TIMEOUT_RANGE_MS.start(),
+            *SESSION_TIMEOUT_RANGE_MS.end(),
+        );
         let (session, _password) = (input.long()?, input.bytes()?);
         // Old clients neither send nor expect the read-only flag.
         let is_old = input.0.is_empty();
@@ -158,13 +161,13 @@ impl ZkSession {
             response.flag(false)
         };
         Ok(ZkReply {
-            frame: response.frame(),
-            last: expired,
+            frame: response.into_frame(),
+            closes_connection: expired,
         })
     }
 
     /// Returns the response body for a request.
-    fn request(
+    fn handle_request(
         &self,
         request: i32,
         input: &mut JuteReader<'_>,
@@ -174,13 +177,13 @@ impl ZkSession {
             // Nothing changes while a client is connected, so watches need not be stored.
             op::PING | op::AUTH | op::SET_WATCHES | op::SET_WATCHES_2 | op::CLOSE => Ok(output),
             op::SYNC => Ok(output.bytes(input.bytes()?)),
-            op::EXISTS => Ok(self.stat(output, self.find(input.text()?)?)),
+            op::EXISTS => Ok(self.stat(output, self.resolve_path(input.text()?)?)),
             op::GET_DATA => {
-                let node = self.find(input.text()?)?;
+                let node = self.resolve_path(input.text()?)?;
                 Ok(self.stat(output.bytes(self.data(node)), node))
             }
             op::GET_CHILDREN | op::GET_CHILDREN_2 => {
-                let node = self.find(input.text()?)?;
+                let node = self.resolve_path(input.text()?)?;
                 let output = match node {
                     ZkNode::Directory => output.int(1).bytes(self.child.as_bytes()),
                     ZkNode::Master => output.int(0),
@@ -196,8 +199,8 @@ impl ZkSession {
                 let path = input.text()?;
                 // Detectors try to create the path that they watch. The flags come last; bit 1
                 // requests a sequential node, as a master would.
-                let is_numbered = input.0.last().is_some_and(|flags| flags & 2 != 0);
-                let exists = !is_numbered && self.find(path).is_ok();
+                let is_sequential = input.0.last().is_some_and(|flags| flags & 2 != 0);
+                let exists = !is_sequential && self.resolve_path(path).is_ok();
                 let refusal = if exists {
                     ZkErrorCode::NodeExists
                 } else {
@@ -219,11 +222,11 @@ impl ZkSession {
 
     /// Resolves a path. Every path is a directory, except this server's child znode, paths below
     /// it, and the znodes of other servers.
-    fn find(&self, path: &str) -> Result<ZkNode, ZkRequestError> {
+    fn resolve_path(&self, path: &str) -> Result<ZkNode, ZkRequestError> {
         let names = path
             .strip_prefix('/')
             .ok_or(ZkRequestError::Refused(ZkErrorCode::BadArguments))?;
-        match names.split_once(LABEL) {
+        match names.split_once(ZNODE_PREFIX) {
             None => Ok(ZkNode::Directory),
             Some(_) if names.rsplit('/').next() == Some(self.child.as_str()) => Ok(ZkNode::Master),
             Some(_) => Err(ZkRequestError::Refused(ZkErrorCode::NoNode)),
@@ -266,7 +269,7 @@ enum ZkRequestError {
 }
 
 impl From<MalformedZkRequest> for ZkRequestError {
-    fn from(_garbled: MalformedZkRequest) -> Self {
+    fn from(_malformed: MalformedZkRequest) -> Self {
         Self::Malformed
     }
 }
@@ -275,13 +278,13 @@ impl From<MalformedZkRequest> for ZkRequestError {
 /// znode's data by name. Mesos parses it as a signed 32-bit integer.
 ///
 /// The hash is FNV-1a. A weaker one gives servers in neighbouring networks the same number.
-fn number(address: SocketAddr) -> u32 {
-    const START: u32 = 0x811c_9dc5;
+fn sequence_number(address: SocketAddr) -> u32 {
+    const OFFSET_BASIS: u32 = 0x811c_9dc5;
     const PRIME: u32 = 0x0100_0193;
     let mix = |number: u32, byte: u8| (number ^ u32::from(byte)).wrapping_mul(PRIME);
     let number = match address.ip() {
-        IpAddr::V4(ip) => ip.octets().into_iter().fold(START, mix),
-        IpAddr::V6(ip) => ip.octets().into_iter().fold(START, mix),
+        IpAddr::V4(ip) => ip.octets().into_iter().fold(OFFSET_BASIS, mix),
+        IpAddr::V6(ip) => ip.octets().into_iter().fold(OFFSET_BASIS, mix),
     };
     let port = address.port().to_be_bytes();
     port.into_iter().fold(number, mix) & 0x7fff_ffff

@@ -24,7 +24,7 @@ struct BodyParts {
 
 #[derive(Debug)]
 enum BodyContent {
-    Whole(Bytes),
+    Fixed(Bytes),
     Stream(RecordReceiver),
 }
 
@@ -37,11 +37,11 @@ impl MesosBody {
 
     /// Returns a fixed body, sent with a `Content-Length`.
     pub fn full(bytes: impl Into<Bytes>) -> Self {
-        Self::new(BodyContent::Whole(bytes.into()))
+        Self::new(BodyContent::Fixed(bytes.into()))
     }
 
-    pub(crate) fn stream(flow: RecordReceiver) -> Self {
-        Self::new(BodyContent::Stream(flow))
+    pub(crate) fn stream(receiver: RecordReceiver) -> Self {
+        Self::new(BodyContent::Stream(receiver))
     }
 
     fn new(content: BodyContent) -> Self {
@@ -54,8 +54,8 @@ impl MesosBody {
     /// Attaches the body to the connection that sends it.
     pub(crate) fn attach(&mut self, request_guard: ActiveRequestGuard) {
         match &self.0.content {
-            BodyContent::Whole(_) => request_guard.connection().clear_stream(),
-            BodyContent::Stream(flow) => request_guard.connection().set_stream(flow.pipe()),
+            BodyContent::Fixed(_) => request_guard.connection().clear_stream(),
+            BodyContent::Stream(receiver) => request_guard.connection().set_stream(receiver.pipe()),
         }
         self.0.request_guard = Some(request_guard);
     }
@@ -76,12 +76,12 @@ impl http_body::Body for MesosBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, RecordStreamClosed>>> {
         match &mut self.get_mut().0.content {
-            BodyContent::Whole(bytes) => {
+            BodyContent::Fixed(bytes) => {
                 let bytes = mem::take(bytes);
                 Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(bytes))))
             }
-            BodyContent::Stream(flow) => {
-                let next = flow.poll_next(cx);
+            BodyContent::Stream(receiver) => {
+                let next = receiver.poll_next(cx);
                 next.map(|next| next.map(|record| record.map(Frame::data)))
             }
         }
@@ -90,14 +90,14 @@ impl http_body::Body for MesosBody {
     /// Always false for a stream, so that even an empty one uses chunked encoding.
     fn is_end_stream(&self) -> bool {
         match &self.0.content {
-            BodyContent::Whole(bytes) => bytes.is_empty(),
+            BodyContent::Fixed(bytes) => bytes.is_empty(),
             BodyContent::Stream(_) => false,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.0.content {
-            BodyContent::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            BodyContent::Fixed(bytes) => SizeHint::with_exact(bytes.len() as u64),
             BodyContent::Stream(_) => SizeHint::default(),
         }
     }

@@ -15,8 +15,8 @@ pub(crate) struct MesosConnectionLimiter {
 
 #[derive(Debug, Default)]
 struct OpenConnectionCounts {
-    all: usize,
-    each: HashMap<IpAddr, usize>,
+    total: usize,
+    by_address: HashMap<IpAddr, usize>,
 }
 
 /// Counts as one connection until it is dropped.
@@ -38,14 +38,14 @@ impl MesosConnectionLimiter {
 
     /// Returns a permit for a new connection from this address, or `None` if a limit is reached.
     pub(crate) fn try_acquire(&self, address: IpAddr) -> Option<MesosConnectionPermit> {
-        let address = network(address);
+        let address = client_key(address);
         let mut counts = self.lock();
-        let each = counts.each.get(&address).copied().unwrap_or_default();
-        if counts.all >= self.total_max || each >= self.per_address_max {
+        let each = counts.by_address.get(&address).copied().unwrap_or_default();
+        if counts.total >= self.total_max || each >= self.per_address_max {
             return None;
         }
-        counts.all += 1;
-        counts.each.insert(address, each + 1);
+        counts.total += 1;
+        counts.by_address.insert(address, each + 1);
         Some(MesosConnectionPermit {
             limiter: self.clone(),
             address,
@@ -60,11 +60,11 @@ impl MesosConnectionLimiter {
 impl Drop for MesosConnectionPermit {
     fn drop(&mut self) {
         let mut counts = self.limiter.lock();
-        counts.all -= 1;
-        if let Some(each) = counts.each.get_mut(&self.address) {
+        counts.total -= 1;
+        if let Some(each) = counts.by_address.get_mut(&self.address) {
             *each -= 1;
             if *each == 0 {
-                counts.each.remove(&self.address);
+                counts.by_address.remove(&self.address);
             }
         }
     }
@@ -72,7 +72,7 @@ impl Drop for MesosConnectionPermit {
 
 /// Returns the key under which connections are counted. For IPv6 it is the /64 prefix, because one
 /// client can have 2^64 addresses.
-fn network(address: IpAddr) -> IpAddr {
+fn client_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(six) if !six.is_loopback() => {
             let [a, b, c, d, ..] = six.segments();
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_are_counted_by_address_and_in_all() {
+    fn connections_are_limited_per_address_and_in_total() {
         let limiter = MesosConnectionLimiter::new(4, 2);
         let from = |text: &str| limiter.try_acquire(text.parse().unwrap());
         let first = from("10.0.0.1").unwrap();
@@ -101,10 +101,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_behind() {
+    fn dropped_permits_leave_no_entries() {
         let limiter = MesosConnectionLimiter::new(1, 1);
         drop(limiter.try_acquire("::1".parse().unwrap()));
-        assert!(limiter.lock().each.is_empty());
-        assert_eq!(limiter.lock().all, 0);
+        assert!(limiter.lock().by_address.is_empty());
+        assert_eq!(limiter.lock().total, 0);
     }
 }

@@ -40,9 +40,9 @@ impl HttpConnectionState {
     }
 
     /// Returns the sequence number if the connection is waiting for a request.
-    pub(crate) fn idle(&self) -> Option<u64> {
-        let turn = self.sequence.load(Ordering::Relaxed);
-        turn.is_multiple_of(2).then_some(turn)
+    pub(crate) fn idle_sequence(&self) -> Option<u64> {
+        let sequence = self.sequence.load(Ordering::Relaxed);
+        sequence.is_multiple_of(2).then_some(sequence)
     }
 
     /// Returns the stall timeout that currently applies.

@@ -12,7 +12,7 @@ use crate::status::StatusError;
 
 /// The media type of a request body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Media {
+pub enum BodyMediaType {
     /// `application/json`, and the default without a `content-type`.
     #[default]
     Json,
@@ -36,7 +36,7 @@ pub struct RawBody {
     /// The bytes.
     pub bytes: Bytes,
     /// Their format.
-    pub media: Media,
+    pub media: BodyMediaType,
 }
 
 /// A parsed request body.
@@ -51,7 +51,7 @@ pub struct ParsedBody {
 impl ParsedBody {
     /// Wraps a value that the server generated, which has no duplicates.
     #[must_use]
-    pub fn of(value: Value) -> Self {
+    pub fn from_value(value: Value) -> Self {
         Self {
             value,
             duplicates: Vec::new(),
@@ -68,11 +68,12 @@ pub fn parse(body: &RawBody) -> Result<ParsedBody, StatusError> {
         return Ok(ParsedBody::default());
     }
     match body.media {
-        Media::Json | Media::JsonPatch | Media::MergePatch | Media::StrategicMerge => {
-            json(&body.bytes)
-        }
-        Media::Yaml | Media::Apply => yaml(&body.bytes),
-        Media::Protobuf => protobuf::decode(&body.bytes).map(ParsedBody::of),
+        BodyMediaType::Json
+        | BodyMediaType::JsonPatch
+        | BodyMediaType::MergePatch
+        | BodyMediaType::StrategicMerge => parse_json(&body.bytes),
+        BodyMediaType::Yaml | BodyMediaType::Apply => parse_yaml(&body.bytes),
+        BodyMediaType::Protobuf => protobuf::decode(&body.bytes).map(ParsedBody::from_value),
     }
 }
 
@@ -95,9 +96,9 @@ pub fn deserialize<T: serde::de::DeserializeOwned>(
 }
 
 /// Parses JSON. serde_json bounds the depth at 128.
-fn json(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
+fn parse_json(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
     let mut duplicates = Vec::new();
-    let text = decode::utf8(bytes);
+    let text = decode::to_utf8(bytes);
     let mut deserializer = serde_json::Deserializer::from_slice(&text);
     let seed = DuplicateKeyVisitor {
         path: BodyFieldPath::Root,
@@ -116,23 +117,25 @@ fn json(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
 
 /// Parses one YAML document, as the CLI does. JSON is tried first, because most clients send it as
 /// YAML and it parses faster.
-fn yaml(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
-    if decode::utf8(bytes).trim_ascii_start().starts_with(b"{")
-        && let Ok(input) = json(bytes)
+fn parse_yaml(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
+    if decode::to_utf8(bytes).trim_ascii_start().starts_with(b"{")
+        && let Ok(input) = parse_json(bytes)
         && input.duplicates.is_empty()
     {
         return Ok(input);
     }
-    decode::value(bytes).map(ParsedBody::of).map_err(|problem| {
-        let decode::ManifestProblem {
-            line,
-            path,
-            message,
-            ..
-        } = problem;
-        let colon = if path.is_empty() { "" } else { ": " };
-        StatusError::bad_request(format!("the body, line {line}: {path}{colon}{message}"))
-    })
+    decode::parse_value(bytes)
+        .map(ParsedBody::from_value)
+        .map_err(|problem| {
+            let decode::ManifestProblem {
+                line,
+                path,
+                message,
+                ..
+            } = problem;
+            let colon = if path.is_empty() { "" } else { ": " };
+            StatusError::bad_request(format!("the body, line {line}: {path}{colon}{message}"))
+        })
 }
 
 /// The path of a value. It is only formatted when a duplicate is reported.
@@ -241,7 +244,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn read(text: &'static [u8], media: Media) -> Result<ParsedBody, StatusError> {
+    fn read(text: &'static [u8], media: BodyMediaType) -> Result<ParsedBody, StatusError> {
         parse(&RawBody {
             bytes: Bytes::from_static(text),
             media,
@@ -249,30 +252,37 @@ mod tests {
     }
 
     #[test]
-    fn duplicates_are_noted() {
-        let input = read(br#"{"a":{"b":1,"b":[{"c":1,"c":2}]}}"#, Media::Json).unwrap();
+    fn duplicate_fields_are_recorded() {
+        let input = read(br#"{"a":{"b":1,"b":[{"c":1,"c":2}]}}"#, BodyMediaType::Json).unwrap();
         assert_eq!(input.value, json!({"a": {"b": [{"c": 2}]}}));
         assert_eq!(input.duplicates, ["a.b", "a.b[0].c"]);
         assert_eq!(
-            read(b"a: {b: 1}", Media::Yaml).unwrap().value,
+            read(b"a: {b: 1}", BodyMediaType::Yaml).unwrap().value,
             json!({"a": {"b": 1}})
         );
         assert_eq!(
-            read(b"y: [yes, on, 0.5]", Media::Yaml).unwrap().value,
+            read(b"y: [yes, on, 0.5]", BodyMediaType::Yaml)
+                .unwrap()
+                .value,
             json!({"y": ["yes", "on", 0.5]})
         );
-        assert_eq!(read(b"", Media::Json).unwrap().value, Value::Null);
+        assert_eq!(read(b"", BodyMediaType::Json).unwrap().value, Value::Null);
     }
 
     #[test]
-    fn any_encoding_will_do() {
+    fn all_text_encodings_are_accepted() {
         let wide = |text: &str| -> &'static [u8] {
             let units = text.encode_utf16().flat_map(u16::to_le_bytes);
             Box::leak(units.collect::<Vec<u8>>().into_boxed_slice())
         };
         let json = "{\"a\": \"ü\"}\r\n";
         let marked = format!("\u{feff}{json}");
-        for media in [Media::Json, Media::Yaml, Media::Apply, Media::MergePatch] {
+        for media in [
+            BodyMediaType::Json,
+            BodyMediaType::Yaml,
+            BodyMediaType::Apply,
+            BodyMediaType::MergePatch,
+        ] {
             for text in [
                 "{\"a\": \"ü\"}".as_bytes(),
                 b"\xef\xbb\xbf{\"a\": \"\xc3\xbc\"}\n",
@@ -288,13 +298,13 @@ mod tests {
         }
         let yaml = b"a: b\rc: |\r  d\r  e\r";
         assert_eq!(
-            read(yaml, Media::Yaml).unwrap().value,
+            read(yaml, BodyMediaType::Yaml).unwrap().value,
             json!({"a": "b", "c": "d\ne\n"})
         );
     }
 
     #[test]
-    fn a_refusal_names_the_place_and_no_value_of_a_secret() {
+    fn errors_give_the_position_but_no_secret_value() {
         for (text, reported) in [
             (
                 &b"a: 1\nb: 2\na: 3\n"[..],
@@ -314,7 +324,10 @@ mod tests {
                  it if it is a string",
             ),
         ] {
-            assert_eq!(read(text, Media::Yaml).unwrap_err().message(), reported);
+            assert_eq!(
+                read(text, BodyMediaType::Yaml).unwrap_err().message(),
+                reported
+            );
         }
     }
 
@@ -322,10 +335,10 @@ mod tests {
     fn garbage_is_refused() {
         let deep: &'static [u8] = Box::leak(vec![b'['; 100_000].into_boxed_slice());
         for text in [&b"{"[..], b"{}x", b"\xff", b"1e999", deep] {
-            assert_eq!(read(text, Media::Json).unwrap_err().code(), 400);
+            assert_eq!(read(text, BodyMediaType::Json).unwrap_err().code(), 400);
         }
         for text in [&b"a: [b"[..], b"\xff", b"a: b: c", deep] {
-            assert_eq!(read(text, Media::Yaml).unwrap_err().code(), 400);
+            assert_eq!(read(text, BodyMediaType::Yaml).unwrap_err().code(), 400);
         }
     }
 }

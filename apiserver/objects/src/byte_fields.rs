@@ -16,7 +16,7 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 ///
 /// # Errors
 /// A message that does not contain the value.
-pub fn read(value: &Value) -> Result<Vec<u8>, String> {
+pub fn decode(value: &Value) -> Result<Vec<u8>, String> {
     match value {
         Value::Null => Ok(Vec::new()),
         Value::String(text) => {
@@ -45,7 +45,7 @@ pub fn read(value: &Value) -> Result<Vec<u8>, String> {
 /// validation to reject.
 pub fn normalize(schema: &Value, value: &mut Value) {
     if is_bytes(schema) {
-        if let (Value::String(_) | Value::Array(_), Ok(bytes)) = (&*value, read(value)) {
+        if let (Value::String(_) | Value::Array(_), Ok(bytes)) = (&*value, decode(value)) {
             *value = STANDARD.encode(bytes).into();
         }
         return;
@@ -83,7 +83,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn bytes_come_in_several_forms() {
+    fn all_byte_field_encodings_are_decoded() {
         for (value, expected) in [
             (json!(null), Some(&b""[..])),
             (json!(""), Some(b"")),
@@ -99,7 +99,7 @@ mod tests {
             (json!(["a"]), None),
             (json!(5), None),
         ] {
-            assert_eq!(read(&value).ok().as_deref(), expected, "{value}");
+            assert_eq!(decode(&value).ok().as_deref(), expected, "{value}");
         }
     }
 

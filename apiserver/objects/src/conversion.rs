@@ -64,7 +64,7 @@ pub fn review(objects: &[Value], to: &str, uid: &str) -> Value {
 
 /// The failure of a conversion, worded as in Kubernetes: a 500 without a reason.
 #[must_use]
-pub fn failed(object: &Value, what: &str) -> StatusError {
+pub fn conversion_error(object: &Value, what: &str) -> StatusError {
     StatusError::bare_500(&format!(
         "conversion webhook for {} {what}",
         gvk_text(object)
@@ -81,16 +81,21 @@ fn gvk_text(object: &Value) -> String {
 ///
 /// # Errors
 /// 500 with what is wrong with the response.
-pub fn read(bytes: &[u8], uid: &str, sent: &[Value], to: &str) -> Result<Vec<Value>, StatusError> {
+pub fn parse_response(
+    bytes: &[u8],
+    uid: &str,
+    sent: &[Value],
+    to: &str,
+) -> Result<Vec<Value>, StatusError> {
     let Some(first) = sent.first() else {
         return Ok(Vec::new());
     };
-    let converted =
-        objects(bytes, uid).map_err(|problem| failed(first, &format!("failed: {problem}")))?;
+    let converted = converted_objects(bytes, uid)
+        .map_err(|problem| conversion_error(first, &format!("failed: {problem}")))?;
     if converted.len() != sent.len() {
         let (found, expected) = (converted.len(), sent.len());
         let text = format!("returned {found} objects, expected {expected}");
-        return Err(failed(first, &text));
+        return Err(conversion_error(first, &text));
     }
     let pairs = sent.iter().zip(converted).enumerate();
     pairs
@@ -98,7 +103,7 @@ pub fn read(bytes: &[u8], uid: &str, sent: &[Value], to: &str) -> Result<Vec<Val
         .collect()
 }
 
-fn objects(bytes: &[u8], uid: &str) -> Result<Vec<Value>, String> {
+fn converted_objects(bytes: &[u8], uid: &str) -> Result<Vec<Value>, String> {
     let mut review: Value = serde_json::from_slice(bytes)
         .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
     let word = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
@@ -143,7 +148,7 @@ fn validate_converted(
         let text = format!(
             "returned invalid object at index {n}: invalid {what} (expected {expected}, received {found})"
         );
-        Err(failed(before, &text))
+        Err(conversion_error(before, &text))
     };
     let (version, kind) = (word(&after, "apiVersion"), word(&after, "kind"));
     if version != to {
@@ -152,10 +157,12 @@ fn validate_converted(
     if kind != word(before, "kind") {
         return wrong("kind", &word(before, "kind"), &kind);
     }
-    ensure_same_identity(before, &after)
-        .map_err(|problem| failed(before, &format!("returned invalid object: {problem}")))?;
-    restore(before, &mut after)
-        .map_err(|problem| failed(before, &format!("returned invalid metadata: {problem}")))?;
+    ensure_same_identity(before, &after).map_err(|problem| {
+        conversion_error(before, &format!("returned invalid object: {problem}"))
+    })?;
+    restore_metadata(before, &mut after).map_err(|problem| {
+        conversion_error(before, &format!("returned invalid metadata: {problem}"))
+    })?;
     Ok(after)
 }
 
@@ -175,7 +182,7 @@ fn ensure_same_identity(before: &Value, after: &Value) -> Result<(), String> {
 }
 
 /// Restores the metadata, except labels and annotations.
-fn restore(before: &Value, after: &mut Value) -> Result<(), String> {
+fn restore_metadata(before: &Value, after: &mut Value) -> Result<(), String> {
     let found = after.get_mut("metadata").map(Value::take);
     let mut found = found.ok_or("missing metadata in converted object")?;
     if !found.is_object() {
@@ -188,7 +195,7 @@ fn restore(before: &Value, after: &mut Value) -> Result<(), String> {
     for field in ["labels", "annotations"] {
         let is = found[field].take();
         if is != metadata[field] {
-            check(field, &is)?;
+            validate_string_map(field, &is)?;
         }
         match metadata.as_object_mut() {
             Some(map) if is.is_null() => _ = map.remove(field),
@@ -200,10 +207,10 @@ fn restore(before: &Value, after: &mut Value) -> Result<(), String> {
     Ok(())
 }
 
-fn check(field: &str, words: &Value) -> Result<(), String> {
-    let words = match words {
+fn validate_string_map(field: &str, entries: &Value) -> Result<(), String> {
+    let entries = match entries {
         Value::Null => return Ok(()),
-        Value::Object(words) => words,
+        Value::Object(entries) => entries,
         other @ (Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_)) => {
             let kind = go_type(other);
             return Err(format!(
@@ -212,7 +219,7 @@ fn check(field: &str, words: &Value) -> Result<(), String> {
         }
     };
     let mut problems = Vec::new();
-    for (key, value) in words {
+    for (key, value) in entries {
         let Some(text) = value.as_str() else {
             let kind = go_type(value);
             return Err(format!(
@@ -220,13 +227,13 @@ fn check(field: &str, words: &Value) -> Result<(), String> {
             ));
         };
         // Kubernetes misspells this path too.
-        let place = if field == "labels" {
+        let path = if field == "labels" {
             "metadata.labels"
         } else {
             "metadata.annotation"
         };
         let wrong =
-            |value: &str, problem: String| format!("{place}: Invalid value: {value:?}: {problem}");
+            |value: &str, problem: String| format!("{path}: Invalid value: {value:?}: {problem}");
         // Annotation keys may contain upper-case letters anywhere.
         let compared = match field {
             "labels" => key.clone(),

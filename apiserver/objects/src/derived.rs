@@ -78,16 +78,21 @@ impl<T: Derive> Derived<T> {
 impl<T: Derive> DerivedSnapshot<T> {
     /// Computes the value. Parts of unchanged objects are taken from `before`.
     fn of(view: &StoreView, prefix: &[u8], before: Option<&Self>) -> Self {
-        let known = |mark: &KeyRevision| {
+        let known = |key_revision: &KeyRevision| {
             let parts = &before?.parts;
-            let place = parts.binary_search_by(|(known, _)| known.cmp(mark)).ok()?;
+            let place = parts
+                .binary_search_by(|(known, _)| known.cmp(key_revision))
+                .ok()?;
             Some(Arc::clone(&parts[place].1))
         };
-        let read = |mark: &KeyRevision| view.get(&mark.0).map(|item| Arc::new(T::part(&item)));
-        let marks = view.keys(prefix);
-        let parts = marks.filter_map(|mark| {
-            let part = known(&mark).or_else(|| read(&mark))?;
-            Some((mark, part))
+        let read = |key_revision: &KeyRevision| {
+            view.get(&key_revision.0)
+                .map(|item| Arc::new(T::part(&item)))
+        };
+        let key_revisions = view.keys(prefix);
+        let parts = key_revisions.filter_map(|key_revision| {
+            let part = known(&key_revision).or_else(|| read(&key_revision))?;
+            Some((key_revision, part))
         });
         let parts: Vec<_> = parts.collect();
         Self {
@@ -110,9 +115,11 @@ impl<T: Derive> DerivedSnapshot<T> {
 
     /// True if the view has the same objects. Most writes change none of them, so nothing is allocated.
     fn is_current(&self, view: &StoreView, prefix: &[u8]) -> bool {
-        let mut marks = self.parts.iter().map(|(mark, _)| mark);
-        let same = view.keys(prefix).all(|seen| marks.next() == Some(&seen));
-        same && marks.next().is_none()
+        let mut key_revisions = self.parts.iter().map(|(key_revision, _)| key_revision);
+        let same = view
+            .keys(prefix)
+            .all(|seen| key_revisions.next() == Some(&seen));
+        same && key_revisions.next().is_none()
     }
 
     fn revision(&self) -> Revision {

@@ -7,7 +7,8 @@ use crate::registry::{ResourceDescriptor, ResourceRegistry};
 use crate::task_subresources;
 
 /// The media type of the aggregated form. Clients recognise it by its parameters.
-pub const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+pub const AGGREGATED_MEDIA_TYPE: &str =
+    "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// A group version with its resources.
 #[derive(Debug)]
@@ -243,8 +244,8 @@ fn subresources(resource: &ResourceDescriptor) -> Vec<DiscoverySubresource<'_>> 
 /// The verbs of a subresource that is neither status nor scale.
 #[must_use]
 pub(crate) fn extra_verbs(name: &str) -> &'static [&'static str] {
-    if let Some(question) = task_subresources::stream_subresource(name) {
-        return std::slice::from_ref(&question.verb);
+    if let Some(subresource) = task_subresources::stream_subresource(name) {
+        return std::slice::from_ref(&subresource.verb);
     }
     match name {
         "finalize" => &["update"],
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_name_the_same() {
+    fn aggregated_and_legacy_forms_list_the_same_resources() {
         let registry = registry();
         let core = aggregated(&registry, true);
         assert_eq!(core["items"].as_array().unwrap().len(), 1);

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use crate::registry::ResourceDescriptor;
-use crate::registry::builtin::{DEFINITIONS, DEFINITIONS_GROUP};
+use crate::registry::builtin::{CRD_GROUP, CRD_PLURAL};
 
 const CORE: &str = "core";
 const NO_NAMESPACE: &str = "-";
@@ -27,12 +27,12 @@ pub struct ObjectKeyParts<'a> {
 /// The key of one object.
 #[must_use]
 pub fn object(group: &str, plural: &str, namespace: Option<&str>, name: &str) -> Bytes {
-    format!("{}{name}", namespace_text(group, plural, namespace)).into()
+    format!("{}{name}", namespace_prefix(group, plural, namespace)).into()
 }
 
 /// Returns the key of an object of this resource.
 #[must_use]
-pub fn of(resource: &ResourceDescriptor, namespace: Option<&str>, name: &str) -> Bytes {
+pub fn for_object(resource: &ResourceDescriptor, namespace: Option<&str>, name: &str) -> Bytes {
     let namespace = namespace.filter(|_| resource.namespaced);
     let stored = resource.stored();
     object(&stored.group, &stored.plural, namespace, name)
@@ -88,35 +88,30 @@ pub fn agent_ca(name: &str) -> Bytes {
 
 /// Returns the key under which the CustomResourceDefinitions of a group claim their names.
 #[must_use]
-pub fn names(group: &str) -> Bytes {
+pub fn name_claims(group: &str) -> Bytes {
     Bytes::from(format!("/names/{group}"))
 }
 
 /// Returns the key of a custom resource's definition.
 #[must_use]
 pub fn definition(group: &str, plural: &str) -> Bytes {
-    object(
-        DEFINITIONS_GROUP,
-        DEFINITIONS,
-        None,
-        &format!("{plural}.{group}"),
-    )
+    object(CRD_GROUP, CRD_PLURAL, None, &format!("{plural}.{group}"))
 }
 
 /// The common prefix of a resource's keys.
 #[must_use]
-pub fn resource(group: &str, plural: &str) -> Bytes {
-    format!("/{}/{plural}/", group_word(group)).into()
+pub fn resource_prefix(group: &str, plural: &str) -> Bytes {
+    format!("/{}/{plural}/", group_segment(group)).into()
 }
 
 /// Returns the key prefix for a list of the resource, in one namespace or in all.
 #[must_use]
-pub fn list(resource_: &ResourceDescriptor, namespace: Option<&str>) -> Bytes {
+pub fn list_prefix(resource_: &ResourceDescriptor, namespace: Option<&str>) -> Bytes {
     let stored = resource_.stored();
     let (group, plural) = (&stored.group, &stored.plural);
     match namespace.filter(|_| resource_.namespaced) {
-        Some(namespace) => namespace_text(group, plural, Some(namespace)).into(),
-        None => resource(group, plural),
+        Some(namespace) => namespace_prefix(group, plural, Some(namespace)).into(),
+        None => resource_prefix(group, plural),
     }
 }
 
@@ -135,14 +130,14 @@ pub fn parse(key: &[u8]) -> Option<ObjectKeyParts<'_>> {
     })
 }
 
-fn group_word(group: &str) -> &str {
+fn group_segment(group: &str) -> &str {
     if group.is_empty() { CORE } else { group }
 }
 
-fn namespace_text(group: &str, plural: &str, namespace: Option<&str>) -> String {
+fn namespace_prefix(group: &str, plural: &str, namespace: Option<&str>) -> String {
     format!(
         "/{}/{plural}/{}/",
-        group_word(group),
+        group_segment(group),
         namespace.unwrap_or(NO_NAMESPACE)
     )
 }
@@ -184,7 +179,7 @@ mod tests {
         }
         assert_eq!(parse(&agent_identity("a1")), None);
         assert_eq!(parse(&data_keys()), None);
-        assert_eq!(parse(&names("a.example.com")), None);
+        assert_eq!(parse(&name_claims("a.example.com")), None);
         for foreign in [&b""[..], b"/a/b/c", b"x/a/b/c/d", b"/\xff/b/c/d"] {
             assert_eq!(parse(foreign), None);
         }

@@ -67,14 +67,14 @@ pub fn finalizers(object: &Value) -> Vec<String> {
 /// Sets the finalizers. An empty list removes the field.
 pub fn set_finalizers(object: &mut Value, finalizers: &[String]) {
     if finalizers.is_empty() {
-        map(object).remove("finalizers");
+        map_mut(object).remove("finalizers");
     } else {
-        map(object).insert("finalizers".into(), finalizers.into());
+        map_mut(object).insert("finalizers".into(), finalizers.into());
     }
 }
 
 /// Returns an object's metadata, first setting it to an empty map if it is not a map.
-pub fn map(object: &mut Value) -> &mut Map<String, Value> {
+pub fn map_mut(object: &mut Value) -> &mut Map<String, Value> {
     if !object["metadata"].is_object() {
         object["metadata"] = json!({});
     }
@@ -85,7 +85,7 @@ pub fn map(object: &mut Value) -> &mut Map<String, Value> {
 
 /// Formats a time as Kubernetes does: RFC 3339, whole seconds, `Z`.
 #[must_use]
-pub fn stamp(now: Timestamp) -> String {
+pub fn format_time(now: Timestamp) -> String {
     now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
@@ -100,7 +100,7 @@ pub fn decode(object: &mut Value, unknown: &mut Vec<String>) -> Result<(), Statu
         None | Some(Value::Null) => object["metadata"] = json!({}),
         Some(_) => return Err(wrong_type("metadata", "an object")),
     }
-    let metadata = map(object);
+    let metadata = map_mut(object);
     metadata.retain(|_, value| !value.is_null());
     metadata.retain(|key, _| {
         let known = FIELDS.iter().any(|(name, _)| name == key);
@@ -171,9 +171,9 @@ pub fn problems(
             &problem,
         ));
     }
-    labels(object, &mut causes);
-    annotations(object, &mut causes);
-    owners(object, &mut causes);
+    check_labels(object, &mut causes);
+    check_annotations(object, &mut causes);
+    check_owner_references(object, &mut causes);
     // Unchanged finalizers are not validated, so that values accepted by releases before ba1b961 do
     // not block updates.
     if old.is_none_or(|old| finalizers(old) != finalizers(object)) {
@@ -191,7 +191,7 @@ fn string_entries<'a>(
     words.map(|(key, value)| (key, value.as_str().unwrap_or_default()))
 }
 
-fn labels(object: &Value, causes: &mut Vec<StatusCause>) {
+fn check_labels(object: &Value, causes: &mut Vec<StatusCause>) {
     for (key, value) in string_entries(object, "labels") {
         let problems = [
             (key.as_str(), names::label_key(key)),
@@ -205,7 +205,7 @@ fn labels(object: &Value, causes: &mut Vec<StatusCause>) {
     }
 }
 
-fn annotations(object: &Value, causes: &mut Vec<StatusCause>) {
+fn check_annotations(object: &Value, causes: &mut Vec<StatusCause>) {
     /// Size limit of all annotations, as in Kubernetes.
     const BYTES_MAX: usize = 256 << 10;
     const FIELD: &str = "metadata.annotations";
@@ -219,18 +219,18 @@ fn annotations(object: &Value, causes: &mut Vec<StatusCause>) {
         }
     }
     let bytes: usize = sizes.iter().map(|(size, _)| size).sum();
-    let Some((most, key)) = sizes.iter().max().filter(|_| bytes > BYTES_MAX) else {
+    let Some((max, key)) = sizes.iter().max().filter(|_| bytes > BYTES_MAX) else {
         return;
     };
-    let why = match key.as_str() {
+    let reason = match key.as_str() {
         LAST_APPLIED => format!(
-            "{LAST_APPLIED} takes {most} of them. `apply` keeps a copy of the object there; \
+            "{LAST_APPLIED} takes {max} of them. `apply` keeps a copy of the object there; \
              `apply --server-side` needs none"
         ),
-        _ => format!("{key} takes {most} of them"),
+        _ => format!("{key} takes {max} of them"),
     };
-    let text = format!("Too long: may not be more than {BYTES_MAX} bytes: {why}");
-    causes.push(StatusCause::of(FIELD, text));
+    let text = format!("Too long: may not be more than {BYTES_MAX} bytes: {reason}");
+    causes.push(StatusCause::new(FIELD, text));
 }
 
 fn check_finalizers(finalizers: &[String], causes: &mut Vec<StatusCause>) {
@@ -255,7 +255,7 @@ fn check_finalizers(finalizers: &[String], causes: &mut Vec<StatusCause>) {
     }
 }
 
-fn owners(object: &Value, causes: &mut Vec<StatusCause>) {
+fn check_owner_references(object: &Value, causes: &mut Vec<StatusCause>) {
     const FIELD: &str = "metadata.ownerReferences";
     let owners = object.pointer("/metadata/ownerReferences");
     let mut controller: Option<String> = None;
@@ -265,12 +265,12 @@ fn owners(object: &Value, causes: &mut Vec<StatusCause>) {
         .flatten()
         .enumerate()
     {
-        let place = format!("{FIELD}[{n}]");
+        let path = format!("{FIELD}[{n}]");
         let word = |key: &str| owner.get(key).and_then(Value::as_str).unwrap_or_default();
         for key in ["apiVersion", "kind", "name", "uid"] {
             if word(key).is_empty() {
                 causes.push(StatusCause::invalid(
-                    format!("{place}.{key}"),
+                    format!("{path}.{key}"),
                     &"".into(),
                     "must not be empty",
                 ));
@@ -280,14 +280,14 @@ fn owners(object: &Value, causes: &mut Vec<StatusCause>) {
         if version.matches('/').count() > 1 || version.ends_with('/') {
             const TEXT: &str = "must be <group>/<version> or <version>";
             causes.push(StatusCause::invalid(
-                format!("{place}.apiVersion"),
+                format!("{path}.apiVersion"),
                 &version.into(),
                 TEXT,
             ));
         }
         if (version, word("kind")) == ("v1", "Event") {
             const TEXT: &str = "/v1, Kind=Event is disallowed from being an owner";
-            causes.push(StatusCause::invalid(place, owner, TEXT));
+            causes.push(StatusCause::invalid(path, owner, TEXT));
         }
         if owner.get("controller") == Some(&Value::Bool(true)) {
             let name = format!("{}/{}", word("kind"), word("name"));
@@ -295,7 +295,7 @@ fn owners(object: &Value, causes: &mut Vec<StatusCause>) {
                 let text = format!(
                     "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
                 );
-                causes.push(StatusCause::of(FIELD, format!("Invalid value: {text}")));
+                causes.push(StatusCause::new(FIELD, format!("Invalid value: {text}")));
             }
             controller.get_or_insert(name);
         }
@@ -303,7 +303,7 @@ fn owners(object: &Value, causes: &mut Vec<StatusCause>) {
 }
 
 /// Restores the fields that an update must not change.
-pub fn retain(old: &Value, new: &mut Value) {
+pub fn restore_immutable(old: &Value, new: &mut Value) {
     const RETAINED: [&str; 7] = [
         "uid",
         "creationTimestamp",
@@ -315,29 +315,29 @@ pub fn retain(old: &Value, new: &mut Value) {
     ];
     for field in RETAINED {
         match old["metadata"].get(field) {
-            Some(value) => _ = map(new).insert(field.into(), value.clone()),
-            None => _ = map(new).remove(field),
+            Some(value) => _ = map_mut(new).insert(field.into(), value.clone()),
+            None => _ = map_mut(new).remove(field),
         }
     }
     for field in ["name", "namespace"] {
         if let Some(value) = old["metadata"].get(field) {
-            map(new).insert(field.into(), value.clone());
+            map_mut(new).insert(field.into(), value.clone());
         }
     }
     // Kubernetes treats empty collections as absent, so they are not stored.
-    map(new).retain(|_, value| {
+    map_mut(new).retain(|_, value| {
         !value.as_object().is_some_and(Map::is_empty)
             && !value.as_array().is_some_and(Vec::is_empty)
     });
 }
 
 /// Increments `metadata.generation`.
-pub fn next_generation(object: &mut Value) {
+pub fn increment_generation(object: &mut Value) {
     let present = object
         .pointer("/metadata/generation")
         .and_then(Value::as_i64)
         .unwrap_or(0);
-    map(object).insert("generation".into(), (present + 1).into());
+    map_mut(object).insert("generation".into(), (present + 1).into());
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use store::KvItem;
 
-const LAYOUT: u8 = 1;
-const HEADER: usize = 8;
+const LAYOUT_VERSION: u8 = 1;
+const HEADER_BYTES: usize = 8;
 
 /// Maximum nesting depth. serde_json could not read a deeper object back from the store.
 pub const DEPTH_MAX: usize = 127;
@@ -56,12 +56,12 @@ impl ResponseObject {
 /// Encodes an object for the store. `metadata.resourceVersion` is left out.
 #[must_use]
 pub fn encode(object: &Value) -> Bytes {
-    let mut out = vec![LAYOUT; HEADER];
+    let mut out = vec![LAYOUT_VERSION; HEADER_BYTES];
     let field = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default();
-    open(&mut out, field("kind"), field("apiVersion"));
-    let start = out.len() - HEADER;
+    write_prefix(&mut out, field("kind"), field("apiVersion"));
+    let start = out.len() - HEADER_BYTES;
     write_metadata(&mut out, object);
-    let end = out.len() - HEADER;
+    let end = out.len() - HEADER_BYTES;
     out.push(b'}');
     write_rest(&mut out, object);
     out.push(b'}');
@@ -70,7 +70,7 @@ pub fn encode(object: &Value) -> Bytes {
     out.into()
 }
 
-fn open(out: &mut Vec<u8>, kind: &str, api_version: &str) {
+fn write_prefix(out: &mut Vec<u8>, kind: &str, api_version: &str) {
     out.extend_from_slice(b"{\"kind\":");
     write_json(out, &kind);
     out.extend_from_slice(b",\"apiVersion\":");
@@ -112,15 +112,15 @@ fn write_json<T: serde::Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
 
 /// The stored JSON, and the two offsets from its header.
 fn parts(value: &[u8]) -> Option<(&[u8], usize, usize)> {
-    let (header, json) = value.split_at_checked(HEADER)?;
+    let (header, json) = value.split_at_checked(HEADER_BYTES)?;
     let start = u32::from_be_bytes([0, header[1], header[2], header[3]]) as usize;
     let end = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;
-    (header[0] == LAYOUT && start <= end && end < json.len()).then_some((json, start, end))
+    (header[0] == LAYOUT_VERSION && start <= end && end < json.len()).then_some((json, start, end))
 }
 
 /// True if the object was stored with this kind, group and version.
 #[must_use]
-pub fn is_of(item: &KvItem, kind: &str, group: &str, version: &str) -> bool {
+pub fn has_type(item: &KvItem, kind: &str, group: &str, version: &str) -> bool {
     let (group, slash) = if group.is_empty() {
         ("", "")
     } else {
@@ -135,7 +135,7 @@ pub fn is_of(item: &KvItem, kind: &str, group: &str, version: &str) -> bool {
         version,
         "\"",
     ];
-    let mut rest = text(item);
+    let mut rest = stored_json(item);
     words.iter().all(|word| {
         let after = rest.strip_prefix(word.as_bytes());
         rest = after.unwrap_or_default();
@@ -181,7 +181,7 @@ pub fn append_as(out: &mut Vec<u8>, item: &KvItem, kind: &str, api_version: &str
     let Some((json, start, _)) = parts(&item.value) else {
         return out.extend_from_slice(b"{}");
     };
-    open(out, kind, api_version);
+    write_prefix(out, kind, api_version);
     append_version(out, item.mod_revision, &json[start..]);
     out.extend_from_slice(&json[start..]);
 }
@@ -191,7 +191,7 @@ pub fn append_partial(out: &mut Vec<u8>, item: &KvItem) {
     let Some((json, start, end)) = parts(&item.value) else {
         return out.extend_from_slice(b"{}");
     };
-    open(out, "PartialObjectMetadata", "meta.k8s.io/v1");
+    write_prefix(out, "PartialObjectMetadata", "meta.k8s.io/v1");
     append_version(out, item.mod_revision, &json[start..]);
     out.extend_from_slice(&json[start..end]);
     out.extend_from_slice(b"}}");
@@ -210,7 +210,7 @@ fn append_version(out: &mut Vec<u8>, revision: u64, rest: &[u8]) {
 
 /// The object's JSON, resourceVersion included.
 #[must_use]
-pub fn splice(item: &KvItem) -> Bytes {
+pub fn to_json(item: &KvItem) -> Bytes {
     let mut out = Vec::new();
     append_to(&mut out, item);
     out.into()
@@ -218,14 +218,14 @@ pub fn splice(item: &KvItem) -> Bytes {
 
 /// The stored JSON without the resourceVersion, for cheap searches before parsing.
 #[must_use]
-pub fn text(item: &KvItem) -> &[u8] {
+pub fn stored_json(item: &KvItem) -> &[u8] {
     parts(&item.value).map_or(&[], |(json, ..)| json)
 }
 
 /// Parses a stored object and inserts its resourceVersion.
 #[must_use]
 pub fn decode(item: &KvItem) -> Value {
-    let mut object = decode_bare(&item.value);
+    let mut object = decode_without_version(&item.value);
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.insert(
             "resourceVersion".into(),
@@ -237,7 +237,7 @@ pub fn decode(item: &KvItem) -> Value {
 
 /// Parses a stored value without a resourceVersion; `null` if this server did not write it.
 #[must_use]
-pub(crate) fn decode_bare(value: &[u8]) -> Value {
+pub(crate) fn decode_without_version(value: &[u8]) -> Value {
     parts(value)
         .and_then(|(json, ..)| serde_json::from_slice(json).ok())
         .unwrap_or_default()
@@ -247,7 +247,7 @@ pub(crate) fn decode_bare(value: &[u8]) -> Value {
 /// thousands of objects. Returns `None` if the value does not match `T`, or this server did not
 /// write it.
 #[must_use]
-pub fn read<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
+pub fn decode_as<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     let (json, ..) = parts(value)?;
     serde_json::from_slice(json).ok()
 }
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn splicing_equals_decoding() {
+    fn inserting_the_version_equals_decoding() {
         for object in [
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "x"}}),
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"resourceVersion": "stale"}}),
@@ -292,7 +292,7 @@ mod tests {
                    "metadata": {"name": "x", "resourceVersion": "stale", "labels": {"é": "\u{1}"}}}),
         ] {
             let item = item(&object, 42);
-            let spliced: Value = serde_json::from_slice(&splice(&item)).unwrap();
+            let spliced: Value = serde_json::from_slice(&to_json(&item)).unwrap();
             assert_eq!(spliced, decode(&item));
             assert_eq!(spliced["metadata"]["resourceVersion"], "42");
             assert_eq!(spliced["data"], object["data"]);
@@ -301,8 +301,10 @@ mod tests {
             let partial: Value = serde_json::from_slice(&partial).unwrap();
             assert_eq!(partial["kind"], "PartialObjectMetadata");
             assert_eq!(partial["metadata"], spliced["metadata"]);
-            assert!(is_of(&item, "ConfigMap", "", "v1"));
-            assert!(!is_of(&item, "ConfigMap", "", "v") && !is_of(&item, "ConfigMap", "v1", ""));
+            assert!(has_type(&item, "ConfigMap", "", "v1"));
+            assert!(
+                !has_type(&item, "ConfigMap", "", "v") && !has_type(&item, "ConfigMap", "v1", "")
+            );
             let mut other = Vec::new();
             append_as(&mut other, &item, "ConfigMap", "v2");
             let other: Value = serde_json::from_slice(&other).unwrap();
@@ -314,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_bytes_do_no_harm() {
+    fn values_in_an_unknown_layout_are_harmless() {
         for value in [&b""[..], b"{}", b"\x01\x00\x00\xff\x00\x00\x00\xff{}"] {
             let key = Bytes::from_static(b"k");
             let value = Bytes::copy_from_slice(value);
@@ -326,7 +328,7 @@ mod tests {
                 version: 1,
             };
             assert_eq!(decode(&item), Value::Null);
-            assert_eq!(splice(&item), "{}");
+            assert_eq!(to_json(&item), "{}");
         }
     }
 }

@@ -123,15 +123,18 @@ fn paths_of(resource: &ResourceDescriptor, reference: &Value) -> Vec<(String, Va
                 "post": post,
             }),
         ),
-        (object.clone(), changeable(resource, reference)),
+        (object.clone(), object_operations(resource, reference)),
     ];
     if resource.subresources.status {
-        paths.push((format!("{object}/status"), changeable(resource, reference)));
+        paths.push((
+            format!("{object}/status"),
+            object_operations(resource, reference),
+        ));
     }
     paths
 }
 
-fn changeable(resource: &ResourceDescriptor, reference: &Value) -> Value {
+fn object_operations(resource: &ResourceDescriptor, reference: &Value) -> Value {
     json!({
         "get": operation(resource, "get", reference),
         "put": operation(resource, "put", reference),
@@ -182,8 +185,8 @@ fn schema(resource: &ResourceDescriptor) -> Value {
         json!([gvk(resource)]),
     );
     let properties = schema.entry("properties").or_insert_with(|| json!({}));
-    properties["apiVersion"] = text("The API version of this object's schema.");
-    properties["kind"] = text("The kind of this object.");
+    properties["apiVersion"] = string_schema("The API version of this object's schema.");
+    properties["kind"] = string_schema("The kind of this object.");
     properties["metadata"] = json!({
         "description": "Standard object metadata, such as the name and labels.",
         "default": {}, "allOf": [{"$ref": format!("#/components/schemas/{OBJECT_META}")}],
@@ -205,8 +208,8 @@ fn list_schema(resource: &ResourceDescriptor, item: &Value) -> Value {
         "description": format!("{} is a list of {}", resource.list_kind, resource.kind),
         "required": ["items"],
         "properties": {
-            "apiVersion": text("The API version of this list's schema."),
-            "kind": text("The kind of this list."),
+            "apiVersion": string_schema("The API version of this list's schema."),
+            "kind": string_schema("The kind of this list."),
             "metadata": {
                 "description": "Standard list metadata: the resource version and the continue token.",
                 "default": {}, "allOf": [{"$ref": format!("#/components/schemas/{LIST_META}")}],
@@ -226,17 +229,17 @@ fn list_meta() -> Value {
         "type": "object",
         "description": "Metadata that every list has.",
         "properties": {
-            "continue": text("A token to send in the next request to get the next page of items."),
+            "continue": string_schema("A token to send in the next request to get the next page of items."),
             "remainingItemCount": {
                 "type": "integer", "format": "int64",
                 "description": "The number of items after this page, if known.",
             },
-            "resourceVersion": text("The version of the store that this list reflects."),
+            "resourceVersion": string_schema("The version of the store that this list reflects."),
         },
     })
 }
 
-fn text(description: &str) -> Value {
+fn string_schema(description: &str) -> Value {
     json!({"type": "string", "description": description})
 }
 
@@ -252,13 +255,13 @@ fn object_meta() -> Value {
         "type": "object",
         "description": "Metadata that every object has.",
         "properties": {
-            "name": text("Unique within the namespace, or in the cluster for cluster-scoped kinds."),
-            "generateName": text("The prefix of a name that the server generates if name is empty."),
-            "namespace": text("The namespace within which the name is unique."),
+            "name": string_schema("Unique within the namespace, or in the cluster for cluster-scoped kinds."),
+            "generateName": string_schema("The prefix of a name that the server generates if name is empty."),
+            "namespace": string_schema("The namespace within which the name is unique."),
             "labels": map("Key-value pairs that selectors can match."),
             "annotations": map("Key-value pairs in which tools store arbitrary metadata."),
-            "uid": text("A unique ID that the server generates and never reuses."),
-            "resourceVersion": text("Changes on every write. Send it with an update to detect concurrent changes."),
+            "uid": string_schema("A unique ID that the server generates and never reuses."),
+            "resourceVersion": string_schema("Changes on every write. Send it with an update to detect concurrent changes."),
             "generation": number("Incremented on every change of the desired state."),
             "creationTimestamp": time("When the object was created."),
             "deletionTimestamp": time("When its deletion was requested."),
@@ -280,10 +283,10 @@ fn owner_references() -> Value {
             "type": "object",
             "required": ["apiVersion", "kind", "name", "uid"],
             "properties": {
-                "apiVersion": text("The owner's API version."),
-                "kind": text("The owner's kind."),
-                "name": text("The owner's name."),
-                "uid": text("The owner's UID."),
+                "apiVersion": string_schema("The owner's API version."),
+                "kind": string_schema("The owner's kind."),
+                "name": string_schema("The owner's name."),
+                "uid": string_schema("The owner's UID."),
                 "controller": {"type": "boolean", "description": "Whether the owner manages this object."},
                 "blockOwnerDeletion": {
                     "type": "boolean",
@@ -301,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_kubectl_looks_for() {
+    fn documents_have_the_fields_that_kubectl_needs() {
         let task = ResourceDescriptor {
             group: "stoa.dev".into(),
             version: "v1".into(),

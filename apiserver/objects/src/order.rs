@@ -6,16 +6,16 @@ use bytes::Bytes;
 use serde_json::Value;
 
 /// The key order of the response itself and of the objects in it.
-const ROOT: &str = "kind apiVersion metadata spec status message reason details code \
+const ROOT_KEYS: &str = "kind apiVersion metadata spec status message reason details code \
     groupVersion name versions preferredVersion resources columnDefinitions rows \
     major minor gitVersion gitCommit gitTreeState buildDate goVersion compiler platform";
 
 /// The key order of nested maps, by their parent key. All other keys follow alphabetically.
 const ORDER: [(&str, &str); 13] = [
-    ("", ROOT),
-    ("items", ROOT),
-    ("object", ROOT),
-    ("groups", ROOT),
+    ("", ROOT_KEYS),
+    ("items", ROOT_KEYS),
+    ("object", ROOT_KEYS),
+    ("groups", ROOT_KEYS),
     ("details", "name group kind uid causes retryAfterSeconds"),
     ("causes", "reason message field"),
     ("versions", "groupVersion version resources freshness"),
@@ -36,7 +36,7 @@ const ORDER: [(&str, &str); 13] = [
 
 /// Encodes a response as one line of JSON with a trailing newline, like Go's encoder.
 #[must_use]
-pub fn line(response: &Value) -> Bytes {
+pub fn to_json_line(response: &Value) -> Bytes {
     let mut out = Vec::with_capacity(256);
     append(&mut out, response);
     out.push(b'\n');
@@ -45,13 +45,13 @@ pub fn line(response: &Value) -> Bytes {
 
 /// Appends a response as JSON.
 pub fn append(out: &mut Vec<u8>, response: &Value) {
-    put(out, "", response);
+    write_ordered(out, "", response);
 }
 
-fn put(out: &mut Vec<u8>, holder: &str, value: &Value) {
+fn write_ordered(out: &mut Vec<u8>, parent_key: &str, value: &Value) {
     match value {
         Value::Object(map) => {
-            let order = ORDER.iter().find(|(own, _)| *own == holder);
+            let order = ORDER.iter().find(|(own, _)| *own == parent_key);
             let order = order.map_or("", |(_, keys)| keys);
             let words = || order.split_ascii_whitespace();
             let first = words().filter_map(|key| map.get_key_value(key));
@@ -61,9 +61,9 @@ fn put(out: &mut Vec<u8>, holder: &str, value: &Value) {
                 if n > 0 {
                     out.push(b',');
                 }
-                plain(out, &Value::from(key.as_str()));
+                write_scalar(out, &Value::from(key.as_str()));
                 out.push(b':');
-                put(out, key, value);
+                write_ordered(out, key, value);
             }
             out.push(b'}');
         }
@@ -73,15 +73,17 @@ fn put(out: &mut Vec<u8>, holder: &str, value: &Value) {
                 if n > 0 {
                     out.push(b',');
                 }
-                put(out, holder, item);
+                write_ordered(out, parent_key, item);
             }
             out.push(b']');
         }
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => plain(out, value),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+            write_scalar(out, value)
+        }
     }
 }
 
-fn plain(out: &mut Vec<u8>, value: &Value) {
+fn write_scalar(out: &mut Vec<u8>, value: &Value) {
     serde_json::to_writer(out, value).expect("a JSON value always encodes");
 }
 
@@ -90,7 +92,7 @@ fn plain(out: &mut Vec<u8>, value: &Value) {
 pub fn indented(json: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(2 * json.len());
     let (mut depth, mut is_text, mut is_escaped) = (0_usize, false, false);
-    let fresh = |out: &mut Vec<u8>, depth: usize| {
+    let new_line = |out: &mut Vec<u8>, depth: usize| {
         out.push(b'\n');
         out.resize(out.len() + 2 * depth, b' ');
     };
@@ -106,19 +108,19 @@ pub fn indented(json: &[u8]) -> Vec<u8> {
                 depth += 1;
                 out.push(byte);
                 if !matches!(json.get(n + 1), Some(b'}' | b']')) {
-                    fresh(&mut out, depth);
+                    new_line(&mut out, depth);
                 }
             }
             b'}' | b']' => {
                 depth = depth.saturating_sub(1);
                 if !matches!(out.last(), Some(b'{' | b'[')) {
-                    fresh(&mut out, depth);
+                    new_line(&mut out, depth);
                 }
                 out.push(byte);
             }
             b',' => {
                 out.push(byte);
-                fresh(&mut out, depth);
+                new_line(&mut out, depth);
             }
             b':' => out.extend_from_slice(b": "),
             other => {
@@ -137,7 +139,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn keys_stand_as_in_go() {
+    fn keys_are_ordered_as_in_go() {
         for (response, expected) in [
             (
                 json!({"code": 404, "kind": "Status", "message": "m", "apiVersion": "v1", "metadata": {}, "reason": "r", "status": "Failure",
@@ -155,16 +157,16 @@ mod tests {
                 r#"{"kind":"Scale","spec":{"replicas":2},"status":{"replicas":1},"x":[1,{"a":"\"\n","b":1}]}"#,
             ),
         ] {
-            assert_eq!(line(&response), format!("{expected}\n"));
+            assert_eq!(to_json_line(&response), format!("{expected}\n"));
             assert_eq!(
-                serde_json::from_slice::<Value>(&line(&response)).unwrap(),
+                serde_json::from_slice::<Value>(&to_json_line(&response)).unwrap(),
                 response
             );
         }
     }
 
     #[test]
-    fn indenting_changes_blanks_alone() {
+    fn indenting_changes_only_whitespace() {
         let value = json!({"a": [], "b": {}, "c": [1, {"d": "x\\\",:{}[]\\"}], "e": [[]], "f": {"g": null}});
         let expected = serde_json::to_string_pretty(&value).unwrap();
         let found = indented(value.to_string().as_bytes());

@@ -48,7 +48,7 @@ pub struct Params {
     /// `fieldValidation`.
     pub field_validation: FieldValidation,
     /// The client's program name from its `User-Agent`, set by the HTTP layer.
-    pub agent: String,
+    pub client_name: String,
     /// `force`, for server-side apply; none if absent.
     pub force: Option<bool>,
     /// `pretty`.
@@ -290,7 +290,7 @@ fn unescape(text: &str) -> Result<Cow<'_, str>, StatusError> {
         return Ok(Cow::Borrowed(text));
     }
     let plain = percent_decode(&text.replace('+', " ")).map(Cow::into_owned);
-    plain.map(Cow::Owned).ok_or_else(|| bad(text))
+    plain.map(Cow::Owned).ok_or_else(|| invalid_escape(text))
 }
 
 /// Decodes `%xx`. Returns `None` for an incomplete escape, as Go's `net/url` does, and for a result
@@ -306,7 +306,7 @@ pub fn percent_decode(text: &str) -> Option<Cow<'_, str>> {
         .ok()
 }
 
-fn bad(text: &str) -> StatusError {
+fn invalid_escape(text: &str) -> StatusError {
     StatusError::bad_request(format!("invalid URL escape in {text:?}"))
 }
 

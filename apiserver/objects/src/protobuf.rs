@@ -40,7 +40,7 @@ pub fn decode(bytes: &[u8]) -> Result<Value, StatusError> {
                             prefix [107 56 115 0]";
         return Err(StatusError::bad_request(TEXT));
     };
-    let envelope = open(rest).map_err(|error| malformed(&error))?;
+    let envelope = parse_envelope(rest).map_err(|error| malformed(&error))?;
     let tables = tables::tables();
     let found = tables.kind(envelope.api_version, envelope.kind);
     let Some(message) = found.filter(|_| envelope.encoding.is_empty()) else {
@@ -61,12 +61,12 @@ fn malformed(error: &KubeProtoError) -> StatusError {
     StatusError::bad_request(format!("the protobuf body does not decode: {error}"))
 }
 
-fn open(bytes: &[u8]) -> Result<Envelope<'_>, KubeProtoError> {
+fn parse_envelope(bytes: &[u8]) -> Result<Envelope<'_>, KubeProtoError> {
     let mut envelope = Envelope::default();
     let mut reader = KubeWireReader::new(bytes);
     while let Some((number, wire)) = reader.next()? {
         match (number, wire) {
-            (1, KubeWireValue::Bytes(type_)) => open_type(type_, &mut envelope)?,
+            (1, KubeWireValue::Bytes(type_)) => parse_type_meta(type_, &mut envelope)?,
             (2, KubeWireValue::Bytes(raw)) => envelope.raw = raw,
             (3, KubeWireValue::Bytes(text)) => {
                 envelope.encoding = wire::text(text, "contentEncoding")?
@@ -77,7 +77,7 @@ fn open(bytes: &[u8]) -> Result<Envelope<'_>, KubeProtoError> {
     Ok(envelope)
 }
 
-fn open_type<'a>(bytes: &'a [u8], envelope: &mut Envelope<'a>) -> Result<(), KubeProtoError> {
+fn parse_type_meta<'a>(bytes: &'a [u8], envelope: &mut Envelope<'a>) -> Result<(), KubeProtoError> {
     let mut reader = KubeWireReader::new(bytes);
     while let Some((number, wire)) = reader.next()? {
         match (number, wire) {

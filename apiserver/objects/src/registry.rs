@@ -77,11 +77,11 @@ pub struct ResourceDescriptor {
     /// Set if this resource presents another resource's objects with different field names.
     pub view: Option<view::ResourceView>,
     /// The revision of the stored CRD that this descriptor was built from, if any.
-    pub defined_at: Option<u64>,
+    pub crd_revision: Option<u64>,
     /// All versions of the CRD, or `None` if stored objects never need conversion.
     pub crd_versions: Option<Arc<crd_versions::CrdVersions>>,
-    /// Caches the result of `type_`.
-    pub types: OnceLock<Arc<MergeType>>,
+    /// Caches the result of `merge_type`.
+    pub merge_type: OnceLock<Arc<MergeType>>,
 }
 
 /// Subresources of a resource.
@@ -187,7 +187,7 @@ pub enum SpecialKind {
     /// core/v1 Namespace.
     Namespace,
     /// core/v1 ServiceAccount.
-    Account,
+    ServiceAccount,
     /// core/v1 ConfigMap.
     ConfigMap,
     /// core/v1 Secret.
@@ -250,8 +250,8 @@ impl ResourceDescriptor {
     /// Returns the type that determines which parts of an object can have a field manager. Compiled
     /// on first use.
     #[must_use]
-    pub fn type_(&self) -> &MergeType {
-        self.types.get_or_init(|| {
+    pub fn merge_type(&self) -> &MergeType {
+        self.merge_type.get_or_init(|| {
             // The merge rules belong to the built-in kinds, not to a user's kind of the same name.
             let kind = if self.origin == ResourceOrigin::BuiltIn {
                 &self.kind
@@ -265,7 +265,7 @@ impl ResourceDescriptor {
     /// Returns the part of an object that a request to the resource, or to a subresource, can
     /// write.
     #[must_use]
-    pub fn scope(&self, subresource: &str) -> WriteScope {
+    pub fn write_scope(&self, subresource: &str) -> WriteScope {
         match subresource {
             "status" => WriteScope::Only("status"),
             "finalize" => WriteScope::Only("spec"),
@@ -283,7 +283,7 @@ impl ResourceDescriptor {
             SpecialKind::None
             | SpecialKind::Lease
             | SpecialKind::Admission
-            | SpecialKind::Account
+            | SpecialKind::ServiceAccount
             | SpecialKind::ConfigMap
             | SpecialKind::Secret
             | SpecialKind::Event

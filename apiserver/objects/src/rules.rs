@@ -17,7 +17,7 @@ pub struct ValidationRules {
     root: compile::RuleNode,
     schema: Json,
     /// The top-level fields that the rules read, or `None` if they may read any field.
-    read: Option<BTreeSet<String>>,
+    fields_read: Option<BTreeSet<String>>,
 }
 
 impl ValidationRules {
@@ -37,7 +37,7 @@ impl ValidationRules {
         }
         Ok(Some(Self {
             root,
-            read: fields_read(schema),
+            fields_read: fields_read(schema),
             schema: schema.clone(),
         }))
     }
@@ -45,7 +45,7 @@ impl ValidationRules {
     /// Returns the errors in regular expression literals in the rules. `field` is the schema's path
     /// in its CRD.
     #[must_use]
-    pub(crate) fn broken_patterns(&self, field: &str) -> Vec<StatusCause> {
+    pub(crate) fn pattern_errors(&self, field: &str) -> Vec<StatusCause> {
         let mut causes = Vec::new();
         self.root.check_patterns(field, &mut causes);
         causes
@@ -57,7 +57,7 @@ impl ValidationRules {
     #[must_use]
     pub fn check(&self, object: &Json, old: Option<&Json>) -> Vec<StatusCause> {
         let same = |old: &Json| {
-            self.read
+            self.fields_read
                 .as_ref()
                 .is_some_and(|read| read.iter().all(|f| old.get(f) == object.get(f)))
         };
@@ -65,7 +65,7 @@ impl ValidationRules {
             return Vec::new();
         }
         let mut causes = Vec::new();
-        let place = evaluate::RuleSubject {
+        let subject = evaluate::RuleSubject {
             schema: &self.schema,
             root: true,
             value: object,
@@ -74,7 +74,7 @@ impl ValidationRules {
         };
         evaluate::evaluate(
             &self.root,
-            place,
+            subject,
             "",
             &mut CostBudget::default(),
             &mut causes,
@@ -88,7 +88,7 @@ impl ValidationRules {
     pub(crate) fn check_at(&self, value: &Json, path: &str) -> Vec<StatusCause> {
         let mut causes = Vec::new();
         for old in [Some(value), None] {
-            let place = evaluate::RuleSubject {
+            let subject = evaluate::RuleSubject {
                 schema: &self.schema,
                 root: false,
                 value,
@@ -98,7 +98,7 @@ impl ValidationRules {
             if causes.is_empty() {
                 evaluate::evaluate(
                     &self.root,
-                    place,
+                    subject,
                     path,
                     &mut CostBudget::default(),
                     &mut causes,
@@ -148,14 +148,14 @@ fn fields_read(schema: &Json) -> Option<BTreeSet<String>> {
     for rule in own.into_iter().flatten() {
         for part in ["rule", "messageExpression"] {
             let text = rule.get(part).and_then(Json::as_str).unwrap_or_default();
-            read.extend(fields_of(text)?);
+            read.extend(fields_in_rule(text)?);
         }
     }
     Some(read)
 }
 
 /// Returns `a` and `b` for `self.a.x == oldSelf.b`, or `None` if `self` occurs without a field.
-fn fields_of(rule: &str) -> Option<BTreeSet<String>> {
+fn fields_in_rule(rule: &str) -> Option<BTreeSet<String>> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let mut fields = BTreeSet::new();
     let mut rest = rule;
@@ -192,7 +192,7 @@ mod tests {
             ("self.x__dash__y", None),
             ("true", Some(vec![])),
         ] {
-            let found = fields_of(rule);
+            let found = fields_in_rule(rule);
             let found = found
                 .as_ref()
                 .map(|f| f.iter().map(String::as_str).collect::<Vec<_>>());
@@ -219,18 +219,18 @@ mod tests {
     }
 
     #[test]
-    fn broken_patterns_are_found_where_they_stand() {
+    fn invalid_patterns_are_reported_with_their_path() {
         let rule = |pattern: &str| json!([{"rule": format!("self.matches('{pattern}')")}]);
         let item = |pattern| json!({"type": "string", "x-kubernetes-validations": rule(pattern)});
         let schema = json!({"type": "object", "properties": {
             "a": {"type": "array", "items": item("(")}, "b": item("^b$"),
         }});
         let rules = ValidationRules::compile(&schema, "s").unwrap().unwrap();
-        let found = rules.broken_patterns("s");
+        let found = rules.pattern_errors("s");
         assert_eq!(found.len(), 1, "{found:?}");
-        let cause = found[0].line();
-        let place = "s.properties[a].items.x-kubernetes-validations[0].rule: Invalid value: ";
-        assert!(cause.starts_with(place), "{cause}");
+        let cause = found[0].to_line();
+        let subject = "s.properties[a].items.x-kubernetes-validations[0].rule: Invalid value: ";
+        assert!(cause.starts_with(subject), "{cause}");
         assert!(
             cause.ends_with("error parsing regexp: missing closing ): `(`"),
             "{cause}"
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_rules_do_not_panic() {
+    fn unusual_rules_do_not_panic() {
         for rule in [
             "",
             "self.(",

@@ -51,11 +51,11 @@ impl Selector {
             .and_then(Value::as_object);
         self.labels
             .iter()
-            .all(|requirement| requirement.holds(labels))
+            .all(|requirement| requirement.matches(labels))
             && self
                 .fields
                 .iter()
-                .all(|requirement| requirement.holds(object))
+                .all(|requirement| requirement.matches(object))
     }
 
     /// Returns the value that a field must equal, if the selector requires one.
@@ -69,7 +69,7 @@ impl Selector {
     /// Returns a field outside `metadata` that must equal a value, and that value. Watchers and
     /// lists are indexed by it.
     #[must_use]
-    pub fn narrowest(&self) -> Option<(&str, &str)> {
+    pub fn index_field(&self) -> Option<(&str, &str)> {
         let exact = self.fields.iter().filter(|field| field.equal);
         let mut content = exact.filter(|field| !field.path.starts_with("metadata."));
         content
@@ -89,14 +89,14 @@ impl Selector {
         let labels = self
             .labels
             .iter()
-            .filter_map(label::LabelRequirement::exact);
-        fields.chain(labels).all(|value| is_within(value, text))
+            .filter_map(label::LabelRequirement::exact_value);
+        fields.chain(labels).all(|value| may_contain(value, text))
     }
 }
 
 /// Returns true unless the quoted string is certainly absent. Strings that JSON escapes, numbers
 /// and booleans always count as present.
-fn is_within(word: &str, text: &[u8]) -> bool {
+fn may_contain(word: &str, text: &[u8]) -> bool {
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_' | b'/');
     let literal = matches!(word, "" | "true" | "false") || word.parse::<f64>().is_ok();
     if literal || !word.bytes().all(plain) {

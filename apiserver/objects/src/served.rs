@@ -13,7 +13,7 @@ use store::KvItem;
 use crate::derived::{Derive, KeyRevision};
 use crate::keys;
 use crate::object;
-use crate::registry::builtin::{DEFINITIONS, DEFINITIONS_GROUP};
+use crate::registry::builtin::{CRD_GROUP, CRD_PLURAL};
 use crate::registry::{ResourceDescriptor, ResourceRegistry, builtin, definition};
 
 /// The descriptors of one CRD's served versions.
@@ -23,7 +23,7 @@ impl Derive for ResourceRegistry {
     type Part = ServedVersions;
 
     fn prefix() -> Bytes {
-        keys::resource(DEFINITIONS_GROUP, DEFINITIONS)
+        keys::resource_prefix(CRD_GROUP, CRD_PLURAL)
     }
 
     fn part(item: &KvItem) -> ServedVersions {
@@ -37,7 +37,7 @@ impl Derive for ResourceRegistry {
         let name = |d: &ResourceDescriptor| (d.group.clone(), d.plural.clone());
         let present: BTreeSet<(String, String)> = stored.iter().map(|d| name(d)).collect();
         // Stoa's own kinds are served even before their CRDs are stored.
-        let missing = own().iter().filter(|d| !present.contains(&name(d)));
+        let missing = stoa_kinds().iter().filter(|d| !present.contains(&name(d)));
         let mut defined: ServedVersions = missing.cloned().chain(stored).collect();
         defined.sort_by_key(|d| (d.group != manifests::kinds::GROUP, d.group.clone()));
         let mut hasher = DefaultHasher::new();
@@ -60,9 +60,9 @@ fn describe(definition: &Value, defined_at: Option<u64>) -> ServedVersions {
     found.map(Arc::new).collect()
 }
 
-fn own() -> &'static [Arc<ResourceDescriptor>] {
-    static OWN: OnceLock<ServedVersions> = OnceLock::new();
-    OWN.get_or_init(|| {
+fn stoa_kinds() -> &'static [Arc<ResourceDescriptor>] {
+    static STOA_KINDS: OnceLock<ServedVersions> = OnceLock::new();
+    STOA_KINDS.get_or_init(|| {
         let values = manifests::kinds::definitions()
             .into_iter()
             .map(|d| serde_json::to_value(d).expect("a definition is plain data and encodes"));

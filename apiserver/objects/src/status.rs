@@ -41,7 +41,7 @@ impl StatusError {
         }))
     }
 
-    fn about(mut self, gr: &GroupResource, name: &str) -> Self {
+    fn with_object(mut self, gr: &GroupResource, name: &str) -> Self {
         self.0.group.clone_from(&gr.group);
         self.0.kind.clone_from(&gr.resource);
         name.clone_into(&mut self.0.name);
@@ -65,7 +65,7 @@ impl StatusError {
     /// Prefixes the message, and the field of every cause, with the path of an operation in a
     /// transaction.
     #[must_use]
-    pub fn within(mut self, place: &str) -> Self {
+    pub fn with_path_prefix(mut self, prefix: &str) -> Self {
         if self.0.causes.is_empty() {
             let message = self.0.message.clone();
             self.0.causes.push(StatusCause {
@@ -76,15 +76,15 @@ impl StatusError {
         }
         for cause in &mut self.0.causes {
             let dot = if cause.field.is_empty() { "" } else { "." };
-            cause.field = format!("{place}{dot}{}", cause.field);
+            cause.field = format!("{prefix}{dot}{}", cause.field);
         }
-        self.0.message = format!("{place}: {}", self.0.message);
+        self.0.message = format!("{prefix}: {}", self.0.message);
         self
     }
 
     /// Rewrites the message and those of the causes, for example to redact a Secret's value.
     #[must_use]
-    pub fn reworded(mut self, reword: impl Fn(&str) -> String) -> Self {
+    pub fn map_messages(mut self, reword: impl Fn(&str) -> String) -> Self {
         self.0.message = reword(&self.0.message);
         for cause in &mut self.0.causes {
             cause.message = reword(&cause.message);
@@ -152,7 +152,10 @@ impl StatusErrorFields {
             .map(|(key, word)| (key.to_owned(), word.as_str().into()))
             .collect();
         if !self.causes.is_empty() {
-            details.insert("causes".into(), self.causes.iter().map(cause).collect());
+            details.insert(
+                "causes".into(),
+                self.causes.iter().map(cause_json).collect(),
+            );
         }
         if self.retry_after_seconds > 0 {
             details.insert("retryAfterSeconds".into(), self.retry_after_seconds.into());
@@ -161,7 +164,7 @@ impl StatusErrorFields {
     }
 }
 
-fn cause(cause: &StatusCause) -> Value {
+fn cause_json(cause: &StatusCause) -> Value {
     let words = [
         ("reason", cause.reason),
         ("message", cause.message.as_str()),
@@ -218,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts() {
+    fn messages_match_kubernetes() {
         let tasks = GroupResource::new("stoa.dev", "tasks");
         let secrets = GroupResource::new("", "secrets");
         let cause = StatusCause::required("spec.framework", "");
@@ -269,8 +272,9 @@ mod tests {
 
     #[test]
     fn status_object() {
-        let causes = vec![StatusCause::of("spec.a", "Unsupported value: \"x\"")];
-        let failure = StatusError::invalid("stoa.dev", "Task", "x", causes).within("operations[3]");
+        let causes = vec![StatusCause::new("spec.a", "Unsupported value: \"x\"")];
+        let failure =
+            StatusError::invalid("stoa.dev", "Task", "x", causes).with_path_prefix("operations[3]");
         let status = failure.to_status();
         assert_eq!(
             status["details"]["causes"][0]["field"],

@@ -14,16 +14,16 @@ use crate::managed::lists::{self, ListMergeType};
 use crate::status::StatusError;
 
 /// Directive that replaces, merges or deletes a whole map or list entry.
-const PATCH: &str = "$patch";
+const PATCH_DIRECTIVE: &str = "$patch";
 
 /// Directive that lists the fields that a map keeps.
-const RETAIN: &str = "$retainKeys";
+const RETAIN_KEYS: &str = "$retainKeys";
 
 /// Prefix of the directive that removes values from the primitive list named after the slash.
-const DELETE: &str = "$deleteFromPrimitiveList/";
+const DELETE_PREFIX: &str = "$deleteFromPrimitiveList/";
 
 /// Prefix of the directive that orders the list named after the slash.
-const ORDER: &str = "$setElementOrder/";
+const ORDER_PREFIX: &str = "$setElementOrder/";
 
 /// Applies a strategic merge patch to an object of this kind. Returns a warning for each patch
 /// entry that matched several list entries.
@@ -35,12 +35,12 @@ pub fn merge(kind: &str, object: &mut Value, patch: &Value) -> Result<Vec<String
         return Err(StatusError::bad_request("a merge patch must be an object"));
     };
     let warnings = RefCell::default();
-    let place = PatchContext {
+    let context = PatchContext {
         kind,
         path: String::new(),
         warnings: &warnings,
     };
-    merge_map(&place, object, patch)?;
+    merge_map(&context, object, patch)?;
     Ok(warnings.take())
 }
 
@@ -53,7 +53,7 @@ struct PatchContext<'a> {
 }
 
 impl PatchContext<'_> {
-    fn below(&self, field: &str) -> Self {
+    fn child(&self, field: &str) -> Self {
         let dot = if self.path.is_empty() { "" } else { "." };
         Self {
             kind: self.kind,
@@ -65,13 +65,13 @@ impl PatchContext<'_> {
     /// Returns the merge key of the list at this path. It is empty for a list of primitives, which
     /// is merged as a set.
     fn merge_key(&self) -> Option<&'static str> {
-        lists::at(self.kind, &self.path)?.merge_key
+        lists::rule_for(self.kind, &self.path)?.merge_key
     }
 
     /// Returns the fields that, in addition to the merge key, identify an entry of the list at this
     /// path.
     fn secondary_keys(&self) -> &'static [&'static str] {
-        match lists::at(self.kind, &self.path).and_then(|fact| fact.list) {
+        match lists::rule_for(self.kind, &self.path).and_then(|fact| fact.list) {
             Some(ListMergeType::Keyed([_, further @ ..])) => further,
             Some(ListMergeType::Keyed([]) | ListMergeType::Set) | None => &[],
         }
@@ -80,7 +80,7 @@ impl PatchContext<'_> {
 
 /// Returns the value of the `$patch` directive, if any.
 fn directive(patch: &Map<String, Value>) -> Result<Option<&str>, StatusError> {
-    let Some(value) = patch.get(PATCH) else {
+    let Some(value) = patch.get(PATCH_DIRECTIVE) else {
         return Ok(None);
     };
     match value.as_str() {
@@ -104,7 +104,7 @@ fn without_directives(patch: &Map<String, Value>) -> Value {
 
 /// Merges a patch into the map `object`.
 fn merge_map(
-    place: &PatchContext<'_>,
+    context: &PatchContext<'_>,
     object: &mut Value,
     patch: &Map<String, Value>,
 ) -> Result<(), StatusError> {
@@ -125,28 +125,31 @@ fn merge_map(
     let Some(map) = object.as_object_mut() else {
         return Ok(());
     };
-    retain(map, patch)?;
+    apply_retain_keys(map, patch)?;
     for (key, value) in patch {
-        if let Some(field) = key.strip_prefix(DELETE) {
+        if let Some(field) = key.strip_prefix(DELETE_PREFIX) {
             list::delete_primitives(map, field, key, value)?;
         } else if !key.starts_with('$') {
-            field(place, map, key, value, patch)?;
-        } else if !key.starts_with(ORDER) && key != PATCH && key != RETAIN {
+            merge_field(context, map, key, value, patch)?;
+        } else if !key.starts_with(ORDER_PREFIX) && key != PATCH_DIRECTIVE && key != RETAIN_KEYS {
             return Err(StatusError::bad_request(format!(
                 "unknown directive {key:?}"
             )));
         }
     }
-    list::order_untouched(place, map, patch)
+    list::order_untouched(context, map, patch)
 }
 
 /// Applies `$retainKeys`, which lists all fields that the map keeps and must include those that the
 /// patch sets.
-fn retain(map: &mut Map<String, Value>, patch: &Map<String, Value>) -> Result<(), StatusError> {
-    let Some(keys) = patch.get(RETAIN) else {
+fn apply_retain_keys(
+    map: &mut Map<String, Value>,
+    patch: &Map<String, Value>,
+) -> Result<(), StatusError> {
+    let Some(keys) = patch.get(RETAIN_KEYS) else {
         return Ok(());
     };
-    let kept = list::directive_strings(RETAIN, keys)?;
+    let kept = list::directive_strings(RETAIN_KEYS, keys)?;
     let stray = patch
         .iter()
         .filter(|(key, value)| !key.starts_with('$') && !value.is_null())
@@ -159,14 +162,14 @@ fn retain(map: &mut Map<String, Value>, patch: &Map<String, Value>) -> Result<()
     Ok(())
 }
 
-fn field(
-    place: &PatchContext<'_>,
+fn merge_field(
+    context: &PatchContext<'_>,
     map: &mut Map<String, Value>,
     key: &str,
     value: &Value,
     patch: &Map<String, Value>,
 ) -> Result<(), StatusError> {
-    let below = place.below(key);
+    let below = context.child(key);
     match value {
         Value::Null => _ = map.remove(key),
         Value::Object(inner) => {
@@ -177,7 +180,7 @@ fn field(
             }
         }
         Value::Array(entries) => {
-            let order = patch.get(&format!("{ORDER}{key}"));
+            let order = patch.get(&format!("{ORDER_PREFIX}{key}"));
             list::merge(
                 &below,
                 map.entry(key).or_insert(Value::Null),

@@ -39,5 +39,5 @@ pub const SESSION_SUBRESOURCES: &[&str] = &["attach", "exec", "portforward"];
 pub fn stream_subresource(name: &str) -> Option<&'static StreamSubresource> {
     STREAM_SUBRESOURCES
         .iter()
-        .find(|question| question.name == name)
+        .find(|subresource| subresource.name == name)
 }

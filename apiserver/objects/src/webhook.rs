@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::byte_fields;
 use crate::status::StatusCause;
 
-const FORM: &str = "; desired format: https://host[/path]";
+const URL_FORMAT_HINT: &str = "; desired format: https://host[/path]";
 
 /// The conversion webhook of a CRD.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,47 +22,47 @@ pub struct ConversionWebhook {
 impl ConversionWebhook {
     /// Returns the webhook in a CRD's spec, or `None` if its conversion strategy is not `Webhook`.
     #[must_use]
-    pub fn of(spec: &Value) -> Option<Self> {
+    pub fn from_spec(spec: &Value) -> Option<Self> {
         let conversion = spec.get("conversion")?;
         let client = conversion.pointer("/webhook/clientConfig")?;
         (conversion["strategy"] == "Webhook").then(|| Self {
             url: client["url"].as_str().unwrap_or_default().to_owned(),
-            ca_bundle: byte_fields::read(&client["caBundle"]).unwrap_or_default(),
+            ca_bundle: byte_fields::decode(&client["caBundle"]).unwrap_or_default(),
         })
     }
 }
 
 /// Validates a `clientConfig`. It must use `url`, because Services have no cluster IPs.
-pub fn check_client(config: &Value, place: &str, causes: &mut Vec<StatusCause>) {
+pub fn check_client_config(config: &Value, path: &str, causes: &mut Vec<StatusCause>) {
     let url = config.get("url").and_then(Value::as_str);
     let service = config.get("service").filter(|service| !service.is_null());
     match (url, service) {
-        (Some(url), None) => check_url(url, &format!("{place}.url"), causes),
+        (Some(url), None) => check_url(url, &format!("{path}.url"), causes),
         (None, Some(_)) => {
             const TEXT: &str =
                 "service references are not supported; set url to the webhook's address";
-            causes.push(StatusCause::forbidden(format!("{place}.service"), TEXT));
+            causes.push(StatusCause::forbidden(format!("{path}.service"), TEXT));
         }
         (Some(_), Some(_)) | (None, None) => {
             causes.push(StatusCause::required(
-                place,
+                path,
                 "exactly one of url or service is required",
             ));
         }
     }
     let bundle = config.get("caBundle");
     if let Some(problem) = bundle.and_then(bundle_problem) {
-        causes.push(StatusCause::of(format!("{place}.caBundle"), problem));
+        causes.push(StatusCause::new(format!("{path}.caBundle"), problem));
     }
 }
 
 fn bundle_problem(bundle: &Value) -> Option<String> {
-    let wrong = |why: &str| {
+    let wrong = |reason: &str| {
         Some(format!(
-            "Invalid value: unable to load root certificates: {why}"
+            "Invalid value: unable to load root certificates: {reason}"
         ))
     };
-    let Ok(pem) = byte_fields::read(bundle) else {
+    let Ok(pem) = byte_fields::decode(bundle) else {
         return wrong("must be base64 encoded");
     };
     if pem.is_empty() {
@@ -75,25 +75,25 @@ fn bundle_problem(bundle: &Value) -> Option<String> {
     }
 }
 
-fn check_url(url: &str, place: &str, causes: &mut Vec<StatusCause>) {
+fn check_url(url: &str, path: &str, causes: &mut Vec<StatusCause>) {
     let mut wrong =
-        |value: &str, text: &str| causes.push(StatusCause::invalid(place, &value.into(), text));
+        |value: &str, text: &str| causes.push(StatusCause::invalid(path, &value.into(), text));
     let parsed: Uri = match url.parse() {
         Ok(parsed) => parsed,
         Err(error) => {
-            let text = format!("url must be a valid URL: {error}{FORM}");
-            return causes.push(StatusCause::required(place, &text));
+            let text = format!("url must be a valid URL: {error}{URL_FORMAT_HINT}");
+            return causes.push(StatusCause::required(path, &text));
         }
     };
     let scheme = parsed.scheme_str().unwrap_or_default();
     if scheme != "https" {
         wrong(
             scheme,
-            &format!("'https' is the only allowed URL scheme{FORM}"),
+            &format!("'https' is the only allowed URL scheme{URL_FORMAT_HINT}"),
         );
     }
     if parsed.host().unwrap_or_default().is_empty() {
-        wrong("", &format!("host must be provided{FORM}"));
+        wrong("", &format!("host must be provided{URL_FORMAT_HINT}"));
     }
     let host_part = parsed
         .authority()

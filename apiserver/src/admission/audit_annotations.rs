@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 /// The key for failed validations.
-const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
+const FAILURES_KEY: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// Longest value of an annotation, as in Kubernetes.
 const VALUE_BYTES_MAX: usize = 10 << 10;
@@ -42,8 +42,8 @@ pub(crate) struct AuditAnnotations {
 impl AuditAnnotations {
     /// Adds a policy's annotation. Different values under one key, from several bindings or
     /// objects, are joined.
-    pub(crate) fn publish(&mut self, policy: &str, key: &str, value: &str) {
-        let value = shortened(value);
+    pub(crate) fn add(&mut self, policy: &str, key: &str, value: &str) {
+        let value = truncate(value);
         let values = self.values.entry(format!("{policy}/{key}")).or_default();
         if values.len() < ENTRIES_MAX && !values.iter().any(|own| own == value) {
             values.push(value.to_owned());
@@ -51,7 +51,7 @@ impl AuditAnnotations {
     }
 
     /// Adds a failed validation.
-    pub(crate) fn fail(&mut self, failure: ValidationFailure) {
+    pub(crate) fn add_failure(&mut self, failure: ValidationFailure) {
         if self.failures.len() < ENTRIES_MAX {
             self.failures.push(failure);
         }
@@ -66,13 +66,13 @@ impl AuditAnnotations {
             .collect();
         if !self.failures.is_empty() {
             let text = serde_json::to_string(&self.failures).unwrap_or_default();
-            made.insert(FAILURES.to_owned(), text);
+            made.insert(FAILURES_KEY.to_owned(), text);
         }
         made
     }
 }
 
-fn shortened(value: &str) -> &str {
+fn truncate(value: &str) -> &str {
     &value[..value.floor_char_boundary(VALUE_BYTES_MAX)]
 }
 
@@ -81,16 +81,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_are_annotations() {
+    fn values_and_failures_become_annotations() {
         let mut notes = AuditAnnotations::default();
         assert!(notes.annotations().is_empty());
         for value in ["a", "b", "a"] {
-            notes.publish("p.example.com", "k", value);
+            notes.add("p.example.com", "k", value);
         }
-        notes.publish("p.example.com", "long", &"é".repeat(VALUE_BYTES_MAX));
+        notes.add("p.example.com", "long", &"é".repeat(VALUE_BYTES_MAX));
         for n in 0..2 * ENTRIES_MAX {
-            notes.publish("p.example.com", "many", &n.to_string());
-            notes.fail(ValidationFailure {
+            notes.add("p.example.com", "many", &n.to_string());
+            notes.add_failure(ValidationFailure {
                 message: "no".into(),
                 policy: "p.example.com".into(),
                 binding: "b".into(),
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(made["p.example.com/k"], "a, b");
         assert_eq!(made["p.example.com/long"].len(), VALUE_BYTES_MAX);
         assert!(made["p.example.com/many"].ends_with(", 99"));
-        let failures = &made[FAILURES];
+        let failures = &made[FAILURES_KEY];
         let first = r#"[{"message":"no","policy":"p.example.com","binding":"b","expressionIndex":0,"validationActions":["Warn","Audit"]},"#;
         assert!(failures.starts_with(first), "{failures}");
         assert_eq!(failures.matches("expressionIndex").count(), ENTRIES_MAX);

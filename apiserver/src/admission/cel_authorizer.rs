@@ -45,20 +45,21 @@ impl cel::CelAuthorizer for AdmissionAuthorizer {
             name: request.name.clone(),
             field_selector: String::new(),
         };
-        let why = self.authorizer.why(&self.user, &request);
-        self.decision(why, &request.namespace)
+        let reason = self.authorizer.allow_reason(&self.user, &request);
+        self.decision(reason, &request.namespace)
     }
 
     fn check_path(&self, path: &str, verb: &str) -> CelAuthzDecision {
-        let why = self.authorizer.why_path(&self.user, verb, path);
+        let why = self.authorizer.path_allow_reason(&self.user, verb, path);
         self.decision(why, "")
     }
 }
 
 impl AdmissionAuthorizer {
-    fn decision(&self, why: Option<String>, namespace: &str) -> CelAuthzDecision {
-        let allowed = why.is_some();
-        let reason = why.unwrap_or_else(|| self.authorizer.note(&self.user, namespace));
+    fn decision(&self, allow_reason: Option<String>, namespace: &str) -> CelAuthzDecision {
+        let allowed = allow_reason.is_some();
+        let reason = allow_reason
+            .unwrap_or_else(|| self.authorizer.missing_roles_note(&self.user, namespace));
         CelAuthzDecision {
             allowed,
             reason: reason.into(),
@@ -86,7 +87,7 @@ mod tests {
                 namespace,
                 name: object["metadata"]["name"].as_str().unwrap(),
             };
-            Arc::new(RbacObject::read(&parts, &object).unwrap())
+            Arc::new(RbacObject::parse(&parts, &object).unwrap())
         };
         let bound = |role: &str, kind: &str, subject: &str, name: &str| {
             json!({
@@ -94,7 +95,7 @@ mod tests {
                 "subjects": [{"kind": subject, "name": name, "namespace": "a"}],
             })
         };
-        let rules = RbacIndex::of(&[
+        let rules = RbacIndex::from_objects(&[
             piece(
                 "roles",
                 Some("a"),
@@ -137,7 +138,7 @@ mod tests {
                 bound("lost", "ClusterRole", "User", "bob"),
             ),
         ]);
-        Authorizer::of(Arc::new(rules))
+        Authorizer::with_roles(Arc::new(rules))
     }
 
     fn evaluate(user: &str, text: &str) -> Result<serde_json::Value, String> {

@@ -23,7 +23,7 @@ pub(super) struct PolicyResult {
     /// Annotations for the audit log.
     pub(super) annotations: Vec<(String, String)>,
     /// Errors in audit annotations; they deny the request.
-    pub(super) faults: Vec<String>,
+    pub(super) errors: Vec<String>,
 }
 
 impl PolicyResult {
@@ -62,7 +62,7 @@ impl PolicyViolation {
 /// The binding is misconfigured.
 pub(super) fn evaluate_binding(
     staged: &mut StagedTxn,
-    parties: &BoundPolicy<'_>,
+    bound: &BoundPolicy<'_>,
     registry: &ResourceRegistry,
     matched: &ResourceDescriptor,
 ) -> Result<Vec<PolicyResult>, String> {
@@ -70,15 +70,15 @@ pub(super) fn evaluate_binding(
         policy,
         binding,
         request,
-    } = *parties;
+    } = *bound;
     let found = match params(staged, policy, binding, registry, request) {
         Ok(found) => found,
         Err(_) if policy.fails_open => return Ok(Vec::new()),
         Err(problem) => return Err(format!("failed to configure binding: {problem}")),
     };
-    let facts = RequestData::new(staged, request, matched);
+    let data = RequestData::new(staged, request, matched);
     let each = found.iter().map(|param| {
-        let mut inputs = Inputs::new(&facts, param.as_ref());
+        let mut inputs = Inputs::new(&data, param.as_ref());
         evaluate_policy(policy, &mut inputs)
     });
     Ok(each.collect())
@@ -95,10 +95,10 @@ fn evaluate_policy(policy: &AdmissionPolicy, inputs: &mut Inputs<'_>) -> PolicyR
     }
     let violations = validate(policy, inputs);
     match annotate(policy, inputs) {
-        Ok((annotations, faults)) => PolicyResult {
+        Ok((annotations, errors)) => PolicyResult {
             violations,
             annotations,
-            faults,
+            errors,
         },
         Err(_) if policy.fails_open => PolicyResult::default(),
         Err(problem) => PolicyResult::failure(problem),
@@ -124,16 +124,16 @@ fn validate(policy: &AdmissionPolicy, inputs: &mut Inputs<'_>) -> Vec<PolicyViol
         }
     }
     // Message expressions use what remains of the validations' cost budget.
-    let mut objections = Vec::new();
+    let mut violations = Vec::new();
     for (index, problem) in broken {
         let outcome = problem.map_or_else(|| violation(policy, index, inputs), Err);
         match outcome {
-            Ok(objection) => objections.push(objection),
+            Ok(failed) => violations.push(failed),
             Err(_) if policy.fails_open => {}
-            Err(problem) => objections.push(PolicyViolation::failure(index, problem)),
+            Err(problem) => violations.push(PolicyViolation::failure(index, problem)),
         }
     }
-    objections
+    violations
 }
 
 type Annotated = (Vec<(String, String)>, Vec<String>);
@@ -144,7 +144,7 @@ type Annotated = (Vec<(String, String)>, Vec<String>);
 /// The cost budget is exhausted.
 fn annotate(policy: &AdmissionPolicy, inputs: &mut Inputs<'_>) -> Result<Annotated, String> {
     inputs.set_budget(OBJECT_COST_MAX);
-    let (mut annotations, mut faults) = (Vec::new(), Vec::new());
+    let (mut annotations, mut errors) = (Vec::new(), Vec::new());
     for annotation in &policy.annotations {
         match inputs.evaluate(&annotation.value, &policy.variables) {
             Ok(Value::String(text)) if !text.trim().is_empty() => {
@@ -153,7 +153,7 @@ fn annotate(policy: &AdmissionPolicy, inputs: &mut Inputs<'_>) -> Result<Annotat
             Ok(Value::String(_) | Value::Null) => {}
             Ok(other) => {
                 let text = annotation.value.as_ref().map_or("", Expression::text);
-                faults.push(format!(
+                errors.push(format!(
                     "valueExpression '{text}' resulted in unsupported return type: {}. Return type must be \
                      either string or null.",
                     other.type_name()
@@ -163,10 +163,10 @@ fn annotate(policy: &AdmissionPolicy, inputs: &mut Inputs<'_>) -> Result<Annotat
                 return Err(ExpressionError::BudgetExhausted.to_string());
             }
             Err(ExpressionError::Failed(_)) if policy.fails_open => {}
-            Err(ExpressionError::Failed(problem)) => faults.push(problem),
+            Err(ExpressionError::Failed(problem)) => errors.push(problem),
         }
     }
-    Ok((annotations, faults))
+    Ok((annotations, errors))
 }
 
 /// Returns true if all match conditions are true. A false condition takes precedence over errors in

@@ -45,9 +45,9 @@ pub struct Declarations<'k> {
     /// `variables`, with these members.
     pub variables: Option<&'k VariableTypes>,
     /// The schema of `object` and `oldObject`, if the policy names a single kind.
-    pub object: Option<&'k Json>,
+    pub object_schema: Option<&'k Json>,
     /// The schema of `params`.
-    pub param: Option<&'k Json>,
+    pub params_schema: Option<&'k Json>,
 }
 
 /// The names and types of a policy's `variables`.
@@ -68,11 +68,11 @@ pub enum ExpectedType {
     /// A boolean.
     Bool,
     /// A string.
-    Text,
+    String,
     /// A string or null.
-    TextOrNull,
+    StringOrNull,
     /// Any type.
-    Anything,
+    Any,
 }
 
 /// A compiled expression.
@@ -104,37 +104,37 @@ impl Expression {
     /// Returns all syntax and type errors as one message.
     pub fn compile<'k>(
         text: &str,
-        known: Declarations<'k>,
-        wanted: ExpectedType,
+        declarations: Declarations<'k>,
+        expected: ExpectedType,
     ) -> Result<Self, String> {
         let typed = |schema: Option<&'k Json>| {
             schema.map_or(CelType::Dyn, |schema| CelType::Object(schema, false))
         };
         let mut names = vec![
-            ("object", typed(known.object)),
-            ("oldObject", typed(known.object)),
+            ("object", typed(declarations.object_schema)),
+            ("oldObject", typed(declarations.object_schema)),
             ("request", CelType::Object(request_schema(), false)),
             (
                 "namespaceObject",
                 CelType::Object(namespace_schema(), false),
             ),
         ];
-        if known.params {
-            names.push(("params", typed(known.param)));
+        if declarations.params {
+            names.push(("params", typed(declarations.params_schema)));
         }
-        if known.authorizer {
+        if declarations.authorizer {
             names.push(("authorizer", CelType::AUTHORIZER));
             names.push(("authorizer.requestResource", CelType::RESOURCE_CHECK));
         }
-        let composed = known.variables.map(|own| CelType::Variables(&own.0));
+        let composed = declarations.variables.map(|own| CelType::Variables(&own.0));
         names.extend(composed.map(|kind| ("variables", kind)));
-        let (program, gives) = CelProgram::typed(text, &names)
+        let (program, gives) = CelProgram::compile_typed(text, &names)
             .map_err(|problem| format!("compilation failed: {problem}"))?;
-        check(wanted, &gives.shown)?;
+        check_type(expected, &gives.name)?;
         Ok(Self {
-            variables: program.fields_of("variables"),
+            variables: program.referenced_fields("variables"),
             text: text.to_owned(),
-            result_type: gives.composed,
+            result_type: gives.variable_type,
             program,
         })
     }
@@ -143,8 +143,8 @@ impl Expression {
     /// checked only when a policy is written: a policy that a release before e7fa417 accepted keeps
     /// enforcing its other expressions.
     #[must_use]
-    pub(crate) fn broken_pattern(&self) -> Option<String> {
-        let problem = self.program.broken_pattern()?;
+    pub(crate) fn regex_error(&self) -> Option<String> {
+        let problem = self.program.pattern_error()?;
         Some(format!("program instantiation failed: {problem}"))
     }
 
@@ -188,21 +188,21 @@ impl From<EvaluationError> for ExpressionError {
     fn from(error: EvaluationError) -> Self {
         match error {
             EvaluationError::BudgetSpent => Self::BudgetExhausted,
-            EvaluationError::CallTooCostly(_)
+            EvaluationError::CallCostExceeded(_)
             | EvaluationError::NoSuchOverload
             | EvaluationError::Failed(_) => Self::Failed(error.to_string()),
         }
     }
 }
 
-/// Checks the type of an expression. An unknown type fits only `Anything`: Kubernetes requires a
+/// Checks the type of an expression. An unknown type fits only `Any`: Kubernetes requires a
 /// conversion.
-fn check(wanted: ExpectedType, given: &str) -> Result<(), String> {
+fn check_type(wanted: ExpectedType, given: &str) -> Result<(), String> {
     let (fits, expected) = match wanted {
-        ExpectedType::Anything => return Ok(()),
+        ExpectedType::Any => return Ok(()),
         ExpectedType::Bool => (given == "bool", "bool"),
-        ExpectedType::Text => (given == "string", "string"),
-        ExpectedType::TextOrNull => (
+        ExpectedType::String => (given == "string", "string"),
+        ExpectedType::StringOrNull => (
             matches!(given, "string" | "null"),
             "one of [string null_type]",
         ),
@@ -232,7 +232,7 @@ mod tests {
 
     fn evaluate(text: &str, object: &Json) -> Result<bool, String> {
         let compiled = Expression::compile(text, Declarations::default(), ExpectedType::Bool)?;
-        let names = vec![("object", ValueShape::Untyped.read(object))];
+        let names = vec![("object", ValueShape::Untyped.to_value(object))];
         let value = compiled.evaluate(&names, &mut CostBudget::new(2 * CALL_COST_MAX));
         let value = value.map_err(|trouble| trouble.to_string())?;
         Ok(matches!(value, Value::Bool(true)))
@@ -269,7 +269,7 @@ mod tests {
         ),
         (
             "object.a + object.b",
-            ExpectedType::Text,
+            ExpectedType::String,
             "must evaluate to string but got dyn",
         ),
         (
@@ -309,12 +309,12 @@ mod tests {
         ),
         (
             "1",
-            ExpectedType::TextOrNull,
+            ExpectedType::StringOrNull,
             "must evaluate to one of [string null_type] but got int",
         ),
         (
             "null",
-            ExpectedType::Text,
+            ExpectedType::String,
             "must evaluate to string but got null_type",
         ),
         (
@@ -340,8 +340,8 @@ mod tests {
     ];
 
     const RIGHT: [(&str, ExpectedType); 15] = [
-        ("'at most ' + object.max", ExpectedType::Text),
-        ("object.a + 'b' + object.c", ExpectedType::Text),
+        ("'at most ' + object.max", ExpectedType::String),
+        ("object.a + 'b' + object.c", ExpectedType::String),
         ("!object.flag", ExpectedType::Bool),
         ("[1] + object.list == [1]", ExpectedType::Bool),
         (
@@ -356,10 +356,10 @@ mod tests {
             "(object.t - timestamp(object.u)).getHours() > 1",
             ExpectedType::Bool,
         ),
-        ("null", ExpectedType::TextOrNull),
-        ("variables.word", ExpectedType::TextOrNull),
+        ("null", ExpectedType::StringOrNull),
+        ("variables.word", ExpectedType::StringOrNull),
         ("variables.sum == 1 && params.x == 2", ExpectedType::Bool),
-        ("object.x", ExpectedType::Anything),
+        ("object.x", ExpectedType::Any),
         (
             "authorizer.requestResource.check('get').allowed()",
             ExpectedType::Bool,
@@ -379,10 +379,10 @@ mod tests {
     ];
 
     #[test]
-    fn what_does_not_compile_says_why() {
+    fn compile_errors_give_the_reason() {
         let mut composed = VariableTypes::default();
         for (name, text) in [("sum", "object.n + 1"), ("word", "'a' + 'b'")] {
-            let made = Expression::compile(text, Declarations::default(), ExpectedType::Anything);
+            let made = Expression::compile(text, Declarations::default(), ExpectedType::Any);
             composed.add(name, made.ok().as_ref());
         }
         let all = Declarations {
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn loops_in_loops_over_much_are_refused() {
+    fn nested_loops_over_large_input_are_rejected() {
         let text = "object.a.all(x, object.a.all(y, y == x))";
         let object = |n: usize| json!({"a": vec![1; n]});
         assert_eq!(evaluate(text, &object(100)), Ok(true));

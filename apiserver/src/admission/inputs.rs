@@ -34,7 +34,7 @@ pub struct RequestData {
 impl RequestData {
     /// Builds the data from two objects and a user. `request` and `namespaceObject` are null.
     #[must_use]
-    pub fn of(object: Json, old: Json, user: User, authorizer: Authorizer) -> Self {
+    pub fn from_objects(object: Json, old: Json, user: User, authorizer: Authorizer) -> Self {
         Self {
             object,
             old,
@@ -66,7 +66,7 @@ impl RequestData {
             request,
             namespace: around.map_or(Json::Null, |one| (*one).clone()),
             resource: Arc::new(resource_attributes(attrs)),
-            ..Self::of(object, old, attrs.user.clone(), attrs.authorizer.clone())
+            ..Self::from_objects(object, old, attrs.user.clone(), attrs.authorizer.clone())
         }
     }
 }
@@ -97,30 +97,30 @@ fn resource_attributes(request: &AdmissionRequest<'_>) -> CelResourceAttributes 
 /// The variable bindings for evaluating expressions, and the remaining cost budget.
 #[derive(Debug)]
 pub struct Inputs<'a> {
-    given: Activation<'a>,
+    activation: Activation<'a>,
     /// Indices of the variables that were computed.
-    done: BTreeSet<usize>,
+    computed: BTreeSet<usize>,
     budget: CostBudget,
 }
 
 #[derive(Debug)]
 struct Activation<'a> {
-    plain: Vec<(&'static str, Value<'a>)>,
+    builtins: Vec<(&'static str, Value<'a>)>,
     request_resource: Value<'a>,
-    composed: BTreeMap<String, Result<Value<'a>, String>>,
+    variables: BTreeMap<String, Result<Value<'a>, String>>,
 }
 
 impl<'a> VariableResolver<'a> for Activation<'a> {
     fn get(&self, name: &str) -> Option<Value<'a>> {
-        self.plain.get(name)
+        self.builtins.get(name)
     }
 
     fn qualified(&self, name: &str, field: &str) -> Option<Result<Value<'a>, Error>> {
         match (name, field) {
             ("authorizer", "requestResource") => Some(Ok(self.request_resource.clone())),
             ("variables", name) => {
-                let made = self.composed.get(name)?;
-                Some(made.clone().map_err(Error::Text))
+                let made = self.variables.get(name)?;
+                Some(made.clone().map_err(Error::Other))
             }
             _ => None,
         }
@@ -130,28 +130,28 @@ impl<'a> VariableResolver<'a> for Activation<'a> {
 impl<'a> Inputs<'a> {
     /// Binds the request data and the optional `params`.
     #[must_use]
-    pub fn new(facts: &'a RequestData, params: Option<&'a Json>) -> Self {
-        let typed = |schema, value: &'a Json| ValueShape::Schema(schema, false).read(value);
-        let free = |value: &'a Json| ValueShape::Untyped.read(value);
-        let plain = vec![
-            ("object", free(&facts.object)),
-            ("oldObject", free(&facts.old)),
-            ("request", typed(request_schema(), &facts.request)),
+    pub fn new(data: &'a RequestData, params: Option<&'a Json>) -> Self {
+        let typed = |schema, value: &'a Json| ValueShape::Schema(schema, false).to_value(value);
+        let free = |value: &'a Json| ValueShape::Untyped.to_value(value);
+        let builtins = vec![
+            ("object", free(&data.object)),
+            ("oldObject", free(&data.old)),
+            ("request", typed(request_schema(), &data.request)),
             (
                 "namespaceObject",
-                typed(namespace_schema(), &facts.namespace),
+                typed(namespace_schema(), &data.namespace),
             ),
             ("params", params.map_or(Value::Null, free)),
-            ("authorizer", Value::authorizer(facts.subject.clone())),
+            ("authorizer", Value::authorizer(data.subject.clone())),
         ];
-        let resource = Arc::clone(&facts.resource);
+        let resource = Arc::clone(&data.resource);
         Self {
-            given: Activation {
-                plain,
-                request_resource: Value::resource_check(facts.subject.clone(), resource),
-                composed: BTreeMap::new(),
+            activation: Activation {
+                builtins,
+                request_resource: Value::resource_check(data.subject.clone(), resource),
+                variables: BTreeMap::new(),
             },
-            done: BTreeSet::new(),
+            computed: BTreeSet::new(),
             budget: CostBudget::default(),
         }
     }
@@ -173,8 +173,8 @@ impl<'a> Inputs<'a> {
         let expression = expression
             .as_ref()
             .map_err(|problem| ExpressionError::Failed(format!("compilation error: {problem}")))?;
-        self.compose(expression, variables)?;
-        let value = expression.evaluate(&self.given, &mut self.budget);
+        self.compute_variables(expression, variables)?;
+        let value = expression.evaluate(&self.activation, &mut self.budget);
         value.map_err(|trouble| match trouble {
             ExpressionError::BudgetExhausted => ExpressionError::BudgetExhausted,
             ExpressionError::Failed(problem) => {
@@ -189,21 +189,21 @@ impl<'a> Inputs<'a> {
     /// # Errors
     /// Returns CEL's evaluation error.
     pub fn evaluate_json(&mut self, expression: &Expression) -> Result<Json, ExpressionError> {
-        expression.evaluate_json(&self.given, &mut self.budget)
+        expression.evaluate_json(&self.activation, &mut self.budget)
     }
 
     /// Computes the variables that an expression may read, and those that they read, each once. A
     /// variable refers only to earlier ones, so they are computed in order, and a long chain needs
     /// no deep stack. The error of a variable matters only if the expression really reads it.
-    fn compose(
+    fn compute_variables(
         &mut self,
         expression: &Expression,
         variables: &PolicyVariables,
     ) -> Result<(), ExpressionError> {
-        for place in variables.needed(expression, &self.done) {
-            let (name, compiled) = &variables.all[place];
+        for index in variables.needed(expression, &self.computed) {
+            let (name, compiled) = &variables.all[index];
             let made = match compiled {
-                Ok(own) => own.evaluate(&self.given, &mut self.budget),
+                Ok(own) => own.evaluate(&self.activation, &mut self.budget),
                 Err(problem) => Err(ExpressionError::Failed(problem.clone())),
             };
             let how = if compiled.is_ok() {
@@ -220,8 +220,8 @@ impl<'a> Inputs<'a> {
                 )),
                 Ok(value) => Ok(value),
             };
-            self.given.composed.insert(name.clone(), made);
-            self.done.insert(place);
+            self.activation.variables.insert(name.clone(), made);
+            self.computed.insert(index);
         }
         Ok(())
     }
@@ -247,10 +247,10 @@ impl PolicyVariables {
         let mut needed = BTreeSet::new();
         let mut open: Vec<&str> = expression.variables().collect();
         while let Some(name) = open.pop() {
-            for place in self.indices.get(name).into_iter().flatten() {
-                if !done.contains(place)
-                    && needed.insert(*place)
-                    && let (_, Ok(own)) = &self.all[*place]
+            for index in self.indices.get(name).into_iter().flatten() {
+                if !done.contains(index)
+                    && needed.insert(*index)
+                    && let (_, Ok(own)) = &self.all[*index]
                 {
                     open.extend(own.variables());
                 }
@@ -284,7 +284,7 @@ pub(super) fn params(
     let resource = registry
         .by_kind(group, Some(version), kind)
         .ok_or_else(|| format!("paramKind kind `{api_version}, Kind={kind}` not known"))?;
-    let reference = &binding.reference;
+    let reference = &binding.param_ref;
     if !reference.is_object() {
         return Ok(vec![None]);
     }
@@ -322,14 +322,14 @@ fn find(
 ) -> Result<Vec<Json>, String> {
     let name = str_field(reference, "name");
     if !name.is_empty() {
-        let found = staged.read(&keys::of(resource, namespace, name));
+        let found = staged.read(&keys::for_object(resource, namespace, name));
         return Ok(found
             .map(|one| with_type_meta(Some(&one), resource))
             .into_iter()
             .collect());
     }
     let requirements = labels::requirements(&reference["selector"])?;
-    let prefix = keys::list(resource, namespace);
+    let prefix = keys::list_prefix(resource, namespace);
     let all = staged
         .view()
         .prefix(&prefix)
@@ -338,7 +338,7 @@ fn find(
         let labels = one.pointer("/metadata/labels").and_then(Json::as_object);
         requirements
             .iter()
-            .all(|requirement| requirement.holds(labels))
+            .all(|requirement| requirement.matches(labels))
     });
     Ok(selected
         .map(|one| with_type_meta(Some(&one), resource))

@@ -96,7 +96,7 @@ mod tests {
             ),
         ] {
             let found = requirements(&selector);
-            let found = found.map(|all| all.iter().all(|one| one.holds(labels.as_object())));
+            let found = found.map(|all| all.iter().all(|one| one.matches(labels.as_object())));
             assert_eq!(found.map_err(|_text| ()), selects, "{selector}");
         }
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use manifests::resources::{MEM, Milli, amount_text, canonical};
-use objects::registry::builtin::admission::RANGES;
+use objects::registry::builtin::admission::LIMIT_RANGES;
 use objects::{keys, object};
 use serde_json::{Map, Value, json};
 use store::StoreView;
@@ -16,8 +16,8 @@ pub(crate) const TASK: &str = "Task";
 
 /// Returns the `Task` items of a namespace's LimitRanges, ordered by object name.
 #[must_use]
-pub(crate) fn items(view: &StoreView, namespace: &str) -> Vec<Value> {
-    let prefix = keys::object("", RANGES, Some(namespace), "");
+pub(crate) fn task_limits(view: &StoreView, namespace: &str) -> Vec<Value> {
+    let prefix = keys::object("", LIMIT_RANGES, Some(namespace), "");
     let ranges = view.prefix(&prefix).map(|item| object::decode(&item));
     let mut found = Vec::new();
     for mut range in ranges {
@@ -35,17 +35,17 @@ pub(crate) fn items(view: &StoreView, namespace: &str) -> Vec<Value> {
 }
 
 /// Fills in the requests and limits that a task leaves out. The first range with a value wins.
-pub(crate) fn fill(items: &[Value], task: &mut Value) {
+pub(crate) fn apply_defaults(items: &[Value], task: &mut Value) {
     for item in items {
         for (list, field) in [("default", "limits"), ("defaultRequest", "resources")] {
             if let Some(defaults) = item.get(list).and_then(Value::as_object) {
-                fill_one(defaults, field, task);
+                apply_field_defaults(defaults, field, task);
             }
         }
     }
 }
 
-fn fill_one(defaults: &Map<String, Value>, field: &str, task: &mut Value) {
+fn apply_field_defaults(defaults: &Map<String, Value>, field: &str, task: &mut Value) {
     let Some(spec) = task.get_mut("spec").and_then(Value::as_object_mut) else {
         return;
     };
@@ -66,7 +66,7 @@ fn fill_one(defaults: &Map<String, Value>, field: &str, task: &mut Value) {
 
 /// Returns one message for each limit that the task's resources violate.
 #[must_use]
-pub(crate) fn problems(items: &[Value], task: &Value) -> Vec<String> {
+pub(crate) fn violations(items: &[Value], task: &Value) -> Vec<String> {
     let requests = amounts(task.pointer("/spec/resources"));
     let mut limits = amounts(task.pointer("/spec/limits"));
     // Without an explicit limit, the agent limits memory to the request.
@@ -77,11 +77,11 @@ pub(crate) fn problems(items: &[Value], task: &Value) -> Vec<String> {
     for item in items {
         for (name, least) in amounts(item.get("min")) {
             let request = (requests.get(&name), limits.get(&name));
-            problems.extend(below(&name, least, request.0, request.1));
+            problems.extend(min_violation(&name, least, request.0, request.1));
         }
         for (name, most) in amounts(item.get("max")) {
             let request = (requests.get(&name), limits.get(&name));
-            problems.extend(above(&name, most, request.0, request.1));
+            problems.extend(max_violation(&name, most, request.0, request.1));
         }
         for (name, ratio) in amounts(item.get("maxLimitRequestRatio")) {
             let request = (requests.get(&name), limits.get(&name));
@@ -104,40 +104,36 @@ pub(super) fn amounts(list: Option<&Value>) -> BTreeMap<String, Milli> {
     parsed.collect()
 }
 
-fn below(
+fn min_violation(
     name: &str,
-    least: Milli,
+    min: Milli,
     request: Option<&Milli>,
     limit: Option<&Milli>,
 ) -> Option<String> {
     let text = |amount: Milli| amount_text(name, amount);
-    let intro = format!("minimum {name} usage per {TASK} is {}", text(least));
+    let intro = format!("minimum {name} usage per {TASK} is {}", text(min));
     match (request, limit) {
         (None, _) => Some(format!("{intro}.  No request is specified")),
-        (Some(request), _) if *request < least => {
+        (Some(request), _) if *request < min => {
             Some(format!("{intro}, but request is {}", text(*request)))
         }
-        (_, Some(limit)) if *limit < least => {
-            Some(format!("{intro}, but limit is {}", text(*limit)))
-        }
+        (_, Some(limit)) if *limit < min => Some(format!("{intro}, but limit is {}", text(*limit))),
         (Some(_), Some(_) | None) => None,
     }
 }
 
-fn above(
+fn max_violation(
     name: &str,
-    most: Milli,
+    max: Milli,
     request: Option<&Milli>,
     limit: Option<&Milli>,
 ) -> Option<String> {
     let text = |amount: Milli| amount_text(name, amount);
-    let intro = format!("maximum {name} usage per {TASK} is {}", text(most));
+    let intro = format!("maximum {name} usage per {TASK} is {}", text(max));
     match (request, limit) {
         (_, None) => Some(format!("{intro}.  No limit is specified")),
-        (_, Some(limit)) if *limit > most => {
-            Some(format!("{intro}, but limit is {}", text(*limit)))
-        }
-        (Some(request), _) if *request > most => {
+        (_, Some(limit)) if *limit > max => Some(format!("{intro}, but limit is {}", text(*limit))),
+        (Some(request), _) if *request > max => {
             Some(format!("{intro}, but request is {}", text(*request)))
         }
         (Some(_) | None, Some(_)) => None,
@@ -161,10 +157,10 @@ fn ratio_violation(
         return Some(format!("{intro}, but no limit is specified or limit is 0"));
     };
     // limit / request > ratio / 1000, in whole numbers.
-    if limit.wide() * 1_000 <= ratio.wide() * request.wide() {
+    if limit.as_u128() * 1_000 <= ratio.as_u128() * request.as_u128() {
         return None;
     }
-    let provided = limit.wide() as f64 / request.wide() as f64;
+    let provided = limit.as_u128() as f64 / request.as_u128() as f64;
     Some(format!("{intro}, but provided ratio is {provided:.6}"))
 }
 
@@ -186,20 +182,20 @@ mod tests {
     }
 
     #[test]
-    fn defaults_fill_what_is_not_named() {
+    fn defaults_fill_unspecified_resources() {
         let items = [
             json!({"type": TASK, "default": {"mem": "64Mi"}, "defaultRequest": {"cpus": "0.1", "memory": "32Mi"}}),
             json!({"type": TASK, "defaultRequest": {"cpus": "9"}}),
         ];
         let mut bare = json!({"spec": {"framework": "f"}});
-        fill(&items, &mut bare);
+        apply_defaults(&items, &mut bare);
         assert_eq!(
             bare["spec"]["resources"],
             json!({"cpus": "0.1", "mem": "32Mi"})
         );
         assert_eq!(bare["spec"]["limits"], json!({"mem": "64Mi"}));
         let mut named = task(&json!({"cpu": 2}), &json!({}));
-        fill(&items, &mut named);
+        apply_defaults(&items, &mut named);
         assert_eq!(named["spec"]["resources"], json!({"cpu": 2, "mem": "32Mi"}));
     }
 
@@ -252,7 +248,7 @@ mod tests {
                 ],
             ),
         ] {
-            let found = problems(&items, &task(&resources, &limits));
+            let found = violations(&items, &task(&resources, &limits));
             assert_eq!(found, expected);
         }
         assert_eq!(aggregate(&["a".into(), "b".into()]), "[a, b]");

@@ -66,10 +66,13 @@ pub struct AdmissionMatcher {
 impl AdmissionMatcher {
     /// Parses a webhook (`rules`) or a policy's constraints (`resourceRules`).
     #[must_use]
-    pub fn of(value: &Value) -> Self {
+    pub fn from_json(value: &Value) -> Self {
         let list = |field: &str| -> Vec<MatchRule> {
             let all = value.get(field).and_then(Value::as_array);
-            all.into_iter().flatten().map(MatchRule::of).collect()
+            all.into_iter()
+                .flatten()
+                .map(MatchRule::from_json)
+                .collect()
         };
         let selector = |field: &str| {
             let found = value.get(field).map(labels::requirements);
@@ -95,7 +98,7 @@ impl AdmissionMatcher {
     }
 
     /// Group and plural of each resource in the rules; none if a rule has a wildcard.
-    pub(super) fn named(&self) -> Option<Vec<(String, String)>> {
+    pub(super) fn named_resources(&self) -> Option<Vec<(String, String)>> {
         let mut named = Vec::new();
         for rule in &self.rules {
             for group in &rule.groups {
@@ -142,8 +145,9 @@ impl AdmissionMatcher {
     /// True if the selector matches the new or the old object.
     #[must_use]
     pub(crate) fn selects_object(&self, request: &AdmissionRequest<'_>) -> bool {
-        let selected =
-            |object: Option<&Value>| object.is_some_and(|object| holds(&self.objects, object));
+        let selected = |object: Option<&Value>| {
+            object.is_some_and(|object| labels_match(&self.objects, object))
+        };
         self.objects.is_empty() || selected(request.object) || selected(request.old)
     }
 
@@ -161,28 +165,28 @@ impl AdmissionMatcher {
         match request.namespace {
             Some(name) => {
                 let found = namespace(name);
-                found.is_some_and(|found| holds(&self.namespaces, &found))
+                found.is_some_and(|found| labels_match(&self.namespaces, &found))
             }
             None if request.is_namespace() => {
                 let itself = request.object.or(request.old);
-                itself.is_some_and(|itself| holds(&self.namespaces, itself))
+                itself.is_some_and(|itself| labels_match(&self.namespaces, itself))
             }
             None => true,
         }
     }
 }
 
-fn holds(requirements: &[LabelRequirement], object: &Value) -> bool {
+fn labels_match(requirements: &[LabelRequirement], object: &Value) -> bool {
     let labels: Option<&Map<String, Value>> = object
         .pointer("/metadata/labels")
         .and_then(Value::as_object);
     requirements
         .iter()
-        .all(|requirement| requirement.holds(labels))
+        .all(|requirement| requirement.matches(labels))
 }
 
 impl MatchRule {
-    fn of(value: &Value) -> Self {
+    fn from_json(value: &Value) -> Self {
         let words = |field: &str| -> Vec<String> {
             let all = value.get(field).and_then(Value::as_array);
             let all = all.into_iter().flatten();
@@ -323,7 +327,8 @@ mod tests {
                 object: None,
                 old: None,
             };
-            let matching = AdmissionMatcher::of(&json!({"rules": [rule], "matchPolicy": policy}));
+            let matching =
+                AdmissionMatcher::from_json(&json!({"rules": [rule], "matchPolicy": policy}));
             let found = matching.resource(&request, &registry);
             assert_eq!(
                 found.as_ref().map(|d| d.version.as_str()),
@@ -331,7 +336,7 @@ mod tests {
                 "{rule} {policy} {sub}"
             );
             let excluding = json!({"resourceRules": [own], "excludeResourceRules": [rule], "matchPolicy": policy});
-            let found = AdmissionMatcher::of(&excluding).resource(&request, &registry);
+            let found = AdmissionMatcher::from_json(&excluding).resource(&request, &registry);
             assert_eq!(
                 found.is_some(),
                 version.is_none() && sub.is_empty(),
@@ -347,7 +352,7 @@ mod tests {
         let resource = descriptor("", "v1", "configmaps");
         let labelled = json!({"metadata": {"labels": {"a": "b"}}});
         let other = json!({"metadata": {}});
-        let matching = AdmissionMatcher::of(&json!({
+        let matching = AdmissionMatcher::from_json(&json!({
             "objectSelector": {"matchLabels": {"a": "b"}}, "namespaceSelector": {"matchLabels": {"a": "b"}},
         }));
         let request = |namespace, object, old| AdmissionRequest {

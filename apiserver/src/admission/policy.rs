@@ -20,7 +20,7 @@ use crate::staged_txn::StagedTxn;
 pub struct AdmissionPolicy {
     name: String,
     /// Selects the requests that the policy applies to.
-    pub matching: AdmissionMatcher,
+    pub matcher: AdmissionMatcher,
     pub(super) conditions: Vec<Compiled>,
     /// The kind of its parameters: apiVersion and kind.
     pub(super) param_kind: Option<(String, String)>,
@@ -55,9 +55,9 @@ pub(super) struct Annotation {
 #[derive(Debug)]
 pub(crate) struct PolicyBinding {
     name: String,
-    matching: AdmissionMatcher,
+    matcher: AdmissionMatcher,
     /// `paramRef`, or null.
-    pub(super) reference: Json,
+    pub(super) param_ref: Json,
     actions: Vec<String>,
 }
 
@@ -89,7 +89,7 @@ pub(super) fn conditions(value: &Json, params: bool) -> Vec<Compiled> {
 impl AdmissionPolicy {
     /// Compiles a policy together with the bindings that refer to it.
     #[must_use]
-    pub fn of(object: &Json, bindings: &[Json]) -> Self {
+    pub fn compile(object: &Json, bindings: &[Json]) -> Self {
         let spec = &object["spec"];
         let name = metadata::text(object, "name").to_owned();
         let param_kind = spec.get("paramKind").filter(|kind| kind.is_object());
@@ -105,7 +105,7 @@ impl AdmissionPolicy {
             .iter()
             .filter(|one| str_field(&one["spec"], "policyName") == name);
         Self {
-            matching: AdmissionMatcher::of(&spec["matchConstraints"]),
+            matcher: AdmissionMatcher::from_json(&spec["matchConstraints"]),
             conditions: conditions(spec, params),
             param_kind: param_kind.map(|kind| {
                 (
@@ -115,16 +115,16 @@ impl AdmissionPolicy {
             }),
             variables,
             validations: list(spec, "validations")
-                .map(|one| PolicyValidation::of(one, known))
+                .map(|one| PolicyValidation::compile(one, known))
                 .collect(),
             annotations: list(spec, "auditAnnotations")
                 .map(|one| Annotation {
                     key: str_field(one, "key").to_owned(),
-                    value: compile(one, "valueExpression", known, ExpectedType::TextOrNull),
+                    value: compile(one, "valueExpression", known, ExpectedType::StringOrNull),
                 })
                 .collect(),
             fails_open: str_field(spec, "failurePolicy") == "Ignore",
-            bindings: own.map(PolicyBinding::of).collect(),
+            bindings: own.map(PolicyBinding::from_json).collect(),
             name,
         }
     }
@@ -146,7 +146,7 @@ fn variables(spec: &Json, params: bool) -> (PolicyVariables, VariableTypes) {
             variables: Some(&composed),
             ..Declarations::default()
         };
-        let compiled = compile(one, "expression", known, ExpectedType::Anything);
+        let compiled = compile(one, "expression", known, ExpectedType::Any);
         let name = str_field(one, "name");
         composed.add(name, compiled.as_ref().ok());
         variables.add(name, compiled);
@@ -155,7 +155,7 @@ fn variables(spec: &Json, params: bool) -> (PolicyVariables, VariableTypes) {
 }
 
 impl PolicyValidation {
-    fn of(value: &Json, known: Declarations<'_>) -> Self {
+    fn compile(value: &Json, known: Declarations<'_>) -> Self {
         let words = str_field(value, "messageExpression");
         // Messages cannot use the authorizer.
         let for_message = Declarations {
@@ -165,21 +165,27 @@ impl PolicyValidation {
         Self {
             expression: compile(value, "expression", known, ExpectedType::Bool),
             message: str_field(value, "message").trim().to_owned(),
-            message_expression: (!words.is_empty())
-                .then(|| compile(value, "messageExpression", for_message, ExpectedType::Text)),
+            message_expression: (!words.is_empty()).then(|| {
+                compile(
+                    value,
+                    "messageExpression",
+                    for_message,
+                    ExpectedType::String,
+                )
+            }),
             reason: str_field(value, "reason").to_owned(),
         }
     }
 }
 
 impl PolicyBinding {
-    fn of(object: &Json) -> Self {
+    fn from_json(object: &Json) -> Self {
         let spec = &object["spec"];
         let actions = list(spec, "validationActions").filter_map(Json::as_str);
         Self {
             name: metadata::text(object, "name").to_owned(),
-            matching: AdmissionMatcher::of(&spec["matchResources"]),
-            reference: spec["paramRef"].clone(),
+            matcher: AdmissionMatcher::from_json(&spec["matchResources"]),
+            param_ref: spec["paramRef"].clone(),
             actions: actions.map(str::to_owned).collect(),
         }
     }
@@ -194,36 +200,36 @@ pub(crate) fn validate(
     policies: &[AdmissionPolicy],
     registry: &ResourceRegistry,
     request: &AdmissionRequest<'_>,
-    notes: &mut AuditAnnotations,
+    annotations: &mut AuditAnnotations,
 ) -> Result<Vec<String>, StatusError> {
     let mut findings = PolicyResults {
-        notes,
+        annotations,
         warnings: Vec::new(),
         denied: None,
     };
     for policy in policies {
-        let Some(matched) = matched_resource(staged, &policy.matching, registry, request) else {
+        let Some(matched) = matched_resource(staged, &policy.matcher, registry, request) else {
             continue;
         };
         for binding in &policy.bindings {
             let narrowed = binding
-                .matching
+                .matcher
                 .has_no_rule()
                 .then(|| request.resource.clone());
-            let narrowed = narrowed.or_else(|| binding.matching.resource(request, registry));
-            if narrowed.is_none() || !selected(staged, &binding.matching, request) {
+            let narrowed = narrowed.or_else(|| binding.matcher.resource(request, registry));
+            if narrowed.is_none() || !selected(staged, &binding.matcher, request) {
                 continue;
             }
-            let parties = BoundPolicy {
+            let bound = BoundPolicy {
                 policy,
                 binding,
                 request,
             };
-            match evaluation::evaluate_binding(staged, &parties, registry, &matched) {
-                Err(problem) => findings.deny(&parties, &problem, ""),
-                Ok(judgements) => {
-                    for judgement in &judgements {
-                        findings.take(&parties, judgement);
+            match evaluation::evaluate_binding(staged, &bound, registry, &matched) {
+                Err(problem) => findings.deny(&bound, &problem, ""),
+                Ok(results) => {
+                    for result in &results {
+                        findings.record(&bound, result);
                     }
                 }
             }
@@ -265,38 +271,38 @@ pub(super) struct BoundPolicy<'a> {
 /// The results of all policies. They are all evaluated, even after a denial.
 #[derive(Debug)]
 struct PolicyResults<'n> {
-    notes: &'n mut AuditAnnotations,
+    annotations: &'n mut AuditAnnotations,
     warnings: Vec<String>,
     /// The first denial.
     denied: Option<StatusError>,
 }
 
 impl PolicyResults<'_> {
-    fn take(&mut self, parties: &BoundPolicy<'_>, judgement: &PolicyResult) {
-        for objection in &judgement.violations {
-            self.apply_actions(parties, objection);
+    fn record(&mut self, bound: &BoundPolicy<'_>, result: &PolicyResult) {
+        for violation in &result.violations {
+            self.apply_actions(bound, violation);
         }
-        for (key, value) in &judgement.annotations {
-            self.notes.publish(&parties.policy.name, key, value);
+        for (key, value) in &result.annotations {
+            self.annotations.add(&bound.policy.name, key, value);
         }
-        for fault in &judgement.faults {
-            self.deny(parties, fault, "");
+        for fault in &result.errors {
+            self.deny(bound, fault, "");
         }
     }
 
     /// Applies the binding's actions to a failed validation.
-    fn apply_actions(&mut self, parties: &BoundPolicy<'_>, objection: &PolicyViolation) {
-        let (own, bound) = (&parties.policy.name, &parties.binding.name);
-        let message = &objection.message;
-        for action in &parties.binding.actions {
+    fn apply_actions(&mut self, bound_policy: &BoundPolicy<'_>, violation: &PolicyViolation) {
+        let (own, bound) = (&bound_policy.policy.name, &bound_policy.binding.name);
+        let message = &violation.message;
+        for action in &bound_policy.binding.actions {
             match action.as_str() {
-                "Deny" => self.deny(parties, message, &objection.reason),
-                "Audit" => self.notes.fail(audit_annotations::ValidationFailure {
+                "Deny" => self.deny(bound_policy, message, &violation.reason),
+                "Audit" => self.annotations.add_failure(audit_annotations::ValidationFailure {
                     message: message.clone(),
                     policy: own.clone(),
                     binding: bound.clone(),
-                    expression_index: objection.index,
-                    validation_actions: parties.binding.actions.clone(),
+                    expression_index: violation.index,
+                    validation_actions: bound_policy.binding.actions.clone(),
                 }),
                 "Warn" => self.warnings.push(format!(
                     "Validation failed for ValidatingAdmissionPolicy '{own}' with binding '{bound}': {message}"
@@ -306,14 +312,14 @@ impl PolicyResults<'_> {
         }
     }
 
-    fn deny(&mut self, parties: &BoundPolicy<'_>, message: &str, reason: &str) {
-        let (own, bound) = (&parties.policy.name, &parties.binding.name);
+    fn deny(&mut self, bound_policy: &BoundPolicy<'_>, message: &str, reason: &str) {
+        let (own, bound) = (&bound_policy.policy.name, &bound_policy.binding.name);
         let text = format!(
             "ValidatingAdmissionPolicy '{own}' with binding '{bound}' denied request: {message}"
         );
-        let request = parties.request;
+        let request = bound_policy.request;
         let denied = || {
-            StatusError::policy(
+            StatusError::policy_denied(
                 &request.resource.group_resource(),
                 request.name,
                 reason,

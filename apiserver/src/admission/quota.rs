@@ -59,16 +59,18 @@ pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result
     if quotas.is_empty() {
         return Ok(());
     }
-    let usage = change.is_task().then(|| TaskQuotaUsage::of(change.new));
-    let before = change.old.map(TaskQuotaUsage::of);
+    let usage = change
+        .is_task()
+        .then(|| TaskQuotaUsage::from_task(change.new));
+    let before = change.old.map(TaskQuotaUsage::from_task);
     for (key, seen) in quotas {
         // The transaction is guarded only by quotas that count this change.
-        let wanted = requested(&seen, change, usage.as_ref(), before.as_ref())?;
+        let wanted = charges_for(&seen, change, usage.as_ref(), before.as_ref())?;
         if wanted.is_empty() {
             continue;
         }
         if let Some(quota) = staged.read(&key) {
-            let charged = charged(&quota, &wanted)?;
+            let charged = apply_charges(&quota, &wanted)?;
             staged.put(&key, charged);
         }
     }
@@ -78,7 +80,7 @@ pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result
 type QuotaCharges = BTreeMap<String, (QuotaMeasure, Milli)>;
 
 /// How much the change adds to each entry of a quota; entries without a change are left out.
-fn requested(
+fn charges_for(
     quota: &Value,
     change: &QuotaChange<'_>,
     usage: Option<&TaskQuotaUsage>,
@@ -86,15 +88,15 @@ fn requested(
 ) -> Result<QuotaCharges, String> {
     let (mut wanted, mut unspecified) = (QuotaCharges::new(), Vec::new());
     for (name, _) in hard(quota) {
-        let Some(measure) = QuotaMeasure::of(name) else {
+        let Some(measure) = QuotaMeasure::parse(name) else {
             continue;
         };
         if usage.is_some_and(|usage| usage.live && measure.is_unspecified(usage)) {
             unspecified.push(name.as_str());
         }
-        let now = measure.taken(change.group, change.plural, usage);
+        let now = measure.usage_of(change.group, change.plural, usage);
         let then = match change.old {
-            Some(_) => measure.taken(change.group, change.plural, before),
+            Some(_) => measure.usage_of(change.group, change.plural, before),
             None => Milli::ZERO,
         };
         let added = now.saturating_sub(then);
@@ -129,18 +131,18 @@ struct ExceededLimit<'a> {
 }
 
 /// Returns the quota with the charges added to `status.used`.
-fn charged(quota: &Value, wanted: &QuotaCharges) -> Result<Value, String> {
+fn apply_charges(quota: &Value, wanted: &QuotaCharges) -> Result<Value, String> {
     let (mut charged, mut over) = (quota.clone(), Vec::new());
     for (name, (measure, added)) in wanted {
         let amount = |part: &str| {
             let value = quota.pointer(part).and_then(|amounts| amounts.get(name));
             value
-                .and_then(|value| measure.amount(value).ok())
+                .and_then(|value| measure.parse_amount(value).ok())
                 .unwrap_or_default()
         };
         let (used, limit) = (amount("/status/used"), amount("/spec/hard"));
         match used.checked_add(*added).filter(|sum| *sum <= limit) {
-            Some(sum) => set(&mut charged, "used", name, measure.text(sum)),
+            Some(sum) => set_status_amount(&mut charged, "used", name, measure.format(sum)),
             None => over.push(ExceededLimit {
                 name,
                 measure,
@@ -156,7 +158,7 @@ fn charged(quota: &Value, wanted: &QuotaCharges) -> Result<Value, String> {
     let list = |which: fn(&ExceededLimit<'_>) -> Milli| {
         let entries = over
             .iter()
-            .map(|one| format!("{}={}", one.name, one.measure.text(which(one))));
+            .map(|one| format!("{}={}", one.name, one.measure.format(which(one))));
         entries.collect::<Vec<_>>().join(",")
     };
     Err(format!(
@@ -168,7 +170,7 @@ fn charged(quota: &Value, wanted: &QuotaCharges) -> Result<Value, String> {
     ))
 }
 
-fn set(quota: &mut Value, field: &str, name: &str, text: String) {
+fn set_status_amount(quota: &mut Value, field: &str, name: &str, text: String) {
     let place = &mut quota["status"][field];
     if !place.is_object() {
         *place = json!({});
@@ -188,12 +190,12 @@ pub(crate) fn status(
     view: &StoreView,
     quota: &Value,
     namespace: &str,
-    tally: &mut QuotaUsageCache,
+    cache: &mut QuotaUsageCache,
 ) -> Value {
     let names: BTreeSet<&String> = hard(quota).map(|(name, _)| name).collect();
     let measures: Vec<(&String, QuotaMeasure)> = names
         .into_iter()
-        .filter_map(|name| Some((name, QuotaMeasure::of(name)?)))
+        .filter_map(|name| Some((name, QuotaMeasure::parse(name)?)))
         .collect();
     let weighs = |measure: &QuotaMeasure| {
         matches!(
@@ -202,7 +204,7 @@ pub(crate) fn status(
         )
     };
     if measures.iter().any(|(_, measure)| weighs(measure)) {
-        tally.refresh(view, namespace);
+        cache.refresh(view, namespace);
     }
     let mut used = Map::new();
     for (name, measure) in measures {
@@ -211,9 +213,9 @@ pub(crate) fn status(
             QuotaMeasure::Tasks
             | QuotaMeasure::Requests(_)
             | QuotaMeasure::Limits(_)
-            | QuotaMeasure::Unsupported => tally.sum(&measure),
+            | QuotaMeasure::Unsupported => cache.sum(&measure),
         };
-        used.insert(name.clone(), measure.text(amount).into());
+        used.insert(name.clone(), measure.format(amount).into());
     }
     json!({"hard": quota.pointer("/spec/hard").cloned().unwrap_or_else(|| json!({})), "used": used})
 }
@@ -224,7 +226,7 @@ fn count(view: &StoreView, group: &str, plural: &str, namespace: &str) -> Milli 
         .count();
     i64::try_from(found)
         .ok()
-        .and_then(Milli::whole)
+        .and_then(Milli::from_units)
         .unwrap_or(Milli::MAX)
 }
 
@@ -238,7 +240,7 @@ impl QuotaUsageCache {
             let known = known.unwrap_or_else(|| {
                 (
                     item.mod_revision,
-                    TaskQuotaUsage::of(&object::decode(&item)),
+                    TaskQuotaUsage::from_task(&object::decode(&item)),
                 )
             });
             self.tasks.insert(item.key, known);
@@ -249,7 +251,7 @@ impl QuotaUsageCache {
         let each = self
             .tasks
             .values()
-            .map(|(_, usage)| measure.taken(GROUP, "tasks", Some(usage)));
+            .map(|(_, usage)| measure.usage_of(GROUP, "tasks", Some(usage)));
         each.fold(Milli::ZERO, |sum, one| {
             sum.checked_add(one).unwrap_or(Milli::MAX)
         })
@@ -258,14 +260,14 @@ impl QuotaUsageCache {
 
 /// Recounts the quotas of a namespace. Every charged creation modifies its quota, so if the quota
 /// is unchanged since the view was taken, the count has missed no creation.
-pub(crate) fn recount(staged: &mut StagedTxn, namespace: &str, tally: &mut QuotaUsageCache) {
+pub(crate) fn recount(staged: &mut StagedTxn, namespace: &str, cache: &mut QuotaUsageCache) {
     let prefix = keys::object("", QUOTAS, Some(namespace), "");
     let found: Vec<Bytes> = staged.view().keys(&prefix).map(|(key, _)| key).collect();
     for key in found {
         let Some(quota) = staged.read(&key) else {
             continue;
         };
-        let status = status(staged.view(), &quota, namespace, tally);
+        let status = status(staged.view(), &quota, namespace, cache);
         if quota.get("status") != Some(&status) {
             let mut counted = (*quota).clone();
             counted["status"] = status;
@@ -276,7 +278,7 @@ pub(crate) fn recount(staged: &mut StagedTxn, namespace: &str, tally: &mut Quota
 
 /// True if the namespace has a quota.
 #[must_use]
-pub(crate) fn is_limited(view: &StoreView, namespace: &str) -> bool {
+pub(crate) fn has_quota(view: &StoreView, namespace: &str) -> bool {
     let prefix = keys::object("", QUOTAS, Some(namespace), "");
     view.keys(&prefix).next().is_some()
 }

@@ -40,7 +40,7 @@ pub(crate) fn request(attrs: &AdmissionRequest<'_>, matched: &ResourceDescriptor
     let mut request = json!({
         "kind": kind(matched), "resource": resource(matched),
         "requestKind": kind(attrs.resource), "requestResource": resource(attrs.resource),
-        "name": attrs.name, "operation": attrs.operation, "userInfo": user(attrs.user),
+        "name": attrs.name, "operation": attrs.operation, "userInfo": user_info(attrs.user),
         "object": with_type_meta(attrs.object, matched), "oldObject": with_type_meta(attrs.old, matched),
         "dryRun": attrs.dry_run,
         "options": {"kind": options, "apiVersion": "meta.k8s.io/v1"},
@@ -57,7 +57,7 @@ pub(crate) fn request(attrs: &AdmissionRequest<'_>, matched: &ResourceDescriptor
 
 /// The user as `authentication.k8s.io/v1` UserInfo.
 #[must_use]
-pub(crate) fn user(user: &User) -> Value {
+pub(crate) fn user_info(user: &User) -> Value {
     let mut info = json!({"username": user.name, "groups": user.groups});
     if !user.uid.is_empty() {
         info["uid"] = user.uid.as_str().into();
@@ -80,7 +80,11 @@ pub(crate) fn review(request: &Value, uid: &str) -> Value {
 ///
 /// # Errors
 /// The response is invalid. The text matches Kubernetes.
-pub(crate) fn read(bytes: &[u8], uid: &str, mutating: bool) -> Result<AdmissionResponse, String> {
+pub(crate) fn parse_response(
+    bytes: &[u8],
+    uid: &str,
+    mutating: bool,
+) -> Result<AdmissionResponse, String> {
     let review: Value = serde_json::from_slice(bytes)
         .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
     let word = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
@@ -117,7 +121,7 @@ pub(crate) fn read(bytes: &[u8], uid: &str, mutating: bool) -> Result<AdmissionR
 fn patch(response: &Value, mutating: bool) -> Result<Option<Value>, String> {
     let undecodable =
         |error: String| format!("received undecodable patch in webhook response: {error}");
-    let patch = byte_fields::read(&response["patch"]).map_err(undecodable)?;
+    let patch = byte_fields::decode(&response["patch"]).map_err(undecodable)?;
     let type_ = response["patchType"].as_str().unwrap_or_default();
     if !mutating {
         return match (patch.is_empty(), type_.is_empty()) {
@@ -198,12 +202,13 @@ mod tests {
             ),
             (Value::Null, true, Err("webhook response was absent")),
         ] {
-            let found = read(&response_body(&response), "u", mutating).map(|verdict| verdict.patch);
+            let found = parse_response(&response_body(&response), "u", mutating)
+                .map(|verdict| verdict.patch);
             assert_eq!(found, expected.map_err(str::to_owned), "{response}");
         }
-        assert!(read(b"\x00", "u", true).is_err());
+        assert!(parse_response(b"\x00", "u", true).is_err());
         assert!(
-            read(b"{}", "u", true)
+            parse_response(b"{}", "u", true)
                 .unwrap_err()
                 .starts_with("expected webhook response of")
         );

@@ -24,7 +24,7 @@ pub struct AdmissionSnapshot {
     pub validating: Vec<Arc<AdmissionWebhook>>,
     /// Policies that have a binding.
     pub policies: Vec<AdmissionPolicy>,
-    watched: MatchedResources,
+    matched: MatchedResources,
 }
 
 /// The resources that at least one webhook or policy matches.
@@ -53,22 +53,23 @@ impl Derive for AdmissionSnapshot {
             found.map(|((_, revision), object)| (*revision, &**object))
         };
         let hooks = |plural| -> Vec<Arc<AdmissionWebhook>> {
-            let hooks =
-                all(plural).flat_map(|(revision, object)| AdmissionWebhook::all(object, revision));
+            let hooks = all(plural).flat_map(|(revision, object)| {
+                AdmissionWebhook::from_configuration(object, revision)
+            });
             hooks.map(Arc::new).collect()
         };
         let bindings: Vec<Value> = all(BINDINGS).map(|(_, object)| object.clone()).collect();
-        let policies = all(POLICIES).map(|(_, object)| AdmissionPolicy::of(object, &bindings));
+        let policies = all(POLICIES).map(|(_, object)| AdmissionPolicy::compile(object, &bindings));
         let mut made = Self {
             mutating: hooks(MUTATING),
             validating: hooks(VALIDATING),
             policies: policies.filter(|policy| !policy.is_unbound()).collect(),
-            watched: MatchedResources::default(),
+            matched: MatchedResources::default(),
         };
         let hooks = made.mutating.iter().chain(&made.validating);
-        let matchings = hooks.map(|hook| &hook.matching);
-        for matching in matchings.chain(made.policies.iter().map(|policy| &policy.matching)) {
-            made.watched.add(matching);
+        let matchings = hooks.map(|hook| &hook.matcher);
+        for matching in matchings.chain(made.policies.iter().map(|policy| &policy.matcher)) {
+            made.matched.add(matching);
         }
         made
     }
@@ -78,8 +79,8 @@ impl AdmissionSnapshot {
     /// Returns false if no webhook or policy matches this resource, which is the common case.
     #[must_use]
     pub(crate) fn applies_to(&self, resource: &ResourceDescriptor) -> bool {
-        let named = self.watched.named.get(&resource.group);
-        (self.watched.all || named.is_some_and(|plurals| plurals.contains(&resource.plural)))
+        let named = self.matched.named.get(&resource.group);
+        (self.matched.all || named.is_some_and(|plurals| plurals.contains(&resource.plural)))
             && !is_exempt(resource)
     }
 }
@@ -92,7 +93,7 @@ fn is_exempt(resource: &ResourceDescriptor) -> bool {
 
 impl MatchedResources {
     fn add(&mut self, matching: &AdmissionMatcher) {
-        match matching.named() {
+        match matching.named_resources() {
             None => self.all = true,
             Some(named) => {
                 for (group, plural) in named {

@@ -35,8 +35,8 @@ pub(crate) fn warnings(spec: &Json, registry: &ResourceRegistry) -> Vec<Json> {
         let known = Declarations {
             params: spec.get("paramKind").is_some_and(Json::is_object),
             authorizer: true,
-            object: Some(&object),
-            param: params.as_ref(),
+            object_schema: Some(&object),
+            params_schema: params.as_ref(),
             variables: None,
         };
         let mut composed = VariableTypes::default();
@@ -45,11 +45,8 @@ pub(crate) fn warnings(spec: &Json, registry: &ResourceRegistry) -> Vec<Json> {
                 variables: Some(&composed),
                 ..known
             };
-            let made = Expression::compile(
-                str_field(variable, "expression"),
-                known,
-                ExpectedType::Anything,
-            );
+            let made =
+                Expression::compile(str_field(variable, "expression"), known, ExpectedType::Any);
             composed.add(str_field(variable, "name"), made.as_ref().ok());
         }
         let known = Declarations {
@@ -61,7 +58,7 @@ pub(crate) fn warnings(spec: &Json, registry: &ResourceRegistry) -> Vec<Json> {
                 let text = str_field(validation, field);
                 let problem = match text {
                     "" => None,
-                    text => Expression::compile(text, known, ExpectedType::Anything).err(),
+                    text => Expression::compile(text, known, ExpectedType::Any).err(),
                 };
                 found
                     .entry((n, field))

@@ -5,29 +5,32 @@ use std::sync::OnceLock;
 
 use serde_json::{Value as Json, json};
 
-fn text() -> Json {
+fn string_schema() -> Json {
     json!({"type": "string"})
 }
 
-fn texts() -> Json {
-    json!({"type": "array", "items": text()})
+fn string_list_schema() -> Json {
+    json!({"type": "array", "items": string_schema()})
 }
 
-fn fields(names: &[&str]) -> Json {
-    let all = names.iter().map(|name| ((*name).to_owned(), text()));
+fn object_schema(names: &[&str]) -> Json {
+    let all = names
+        .iter()
+        .map(|name| ((*name).to_owned(), string_schema()));
     json!({"type": "object", "properties": all.collect::<serde_json::Map<_, _>>()})
 }
 
 /// The schema of `request`.
 pub(crate) fn request_schema() -> &'static Json {
-    static MADE: OnceLock<Json> = OnceLock::new();
-    MADE.get_or_init(|| {
-        let kind = fields(&["group", "version", "kind"]);
-        let resource = fields(&["group", "version", "resource"]);
-        let mut user = fields(&["username", "uid"]);
-        user["properties"]["groups"] = texts();
-        user["properties"]["extra"] = json!({"type": "object", "additionalProperties": texts()});
-        let mut request = fields(&[
+    static SCHEMA: OnceLock<Json> = OnceLock::new();
+    SCHEMA.get_or_init(|| {
+        let kind = object_schema(&["group", "version", "kind"]);
+        let resource = object_schema(&["group", "version", "resource"]);
+        let mut user = object_schema(&["username", "uid"]);
+        user["properties"]["groups"] = string_list_schema();
+        user["properties"]["extra"] =
+            json!({"type": "object", "additionalProperties": string_list_schema()});
+        let mut request = object_schema(&[
             "subResource",
             "requestSubResource",
             "name",
@@ -52,12 +55,12 @@ pub(crate) fn request_schema() -> &'static Json {
 
 /// The schema of `namespaceObject`.
 pub(crate) fn namespace_schema() -> &'static Json {
-    static MADE: OnceLock<Json> = OnceLock::new();
-    MADE.get_or_init(|| {
+    static SCHEMA: OnceLock<Json> = OnceLock::new();
+    SCHEMA.get_or_init(|| {
         let time = || json!({"type": "string", "format": "date-time"});
-        let labels = || json!({"type": "object", "additionalProperties": text()});
+        let labels = || json!({"type": "object", "additionalProperties": string_schema()});
         let number = || json!({"type": "integer"});
-        let mut metadata = fields(&["name", "generateName", "namespace", "uid", "resourceVersion"]);
+        let mut metadata = object_schema(&["name", "generateName", "namespace", "uid", "resourceVersion"]);
         for (name, schema) in [
             ("labels", labels()),
             ("annotations", labels()),
@@ -65,15 +68,15 @@ pub(crate) fn namespace_schema() -> &'static Json {
             ("deletionTimestamp", time()),
             ("deletionGracePeriodSeconds", number()),
             ("generation", number()),
-            ("finalizers", texts()),
+            ("finalizers", string_list_schema()),
         ] {
             metadata["properties"][name] = schema;
         }
-        let mut condition = fields(&["status", "type", "message", "reason"]);
+        let mut condition = object_schema(&["status", "type", "message", "reason"]);
         condition["properties"]["lastTransitionTime"] = time();
-        let mut status = fields(&["phase"]);
+        let mut status = object_schema(&["phase"]);
         status["properties"]["conditions"] = json!({"type": "array", "items": condition});
-        let spec = json!({"type": "object", "properties": {"finalizers": texts()}});
+        let spec = json!({"type": "object", "properties": {"finalizers": string_list_schema()}});
         json!({"type": "object", "properties": {"metadata": metadata, "spec": spec, "status": status}})
     })
 }

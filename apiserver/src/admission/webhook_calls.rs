@@ -79,18 +79,18 @@ pub struct WebhookCalls(Mutex<WebhookCallsState>);
 
 #[derive(Debug, Default)]
 struct WebhookCallsState {
-    known: BTreeMap<WebhookCallKey, Arc<WebhookResult>>,
+    results: BTreeMap<WebhookCallKey, Arc<WebhookResult>>,
     pending: BTreeMap<WebhookCallKey, WebhookCall>,
     converted: BTreeMap<conversion::ConversionKey, Result<Value, StatusError>>,
     pending_conversions: BTreeMap<conversion::ConversionKey, PendingConversion>,
-    notes: AuditAnnotations,
+    annotations: AuditAnnotations,
 }
 
 impl WebhookCalls {
     /// Returns the cached result, or queues the call and returns `None`.
     pub(crate) fn get_or_queue(&self, call: WebhookCall) -> Option<Arc<WebhookResult>> {
         let mut state = self.state();
-        let known = state.known.get(&call.key).cloned();
+        let known = state.results.get(&call.key).cloned();
         if known.is_none() {
             state.pending.insert(call.key, call);
         }
@@ -99,7 +99,7 @@ impl WebhookCalls {
 
     /// Takes the pending calls.
     #[must_use]
-    pub fn take(&self) -> Vec<WebhookCall> {
+    pub fn take_pending(&self) -> Vec<WebhookCall> {
         std::mem::take(&mut self.state().pending)
             .into_values()
             .collect()
@@ -107,15 +107,18 @@ impl WebhookCalls {
 
     /// Records the result of a call.
     pub fn record(&self, key: WebhookCallKey, result: WebhookResult) {
-        self.state().known.insert(key, Arc::new(result));
+        self.state().results.insert(key, Arc::new(result));
     }
 
     /// Returns the cached result of a conversion, or queues the conversion and returns `None`.
-    pub fn convert(&self, wanted: PendingConversion) -> Option<Result<Value, StatusError>> {
+    pub fn get_or_queue_conversion(
+        &self,
+        conversion: PendingConversion,
+    ) -> Option<Result<Value, StatusError>> {
         let mut state = self.state();
-        let known = state.converted.get(&wanted.key).cloned();
+        let known = state.converted.get(&conversion.key).cloned();
         if known.is_none() {
-            state.pending_conversions.insert(wanted.key, wanted);
+            state.pending_conversions.insert(conversion.key, conversion);
         }
         known
     }
@@ -130,14 +133,14 @@ impl WebhookCalls {
 
     /// Starts a new run of the verb by dropping the previous run's audit annotations.
     pub(crate) fn start_run(&self) {
-        self.state().notes = AuditAnnotations::default();
+        self.state().annotations = AuditAnnotations::default();
     }
 
     /// Runs `find` with the request's audit annotations.
     pub(crate) fn with_annotations<T>(&self, find: impl FnOnce(&mut AuditAnnotations) -> T) -> T {
-        let mut notes = std::mem::take(&mut self.state().notes);
+        let mut notes = std::mem::take(&mut self.state().annotations);
         let found = find(&mut notes);
-        self.state().notes = notes;
+        self.state().annotations = notes;
         found
     }
 

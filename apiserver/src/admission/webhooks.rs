@@ -28,7 +28,7 @@ pub struct AdmissionWebhook {
     /// The webhook's name.
     pub name: String,
     /// Selects the requests that the webhook is called for.
-    pub matching: AdmissionMatcher,
+    pub matcher: AdmissionMatcher,
     /// Its match conditions.
     conditions: Vec<Compiled>,
     /// True if a failed call allows the request (`failurePolicy: Ignore`).
@@ -47,20 +47,20 @@ pub struct AdmissionWebhook {
 impl AdmissionWebhook {
     /// All webhooks of a configuration.
     #[must_use]
-    pub fn all(configuration: &Value, revision: u64) -> Vec<Self> {
+    pub fn from_configuration(configuration: &Value, revision: u64) -> Vec<Self> {
         let hooks = configuration.get("webhooks").and_then(Value::as_array);
         let hooks = hooks.into_iter().flatten();
         let one = |hook: &Value| Self {
             configuration: metadata::text(configuration, "name").to_owned(),
             revision,
             name: str_field(hook, "name").to_owned(),
-            matching: AdmissionMatcher::of(hook),
+            matcher: AdmissionMatcher::from_json(hook),
             conditions: policy::conditions(hook, false),
             fails_open: str_field(hook, "failurePolicy") == "Ignore",
             is_reinvoked: str_field(hook, "reinvocationPolicy") == "IfNeeded",
             timeout_s: hook["timeoutSeconds"].as_u64().unwrap_or(10).clamp(1, 30),
             url: str_field(&hook["clientConfig"], "url").to_owned(),
-            ca_bundle: byte_fields::read(&hook["clientConfig"]["caBundle"]).unwrap_or_default(),
+            ca_bundle: byte_fields::decode(&hook["clientConfig"]["caBundle"]).unwrap_or_default(),
         };
         hooks.map(one).collect()
     }
@@ -76,12 +76,12 @@ impl AdmissionWebhook {
         registry: &ResourceRegistry,
         staged: &mut StagedTxn,
     ) -> Result<Option<Arc<ResourceDescriptor>>, StatusError> {
-        let Some(matched) = self.matching.resource(request, registry) else {
+        let Some(matched) = self.matcher.resource(request, registry) else {
             return Ok(None);
         };
-        if !self.matching.selects_object(request)
+        if !self.matcher.selects_object(request)
             || !self
-                .matching
+                .matcher
                 .selects_namespace(request, |name| namespace(staged, name))
         {
             return Ok(None);
@@ -89,8 +89,8 @@ impl AdmissionWebhook {
         if self.conditions.is_empty() {
             return Ok(Some(matched));
         }
-        let facts = RequestData::new(staged, request, &matched);
-        match evaluation::conditions_match(&self.conditions, &mut Inputs::new(&facts, None)) {
+        let data = RequestData::new(staged, request, &matched);
+        match evaluation::conditions_match(&self.conditions, &mut Inputs::new(&data, None)) {
             Ok(true) => Ok(Some(matched)),
             Ok(false) => Ok(None),
             Err(_) if self.fails_open => Ok(None),
@@ -115,10 +115,12 @@ fn outcome_of<'a>(
     result: &'a WebhookResult,
 ) -> Result<WebhookOutcome<'a>, StatusError> {
     match result {
-        WebhookResult::Responded(verdict) if verdict.allowed => {
-            Ok(WebhookOutcome::Allowed(verdict))
+        WebhookResult::Responded(response) if response.allowed => {
+            Ok(WebhookOutcome::Allowed(response))
         }
-        WebhookResult::Responded(verdict) => Err(StatusError::denied(&hook.name, &verdict.status)),
+        WebhookResult::Responded(response) => {
+            Err(StatusError::webhook_denied(&hook.name, &response.status))
+        }
         WebhookResult::Failed(_) if hook.fails_open => Ok(WebhookOutcome::Ignored),
         WebhookResult::Failed(reason) => Err(StatusError::internal(format!(
             "failed calling webhook {:?}: {reason}",
@@ -163,15 +165,15 @@ pub(crate) fn validate(
                 .calls
                 .get_or_queue(WebhookCall::new(hook, request, false));
             decided &= known.is_some();
-            results.extend(known.map(|ruling| (hook, ruling)));
+            results.extend(known.map(|result| (hook, result)));
         }
     }
     if !decided {
-        return Err(StatusError::undecided());
+        return Err(StatusError::webhook_pending());
     }
     let mut warnings = Vec::new();
-    for (hook, ruling) in &results {
-        match outcome_of(hook, ruling)? {
+    for (hook, result) in &results {
+        match outcome_of(hook, result)? {
             WebhookOutcome::Allowed(verdict) => warnings.extend(verdict.warnings.iter().cloned()),
             WebhookOutcome::Ignored => {}
         }
@@ -206,10 +208,10 @@ pub(crate) fn mutate(
                     ..*request
                 },
             )?;
-            let MutationStep::Allowed(patch, said) = step else {
+            let MutationStep::Allowed(patch, hook_warnings) = step else {
                 continue;
             };
-            warnings.extend(said);
+            warnings.extend(hook_warnings);
             if let Some(patch) = patch {
                 let present = present.ok_or_else(|| not_modifiable(hook))?;
                 let patched = apply(present, &patch)?;
@@ -251,11 +253,11 @@ fn call_mutating(
         return Ok(MutationStep::Skipped);
     };
     let request = review::request(attrs, &matched);
-    let ruling = dispatch
+    let result = dispatch
         .calls
         .get_or_queue(WebhookCall::new(hook, request, true));
-    let ruling = ruling.ok_or_else(StatusError::undecided)?;
-    Ok(match outcome_of(hook, &ruling)? {
+    let result = result.ok_or_else(StatusError::webhook_pending)?;
+    Ok(match outcome_of(hook, &result)? {
         WebhookOutcome::Allowed(verdict) => {
             MutationStep::Allowed(verdict.patch.clone(), verdict.warnings.clone())
         }

@@ -61,7 +61,7 @@ pub struct Event<'a> {
     /// The client's address; empty for a request from inside this process.
     pub source: &'a str,
     /// `User-Agent`.
-    pub agent: &'a str,
+    pub user_agent: &'a str,
     /// The HTTP status code of the response.
     pub code: u16,
     /// When the request arrived.
@@ -73,14 +73,14 @@ pub struct Event<'a> {
 impl Event<'_> {
     /// The record as a line of JSON, with its newline.
     #[must_use]
-    pub fn line(&self, noted: &AuditData) -> Vec<u8> {
-        let mut line = Value::from(self.value(noted)).to_string().into_bytes();
+    pub fn to_line(&self, data: &AuditData) -> Vec<u8> {
+        let mut line = Value::from(self.to_json(data)).to_string().into_bytes();
         line.push(b'\n');
         line
     }
 
-    fn value(&self, noted: &AuditData) -> Map<String, Value> {
-        let verb = noted.attributes.as_ref().map_or_else(
+    fn to_json(&self, data: &AuditData) -> Map<String, Value> {
+        let verb = data.attributes.as_ref().map_or_else(
             || self.method.to_lowercase(),
             |attributes| attributes.verb.clone(),
         );
@@ -88,44 +88,50 @@ impl Event<'_> {
         let mut set = |key: &str, value: Value| event.insert(key.to_owned(), value);
         set("kind", "Event".into());
         set("apiVersion", "audit.k8s.io/v1".into());
-        set("level", level(noted.level()).into());
+        set("level", level_name(data.level()).into());
         set("auditID", self.id.into());
         set("stage", self.stage.as_str().into());
         set("requestURI", self.uri.into());
         set("verb", verb.into());
-        set("user", user_json(noted.user.as_ref()));
-        if let Some(user) = &noted.impersonated {
+        set("user", user_json(data.user.as_ref()));
+        if let Some(user) = &data.impersonated {
             set("impersonatedUser", user_json(Some(user)));
         }
         if !self.source.is_empty() {
             set("sourceIPs", json!([self.source]));
         }
-        set("userAgent", self.agent.into());
-        if let Some(attributes) = &noted.attributes {
-            set("objectRef", reference(attributes));
+        set("userAgent", self.user_agent.into());
+        if let Some(attributes) = &data.attributes {
+            set("objectRef", object_ref(attributes));
         }
         set("responseStatus", json!({"metadata": {}, "code": self.code}));
-        let omits = noted
+        let omits = data
             .decision
             .is_some_and(|decision| decision.omits_managed_fields);
-        if noted.level() >= AuditLevel::Request {
-            set("requestObject", body(noted.request_body.as_ref(), omits));
+        if data.level() >= AuditLevel::Request {
+            set(
+                "requestObject",
+                body_json(data.request_body.as_ref(), omits),
+            );
         }
-        if noted.level() >= AuditLevel::RequestResponse {
-            set("responseObject", body(noted.response_body.as_ref(), omits));
+        if data.level() >= AuditLevel::RequestResponse {
+            set(
+                "responseObject",
+                body_json(data.response_body.as_ref(), omits),
+            );
         }
-        let annotations = noted.annotations.get();
+        let annotations = data.annotations.get();
         if !annotations.is_empty() {
             set("annotations", json!(annotations));
         }
-        set("requestReceivedTimestamp", micros(self.received).into());
-        set("stageTimestamp", micros(self.now).into());
+        set("requestReceivedTimestamp", micro_time(self.received).into());
+        set("stageTimestamp", micro_time(self.now).into());
         event.retain(|_, value| !value.is_null() && value != "");
         event
     }
 }
 
-const fn level(level: AuditLevel) -> &'static str {
+const fn level_name(level: AuditLevel) -> &'static str {
     match level {
         AuditLevel::None => "None",
         AuditLevel::Metadata => "Metadata",
@@ -148,7 +154,7 @@ fn user_json(user: Option<&User>) -> Value {
     shown
 }
 
-fn reference(request: &RequestAttributes) -> Value {
+fn object_ref(request: &RequestAttributes) -> Value {
     let mut reference = json!({
         "resource": request.resource, "namespace": request.namespace, "name": request.name,
         "apiGroup": request.group, "apiVersion": request.version, "subresource": request.subresource,
@@ -160,7 +166,7 @@ fn reference(request: &RequestAttributes) -> Value {
 }
 
 /// A body as JSON. Other text and large bodies are replaced by their length.
-fn body(bytes: Option<&Bytes>, omits_managed_fields: bool) -> Value {
+fn body_json(bytes: Option<&Bytes>, omits_managed_fields: bool) -> Value {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else {
         return Value::Null;
     };
@@ -186,7 +192,7 @@ fn body(bytes: Option<&Bytes>, omits_managed_fields: bool) -> Value {
 }
 
 /// RFC 3339 with six digits, as Kubernetes' MicroTime.
-fn micros(at: Timestamp) -> String {
+fn micro_time(at: Timestamp) -> String {
     format!("{at:.6}")
 }
 
@@ -195,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note() {
+    fn record_has_the_kubernetes_format() {
         let annotations = Annotations::default();
         annotations.set([("p/k".to_owned(), "v".to_owned())].into());
         let noted = AuditData {
@@ -227,12 +233,12 @@ mod tests {
             uri: "/apis/stoa.dev/v1/namespaces/a/tasks/x?dryRun=All",
             method: "PUT",
             source: "10.0.0.1",
-            agent: "kubectl/1",
+            user_agent: "kubectl/1",
             code: 200,
             received: Timestamp::UNIX_EPOCH,
             now: Timestamp::UNIX_EPOCH,
         };
-        let line = event.line(&noted);
+        let line = event.to_line(&noted);
         assert_eq!(line.iter().filter(|&&byte| byte == b'\n').count(), 1);
         let shown: Value = serde_json::from_slice(&line).unwrap();
         assert_eq!(
@@ -265,12 +271,12 @@ mod tests {
             uri: "/version",
             method: "GET",
             source: "",
-            agent: "",
+            user_agent: "",
             code: 200,
             received: Timestamp::UNIX_EPOCH,
             now: Timestamp::UNIX_EPOCH,
         };
-        let shown: Value = serde_json::from_slice(&event.line(&AuditData::default())).unwrap();
+        let shown: Value = serde_json::from_slice(&event.to_line(&AuditData::default())).unwrap();
         assert_eq!(shown["verb"], "get");
         assert_eq!(shown["user"]["username"], "system:anonymous");
         assert!(shown.get("objectRef").is_none() && shown.get("requestObject").is_none());

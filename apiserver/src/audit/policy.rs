@@ -130,7 +130,8 @@ impl AuditPolicy {
             return Err("a policy needs at least one rule".to_owned());
         }
         for (n, rule) in policy.rules.iter().enumerate() {
-            rule.check().map_err(|why| format!("rules[{n}]: {why}"))?;
+            rule.validate()
+                .map_err(|why| format!("rules[{n}]: {why}"))?;
         }
         Ok(policy)
     }
@@ -199,7 +200,7 @@ impl AuditPolicy {
 }
 
 impl AuditRule {
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         let on_resources = !self.resources.is_empty() || !self.namespaces.is_empty();
         if on_resources && !self.non_resource_urls.is_empty() {
             return Err(
@@ -226,7 +227,7 @@ impl AuditRule {
             Some(user) => user.is_in(group),
             None => group == "system:unauthenticated",
         };
-        among(&self.users, name)
+        list_matches(&self.users, name)
             && (self.user_groups.is_empty() || self.user_groups.iter().any(in_group))
     }
 
@@ -236,18 +237,21 @@ impl AuditRule {
         }
         match request {
             AuditedRequest::Resource(attributes) => {
-                among(&self.verbs, &attributes.verb)
+                list_matches(&self.verbs, &attributes.verb)
                     && self.non_resource_urls.is_empty()
-                    && among(&self.namespaces, &attributes.namespace)
+                    && list_matches(&self.namespaces, &attributes.namespace)
                     && (self.resources.is_empty()
                         || self.resources.iter().any(|one| one.matches(attributes)))
             }
             AuditedRequest::Path(verb, path) => {
-                among(&self.verbs, verb)
+                list_matches(&self.verbs, verb)
                     && self.resources.is_empty()
                     && self.namespaces.is_empty()
                     && (self.non_resource_urls.is_empty()
-                        || self.non_resource_urls.iter().any(|url| covers(url, path)))
+                        || self
+                            .non_resource_urls
+                            .iter()
+                            .any(|url| url_matches(url, path)))
             }
         }
     }
@@ -256,13 +260,17 @@ impl AuditRule {
 impl GroupResources {
     fn matches(&self, request: &RequestAttributes) -> bool {
         self.group == request.group
-            && (self.resources.is_empty() || self.resources.iter().any(|own| names(own, request)))
-            && among(&self.resource_names, &request.name)
+            && (self.resources.is_empty()
+                || self
+                    .resources
+                    .iter()
+                    .any(|own| resource_matches(own, request)))
+            && list_matches(&self.resource_names, &request.name)
     }
 }
 
 /// `pods`, `pods/log`, `pods/*`, `*/status` or `*`.
-fn names(pattern: &str, request: &RequestAttributes) -> bool {
+fn resource_matches(pattern: &str, request: &RequestAttributes) -> bool {
     if pattern == "*" {
         return true;
     }
@@ -271,7 +279,7 @@ fn names(pattern: &str, request: &RequestAttributes) -> bool {
         && (subresource == "*" || subresource == request.subresource)
 }
 
-fn covers(pattern: &str, path: &str) -> bool {
+fn url_matches(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(start) => path.starts_with(start),
         None => path == pattern,
@@ -279,7 +287,7 @@ fn covers(pattern: &str, path: &str) -> bool {
 }
 
 /// An empty list means everything.
-fn among(words: &[String], word: &str) -> bool {
+fn list_matches(words: &[String], word: &str) -> bool {
     words.is_empty() || words.iter().any(|own| own == word)
 }
 
@@ -301,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_fits() {
+    fn first_matching_rule_wins() {
         let policy = "
 apiVersion: audit.k8s.io/v1
 kind: Policy
@@ -343,7 +351,7 @@ rules:
     }
 
     #[test]
-    fn usually() {
+    fn builtin_policy() {
         let policy = AuditPolicy::builtin();
         let (eve, agent) = (User::new("eve", "g"), User::new("stoa:agent:a", AGENTS));
         for (user, verb, resource, level) in [
@@ -367,7 +375,7 @@ rules:
     }
 
     #[test]
-    fn wrong_policies() {
+    fn invalid_policies() {
         for (rules, why) in [
             ("[]", "at least one rule"),
             ("[{level: Loud}]", "Loud"),

@@ -19,7 +19,7 @@ const GROUP: &str = "system:bootstrappers";
 
 /// The parts of a bootstrap token: a public id of six characters, and a secret of sixteen.
 #[must_use]
-pub(crate) fn parts(token: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_token(token: &str) -> Option<(&str, &str)> {
     let (id, secret) = token.split_once('.')?;
     let lower = |text: &str, len: usize| {
         text.len() == len
@@ -32,7 +32,7 @@ pub(crate) fn parts(token: &str) -> Option<(&str, &str)> {
 
 /// The key of a bootstrap token's Secret.
 #[must_use]
-pub(crate) fn key(id: &str) -> Bytes {
+pub(crate) fn secret_key(id: &str) -> Bytes {
     let name = format!("bootstrap-token-{id}");
     keys::object("", "secrets", Some("kube-system"), &name)
 }
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes() {
+    fn token_format() {
         for (token, good) in [
             ("07401b.f395accd246ae52d", true),
             ("07401B.f395accd246ae52d", false),
@@ -134,13 +134,16 @@ mod tests {
             ("07401bf395accd246ae52d", false),
             ("", false),
         ] {
-            assert_eq!(parts(token).is_some(), good, "{token}");
+            assert_eq!(split_token(token).is_some(), good, "{token}");
         }
-        assert_eq!(key(ID), "/core/secrets/kube-system/bootstrap-token-07401b");
+        assert_eq!(
+            secret_key(ID),
+            "/core/secrets/kube-system/bootstrap-token-07401b"
+        );
     }
 
     #[test]
-    fn every_rule_counts() {
+    fn every_rule_is_enforced() {
         let now_s = 1_790_000_000;
         let verified = verify(ID, SECRET, &stored(&[]), now_s).unwrap();
         assert_eq!(verified.user.name, "system:bootstrap:07401b");

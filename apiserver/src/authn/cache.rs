@@ -18,7 +18,7 @@ pub(crate) struct TokenHash([u8; 32]);
 impl TokenHash {
     /// The hash of a token.
     #[must_use]
-    pub(crate) fn of(token: &str) -> Self {
+    pub(crate) fn from_token(token: &str) -> Self {
         let hash = digest::digest(&digest::SHA256, token.as_bytes());
         Self(hash.as_ref().try_into().expect("a SHA-256 has 32 bytes"))
     }
@@ -41,17 +41,17 @@ impl TokenCache {
         now_s: u64,
         mut revision: impl FnMut(&Bytes) -> Option<u64>,
     ) -> Option<VerifiedToken> {
-        if let Some(kept) = self.old.remove(&hash) {
-            self.put(hash, kept);
+        if let Some(cached) = self.old.remove(&hash) {
+            self.put(hash, cached);
         }
-        let kept = self.young.get(&hash)?;
-        let holds = kept.expires_s.is_none_or(|end_s| end_s > now_s)
-            && kept
+        let cached = self.young.get(&hash)?;
+        let is_valid = cached.expires_s.is_none_or(|end_s| end_s > now_s)
+            && cached
                 .dependencies
                 .iter()
                 .all(|(key, seen)| revision(key) == Some(*seen));
-        if holds {
-            return Some(kept.clone());
+        if is_valid {
+            return Some(cached.clone());
         }
         self.young.remove(&hash);
         None
@@ -81,8 +81,8 @@ mod tests {
     }
 
     #[test]
-    fn nothing_outlives_its_time_or_its_objects() {
-        let hash = TokenHash::of("t");
+    fn entries_expire_with_the_token_or_its_dependencies() {
+        let hash = TokenHash::from_token("t");
         for (now_s, revision, holds) in [
             (9, Some(7), true),
             (10, Some(7), false),
@@ -105,12 +105,14 @@ mod tests {
     }
 
     #[test]
-    fn bounded() {
+    fn cache_size_is_bounded() {
         let mut cache = TokenCache::default();
         for n in 0..TOKENS_MAX * 2 {
-            cache.put(TokenHash::of(&n.to_string()), verified(10));
+            cache.put(TokenHash::from_token(&n.to_string()), verified(10));
             assert!(
-                cache.get(TokenHash::of("0"), 9, |_| Some(7)).is_some(),
+                cache
+                    .get(TokenHash::from_token("0"), 9, |_| Some(7))
+                    .is_some(),
                 "in use, so kept"
             );
         }

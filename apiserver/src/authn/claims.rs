@@ -15,7 +15,7 @@ pub(crate) const PREFIX: &str = "system:serviceaccount:";
 pub(crate) const GROUP: &str = "system:serviceaccounts";
 
 /// Key in a user's `extra` for the id of the token.
-const CREDENTIAL: &str = "authentication.kubernetes.io/credential-id";
+const CREDENTIAL_ID_KEY: &str = "authentication.kubernetes.io/credential-id";
 
 /// The claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,7 +95,7 @@ impl TokenClaims {
             name: user_name(namespace, &self.objects.serviceaccount.name),
             groups: groups.into(),
             uid: self.objects.serviceaccount.uid.clone(),
-            extra: [(CREDENTIAL.to_owned(), credential)].into(),
+            extra: [(CREDENTIAL_ID_KEY.to_owned(), credential)].into(),
         }
     }
 }

@@ -63,7 +63,7 @@ impl Issuer {
     /// Replaces the keys. The first signer signs new tokens, and tokens from any signer are
     /// accepted. A token signed by a `retired` key is accepted only if a Secret contains it, so a
     /// stolen retired key cannot be used to forge one.
-    pub fn replace(&self, signers: Vec<Signer>, retired: Vec<Vec<u8>>) {
+    pub fn replace_keys(&self, signers: Vec<Signer>, retired: Vec<Vec<u8>>) {
         let mut keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
         *keys = Arc::new(IssuerKeys { signers, retired });
     }
@@ -130,12 +130,13 @@ impl Issuer {
     /// Verifies a token from this issuer and returns its claims. The caller must still check the
     /// objects that it depends on.
     #[must_use]
-    pub fn claims(&self, token: &str, now_s: u64) -> Option<TokenClaims> {
+    pub fn verify_claims(&self, token: &str, now_s: u64) -> Option<TokenClaims> {
         let keys = self.keys();
         let signed = keys.signers.iter().find_map(|one| one.verify(token));
         let kept = || {
             let mut retired = keys.retired.iter();
-            let claims: Option<TokenClaims> = retired.find_map(|key| jws::verify_by(key, token));
+            let claims: Option<TokenClaims> =
+                retired.find_map(|key| jws::verify_with_key(key, token));
             claims.filter(|claims| claims.exp.is_none())
         };
         let claims: TokenClaims = signed.or_else(kept)?;
@@ -149,22 +150,22 @@ impl Issuer {
 
     /// Checks the objects that a token depends on. `find` returns an object and its revision, or
     /// `None` if it is missing or being deleted.
-    pub fn verified(
+    pub fn verify_dependencies(
         token: &str,
         claims: &TokenClaims,
         mut find: impl FnMut(&Bytes) -> Option<(Value, u64)>,
     ) -> Option<VerifiedToken> {
-        let (mut dependencies, mut is_kept) = (Vec::new(), false);
+        let (mut dependencies, mut is_stored) = (Vec::new(), false);
         for (key, wanted) in claims.dependencies() {
             let (object, revision) = find(&key)?;
             if metadata::text(&object, "uid") != wanted {
                 return None;
             }
-            is_kept |= contains_token(&object, token);
+            is_stored |= contains_token(&object, token);
             dependencies.push((key, revision));
         }
         // Removing a non-expiring token from its Secret invalidates it.
-        if claims.exp.is_none() && !is_kept {
+        if claims.exp.is_none() && !is_stored {
             return None;
         }
         Some(VerifiedToken {
@@ -214,10 +215,10 @@ mod tests {
     const NOW_S: u64 = 1_800_000_000;
 
     fn issuer(url: &str) -> Issuer {
-        Issuer::new(url.to_owned(), Signer::of(b"seed"))
+        Issuer::new(url.to_owned(), Signer::from_pkcs8(b"seed"))
     }
 
-    fn wanted(secret: bool) -> TokenParams {
+    fn token_params(secret: bool) -> TokenParams {
         let reference = |name: &str, uid: &str| TokenObjectRef {
             name: name.to_owned(),
             uid: uid.to_owned(),
@@ -234,9 +235,9 @@ mod tests {
     }
 
     #[test]
-    fn times_and_names() {
+    fn times_and_issuer_are_verified() {
         let ours = issuer("https://a");
-        let (token, expires_s) = ours.issue(wanted(false), NOW_S, "id".into()).unwrap();
+        let (token, expires_s) = ours.issue(token_params(false), NOW_S, "id".into()).unwrap();
         assert_eq!(expires_s, NOW_S + 600);
         for (issuer, now_s, good) in [
             (&ours, NOW_S, true),
@@ -246,9 +247,13 @@ mod tests {
             (&ours, NOW_S - SKEW_S - 1, false),
             (&issuer("https://b"), NOW_S, false),
         ] {
-            assert_eq!(issuer.claims(&token, now_s).is_some(), good, "{now_s}");
+            assert_eq!(
+                issuer.verify_claims(&token, now_s).is_some(),
+                good,
+                "{now_s}"
+            );
         }
-        let claims = ours.claims(&token, NOW_S).unwrap();
+        let claims = ours.verify_claims(&token, NOW_S).unwrap();
         assert_eq!(claims.aud, ["https://a"]);
         let user = claims.user();
         assert_eq!(
@@ -263,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_signer_counts_until_it_is_gone_and_longer_for_kept_tokens() {
+    fn a_retired_signer_is_accepted_only_for_secret_tokens() {
         let key = |seed: u64| {
             crate::pki::ClusterCa::create(seed)
                 .unwrap()
@@ -271,18 +276,21 @@ mod tests {
                 .unwrap()
         };
         let (old, new) = (key(NOW_S), key(NOW_S));
-        let ours = Issuer::new("https://a".to_owned(), Signer::of(&old));
-        let (short, _) = ours.issue(wanted(true), NOW_S, "1".into()).unwrap();
+        let ours = Issuer::new("https://a".to_owned(), Signer::from_pkcs8(&old));
+        let (short, _) = ours.issue(token_params(true), NOW_S, "1".into()).unwrap();
         let kept = ours
-            .issue_for_secret(wanted(true).objects, NOW_S, "2".into())
+            .issue_for_secret(token_params(true).objects, NOW_S, "2".into())
             .unwrap();
-        let counts = |token: &str| ours.claims(token, NOW_S).is_some();
+        let counts = |token: &str| ours.verify_claims(token, NOW_S).is_some();
 
-        ours.replace(vec![Signer::of(&new), Signer::of(&old)], Vec::new());
+        ours.replace_keys(
+            vec![Signer::from_pkcs8(&new), Signer::from_pkcs8(&old)],
+            Vec::new(),
+        );
         assert_eq!(ours.key_set()["keys"].as_array().unwrap().len(), 2);
         assert!(counts(&short) && counts(&kept));
 
-        ours.replace(vec![Signer::of(&new)], Vec::new());
+        ours.replace_keys(vec![Signer::from_pkcs8(&new)], Vec::new());
         assert!(!counts(&short) && !counts(&kept));
         let public = ring::signature::EcdsaKeyPair::from_pkcs8(
             &ring::signature::ECDSA_P256_SHA256_FIXED_SIGNING,
@@ -292,17 +300,17 @@ mod tests {
         let public = ring::signature::KeyPair::public_key(&public.unwrap())
             .as_ref()
             .to_vec();
-        ours.replace(vec![Signer::of(&new)], vec![public]);
+        ours.replace_keys(vec![Signer::from_pkcs8(&new)], vec![public]);
         assert!(!counts(&short) && counts(&kept));
     }
 
     use super::super::claims::GROUP;
 
     #[test]
-    fn a_token_ends_with_what_it_stands_on() {
+    fn deleting_a_dependency_invalidates_the_token() {
         let ours = issuer("https://a");
-        let (token, _) = ours.issue(wanted(true), NOW_S, "id".into()).unwrap();
-        let claims = ours.claims(&token, NOW_S).unwrap();
+        let (token, _) = ours.issue(token_params(true), NOW_S, "id".into()).unwrap();
+        let claims = ours.verify_claims(&token, NOW_S).unwrap();
         for (account, secret, good) in [
             (Some("u1"), Some("u2"), true),
             (None, Some("u2"), false),
@@ -310,7 +318,7 @@ mod tests {
             (Some("u1"), None, false),
             (Some("u1"), Some("u9"), false),
         ] {
-            let verified = Issuer::verified(&token, &claims, |key| {
+            let verified = Issuer::verify_dependencies(&token, &claims, |key| {
                 let found = if key.starts_with(b"/core/secrets") {
                     secret
                 } else {
@@ -324,18 +332,18 @@ mod tests {
     }
 
     #[test]
-    fn a_token_without_an_end_lives_in_its_secret() {
+    fn a_non_expiring_token_must_be_in_its_secret() {
         let ours = issuer("https://a");
-        let objects = wanted(true).objects;
+        let objects = token_params(true).objects;
         let issue = |id: &str| {
             ours.issue_for_secret(objects.clone(), NOW_S, id.into())
                 .unwrap()
         };
         let (token, other) = (issue("1"), issue("2"));
         let century_s = 100 * 365 * 24 * 60 * 60;
-        let claims = ours.claims(&token, NOW_S + century_s).unwrap();
+        let claims = ours.verify_claims(&token, NOW_S + century_s).unwrap();
         for (kept, good) in [(Some(&token), true), (Some(&other), false), (None, false)] {
-            let verified = Issuer::verified(&token, &claims, |key| {
+            let verified = Issuer::verify_dependencies(&token, &claims, |key| {
                 let is_secret = key.starts_with(b"/core/secrets");
                 let mut object = json!({"metadata": {"uid": if is_secret { "u2" } else { "u1" }}});
                 if let Some(kept) = kept.filter(|_| is_secret) {

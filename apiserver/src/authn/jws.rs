@@ -48,10 +48,13 @@ impl Signer {
     /// certificate is DER and starts with byte 0x30, while that of a token is base64-encoded JSON
     /// and starts with `eyJ`.
     #[must_use]
-    pub fn of(pkcs8: &[u8]) -> Self {
+    pub fn from_pkcs8(pkcs8: &[u8]) -> Self {
         let random = SystemRandom::new();
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8, &random)
-            .map_or_else(|_other| derived(pkcs8), |key| JwsKey::Es256(Box::new(key)));
+            .map_or_else(
+                |_other| derive_ed25519(pkcs8),
+                |key| JwsKey::Es256(Box::new(key)),
+            );
         let id = BASE64.encode(digest::digest(&digest::SHA256, key.public()));
         Self { key, id }
     }
@@ -115,7 +118,7 @@ impl Signer {
 
 /// Verifies a token against a P-256 public key and returns its claims.
 #[must_use]
-pub(crate) fn verify_by<T: DeserializeOwned>(public: &[u8], token: &str) -> Option<T> {
+pub(crate) fn verify_with_key<T: DeserializeOwned>(public: &[u8], token: &str) -> Option<T> {
     let id = BASE64.encode(digest::digest(&digest::SHA256, public));
     let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, public);
     verify(token, ("ES256", &id), &public)
@@ -147,7 +150,7 @@ impl JwsKey {
     }
 }
 
-fn derived(pkcs8: &[u8]) -> JwsKey {
+fn derive_ed25519(pkcs8: &[u8]) -> JwsKey {
     let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, pkcs8), PURPOSE);
     JwsKey::EdDsa(
         Ed25519KeyPair::from_seed_unchecked(seed.as_ref())
@@ -163,7 +166,7 @@ mod tests {
         let random = SystemRandom::new();
         let pkcs8 =
             EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
-        Signer::of(pkcs8.as_ref())
+        Signer::from_pkcs8(pkcs8.as_ref())
     }
 
     fn part(value: &Value) -> String {
@@ -171,9 +174,9 @@ mod tests {
     }
 
     #[test]
-    fn only_our_own_signature_counts() {
+    fn only_this_signers_signature_is_accepted() {
         let claims = json!({"sub": "x"});
-        for signer in [p256(), Signer::of(b"no P-256 key")] {
+        for signer in [p256(), Signer::from_pkcs8(b"no P-256 key")] {
             let token = signer.sign(&claims).unwrap();
             assert_eq!(signer.verify::<Value>(&token), Some(claims.clone()));
             let [header, body, signature] = token.split('.').collect::<Vec<_>>()[..] else {
@@ -203,15 +206,15 @@ mod tests {
             }
             let theirs = p256().sign(&claims).unwrap();
             assert_eq!(signer.verify::<Value>(&theirs), None);
-            let by_public = verify_by::<Value>(signer.key.public(), &token);
+            let by_public = verify_with_key::<Value>(signer.key.public(), &token);
             assert_eq!(by_public.is_some(), signer.algorithm() == "ES256");
-            assert_eq!(verify_by::<Value>(signer.key.public(), &theirs), None);
+            assert_eq!(verify_with_key::<Value>(signer.key.public(), &theirs), None);
         }
     }
 
     #[test]
     fn the_key_set_names_the_key_of_the_header() {
-        let (one, other) = (p256(), Signer::of(b"seed"));
+        let (one, other) = (p256(), Signer::from_pkcs8(b"seed"));
         let keys = one.key_set();
         assert_eq!(keys["keys"][0]["kid"], one.id);
         assert_eq!(keys["keys"][0]["kty"], "EC");
@@ -225,7 +228,7 @@ mod tests {
         assert_eq!(other.key_set()["keys"][0]["crv"], "Ed25519");
         assert_eq!(
             other.id,
-            Signer::of(b"seed").id,
+            Signer::from_pkcs8(b"seed").id,
             "every replica has the same"
         );
     }

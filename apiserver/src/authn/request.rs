@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 /// The default lifetime of a token.
-const LIFETIME_S: i64 = 60 * 60;
+const LIFETIME_S_DEFAULT: i64 = 60 * 60;
 
 const LIFETIME_S_MIN: i64 = 10 * 60;
 
@@ -51,7 +51,7 @@ impl TokenRequestSpec {
     /// # Errors
     /// 400 if the request names another account or cannot be decoded, 422 if the lifetime is out of
     /// range.
-    pub(crate) fn of(
+    pub(crate) fn parse(
         body: &Value,
         namespace: &str,
         name: &str,
@@ -61,8 +61,8 @@ impl TokenRequestSpec {
         let mut spec: Self = spec.map_or(Ok(Self::default()), |spec| {
             deserialize(spec, "spec of a TokenRequest")
         })?;
-        let lifetime_s = spec.expiration_seconds.unwrap_or(LIFETIME_S);
-        let causes = problems(&spec, lifetime_s);
+        let lifetime_s = spec.expiration_seconds.unwrap_or(LIFETIME_S_DEFAULT);
+        let causes = validate(&spec, lifetime_s);
         if !causes.is_empty() {
             return Err(StatusError::invalid(
                 "authentication.k8s.io",
@@ -85,14 +85,14 @@ impl TokenRequestSpec {
     /// The lifetime of the token.
     #[must_use]
     pub(crate) fn lifetime_s(&self) -> u64 {
-        u64::try_from(self.expiration_seconds.unwrap_or(LIFETIME_S)).unwrap_or(0)
+        u64::try_from(self.expiration_seconds.unwrap_or(LIFETIME_S_DEFAULT)).unwrap_or(0)
     }
 
     /// Returns the Secret that the token is bound to, if any.
     ///
     /// # Errors
     /// 400 if the bound object is of another kind.
-    pub(crate) fn secret(&self) -> Result<Option<&BoundObjectReference>, StatusError> {
+    pub(crate) fn bound_secret(&self) -> Result<Option<&BoundObjectReference>, StatusError> {
         let Some(bound) = &self.bound_object_ref else {
             return Ok(None);
         };
@@ -162,7 +162,7 @@ fn check_identity(body: &Value, namespace: &str, name: &str) -> Result<(), Statu
     Ok(())
 }
 
-fn problems(spec: &TokenRequestSpec, lifetime_s: i64) -> Vec<StatusCause> {
+fn validate(spec: &TokenRequestSpec, lifetime_s: i64) -> Vec<StatusCause> {
     let field = "spec.expirationSeconds";
     let mut causes = Vec::new();
     if lifetime_s < LIFETIME_S_MIN {
@@ -178,7 +178,7 @@ fn problems(spec: &TokenRequestSpec, lifetime_s: i64) -> Vec<StatusCause> {
             "Too many: {}: must have at most {AUDIENCES_MAX} items",
             spec.audiences.len()
         );
-        causes.push(StatusCause::of("spec.audiences", text));
+        causes.push(StatusCause::new("spec.audiences", text));
     }
     causes
 }
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn requests() {
-        let of = |spec: Value| TokenRequestSpec::of(&json!({ "spec": spec }), "ns", "robot");
+        let of = |spec: Value| TokenRequestSpec::parse(&json!({ "spec": spec }), "ns", "robot");
         for (spec, outcome) in [
             (json!(null), Ok(3600)),
             (json!({"expirationSeconds": 600}), Ok(600)),
@@ -221,7 +221,7 @@ mod tests {
         for metadata in [json!({"name": "x"}), json!({"namespace": "x"})] {
             let body = json!({ "metadata": metadata });
             assert_eq!(
-                TokenRequestSpec::of(&body, "ns", "robot")
+                TokenRequestSpec::parse(&body, "ns", "robot")
                     .unwrap_err()
                     .code(),
                 400
@@ -237,8 +237,8 @@ mod tests {
             ("Secret", "g/v1", 400),
         ] {
             let body = json!({"spec": {"boundObjectRef": {"kind": kind, "apiVersion": version, "name": "s"}}});
-            let (spec, _) = TokenRequestSpec::of(&body, "ns", "robot").unwrap();
-            let response = spec.secret().map_or_else(|f| f.code(), |_| 200);
+            let (spec, _) = TokenRequestSpec::parse(&body, "ns", "robot").unwrap();
+            let response = spec.bound_secret().map_or_else(|f| f.code(), |_| 200);
             assert_eq!(response, code, "{kind}");
         }
         let bound = BoundObjectReference {

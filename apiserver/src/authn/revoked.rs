@@ -15,12 +15,12 @@ use objects::{keys, object};
 use serde_json::Value;
 use store::KvItem;
 
-use crate::pki::serial_of;
+use crate::pki::normalize_serial;
 
 /// The plural name of the Revocation resource.
 pub(crate) const PLURAL: &str = "revocations";
 
-/// All revocations at one moment.
+/// All revocations at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RevocationList {
     serials: HashSet<String>,
@@ -34,7 +34,7 @@ impl Derive for RevocationList {
     type Part = Value;
 
     fn prefix() -> Bytes {
-        keys::resource(GROUP, PLURAL)
+        keys::resource_prefix(GROUP, PLURAL)
     }
 
     fn part(item: &KvItem) -> Value {
@@ -42,14 +42,14 @@ impl Derive for RevocationList {
     }
 
     fn whole(objects: &[(KeyRevision, Arc<Value>)]) -> Self {
-        Self::of(objects.iter().map(|(_, object)| &**object))
+        Self::from_objects(objects.iter().map(|(_, object)| &**object))
     }
 }
 
 impl RevocationList {
     /// Combines Revocation objects.
     #[must_use]
-    pub(crate) fn of<'a>(objects: impl IntoIterator<Item = &'a Value>) -> Self {
+    pub(crate) fn from_objects<'a>(objects: impl IntoIterator<Item = &'a Value>) -> Self {
         let mut all = Self::default();
         for object in objects {
             all.add(object);
@@ -60,7 +60,7 @@ impl RevocationList {
     fn add(&mut self, object: &Value) {
         let text = |field: &str| object["spec"][field].as_str();
         if let Some(serial) = text("serial") {
-            self.serials.insert(serial_of(serial));
+            self.serials.insert(normalize_serial(serial));
         }
         if let Some(token) = text("token") {
             self.tokens.insert(token.to_owned());
@@ -68,7 +68,7 @@ impl RevocationList {
         if let Some(user) = text("user") {
             let created = object["metadata"]["creationTimestamp"].as_str();
             // An unparsable time revokes all of the user's credentials.
-            let until_s = seconds(text("issuedBefore").or(created)).unwrap_or(u64::MAX);
+            let until_s = parse_unix_seconds(text("issuedBefore").or(created)).unwrap_or(u64::MAX);
             let last = self.users.entry(user.to_owned()).or_default();
             *last = until_s.max(*last);
         }
@@ -76,26 +76,31 @@ impl RevocationList {
 
     /// True if this certificate is revoked.
     #[must_use]
-    pub(crate) fn certificate(&self, serial: &str, user: &str, issued_s: u64) -> bool {
-        self.serials.contains(serial) || self.user(user, Some(issued_s))
+    pub(crate) fn revokes_certificate(&self, serial: &str, user: &str, issued_s: u64) -> bool {
+        self.serials.contains(serial) || self.revokes_user(user, Some(issued_s))
     }
 
     /// True if this token is revoked. A token without id and time can only be revoked with its
     /// user.
     #[must_use]
-    pub(crate) fn token(&self, id: Option<&str>, user: &str, issued_s: Option<u64>) -> bool {
-        id.is_some_and(|id| self.tokens.contains(id)) || self.user(user, issued_s)
+    pub(crate) fn revokes_token(
+        &self,
+        id: Option<&str>,
+        user: &str,
+        issued_s: Option<u64>,
+    ) -> bool {
+        id.is_some_and(|id| self.tokens.contains(id)) || self.revokes_user(user, issued_s)
     }
 
     /// Credentials issued in the same second as the revocation are revoked too, because the order
     /// of the two is unknown.
-    fn user(&self, user: &str, issued_s: Option<u64>) -> bool {
+    fn revokes_user(&self, user: &str, issued_s: Option<u64>) -> bool {
         let last = self.users.get(user);
         last.is_some_and(|&until_s| issued_s.unwrap_or(0) <= until_s)
     }
 }
 
-fn seconds(text: Option<&str>) -> Option<u64> {
+fn parse_unix_seconds(text: Option<&str>) -> Option<u64> {
     let time: Timestamp = text?.parse().ok()?;
     u64::try_from(time.as_second()).ok()
 }
@@ -105,37 +110,38 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    const MADE: &str = "2027-01-15T08:00:00Z";
-    const MADE_S: u64 = 1_800_000_000;
+    const CREATED: &str = "2027-01-15T08:00:00Z";
+    const CREATED_S: u64 = 1_800_000_000;
 
     fn revoked(specs: &[Value]) -> RevocationList {
-        let object = |spec: &Value| json!({"metadata": {"creationTimestamp": MADE}, "spec": spec});
+        let object =
+            |spec: &Value| json!({"metadata": {"creationTimestamp": CREATED}, "spec": spec});
         let objects: Vec<Value> = specs.iter().map(object).collect();
-        RevocationList::of(&objects)
+        RevocationList::from_objects(&objects)
     }
 
     #[test]
     fn single_credentials() {
         let all = revoked(&[json!({"serial": "0A:1b"}), json!({"token": "t"})]);
-        assert!(all.certificate("a1b", "u", MADE_S + 9));
-        assert!(!all.certificate("a1c", "u", 0));
-        assert!(!all.certificate("", "u", 0));
-        assert!(all.token(Some("t"), "u", Some(MADE_S + 9)));
-        assert!(!all.token(Some("T"), "u", None));
-        assert!(!all.token(None, "u", None));
+        assert!(all.revokes_certificate("a1b", "u", CREATED_S + 9));
+        assert!(!all.revokes_certificate("a1c", "u", 0));
+        assert!(!all.revokes_certificate("", "u", 0));
+        assert!(all.revokes_token(Some("t"), "u", Some(CREATED_S + 9)));
+        assert!(!all.revokes_token(Some("T"), "u", None));
+        assert!(!all.revokes_token(None, "u", None));
     }
 
     #[test]
-    fn users_until_a_second() {
+    fn user_revocation_covers_credentials_issued_until_then() {
         for (spec, until_s) in [
-            (json!({"user": "u"}), MADE_S),
+            (json!({"user": "u"}), CREATED_S),
             (
                 json!({"user": "u", "issuedBefore": "2027-01-15T09:00:00+01:00"}),
-                MADE_S,
+                CREATED_S,
             ),
             (
                 json!({"user": "u", "issuedBefore": "2027-01-15T07:59:00Z"}),
-                MADE_S - 60,
+                CREATED_S - 60,
             ),
             (json!({"user": "u", "issuedBefore": "soon"}), u64::MAX - 1),
         ] {
@@ -143,12 +149,12 @@ mod tests {
                 spec.clone(),
                 json!({"user": "u", "issuedBefore": "1999-01-01T00:00:00Z"}),
             ]);
-            assert!(all.certificate("1", "u", until_s), "{spec}");
-            assert!(all.token(Some("x"), "u", Some(until_s)), "{spec}");
-            assert!(all.token(None, "u", None), "{spec}");
-            assert!(!all.certificate("1", "v", 0), "{spec}");
-            if until_s < MADE_S + 1 {
-                assert!(!all.certificate("1", "u", until_s + 1), "{spec}");
+            assert!(all.revokes_certificate("1", "u", until_s), "{spec}");
+            assert!(all.revokes_token(Some("x"), "u", Some(until_s)), "{spec}");
+            assert!(all.revokes_token(None, "u", None), "{spec}");
+            assert!(!all.revokes_certificate("1", "v", 0), "{spec}");
+            if until_s < CREATED_S + 1 {
+                assert!(!all.revokes_certificate("1", "u", until_s + 1), "{spec}");
             }
         }
     }
@@ -156,7 +162,7 @@ mod tests {
     #[test]
     fn serials_are_compared_however_they_are_written() {
         for text in ["0a1B", "00:0A:1B", "a1b"] {
-            assert_eq!(serial_of(text), "a1b");
+            assert_eq!(normalize_serial(text), "a1b");
         }
     }
 }

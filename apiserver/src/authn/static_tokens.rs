@@ -41,7 +41,7 @@ impl StaticTokens {
             if line.is_empty() {
                 continue;
             }
-            let (token, user) = entry(n, columns(line).ok_or(TokenFileError::Quote(n))?)?;
+            let (token, user) = parse_entry(n, columns(line).ok_or(TokenFileError::Quote(n))?)?;
             if table.lines.iter().any(|(known, _)| *known == token) {
                 return Err(TokenFileError::Duplicate(n));
             }
@@ -65,7 +65,7 @@ impl StaticTokens {
     }
 }
 
-fn entry(n: usize, columns: Vec<String>) -> Result<([u8; 32], User), TokenFileError> {
+fn parse_entry(n: usize, columns: Vec<String>) -> Result<([u8; 32], User), TokenFileError> {
     let mut columns = columns.into_iter();
     let mut next = || columns.next().ok_or(TokenFileError::Columns(n));
     let (token, name, uid) = (next()?, next()?, next()?);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_lines() {
+    fn malformed_lines() {
         for (text, problem) in [
             ("t,u", TokenFileError::Columns(1)),
             ("t,u,1\n,u,1", TokenFileError::Empty(2)),

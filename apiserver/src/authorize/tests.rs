@@ -169,12 +169,12 @@ fn everything() -> Authorizer {
             namespace: None,
             name: "all",
         };
-        Arc::new(crate::rbac::parse::RbacObject::read(&parts, object).unwrap())
+        Arc::new(crate::rbac::parse::RbacObject::parse(&parts, object).unwrap())
     };
-    let rules = [PolicyRule::everything(), PolicyRule::everywhere()];
+    let rules = [PolicyRule::all_resources(), PolicyRule::all_paths()];
     let groups =
         [AUTHENTICATED, AGENTS, JOINERS].map(|name| json!({"kind": "Group", "name": name}));
-    Authorizer::of(Arc::new(RbacIndex::of(&[
+    Authorizer::with_roles(Arc::new(RbacIndex::from_objects(&[
         piece("clusterroles", &json!({ "rules": rules })),
         piece(
             "clusterrolebindings",
@@ -184,7 +184,7 @@ fn everything() -> Authorizer {
 }
 
 #[test]
-fn roles_do_not_widen_our_own_programs() {
+fn roles_do_not_extend_stoa_components() {
     let authorizer = everything();
     let delete = attributes("delete", "members", "s1", "");
     for (user, allowed) in [
@@ -204,7 +204,7 @@ fn roles_do_not_widen_our_own_programs() {
     }
     let jane = User::new("jane", "people").authenticated();
     assert_eq!(
-        authorizer.why(&jane, &delete).unwrap(),
+        authorizer.allow_reason(&jane, &delete).unwrap(),
         "RBAC: allowed by ClusterRoleBinding \"all\" of ClusterRole \"all\" to Group \"system:authenticated\""
     );
 }

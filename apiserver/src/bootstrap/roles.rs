@@ -1,12 +1,12 @@
 //! The default roles and bindings.
 
-use manifests::kinds::{StoaKindInfo, TABLE};
+use manifests::kinds::{KINDS, StoaKindInfo};
 use objects::task_subresources::SESSION_SUBRESOURCES;
 use objects::user::{AUTHENTICATED, MASTERS, SERVICE_ACCOUNTS, UNAUTHENTICATED};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::authorize::DISCOVERY;
+use crate::authorize::DISCOVERY_PATHS;
 use crate::rbac::GROUP;
 use crate::special::task::host_permissions::{AGENT_USERS, HOST_NETWORKS, HOST_PATHS, USERS};
 
@@ -87,37 +87,37 @@ pub(crate) fn reconcile(mut ours: Value, present: Option<&Value>) -> Option<Valu
 }
 
 fn roles() -> Vec<Value> {
-    let everything = on(&["*"], &["*"], &["*"]);
+    let everything = rule(&["*"], &["*"], &["*"]);
     let everywhere = json!({"nonResourceURLs": ["*"], "verbs": ["*"]});
     let mut roles = vec![
         role("cluster-admin", &[], &[everything, everywhere]),
         aggregated_role("admin", &["admin"], &[]),
         aggregated_role("edit", &["edit"], &["admin"]),
         aggregated_role("view", &["view"], &["edit"]),
-        role("system:aggregate-to-admin", &["admin"], &admin()),
-        role("system:aggregate-to-edit", &["edit"], &edit()),
-        role("system:aggregate-to-view", &["view"], &view()),
+        role("system:aggregate-to-admin", &["admin"], &admin_rules()),
+        role("system:aggregate-to-edit", &["edit"], &edit_rules()),
+        role("system:aggregate-to-view", &["view"], &view_rules()),
     ];
-    roles.extend(everybody());
-    roles.push(role(MESOS, &[], &frameworks()));
-    let host = on(&["stoa.dev"], &[AGENT_USERS, HOST_PATHS], &["use"]);
+    roles.extend(system_roles());
+    roles.push(role(MESOS, &[], &framework_rules()));
+    let host = rule(&["stoa.dev"], &[AGENT_USERS, HOST_PATHS], &["use"]);
     roles.push(role(MESOS_LOCAL, &[], &[host]));
     roles
 }
 
 /// The rules for unauthenticated Mesos clients: running frameworks and nothing else.
-fn frameworks() -> Vec<Value> {
+fn framework_rules() -> Vec<Value> {
     let own = ["frameworks", "tasks", "offers"];
     vec![
-        on(&["stoa.dev"], &own, READ),
-        on(&["stoa.dev"], &["frameworks", "tasks"], WRITE),
-        on(
+        rule(&["stoa.dev"], &own, READ),
+        rule(&["stoa.dev"], &["frameworks", "tasks"], WRITE),
+        rule(
             &["stoa.dev"],
             &["offers/accept", "offers/decline"],
             &["create"],
         ),
-        on(&["stoa.dev"], &["reservations"], WRITE),
-        on(
+        rule(&["stoa.dev"], &["reservations"], WRITE),
+        rule(
             &["stoa.dev"],
             &["agents", "resourcepools", "reservations"],
             READ,
@@ -126,44 +126,44 @@ fn frameworks() -> Vec<Value> {
 }
 
 /// Roles for all users, and for components that check other users' permissions.
-fn everybody() -> [Value; 5] {
+fn system_roles() -> [Value; 5] {
     let authentication = "authentication.k8s.io";
     let authorization = "authorization.k8s.io";
     let own = ["selfsubjectaccessreviews", "selfsubjectrulesreviews"];
     let keys = ["/.well-known/openid-configuration", "/openid/v1/jwks"];
     [
-        role("system:discovery", &[], &[paths(DISCOVERY)]),
-        role("system:public-info-viewer", &[], &[paths(PUBLIC)]),
+        role("system:discovery", &[], &[path_rule(DISCOVERY_PATHS)]),
+        role("system:public-info-viewer", &[], &[path_rule(PUBLIC)]),
         role(
             "system:service-account-issuer-discovery",
             &[],
-            &[paths(&keys)],
+            &[path_rule(&keys)],
         ),
         role(
             "system:basic-user",
             &[],
             &[
-                on(&[authorization], &own, &["create"]),
-                on(&[authentication], &["selfsubjectreviews"], &["create"]),
+                rule(&[authorization], &own, &["create"]),
+                rule(&[authentication], &["selfsubjectreviews"], &["create"]),
                 // Each operation of a transaction is authorised separately.
-                on(&["stoa.dev"], &["transactions"], &["create"]),
+                rule(&["stoa.dev"], &["transactions"], &["create"]),
             ],
         ),
         role(
             "system:auth-delegator",
             &[],
             &[
-                on(&[authentication], &["tokenreviews"], &["create"]),
-                on(&[authorization], &["subjectaccessreviews"], &["create"]),
+                rule(&[authentication], &["tokenreviews"], &["create"]),
+                rule(&[authorization], &["subjectaccessreviews"], &["create"]),
             ],
         ),
     ]
 }
 
 /// Stoa's namespaced resources, with their status subresources and task logs.
-fn viewed() -> Vec<String> {
+fn viewable_resources() -> Vec<String> {
     let mut viewed = vec!["tasks/log".to_owned(), "usage".to_owned()];
-    for (_, plural) in in_namespaces() {
+    for (_, plural) in namespaced_kinds() {
         viewed.extend([format!("{plural}/status"), plural]);
     }
     viewed.sort();
@@ -180,58 +180,58 @@ fn exec_subresources() -> Vec<String> {
 }
 
 /// Stoa's namespaced resources that users write.
-fn edited() -> Vec<String> {
-    let edited = in_namespaces().filter(|(row, _)| row.is_editable);
+fn editable_resources() -> Vec<String> {
+    let edited = namespaced_kinds().filter(|(row, _)| row.is_editable);
     let mut edited: Vec<String> = edited.map(|(_, plural)| plural).collect();
     edited.sort();
     edited
 }
 
 /// The table rows of Stoa's namespaced kinds, each with its plural.
-fn in_namespaces() -> impl Iterator<Item = (&'static StoaKindInfo, String)> {
-    TABLE.iter().filter_map(|row| {
+fn namespaced_kinds() -> impl Iterator<Item = (&'static StoaKindInfo, String)> {
+    KINDS.iter().filter_map(|row| {
         let spec = (row.definition)().spec;
         (spec.scope == "Namespaced").then_some((row, spec.names.plural))
     })
 }
 
-fn view() -> Vec<Value> {
+fn view_rules() -> Vec<Value> {
     vec![
-        on(&[""], VIEWED_CORE, READ),
-        on(&["events.k8s.io"], &["events"], READ),
-        on(&["policy"], BUDGETS, READ),
-        on(&["stoa.dev"], &viewed(), READ),
+        rule(&[""], VIEWED_CORE, READ),
+        rule(&["events.k8s.io"], &["events"], READ),
+        rule(&["policy"], BUDGETS, READ),
+        rule(&["stoa.dev"], &viewable_resources(), READ),
     ]
 }
 
-fn edit() -> Vec<Value> {
+fn edit_rules() -> Vec<Value> {
     vec![
-        on(&[""], EDITED_CORE, WRITE),
-        on(&[""], &["secrets"], READ),
-        on(&[""], &["serviceaccounts"], &["impersonate"]),
-        on(&[""], &["serviceaccounts/token"], &["create"]),
-        on(&["events.k8s.io"], &["events"], WRITE),
-        on(&["coordination.k8s.io"], &["leases"], READ),
-        on(&["coordination.k8s.io"], &["leases"], WRITE),
-        on(&["policy"], &["poddisruptionbudgets"], WRITE),
-        on(&["stoa.dev"], &edited(), WRITE),
-        on(
+        rule(&[""], EDITED_CORE, WRITE),
+        rule(&[""], &["secrets"], READ),
+        rule(&[""], &["serviceaccounts"], &["impersonate"]),
+        rule(&[""], &["serviceaccounts/token"], &["create"]),
+        rule(&["events.k8s.io"], &["events"], WRITE),
+        rule(&["coordination.k8s.io"], &["leases"], READ),
+        rule(&["coordination.k8s.io"], &["leases"], WRITE),
+        rule(&["policy"], &["poddisruptionbudgets"], WRITE),
+        rule(&["stoa.dev"], &editable_resources(), WRITE),
+        rule(
             &["stoa.dev"],
             &["offers/accept", "offers/decline"],
             &["create"],
         ),
-        on(&["stoa.dev"], &[HOST_NETWORKS, USERS], &["use"]),
-        on(&["stoa.dev"], &exec_subresources(), &["create"]),
+        rule(&["stoa.dev"], &[HOST_NETWORKS, USERS], &["use"]),
+        rule(&["stoa.dev"], &exec_subresources(), &["create"]),
     ]
 }
 
-fn admin() -> Vec<Value> {
+fn admin_rules() -> Vec<Value> {
     let roles = ["rolebindings", "roles"];
     let local = ["localsubjectaccessreviews"];
     vec![
-        on(&["authorization.k8s.io"], &local, &["create"]),
-        on(&[GROUP], &roles, READ),
-        on(&[GROUP], &roles, WRITE),
+        rule(&["authorization.k8s.io"], &local, &["create"]),
+        rule(&[GROUP], &roles, READ),
+        rule(&[GROUP], &roles, WRITE),
     ]
 }
 
@@ -255,11 +255,11 @@ fn bindings() -> Vec<Value> {
     ]
 }
 
-fn on(groups: &[&str], resources: &[impl Serialize], verbs: &[&str]) -> Value {
+fn rule(groups: &[&str], resources: &[impl Serialize], verbs: &[&str]) -> Value {
     json!({"apiGroups": groups, "resources": resources, "verbs": verbs})
 }
 
-fn paths(paths: &[&str]) -> Value {
+fn path_rule(paths: &[&str]) -> Value {
     json!({"nonResourceURLs": paths, "verbs": ["get"]})
 }
 
@@ -274,7 +274,7 @@ fn role(name: &str, aggregated_by: &[&str], rules: &[Value]) -> Value {
 fn aggregated_role(name: &str, selects: &[&str], aggregated_by: &[&str]) -> Value {
     let selectors: Vec<Value> = selects
         .iter()
-        .map(|word| json!({"matchLabels": {label(word): "true"}}))
+        .map(|word| json!({"matchLabels": {aggregation_label(word): "true"}}))
         .collect();
     json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRole",
@@ -298,13 +298,13 @@ fn binding(name: &str, role: &str, groups: &[&str]) -> Value {
 fn metadata(name: &str, aggregated_by: &[&str]) -> Value {
     let mut labels = json!({"kubernetes.io/bootstrapping": "rbac-defaults"});
     for word in aggregated_by {
-        labels[label(word)] = "true".into();
+        labels[aggregation_label(word)] = "true".into();
     }
     let annotations = json!({"rbac.authorization.kubernetes.io/autoupdate": "true"});
     json!({"name": name, "labels": labels, "annotations": annotations})
 }
 
-fn label(word: &str) -> String {
+fn aggregation_label(word: &str) -> String {
     format!("rbac.authorization.k8s.io/aggregate-to-{word}")
 }
 
@@ -313,8 +313,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn our_kinds_in_namespaces_are_viewed_and_those_that_people_write_edited() {
-        let (viewed, edited) = (viewed().join(" "), edited().join(" "));
+    fn view_and_edit_roles_cover_stoas_namespaced_kinds() {
+        let (viewed, edited) = (
+            viewable_resources().join(" "),
+            editable_resources().join(" "),
+        );
         for kind in ["frameworks", "reservations", "taskgroups", "tasks"] {
             assert!(viewed.contains(&format!("{kind} {kind}/")), "{viewed}");
             assert!(edited.contains(kind), "{edited}");
@@ -328,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_added_stays() {
+    fn reconcile_keeps_administrators_additions() {
         let ours = binding("b", "cluster-admin", &[MASTERS]);
         let mut present = ours.clone();
         present["subjects"] = json!([{"apiGroup": GROUP, "kind": "User", "name": "jane"}]);

@@ -4,24 +4,24 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn fact(kind: CountedKind, status: &Value) -> CountedObject {
+fn counted(kind: CountedKind, status: &Value) -> CountedObject {
     let object = json!({
         "metadata": {"name": "x", "creationTimestamp": "2027-01-15T08:00:00Z"},
         "spec": {"env": {"status": "{\"state\": \"Failed\"}"}},
         "status": status,
     });
-    CountedObject::of(kind, object.to_string().as_bytes()).unwrap()
+    CountedObject::parse(kind, object.to_string().as_bytes()).unwrap()
 }
 
 fn task(status: &Value) -> CountedObject {
-    fact(CountedKind::Task, status)
+    counted(CountedKind::Task, status)
 }
 
 /// 2027-01-15T08:00:00Z.
 const CREATED_S: i64 = 1_800_000_000;
 
 #[test]
-fn what_is_read_of_a_task() {
+fn task_attributes_are_parsed() {
     for (status, state, reason, since) in [
         (json!(null), TaskState::Pending, "", Some(CREATED_S)),
         (
@@ -56,9 +56,9 @@ fn what_is_read_of_a_task() {
         };
         assert_eq!(task(&status), expected, "{status}");
     }
-    assert_eq!(CountedObject::of(CountedKind::Task, b"no JSON"), None);
+    assert_eq!(CountedObject::parse(CountedKind::Task, b"no JSON"), None);
     assert_eq!(
-        CountedObject::of(CountedKind::Task, b"{\"metadata\":3}"),
+        CountedObject::parse(CountedKind::Task, b"{\"metadata\":3}"),
         None
     );
 }
@@ -73,23 +73,23 @@ fn counts_follow_a_task_through_its_lifecycle() {
         let mut states = metrics.states();
         states.find(|(state, _)| *state == wanted).unwrap().1
     };
-    metrics.change(None, Some(&pending));
-    metrics.change(None, Some(&pending));
+    metrics.apply_change(None, Some(&pending));
+    metrics.apply_change(None, Some(&pending));
     assert_eq!(count(&metrics, TaskState::Pending), 2);
     assert_eq!(metrics.waiting().collect::<Vec<_>>(), [("", 2)]);
     assert_eq!(metrics.longest_wait_s(CREATED_S + 90), 90);
     assert_eq!(metrics.longest_wait_s(CREATED_S - 90), 0, "a clock was set");
 
-    metrics.change(Some(&pending), Some(&running));
-    metrics.change(Some(&running), Some(&failed));
+    metrics.apply_change(Some(&pending), Some(&running));
+    metrics.apply_change(Some(&running), Some(&failed));
     // A label change does not count as ending a second time.
-    metrics.change(Some(&failed), Some(&failed));
-    metrics.change(Some(&pending), None);
+    metrics.apply_change(Some(&failed), Some(&failed));
+    metrics.apply_change(Some(&pending), None);
     assert_eq!(count(&metrics, TaskState::Pending), 0);
     assert_eq!(count(&metrics, TaskState::Failed), 1);
     assert_eq!(metrics.longest_wait_s(CREATED_S + 90), 0);
 
-    metrics.change(Some(&failed), None);
+    metrics.apply_change(Some(&failed), None);
     assert!(metrics.states().all(|(_, count)| count == 0));
     let ended: Vec<_> = metrics.ended().collect();
     assert_eq!(ended, [(TaskState::Failed, "CommandFailed", 1)]);
@@ -102,15 +102,15 @@ fn counts_follow_a_task_through_its_lifecycle() {
 #[test]
 fn agents_by_phase() {
     let mut metrics = ClusterCounts::default();
-    let ready = fact(CountedKind::Agent, &json!({"phase": "Ready"}));
+    let ready = counted(CountedKind::Agent, &json!({"phase": "Ready"}));
     let conditions =
         json!([{"type": "Ready", "status": "True"}, {"type": "DiskPressure", "status": "True"}]);
     let full = json!({"phase": "Ready", "conditions": conditions});
-    let full = fact(CountedKind::Agent, &full);
-    let other = fact(CountedKind::Agent, &json!({"phase": "Draining"}));
-    metrics.change(None, Some(&ready));
-    metrics.change(Some(&ready), Some(&full));
-    metrics.change(None, Some(&other));
+    let full = counted(CountedKind::Agent, &full);
+    let other = counted(CountedKind::Agent, &json!({"phase": "Draining"}));
+    metrics.apply_change(None, Some(&ready));
+    metrics.apply_change(Some(&ready), Some(&full));
+    metrics.apply_change(None, Some(&other));
     let phases = metrics.phases();
     let phases: Vec<(&str, u64)> = phases.iter().map(|(phase, n)| (&**phase, *n)).collect();
     let expected = [
@@ -121,23 +121,23 @@ fn agents_by_phase() {
     ];
     assert_eq!(phases, expected);
     assert_eq!(metrics.disk_pressure(), 1);
-    metrics.change(Some(&full), None);
+    metrics.apply_change(Some(&full), None);
     assert_eq!(metrics.disk_pressure(), 0);
 }
 
 #[test]
-fn labels_have_a_bound_and_what_was_added_can_be_taken() {
+fn labels_are_bounded_and_decrements_match_increments() {
     let mut metrics = ClusterCounts::default();
     let reasons: Vec<String> = (0..LABELS_MAX * 2).map(|n| format!("Reason{n}")).collect();
     let waits = |reason: &String| task(&json!({"waiting": {"refusals": [{"cause": reason}]}}));
     for reason in &reasons {
-        metrics.change(None, Some(&waits(reason)));
+        metrics.apply_change(None, Some(&waits(reason)));
     }
     assert_eq!(metrics.waiting().count(), LABELS_MAX + 1);
     let other = metrics.waiting().find(|(label, _)| *label == OTHER);
     assert_eq!(other, Some((OTHER, LABELS_MAX as u64)));
     for reason in &reasons {
-        metrics.change(Some(&waits(reason)), None);
+        metrics.apply_change(Some(&waits(reason)), None);
     }
     assert!(metrics.waiting().all(|(_, count)| count == 0));
 }

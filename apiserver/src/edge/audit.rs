@@ -29,7 +29,7 @@ use crate::audit::{AuditData, AuditLevel, AuditPolicy, Event};
 use crate::call::Annotations;
 
 /// Maximum number of records waiting to be written.
-const QUEUE: usize = 4_096;
+const QUEUE_CAPACITY: usize = 4_096;
 
 /// Longer response bodies are not recorded, so that they need not be buffered.
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
@@ -42,18 +42,18 @@ pub struct Options {
     /// Which requests are recorded, and at which level.
     pub policy: AuditPolicy,
     /// The file is rotated before it would exceed this size.
-    pub file_bytes: u64,
+    pub file_bytes_max: u64,
     /// How many rotated files to keep; 0 keeps all.
     pub backups: usize,
     /// Rotated files are removed after this time; zero means never.
-    pub age: Duration,
+    pub age_max: Duration,
 }
 
 /// Writes records.
 #[derive(Debug)]
 pub(crate) struct Audit {
     policy: AuditPolicy,
-    to: mpsc::Sender<AuditCommand>,
+    sender: mpsc::Sender<AuditCommand>,
     lost: Arc<AtomicU64>,
 }
 
@@ -78,7 +78,7 @@ struct AuditRequestHead {
     uri: String,
     method: String,
     source: String,
-    agent: String,
+    user_agent: String,
     received: Timestamp,
     /// The parts of a transaction.
     operations: Mutex<Vec<transaction::AuditedOperation>>,
@@ -90,15 +90,19 @@ impl Audit {
     /// # Errors
     /// The file cannot be opened, or the thread cannot be started.
     pub(crate) fn start(options: Options) -> std::io::Result<Arc<Self>> {
-        let (to, from) = mpsc::channel(QUEUE);
+        let (sender, from) = mpsc::channel(QUEUE_CAPACITY);
         let lost = Arc::new(AtomicU64::new(0));
         let file = file::AuditFile::open(&options)?;
         let count = Arc::clone(&lost);
         std::thread::Builder::new()
             .name("audit".to_owned())
-            .spawn(move || write(file, from, &count))?;
+            .spawn(move || run_writer(file, from, &count))?;
         let policy = options.policy;
-        Ok(Arc::new(Self { policy, to, lost }))
+        Ok(Arc::new(Self {
+            policy,
+            sender,
+            lost,
+        }))
     }
 
     /// The number of records that could not be written.
@@ -109,13 +113,13 @@ impl Audit {
     /// Waits until all records so far are in the file.
     pub(crate) async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
-        if self.to.send(AuditCommand::Flush(done)).await.is_ok() {
+        if self.sender.send(AuditCommand::Flush(done)).await.is_ok() {
             _ = flushed.await;
         }
     }
 
     /// Starts the record for a request. `from` is the client's address if it came over the network.
-    pub(crate) fn record(
+    pub(crate) fn start_record(
         self: &Arc<Self>,
         id: &HeaderValue,
         head: &Parts,
@@ -130,7 +134,7 @@ impl Audit {
                 .map_or_else(String::new, ToString::to_string),
             method: head.method.to_string(),
             source: from.map_or_else(String::new, |from| from.ip().to_string()),
-            agent: agent
+            user_agent: agent
                 .and_then(|agent| agent.to_str().ok())
                 .unwrap_or_default()
                 .to_owned(),
@@ -146,9 +150,9 @@ impl Audit {
 }
 
 /// The thread's loop. It ends when no sender is left.
-fn write(mut file: file::AuditFile, mut from: mpsc::Receiver<AuditCommand>, lost: &AtomicU64) {
+fn run_writer(mut file: file::AuditFile, mut from: mpsc::Receiver<AuditCommand>, lost: &AtomicU64) {
     let mut batch = Vec::new();
-    while from.blocking_recv_many(&mut batch, QUEUE) > 0 {
+    while from.blocking_recv_many(&mut batch, QUEUE_CAPACITY) > 0 {
         let mut waiting = Vec::new();
         let mut failed = 0;
         for message in batch.drain(..) {
@@ -167,24 +171,24 @@ fn write(mut file: file::AuditFile, mut from: mpsc::Receiver<AuditCommand>, lost
 
 impl AuditRecord {
     /// Records the user, and the user that they impersonate.
-    pub(crate) fn user(&self, user: Option<&User>, impersonated: Option<&User>) {
-        let mut noted = self.lock();
-        noted.user = user.cloned();
-        noted.impersonated = impersonated.cloned();
+    pub(crate) fn set_user(&self, user: Option<&User>, impersonated: Option<&User>) {
+        let mut data = self.lock();
+        data.user = user.cloned();
+        data.impersonated = impersonated.cloned();
     }
 
     /// Records the attributes of a resource request.
-    pub(crate) fn resource(&self, attributes: &RequestAttributes) {
-        let mut noted = self.lock();
+    pub(crate) fn set_resource(&self, attributes: &RequestAttributes) {
+        let mut data = self.lock();
         let request = AuditedRequest::Resource(attributes);
-        noted.decision = Some(self.audit.policy.decide(noted.user.as_ref(), request));
-        if noted.level() > AuditLevel::None {
-            noted.attributes = Some(attributes.clone());
+        data.decision = Some(self.audit.policy.decide(data.user.as_ref(), request));
+        if data.level() > AuditLevel::None {
+            data.attributes = Some(attributes.clone());
         }
     }
 
     /// Records the name of a created object, which the server may have generated.
-    pub(crate) fn created(&self, object: &ResponseObject) {
+    pub(crate) fn set_created_name(&self, object: &ResponseObject) {
         let name = match object {
             ResponseObject::Stored(item) => keys::parse(&item.key).map(|parts| parts.name),
             ResponseObject::Value(value) => Some(metadata::text(value, "name")),
@@ -202,10 +206,10 @@ impl AuditRecord {
     }
 
     /// Records the request body.
-    pub(crate) fn request_body(&self, body: &Bytes) {
-        let mut noted = self.lock();
-        if noted.level() >= AuditLevel::Request {
-            noted.request_body = Some(body.clone());
+    pub(crate) fn set_request_body(&self, body: &Bytes) {
+        let mut data = self.lock();
+        if data.level() >= AuditLevel::Request {
+            data.request_body = Some(body.clone());
         }
     }
 
@@ -219,7 +223,7 @@ impl AuditRecord {
             return response;
         }
         if self.lock().is_watch() && response.status().is_success() {
-            return self.watch(response, code, decision).await;
+            return self.record_watch(response, code, decision).await;
         }
         let response = self.record_response_body(response, decision.level).await;
         let stage = if is_panic {
@@ -237,20 +241,25 @@ impl AuditRecord {
     /// Returns the audit policy's decision. A request that reached no resource is matched by its
     /// path.
     fn decision(&self) -> AuditDecision {
-        let mut noted = self.lock();
-        if let Some(decision) = noted.decision {
+        let mut data = self.lock();
+        if let Some(decision) = data.decision {
             return decision;
         }
         let path = self.head.uri.split('?').next().unwrap_or_default();
         let plain = request_info::normalize(path);
         let verb = self.head.method.to_lowercase();
         let request = AuditedRequest::Path(&verb, plain.as_deref().unwrap_or(path));
-        let decision = self.audit.policy.decide(noted.user.as_ref(), request);
-        noted.decision = Some(decision);
+        let decision = self.audit.policy.decide(data.user.as_ref(), request);
+        data.decision = Some(decision);
         decision
     }
 
-    async fn watch(self, response: Response, code: u16, decision: AuditDecision) -> Response {
+    async fn record_watch(
+        self,
+        response: Response,
+        code: u16,
+        decision: AuditDecision,
+    ) -> Response {
         if !decision.omits_start {
             let line = self.line(AuditStage::ResponseStarted, code);
             self.send(line).await;
@@ -292,10 +301,10 @@ impl AuditRecord {
     }
 
     fn line(&self, stage: AuditStage, code: u16) -> AuditCommand {
-        self.line_of(&self.lock(), stage, code)
+        self.line_for(&self.lock(), stage, code)
     }
 
-    fn line_of(&self, noted: &AuditData, stage: AuditStage, code: u16) -> AuditCommand {
+    fn line_for(&self, data: &AuditData, stage: AuditStage, code: u16) -> AuditCommand {
         let head = &self.head;
         let event = Event {
             id: head.id.to_str().unwrap_or("-"),
@@ -303,16 +312,16 @@ impl AuditRecord {
             uri: &head.uri,
             method: &head.method,
             source: &head.source,
-            agent: &head.agent,
+            user_agent: &head.user_agent,
             code,
             received: head.received,
             now: ambient::now(),
         };
-        AuditCommand::Line(event.line(noted))
+        AuditCommand::Line(event.to_line(data))
     }
 
     async fn send(&self, line: AuditCommand) {
-        if self.audit.to.send(line).await.is_err() {
+        if self.audit.sender.send(line).await.is_err() {
             self.audit.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -337,7 +346,7 @@ impl Drop for WatchEndGuard {
     fn drop(&mut self) {
         let line = self.record.line(AuditStage::ResponseComplete, self.code);
         // Drop cannot wait. If the queue is full, the record is lost and counted.
-        if self.record.audit.to.try_send(line).is_err() {
+        if self.record.audit.sender.try_send(line).is_err() {
             self.record.audit.lost.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -39,9 +39,9 @@ pub struct ApiLimits {
     /// Largest body of a transaction.
     pub transaction_bytes: usize,
     /// Total size of the bodies of all requests in progress. Small ones do not count.
-    pub bodies_bytes: usize,
+    pub body_budget_bytes: usize,
     /// How long a body waits for memory budget.
-    pub bodies_wait: Duration,
+    pub body_budget_timeout: Duration,
     /// Maximum number of connections. Further ones wait in the accept queue.
     pub connections: usize,
     /// Maximum number of unauthenticated connections from one address. Further ones are closed.
@@ -50,7 +50,7 @@ pub struct ApiLimits {
     /// the queue lengths. Further requests get 429.
     pub requests: FairQueueLimits,
     /// How long a request may wait in the queue.
-    pub queue_wait: Duration,
+    pub queue_timeout: Duration,
     /// Maximum number of open watches.
     pub watches: usize,
     /// Maximum number of open watches per user.
@@ -58,16 +58,16 @@ pub struct ApiLimits {
     /// How many requests a user may send per second; none: no limit.
     pub rate: Option<RateLimit>,
     /// Time limit for a TLS handshake.
-    pub handshake: Duration,
+    pub handshake_timeout: Duration,
     /// Time limit for a request's headers. Also the idle timeout of a connection, and how long a
     /// client may go without reading its response.
-    pub head: Duration,
+    pub header_timeout: Duration,
     /// Time limit for the body of a request.
-    pub body: Duration,
+    pub body_timeout: Duration,
     /// Time limit for every request, except watches and logs.
-    pub request: Duration,
+    pub request_timeout: Duration,
     /// How long open connections may continue at shutdown.
-    pub drain: Duration,
+    pub drain_timeout: Duration,
 }
 
 impl Default for ApiLimits {
@@ -75,8 +75,8 @@ impl Default for ApiLimits {
         Self {
             body_bytes: 3 << 20,
             transaction_bytes: 16 << 20,
-            bodies_bytes: 256 << 20,
-            bodies_wait: Duration::from_secs(5),
+            body_budget_bytes: 256 << 20,
+            body_budget_timeout: Duration::from_secs(5),
             // Ten thousand agents hold two connections each, or three if they keep a tunnel open.
             connections: 32_768,
             // An eighth of all connections. Even if thousands of agents behind one address connect
@@ -89,21 +89,21 @@ impl Default for ApiLimits {
                 waiting: 16_384,
                 flow_waiting: 2_048,
             },
-            queue_wait: Duration::from_secs(15),
+            queue_timeout: Duration::from_secs(15),
             watches: 200_000,
             user_watches: 20_000,
             rate: None,
-            handshake: Duration::from_secs(10),
-            head: Duration::from_secs(60),
-            body: Duration::from_secs(30),
-            request: Duration::from_secs(60),
-            drain: Duration::from_secs(5),
+            handshake_timeout: Duration::from_secs(10),
+            header_timeout: Duration::from_secs(60),
+            body_timeout: Duration::from_secs(30),
+            request_timeout: Duration::from_secs(60),
+            drain_timeout: Duration::from_secs(5),
         }
     }
 }
 
 /// The limits of watches. A watch never waits: it is accepted or gets 429.
-fn watches(limits: &ApiLimits) -> FairQueueLimits {
+fn watch_limits(limits: &ApiLimits) -> FairQueueLimits {
     FairQueueLimits {
         permits: limits.watches,
         flow_permits: limits.user_watches,
@@ -118,7 +118,7 @@ pub(crate) struct ApiContext {
     pub(crate) engine: ApiEngine,
     pub(crate) hub: WatchHub,
     pub(crate) cas: CaSet,
-    pub(crate) identities: TokenAuthenticator,
+    pub(crate) authenticator: TokenAuthenticator,
     /// `host:port` at which clients reach this server.
     pub(crate) address: String,
     pub(crate) limits: ApiLimits,
@@ -129,7 +129,7 @@ pub(crate) struct ApiContext {
     pub(crate) body_reader: BodyReader,
     pub(crate) agents: AgentProxy,
     pub(crate) shutdown: CancellationToken,
-    pub(crate) counts: ApiMetrics,
+    pub(crate) metrics: ApiMetrics,
     documents: Mutex<Option<Arc<Documents>>>,
     servers: tokio::sync::Mutex<Option<(Instant, Vec<String>)>>,
 }
@@ -148,7 +148,7 @@ pub(crate) struct Documents {
 
 impl Documents {
     /// The ETag.
-    pub(crate) fn tag(&self) -> String {
+    pub(crate) fn etag(&self) -> String {
         format!("\"{:016X}\"", self.hash)
     }
 }
@@ -157,7 +157,7 @@ impl ApiContext {
     pub(crate) fn new(
         engine: ApiEngine,
         hub: WatchHub,
-        identities: TokenAuthenticator,
+        authenticator: TokenAuthenticator,
         address: String,
         limits: ApiLimits,
         agents: AgentProxy,
@@ -166,26 +166,26 @@ impl ApiContext {
         Self {
             engine,
             hub,
-            cas: identities.cas.clone(),
-            identities,
+            cas: authenticator.cas.clone(),
+            authenticator,
             address,
             audit,
-            requests: RequestLimiter::new(limits.requests, limits.rate, limits.queue_wait),
-            watches: RequestLimiter::new(watches(&limits), limits.rate, Duration::ZERO),
+            requests: RequestLimiter::new(limits.requests, limits.rate, limits.queue_timeout),
+            watches: RequestLimiter::new(watch_limits(&limits), limits.rate, Duration::ZERO),
             reauthorizer: Reauthorizer::default(),
             body_reader: BodyReader::new(&limits),
             limits,
             agents,
             shutdown: CancellationToken::new(),
-            counts: ApiMetrics::default(),
+            metrics: ApiMetrics::default(),
             documents: Mutex::new(None),
             servers: tokio::sync::Mutex::new(None),
         }
     }
 
     /// Sets the data directory whose disk usage and certificates the metrics report.
-    pub(crate) fn in_dir(mut self, data_dir: PathBuf) -> Self {
-        self.counts.data_dir = data_dir;
+    pub(crate) fn with_data_dir(mut self, data_dir: PathBuf) -> Self {
+        self.metrics.data_dir = data_dir;
         self
     }
 
@@ -196,19 +196,19 @@ impl ApiContext {
     /// Returns the URLs of all servers, cached for a few seconds. Every heartbeat needs them, and
     /// listing the members costs a round trip to each.
     pub(crate) async fn servers(&self) -> Vec<String> {
-        const FRESH: Duration = Duration::from_secs(5);
-        let mut kept = self.servers.lock().await;
-        if let Some((_, servers)) = kept.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
+        const CACHE_TTL: Duration = Duration::from_secs(5);
+        let mut cached = self.servers.lock().await;
+        if let Some((_, servers)) = cached.as_ref().filter(|(at, _)| at.elapsed() < CACHE_TTL) {
             return servers.clone();
         }
         match self.store().members().await {
             Ok(all) => {
                 let servers = members::urls(&all);
-                *kept = Some((Instant::now(), servers.clone()));
+                *cached = Some((Instant::now(), servers.clone()));
                 servers
             }
             // The last known servers are better than none, because agents only add to their list.
-            Err(_down) => kept
+            Err(_down) => cached
                 .as_ref()
                 .map(|(_, servers)| servers.clone())
                 .unwrap_or_default(),
@@ -218,25 +218,28 @@ impl ApiContext {
     /// Discovery and OpenAPI documents for the present registry.
     pub(crate) fn documents(&self) -> Arc<Documents> {
         let registry = self.engine.registry();
-        let mut kept = self
+        let mut cached = self
             .documents
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some(documents) = kept.as_ref().filter(|kept| kept.hash == registry.hash()) {
+        if let Some(documents) = cached
+            .as_ref()
+            .filter(|cached| cached.hash == registry.hash())
+        {
             return Arc::clone(documents);
         }
         let openapi = openapi::documents(&registry);
         let made = Arc::new(Documents {
             hash: registry.hash(),
-            core: order::line(&discovery::aggregated(&registry, true)),
-            groups: order::line(&discovery::aggregated(&registry, false)),
+            core: order::to_json_line(&discovery::aggregated(&registry, true)),
+            groups: order::to_json_line(&discovery::aggregated(&registry, false)),
             openapi_index: openapi::index(&openapi).to_string().into(),
             openapi: openapi
                 .into_iter()
                 .map(|one| (one.path.clone(), one))
                 .collect(),
         });
-        *kept = Some(Arc::clone(&made));
+        *cached = Some(Arc::clone(&made));
         made
     }
 }
@@ -253,10 +256,10 @@ pub(crate) fn leader_handler(
         let now_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let epoch = leadership.borrow().epoch;
         let mut table = table.lock().unwrap_or_else(PoisonError::into_inner);
-        table.enter(epoch, now_ms);
+        table.reset_if_stale(epoch, now_ms);
         let response = match serde_json::from_slice(&payload) {
             Ok(LeaderRequest::Beat { agent, boot_id }) => {
-                table.beat(&agent, &boot_id, now_ms);
+                table.record(&agent, &boot_id, now_ms);
                 Bytes::from_static(b"{}")
             }
             // An unknown request can only come from a newer replica. It gets an empty response.

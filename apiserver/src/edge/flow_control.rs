@@ -39,7 +39,7 @@ struct QueuedRequest {
     limiter: Arc<RequestLimiter>,
     flow: Box<str>,
     ticket: FairQueueTicket,
-    is_over: bool,
+    is_granted: bool,
 }
 
 impl RequestLimiter {
@@ -71,14 +71,14 @@ impl RequestLimiter {
         flow: &str,
     ) -> Result<RequestPermit, StatusError> {
         self.check_rate(flow)?;
-        let (place, called) = match self.arrive(flow)? {
+        let (queued, granted) = match self.acquire_or_queue(flow)? {
             AcquireOutcome::Granted(permit) => return Ok(permit),
-            AcquireOutcome::Queued(place, called) => (place, called),
+            AcquireOutcome::Queued(queued, granted) => (queued, granted),
         };
-        match tokio::time::timeout(self.timeout, called).await {
-            Ok(Ok(())) => Ok(place.into_permit()),
+        match tokio::time::timeout(self.timeout, granted).await {
+            Ok(Ok(())) => Ok(queued.into_permit()),
             // Dropping the entry leaves the queue, or passes on a permit that was just granted.
-            Ok(Err(_)) | Err(_) => Err(full()),
+            Ok(Err(_)) | Err(_) => Err(overloaded()),
         }
     }
 
@@ -88,9 +88,9 @@ impl RequestLimiter {
     /// 429.
     pub(crate) fn try_acquire(self: &Arc<Self>, flow: &str) -> Result<RequestPermit, StatusError> {
         self.check_rate(flow)?;
-        match self.arrive(flow)? {
+        match self.acquire_or_queue(flow)? {
             AcquireOutcome::Granted(permit) => Ok(permit),
-            AcquireOutcome::Queued(..) => Err(full()),
+            AcquireOutcome::Queued(..) => Err(overloaded()),
         }
     }
 
@@ -99,24 +99,24 @@ impl RequestLimiter {
         self.lock().fair.load()
     }
 
-    fn arrive(self: &Arc<Self>, flow: &str) -> Result<AcquireOutcome, StatusError> {
+    fn acquire_or_queue(self: &Arc<Self>, flow: &str) -> Result<AcquireOutcome, StatusError> {
         let mut state = self.lock();
-        match state.fair.arrive(flow) {
+        match state.fair.admit(flow) {
             FairQueueDecision::Run => Ok(AcquireOutcome::Granted(RequestPermit {
                 limiter: Arc::clone(self),
                 flow: flow.into(),
             })),
-            FairQueueDecision::Refuse => Err(full()),
+            FairQueueDecision::Refuse => Err(overloaded()),
             FairQueueDecision::Wait(ticket) => {
                 let (call, called) = oneshot::channel();
                 state.waiting.insert(ticket, call);
-                let place = QueuedRequest {
+                let queued = QueuedRequest {
                     limiter: Arc::clone(self),
                     flow: flow.into(),
                     ticket,
-                    is_over: false,
+                    is_granted: false,
                 };
-                Ok(AcquireOutcome::Queued(place, called))
+                Ok(AcquireOutcome::Queued(queued, called))
             }
         }
     }
@@ -134,9 +134,9 @@ impl RequestLimiter {
         })
     }
 
-    fn leave(&self, flow: &str) {
+    fn release(&self, flow: &str) {
         let mut state = self.lock();
-        let call = state.fair.leave(flow);
+        let call = state.fair.release(flow);
         let called = call.and_then(|ticket| state.waiting.remove(&ticket));
         drop(state);
         if let Some(called) = called {
@@ -155,13 +155,13 @@ enum AcquireOutcome {
     Queued(QueuedRequest, oneshot::Receiver<()>),
 }
 
-fn full() -> StatusError {
+fn overloaded() -> StatusError {
     StatusError::too_many_requests("too many requests, please try again later")
 }
 
 impl QueuedRequest {
     fn into_permit(mut self) -> RequestPermit {
-        self.is_over = true;
+        self.is_granted = true;
         RequestPermit {
             limiter: Arc::clone(&self.limiter),
             flow: std::mem::take(&mut self.flow),
@@ -171,22 +171,22 @@ impl QueuedRequest {
 
 impl Drop for QueuedRequest {
     fn drop(&mut self) {
-        if self.is_over {
+        if self.is_granted {
             return;
         }
         let mut state = self.limiter.lock();
         state.waiting.remove(&self.ticket);
-        let gone = state.fair.abandon(&self.flow, self.ticket);
+        let gone = state.fair.cancel(&self.flow, self.ticket);
         drop(state);
         if !gone {
-            self.limiter.leave(&self.flow);
+            self.limiter.release(&self.flow);
         }
     }
 }
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        self.limiter.leave(&self.flow);
+        self.limiter.release(&self.flow);
     }
 }
 
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_ever() {
+    async fn waiting_times_out() {
         let turns = limiter(Duration::ZERO);
         let first = turns.acquire("a").await.unwrap();
         assert_eq!(turns.acquire("b").await.unwrap_err().code(), 429);

@@ -57,7 +57,7 @@ impl RequestOrigin {
         slot: UnauthenticatedSlot,
     ) -> Self {
         if certificate.is_some() {
-            slot.authenticated();
+            slot.release();
         }
         let known = certificate.map(|known| CertIdentity {
             user: known.user.authenticated(),
@@ -93,8 +93,11 @@ impl ApiHandler {
     }
 
     /// Extracts the identity from a new connection's certificate chain.
-    pub(crate) fn certified(&self, chain: &[CertificateDer<'_>]) -> Option<CertIdentity> {
-        self.0.cas.certified(chain, ambient::now_s())
+    pub(crate) fn certificate_identity(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> Option<CertIdentity> {
+        self.0.cas.identify(chain, ambient::now_s())
     }
 
     /// Handles a request: assigns it an id, writes its audit record, and turns a panic into a 500.
@@ -103,31 +106,31 @@ impl ApiHandler {
         let (mut head, body) = request.into_parts();
         let id = audit_id(&head.headers);
         let record = context.audit.as_ref();
-        let record = record.map(|audit| audit.record(&id, &head, origin.address()));
+        let record = record.map(|audit| audit.start_record(&id, &head, origin.address()));
         if let Some(record) = &record {
             head.extensions.insert(record.clone());
         }
-        let line = RequestLog::begin(&head);
-        let mut seen = RequestSummary::default();
-        let handled = authenticate_and_dispatch(context, &origin, head, body, &mut seen);
+        let log = RequestLog::start(&head);
+        let mut summary = RequestSummary::default();
+        let handled = authenticate_and_dispatch(context, &origin, head, body, &mut summary);
         let handled = AssertUnwindSafe(handled).catch_unwind().await;
         let is_panic = handled.is_err();
         let mut response = handled.unwrap_or_else(|_panic| {
-            let RequestLog { method, uri, .. } = &line;
+            let RequestLog { method, uri, .. } = &log;
             tracing::error!(%method, %uri, "a request handler panicked; see the preceding log line");
             response::failure(&StatusError::internal("the server failed on this request"))
         });
-        line.end(&id, seen.user.as_deref(), &response);
-        context.counts.requests.observe(
-            &seen.labels,
+        log.finish(&id, summary.user.as_deref(), &response);
+        context.metrics.requests.observe(
+            &summary.labels,
             response.status(),
-            line.started.elapsed(),
+            log.started.elapsed(),
             || context.engine.registry(),
         );
         if let Some(record) = record {
             response = record.finish(response, is_panic).await;
         }
-        if line.method == Method::HEAD {
+        if log.method == Method::HEAD {
             *response.body_mut() = Body::empty();
         }
         let headers = response.headers_mut();
@@ -167,7 +170,7 @@ struct RequestLog {
 }
 
 impl RequestLog {
-    fn begin(head: &Parts) -> Self {
+    fn start(head: &Parts) -> Self {
         Self {
             method: head.method.clone(),
             uri: head.uri.clone(),
@@ -175,7 +178,7 @@ impl RequestLog {
         }
     }
 
-    fn end(&self, id: &HeaderValue, user: Option<&str>, response: &Response) {
+    fn finish(&self, id: &HeaderValue, user: Option<&str>, response: &Response) {
         let Self {
             method,
             uri,
@@ -192,25 +195,26 @@ impl RequestLog {
     }
 }
 
-/// Authenticates the user and handles the request. Fills in `seen` for the log and the metrics.
+/// Authenticates the user and handles the request. Fills in `summary` for the log and the metrics.
 async fn authenticate_and_dispatch(
     context: &Arc<ApiContext>,
     origin: &RequestOrigin,
     head: Parts,
     body: Body,
-    seen: &mut RequestSummary,
+    summary: &mut RequestSummary,
 ) -> Response {
     let target = request_info::target(head.uri.path());
-    seen.labels = RequestLabels::of(&head.method, &target, head.uri.query().unwrap_or_default());
-    let (user, login) = match identify(context, origin, &head).await {
+    summary.labels =
+        RequestLabels::from_request(&head.method, &target, head.uri.query().unwrap_or_default());
+    let (user, authentication) = match identify(context, origin, &head).await {
         Ok(known) => known,
         Err(failure) => return response::failure(&failure),
     };
     if tracing::enabled!(target: "audit", tracing::Level::DEBUG) {
-        seen.user = user.as_ref().map(|user| user.name.clone());
+        summary.user = user.as_ref().map(|user| user.name.clone());
     }
     let request = Request::from_parts(head, body);
-    let result = dispatch(context, (user, login), target, request).await;
+    let result = dispatch(context, (user, authentication), target, request).await;
     result.unwrap_or_else(|failure| response::failure(&failure))
 }
 
@@ -224,11 +228,11 @@ async fn identify(
     let shown = match origin {
         RequestOrigin::Local(user) => (Some(user.clone()), Credential::InProcess),
         RequestOrigin::Network(network) => {
-            header_checks::check(request.version, &request.headers)?;
+            header_checks::check_host(request.version, &request.headers)?;
             let token = header_checks::credentials(&request.headers)?;
-            let shown = authenticated(context, network.certificate.as_ref(), token).await?;
+            let shown = authenticate(context, network.certificate.as_ref(), token).await?;
             if shown.0.is_some() {
-                network.slot.authenticated();
+                network.slot.release();
             }
             shown
         }
@@ -244,26 +248,26 @@ fn impersonate(
 ) -> Result<(Option<User>, Authentication), StatusError> {
     let record = request.extensions.get::<AuditRecord>();
     if let Some(record) = record {
-        record.user(user.as_ref(), None);
+        record.set_user(user.as_ref(), None);
     }
     let Some(wanted) = impersonation::parse(&request.headers)? else {
         return Ok((user, Authentication::plain(credential)));
     };
     let user = user.ok_or_else(StatusError::unauthorized)?;
     let authorizer = context.engine.authorizer();
-    for need in &wanted.needs {
+    for need in &wanted.required_permissions {
         authorizer.authorize(&user, need)?;
     }
     if let Some(record) = record {
-        record.user(Some(&user), Some(&wanted.user));
+        record.set_user(Some(&user), Some(&wanted.user));
     }
     tracing::debug!(target: "audit", user = user.name, acting_as = wanted.user.name);
-    let login = Authentication::impersonating(credential, wanted.clone());
-    Ok((Some(wanted.user), login))
+    let authentication = Authentication::impersonating(credential, wanted.clone());
+    Ok((Some(wanted.user), authentication))
 }
 
 /// Authenticates a request by its bearer token or client certificate.
-async fn authenticated(
+async fn authenticate(
     context: &ApiContext,
     certificate: Option<&Arc<CertIdentity>>,
     header: Option<&str>,
@@ -288,12 +292,12 @@ async fn authenticated(
 
 async fn dispatch(
     context: &Arc<ApiContext>,
-    (user, login): (Option<User>, Authentication),
+    (user, authentication): (Option<User>, Authentication),
     target: PathTarget,
     request: Request,
 ) -> Result<Response, StatusError> {
-    if let PathTarget::Resource(place) = target {
-        resources::handle(context, (user, login), place, request).await
+    if let PathTarget::Resource(path) = target {
+        resources::handle(context, (user, authentication), path, request).await
     } else {
         let (head, _body) = request.into_parts();
         Box::pin(handle_non_resource(context, user.as_ref(), target, &head)).await
@@ -341,7 +345,7 @@ async fn handle_non_resource(
         PathTarget::Resources(group, version) => {
             discovery_docs::resources(context, &group, &version)
         }
-        PathTarget::OpenApiTwo => discovery_docs::openapi_two(headers),
+        PathTarget::OpenApiV2 => discovery_docs::openapi_v2(headers),
         PathTarget::OpenApi => discovery_docs::openapi_index(context, headers),
         PathTarget::OpenApiDocument(group, version) => {
             discovery_docs::openapi(context, &group, &version, query)

@@ -6,7 +6,7 @@ use objects::status::StatusError;
 use store::{Txn, TxnError, TxnGuard, TxnOutcome};
 
 use super::ApiEngine;
-use super::results::{CommittedResults, recall, settle};
+use super::results::{CommittedResults, committed_results, earlier_attempt_results};
 use super::write::{ReplanReason, WriteJob};
 use crate::ids::IdSequence;
 use crate::staged_txn::StagedTxn;
@@ -27,10 +27,16 @@ impl ApiEngine {
         let mut commit = staged.commit(job.id(), job.request.stamp_ms())?;
         if commit.is_empty() && commit.txn.guards.is_empty() {
             let revision = commit.view_revision;
-            return Ok(Some(settle(&commit, &[], results, &[], revision)));
+            return Ok(Some(committed_results(
+                &commit,
+                &[],
+                results,
+                &[],
+                revision,
+            )));
         }
         let ops = commit.txn.ops.clone();
-        let txn = std::mem::replace(&mut commit.txn, empty(0, 0));
+        let txn = std::mem::replace(&mut commit.txn, empty_txn(0, 0));
         // An earlier attempt has used this id if the outcome is older than the plan, or equally old
         // although the plan creates something. The store then returns that attempt's outcome.
         let creates = results.iter().any(|response| response.code == 201);
@@ -42,16 +48,20 @@ impl ApiEngine {
             TxnOutcome::Applied {
                 revision,
                 revisions,
-            } if is_earlier(revision) => {
-                Ok(Some(self.earlier(job, (revision, &revisions), results)))
-            }
+            } if is_earlier(revision) => Ok(Some(self.earlier_results(
+                job,
+                (revision, &revisions),
+                results,
+            ))),
             TxnOutcome::Applied {
                 revision,
                 revisions,
-            } => Ok(Some(settle(&commit, &ops, results, &revisions, revision))),
-            TxnOutcome::Refused { guard, .. } if commit.is_epoch(guard) => {
+            } => Ok(Some(committed_results(
+                &commit, &ops, results, &revisions, revision,
+            ))),
+            TxnOutcome::Refused { guard, .. } if commit.is_epoch_guard(guard) => {
                 const TEXT: &str = "the leadership epoch of this request has ended";
-                Err(StatusError::conflict_text(TEXT).within(&format!("guards[{guard}]")))
+                Err(StatusError::conflict_text(TEXT).with_path_prefix(&format!("guards[{guard}]")))
             }
             TxnOutcome::Refused { .. } => Ok(None),
         }
@@ -60,7 +70,7 @@ impl ApiEngine {
     /// Handles a write whose planning failed. If the client sent the same request id before, that
     /// attempt may have succeeded and its response may have been lost; in that case this returns
     /// its result.
-    pub(super) async fn done_before(
+    pub(super) async fn recover_earlier_result(
         &self,
         job: &WriteJob<'_>,
         failure: StatusError,
@@ -71,14 +81,14 @@ impl ApiEngine {
         for id in job.ids() {
             // The guard always fails, so this lookup writes nothing.
             let never = TxnGuard::Exists(Bytes::from_static(b"/never"));
-            let mut txn = empty(id, job.request.stamp_ms());
+            let mut txn = empty_txn(id, job.request.stamp_ms());
             txn.guards.push(never);
             if let TxnOutcome::Applied {
                 revision,
                 revisions,
             } = self.store.txn(txn).await?
             {
-                return Ok(self.earlier(job, (revision, &revisions), &[]));
+                return Ok(self.earlier_results(job, (revision, &revisions), &[]));
             }
         }
         Err(failure)
@@ -87,18 +97,18 @@ impl ApiEngine {
     /// Rebuilds the result of an earlier attempt by planning on the state before it, because the
     /// names that it generated are now taken. Falls back to `results` if that state has been
     /// compacted.
-    fn earlier(
+    fn earlier_results(
         &self,
         job: &WriteJob<'_>,
         (revision, revisions): (u64, &[u64]),
         results: &[PlannedResult],
     ) -> CommittedResults {
-        let view = self.store.view_at(before(revision, revisions));
+        let view = self.store.view_at(revision_before(revision, revisions));
         let planned = view.ok().and_then(|view| self.plan(job, view).1.ok());
         let view = self.store.view_at(revision);
         let view = view.unwrap_or_else(|_compacted| self.store.view());
         let results = planned.as_deref().unwrap_or(results);
-        recall((&view, &self.vault), results, revision)
+        earlier_attempt_results((&view, &self.vault), results, revision)
     }
 }
 
@@ -106,7 +116,7 @@ impl WriteJob<'_> {
     /// All ids that an earlier attempt may have used.
     fn ids(&self) -> impl Iterator<Item = u128> {
         let ids = IdSequence::new(self.request.seed);
-        (0..ReplanReason::Conflict.limit()).map(move |attempt| ids.request(attempt))
+        (0..ReplanReason::Conflict.attempts_max()).map(move |attempt| ids.request_id(attempt))
     }
 }
 
@@ -127,7 +137,7 @@ fn commit_failure(error: TxnError) -> StatusError {
     }
 }
 
-fn empty(request_id: u128, stamp_ms: u64) -> Txn {
+fn empty_txn(request_id: u128, stamp_ms: u64) -> Txn {
     Txn {
         request_id,
         stamp_ms,
@@ -137,7 +147,7 @@ fn empty(request_id: u128, stamp_ms: u64) -> Txn {
 }
 
 /// The revision before a commit that ended at `revision`. Its changes took consecutive revisions.
-fn before(revision: u64, revisions: &[u64]) -> u64 {
+fn revision_before(revision: u64, revisions: &[u64]) -> u64 {
     let mut at = revision;
     while at > 0 && revisions.contains(&at) {
         at -= 1;

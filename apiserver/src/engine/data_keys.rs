@@ -61,7 +61,7 @@ impl ApiEngine {
                 .add_primary_key(present.as_ref(), &request, attempt)
                 .await?
             {
-                return self.reseal(now, seed).await;
+                return self.reencrypt(now, seed).await;
             }
         }
         Err(StatusError::conflict_text(
@@ -89,8 +89,8 @@ impl ApiEngine {
         let value = ring.encode();
         let txn = Txn {
             // Derive a separate id, because the request's own ids are used by its commits.
-            request_id: IdSequence::new(IdSequence::new(request.seed).request(u32::MAX - 1))
-                .request(attempt),
+            request_id: IdSequence::new(IdSequence::new(request.seed).request_id(u32::MAX - 1))
+                .request_id(attempt),
             stamp_ms: request.stamp_ms(),
             guards: vec![guard],
             ops: vec![TxnOp::Put { key, value }],
@@ -109,16 +109,16 @@ impl ApiEngine {
     ///
     /// # Errors
     /// As for `rotate_data_key`.
-    pub(crate) async fn reseal(
+    pub(crate) async fn reencrypt(
         &self,
         now: Timestamp,
         seed: u128,
     ) -> Result<DataKeyRotation, StatusError> {
         let mut done = DataKeyRotation::default();
         for (n, prefix) in (0..).zip(self.vault.prefixes()) {
-            let stale = self.stale(prefix)?;
+            let stale = self.stale_keys(prefix)?;
             for (m, batch) in (0..).zip(stale.chunks(BATCH)) {
-                let seed = IdSequence::new(seed).request(n);
+                let seed = IdSequence::new(seed).request_id(n);
                 self.rewrite(batch, &request(now, seed, m + 1)).await?;
                 done.objects += batch.len();
             }
@@ -129,7 +129,7 @@ impl ApiEngine {
         Ok(done)
     }
 
-    fn stale(&self, prefix: &Bytes) -> Result<Vec<Bytes>, StatusError> {
+    fn stale_keys(&self, prefix: &Bytes) -> Result<Vec<Bytes>, StatusError> {
         let view = self.store.view();
         let ring = view.get(&keys::data_keys());
         let primary = ring.map(|ring| self.vault.primary(&ring)).transpose()?;
@@ -157,10 +157,10 @@ impl ApiEngine {
             }
             Ok(Vec::new())
         };
-        self.write(request, &plan).await.map(|_settled| ())
+        self.write(request, &plan).await.map(|_committed| ())
     }
 }
 
 fn request(now: Timestamp, seed: u128, n: u32) -> WriteRequest<'static> {
-    WriteRequest::own(now, IdSequence::new(seed).request(n))
+    WriteRequest::internal(now, IdSequence::new(seed).request_id(n))
 }

@@ -68,7 +68,7 @@ impl ApiEngine {
         slot: (&ResourceDescriptor, Option<&str>),
         selector: &Selector,
     ) -> Option<Vec<Bytes>> {
-        if let Some(key) = read::named(slot.0, slot.1, selector) {
+        if let Some(key) = read::single_key(slot.0, slot.1, selector) {
             return Some(vec![key]);
         }
         let source = (&self.store, &*self.vault);
@@ -84,8 +84,8 @@ impl FieldIndexCache {
         (resource, namespace): (&ResourceDescriptor, Option<&str>),
         selector: &Selector,
     ) -> Option<Vec<Bytes>> {
-        let (path, value) = selector.narrowest()?;
-        let prefix = keys::list(resource, None);
+        let (path, value) = selector.index_field()?;
+        let prefix = keys::list_prefix(resource, None);
         view.keys(&prefix).nth(OBJECTS_MIN)?;
         let slot = self.slot(&prefix, path);
         let source = FieldIndexSource {
@@ -95,8 +95,8 @@ impl FieldIndexCache {
         };
         let mut state = slot.lock();
         let later = state.sync(source, view, path)?;
-        let own = keys::list(resource, namespace);
-        let mut found = within(state.index.as_ref()?.keys(value), &own);
+        let own = keys::list_prefix(resource, namespace);
+        let mut found = keys_with_prefix(state.index.as_ref()?.keys(value), &own);
         drop(state);
         if !later.is_empty() {
             found.extend(later.into_iter().filter(|key| key.starts_with(&own)));
@@ -164,13 +164,13 @@ impl FieldIndexState {
         let Some(index) = &mut self.index else {
             return false;
         };
-        let most = CHANGES_MAX.max(u64::try_from(index.len()).unwrap_or(u64::MAX));
-        if wanted - self.revision > most {
+        let max = CHANGES_MAX.max(u64::try_from(index.len()).unwrap_or(u64::MAX));
+        if wanted - self.revision > max {
             return false;
         }
-        let followed = changes(source, self.revision, wanted, |change| {
-            let change = source.vault.opened(change);
-            index.change(change.old.as_ref(), change.new.as_ref());
+        let followed = for_each_change(source, self.revision, wanted, |change| {
+            let change = source.vault.open_change(change);
+            index.update(change.old.as_ref(), change.new.as_ref());
         });
         self.revision = wanted;
         followed.is_some()
@@ -179,7 +179,7 @@ impl FieldIndexState {
     fn build(&mut self, source: FieldIndexSource<'_>, view: &StoreView, path: &str) {
         let mut index = FieldIndex::new(path);
         for item in view.prefix(source.prefix) {
-            index.change(None, Some(&source.vault.open(item)));
+            index.update(None, Some(&source.vault.open(item)));
         }
         self.index = Some(index);
         self.revision = view.revision();
@@ -190,19 +190,20 @@ impl FieldIndexState {
             return None;
         }
         let mut found = Vec::new();
-        changes(source, past, self.revision, |change| {
+        for_each_change(source, past, self.revision, |change| {
             found.push(change.key.clone());
         })?;
         Some(found)
     }
 }
 
-/// Calls `show` for the resource's changes in `(after, until]`. None if the history is too short.
-fn changes(
+/// Calls `visit` for the resource's changes in `(after, until]`. Returns `None` if the history is
+/// too short.
+fn for_each_change(
     source: FieldIndexSource<'_>,
     after: Revision,
     until: Revision,
-    mut show: impl FnMut(Arc<KeyChange>),
+    mut visit: impl FnMut(Arc<KeyChange>),
 ) -> Option<()> {
     if after == until {
         return Some(());
@@ -216,7 +217,7 @@ fn changes(
             }
             let is_last = change.revision == until;
             if change.key.starts_with(source.prefix) {
-                show(change);
+                visit(change);
             }
             if is_last {
                 return Some(());
@@ -225,7 +226,7 @@ fn changes(
     }
 }
 
-fn within(keys: Option<&BTreeSet<Bytes>>, prefix: &Bytes) -> Vec<Bytes> {
+fn keys_with_prefix(keys: Option<&BTreeSet<Bytes>>, prefix: &Bytes) -> Vec<Bytes> {
     let Some(keys) = keys else {
         return Vec::new();
     };

@@ -35,25 +35,25 @@ impl ApiEngine {
         if namespaces.is_empty() {
             return None;
         }
-        let limited = limited(&self.store.view(), &namespaces);
+        let limited = namespaces_with_quota(&self.store.view(), &namespaces);
         if limited.is_empty() {
             return None;
         }
-        Some(self.quota_locks.take(&limited).await)
+        Some(self.quota_locks.lock_all(&limited).await)
     }
 
     /// Locks the quotas of one namespace.
     pub(crate) async fn lock_quotas_in(&self, namespace: &str) -> QuotaLockGuard {
         self.quota_locks
-            .take(&BTreeSet::from([namespace.to_owned()]))
+            .lock_all(&BTreeSet::from([namespace.to_owned()]))
             .await
     }
 }
 
-fn limited(view: &StoreView, namespaces: &BTreeSet<&String>) -> BTreeSet<String> {
+fn namespaces_with_quota(view: &StoreView, namespaces: &BTreeSet<&String>) -> BTreeSet<String> {
     let found = namespaces
         .iter()
-        .filter(|name| quota::is_limited(view, name));
+        .filter(|name| quota::has_quota(view, name));
     found.map(|name| (*name).clone()).collect()
 }
 
@@ -72,15 +72,15 @@ fn may_grow(write: &ObjectWrite) -> bool {
 impl QuotaLocks {
     /// Locks all of these namespaces. Every write locks them in the same order, so there is no
     /// deadlock.
-    pub(crate) async fn take(&self, namespaces: &BTreeSet<String>) -> QuotaLockGuard {
+    pub(crate) async fn lock_all(&self, namespaces: &BTreeSet<String>) -> QuotaLockGuard {
         let mut held = Vec::with_capacity(namespaces.len());
         for namespace in namespaces {
-            held.push(self.queue(namespace).lock_owned().await);
+            held.push(self.lock_for(namespace).lock_owned().await);
         }
         QuotaLockGuard { _held: held }
     }
 
-    fn queue(&self, namespace: &str) -> NamespaceLock {
+    fn lock_for(&self, namespace: &str) -> NamespaceLock {
         let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Drop the locks that no write holds or waits for.
         queues.retain(|_, queue| Arc::strong_count(queue) > 1);
@@ -93,18 +93,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_at_a_time_and_nothing_left_behind() {
+    async fn locks_are_exclusive_and_unused_ones_are_dropped() {
         let locks = QuotaLocks::default();
         let both: BTreeSet<String> = ["a", "b"].map(String::from).into();
-        let first = locks.take(&both).await;
+        let first = locks.lock_all(&both).await;
         let one: BTreeSet<String> = ["b".to_owned()].into();
-        let mut second = std::pin::pin!(locks.take(&one));
+        let mut second = std::pin::pin!(locks.lock_all(&one));
         assert!(futures::poll!(second.as_mut()).is_pending());
         let other: BTreeSet<String> = ["c".to_owned()].into();
-        drop(locks.take(&other).await);
+        drop(locks.lock_all(&other).await);
         drop(first);
         drop(second.await);
-        drop(locks.take(&BTreeSet::from(["d".to_owned()])).await);
+        drop(locks.lock_all(&BTreeSet::from(["d".to_owned()])).await);
         assert_eq!(locks.0.lock().unwrap().len(), 1);
     }
 }

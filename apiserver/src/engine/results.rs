@@ -32,16 +32,16 @@ pub(crate) struct CommittedResults {
 #[derive(Clone, Debug)]
 pub(crate) struct CommittedResult {
     code: u16,
-    form: ResponseObject,
+    object: ResponseObject,
     resource: Arc<ResourceDescriptor>,
     warnings: Vec<String>,
 }
 
 /// Builds the results of a dry run.
 #[must_use]
-pub(crate) fn preview(staged: &StagedTxn, results: Vec<PlannedResult>) -> CommittedResults {
+pub(crate) fn dry_run_results(staged: &StagedTxn, results: Vec<PlannedResult>) -> CommittedResults {
     let finals = results.into_iter().map(|result| {
-        let form = match result.body {
+        let object = match result.body {
             ResultBody::Stored(key) => staged.preview(&key),
             ResultBody::Removed(_, value) | ResultBody::Value(value) => {
                 ResponseObject::Value(value)
@@ -49,7 +49,7 @@ pub(crate) fn preview(staged: &StagedTxn, results: Vec<PlannedResult>) -> Commit
         };
         CommittedResult {
             code: result.code,
-            form,
+            object,
             resource: result.resource,
             warnings: result.warnings,
         }
@@ -62,7 +62,7 @@ pub(crate) fn preview(staged: &StagedTxn, results: Vec<PlannedResult>) -> Commit
 
 /// Builds the results after a commit.
 #[must_use]
-pub(crate) fn settle(
+pub(crate) fn committed_results(
     commit: &PreparedCommit,
     ops: &[TxnOp],
     results: &[PlannedResult],
@@ -77,7 +77,7 @@ pub(crate) fn settle(
             },
             ResultBody::Removed(key, value) => {
                 let at = commit.revision(key, revisions);
-                ResponseObject::Value(versioned(value.clone(), at))
+                ResponseObject::Value(with_resource_version(value.clone(), at))
             }
             ResultBody::Value(value) => ResponseObject::Value(value.clone()),
         };
@@ -91,7 +91,7 @@ pub(crate) fn settle(
 
 /// Builds the results of an earlier attempt from a view right after it.
 #[must_use]
-pub(crate) fn recall(
+pub(crate) fn earlier_attempt_results(
     (view, vault): (&StoreView, &Vault),
     results: &[PlannedResult],
     revision: u64,
@@ -117,19 +117,20 @@ pub(crate) fn recall(
     }
 }
 
-fn finish(result: &PlannedResult, form: ResponseObject) -> CommittedResult {
+fn finish(result: &PlannedResult, object: ResponseObject) -> CommittedResult {
     let (resource, warnings) = (Arc::clone(&result.resource), result.warnings.clone());
     CommittedResult {
         code: result.code,
-        form,
+        object,
         resource,
         warnings,
     }
 }
 
-fn versioned(mut object: Value, revision: Option<u64>) -> Value {
+fn with_resource_version(mut object: Value, revision: Option<u64>) -> Value {
     if let Some(revision) = revision {
-        metadata::map(&mut object).insert("resourceVersion".into(), revision.to_string().into());
+        metadata::map_mut(&mut object)
+            .insert("resourceVersion".into(), revision.to_string().into());
     }
     object
 }
@@ -149,26 +150,26 @@ impl CommittedResult {
 
     /// The object, stored or computed.
     #[must_use]
-    pub(crate) fn form(&self) -> &ResponseObject {
-        &self.form
+    pub(crate) fn object(&self) -> &ResponseObject {
+        &self.object
     }
 
     /// Replaces the object.
-    pub(crate) fn set_form(&mut self, form: ResponseObject) {
-        self.form = form;
+    pub(crate) fn set_object(&mut self, form: ResponseObject) {
+        self.object = form;
     }
 
     /// The reply to a single write.
     #[must_use]
     pub(crate) fn reply(self) -> EngineReply {
-        match self.form {
+        match self.object {
             ResponseObject::Value(status) if status["kind"] == "Status" => EngineReply::Status {
                 code: self.code,
                 status,
             },
             ResponseObject::Value(_) | ResponseObject::Stored(_) => EngineReply::Object {
                 code: self.code,
-                object: self.form,
+                object: self.object,
                 warnings: self.warnings,
             },
         }
@@ -181,7 +182,7 @@ impl CommittedResults {
     pub(crate) fn list(self, resource: &ResourceDescriptor) -> EngineReply {
         let mut items = Vec::new();
         for result in &self.results {
-            let mut item = result.form.to_value();
+            let mut item = result.object.to_value();
             resource.to_view(&mut item);
             items.push(item);
         }
@@ -195,7 +196,7 @@ impl CommittedResults {
         });
         EngineReply::Encoded {
             code: 200,
-            json: order::line(&list),
+            json: order::to_json_line(&list),
             warnings: Vec::new(),
         }
     }
@@ -212,7 +213,7 @@ impl CommittedResults {
             if n > 0 {
                 out.push(b',');
             }
-            render::append(&mut out, &result.resource, &result.form);
+            render::append(&mut out, &result.resource, &result.object);
         }
         out.extend_from_slice(b"]}\n");
         let warnings = self.results.into_iter().flat_map(|result| result.warnings);

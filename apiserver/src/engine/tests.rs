@@ -45,16 +45,16 @@ mod typing;
 
 mod webhooks;
 
-use objects::body::{Media, RawBody};
+use objects::body::{BodyMediaType, RawBody};
 use serde_json::{Value, json};
 
 use crate::table::IncludeObject;
 use rig::{EngineFixture, config_map, task};
 
 #[tokio::test]
-async fn an_object_lives_and_dies() {
-    let rig = EngineFixture::start().await;
-    let created = rig.create("tasks", task("x")).await.unwrap();
+async fn object_lifecycle() {
+    let fixture = EngineFixture::start().await;
+    let created = fixture.create("tasks", task("x")).await.unwrap();
     assert_eq!(created["metadata"]["generation"], 1);
     assert_eq!(created["metadata"]["namespace"], "default");
     assert_eq!(created["status"]["state"], "Pending");
@@ -62,22 +62,22 @@ async fn an_object_lives_and_dies() {
         created["spec"]["restartPolicy"], "Never",
         "defaults are filled in"
     );
-    let failure = rig.create("tasks", task("x")).await.unwrap_err();
+    let failure = fixture.create("tasks", task("x")).await.unwrap_err();
     assert_eq!(
         (failure.code(), failure.message()),
         (409, r#"tasks.stoa.dev "x" already exists"#)
     );
     let mut changed = created.clone();
     changed["spec"]["priority"] = json!(7);
-    let updated = rig.update("tasks", changed.clone()).await.unwrap();
+    let updated = fixture.update("tasks", changed.clone()).await.unwrap();
     assert_eq!(updated["metadata"]["generation"], 2);
     assert_ne!(
         updated["metadata"]["resourceVersion"],
         created["metadata"]["resourceVersion"]
     );
-    let failure = rig.update("tasks", changed).await.unwrap_err();
+    let failure = fixture.update("tasks", changed).await.unwrap_err();
     assert_eq!((failure.code(), failure.reason()), (409, "Conflict"));
-    let gone = rig
+    let gone = fixture
         .delete("tasks", "x", json!({"propagationPolicy": "Background"}))
         .await
         .unwrap();
@@ -86,18 +86,18 @@ async fn an_object_lives_and_dies() {
         (&json!("Success"), &json!("tasks"))
     );
     assert_eq!(
-        rig.get("tasks", "x").await.unwrap_err().message(),
+        fixture.get("tasks", "x").await.unwrap_err().message(),
         r#"tasks.stoa.dev "x" not found"#
     );
 }
 
 #[tokio::test]
 async fn a_write_that_changes_nothing_has_no_revision() {
-    let rig = EngineFixture::start().await;
-    let created = rig.create("tasks", task("x")).await.unwrap();
-    let again = rig.update("tasks", created.clone()).await.unwrap();
+    let fixture = EngineFixture::start().await;
+    let created = fixture.create("tasks", task("x")).await.unwrap();
+    let again = fixture.update("tasks", created.clone()).await.unwrap();
     assert_eq!(again, created);
-    let patched = rig
+    let patched = fixture
         .merge("tasks", "x", "", json!({"spec": {"priority": 0}}))
         .await
         .unwrap();
@@ -105,11 +105,11 @@ async fn a_write_that_changes_nothing_has_no_revision() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_said_all_at_once() {
-    let rig = EngineFixture::start().await;
+async fn all_validation_errors_are_reported_at_once() {
+    let fixture = EngineFixture::start().await;
     let mut bad = task("x");
     bad["spec"] = json!({"command": "echo", "priority": "high"});
-    let failure = rig.create("tasks", bad).await.unwrap_err();
+    let failure = fixture.create("tasks", bad).await.unwrap_err();
     assert_eq!(failure.code(), 422);
     for part in [
         "spec.framework: Required value",
@@ -121,7 +121,8 @@ async fn what_is_wrong_is_said_all_at_once() {
     let mut unnamed = task("x");
     unnamed["metadata"] = json!({});
     assert!(
-        rig.create("tasks", unnamed)
+        fixture
+            .create("tasks", unnamed)
             .await
             .unwrap_err()
             .message()
@@ -130,10 +131,10 @@ async fn what_is_wrong_is_said_all_at_once() {
     let mut elsewhere = task("x");
     elsewhere["metadata"]["namespace"] = json!("other");
     assert_eq!(
-        rig.create("tasks", elsewhere).await.unwrap_err().code(),
+        fixture.create("tasks", elsewhere).await.unwrap_err().code(),
         400
     );
-    let missing = rig
+    let missing = fixture
         .call("tasks", Some("nowhere"), |call| {
             call.body = rig::json_body(&task("x"))
         })
@@ -145,10 +146,10 @@ async fn what_is_wrong_is_said_all_at_once() {
 }
 
 #[tokio::test]
-async fn cel_rules_hold() {
-    let rig = EngineFixture::start().await;
-    rig.create("tasks", task("x")).await.unwrap();
-    let failure = rig
+async fn cel_rules_are_enforced() {
+    let fixture = EngineFixture::start().await;
+    fixture.create("tasks", task("x")).await.unwrap();
+    let failure = fixture
         .merge("tasks", "x", "", json!({"spec": {"framework": "g"}}))
         .await
         .unwrap_err();
@@ -161,10 +162,10 @@ async fn cel_rules_hold() {
 
 #[tokio::test]
 async fn unknown_fields_are_refused_or_warned_of() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let mut object = task("x");
     object["spec"]["comand"] = json!(["x"]);
-    let strict = rig
+    let strict = fixture
         .create_with("tasks", object.clone(), "fieldValidation=Strict")
         .await
         .unwrap_err();
@@ -175,12 +176,12 @@ async fn unknown_fields_are_refused_or_warned_of() {
             .ends_with(r#"strict decoding error: unknown field "spec.comand""#),
         "{strict}"
     );
-    let (created, warnings) = rig.create_warned("tasks", object).await;
+    let (created, warnings) = fixture.create_warned("tasks", object).await;
     assert_eq!(warnings, [r#"unknown field "spec.comand""#]);
     assert!(created["spec"].get("comand").is_none());
     let twice =
         br#"{"metadata":{"name":"y"},"spec":{"framework":"f","framework":"f","command":["x"]}}"#;
-    let failure = rig
+    let failure = fixture
         .create_bytes("tasks", twice, "fieldValidation=Strict")
         .await
         .unwrap_err();
@@ -193,16 +194,16 @@ async fn unknown_fields_are_refused_or_warned_of() {
 }
 
 #[tokio::test]
-async fn status_is_written_apart() {
-    let rig = EngineFixture::start().await;
-    rig.create("tasks", task("x")).await.unwrap();
-    let ignored = rig
+async fn status_is_written_separately() {
+    let fixture = EngineFixture::start().await;
+    fixture.create("tasks", task("x")).await.unwrap();
+    let ignored = fixture
         .merge("tasks", "x", "", json!({"status": {"state": "Running"}}))
         .await
         .unwrap();
     assert_eq!(ignored["status"]["state"], "Pending");
     let patch = json!({"status": {"state": "Staging"}, "spec": {"priority": 9}});
-    let status = rig.merge("tasks", "x", "status", patch).await.unwrap();
+    let status = fixture.merge("tasks", "x", "status", patch).await.unwrap();
     assert_eq!(
         (&status["status"]["state"], &status["spec"]["priority"]),
         (&json!("Staging"), &json!(0))
@@ -210,7 +211,8 @@ async fn status_is_written_apart() {
     assert_eq!(status["metadata"]["generation"], 1);
     let wrong = json!({"metadata": {"uid": "other"}, "status": {"state": "Running"}});
     assert_eq!(
-        rig.merge("tasks", "x", "status", wrong)
+        fixture
+            .merge("tasks", "x", "status", wrong)
             .await
             .unwrap_err()
             .code(),
@@ -220,25 +222,27 @@ async fn status_is_written_apart() {
 
 #[tokio::test]
 async fn patches() {
-    let rig = EngineFixture::start().await;
-    rig.create("configmaps", config_map("c", "1"))
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("configmaps", config_map("c", "1"))
         .await
         .unwrap();
     let added = json!([{"op": "test", "path": "/data/v", "value": "1"}, {"op": "add", "path": "/data/w", "value": "2"}]);
-    let patched = rig
+    let patched = fixture
         .patch("configmaps", "c", "json-patch", &added)
         .await
         .unwrap();
     assert_eq!(patched["data"], json!({"v": "1", "w": "2"}));
     let failing = json!([{"op": "test", "path": "/data/v", "value": "9"}]);
     assert_eq!(
-        rig.patch("configmaps", "c", "json-patch", &failing)
+        fixture
+            .patch("configmaps", "c", "json-patch", &failing)
             .await
             .unwrap_err()
             .code(),
         422
     );
-    let merged = rig
+    let merged = fixture
         .patch(
             "configmaps",
             "c",
@@ -248,7 +252,7 @@ async fn patches() {
         .await
         .unwrap();
     assert_eq!(merged["data"], json!({"v": "1"}));
-    let failure = rig
+    let failure = fixture
         .patch("tasks", "x", "strategic", &json!({}))
         .await
         .unwrap_err();
@@ -260,14 +264,16 @@ async fn patches() {
     );
     let stale = json!({"metadata": {"resourceVersion": "1"}, "data": {"v": "3"}});
     assert_eq!(
-        rig.merge("configmaps", "c", "", stale)
+        fixture
+            .merge("configmaps", "c", "", stale)
             .await
             .unwrap_err()
             .code(),
         409
     );
     assert_eq!(
-        rig.patch("configmaps", "c", "merge", &json!([1]))
+        fixture
+            .patch("configmaps", "c", "merge", &json!([1]))
             .await
             .unwrap_err()
             .code(),
@@ -276,38 +282,43 @@ async fn patches() {
 }
 
 #[tokio::test]
-async fn finalizers_hold_an_object() {
-    let rig = EngineFixture::start().await;
+async fn finalizers_block_deletion() {
+    let fixture = EngineFixture::start().await;
     let mut object = config_map("c", "1");
     object["metadata"]["finalizers"] = json!(["example.com/hold"]);
-    let created = rig.create("configmaps", object).await.unwrap();
+    let created = fixture.create("configmaps", object).await.unwrap();
     let uid = created["metadata"]["uid"].as_str().unwrap();
     let wrong = json!({"preconditions": {"uid": "other"}});
     assert_eq!(
-        rig.delete("configmaps", "c", wrong)
+        fixture
+            .delete("configmaps", "c", wrong)
             .await
             .unwrap_err()
             .code(),
         409
     );
     let right = json!({"preconditions": {"uid": uid}, "propagationPolicy": "Foreground"});
-    let marked = rig.delete("configmaps", "c", right).await.unwrap();
+    let marked = fixture.delete("configmaps", "c", right).await.unwrap();
     assert_eq!(
         marked["metadata"]["finalizers"],
         json!(["example.com/hold", "foregroundDeletion"])
     );
     assert!(marked["metadata"]["deletionTimestamp"].is_string());
-    let again = rig.delete("configmaps", "c", json!(null)).await.unwrap();
+    let again = fixture
+        .delete("configmaps", "c", json!(null))
+        .await
+        .unwrap();
     assert_eq!(again, marked);
     let more = json!({"metadata": {"finalizers": ["example.com/hold", "example.com/more"]}});
     assert_eq!(
-        rig.merge("configmaps", "c", "", more)
+        fixture
+            .merge("configmaps", "c", "", more)
             .await
             .unwrap_err()
             .code(),
         422
     );
-    let freed = rig
+    let freed = fixture
         .merge(
             "configmaps",
             "c",
@@ -320,12 +331,15 @@ async fn finalizers_hold_an_object() {
         freed["metadata"]["resourceVersion"],
         marked["metadata"]["resourceVersion"]
     );
-    assert_eq!(rig.get("configmaps", "c").await.unwrap_err().code(), 404);
+    assert_eq!(
+        fixture.get("configmaps", "c").await.unwrap_err().code(),
+        404
+    );
 }
 
 #[tokio::test]
-async fn a_policy_on_dependents_holds_until_another_is_given() {
-    let rig = EngineFixture::start().await;
+async fn a_propagation_policy_applies_until_another_is_given() {
+    let fixture = EngineFixture::start().await;
     let policy = |policy: &str| json!({ "propagationPolicy": policy });
     let orphans = json!({ "orphanDependents": true });
     // Each case: the object's metadata, the deletions, and the finalizers after each; `None` means
@@ -346,15 +360,19 @@ async fn a_policy_on_dependents_holds_until_another_is_given() {
             let name = format!("c{n}-{under_way}");
             let mut object = config_map(&name, "1");
             object["metadata"]["finalizers"] = json!([before]);
-            rig.create("configmaps", object).await.unwrap();
+            fixture.create("configmaps", object).await.unwrap();
             if under_way {
-                let marked = rig.delete("configmaps", &name, json!(null)).await.unwrap();
+                let marked = fixture
+                    .delete("configmaps", &name, json!(null))
+                    .await
+                    .unwrap();
                 assert_eq!(marked["metadata"]["finalizers"], json!([before]));
             }
-            rig.delete("configmaps", &name, options.clone())
+            fixture
+                .delete("configmaps", &name, options.clone())
                 .await
                 .unwrap();
-            let left = rig.get("configmaps", &name).await.ok();
+            let left = fixture.get("configmaps", &name).await.ok();
             let left = left.map(|object| object["metadata"]["finalizers"].clone());
             assert_eq!(left, after.map(|after| json!([after])), "{name} {options}");
         }
@@ -362,37 +380,42 @@ async fn a_policy_on_dependents_holds_until_another_is_given() {
 }
 
 #[tokio::test]
-async fn pages_are_of_one_moment() {
-    let rig = EngineFixture::start().await;
+async fn pages_share_one_revision() {
+    let fixture = EngineFixture::start().await;
     for n in 0..5 {
-        rig.create("configmaps", config_map(&format!("c{n}"), "1"))
+        fixture
+            .create("configmaps", config_map(&format!("c{n}"), "1"))
             .await
             .unwrap();
     }
-    let first = rig.list("configmaps", "limit=2").await.unwrap();
+    let first = fixture.list("configmaps", "limit=2").await.unwrap();
     assert_eq!(
         (first.names(), first.remaining),
         (vec!["c0".to_owned(), "c1".into()], Some(3))
     );
-    rig.create("configmaps", config_map("c2a", "1"))
+    fixture
+        .create("configmaps", config_map("c2a", "1"))
         .await
         .unwrap();
-    rig.delete("configmaps", "c3", json!(null)).await.unwrap();
+    fixture
+        .delete("configmaps", "c3", json!(null))
+        .await
+        .unwrap();
     let query = format!("limit=2&continue={}", first.continue_.as_deref().unwrap());
-    let second = rig.list("configmaps", &query).await.unwrap();
+    let second = fixture.list("configmaps", &query).await.unwrap();
     assert_eq!(
         (second.names(), second.revision),
         (vec!["c2".to_owned(), "c3".into()], first.revision)
     );
     let query = format!("limit=2&continue={}", second.continue_.as_deref().unwrap());
-    let third = rig.list("configmaps", &query).await.unwrap();
+    let third = fixture.list("configmaps", &query).await.unwrap();
     assert_eq!(
         (third.names(), third.continue_.clone()),
         (vec!["c4".to_owned()], None)
     );
-    let now = rig.list("configmaps", "").await.unwrap();
+    let now = fixture.list("configmaps", "").await.unwrap();
     assert_eq!(now.names().len(), 5);
-    let failure = rig
+    let failure = fixture
         .list("configmaps", "resourceVersion=99999999")
         .await
         .unwrap_err();
@@ -401,11 +424,11 @@ async fn pages_are_of_one_moment() {
 
 #[tokio::test]
 async fn selectors_select() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     for (name, label) in [("a", "x"), ("b", "y"), ("c", "x")] {
         let mut object = task(name);
         object["metadata"]["labels"] = json!({"app": label});
-        rig.create("tasks", object).await.unwrap();
+        fixture.create("tasks", object).await.unwrap();
     }
     for (query, names) in [
         ("labelSelector=app%3Dx", vec!["a", "c"]),
@@ -419,12 +442,12 @@ async fn selectors_select() {
         ),
     ] {
         assert_eq!(
-            rig.list("tasks", query).await.unwrap().names(),
+            fixture.list("tasks", query).await.unwrap().names(),
             names,
             "{query}"
         );
     }
-    let failure = rig
+    let failure = fixture
         .list("tasks", "fieldSelector=spec.priority%3D1")
         .await
         .unwrap_err();
@@ -432,30 +455,30 @@ async fn selectors_select() {
         (failure.code(), failure.message()),
         (400, "field label not supported: spec.priority")
     );
-    let deleted = rig
+    let deleted = fixture
         .delete_collection("tasks", "labelSelector=app%3Dx")
         .await
         .unwrap();
     assert_eq!(deleted["items"].as_array().unwrap().len(), 2);
-    assert_eq!(rig.list("tasks", "").await.unwrap().names(), ["b"]);
+    assert_eq!(fixture.list("tasks", "").await.unwrap().names(), ["b"]);
 }
 
 #[tokio::test]
 async fn dry_runs_write_nothing() {
-    let rig = EngineFixture::start().await;
-    let (created, _) = rig
+    let fixture = EngineFixture::start().await;
+    let (created, _) = fixture
         .create_with("tasks", task("x"), "dryRun=All")
         .await
         .unwrap();
     assert!(created["metadata"]["uid"].is_string());
     assert!(created["metadata"].get("resourceVersion").is_none());
-    assert_eq!(rig.get("tasks", "x").await.unwrap_err().code(), 404);
+    assert_eq!(fixture.get("tasks", "x").await.unwrap_err().code(), 404);
 }
 
 #[tokio::test]
 async fn too_large_is_refused() {
-    let rig = EngineFixture::start().await;
-    let failure = rig
+    let fixture = EngineFixture::start().await;
+    let failure = fixture
         .create("configmaps", config_map("c", &"v".repeat(4 << 20)))
         .await
         .unwrap_err();
@@ -463,30 +486,34 @@ async fn too_large_is_refused() {
         (failure.code(), failure.reason()),
         (413, "RequestEntityTooLarge")
     );
-    let failure = rig
+    let failure = fixture
         .create("configmaps", config_map("c", &"v".repeat(2 << 20)))
         .await
         .unwrap_err();
     assert_eq!(failure.code(), 422, "a ConfigMap holds a mebibyte");
     let mut large = task("c");
     large["spec"]["command"] = json!(["v".repeat(2 << 20)]);
-    let failure = rig.create("tasks", large).await.unwrap_err();
+    let failure = fixture.create("tasks", large).await.unwrap_err();
     assert_eq!(failure.code(), 413);
-    assert_eq!(rig.get("configmaps", "c").await.unwrap_err().code(), 404);
+    assert_eq!(
+        fixture.get("configmaps", "c").await.unwrap_err().code(),
+        404
+    );
 }
 
 #[tokio::test]
 async fn writers_of_one_object_do_not_lose_updates() {
-    let rig = EngineFixture::start().await;
-    rig.create("configmaps", config_map("c", "0"))
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("configmaps", config_map("c", "0"))
         .await
         .unwrap();
     let writers = (0..8).map(|n| {
-        let rig = &rig;
+        let fixture = &fixture;
         async move {
             for m in 0..5 {
                 let key = format!("k{n}-{m}");
-                while rig
+                while fixture
                     .merge("configmaps", "c", "", json!({"data": {&key: "1"}}))
                     .await
                     .is_err()
@@ -495,19 +522,22 @@ async fn writers_of_one_object_do_not_lose_updates() {
         }
     });
     futures::future::join_all(writers).await;
-    let object = rig.get("configmaps", "c").await.unwrap();
+    let object = fixture.get("configmaps", "c").await.unwrap();
     assert_eq!(object["data"].as_object().unwrap().len(), 41);
 }
 
 #[tokio::test]
-async fn namespaces_end_empty() {
-    let rig = EngineFixture::start().await;
+async fn namespaces_are_removed_only_when_empty() {
+    let fixture = EngineFixture::start().await;
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}});
-    let created = rig.create("namespaces", namespace).await.unwrap();
+    let created = fixture.create("namespaces", namespace).await.unwrap();
     assert_eq!(created["status"]["phase"], "Active");
-    let marked = rig.delete("namespaces", "n", json!(null)).await.unwrap();
+    let marked = fixture
+        .delete("namespaces", "n", json!(null))
+        .await
+        .unwrap();
     assert_eq!(marked["status"]["phase"], "Terminating");
-    let late = rig
+    let late = fixture
         .call("tasks", Some("n"), |call| {
             call.body = rig::json_body(&task("x"))
         })
@@ -520,10 +550,14 @@ async fn namespaces_end_empty() {
     );
     let mut freed = marked.clone();
     freed["spec"]["finalizers"] = json!([]);
-    rig.put("namespaces", "finalize", freed).await.unwrap();
-    assert_eq!(rig.get("namespaces", "n").await.unwrap_err().code(), 404);
+    fixture.put("namespaces", "finalize", freed).await.unwrap();
     assert_eq!(
-        rig.delete("namespaces", "default", json!(null))
+        fixture.get("namespaces", "n").await.unwrap_err().code(),
+        404
+    );
+    assert_eq!(
+        fixture
+            .delete("namespaces", "default", json!(null))
             .await
             .unwrap_err()
             .code(),
@@ -532,15 +566,16 @@ async fn namespaces_end_empty() {
 }
 
 #[tokio::test]
-async fn the_start_is_the_same_twice() {
-    let rig = EngineFixture::start().await;
-    let before = rig.engine.store().view().revision();
-    crate::bootstrap::ensure_system_objects(&rig.engine, rig::now(), 99)
+async fn bootstrap_is_idempotent() {
+    let fixture = EngineFixture::start().await;
+    let before = fixture.engine.store().view().revision();
+    crate::bootstrap::ensure_system_objects(&fixture.engine, rig::now(), 99)
         .await
         .unwrap();
-    assert_eq!(rig.engine.store().view().revision(), before);
+    assert_eq!(fixture.engine.store().view().revision(), before);
     assert_eq!(
-        rig.list("customresourcedefinitions", "")
+        fixture
+            .list("customresourcedefinitions", "")
             .await
             .unwrap()
             .names()
@@ -550,30 +585,32 @@ async fn the_start_is_the_same_twice() {
 }
 
 #[tokio::test]
-async fn a_page_too_old_says_how_to_go_on() {
+async fn an_expired_continue_token_returns_a_new_one() {
     let limits = store::StoreLimits {
         history_bytes: 0,
         ..store::StoreLimits::default()
     };
-    let rig = EngineFixture::start_with(limits).await;
+    let fixture = EngineFixture::start_with(limits).await;
     for n in 0..4 {
-        rig.create("configmaps", config_map(&format!("c{n}"), "1"))
+        fixture
+            .create("configmaps", config_map(&format!("c{n}"), "1"))
             .await
             .unwrap();
     }
-    let first = rig.list("configmaps", "limit=1").await.unwrap();
+    let first = fixture.list("configmaps", "limit=1").await.unwrap();
     for n in 0..4 {
-        rig.merge(
-            "configmaps",
-            &format!("c{n}"),
-            "",
-            json!({"data": {"v": "2"}}),
-        )
-        .await
-        .unwrap();
+        fixture
+            .merge(
+                "configmaps",
+                &format!("c{n}"),
+                "",
+                json!({"data": {"v": "2"}}),
+            )
+            .await
+            .unwrap();
     }
     let query = format!("limit=2&continue={}", first.continue_.unwrap());
-    let failure = rig.list("configmaps", &query).await.unwrap_err();
+    let failure = fixture.list("configmaps", &query).await.unwrap_err();
     assert_eq!((failure.code(), failure.reason()), (410, "Expired"));
     let status = failure.to_status();
     let query = format!(
@@ -581,7 +618,7 @@ async fn a_page_too_old_says_how_to_go_on() {
         status["metadata"]["continue"].as_str().unwrap()
     );
     assert_eq!(
-        rig.list("configmaps", &query).await.unwrap().names(),
+        fixture.list("configmaps", &query).await.unwrap().names(),
         ["c1", "c2"]
     );
     let exact = format!(
@@ -589,19 +626,19 @@ async fn a_page_too_old_says_how_to_go_on() {
         first.revision
     );
     assert_eq!(
-        rig.list("configmaps", &exact).await.unwrap_err().code(),
+        fixture.list("configmaps", &exact).await.unwrap_err().code(),
         410
     );
 }
 
 #[tokio::test]
 async fn names_are_generated() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let mut object = config_map("", "1");
     object["metadata"] = json!({"generateName": "run-"});
     let (one, two) = (
-        rig.create("configmaps", object.clone()).await,
-        rig.create("configmaps", object).await,
+        fixture.create("configmaps", object.clone()).await,
+        fixture.create("configmaps", object).await,
     );
     let names = [one, two].map(|made| {
         made.unwrap()["metadata"]["name"]
@@ -619,30 +656,34 @@ async fn names_are_generated() {
 
 #[tokio::test]
 async fn yaml_is_understood() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let text = "kind: ConfigMap\napiVersion: v1\nmetadata: {name: y}\ndata: {reply: 'yes'}\n";
-    let made = rig.call("configmaps", Some("default"), |call| {
+    let made = fixture.call("configmaps", Some("default"), |call| {
         call.body = RawBody {
             bytes: text.into(),
-            media: Media::Yaml,
+            media: BodyMediaType::Yaml,
         };
     });
     made.await.unwrap();
     assert_eq!(
-        rig.get("configmaps", "y").await.unwrap()["data"]["reply"],
+        fixture.get("configmaps", "y").await.unwrap()["data"]["reply"],
         "yes"
     );
 }
 
 #[tokio::test]
 async fn built_in_kinds_have_tables() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let event = json!({
         "metadata": {"name": "e"}, "involvedObject": {"kind": "Task", "name": "x", "namespace": "default"},
         "reason": "Started", "message": "it runs", "type": "Normal", "lastTimestamp": "2026-01-01T00:00:00Z",
     });
-    let made = rig.create("events", event).await.unwrap();
-    let resource = rig.engine.registry().lookup("", "v1", "events").unwrap();
+    let made = fixture.create("events", event).await.unwrap();
+    let resource = fixture
+        .engine
+        .registry()
+        .lookup("", "v1", "events")
+        .unwrap();
     let table = crate::table::single(&resource, made, IncludeObject::None, true, rig::now());
     let shown = &table["rows"][0]["cells"].as_array().unwrap()[..8];
     assert_eq!(
@@ -653,15 +694,16 @@ async fn built_in_kinds_have_tables() {
         })
     );
     assert_eq!(
-        rig.list("events", "fieldSelector=involvedObject.name%3Dx")
+        fixture
+            .list("events", "fieldSelector=involvedObject.name%3Dx")
             .await
             .unwrap()
             .names(),
         ["e"]
     );
     let owned = json!({"metadata": {"name": "n", "annotations": {"a": "b"}}});
-    rig.create("namespaces", owned).await.unwrap();
-    let failure = rig
+    fixture.create("namespaces", owned).await.unwrap();
+    let failure = fixture
         .create(
             "secrets",
             json!({"metadata": {"name": "s"}, "data": {"k": "?"}}),
@@ -671,22 +713,27 @@ async fn built_in_kinds_have_tables() {
 }
 
 #[tokio::test]
-async fn agents_read_only_what_is_theirs() {
-    let mut rig = EngineFixture::start().await;
-    rig.create("tasks", task("x")).await.unwrap();
-    rig.engine =
-        crate::engine::ApiEngine::new(rig.engine.store().clone(), crate::authorize::policy());
-    rig.user = objects::user::User::new("stoa:agent:a1", objects::user::AGENTS);
-    assert_eq!(rig.get("tasks", "x").await.unwrap_err().code(), 403);
+async fn agents_read_only_their_own_objects() {
+    let mut fixture = EngineFixture::start().await;
+    fixture.create("tasks", task("x")).await.unwrap();
+    fixture.engine =
+        crate::engine::ApiEngine::new(fixture.engine.store().clone(), crate::authorize::policy());
+    fixture.user = objects::user::User::new("stoa:agent:a1", objects::user::AGENTS);
+    assert_eq!(fixture.get("tasks", "x").await.unwrap_err().code(), 403);
     let agent = |name: &str| json!({"metadata": {"name": name}, "spec": {}});
     assert_eq!(
-        rig.create("agents", agent("a2")).await.unwrap_err().code(),
+        fixture
+            .create("agents", agent("a2"))
+            .await
+            .unwrap_err()
+            .code(),
         403
     );
-    rig.create("agents", agent("a1")).await.unwrap();
+    fixture.create("agents", agent("a1")).await.unwrap();
     let bad = json!({"status": {"capacity": {"cpus": "-1"}}});
     assert_eq!(
-        rig.merge("agents", "a1", "status", bad)
+        fixture
+            .merge("agents", "a1", "status", bad)
             .await
             .unwrap_err()
             .code(),
@@ -696,8 +743,9 @@ async fn agents_read_only_what_is_theirs() {
 
 #[tokio::test]
 async fn a_small_json_patch_cannot_make_a_huge_object() {
-    let rig = EngineFixture::start().await;
-    rig.create("configmaps", config_map("c", "1"))
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("configmaps", config_map("c", "1"))
         .await
         .unwrap();
     let copies = |from: &str, count: usize| -> Vec<Value> {
@@ -722,7 +770,7 @@ async fn a_small_json_patch_cannot_make_a_huge_object() {
             200,
         ),
     ] {
-        let response = rig.patch("configmaps", "c", "json-patch", &patch).await;
+        let response = fixture.patch("configmaps", "c", "json-patch", &patch).await;
         let found = response.as_ref().map_or_else(|f| f.code(), |_| 200);
         assert_eq!(found, code, "{response:?}");
         if let (Err(failure), 422) = (response, code) {

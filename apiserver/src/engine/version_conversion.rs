@@ -17,14 +17,14 @@ use super::ApiEngine;
 use super::results::{CommittedResult, CommittedResults};
 
 /// Maximum number of objects in one ConversionReview.
-const OBJECTS: usize = 500;
+const REVIEW_OBJECTS_MAX: usize = 500;
 
 /// Approximate size of one ConversionReview. The webhook's response must stay below the response
 /// size limit.
-const BYTES: usize = 2 << 20;
+const REVIEW_BYTES_MAX: usize = 2 << 20;
 
 /// Concurrent reviews for one list.
-const REVIEWS: usize = 4;
+const CONCURRENT_REVIEWS: usize = 4;
 
 impl ApiEngine {
     /// Returns stored items in this resource's version.
@@ -40,22 +40,22 @@ impl ApiEngine {
             return Ok(items);
         }
         let own = resource.api_version();
-        let (mut places, mut waiting) = (Vec::new(), Vec::new());
+        let (mut indices, mut waiting) = (Vec::new(), Vec::new());
         for (n, item) in items.iter_mut().enumerate() {
             if resource.can_serve_unchanged(item, item.mod_revision) {
                 continue;
             }
-            let value = resource.completed(item);
+            let value = resource.decode_normalized(item);
             if value["apiVersion"] == *own {
-                *item = resource.item(item, &value);
+                *item = resource.item_with_value(item, &value);
             } else {
-                places.push(n);
+                indices.push(n);
                 waiting.push(value);
             }
         }
         let converted = self.convert(resource, &own, waiting).await?;
-        for (n, value) in places.into_iter().zip(&converted) {
-            items[n] = resource.item(&items[n], value);
+        for (n, value) in indices.into_iter().zip(&converted) {
+            items[n] = resource.item_with_value(&items[n], value);
         }
         Ok(items)
     }
@@ -70,13 +70,13 @@ impl ApiEngine {
         let (Some(webhook), Some(family)) = (resource.webhook(), &resource.crd_versions) else {
             return Ok(objects);
         };
-        let reviews = stream::iter(pieces(objects));
-        let reviews = reviews.map(|piece| async move {
-            let mut converted = self.webhooks.convert(webhook, &piece, to).await?;
+        let reviews = stream::iter(batches(objects));
+        let reviews = reviews.map(|batch| async move {
+            let mut converted = self.webhooks.convert(webhook, &batch, to).await?;
             converted.iter_mut().for_each(|object| family.prune(object));
             Ok::<_, StatusError>(converted)
         });
-        let all: Vec<Vec<Value>> = reviews.buffered(REVIEWS).try_collect().await?;
+        let all: Vec<Vec<Value>> = reviews.buffered(CONCURRENT_REVIEWS).try_collect().await?;
         Ok(all.into_iter().flatten().collect())
     }
 
@@ -107,16 +107,16 @@ impl ApiEngine {
     /// converted together.
     pub(super) async fn convert_results(
         &self,
-        mut settled: CommittedResults,
+        mut committed: CommittedResults,
     ) -> Result<CommittedResults, StatusError> {
         let mut waiting: BTreeMap<(String, String), Vec<(usize, Value)>> = BTreeMap::new();
-        for (n, result) in settled.results.iter_mut().enumerate() {
-            let Some(value) = unfinished(result.resource(), result.form()) else {
+        for (n, result) in committed.results.iter_mut().enumerate() {
+            let Some(value) = object_to_convert(result.resource(), result.object()) else {
                 continue;
             };
             let (plural, own) = (&result.resource().plural, result.resource().api_version());
             if value["apiVersion"] == *own {
-                result.set_form(finished(result, value));
+                result.set_object(with_object(result, value));
             } else {
                 waiting
                     .entry((plural.clone(), own))
@@ -125,61 +125,61 @@ impl ApiEngine {
             }
         }
         for ((_, to), group) in waiting {
-            let (places, values): (Vec<usize>, Vec<Value>) = group.into_iter().unzip();
-            let resource = settled.results[places[0]].shared_resource();
+            let (indices, values): (Vec<usize>, Vec<Value>) = group.into_iter().unzip();
+            let resource = committed.results[indices[0]].shared_resource();
             let converted = self.convert(&resource, &to, values).await?;
-            for (n, value) in places.into_iter().zip(converted) {
-                let form = finished(&settled.results[n], value);
-                settled.results[n].set_form(form);
+            for (n, value) in indices.into_iter().zip(converted) {
+                let form = with_object(&committed.results[n], value);
+                committed.results[n].set_object(form);
             }
         }
-        Ok(settled)
+        Ok(committed)
     }
 }
 
 /// Returns a result's object if it needs defaulting or conversion.
-fn unfinished(resource: &ResourceDescriptor, form: &ResponseObject) -> Option<Value> {
+fn object_to_convert(resource: &ResourceDescriptor, form: &ResponseObject) -> Option<Value> {
     let _several = resource.crd_versions.as_ref()?;
     match form {
         ResponseObject::Stored(item) => (!resource.can_serve_unchanged(item, item.mod_revision))
-            .then(|| resource.completed(item)),
+            .then(|| resource.decode_normalized(item)),
         ResponseObject::Value(value) if value["kind"] == *resource.kind => {
             let mut value = value.clone();
-            resource.complete(&mut value);
+            resource.normalize(&mut value);
             Some(value)
         }
         ResponseObject::Value(_) => None,
     }
 }
 
-/// Returns the result's form with its object replaced.
-fn finished(result: &CommittedResult, object: Value) -> ResponseObject {
-    match result.form() {
+/// Returns the result's response object with its content replaced.
+fn with_object(result: &CommittedResult, object: Value) -> ResponseObject {
+    match result.object() {
         ResponseObject::Stored(item) => {
-            ResponseObject::Stored(result.resource().item(item, &object))
+            ResponseObject::Stored(result.resource().item_with_value(item, &object))
         }
         ResponseObject::Value(_) => ResponseObject::Value(object),
     }
 }
 
 /// Splits objects into reviews.
-fn pieces(objects: Vec<Value>) -> Vec<Vec<Value>> {
-    let mut pieces: Vec<Vec<Value>> = Vec::new();
+fn batches(objects: Vec<Value>) -> Vec<Vec<Value>> {
+    let mut batches: Vec<Vec<Value>> = Vec::new();
     let mut bytes = 0;
     for object in objects {
         let size = object.to_string().len();
-        match pieces.last_mut() {
-            Some(piece) if piece.len() < OBJECTS && bytes + size <= BYTES => {
-                piece.push(object);
+        match batches.last_mut() {
+            Some(batch) if batch.len() < REVIEW_OBJECTS_MAX && bytes + size <= REVIEW_BYTES_MAX => {
+                batch.push(object);
                 bytes += size;
             }
             Some(_) | None => {
-                pieces.push(vec![object]);
+                batches.push(vec![object]);
                 bytes = size;
             }
         }
     }
-    pieces
+    batches
 }
 
 #[cfg(test)]
@@ -187,16 +187,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_keep_everything_in_order() {
+    fn batches_keep_everything_in_order() {
         let objects: Vec<Value> = (0..1_200).map(|n| n.into()).collect();
-        let found = pieces(objects.clone());
+        let found = batches(objects.clone());
         assert_eq!(
             found.iter().map(Vec::len).collect::<Vec<_>>(),
             [500, 500, 200]
         );
         assert_eq!(found.concat(), objects);
-        let large: Vec<Value> = (0..3).map(|_| "x".repeat(BYTES / 2).into()).collect();
-        assert_eq!(pieces(large).len(), 3);
-        assert_eq!(pieces(Vec::new()), [[Value::Null; 0]; 0]);
+        let large: Vec<Value> = (0..3)
+            .map(|_| "x".repeat(REVIEW_BYTES_MAX / 2).into())
+            .collect();
+        assert_eq!(batches(large).len(), 3);
+        assert_eq!(batches(Vec::new()), [[Value::Null; 0]; 0]);
     }
 }

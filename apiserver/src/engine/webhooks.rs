@@ -26,13 +26,13 @@ use crate::ambient;
 
 /// Maximum number of concurrent calls on one replica. Further calls wait, and the wait counts
 /// towards their timeout.
-const CALLS: usize = 256;
+const CALLS_MAX: usize = 256;
 
 /// Maximum size of a response. A patch may replace a whole object, in base64.
-const RESPONSE_BYTES: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum number of cached clients. There is one per CA bundle.
-const CLIENTS: usize = 64;
+const CLIENTS_MAX: usize = 64;
 
 /// Files in which systems keep public root certificates.
 const SYSTEM_ROOTS: [&str; 3] = [
@@ -56,7 +56,7 @@ struct Inner {
 impl Default for WebhookClient {
     fn default() -> Self {
         Self(Arc::new(Inner {
-            slots: Semaphore::new(CALLS),
+            slots: Semaphore::new(CALLS_MAX),
             clients: Mutex::default(),
         }))
     }
@@ -78,7 +78,7 @@ impl WebhookClient {
     async fn call_and_log(&self, call: &WebhookCall) -> WebhookResult {
         let hook = &call.hook;
         match self.call(call).await {
-            Ok(verdict) => WebhookResult::Responded(verdict),
+            Ok(response) => WebhookResult::Responded(response),
             Err(reason) => {
                 tracing::warn!(
                     configuration = hook.configuration, webhook = hook.name, fails_open = hook.fails_open,
@@ -100,7 +100,7 @@ impl WebhookClient {
         let request_body = review::review(&call.request, &uid);
         let response = self.post(server, &request_body).await;
         let body = response.map_err(|problem| format!("failed to call webhook: {problem}"))?;
-        review::read(&body, &uid, call.mutating)
+        review::parse_response(&body, &uid, call.mutating)
             .map_err(|problem| format!("received invalid webhook response: {problem}"))
     }
 
@@ -125,9 +125,10 @@ impl WebhookClient {
         };
         let request_body = conversion::review(objects, to, &uid);
         let response = self.post(server, &request_body).await;
-        let body =
-            response.map_err(|problem| conversion::failed(first, &format!("failed: {problem}")))?;
-        conversion::read(&body, &uid, objects, to)
+        let body = response.map_err(|problem| {
+            conversion::conversion_error(first, &format!("failed: {problem}"))
+        })?;
+        conversion::parse_response(&body, &uid, objects, to)
     }
 
     /// Posts a review and returns the response body.
@@ -151,9 +152,9 @@ impl WebhookClient {
             .body(Full::new(Bytes::from(review.to_string())))
             .map_err(|error| error.to_string())?;
         let response = client.request(request).await;
-        let response = response.map_err(|error| chain(&error))?;
+        let response = response.map_err(|error| error_chain(&error))?;
         let code = response.status();
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES)
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
             .collect()
             .await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
@@ -173,8 +174,8 @@ impl WebhookClient {
         if let Some(client) = clients.get(bundle) {
             return Ok(client.clone());
         }
-        let client = build(bundle)?;
-        if clients.len() >= CLIENTS {
+        let client = build_client(bundle)?;
+        if clients.len() >= CLIENTS_MAX {
             // Running calls keep their own clients.
             clients.clear();
         }
@@ -196,7 +197,7 @@ fn uid() -> String {
     uid.into_uuid().to_string()
 }
 
-fn build(bundle: &[u8]) -> Result<WebhookHttpClient, String> {
+fn build_client(bundle: &[u8]) -> Result<WebhookHttpClient, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -235,7 +236,7 @@ fn roots(bundle: &[u8]) -> Result<RootCertStore, String> {
     Ok(roots)
 }
 
-fn chain(error: &(dyn std::error::Error + 'static)) -> String {
+fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     let links = std::iter::successors(Some(error), |error| error.source());
     links
         .map(ToString::to_string)

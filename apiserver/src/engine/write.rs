@@ -14,7 +14,7 @@ use objects::user::User;
 use store::StoreView;
 
 use super::ApiEngine;
-use super::results::{CommittedResults, preview};
+use super::results::{CommittedResults, dry_run_results};
 use crate::admission::webhook_calls::{AdmissionContext, WebhookCalls};
 use crate::call::{Annotations, ResourceCall, TransactionCall};
 use crate::ids::IdSequence;
@@ -34,7 +34,7 @@ pub(crate) struct WriteRequest<'a> {
     /// The user who writes.
     pub(crate) user: &'a User,
     /// The field manager.
-    pub(crate) author: FieldManager<'a>,
+    pub(crate) field_manager: FieldManager<'a>,
     /// The wall clock when the request arrived.
     pub(crate) now: Timestamp,
     /// Source of uids, generated names and the store's request ids.
@@ -46,7 +46,7 @@ pub(crate) struct WriteRequest<'a> {
     pub(crate) dry_run: bool,
     /// False for objects that the server maintains itself, such as default roles: admission is
     /// skipped.
-    pub(crate) is_admitted: bool,
+    pub(crate) runs_admission: bool,
     /// The writes that may change quotas.
     pub(crate) writes: &'a [ObjectWrite],
     /// Receives the audit annotations.
@@ -74,7 +74,7 @@ pub(super) struct WriteJob<'a> {
     pub(super) plan: &'a WritePlanner<'a>,
     webhook_calls: WebhookCalls,
     /// The reasons for which it has been planned again so far.
-    repeats: Vec<ReplanReason>,
+    replans: Vec<ReplanReason>,
 }
 
 impl ApiEngine {
@@ -99,15 +99,15 @@ impl ApiEngine {
             }
             let (mut staged, planned) = self.plan(&job, self.store.view());
             let outcome = match planned {
-                Ok(results) if request.dry_run => Ok(preview(&staged, results)),
-                Ok(_) if staged.lacks_key() => Err(ReplanReason::NoDataKey),
+                Ok(results) if request.dry_run => Ok(dry_run_results(&staged, results)),
+                Ok(_) if staged.needs_data_key() => Err(ReplanReason::NoDataKey),
                 Ok(results) => {
-                    let settled = self.commit(&job, staged, &results).await?;
-                    settled.ok_or(ReplanReason::Conflict)
+                    let committed = self.commit(&job, staged, &results).await?;
+                    committed.ok_or(ReplanReason::Conflict)
                 }
-                Err(failure) => match job.reason(&failure) {
-                    Some(again) => Err(again),
-                    None => Ok(self.done_before(&job, failure).await?),
+                Err(failure) => match job.replan_reason(&failure) {
+                    Some(reason) => Err(reason),
+                    None => Ok(self.recover_earlier_result(&job, failure).await?),
                 },
             };
             // Other writes must not wait for webhooks, including those that convert the results.
@@ -115,12 +115,12 @@ impl ApiEngine {
             if !matches!(outcome, Err(ReplanReason::Conflict)) {
                 quota_lock = None;
             }
-            let again = match outcome {
-                Ok(settled) => return self.convert_results(settled).await,
-                Err(again) => again,
+            let reason = match outcome {
+                Ok(committed) => return self.convert_results(committed).await,
+                Err(reason) => reason,
             };
-            job.repeat(again)?;
-            match again {
+            job.record_replan(reason)?;
+            match reason {
                 ReplanReason::WebhookPending => self.call_webhooks(&job.webhook_calls).await,
                 ReplanReason::Unconfirmed => _ = self.store.barrier().await?,
                 ReplanReason::NoDataKey => self.ensure_data_key(request).await?,
@@ -137,7 +137,7 @@ impl ApiEngine {
         view: StoreView,
     ) -> (StagedTxn, Result<Vec<PlannedResult>, StatusError>) {
         let request = job.request;
-        let (registry, snapshot) = (self.served.at(&view), self.hooks.at(&view));
+        let (registry, snapshot) = (self.registry.at(&view), self.admission.at(&view));
         let mut context = WriteContext {
             user: request.user,
             on_behalf_of: None,
@@ -145,10 +145,10 @@ impl ApiEngine {
             now: request.now,
             ids: IdSequence::new(request.seed),
             registry: &registry,
-            is_redefined: job.repeats.contains(&ReplanReason::Redefined),
-            author: request.author,
+            is_redefined: job.replans.contains(&ReplanReason::Redefined),
+            field_manager: request.field_manager,
             admission: AdmissionContext {
-                snapshot: request.is_admitted.then_some(&*snapshot),
+                snapshot: request.runs_admission.then_some(&*snapshot),
                 webhook_calls: Some(&job.webhook_calls),
                 dry_run: request.dry_run,
             },
@@ -167,11 +167,11 @@ impl ApiEngine {
 
     /// Makes all webhook calls that the last plan queued, concurrently.
     async fn call_webhooks(&self, webhook_calls: &WebhookCalls) {
-        let admissions = self.webhooks.call_all(webhook_calls.take());
+        let admissions = self.webhooks.call_all(webhook_calls.take_pending());
         let conversions = self.convert_pending(webhook_calls.take_conversions());
-        let (ruled, converted) = futures::join!(admissions, conversions);
-        for (key, ruling) in ruled {
-            webhook_calls.record(key, ruling);
+        let (results, converted) = futures::join!(admissions, conversions);
+        for (key, result) in results {
+            webhook_calls.record(key, result);
         }
         for (key, outcome) in converted {
             webhook_calls.record_conversion(key, outcome);
@@ -185,7 +185,7 @@ impl<'a> WriteJob<'a> {
             request,
             plan,
             webhook_calls: WebhookCalls::default(),
-            repeats: Vec::new(),
+            replans: Vec::new(),
         }
     }
 
@@ -193,19 +193,19 @@ impl<'a> WriteJob<'a> {
     /// id, including failed guards, so each commit needs its own. The sequence is deterministic, so
     /// that a retry can find them again.
     pub(super) fn id(&self) -> u128 {
-        let outrun = self.times(ReplanReason::Conflict);
-        IdSequence::new(self.request.seed).request(outrun)
+        let conflicts = self.count(ReplanReason::Conflict);
+        IdSequence::new(self.request.seed).request_id(conflicts)
     }
 
     /// Returns the reason why another plan may succeed where this one failed, or `None` if the
     /// failure is final.
-    fn reason(&self, failure: &StatusError) -> Option<ReplanReason> {
+    fn replan_reason(&self, failure: &StatusError) -> Option<ReplanReason> {
         let is_confirmed = self.request.dry_run
-            || self.repeats.contains(&ReplanReason::Unconfirmed)
-            || self.repeats.contains(&ReplanReason::Conflict);
+            || self.replans.contains(&ReplanReason::Unconfirmed)
+            || self.replans.contains(&ReplanReason::Conflict);
         match failure.code() {
-            _ if failure.is_undecided() => Some(ReplanReason::WebhookPending),
-            _ if failure.is_redefined() => Some(ReplanReason::Redefined),
+            _ if failure.is_webhook_pending() => Some(ReplanReason::WebhookPending),
+            _ if failure.is_crd_changed() => Some(ReplanReason::Redefined),
             // On a newer view the object may exist, the name may be free, or the permission may
             // have been granted.
             403 | 404 | 409 | 422 if !is_confirmed => Some(ReplanReason::Unconfirmed),
@@ -214,23 +214,23 @@ impl<'a> WriteJob<'a> {
     }
 
     /// Records a reason to plan again. Fails once that reason has occurred too often.
-    fn repeat(&mut self, again: ReplanReason) -> Result<(), StatusError> {
-        self.repeats.push(again);
-        if self.times(again) < again.limit() {
+    fn record_replan(&mut self, reason: ReplanReason) -> Result<(), StatusError> {
+        self.replans.push(reason);
+        if self.count(reason) < reason.attempts_max() {
             return Ok(());
         }
-        Err(again.given_up())
+        Err(reason.exhausted_error())
     }
 
-    fn times(&self, again: ReplanReason) -> u32 {
-        let same = self.repeats.iter().filter(|one| **one == again);
+    fn count(&self, reason: ReplanReason) -> u32 {
+        let same = self.replans.iter().filter(|one| **one == reason);
         u32::try_from(same.count()).unwrap_or(u32::MAX)
     }
 }
 
 impl ReplanReason {
     /// Returns how many occurrences of this reason make a write fail.
-    pub(super) const fn limit(self) -> u32 {
+    pub(super) const fn attempts_max(self) -> u32 {
         match self {
             // Mutating webhooks are called one after the other, some of them twice. After a
             // conflict they are called again with the new state.
@@ -241,13 +241,13 @@ impl ReplanReason {
         }
     }
 
-    fn given_up(self) -> StatusError {
+    fn exhausted_error(self) -> StatusError {
         const RACES: &str = "too many writers at once on the same objects: try again";
         match self {
             Self::WebhookPending => {
                 StatusError::internal("too many rounds of webhook calls for one request")
             }
-            Self::Redefined => StatusError::redefined(),
+            Self::Redefined => StatusError::crd_changed(),
             Self::Conflict | Self::NoDataKey | Self::Unconfirmed => {
                 StatusError::conflict_text(RACES).retry_after(1)
             }
@@ -257,30 +257,30 @@ impl ReplanReason {
 
 impl<'a> WriteRequest<'a> {
     /// Builds the request for a call on one resource.
-    pub(super) fn of(call: &'a ResourceCall) -> Self {
+    pub(super) fn from_call(call: &'a ResourceCall) -> Self {
         Self {
             user: &call.user,
-            author: FieldManager::of(&call.user, &call.params),
+            field_manager: FieldManager::for_request(&call.user, &call.params),
             now: call.now,
             seed: call.seed,
             has_request_id: false,
             dry_run: call.params.dry_run,
-            is_admitted: true,
+            runs_admission: true,
             writes: &[],
             annotations: Some(&call.annotations),
         }
     }
 
     /// Builds the request for a transaction.
-    pub(super) fn of_transaction(call: &'a TransactionCall) -> Self {
+    pub(super) fn from_transaction(call: &'a TransactionCall) -> Self {
         Self {
             user: &call.user,
-            author: FieldManager::of(&call.user, &call.params),
+            field_manager: FieldManager::for_request(&call.user, &call.params),
             now: call.now,
             seed: call.seed,
             has_request_id: false,
             dry_run: call.params.dry_run,
-            is_admitted: true,
+            runs_admission: true,
             writes: &[],
             annotations: Some(&call.annotations),
         }
@@ -292,16 +292,16 @@ impl<'a> WriteRequest<'a> {
     }
 
     /// Builds the request for the cluster's own writes.
-    pub(crate) fn own(now: Timestamp, seed: u128) -> Self {
+    pub(crate) fn internal(now: Timestamp, seed: u128) -> Self {
         static CLUSTER: OnceLock<User> = OnceLock::new();
         Self {
             user: CLUSTER.get_or_init(User::controllers),
-            author: FieldManager::untracked(),
+            field_manager: FieldManager::untracked(),
             now,
             seed,
             has_request_id: false,
             dry_run: false,
-            is_admitted: false,
+            runs_admission: false,
             writes: &[],
             annotations: None,
         }

@@ -36,7 +36,7 @@ impl WatchEventType {
 pub(crate) struct Event {
     change: Arc<KeyChange>,
     /// The last state with the revision of the deletion, for DELETED events.
-    gone: Option<KvItem>,
+    final_state: Option<KvItem>,
     new_value: OnceLock<Value>,
     old_value: OnceLock<Value>,
     frames: [OnceLock<Bytes>; 3],
@@ -46,13 +46,13 @@ impl Event {
     /// Wraps a change of the store.
     #[must_use]
     pub(crate) fn new(change: Arc<KeyChange>) -> Self {
-        let gone = change.old.clone().map(|old| KvItem {
+        let final_state = change.old.clone().map(|old| KvItem {
             mod_revision: change.revision,
             ..old
         });
         Self {
             change,
-            gone,
+            final_state,
             new_value: OnceLock::new(),
             old_value: OnceLock::new(),
             frames: [const { OnceLock::new() }; 3],
@@ -93,7 +93,7 @@ impl Event {
     /// The object before the change, with the revision of the change.
     #[must_use]
     pub(crate) fn old_value(&self) -> Option<&Value> {
-        let item = self.gone.as_ref()?;
+        let item = self.final_state.as_ref()?;
         Some(self.old_value.get_or_init(|| object::decode(item)))
     }
 
@@ -105,7 +105,7 @@ impl Event {
             // A search in the text excludes most objects without parsing them.
             item.is_some_and(|item| {
                 selector.is_everything()
-                    || selector.may_match(object::text(item))
+                    || selector.may_match(object::stored_json(item))
                         && value(self).is_some_and(|value| selector.matches(value))
             })
         };
@@ -124,7 +124,7 @@ impl Event {
     pub(crate) fn item(&self, kind: WatchEventType) -> Option<&KvItem> {
         match kind {
             WatchEventType::Added | WatchEventType::Modified => self.change.new.as_ref(),
-            WatchEventType::Deleted => self.gone.as_ref(),
+            WatchEventType::Deleted => self.final_state.as_ref(),
         }
     }
 

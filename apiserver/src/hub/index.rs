@@ -40,7 +40,7 @@ impl WatchFilter {
     }
 
     fn bucket(&self) -> WatchBucketKey {
-        let condition = if let Some((path, value)) = self.selector.narrowest() {
+        let condition = if let Some((path, value)) = self.selector.index_field() {
             IndexedCondition::Field(path.to_owned(), value.to_owned())
         } else if let Some(name) = self.selector.exact_field("metadata.name") {
             IndexedCondition::Name(name.to_owned())
@@ -66,7 +66,7 @@ enum IndexedCondition {
 #[derive(Debug)]
 pub(crate) struct WatchIndex<W> {
     resources: BTreeMap<(String, String), ResourceWatches<W>>,
-    next: u64,
+    next_id: u64,
 }
 
 /// The watches of one resource.
@@ -81,7 +81,7 @@ impl<W> Default for WatchIndex<W> {
     fn default() -> Self {
         Self {
             resources: BTreeMap::new(),
-            next: 0,
+            next_id: 0,
         }
     }
 }
@@ -97,10 +97,10 @@ impl<W> Default for ResourceWatches<W> {
 
 impl<W> WatchIndex<W> {
     /// Adds a watch. Returns the id with which to remove it.
-    pub(crate) fn insert(&mut self, interest: &WatchFilter, watcher: W) -> u64 {
-        self.next += 1;
-        let per_resource = self.resources.entry(resource(interest)).or_default();
-        let bucket = interest.bucket();
+    pub(crate) fn insert(&mut self, filter: &WatchFilter, watcher: W) -> u64 {
+        self.next_id += 1;
+        let per_resource = self.resources.entry(resource(filter)).or_default();
+        let bucket = filter.bucket();
         if let IndexedCondition::Field(path, _) = &bucket.1 {
             *per_resource.fields.entry(path.clone()).or_default() += 1;
         }
@@ -108,14 +108,14 @@ impl<W> WatchIndex<W> {
             .buckets
             .entry(bucket)
             .or_default()
-            .insert(self.next, watcher);
-        self.next
+            .insert(self.next_id, watcher);
+        self.next_id
     }
 
     /// Removes a watch, and the index entries that only it needed.
-    pub(crate) fn remove(&mut self, interest: &WatchFilter, id: u64) -> Option<W> {
-        let per_resource = self.resources.get_mut(&resource(interest))?;
-        let bucket = interest.bucket();
+    pub(crate) fn remove(&mut self, filter: &WatchFilter, id: u64) -> Option<W> {
+        let per_resource = self.resources.get_mut(&resource(filter))?;
+        let bucket = filter.bucket();
         let watchers = per_resource.buckets.get_mut(&bucket)?;
         let removed = watchers.remove(&id)?;
         if watchers.is_empty() {
@@ -130,7 +130,7 @@ impl<W> WatchIndex<W> {
             }
         }
         if per_resource.buckets.is_empty() {
-            self.resources.remove(&resource(interest));
+            self.resources.remove(&resource(filter));
         }
         Some(removed)
     }
@@ -201,8 +201,8 @@ impl<W> WatchIndex<W> {
     }
 }
 
-fn resource(interest: &WatchFilter) -> (String, String) {
-    (interest.group.clone(), interest.plural.clone())
+fn resource(filter: &WatchFilter) -> (String, String) {
+    (filter.group.clone(), filter.plural.clone())
 }
 
 #[cfg(test)]
@@ -240,36 +240,36 @@ mod tests {
     }
 
     #[test]
-    fn routing_opens_only_the_buckets_that_matter() {
+    fn routing_reads_only_matching_buckets() {
         let resource = ResourceDescriptor {
             selectable: vec!["spec.agent".into()],
             ..ResourceDescriptor::default()
         };
-        let interest = |plural: &str, namespace: Option<&str>, fields: &str| WatchFilter {
+        let filter = |plural: &str, namespace: Option<&str>, fields: &str| WatchFilter {
             group: "stoa.dev".into(),
             plural: plural.into(),
             namespace: namespace.map(String::from),
             selector: Selector::parse("", fields, &resource).unwrap(),
         };
         let watchers = [
-            ("all", interest("tasks", None, "")),
-            ("ns", interest("tasks", Some("a"), "")),
-            ("other-ns", interest("tasks", Some("b"), "")),
-            ("name", interest("tasks", Some("a"), "metadata.name=x")),
-            ("name-in-b", interest("tasks", Some("b"), "metadata.name=x")),
-            ("a1-in-c", interest("tasks", Some("c"), "spec.agent=a1")),
-            ("a1", interest("tasks", None, "spec.agent=a1")),
+            ("all", filter("tasks", None, "")),
+            ("ns", filter("tasks", Some("a"), "")),
+            ("other-ns", filter("tasks", Some("b"), "")),
+            ("name", filter("tasks", Some("a"), "metadata.name=x")),
+            ("name-in-b", filter("tasks", Some("b"), "metadata.name=x")),
+            ("a1-in-c", filter("tasks", Some("c"), "spec.agent=a1")),
+            ("a1", filter("tasks", None, "spec.agent=a1")),
             (
                 "a2",
-                interest("tasks", None, "spec.agent=a2,metadata.name!=y"),
+                filter("tasks", None, "spec.agent=a2,metadata.name!=y"),
             ),
-            ("not-a1", interest("tasks", None, "spec.agent!=a1")),
-            ("offers", interest("offers", None, "")),
+            ("not-a1", filter("tasks", None, "spec.agent!=a1")),
+            ("offers", filter("offers", None, "")),
         ];
         let mut index = WatchIndex::default();
         let ids: Vec<u64> = watchers
             .iter()
-            .map(|(name, interest)| index.insert(interest, *name))
+            .map(|(name, filter)| index.insert(filter, *name))
             .collect();
         for (event, expected) in [
             (event("a", "x", None, Some("a1")), "a1 all name not-a1 ns"),
@@ -284,9 +284,9 @@ mod tests {
             assert_eq!(found.join(" "), expected);
         }
         assert_eq!(index.of_resource("stoa.dev", "offers").count(), 1);
-        for (id, (name, interest)) in ids.iter().zip(&watchers) {
-            assert_eq!(index.remove(interest, *id), Some(*name));
-            assert_eq!(index.remove(interest, *id), None);
+        for (id, (name, filter)) in ids.iter().zip(&watchers) {
+            assert_eq!(index.remove(filter, *id), Some(*name));
+            assert_eq!(index.remove(filter, *id), None);
         }
         assert!(index.resources.is_empty(), "nothing is left behind");
     }

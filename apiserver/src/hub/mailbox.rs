@@ -7,10 +7,10 @@ use std::task::{Context, Poll, Waker};
 use super::event::Event;
 
 /// How many events a watch may fall behind before it is closed.
-pub(crate) const QUEUE: usize = 1024;
+pub(crate) const QUEUE_CAPACITY: usize = 1024;
 
 /// Capacity that an empty queue keeps. Thousands of idle watches have one each.
-const KEPT: usize = 16;
+const IDLE_CAPACITY: usize = 16;
 
 /// Why a watch's queue was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(crate) struct WatchMailbox(Mutex<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     events: VecDeque<Arc<Event>>,
-    ended: Option<WatchCloseReason>,
+    close_reason: Option<WatchCloseReason>,
     reader: Option<Waker>,
 }
 
@@ -39,9 +39,9 @@ pub(super) struct MailboxFull;
 impl WatchMailbox {
     /// Adds an event. Returns the waker of a waiting reader, which the caller must wake after all
     /// queues are filled.
-    pub(super) fn put(&self, event: Arc<Event>) -> Result<Option<Waker>, MailboxFull> {
+    pub(super) fn push(&self, event: Arc<Event>) -> Result<Option<Waker>, MailboxFull> {
         let mut inner = self.lock();
-        if inner.events.len() >= QUEUE {
+        if inner.events.len() >= QUEUE_CAPACITY {
             return Err(MailboxFull);
         }
         inner.events.push_back(event);
@@ -49,15 +49,15 @@ impl WatchMailbox {
     }
 
     /// Closes the queue. Its events are still delivered, and the first reason wins.
-    pub(super) fn end(&self, why: WatchCloseReason) -> Option<Waker> {
+    pub(super) fn close(&self, reason: WatchCloseReason) -> Option<Waker> {
         let mut inner = self.lock();
-        inner.ended.get_or_insert(why);
+        inner.close_reason.get_or_insert(reason);
         inner.reader.take()
     }
 
     /// Moves all events to the end of `into`.
     pub(super) fn take(&self, into: &mut VecDeque<Arc<Event>>) {
-        self.lock().hand_over(into);
+        self.lock().drain_into(into);
     }
 
     /// Moves the events to the end of `into`, at least one. `Err` if no more will come.
@@ -68,11 +68,11 @@ impl WatchMailbox {
     ) -> Poll<Result<(), WatchCloseReason>> {
         let mut inner = self.lock();
         if !inner.events.is_empty() {
-            inner.hand_over(into);
+            inner.drain_into(into);
             return Poll::Ready(Ok(()));
         }
-        if let Some(why) = inner.ended {
-            return Poll::Ready(Err(why));
+        if let Some(reason) = inner.close_reason {
+            return Poll::Ready(Err(reason));
         }
         inner.reader = Some(cx.waker().clone());
         Poll::Pending
@@ -85,8 +85,8 @@ impl WatchMailbox {
 }
 
 impl Inner {
-    fn hand_over(&mut self, into: &mut VecDeque<Arc<Event>>) {
+    fn drain_into(&mut self, into: &mut VecDeque<Arc<Event>>) {
         into.append(&mut self.events);
-        self.events.shrink_to(KEPT);
+        self.events.shrink_to(IDLE_CAPACITY);
     }
 }

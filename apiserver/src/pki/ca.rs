@@ -15,7 +15,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use super::PkiError;
-use super::dates::{DAY_S, dated, not_before_s};
+use super::dates::{DAY_S, dated_serial, not_before_s};
 
 /// Lifetime of the CA. Rotating it takes an operator, so it should not be due every year.
 const CA_DAYS: u64 = 10 * 365;
@@ -128,10 +128,10 @@ impl ClusterCa {
     /// # Errors
     /// The cryptography library fails.
     pub fn create(now_s: u64) -> Result<Self, PkiError> {
-        let key = KeyPair::generate().map_err(failed("generate the CA's key"))?;
-        let certificate = root(now_s)
+        let key = KeyPair::generate().map_err(failed_to("generate the CA's key"))?;
+        let certificate = ca_params(now_s)
             .self_signed(&key)
-            .map_err(failed("sign the CA certificate"))?;
+            .map_err(failed_to("sign the CA certificate"))?;
         Self::from_pem(&certificate.pem(), &key.serialize_pem())
     }
 
@@ -143,12 +143,12 @@ impl ClusterCa {
     /// The cryptography library fails.
     pub(crate) fn successor(&self, now_s: u64) -> Result<(Self, String), PkiError> {
         let next = Self::create(now_s)?;
-        let key = KeyPair::from_pem(&next.key_pem).map_err(failed("read the new CA's key"))?;
-        let mut params = root(now_s);
+        let key = KeyPair::from_pem(&next.key_pem).map_err(failed_to("read the new CA's key"))?;
+        let mut params = ca_params(now_s);
         params.use_authority_key_identifier_extension = true;
         let link = params
             .signed_by(&key, &self.issuer()?)
-            .map_err(failed("cross-sign the new CA"))?;
+            .map_err(failed_to("cross-sign the new CA"))?;
         Ok((next, link.pem()))
     }
 
@@ -164,7 +164,7 @@ impl ClusterCa {
         Ok(Self {
             hash: hex(digest::digest(&digest::SHA256, &certificate).as_ref()),
             mac: hmac::Key::new(hmac::HMAC_SHA256, key.secret_pkcs8_der()),
-            certificate_pem: first(certificate_pem).to_owned(),
+            certificate_pem: first_certificate(certificate_pem).to_owned(),
             key_pem: key_pem.to_owned(),
             certificate,
         })
@@ -223,11 +223,11 @@ impl ClusterCa {
         sans: &[String],
         now_s: u64,
     ) -> Result<CertAndKey, PkiError> {
-        let key = KeyPair::generate().map_err(failed("make a key"))?;
-        let params = leaf(subject, sans, now_s, key.public_key_raw())?;
+        let key = KeyPair::generate().map_err(failed_to("make a key"))?;
+        let params = leaf_params(subject, sans, now_s, key.public_key_raw())?;
         let certificate = params
             .signed_by(&key, &self.issuer()?)
-            .map_err(failed("sign a certificate"))?;
+            .map_err(failed_to("sign a certificate"))?;
         Ok(CertAndKey {
             certificate: self.chain(&certificate),
             key: key.serialize_pem(),
@@ -247,12 +247,12 @@ impl ClusterCa {
         now_s: u64,
     ) -> Result<String, PkiError> {
         let mut request = CertificateSigningRequestParams::from_pem(request_pem)
-            .map_err(failed("read the certificate request"))?;
+            .map_err(failed_to("read the certificate request"))?;
         let key = request.public_key.der_bytes().to_vec();
-        request.params = leaf(subject, sans, now_s, &key)?;
+        request.params = leaf_params(subject, sans, now_s, &key)?;
         let certificate = request
             .signed_by(&self.issuer()?)
-            .map_err(failed("sign a certificate"))?;
+            .map_err(failed_to("sign a certificate"))?;
         Ok(self.chain(&certificate))
     }
 
@@ -262,7 +262,7 @@ impl ClusterCa {
     /// The request is malformed, or its signature is wrong.
     pub(crate) fn key_of_request(request_pem: &str) -> Result<String, PkiError> {
         let request = CertificateSigningRequestParams::from_pem(request_pem)
-            .map_err(failed("read the certificate request"))?;
+            .map_err(failed_to("read the certificate request"))?;
         let key = request.public_key.der_bytes();
         Ok(key_hash(key))
     }
@@ -273,17 +273,24 @@ impl ClusterCa {
     /// # Errors
     /// The cryptography library fails.
     pub fn throwaway_request() -> Result<String, PkiError> {
-        let key = KeyPair::generate().map_err(failed("make a key"))?;
+        let key = KeyPair::generate().map_err(failed_to("make a key"))?;
         let request = CertificateParams::default()
             .serialize_request(&key)
-            .map_err(failed("make a certificate request"))?;
-        request.pem().map_err(failed("write a certificate request"))
+            .map_err(failed_to("make a certificate request"))?;
+        request
+            .pem()
+            .map_err(failed_to("write a certificate request"))
     }
 
     /// Issues a join token for a role and a validity period. `random` distinguishes tokens issued
     /// in the same second.
     #[must_use]
-    pub fn mint(&self, role: JoinRole, (now_s, expires_s): (u64, u64), random: u32) -> String {
+    pub fn issue_token(
+        &self,
+        role: JoinRole,
+        (now_s, expires_s): (u64, u64),
+        random: u32,
+    ) -> String {
         let made_s = u32::try_from(now_s).unwrap_or(u32::MAX);
         let mut token = JoinToken {
             role,
@@ -306,8 +313,8 @@ impl ClusterCa {
     }
 
     pub(super) fn issuer(&self) -> Result<Issuer<'static, KeyPair>, PkiError> {
-        let key = KeyPair::from_pem(&self.key_pem).map_err(failed("read ca.key"))?;
-        Issuer::from_ca_cert_der(&self.certificate, key).map_err(failed("read ca.crt"))
+        let key = KeyPair::from_pem(&self.key_pem).map_err(failed_to("read ca.key"))?;
+        Issuer::from_ca_cert_der(&self.certificate, key).map_err(failed_to("read ca.crt"))
     }
 
     fn chain(&self, leaf: &Certificate) -> String {
@@ -316,7 +323,7 @@ impl ClusterCa {
 }
 
 /// The parameters of a CA certificate.
-fn root(now_s: u64) -> CertificateParams {
+fn ca_params(now_s: u64) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -328,7 +335,7 @@ fn root(now_s: u64) -> CertificateParams {
     params
 }
 
-fn leaf(
+fn leaf_params(
     subject: &CertSubject,
     sans: &[String],
     now_s: u64,
@@ -336,7 +343,7 @@ fn leaf(
 ) -> Result<CertificateParams, PkiError> {
     let (name, group, usage) = subject.parts()?;
     let mut params =
-        CertificateParams::new(sans).map_err(failed("use the names for a certificate"))?;
+        CertificateParams::new(sans).map_err(failed_to("use the names for a certificate"))?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params
         .distinguished_name
@@ -361,7 +368,7 @@ fn serial(key: &[u8], now_s: u64) -> Vec<u8> {
         .as_ref()
         .split_first_chunk()
         .expect("a hash has 32 bytes");
-    dated(now_s, *begin)
+    dated_serial(now_s, *begin)
 }
 
 fn valid_for(params: &mut CertificateParams, now_s: u64, days: u64) {
@@ -371,12 +378,12 @@ fn valid_for(params: &mut CertificateParams, now_s: u64, days: u64) {
     params.not_after = at(now_s + days * DAY_S);
 }
 
-pub(super) fn failed(what: &'static str) -> impl Fn(rcgen::Error) -> PkiError {
-    move |source| PkiError::Certificate { what, source }
+pub(super) fn failed_to(step: &'static str) -> impl Fn(rcgen::Error) -> PkiError {
+    move |source| PkiError::Certificate { step, source }
 }
 
 /// The text up to the end of its first certificate.
-fn first(pem: &str) -> &str {
+fn first_certificate(pem: &str) -> &str {
     const END: &str = "-----END CERTIFICATE-----\n";
     let end = pem.find(END).map(|at| at + END.len());
     end.and_then(|end| pem.get(..end)).unwrap_or(pem)
@@ -409,14 +416,14 @@ mod tests {
     fn tokens() {
         let ours = ClusterCa::create(NOW_S).unwrap();
         let other = ClusterCa::create(NOW_S).unwrap();
-        let token = ours.mint(JoinRole::Agent, (NOW_S, NOW_S + 10), 7);
+        let token = ours.issue_token(JoinRole::Agent, (NOW_S, NOW_S + 10), 7);
         let as_server = token.replace("agent", "server");
         for (text, now_s, role) in [
             (&token, NOW_S, Some(JoinRole::Agent)),
             (&token, NOW_S + 10, None),
             (&as_server, NOW_S, None),
             (
-                &other.mint(JoinRole::Agent, (NOW_S, NOW_S + 10), 7),
+                &other.issue_token(JoinRole::Agent, (NOW_S, NOW_S + 10), 7),
                 NOW_S,
                 None,
             ),
@@ -462,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_get_our_names_only() {
+    fn signed_requests_get_only_the_names_we_choose() {
         let ca = ClusterCa::create(NOW_S).unwrap();
         let key = KeyPair::generate().unwrap();
         let mut requests = CertificateParams::new(["stoa-peer".to_owned()]).unwrap();

@@ -11,32 +11,32 @@ use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
 
 use super::tls::is_issued_by;
-use super::{CertIdentity, CertSubject, ClusterCa, PkiError, TrustState, certified};
+use super::{CertIdentity, CertSubject, ClusterCa, PkiError, TrustState, cert_identity};
 
 const DAY_S: u64 = 24 * 60 * 60;
 
 /// Users are warned this long before a certificate expires that should already have been renewed.
-const SOON_S: u64 = 30 * DAY_S;
+const EXPIRY_WARNING_S: u64 = 30 * DAY_S;
 
 /// The same for a CA, whose replacement takes planning.
-const SOON_CA_S: u64 = 180 * DAY_S;
+const CA_EXPIRY_WARNING_S: u64 = 180 * DAY_S;
 
 /// Maximum number of users whose certificate expiry is tracked.
-const DATES_MAX: usize = 1_000;
+const EXPIRIES_MAX: usize = 1_000;
 
 /// A certificate that has not been presented for this many seconds may have been replaced.
-const FORGOTTEN_S: u64 = 60 * 60;
+const UNSEEN_TTL_S: u64 = 60 * 60;
 
 /// Maximum number of users tracked as having old certificates. The total is a hint, not an exact
 /// count.
-const LATE_MAX: usize = 20_000;
+const LATE_USERS_MAX: usize = 20_000;
 
 /// The CAs that this server currently signs with and trusts. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct CaSet {
-    now: Arc<watch::Sender<Arc<TrustState>>>,
+    state: Arc<watch::Sender<Arc<TrustState>>>,
     /// Users seen with a certificate from the outgoing CA. Agents are tracked in the store instead.
-    late: Arc<Mutex<BTreeSet<String>>>,
+    late_users: Arc<Mutex<BTreeSet<String>>>,
     /// Certificate expiry times, by owner.
     expiry_by_owner: Arc<Mutex<BTreeMap<String, CertExpiry>>>,
 }
@@ -44,7 +44,7 @@ pub(crate) struct CaSet {
 /// A certificate's expiry time, in Unix seconds.
 #[derive(Clone, Copy, Debug)]
 struct CertExpiry {
-    ends_s: u64,
+    expires_s: u64,
     /// For a user's certificate, when it was last presented.
     seen_s: Option<u64>,
 }
@@ -52,8 +52,8 @@ struct CertExpiry {
 impl From<TrustState> for CaSet {
     fn from(trust: TrustState) -> Self {
         Self {
-            now: Arc::new(watch::Sender::new(Arc::new(trust))),
-            late: Arc::default(),
+            state: Arc::new(watch::Sender::new(Arc::new(trust))),
+            late_users: Arc::default(),
             expiry_by_owner: Arc::default(),
         }
     }
@@ -61,7 +61,7 @@ impl From<TrustState> for CaSet {
 
 impl From<ClusterCa> for CaSet {
     fn from(ca: ClusterCa) -> Self {
-        TrustState::of(ca).into()
+        TrustState::single(ca).into()
     }
 }
 
@@ -69,19 +69,19 @@ impl CaSet {
     /// Returns the current trust state.
     #[must_use]
     pub(crate) fn current(&self) -> Arc<TrustState> {
-        Arc::clone(&self.now.borrow())
+        Arc::clone(&self.state.borrow())
     }
 
     /// Subscribes to changes of the trust state.
     #[must_use]
     pub(crate) fn changes(&self) -> watch::Receiver<Arc<TrustState>> {
-        self.now.subscribe()
+        self.state.subscribe()
     }
 
     /// Replaces the trust state.
     pub(crate) fn replace(&self, trust: TrustState) {
-        self.late().clear();
-        self.now.send_replace(Arc::new(trust));
+        self.lock_late_users().clear();
+        self.state.send_replace(Arc::new(trust));
     }
 
     /// Returns the CA bundle that clients should trust, in PEM.
@@ -118,45 +118,51 @@ impl CaSet {
     pub(crate) fn sign_client(
         &self,
         pem: &str,
-        lasts_s: u64,
+        lifetime_s: u64,
         now_s: u64,
         serial: u64,
     ) -> Result<String, PkiError> {
         self.current()
             .issuing
-            .sign_client(pem, lasts_s, now_s, serial)
+            .sign_client(pem, lifetime_s, now_s, serial)
     }
 
-    /// Like [`ClusterCa::mint`]. The token pins the CA that signs the serving certificates.
+    /// Like [`ClusterCa::issue_token`]. The token pins the CA that signs the serving certificates.
     #[must_use]
-    pub(crate) fn mint(&self, role: JoinRole, period: (u64, u64), random: u32) -> String {
-        self.current().serving.mint(role, period, random)
+    pub(crate) fn issue_token(&self, role: JoinRole, period: (u64, u64), random: u32) -> String {
+        self.current().serving.issue_token(role, period, random)
     }
 
     /// Records the expiry of one of this server's own certificates.
-    pub(crate) fn record_expiry(&self, owner: &str, ends_s: u64) {
+    pub(crate) fn record_expiry(&self, owner: &str, expires_s: u64) {
         let seen_s = None;
-        self.dates()
-            .insert(owner.to_owned(), CertExpiry { ends_s, seen_s });
+        self.lock_expiries()
+            .insert(owner.to_owned(), CertExpiry { expires_s, seen_s });
     }
 
     /// Records the expiry of a user's certificate if it is in the last quarter of its lifetime.
     /// Agents renew in the last third, so their old certificates cause no warning.
     pub(crate) fn observe(&self, certificate: &CertIdentity, now_s: u64) {
-        let lasts_s = certificate.expires_s.saturating_sub(certificate.issued_s);
+        let lifetime_s = certificate.expires_s.saturating_sub(certificate.issued_s);
         // A short-lived certificate is assumed to be renewed routinely.
-        if certificate.expires_s.saturating_sub(now_s) >= lasts_s / 4 || lasts_s < SOON_S {
-            let mut dates = self.dates();
+        if certificate.expires_s.saturating_sub(now_s) >= lifetime_s / 4
+            || lifetime_s < EXPIRY_WARNING_S
+        {
+            let mut dates = self.lock_expiries();
             let old = dates.get(&certificate.user.name);
-            if old.is_some_and(|old| old.seen_s.is_some() && old.ends_s < certificate.expires_s) {
+            if old.is_some_and(|old| old.seen_s.is_some() && old.expires_s < certificate.expires_s)
+            {
                 dates.remove(&certificate.user.name);
             }
             return;
         }
-        let mut dates = self.dates();
-        if dates.len() < DATES_MAX || dates.contains_key(&certificate.user.name) {
-            let (ends_s, seen_s) = (certificate.expires_s, Some(now_s));
-            dates.insert(certificate.user.name.clone(), CertExpiry { ends_s, seen_s });
+        let mut dates = self.lock_expiries();
+        if dates.len() < EXPIRIES_MAX || dates.contains_key(&certificate.user.name) {
+            let (expires_s, seen_s) = (certificate.expires_s, Some(now_s));
+            dates.insert(
+                certificate.user.name.clone(),
+                CertExpiry { expires_s, seen_s },
+            );
         }
     }
 
@@ -164,20 +170,21 @@ impl CaSet {
     /// and of user certificates that expire soon and were presented within the last hour.
     #[must_use]
     pub(crate) fn expiries(&self, now_s: u64) -> Vec<(String, u64)> {
-        let mut dates = self.dates();
+        let mut dates = self.lock_expiries();
         dates.retain(|_, date| {
             date.seen_s
-                .is_none_or(|seen_s| seen_s + FORGOTTEN_S > now_s)
+                .is_none_or(|seen_s| seen_s + UNSEEN_TTL_S > now_s)
         });
         let own = dates
             .iter()
-            .map(|(owner, date)| (owner.clone(), date.ends_s));
+            .map(|(owner, date)| (owner.clone(), date.expires_s));
         let now = self.current();
         let cas = now.trusted.iter().filter_map(|one| {
-            let ends_s = u64::try_from(Validity::of(one.certificate())?.not_after_s).ok()?;
+            let expires_s =
+                u64::try_from(Validity::from_certificate(one.certificate())?.not_after_s).ok()?;
             let is_own = one.hash() == now.serving.hash();
             let owner = if is_own { "CA" } else { "other CA" };
-            Some((owner.to_owned(), ends_s))
+            Some((owner.to_owned(), expires_s))
         });
         own.chain(cas).collect()
     }
@@ -186,13 +193,13 @@ impl CaSet {
     #[must_use]
     pub(crate) fn expiring(&self, now_s: u64) -> Vec<(String, u64)> {
         let all = self.expiries(now_s).into_iter();
-        let ending = all.filter_map(|(owner, ends_s)| {
+        let ending = all.filter_map(|(owner, expires_s)| {
             let soon_s = if owner.ends_with("CA") {
-                SOON_CA_S
+                CA_EXPIRY_WARNING_S
             } else {
-                SOON_S
+                EXPIRY_WARNING_S
             };
-            let left_s = ends_s.saturating_sub(now_s);
+            let left_s = expires_s.saturating_sub(now_s);
             (left_s < soon_s).then_some((owner, left_s / DAY_S))
         });
         ending.collect()
@@ -209,12 +216,12 @@ impl CaSet {
     /// Reads the chain of a new connection, and finds the trusted CA that signed it. The signature decides: TLS
     /// does not verify a resumed session, and the issuer that a certificate names may be missing or false.
     #[must_use]
-    pub(crate) fn certified(
+    pub(crate) fn identify(
         &self,
         chain: &[CertificateDer<'_>],
         now_s: u64,
     ) -> Option<CertIdentity> {
-        let mut found = certified(chain.first()?)?;
+        let mut found = cert_identity(chain.first()?)?;
         let now = self.current();
         let mut newest_first = now.trusted.iter().rev();
         if let Some(ca) = newest_first.find(|ca| is_issued_by(chain, ca, now_s)) {
@@ -227,22 +234,22 @@ impl CaSet {
     /// CA.
     #[must_use]
     pub(crate) fn admits(&self, certificate: &CertIdentity) -> bool {
-        let now = self.now.borrow();
+        let now = self.state.borrow();
         let is_trusted = now.trusts(&certificate.ca_hash);
-        if is_trusted && !now.leaving.is_empty() && !certificate.user.is_in(AGENTS) {
-            let is_old = certificate.ca_hash == now.leaving;
+        if is_trusted && !now.outgoing.is_empty() && !certificate.user.is_in(AGENTS) {
+            let is_old = certificate.ca_hash == now.outgoing;
             drop(now);
-            self.note(&certificate.user.name, is_old);
+            self.record_user(&certificate.user.name, is_old);
         }
         is_trusted
     }
 
     /// Records whether a user still presents an old certificate.
-    fn note(&self, user: &str, is_old: bool) {
-        let mut late = self.late();
+    fn record_user(&self, user: &str, is_old: bool) {
+        let mut late = self.lock_late_users();
         if !is_old {
             late.remove(user);
-        } else if late.len() < LATE_MAX && !late.contains(user) {
+        } else if late.len() < LATE_USERS_MAX && !late.contains(user) {
             late.insert(user.to_owned());
         }
     }
@@ -257,22 +264,24 @@ impl CaSet {
         parts.join(".")
     }
 
-    /// Returns the first `most` users that this server has seen with a certificate from the
-    /// outgoing CA, and their total number.
+    /// Returns the first `max` users that this server has seen with a certificate from the outgoing
+    /// CA, and their total number.
     #[must_use]
-    pub(crate) fn late_users(&self, most: usize) -> (Vec<String>, usize) {
-        let late = self.late();
-        (late.iter().take(most).cloned().collect(), late.len())
+    pub(crate) fn late_users(&self, max: usize) -> (Vec<String>, usize) {
+        let late = self.lock_late_users();
+        (late.iter().take(max).cloned().collect(), late.len())
     }
 
-    fn dates(&self) -> MutexGuard<'_, BTreeMap<String, CertExpiry>> {
+    fn lock_expiries(&self) -> MutexGuard<'_, BTreeMap<String, CertExpiry>> {
         self.expiry_by_owner
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn late(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.late.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_late_users(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.late_users
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -283,19 +292,19 @@ mod tests {
 
     const NOW_S: u64 = 1_800_000_000;
 
-    fn shown(ca: &ClusterCa, subject: &CertSubject) -> CertIdentity {
+    fn identity(ca: &ClusterCa, subject: &CertSubject) -> CertIdentity {
         let chain = ca.issue(subject, &[], NOW_S).unwrap().chain();
         let ours = CaSet::from(ca.clone());
-        ours.certified(&chain.unwrap(), NOW_S).unwrap()
+        ours.identify(&chain.unwrap(), NOW_S).unwrap()
     }
 
     #[test]
-    fn old_certificates_are_noted_and_then_refused() {
-        let shown = |ca: &ClusterCa| shown(ca, &CertSubject::Admin);
+    fn old_certificates_are_recorded_and_then_rejected() {
+        let shown = |ca: &ClusterCa| identity(ca, &CertSubject::Admin);
         let old = ClusterCa::create(NOW_S).unwrap();
         let ours = CaSet::from(old.clone());
         let change = CaRotation::begin(&old, None, NOW_S).unwrap();
-        let trust = |stage| change.clone().at(stage).trust(&old).unwrap();
+        let trust = |stage| change.clone().with_stage(stage).trust(&old).unwrap();
         let new = trust(CaRotationStage::Done).serving;
         assert!(!shown(&old).ca_hash.is_empty());
         let mut words = BTreeSet::new();
@@ -315,19 +324,19 @@ mod tests {
     }
 
     #[test]
-    fn people_are_warned_of_certificates_that_end() {
+    fn users_are_warned_of_expiring_certificates() {
         let ca = ClusterCa::create(NOW_S).unwrap();
         let ours = CaSet::from(ca.clone());
-        let agent = shown(&ca, &CertSubject::Agent("a1".to_owned()));
+        let agent = identity(&ca, &CertSubject::Agent("a1".to_owned()));
         let at = |days: u64| agent.expires_s - days * DAY_S;
         ours.record_expiry("server s1", at(0));
         for (now_s, words) in [
             (at(200), &[][..]),
             (
                 at(20),
-                &["server s1 ends in 20", "stoa:agent:a1 ends in 20"][..],
+                &["server s1 expires in 20", "stoa:agent:a1 expires in 20"][..],
             ),
-            (at(20) + FORGOTTEN_S, &["server s1 ends in 19"][..]),
+            (at(20) + UNSEEN_TTL_S, &["server s1 expires in 19"][..]),
         ] {
             if now_s <= at(20) {
                 ours.observe(&agent, now_s);

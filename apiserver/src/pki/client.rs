@@ -11,8 +11,8 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer;
 
-use super::ca::failed;
-use super::dates::{dated, not_before_s};
+use super::ca::failed_to;
+use super::dates::{dated_serial, not_before_s};
 use super::{ClusterCa, PkiError};
 
 /// The library supports each kind of name once, but has two spellings for organisations.
@@ -96,26 +96,29 @@ impl ClusterCa {
     pub fn sign_client(
         &self,
         pem: &str,
-        lasts_s: u64,
+        lifetime_s: u64,
         now_s: u64,
         serial: u64,
     ) -> Result<String, PkiError> {
         let named = CsrSubject::parse(pem).map_err(PkiError::Request)?;
         let mut request = CertificateSigningRequestParams::from_pem(pem)
-            .map_err(failed("read the certificate request"))?;
+            .map_err(failed_to("read the certificate request"))?;
         let mut params = CertificateParams::default();
         params.distinguished_name = subject(&named);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![Purpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
-        params.serial_number = Some(SerialNumber::from(dated(now_s, serial.to_be_bytes())));
+        params.serial_number = Some(SerialNumber::from(dated_serial(
+            now_s,
+            serial.to_be_bytes(),
+        )));
         let epoch = rcgen::date_time_ymd(1970, 1, 1);
         let at = |s: u64| epoch + std::time::Duration::from_secs(s);
         params.not_before = at(not_before_s(now_s));
-        params.not_after = at(now_s + lasts_s);
+        params.not_after = at(now_s + lifetime_s);
         request.params = params;
         let certificate = request.signed_by(&self.issuer()?);
-        Ok(certificate.map_err(failed("sign a certificate"))?.pem())
+        Ok(certificate.map_err(failed_to("sign a certificate"))?.pem())
     }
 }
 

@@ -8,13 +8,13 @@ use manifests::token::JoinRole;
 
 use super::files::{read, write_secret};
 use super::{
-    CaRotation, CaRotationStage, CertAndKey, CertSubject, ClusterCa, PkiError, SERVERS, TrustState,
-    kubeconfig, with_servers,
+    CaRotation, CaRotationStage, CertAndKey, CertSubject, ClusterCa, PkiError, SERVERS_EXTENSION,
+    TrustState, kubeconfig, with_servers,
 };
 use crate::vault::roots::with_lines;
 
 /// The file that holds the CA rotation in progress. It is removed when the rotation is done.
-const ROTATION: &str = "succession.json";
+const ROTATION_FILE: &str = "succession.json";
 
 /// Where a server keeps its credentials, and the names that they are issued for.
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub(crate) struct CredentialFiles {
     /// Its data directory.
     pub data_dir: PathBuf,
     /// The directory of `ca.crt`, `ca.key` and `encryption.keys`. Servers on one host may share it.
-    pub keys: PathBuf,
+    pub keys_dir: PathBuf,
     /// Every name under which others reach the server.
     pub sans: Vec<String>,
     /// Where clients reach it.
@@ -48,7 +48,7 @@ impl CredentialFiles {
     /// # Errors
     /// The cryptography library fails, or a file cannot be written.
     pub(crate) fn renew(&self, trust: &TrustState, now_s: u64) -> Result<CertAndKey, PkiError> {
-        let server = trust.server(&self.name, &self.sans, now_s)?;
+        let server = trust.issue_server_cert(&self.name, &self.sans, now_s)?;
         let admin = trust.issuing.issue(&CertSubject::Admin, &[], now_s)?;
         let dir = self.data_dir.join("pki");
         server.save(&dir, "server")?;
@@ -97,7 +97,7 @@ impl CredentialFiles {
     /// # Errors
     /// The file cannot be read or is corrupt.
     pub(crate) fn rotation(&self) -> Result<Option<CaRotation>, PkiError> {
-        let path = self.data_dir.join("pki").join(ROTATION);
+        let path = self.data_dir.join("pki").join(ROTATION_FILE);
         let Some(text) = read(&path)? else {
             return Ok(None);
         };
@@ -121,13 +121,13 @@ impl CredentialFiles {
         own: &ClusterCa,
         roots: &str,
     ) -> Result<(), PkiError> {
-        let keys = self.keys.join("encryption.keys");
+        let keys = self.keys_dir.join("encryption.keys");
         let present = read(&keys)?.unwrap_or_default();
         let all = with_lines(&present, roots);
         if all != present {
             write_secret(&keys, &all)?;
         }
-        let path = self.data_dir.join("pki").join(ROTATION);
+        let path = self.data_dir.join("pki").join(ROTATION_FILE);
         let text = serde_json::to_string(change).map_err(|error| PkiError::Io {
             path: path.clone(),
             source: error.into(),
@@ -137,7 +137,7 @@ impl CredentialFiles {
             return Ok(());
         }
         // A server that stops between these steps finds the file and repeats them.
-        own.save(&self.keys)?;
+        own.save(&self.keys_dir)?;
         match std::fs::remove_file(&path) {
             Err(source) if source.kind() != ErrorKind::NotFound => {
                 Err(PkiError::Io { path, source })
@@ -152,17 +152,17 @@ impl CredentialFiles {
     /// A file cannot be read or written, or is corrupt.
     pub(crate) fn trust(&self, ca: ClusterCa) -> Result<TrustState, PkiError> {
         let Some(change) = self.rotation()? else {
-            return Ok(TrustState::of(ca));
+            return Ok(TrustState::single(ca));
         };
         if !change.involves(&ca) {
-            let keys = self.keys.display();
+            let keys = self.keys_dir.display();
             tracing::warn!(
                 "{keys} contains a different CA from the one that was being rotated; using that CA"
             );
-            return Ok(TrustState::of(ca));
+            return Ok(TrustState::single(ca));
         }
         // A server that shares the directory of keys may have finished the rotation.
-        let change = change.not_behind(&TrustState::of(ca.clone()));
+        let change = change.not_behind(&TrustState::single(ca.clone()));
         let trust = change.trust(&ca)?;
         if change.stage == CaRotationStage::Done {
             self.save_rotation(&change, &trust.serving, "")?;
@@ -173,10 +173,10 @@ impl CredentialFiles {
 
 /// Returns the servers listed in a kubeconfig's extension.
 fn servers_of(text: &str) -> Vec<String> {
-    let config = manifests::decode::value(text.as_bytes()).unwrap_or_default();
+    let config = manifests::decode::parse_value(text.as_bytes()).unwrap_or_default();
     let extensions = config["clusters"][0]["cluster"]["extensions"].as_array();
     let extensions = extensions.into_iter().flatten();
-    let ours = extensions.filter(|one| one["name"] == SERVERS);
+    let ours = extensions.filter(|one| one["name"] == SERVERS_EXTENSION);
     let servers = ours.filter_map(|one| one["extension"]["servers"].as_array());
     let urls = servers.flatten().filter_map(serde_json::Value::as_str);
     urls.map(str::to_owned).collect()

@@ -13,10 +13,10 @@ const BACKDATE_S: u64 = DAY_S;
 
 /// The backdating used by releases before c826db3, whose serial numbers do not encode the issue
 /// time.
-const EARLIER_S: u64 = 5 * 60;
+const LEGACY_BACKDATE_S: u64 = 5 * 60;
 
 /// The first byte of a serial number that encodes the issue time.
-const DATED: u8 = 0x51;
+const DATED_SERIAL_MARKER: u8 = 0x51;
 
 /// Returns `notBefore` for a certificate that is issued now.
 pub(super) const fn not_before_s(now_s: u64) -> u64 {
@@ -25,17 +25,17 @@ pub(super) const fn not_before_s(now_s: u64) -> u64 {
 
 /// Builds a serial number that encodes the issue time and ends with these eight bytes. It is
 /// positive and has no leading zeros.
-pub(super) fn dated(now_s: u64, rest: [u8; 8]) -> Vec<u8> {
-    [&[DATED][..], &now_s.to_be_bytes()[3..], &rest].concat()
+pub(super) fn dated_serial(now_s: u64, rest: [u8; 8]) -> Vec<u8> {
+    [&[DATED_SERIAL_MARKER][..], &now_s.to_be_bytes()[3..], &rest].concat()
 }
 
 /// Returns the issue time of a certificate with this serial number and `notBefore`.
-pub(super) fn issued_s(serial: &[u8], begins_s: u64) -> u64 {
+pub(super) fn issued_s(serial: &[u8], not_before: u64) -> u64 {
     match *serial {
-        [DATED, a, b, c, d, e, _, _, _, _, _, _, _, _] => {
+        [DATED_SERIAL_MARKER, a, b, c, d, e, _, _, _, _, _, _, _, _] => {
             u64::from_be_bytes([0, 0, 0, a, b, c, d, e])
         }
-        _ => begins_s.saturating_add(EARLIER_S),
+        _ => not_before.saturating_add(LEGACY_BACKDATE_S),
     }
 }
 
@@ -46,31 +46,36 @@ impl ClusterCa {
     #[must_use]
     pub fn clock_problem(&self, now_s: u64) -> Option<String> {
         let now_s = i64::try_from(now_s).unwrap_or(i64::MAX);
-        Validity::of(self.certificate())?.problem("the cluster CA's", now_s)
+        Validity::from_certificate(self.certificate())?.error_at("the cluster CA's", now_s)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::{CertSubject, certified};
+    use crate::pki::{CertSubject, cert_identity};
 
     const NOW_S: u64 = 1_800_000_000;
 
     #[test]
-    fn certificates_begin_a_day_early_and_say_when_they_were_made() {
+    fn certificates_are_backdated_and_encode_their_issue_time() {
         let ca = ClusterCa::create(NOW_S).unwrap();
         let pair = ca.issue(&CertSubject::Admin, &[], NOW_S).unwrap();
         let chain = pair.chain().unwrap();
         for certificate in &chain {
-            let begins_s = Validity::of(certificate).unwrap().not_before_s;
+            let begins_s = Validity::from_certificate(certificate)
+                .unwrap()
+                .not_before_s;
             assert_eq!(begins_s, i64::try_from(NOW_S - DAY_S).unwrap());
         }
-        assert_eq!(certified(&chain[0]).unwrap().issued_s, NOW_S);
+        assert_eq!(cert_identity(&chain[0]).unwrap().issued_s, NOW_S);
         // Serial numbers of releases before c826db3: sixteen bytes, which may start with the same
         // byte, or up to eight.
-        for serial in [[DATED; 16].as_slice(), &[DATED, 7]] {
-            assert_eq!(issued_s(serial, NOW_S - EARLIER_S), NOW_S);
+        for serial in [
+            [DATED_SERIAL_MARKER; 16].as_slice(),
+            &[DATED_SERIAL_MARKER, 7],
+        ] {
+            assert_eq!(issued_s(serial, NOW_S - LEGACY_BACKDATE_S), NOW_S);
         }
     }
 

@@ -11,7 +11,7 @@ use super::{CertAndKey, ClusterCa, PkiError};
 
 /// The start of 2026. An earlier time means that the clock is not set: a host without an RTC
 /// battery boots in about 1970.
-const RELEASED_S: u64 = 1_767_225_600;
+const CLOCK_MIN_S: u64 = 1_767_225_600;
 
 impl ClusterCa {
     /// Loads the CA from `dir` (`ca.crt`, `ca.key`). Returns `None` if neither file exists.
@@ -34,7 +34,7 @@ impl ClusterCa {
         if let Some(found) = Self::load(dir)? {
             return Ok(found);
         }
-        if now_s < RELEASED_S {
+        if now_s < CLOCK_MIN_S {
             let now = i64::try_from(now_s).map(Timestamp::from_second);
             return Err(PkiError::Clock(
                 now.ok().and_then(Result::ok).unwrap_or_default(),
@@ -125,7 +125,7 @@ mod tests {
                 .contains("clock says 1970-01-01T00:01:17Z"),
             "{refused}"
         );
-        let made = ClusterCa::load_or_create(dir.path(), RELEASED_S).unwrap();
+        let made = ClusterCa::load_or_create(dir.path(), CLOCK_MIN_S).unwrap();
         let found = ClusterCa::load_or_create(dir.path(), 77).unwrap();
         assert_eq!(found.certificate_pem(), made.certificate_pem());
     }

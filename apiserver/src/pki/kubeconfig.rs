@@ -9,7 +9,7 @@ use super::{CertAndKey, ClusterCa};
 
 /// The kubeconfig cluster extension that lists all servers. kubectl uses one server and ignores
 /// extensions; `stoa` fails over to the next server when one is unreachable.
-pub const SERVERS: &str = "stoa.dev/servers";
+pub const SERVERS_EXTENSION: &str = "stoa.dev/servers";
 
 /// A kubeconfig (YAML) with embedded certificates, so that the file can be copied elsewhere.
 #[must_use]
@@ -45,7 +45,7 @@ contexts:
 /// Returns `None` if it already lists them or is not a kubeconfig.
 #[must_use]
 pub fn with_servers(text: &str, servers: &[String]) -> Option<String> {
-    let before = manifests::decode::value(text.as_bytes()).ok()?;
+    let before = manifests::decode::parse_value(text.as_bytes()).ok()?;
     let mut after = before.clone();
     for named in after.get_mut("clusters")?.as_array_mut()? {
         let cluster = named.get_mut("cluster")?.as_object_mut()?;
@@ -54,8 +54,8 @@ pub fn with_servers(text: &str, servers: &[String]) -> Option<String> {
             *extensions = json!([]);
         }
         let extensions = extensions.as_array_mut()?;
-        extensions.retain(|one| one.get("name").and_then(Value::as_str) != Some(SERVERS));
-        extensions.push(json!({"name": SERVERS, "extension": {"servers": servers}}));
+        extensions.retain(|one| one.get("name").and_then(Value::as_str) != Some(SERVERS_EXTENSION));
+        extensions.push(json!({"name": SERVERS_EXTENSION, "extension": {"servers": servers}}));
     }
     if after == before {
         return None;
@@ -94,9 +94,8 @@ users: []
         let once = with_servers(TEXT, &urls(&["a", "b"])).unwrap();
         assert_eq!(with_servers(&once, &urls(&["a", "b"])), None);
         let twice = with_servers(&once, &urls(&["a", "c"])).unwrap();
-        let found = manifests::decode::value(twice.as_bytes()).unwrap();
-        let ours =
-            json!({"name": SERVERS, "extension": {"servers": ["https://a:1", "https://c:1"]}});
+        let found = manifests::decode::parse_value(twice.as_bytes()).unwrap();
+        let ours = json!({"name": SERVERS_EXTENSION, "extension": {"servers": ["https://a:1", "https://c:1"]}});
         let theirs = json!({"name": "theirs", "extension": {"kept": true}});
         let expected = json!({"kind": "Config", "users": [], "clusters": [
             {"name": "stoa", "cluster": {
@@ -118,7 +117,7 @@ users: []
     }
 
     #[test]
-    fn what_is_no_kubeconfig_is_left_alone() {
+    fn other_files_are_left_alone() {
         for text in [
             "",
             "[]",

@@ -28,7 +28,7 @@ const OWN_SUBJECT: &[u8] = b"\x31\x10\x30\x0e\x06\x03\x55\x04\x03\x0c\x07stoa-ca
 /// A server's certificate and trusted CAs, as its TLS configurations use them. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct ReloadableTls {
-    now: Arc<watch::Sender<Arc<TlsMaterial>>>,
+    material: Arc<watch::Sender<Arc<TlsMaterial>>>,
     /// The CA subjects sent in the TLS certificate request. Browsers offer only certificates from
     /// these.
     subjects: Arc<[DistinguishedName]>,
@@ -79,7 +79,7 @@ impl ReloadableTls {
         }
         Ok(Self {
             subjects: subjects.into(),
-            now: Arc::new(watch::Sender::new(Arc::new(TlsMaterial::new(roots, own)?))),
+            material: Arc::new(watch::Sender::new(Arc::new(TlsMaterial::new(roots, own)?))),
         })
     }
 
@@ -89,7 +89,7 @@ impl ReloadableTls {
     /// As for [`ReloadableTls::new`]; nothing is replaced then.
     pub(crate) fn replace(&self, trust: &TrustState, own: &CertAndKey) -> Result<(), PkiError> {
         let shown = TlsMaterial::new(roots(trust)?, own)?;
-        self.now.send_replace(Arc::new(shown));
+        self.material.send_replace(Arc::new(shown));
         Ok(())
     }
 
@@ -98,7 +98,7 @@ impl ReloadableTls {
     /// # Errors
     /// The TLS library refuses its own defaults.
     pub(crate) fn api_server(&self) -> Result<ServerConfig, PkiError> {
-        let mut config = self.server(Arc::new(self.clients(false)))?;
+        let mut config = self.server(Arc::new(self.client_verifier(false)))?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(config)
     }
@@ -109,7 +109,7 @@ impl ReloadableTls {
     /// The TLS library refuses its own defaults.
     pub(crate) fn peer_server(&self) -> Result<ServerConfig, PkiError> {
         let mut config = self.server(Arc::new(GroupClientVerifier {
-            any: Arc::new(self.clients(true)),
+            inner: Arc::new(self.client_verifier(true)),
             group: SERVERS,
         }))?;
         // A resumed session is not verified again, so it would outlive its CA.
@@ -138,27 +138,27 @@ impl ReloadableTls {
             .with_cert_resolver(Arc::new(self.clone())))
     }
 
-    fn clients(&self, mandatory: bool) -> ReloadableClientVerifier {
+    fn client_verifier(&self, mandatory: bool) -> ReloadableClientVerifier {
         ReloadableClientVerifier {
-            live: self.clone(),
+            tls: self.clone(),
             mandatory,
         }
     }
 
-    fn now(&self) -> Arc<TlsMaterial> {
-        Arc::clone(&self.now.borrow())
+    fn current(&self) -> Arc<TlsMaterial> {
+        Arc::clone(&self.material.borrow())
     }
 }
 
 impl ResolvesServerCert for ReloadableTls {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.now().own))
+        Some(Arc::clone(&self.current().own))
     }
 }
 
 impl ResolvesClientCert for ReloadableTls {
     fn resolve(&self, _cas: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.now().own))
+        Some(Arc::clone(&self.current().own))
     }
 
     fn has_certs(&self) -> bool {
@@ -169,7 +169,7 @@ impl ResolvesClientCert for ReloadableTls {
 /// Verifies clients against the currently trusted CAs.
 #[derive(Debug)]
 struct ReloadableClientVerifier {
-    live: ReloadableTls,
+    tls: ReloadableTls,
     /// A client without a certificate is refused.
     mandatory: bool,
 }
@@ -180,7 +180,7 @@ impl ClientCertVerifier for ReloadableClientVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.live.subjects
+        &self.tls.subjects
     }
 
     fn verify_client_cert(
@@ -189,7 +189,7 @@ impl ClientCertVerifier for ReloadableClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verifier = &self.live.now().clients;
+        let verifier = &self.tls.current().clients;
         verifier.verify_client_cert(end_entity, intermediates, now)
     }
 
@@ -199,7 +199,7 @@ impl ClientCertVerifier for ReloadableClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let verifier = &self.live.now().clients;
+        let verifier = &self.tls.current().clients;
         verifier.verify_tls12_signature(message, certificate, signature)
     }
 
@@ -209,12 +209,12 @@ impl ClientCertVerifier for ReloadableClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let verifier = &self.live.now().clients;
+        let verifier = &self.tls.current().clients;
         verifier.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.live.now().clients.supported_verify_schemes()
+        self.tls.current().clients.supported_verify_schemes()
     }
 }
 
@@ -231,7 +231,7 @@ impl ServerCertVerifier for ReloadableServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verifier = &self.0.now().servers;
+        let verifier = &self.0.current().servers;
         verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }
 
@@ -241,7 +241,7 @@ impl ServerCertVerifier for ReloadableServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let verifier = &self.0.now().servers;
+        let verifier = &self.0.current().servers;
         verifier.verify_tls12_signature(message, certificate, signature)
     }
 
@@ -251,12 +251,12 @@ impl ServerCertVerifier for ReloadableServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let verifier = &self.0.now().servers;
+        let verifier = &self.0.current().servers;
         verifier.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.now().servers.supported_verify_schemes()
+        self.0.current().servers.supported_verify_schemes()
     }
 }
 

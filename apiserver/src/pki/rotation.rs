@@ -13,7 +13,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::tls::{id_of, public_key};
+use super::tls::{public_key, subject_key_id};
 use super::{CertAndKey, CertSubject, ClusterCa, PkiError};
 
 /// Maximum number of CAs before the old one that a rotation remembers.
@@ -89,7 +89,7 @@ struct CaPem {
 }
 
 impl CaPem {
-    fn of(ca: &ClusterCa) -> Self {
+    fn from_ca(ca: &ClusterCa) -> Self {
         Self {
             certificate: ca.certificate_pem().to_owned(),
             key: ca.key_pem().to_owned(),
@@ -129,9 +129,9 @@ impl CaRotation {
             began_s: now_s,
             from: old.hash().to_owned(),
             to: new.hash().to_owned(),
-            from_id: id_of(old),
-            old: CaPem::of(old),
-            new: CaPem::of(&new),
+            from_id: subject_key_id(old),
+            old: CaPem::from_ca(old),
+            new: CaPem::from_ca(&new),
             link,
             older: older.take(OLDER_MAX).cloned().collect(),
         })
@@ -144,7 +144,7 @@ impl CaRotation {
 
     /// Returns the same rotation at this stage. At `Done`, the old CA's key is dropped.
     #[must_use]
-    pub fn at(mut self, stage: CaRotationStage) -> Self {
+    pub fn with_stage(mut self, stage: CaRotationStage) -> Self {
         self.stage = stage;
         if stage == CaRotationStage::Done {
             self.old.key.clear();
@@ -158,7 +158,7 @@ impl CaRotation {
     #[must_use]
     pub(crate) fn not_behind(self, present: &TrustState) -> Self {
         match present.trusts(&self.to) && !present.trusts(&self.from) {
-            true => self.at(CaRotationStage::Done),
+            true => self.with_stage(CaRotationStage::Done),
             false => self,
         }
     }
@@ -192,28 +192,28 @@ impl CaRotation {
     /// A certificate or key is not valid PEM.
     pub fn trust(&self, own: &ClusterCa) -> Result<TrustState, PkiError> {
         let new = self.new.load(&self.to, own)?;
-        let links = format!("{}{}", self.link, self.old.certificate);
+        let cross_signed = format!("{}{}", self.link, self.old.certificate);
         if self.stage == CaRotationStage::Done {
             return Ok(TrustState {
-                links,
+                cross_signed,
                 retired: public_keys(self.certificates()),
-                ..TrustState::of(new)
+                ..TrustState::single(new)
             });
         }
         let old = self.old.load(&self.from, own)?;
-        let both = |shown: &ClusterCa, issuing: &ClusterCa, links, leaving| TrustState {
+        let both = |shown: &ClusterCa, issuing: &ClusterCa, cross_signed, outgoing| TrustState {
             trusted: vec![old.clone(), new.clone()],
             serving: shown.clone(),
             issuing: issuing.clone(),
-            links,
-            leaving,
+            cross_signed,
+            outgoing,
             retired: public_keys(self.older.iter()),
         };
         Ok(match self.stage {
             CaRotationStage::Trust => both(&old, &old, String::new(), String::new()),
             CaRotationStage::Issue => both(&old, &new, String::new(), self.from.clone()),
             CaRotationStage::Show | CaRotationStage::Done => {
-                both(&new, &new, links, self.from.clone())
+                both(&new, &new, cross_signed, self.from.clone())
             }
         })
     }
@@ -234,9 +234,9 @@ pub struct TrustState {
     pub trusted: Vec<ClusterCa>,
     /// Cross-signed certificates in PEM that servers send after their own, for agents and join
     /// tokens that know an older CA.
-    pub links: String,
+    pub cross_signed: String,
     /// The hash of the outgoing CA; empty if there is none.
-    pub leaving: String,
+    pub outgoing: String,
     /// Public keys of earlier CAs. Tokens that they signed are accepted while a Secret contains
     /// them.
     pub retired: Vec<Vec<u8>>,
@@ -245,13 +245,13 @@ pub struct TrustState {
 impl TrustState {
     /// The trust state with a single CA.
     #[must_use]
-    pub fn of(ca: ClusterCa) -> Self {
+    pub fn single(ca: ClusterCa) -> Self {
         Self {
             serving: ca.clone(),
             issuing: ca.clone(),
             trusted: vec![ca],
-            links: String::new(),
-            leaving: String::new(),
+            cross_signed: String::new(),
+            outgoing: String::new(),
             retired: Vec::new(),
         }
     }
@@ -265,7 +265,7 @@ impl TrustState {
     /// Returns true if the CA that signs for agents has replaced another one.
     #[must_use]
     pub(crate) fn is_rotated(&self) -> bool {
-        !self.leaving.is_empty() || !self.retired.is_empty()
+        !self.outgoing.is_empty() || !self.retired.is_empty()
     }
 
     /// Returns the CA bundle that clients should trust, in PEM. The serving CA comes first, because
@@ -282,10 +282,15 @@ impl TrustState {
     ///
     /// # Errors
     /// A name is unusable, or the cryptography library fails.
-    pub fn server(&self, name: &str, sans: &[String], now_s: u64) -> Result<CertAndKey, PkiError> {
+    pub fn issue_server_cert(
+        &self,
+        name: &str,
+        sans: &[String],
+        now_s: u64,
+    ) -> Result<CertAndKey, PkiError> {
         let subject = CertSubject::Server(name.to_owned());
         let mut pair = self.serving.issue(&subject, sans, now_s)?;
-        pair.certificate += &self.links;
+        pair.certificate += &self.cross_signed;
         Ok(pair)
     }
 }
@@ -314,7 +319,7 @@ pub(crate) fn lagging_servers(
     members: &[String],
     progress: &BTreeMap<String, CaRotationProgress>,
 ) -> Vec<(String, String)> {
-    let why = |name: &String| {
+    let reason = |name: &String| {
         let own = progress.get(name).filter(|own| own.to == change.to);
         let Some(own) = own else {
             return Some("it has not reported since the rotation started".to_owned());
@@ -327,7 +332,7 @@ pub(crate) fn lagging_servers(
         behind.then(|| word.to_owned())
     };
     let each = members.iter();
-    each.filter_map(|name| Some((name.clone(), why(name)?)))
+    each.filter_map(|name| Some((name.clone(), reason(name)?)))
         .collect()
 }
 

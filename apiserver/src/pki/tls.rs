@@ -37,11 +37,12 @@ pub fn api_server(ca: &ClusterCa, server: &CertAndKey) -> Result<ServerConfig, P
 /// # Errors
 /// The certificates do not fit together.
 pub fn peer_server(ca: &ClusterCa, server: &CertAndKey) -> Result<ServerConfig, PkiError> {
-    let any = WebPkiClientVerifier::builder_with_provider(roots(ca)?.into(), provider()).build()?;
+    let inner =
+        WebPkiClientVerifier::builder_with_provider(roots(ca)?.into(), provider()).build()?;
     Ok(ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(Arc::new(GroupClientVerifier {
-            any,
+            inner,
             group: SERVERS,
         }))
         .with_single_cert(server.chain()?, server.private_key()?)?)
@@ -79,20 +80,20 @@ pub struct CertIdentity {
     pub user: User,
     /// The hash of its public key, as `ClusterCa::key_of_request` returns it.
     pub key: String,
-    /// Its serial number in the form of [`serial_of`].
+    /// Its serial number in the form of [`normalize_serial`].
     pub serial: String,
     /// The issue time in Unix seconds.
     pub issued_s: u64,
     /// The expiry time in Unix seconds.
     pub expires_s: u64,
-    /// The hash of the CA that signed it. Empty unless [`super::CaSet::certified`] found a trusted
+    /// The hash of the CA that signed it. Empty unless [`super::CaSet::identify`] found a trusted
     /// one.
     pub ca_hash: String,
 }
 
 /// Reads a verified certificate.
 #[must_use]
-pub fn certified(certificate: &CertificateDer<'_>) -> Option<CertIdentity> {
+pub fn cert_identity(certificate: &CertificateDer<'_>) -> Option<CertIdentity> {
     let user = user_of(certificate)?;
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let seconds = |time: x509_parser::time::ASN1Time| u64::try_from(time.timestamp()).ok();
@@ -100,7 +101,7 @@ pub fn certified(certificate: &CertificateDer<'_>) -> Option<CertIdentity> {
     Some(CertIdentity {
         user,
         key: key_hash(&parsed.public_key().subject_public_key.data),
-        serial: serial_of(&hex(parsed.raw_serial())),
+        serial: normalize_serial(&hex(parsed.raw_serial())),
         // Stoa's certificates are backdated, so `notBefore` is not the issue time.
         issued_s: issued_s(parsed.raw_serial(), seconds(validity.not_before)?),
         expires_s: seconds(validity.not_after)?,
@@ -109,7 +110,7 @@ pub fn certified(certificate: &CertificateDer<'_>) -> Option<CertIdentity> {
 }
 
 /// Returns a CA's subject key identifier; empty if it has none.
-pub(super) fn id_of(ca: &ClusterCa) -> String {
+pub(super) fn subject_key_id(ca: &ClusterCa) -> String {
     let parsed = x509_parser::parse_x509_certificate(ca.certificate());
     let id = parsed.ok().and_then(|(_, parsed)| key_id(&parsed));
     id.unwrap_or_default()
@@ -149,7 +150,7 @@ fn key_id(certificate: &X509Certificate<'_>) -> Option<String> {
 
 /// A serial number in comparable form: lower case, without colons and leading zeros.
 #[must_use]
-pub fn serial_of(text: &str) -> String {
+pub fn normalize_serial(text: &str) -> String {
     let digits: String = text.chars().filter(char::is_ascii_hexdigit).collect();
     let digits = digits.to_ascii_lowercase();
     digits.trim_start_matches('0').to_owned()
@@ -165,7 +166,7 @@ pub fn serial_of_pem(text: &str) -> Result<String, PkiError> {
         return Err(wrong);
     };
     match x509_parser::parse_x509_certificate(&certificate) {
-        Ok((_, parsed)) => Ok(serial_of(&hex(parsed.raw_serial()))),
+        Ok((_, parsed)) => Ok(normalize_serial(&hex(parsed.raw_serial()))),
         Err(_der) => Err(wrong),
     }
 }

@@ -9,17 +9,17 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::user_of;
 
-/// Accepts what `any` accepts, if the subject's organization is `group`. Agents have certificates
+/// Accepts what `inner` accepts, if the subject's organization is `group`. Agents have certificates
 /// from the same CA and must not reach the peer port.
 #[derive(Debug)]
 pub(super) struct GroupClientVerifier {
-    pub(super) any: Arc<dyn ClientCertVerifier>,
+    pub(super) inner: Arc<dyn ClientCertVerifier>,
     pub(super) group: &'static str,
 }
 
 impl ClientCertVerifier for GroupClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.any.root_hint_subjects()
+        self.inner.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -29,7 +29,7 @@ impl ClientCertVerifier for GroupClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self
-            .any
+            .inner
             .verify_client_cert(end_entity, intermediates, now)?;
         match user_of(end_entity) {
             Some(user) if user.is_in(self.group) => Ok(verified),
@@ -43,7 +43,7 @@ impl ClientCertVerifier for GroupClientVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.any.verify_tls12_signature(message, cert, signature)
+        self.inner.verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
@@ -52,10 +52,10 @@ impl ClientCertVerifier for GroupClientVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.any.verify_tls13_signature(message, cert, signature)
+        self.inner.verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.any.supported_verify_schemes()
+        self.inner.supported_verify_schemes()
     }
 }

@@ -9,7 +9,7 @@ use super::rule::PolicyRule;
 /// Returns the effective rules of each ClusterRole. An aggregated role has the rules of all roles
 /// that it selects, directly or through other aggregated roles. Its own rules are ignored.
 #[must_use]
-pub(crate) fn effective<'a>(
+pub(crate) fn effective_rules<'a>(
     roles: impl Iterator<Item = &'a RbacRole>,
 ) -> BTreeMap<&'a str, Arc<[PolicyRule]>> {
     let roles: BTreeMap<&str, &RbacRole> = roles.map(|role| (role.name.as_str(), role)).collect();
@@ -47,7 +47,7 @@ fn aggregate(role: &RbacRole, roles: &BTreeMap<&str, &RbacRole>) -> Arc<[PolicyR
 fn selects(role: &RbacRole, other: &RbacRole) -> bool {
     let holds = |selector: &Vec<objects::selector::label::LabelRequirement>| {
         let mut requirements = selector.iter();
-        requirements.all(|requirement| requirement.holds(other.labels.as_ref()))
+        requirements.all(|requirement| requirement.matches(other.labels.as_ref()))
     };
     role.selectors.iter().any(holds)
 }
@@ -76,7 +76,7 @@ mod tests {
             namespace: None,
             name,
         };
-        match RbacObject::read(&parts, &object) {
+        match RbacObject::parse(&parts, &object) {
             Some(RbacObject::Role(role)) => role,
             Some(RbacObject::Binding(_)) | None => panic!("a role"),
         }
@@ -94,7 +94,7 @@ mod tests {
             role("one", "two", "one", "stale"),
             role("two", "one", "two", "stale"),
         ];
-        let found = effective(roles.iter());
+        let found = effective_rules(roles.iter());
         let resources = |name: &str| -> Vec<&str> {
             let rules = found[name].iter();
             rules.map(|rule| rule.resources[0].as_str()).collect()

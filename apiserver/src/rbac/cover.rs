@@ -90,7 +90,8 @@ fn break_down(rule: &PolicyRule) -> Vec<PolicyRule> {
 /// True if one rule grants everything that another grants.
 fn covers(own: &PolicyRule, other: &PolicyRule) -> bool {
     let named = own.resource_names.is_empty()
-        || !other.resource_names.is_empty() && holds(&own.resource_names, &other.resource_names);
+        || !other.resource_names.is_empty()
+            && contains_all(&own.resource_names, &other.resource_names);
     let resource = |wanted: &String| {
         let below = wanted.split_once('/').map(|(_, sub)| format!("*/{sub}"));
         own.resources.iter().any(|one| {
@@ -103,13 +104,13 @@ fn covers(own: &PolicyRule, other: &PolicyRule) -> bool {
             .any(|one| path_matches(one, wanted))
     };
     named
-        && holds(&own.verbs, &other.verbs)
-        && holds(&own.api_groups, &other.api_groups)
+        && contains_all(&own.verbs, &other.verbs)
+        && contains_all(&own.api_groups, &other.api_groups)
         && other.resources.iter().all(resource)
         && other.non_resource_urls.iter().all(url)
 }
 
-fn holds(own: &[String], others: &[String]) -> bool {
+fn contains_all(own: &[String], others: &[String]) -> bool {
     own.iter().any(|one| one == "*") || others.iter().all(|other| own.contains(other))
 }
 
@@ -139,7 +140,7 @@ mod tests {
     use super::*;
 
     fn rules(value: &Value) -> Vec<PolicyRule> {
-        PolicyRule::of(&json!({ "rules": value }))
+        PolicyRule::from_role(&json!({ "rules": value }))
     }
 
     fn gap(held: &Value, wanted: &Value) -> Vec<String> {

@@ -21,11 +21,13 @@ impl Derive for RbacIndex {
 
     fn part(item: &KvItem) -> Self::Part {
         let parts = keys::parse(&item.key)?;
-        RbacObject::read(&parts, &object::decode(item)).map(Arc::new)
+        RbacObject::parse(&parts, &object::decode(item)).map(Arc::new)
     }
 
-    fn whole(pieces: &[(KeyRevision, Arc<Self::Part>)]) -> Self {
-        let pieces = pieces.iter().filter_map(|(_, piece)| Option::clone(piece));
-        Self::of(&pieces.collect::<Vec<_>>())
+    fn whole(objects: &[(KeyRevision, Arc<Self::Part>)]) -> Self {
+        let objects = objects
+            .iter()
+            .filter_map(|(_, object)| Option::clone(object));
+        Self::from_objects(&objects.collect::<Vec<_>>())
     }
 }

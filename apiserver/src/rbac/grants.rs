@@ -31,33 +31,33 @@ pub struct BindingGrant {
     pub rules: Arc<[PolicyRule]>,
     /// The binding as Kubernetes describes it: `ClusterRoleBinding "b" of ClusterRole "r" to User
     /// "u"`.
-    pub by: Arc<str>,
-    /// True if the role does not exist. Then `rules` is empty, and `by` says so.
+    pub description: Arc<str>,
+    /// True if the role does not exist. Then `rules` is empty, and `description` says so.
     pub is_role_missing: bool,
 }
 
 impl RbacIndex {
     /// Combines roles and bindings. A binding to a missing role grants nothing.
     #[must_use]
-    pub fn of(pieces: &[Arc<RbacObject>]) -> Self {
-        let roles = pieces.iter().filter_map(|piece| match &**piece {
+    pub fn from_objects(objects: &[Arc<RbacObject>]) -> Self {
+        let roles = objects.iter().filter_map(|object| match &**object {
             RbacObject::Role(role) => Some(role),
             RbacObject::Binding(_) => None,
         });
         let (cluster, local): (Vec<&RbacRole>, Vec<&RbacRole>) =
             roles.partition(|role| role.namespace.is_none());
-        let cluster_roles = aggregate::effective(cluster.into_iter());
+        let cluster_roles = aggregate::effective_rules(cluster.into_iter());
         let local: HashMap<(Option<&str>, &str), &Arc<[PolicyRule]>> = local
             .into_iter()
             .map(|role| ((role.namespace.as_deref(), role.name.as_str()), &role.rules))
             .collect();
         let mut rules = Self::default();
-        for piece in pieces {
-            let RbacObject::Binding(binding) = &**piece else {
+        for object in objects {
+            let RbacObject::Binding(binding) = &**object else {
                 continue;
             };
             let role = binding.role.as_str();
-            let granted = match binding.of_cluster_role {
+            let granted = match binding.is_cluster_role {
                 true => cluster_roles.get(role),
                 false => local.get(&(binding.namespace.as_deref(), role)).copied(),
             };
@@ -76,7 +76,7 @@ impl RbacIndex {
             Some(namespace) => self.namespaces.entry(namespace.clone()).or_default(),
         };
         for subject in &binding.subjects {
-            let place = match subject.is_group {
+            let by_name = match subject.is_group {
                 true => &mut bound.groups,
                 false => &mut bound.users,
             };
@@ -86,15 +86,15 @@ impl RbacIndex {
             };
             let held = BindingGrant {
                 rules: granted.cloned().unwrap_or_default(),
-                by: by.into(),
+                description: by.into(),
                 is_role_missing: granted.is_none(),
             };
-            place.entry(subject.name.clone()).or_default().push(held);
+            by_name.entry(subject.name.clone()).or_default().push(held);
         }
     }
 
     /// The grants of a user in a namespace. With an empty namespace: in the whole cluster.
-    pub fn held<'r, 'u>(
+    pub fn grants<'r, 'u>(
         &'r self,
         user: &'u User,
         namespace: &str,
@@ -113,26 +113,26 @@ impl RbacIndex {
     /// Returns the binding that allows this request, or `None` if none does.
     #[must_use]
     pub fn allow(&self, user: &User, attrs: &RequestAttributes) -> Option<&Arc<str>> {
-        self.held(user, &attrs.namespace)
+        self.grants(user, &attrs.namespace)
             .find(|held| held.rules.iter().any(|rule| rule.allows(attrs)))
-            .map(|held| &held.by)
+            .map(|held| &held.description)
     }
 
     /// Returns the binding that allows this non-resource request, or `None` if none does.
     #[must_use]
     pub(crate) fn allow_path(&self, user: &User, verb: &str, path: &str) -> Option<&Arc<str>> {
-        self.held(user, "")
+        self.grants(user, "")
             .find(|held| held.rules.iter().any(|rule| rule.allows_path(verb, path)))
-            .map(|held| &held.by)
+            .map(|held| &held.description)
     }
 
     /// Returns a "not found" message for each missing role that the user is bound to.
     #[must_use]
     pub(crate) fn missing_roles(&self, user: &User, namespace: &str) -> Vec<Arc<str>> {
         let held = self
-            .held(user, namespace)
+            .grants(user, namespace)
             .filter(|held| held.is_role_missing);
-        held.map(|held| Arc::clone(&held.by)).collect()
+        held.map(|held| Arc::clone(&held.description)).collect()
     }
 
     /// The effective rules of a ClusterRole.
@@ -143,7 +143,7 @@ impl RbacIndex {
 }
 
 fn missing_role_text(binding: &RbacBinding) -> String {
-    let kind = match binding.of_cluster_role {
+    let kind = match binding.is_cluster_role {
         true => "clusterrole",
         false => "role",
     };
@@ -151,7 +151,7 @@ fn missing_role_text(binding: &RbacBinding) -> String {
 }
 
 fn reason(binding: &RbacBinding, subject: &RbacSubject) -> String {
-    let kind = match binding.of_cluster_role {
+    let kind = match binding.is_cluster_role {
         true => "ClusterRole",
         false => "Role",
     };
@@ -161,7 +161,7 @@ fn reason(binding: &RbacBinding, subject: &RbacSubject) -> String {
     };
     format!(
         "{binder} {name:?} of {kind} {:?} to {}",
-        binding.role, subject.shown
+        binding.role, subject.display
     )
 }
 
@@ -172,14 +172,14 @@ mod tests {
     use super::*;
     use objects::keys::ObjectKeyParts;
 
-    fn piece(plural: &str, namespace: Option<&str>, object: &Value) -> Arc<RbacObject> {
+    fn object(plural: &str, namespace: Option<&str>, object: &Value) -> Arc<RbacObject> {
         let parts = ObjectKeyParts {
             group: crate::rbac::GROUP,
             plural,
             namespace,
             name: object["metadata"]["name"].as_str().unwrap(),
         };
-        Arc::new(RbacObject::read(&parts, object).unwrap())
+        Arc::new(RbacObject::parse(&parts, object).unwrap())
     }
 
     fn role(name: &str, resource: &str) -> Value {
@@ -198,21 +198,21 @@ mod tests {
 
     fn rules() -> RbacIndex {
         let user = |name: &str| json!({"kind": "User", "name": name});
-        RbacIndex::of(&[
-            piece("clusterroles", None, &role("c", "nodes")),
-            piece("roles", Some("a"), &role("r", "secrets")),
-            piece("roles", Some("b"), &role("r", "pods")),
-            piece(
+        RbacIndex::from_objects(&[
+            object("clusterroles", None, &role("c", "nodes")),
+            object("roles", Some("a"), &role("r", "secrets")),
+            object("roles", Some("b"), &role("r", "pods")),
+            object(
                 "clusterrolebindings",
                 None,
                 &binding("all", "ClusterRole", "c", &user("u")),
             ),
-            piece(
+            object(
                 "rolebindings",
                 Some("a"),
                 &binding("here", "Role", "r", &json!({"kind": "Group", "name": "g"})),
             ),
-            piece(
+            object(
                 "rolebindings",
                 Some("a"),
                 &binding(
@@ -222,7 +222,7 @@ mod tests {
                     &json!({"kind": "ServiceAccount", "name": "s"}),
                 ),
             ),
-            piece(
+            object(
                 "rolebindings",
                 Some("a"),
                 &binding("lost", "Role", "nowhere", &user("u")),

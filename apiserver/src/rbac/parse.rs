@@ -42,7 +42,7 @@ pub struct RbacBinding {
     /// Its name.
     pub name: String,
     /// True if it binds a ClusterRole.
-    pub of_cluster_role: bool,
+    pub is_cluster_role: bool,
     /// The name of the role.
     pub role: String,
     /// The subjects that get the role.
@@ -57,13 +57,13 @@ pub struct RbacSubject {
     /// The name of the user or group.
     pub name: String,
     /// The subject as Kubernetes prints it.
-    pub shown: String,
+    pub display: String,
 }
 
 impl RbacObject {
     /// Parses an object of the group; none for other kinds.
     #[must_use]
-    pub fn read(parts: &ObjectKeyParts<'_>, object: &Value) -> Option<Self> {
+    pub fn parse(parts: &ObjectKeyParts<'_>, object: &Value) -> Option<Self> {
         match parts.plural {
             "roles" | "clusterroles" => Some(Self::Role(role(parts, object))),
             "rolebindings" | "clusterrolebindings" => Some(Self::Binding(binding(parts, object))),
@@ -77,7 +77,7 @@ fn role(parts: &ObjectKeyParts<'_>, object: &Value) -> RbacRole {
     RbacRole {
         namespace: parts.namespace.map(String::from),
         name: parts.name.to_owned(),
-        rules: PolicyRule::of(object).into(),
+        rules: PolicyRule::from_role(object).into(),
         labels: labels.and_then(Value::as_object).cloned(),
         selectors: aggregation_selectors(object),
     }
@@ -128,7 +128,7 @@ fn binding(parts: &ObjectKeyParts<'_>, object: &Value) -> RbacBinding {
     RbacBinding {
         namespace: parts.namespace.map(String::from),
         name: metadata::text(object, "name").to_owned(),
-        of_cluster_role: text(reference, "kind") == "ClusterRole",
+        is_cluster_role: text(reference, "kind") == "ClusterRole",
         role: text(reference, "name").to_owned(),
         subjects: subjects
             .into_iter()
@@ -155,7 +155,7 @@ fn subject(subject: &Value, namespace: Option<&str>) -> Option<RbacSubject> {
     Some(RbacSubject {
         is_group,
         name,
-        shown: format!("{kind} {shown:?}"),
+        display: format!("{kind} {shown:?}"),
     })
 }
 

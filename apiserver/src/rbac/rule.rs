@@ -29,7 +29,7 @@ pub struct PolicyRule {
 impl PolicyRule {
     /// Parses the rules of a role. Malformed ones are skipped; the schema rejects them anyway.
     #[must_use]
-    pub fn of(object: &Value) -> Vec<Self> {
+    pub fn from_role(object: &Value) -> Vec<Self> {
         let rules = object.get("rules").and_then(Value::as_array);
         let rules = rules.into_iter().flatten();
         rules
@@ -39,7 +39,7 @@ impl PolicyRule {
 
     /// A rule for all verbs on all resources.
     #[must_use]
-    pub fn everything() -> Self {
+    pub fn all_resources() -> Self {
         let all = || vec!["*".to_owned()];
         Self {
             api_groups: all(),
@@ -51,7 +51,7 @@ impl PolicyRule {
 
     /// A rule for all verbs on all paths.
     #[must_use]
-    pub fn everywhere() -> Self {
+    pub fn all_paths() -> Self {
         Self {
             non_resource_urls: vec!["*".to_owned()],
             verbs: vec!["*".to_owned()],
@@ -62,8 +62,8 @@ impl PolicyRule {
     /// True if the rule allows this request.
     #[must_use]
     pub fn allows(&self, attrs: &RequestAttributes) -> bool {
-        any(&self.verbs, &attrs.verb)
-            && any(&self.api_groups, &attrs.group)
+        matches_any(&self.verbs, &attrs.verb)
+            && matches_any(&self.api_groups, &attrs.group)
             && self
                 .resources
                 .iter()
@@ -74,7 +74,7 @@ impl PolicyRule {
     /// True if the rule allows the verb on this path.
     #[must_use]
     pub(crate) fn allows_path(&self, verb: &str, path: &str) -> bool {
-        any(&self.verbs, verb)
+        matches_any(&self.verbs, verb)
             && self
                 .non_resource_urls
                 .iter()
@@ -82,7 +82,7 @@ impl PolicyRule {
     }
 }
 
-fn any(words: &[String], wanted: &str) -> bool {
+fn matches_any(words: &[String], wanted: &str) -> bool {
     words.iter().any(|own| own == "*" || own == wanted)
 }
 
@@ -135,7 +135,7 @@ mod tests {
 
     fn rule(value: &Value) -> PolicyRule {
         let role = json!({ "rules": [value] });
-        PolicyRule::of(&role).pop().unwrap()
+        PolicyRule::from_role(&role).pop().unwrap()
     }
 
     /// `verb resource[/sub].group[:name]`.
@@ -199,8 +199,8 @@ mod tests {
         ] {
             assert_eq!(rule.allows_path(verb, path), allowed, "{verb} {path}");
         }
-        assert!(PolicyRule::everywhere().allows_path("get", "/any"));
-        assert!(!PolicyRule::everything().allows_path("get", "/any"));
+        assert!(PolicyRule::all_paths().allows_path("get", "/any"));
+        assert!(!PolicyRule::all_resources().allows_path("get", "/any"));
     }
 
     #[test]
@@ -213,7 +213,7 @@ mod tests {
             "{APIGroups:[\"stoa.dev\"], Resources:[\"tasks\"], ResourceNames:[\"x\"], Verbs:[\"get\" \"list\"]}"
         );
         assert_eq!(
-            PolicyRule::everywhere().to_string(),
+            PolicyRule::all_paths().to_string(),
             "{NonResourceURLs:[\"*\"], Verbs:[\"*\"]}"
         );
     }

@@ -23,13 +23,13 @@ impl StoreReconciler for CsrSigner {
         "certificate signing requests"
     }
 
-    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        let resource = (seen.parts.group, seen.parts.plural);
-        let is_request = resource == (csr::GROUP, csr::PLURAL) && !seen.is_gone;
-        is_request.then_some(seen.parts.name.into())
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        let resource = (change.parts.group, change.parts.plural);
+        let is_request = resource == (csr::GROUP, csr::PLURAL) && !change.is_removed;
+        is_request.then_some(change.parts.name.into())
     }
 
-    fn all(&self, view: &StoreView) -> Vec<String> {
+    fn all_keys(&self, view: &StoreView) -> Vec<String> {
         names_of(view, csr::GROUP, csr::PLURAL)
     }
 
@@ -49,9 +49,9 @@ impl CsrSigner {
             return Ok(());
         };
         let serial = u64::try_from(ambient::seed() >> 65).unwrap_or(1).max(1);
-        let signed = requested.and_then(|(pem, lasts_s)| {
+        let signed = requested.and_then(|(pem, lifetime_s)| {
             let now_s = ambient::now_s();
-            let signed = self.0.sign_client(&pem, lasts_s, now_s, serial);
+            let signed = self.0.sign_client(&pem, lifetime_s, now_s, serial);
             signed.map_err(|error| error.to_string())
         });
         tracing::info!(
@@ -59,7 +59,7 @@ impl CsrSigner {
             ok = signed.is_ok(),
             "processed a client certificate signing request"
         );
-        let decided = csr::signed(&request, signed);
+        let decided = csr::with_signing_result(&request, signed);
         let status = (csr::GROUP, csr::PLURAL, Some("status"));
         put(engine, RequestVerb::Update, status, None, &decided).await
     }

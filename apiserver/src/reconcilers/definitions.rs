@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use objects::registry::builtin::{DEFINITIONS, DEFINITIONS_GROUP};
+use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
 use objects::status::StatusError;
 use objects::{keys, metadata, object};
 use store::StoreView;
 
-use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, own};
+use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request, names_of};
 use crate::engine::ApiEngine;
 use crate::staged_txn::StagedTxn;
 use crate::verbs::sweep;
@@ -33,20 +33,20 @@ impl StoreReconciler for DefinitionFinalizer {
         "deleted definitions"
     }
 
-    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        let parts = &seen.parts;
-        if (parts.group, parts.plural) == (DEFINITIONS_GROUP, DEFINITIONS) {
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        let parts = &change.parts;
+        if (parts.group, parts.plural) == (CRD_GROUP, CRD_PLURAL) {
             return Some(parts.name.into());
         }
-        let going = self.terminating();
-        let mut found = going.iter().filter(|(_, (group, plural))| {
+        let terminating = self.terminating();
+        let mut found = terminating.iter().filter(|(_, (group, plural))| {
             group.as_str() == parts.group && plural.as_str() == parts.plural
         });
         found.next().map(|(name, _)| name.clone().into())
     }
 
-    fn all(&self, view: &StoreView) -> Vec<String> {
-        names_of(view, DEFINITIONS_GROUP, DEFINITIONS)
+    fn all_keys(&self, view: &StoreView) -> Vec<String> {
+        names_of(view, CRD_GROUP, CRD_PLURAL)
     }
 
     fn reconcile<'a>(&'a self, engine: &'a ApiEngine, name: &'a str) -> ReconcileFuture<'a> {
@@ -64,7 +64,7 @@ impl DefinitionFinalizer {
     }
 
     async fn sweep(&self, engine: &ApiEngine, name: &str) -> Result<(), StatusError> {
-        let key: Bytes = keys::object(DEFINITIONS_GROUP, DEFINITIONS, None, name);
+        let key: Bytes = keys::object(CRD_GROUP, CRD_PLURAL, None, name);
         let found = engine.store().view().get(&key);
         let found = found.map(|item| object::decode(&item));
         let Some(definition) = found.filter(metadata::is_deleting) else {
@@ -82,8 +82,8 @@ impl DefinitionFinalizer {
             sweep::run(staged, &key, context)
         };
         loop {
-            let settled = engine.write(&own(), &plan).await?;
-            if settled.results.is_empty() {
+            let committed = engine.write(&internal_request(), &plan).await?;
+            if committed.results.is_empty() {
                 return Ok(());
             }
         }

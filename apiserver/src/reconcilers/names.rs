@@ -4,11 +4,11 @@
 use std::borrow::Cow;
 
 use futures::FutureExt;
-use objects::registry::builtin::{DEFINITIONS, DEFINITIONS_GROUP};
+use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
 use objects::status::StatusError;
 use store::StoreView;
 
-use super::{ObservedChange, ReconcileFuture, StoreReconciler, own};
+use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::engine::ApiEngine;
 use crate::special::naming;
 use crate::staged_txn::StagedTxn;
@@ -23,24 +23,24 @@ impl StoreReconciler for DefinitionNamingReconciler {
         "names of definitions"
     }
 
-    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        let resource = (seen.parts.group, seen.parts.plural);
-        (resource == (DEFINITIONS_GROUP, DEFINITIONS)).then_some("".into())
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        let resource = (change.parts.group, change.parts.plural);
+        (resource == (CRD_GROUP, CRD_PLURAL)).then_some("".into())
     }
 
-    fn all(&self, _: &StoreView) -> Vec<String> {
+    fn all_keys(&self, _: &StoreView) -> Vec<String> {
         vec![String::new()]
     }
 
     fn reconcile<'a>(&'a self, engine: &'a ApiEngine, _: &'a str) -> ReconcileFuture<'a> {
-        hand_out(engine).boxed()
+        assign_free_name(engine).boxed()
     }
 }
 
 /// Gives one free name to one definition.
-async fn hand_out(engine: &ApiEngine) -> Result<(), StatusError> {
+async fn assign_free_name(engine: &ApiEngine) -> Result<(), StatusError> {
     let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
-        let found = naming::released(staged.view(), context.registry, context.now);
+        let found = naming::next_unblocked(staged.view(), context.registry, context.now);
         if let Some((item, definition)) = found {
             let _guarded = staged.read(&item.key);
             naming::claim(staged, &definition);
@@ -48,5 +48,8 @@ async fn hand_out(engine: &ApiEngine) -> Result<(), StatusError> {
         }
         Ok(Vec::new())
     };
-    engine.write(&own(), &plan).await.map(|_settled| ())
+    engine
+        .write(&internal_request(), &plan)
+        .await
+        .map(|_committed| ())
 }

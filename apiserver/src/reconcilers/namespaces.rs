@@ -11,16 +11,16 @@ use serde_json::json;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, put};
-use crate::bootstrap::{self, KUBERNETES};
+use crate::bootstrap::{self, KUBERNETES_SERVICE};
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
 use crate::pki::CaSet;
 
 const ACCOUNTS: &str = "serviceaccounts";
-const ACCOUNT: &str = "default";
-const MAPS: &str = "configmaps";
+const DEFAULT_ACCOUNT: &str = "default";
+const CONFIG_MAPS: &str = "configmaps";
 const SERVICES: &str = "services";
-const ROOT: &str = "kube-root-ca.crt";
+const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
 #[derive(Clone, Debug)]
 pub(super) struct NamespaceDefaultsReconciler(pub(super) CaSet);
@@ -30,19 +30,19 @@ impl StoreReconciler for NamespaceDefaultsReconciler {
         "namespace defaults"
     }
 
-    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        let parts = &seen.parts;
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        let parts = &change.parts;
         let namespace = match (parts.group, parts.plural, parts.name) {
-            ("", "namespaces", name) if !seen.is_gone => Some(name),
-            ("", ACCOUNTS, ACCOUNT) if seen.is_gone => parts.namespace,
-            ("", MAPS, ROOT) => parts.namespace,
-            ("", SERVICES, KUBERNETES) if seen.is_gone => parts.namespace,
+            ("", "namespaces", name) if !change.is_removed => Some(name),
+            ("", ACCOUNTS, DEFAULT_ACCOUNT) if change.is_removed => parts.namespace,
+            ("", CONFIG_MAPS, ROOT_CA_CONFIG_MAP) => parts.namespace,
+            ("", SERVICES, KUBERNETES_SERVICE) if change.is_removed => parts.namespace,
             _ => None,
         };
         namespace.map(Cow::from)
     }
 
-    fn all(&self, view: &StoreView) -> Vec<String> {
+    fn all_keys(&self, view: &StoreView) -> Vec<String> {
         names_of(view, "", "namespaces")
     }
 
@@ -63,9 +63,9 @@ impl NamespaceDefaultsReconciler {
             return Ok(());
         }
         let own = |plural, name| view.get(&keys::object("", plural, Some(namespace), name));
-        if own(ACCOUNTS, ACCOUNT).is_none() {
+        if own(ACCOUNTS, DEFAULT_ACCOUNT).is_none() {
             let account = json!({
-                "apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": ACCOUNT},
+                "apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": DEFAULT_ACCOUNT},
             });
             let accounts = ("", ACCOUNTS, None);
             put(
@@ -77,7 +77,7 @@ impl NamespaceDefaultsReconciler {
             )
             .await?;
         }
-        if namespace == "default" && own(SERVICES, KUBERNETES).is_none() {
+        if namespace == "default" && own(SERVICES, KUBERNETES_SERVICE).is_none() {
             let services = ("", SERVICES, None);
             put(
                 engine,
@@ -89,7 +89,8 @@ impl NamespaceDefaultsReconciler {
             .await?;
         }
         let data = json!({"ca.crt": self.0.certificate_pem()});
-        let root = own(MAPS, ROOT).map(|item| object::decode(&engine.vault().open(item)));
+        let root = own(CONFIG_MAPS, ROOT_CA_CONFIG_MAP)
+            .map(|item| object::decode(&engine.vault().open(item)));
         let (verb, root) = match root {
             Some(root) if root["data"] == data => return Ok(()),
             Some(mut root) => {
@@ -97,13 +98,20 @@ impl NamespaceDefaultsReconciler {
                 (RequestVerb::Update, root)
             }
             None => {
-                let metadata = json!({"name": ROOT});
+                let metadata = json!({"name": ROOT_CA_CONFIG_MAP});
                 let root = json!({
                     "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data,
                 });
                 (RequestVerb::Create, root)
             }
         };
-        put(engine, verb, ("", MAPS, None), Some(namespace), &root).await
+        put(
+            engine,
+            verb,
+            ("", CONFIG_MAPS, None),
+            Some(namespace),
+            &root,
+        )
+        .await
     }
 }

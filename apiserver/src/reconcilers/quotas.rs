@@ -12,7 +12,7 @@ use objects::registry::builtin::admission::QUOTAS;
 use objects::status::StatusError;
 use store::StoreView;
 
-use super::{ObservedChange, ReconcileFuture, StoreReconciler, own};
+use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::admission::quota::{self, QuotaUsageCache};
 use crate::engine::ApiEngine;
 use crate::staged_txn::StagedTxn;
@@ -31,13 +31,14 @@ impl StoreReconciler for QuotaReconciler {
         "quotas"
     }
 
-    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        let counts = seen.is_new || seen.is_gone || matches!(seen.parts.plural, "tasks" | QUOTAS);
-        seen.parts.namespace.filter(|_| counts).map(Cow::from)
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        let counts =
+            change.is_new || change.is_removed || matches!(change.parts.plural, "tasks" | QUOTAS);
+        change.parts.namespace.filter(|_| counts).map(Cow::from)
     }
 
-    fn all(&self, view: &StoreView) -> Vec<String> {
-        let prefix = keys::resource("", QUOTAS);
+    fn all_keys(&self, view: &StoreView) -> Vec<String> {
+        let prefix = keys::resource_prefix("", QUOTAS);
         let namespace = |key: &[u8]| Some(keys::parse(key)?.namespace?.to_owned());
         view.keys(&prefix)
             .filter_map(|(key, _)| namespace(&key))
@@ -45,7 +46,7 @@ impl StoreReconciler for QuotaReconciler {
     }
 
     fn reconcile<'a>(&'a self, engine: &'a ApiEngine, namespace: &'a str) -> ReconcileFuture<'a> {
-        self.count(engine, namespace).boxed()
+        self.recount(engine, namespace).boxed()
     }
 
     fn interval(&self) -> Duration {
@@ -54,23 +55,26 @@ impl StoreReconciler for QuotaReconciler {
 }
 
 impl QuotaReconciler {
-    fn tallies(&self) -> MutexGuard<'_, BTreeMap<String, QuotaUsageCache>> {
+    fn caches(&self) -> MutexGuard<'_, BTreeMap<String, QuotaUsageCache>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn count(&self, engine: &ApiEngine, namespace: &str) -> Result<(), StatusError> {
-        if !quota::is_limited(&engine.store().view(), namespace) {
-            self.tallies().remove(namespace);
+    async fn recount(&self, engine: &ApiEngine, namespace: &str) -> Result<(), StatusError> {
+        if !quota::has_quota(&engine.store().view(), namespace) {
+            self.caches().remove(namespace);
             return Ok(());
         }
         // Without the lock, creations and recounts would conflict with each other.
         let _lock = engine.lock_quotas_in(namespace).await;
         let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
-            let mut tallies = self.tallies();
-            let tally = tallies.entry(namespace.to_owned()).or_default();
-            quota::recount(staged, namespace, tally);
+            let mut caches = self.caches();
+            let cache = caches.entry(namespace.to_owned()).or_default();
+            quota::recount(staged, namespace, cache);
             Ok(Vec::new())
         };
-        engine.write(&own(), &plan).await.map(|_settled| ())
+        engine
+            .write(&internal_request(), &plan)
+            .await
+            .map(|_committed| ())
     }
 }

@@ -10,7 +10,7 @@ use objects::{keys, metadata, object};
 use serde_json::Value;
 use store::{KvItem, StoreView};
 
-use super::{ObservedChange, ReconcileFuture, StoreReconciler, own};
+use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::engine::ApiEngine;
 use crate::rbac::parse::aggregation_selectors;
 use crate::rbac::{GROUP, PolicyRule, RbacIndex};
@@ -28,12 +28,12 @@ impl StoreReconciler for RoleAggregationReconciler {
         "aggregated roles"
     }
 
-    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        let resource = (seen.parts.group, seen.parts.plural);
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        let resource = (change.parts.group, change.parts.plural);
         (resource == (GROUP, ROLES)).then_some("".into())
     }
 
-    fn all(&self, _: &StoreView) -> Vec<String> {
+    fn all_keys(&self, _: &StoreView) -> Vec<String> {
         vec![String::new()]
     }
 
@@ -45,22 +45,27 @@ impl StoreReconciler for RoleAggregationReconciler {
 async fn aggregate(engine: &ApiEngine) -> Result<(), StatusError> {
     let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
         let view = staged.view().clone();
-        for (item, object) in stale(&view, &engine.rules(&view)) {
+        for (item, object) in stale_roles(&view, &engine.rules(&view)) {
             let _guarded = staged.read(&item.key);
             staged.put(&item.key, object);
         }
         Ok(Vec::new())
     };
-    engine.write(&own(), &plan).await.map(|_settled| ())
+    engine
+        .write(&internal_request(), &plan)
+        .await
+        .map(|_committed| ())
 }
 
 /// Returns the aggregated roles whose stored rules are out of date, each with the object to store.
-fn stale(view: &StoreView, rules: &Arc<RbacIndex>) -> Vec<(KvItem, Value)> {
-    let prefix = keys::resource(GROUP, ROLES);
+fn stale_roles(view: &StoreView, rules: &Arc<RbacIndex>) -> Vec<(KvItem, Value)> {
+    let prefix = keys::resource_prefix(GROUP, ROLES);
     let changed = view.prefix(&prefix).filter_map(|item| {
         let mut object = object::decode(&item);
         let wanted = rules.cluster_role(metadata::text(&object, "name"))?;
-        if aggregation_selectors(&object).is_empty() || PolicyRule::of(&object)[..] == wanted[..] {
+        if aggregation_selectors(&object).is_empty()
+            || PolicyRule::from_role(&object)[..] == wanted[..]
+        {
             return None;
         }
         object["rules"] = serde_json::to_value(&wanted[..]).ok()?;

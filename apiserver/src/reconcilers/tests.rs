@@ -13,7 +13,7 @@ use crate::engine::tests::rig::{EngineFixture, config_map};
 use crate::pki::ClusterCa;
 
 /// Runs the reconcilers that need no CA until nothing changes.
-pub(crate) async fn settle(engine: &ApiEngine) {
+pub(crate) async fn reconcile_until_idle(engine: &ApiEngine) {
     let all: [Box<dyn StoreReconciler>; 3] = [
         Box::new(definitions::DefinitionFinalizer::default()),
         Box::new(names::DefinitionNamingReconciler),
@@ -22,7 +22,7 @@ pub(crate) async fn settle(engine: &ApiEngine) {
     loop {
         let view = engine.store().view();
         for one in &all {
-            for item in one.all(&view) {
+            for item in one.all_keys(&view) {
                 one.reconcile(engine, &item).await.unwrap();
             }
         }
@@ -33,19 +33,22 @@ pub(crate) async fn settle(engine: &ApiEngine) {
 }
 
 /// Counts quotas as a leader does, until the task is aborted.
-pub(crate) fn count(engine: &ApiEngine) -> JoinHandle<()> {
-    lead(engine, Box::new(quotas::QuotaReconciler::default()))
+pub(crate) fn spawn_quota_reconciler(engine: &ApiEngine) -> JoinHandle<()> {
+    spawn_reconciler(engine, Box::new(quotas::QuotaReconciler::default()))
 }
 
-fn lead(engine: &ApiEngine, one: Box<dyn StoreReconciler>) -> JoinHandle<()> {
-    let reconcilers = StoreReconcilers::of(engine.clone(), vec![one]);
+fn spawn_reconciler(engine: &ApiEngine, one: Box<dyn StoreReconciler>) -> JoinHandle<()> {
+    let reconcilers = StoreReconcilers::with_reconcilers(engine.clone(), vec![one]);
     tokio::spawn(async move { reconcilers.run().await })
 }
 
 /// All of them, in the order of the columns below.
 fn all() -> [Box<dyn StoreReconciler>; 7] {
     let cas = CaSet::from(ClusterCa::create(1_700_000_000).unwrap());
-    let issuer = Arc::new(Issuer::new("https://a".to_owned(), Signer::of(b"seed")));
+    let issuer = Arc::new(Issuer::new(
+        "https://a".to_owned(),
+        Signer::from_pkcs8(b"seed"),
+    ));
     [
         Box::new(definitions::DefinitionFinalizer::default()),
         Box::new(names::DefinitionNamingReconciler),
@@ -58,7 +61,7 @@ fn all() -> [Box<dyn StoreReconciler>; 7] {
 }
 
 #[test]
-fn what_concerns_whom() {
+fn changes_map_to_the_right_keys() {
     let all = all();
     let csr = "/certificates.k8s.io/certificatesigningrequests/-/r";
     for (key, change, expected) in [
@@ -114,12 +117,12 @@ fn what_concerns_whom() {
             ["d", "*", "", "", "", "", ""],
         ),
     ] {
-        let seen = ObservedChange {
+        let observed = ObservedChange {
             parts: keys::parse(key.as_bytes()).unwrap(),
             is_new: change == "new",
-            is_gone: change == "gone",
+            is_removed: change == "gone",
         };
-        let found = all.each_ref().map(|one| match one.key_for(&seen) {
+        let found = all.each_ref().map(|one| match one.key_for(&observed) {
             // Everything is reconciled together.
             Some(item) if item.is_empty() => "*".to_owned(),
             other => other.unwrap_or_default().into_owned(),
@@ -137,11 +140,11 @@ impl StoreReconciler for FailsOnce {
         "a test"
     }
 
-    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        (seen.parts.name == "seen").then_some("x".into())
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        (change.parts.name == "seen").then_some("x".into())
     }
 
-    fn all(&self, _: &StoreView) -> Vec<String> {
+    fn all_keys(&self, _: &StoreView) -> Vec<String> {
         vec!["x".to_owned()]
     }
 
@@ -160,12 +163,12 @@ impl StoreReconciler for FailsOnce {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_failed_is_looked_at_again() {
+async fn a_failed_key_is_retried() {
     let rig = EngineFixture::start().await;
     let store = rig.engine.store();
     let mut changes = store.changes(store.view().revision()).unwrap();
     let looks = Arc::new(AtomicU32::new(0));
-    let leading = lead(&rig.engine, Box::new(FailsOnce(Arc::clone(&looks))));
+    let leading = spawn_reconciler(&rig.engine, Box::new(FailsOnce(Arc::clone(&looks))));
     let key = keys::object("", "configmaps", Some("default"), "x");
     let made = async {
         while store.view().get(&key).is_none() {
@@ -190,11 +193,11 @@ impl StoreReconciler for AlwaysFailsOneKey {
         "a test"
     }
 
-    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        (seen.parts.name == "seen").then_some("good".into())
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        (change.parts.name == "seen").then_some("good".into())
     }
 
-    fn all(&self, _: &StoreView) -> Vec<String> {
+    fn all_keys(&self, _: &StoreView) -> Vec<String> {
         vec!["bad".to_owned(), "good".to_owned()]
     }
 
@@ -211,7 +214,7 @@ impl StoreReconciler for AlwaysFailsOneKey {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_waits_for_what_fails() {
+async fn a_failing_key_does_not_delay_others() {
     let rig = EngineFixture::start().await;
     let failures = Arc::new(AtomicU32::new(0));
     let (looks, mut looked) = watch::channel(0);
@@ -219,7 +222,7 @@ async fn nothing_waits_for_what_fails() {
         failures: Arc::clone(&failures),
         looks,
     };
-    let leading = lead(&rig.engine, Box::new(stubborn));
+    let leading = spawn_reconciler(&rig.engine, Box::new(stubborn));
     for n in 1..=8 {
         let look = looked.wait_for(|looks| *looks >= n);
         let waited = tokio::time::timeout(Duration::from_secs(30), look).await;
@@ -236,7 +239,7 @@ async fn nothing_waits_for_what_fails() {
 
 /// The store keeps no history, so the reconciler misses nearly every change.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_missed_is_found() {
+async fn missed_changes_are_found_by_resync() {
     let limits = store::StoreLimits {
         history_bytes: 0,
         ..store::StoreLimits::default()
@@ -244,7 +247,7 @@ async fn what_was_missed_is_found() {
     let rig = EngineFixture::start_with(limits).await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"configmaps": "100"}}});
     rig.create("resourcequotas", quota).await.unwrap();
-    let leading = count(&rig.engine);
+    let leading = spawn_quota_reconciler(&rig.engine);
     for n in 0..40 {
         let name = format!("c{n}");
         let made = rig.create("configmaps", config_map(&name, "1"));

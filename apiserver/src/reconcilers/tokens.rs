@@ -10,7 +10,7 @@ use objects::{keys, metadata, object};
 use serde_json::Value;
 use store::StoreView;
 
-use super::{ObservedChange, ReconcileFuture, StoreReconciler, own};
+use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::ambient;
 use crate::authn::claims::{TokenObjectRef, TokenObjects, store_token};
 use crate::authn::issuer::Issuer;
@@ -37,22 +37,26 @@ impl StoreReconciler for TokenReconciler {
         "service account tokens"
     }
 
-    fn key_for<'a>(&self, seen: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        let parts = &seen.parts;
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        let parts = &change.parts;
         let namespace = parts.namespace?;
         match (parts.group, parts.plural) {
-            ("", SECRETS) if !seen.is_gone => Some(format!("{namespace}/{}", parts.name).into()),
-            ("", ACCOUNTS) if seen.is_new || seen.is_gone => Some(format!("{namespace}/").into()),
+            ("", SECRETS) if !change.is_removed => {
+                Some(format!("{namespace}/{}", parts.name).into())
+            }
+            ("", ACCOUNTS) if change.is_new || change.is_removed => {
+                Some(format!("{namespace}/").into())
+            }
             _ => None,
         }
     }
 
-    fn all(&self, view: &StoreView) -> Vec<String> {
-        secrets(view, &keys::resource("", SECRETS))
+    fn all_keys(&self, view: &StoreView) -> Vec<String> {
+        secrets(view, &keys::resource_prefix("", SECRETS))
     }
 
     fn reconcile<'a>(&'a self, engine: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a> {
-        self.settle(engine, item).boxed()
+        self.reconcile_secrets(engine, item).boxed()
     }
 }
 
@@ -68,7 +72,7 @@ fn secrets(view: &StoreView, prefix: &[u8]) -> Vec<String> {
 }
 
 impl TokenReconciler {
-    async fn settle(&self, engine: &ApiEngine, item: &str) -> Result<(), StatusError> {
+    async fn reconcile_secrets(&self, engine: &ApiEngine, item: &str) -> Result<(), StatusError> {
         let items = match item.strip_suffix('/') {
             Some(namespace) => {
                 let prefix = keys::object("", SECRETS, Some(namespace), "");
@@ -82,12 +86,15 @@ impl TokenReconciler {
                 continue;
             };
             // A Secret that is waiting for its account must not block the others.
-            outcome = self.one(engine, namespace, name).await.and(outcome);
+            outcome = self
+                .reconcile_secret(engine, namespace, name)
+                .await
+                .and(outcome);
         }
         outcome
     }
 
-    async fn one(
+    async fn reconcile_secret(
         &self,
         engine: &ApiEngine,
         namespace: &str,
@@ -109,13 +116,13 @@ impl TokenReconciler {
                 return Ok(Vec::new());
             };
             let Some(account) = token::account(&secret) else {
-                if let Some(bound) = login::bound(staged, &secret) {
+                if let Some(bound) = login::with_account_uid(staged, &secret) {
                     staged.put(&key, bound);
                 }
                 return Ok(Vec::new());
             };
             let found = staged.read(&keys::object("", ACCOUNTS, Some(namespace), account));
-            match found.filter(|found| token::is_of(&secret, found)) {
+            match found.filter(|found| token::belongs_to(&secret, found)) {
                 Some(account) => {
                     let filled = self.filled(&secret, &account, context)?;
                     if filled != *secret {
@@ -124,10 +131,9 @@ impl TokenReconciler {
                     Ok(Vec::new())
                 }
                 None if token::is_foreign(&secret) => Ok(Vec::new()),
-                None if token::waits(&secret, context.now) => Err(StatusError::not_found(
-                    &GroupResource::new("", ACCOUNTS),
-                    account,
-                )),
+                None if token::is_waiting_for_account(&secret, context.now) => Err(
+                    StatusError::not_found(&GroupResource::new("", ACCOUNTS), account),
+                ),
                 None => {
                     let resource = context.registry.by_plural("", SECRETS);
                     let resource = resource.ok_or_else(StatusError::no_such_resource)?;
@@ -136,7 +142,10 @@ impl TokenReconciler {
                 }
             }
         };
-        engine.write(&own(), &plan).await.map(|_settled| ())
+        engine
+            .write(&internal_request(), &plan)
+            .await
+            .map(|_committed| ())
     }
 
     /// Returns the Secret with its token and other managed fields filled in.

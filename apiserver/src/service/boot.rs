@@ -44,7 +44,7 @@ pub(super) struct ServerIdentity {
     pub(super) files: CredentialFiles,
     pub(super) server: CertAndKey,
     /// The certificate and trusted CAs behind all of the server's TLS configurations.
-    pub(super) live: ReloadableTls,
+    pub(super) tls: ReloadableTls,
     bootstrap: store::StoreBootstrap,
 }
 
@@ -67,8 +67,8 @@ pub(super) async fn bind(options: &Options) -> Result<BoundListeners, ServerStar
     let (api, api_port) = listen(options.listen).await?;
     let (peer, peer_port) = listen(options.peer_listen).await?;
     let (host, port) = match &options.advertise {
-        None => (reachable(options.listen.ip()), api_port),
-        Some(text) => advertised(text, api_port)?,
+        None => (dialable_host(options.listen.ip()), api_port),
+        Some(text) => parse_advertise(text, api_port)?,
     };
     let own = |members: &[(String, String)]| {
         members
@@ -84,7 +84,7 @@ pub(super) async fn bind(options: &Options) -> Result<BoundListeners, ServerStar
                 options.name
             ))
         })?,
-        ServerBootstrap::Alone | ServerBootstrap::Join { .. } => {
+        ServerBootstrap::Standalone | ServerBootstrap::Join { .. } => {
             format!("{}:{peer_port}", bracketed(&host))
         }
     };
@@ -111,7 +111,7 @@ async fn listen(address: SocketAddr) -> Result<(TcpListener, u16), ServerStartEr
 
 /// Returns the host that others dial when none is advertised. An unspecified address cannot be
 /// dialled, so it becomes the host name.
-fn reachable(ip: IpAddr) -> String {
+fn dialable_host(ip: IpAddr) -> String {
     if ip.is_unspecified() {
         hostname().unwrap_or_else(|| "localhost".into())
     } else {
@@ -126,7 +126,7 @@ fn hostname() -> Option<String> {
 }
 
 /// `host`, `host:port`, `[v6]:port` or a bare v6 address.
-fn advertised(text: &str, port: u16) -> Result<(String, u16), ServerStartError> {
+fn parse_advertise(text: &str, port: u16) -> Result<(String, u16), ServerStartError> {
     let wrong =
         || ServerStartError::Invalid(format!("--advertise {text:?} is not HOST or HOST:PORT"));
     if text.parse::<IpAddr>().is_ok() {
@@ -166,7 +166,7 @@ pub(super) async fn identity(
     let files = CredentialFiles {
         name: options.name.clone(),
         data_dir: options.data_dir.clone(),
-        keys: pki_dir(options),
+        keys_dir: pki_dir(options),
         sans: sans(options, bound),
         url: format!("https://{}", bound.api_address),
     };
@@ -174,10 +174,10 @@ pub(super) async fn identity(
     let server = files.renew(&trust, now_s)?;
     let cas = CaSet::from(trust.clone());
     for role in [JoinRole::Agent, JoinRole::Server] {
-        files.write_join_token(role, &mint(&cas, role, now_s))?;
+        files.write_join_token(role, &issue_join_token(&cas, role, now_s))?;
     }
     Ok(ServerIdentity {
-        live: ReloadableTls::new(&trust, &server)?,
+        tls: ReloadableTls::new(&trust, &server)?,
         trust,
         files,
         server,
@@ -186,7 +186,7 @@ pub(super) async fn identity(
 }
 
 /// The store's subdirectory of the data directory.
-const STORE: &str = "store";
+const STORE_DIR: &str = "store";
 
 /// Where the shared keys are.
 fn pki_dir(options: &Options) -> PathBuf {
@@ -196,7 +196,7 @@ fn pki_dir(options: &Options) -> PathBuf {
 
 /// The file with the root keys for encryption at rest, next to the CA. Without it, the CA's key is
 /// the only root key.
-const ROOTS: &str = "encryption.keys";
+const ROOT_KEYS_FILE: &str = "encryption.keys";
 
 /// Creates the vault that encrypts Secrets, and checks that it can decrypt what is stored.
 pub(super) fn vault(
@@ -205,7 +205,7 @@ pub(super) fn vault(
     store: &ReplicatedStore,
 ) -> Result<Vault, ServerStartError> {
     let unknown = options
-        .sealed
+        .encrypted_kinds
         .iter()
         .find(|plural| !vault::KINDS.contains(&plural.as_str()));
     if let Some(plural) = unknown {
@@ -215,7 +215,7 @@ pub(super) fn vault(
         )));
     }
     let dir = pki_dir(options);
-    let path = dir.join(ROOTS);
+    let path = dir.join(ROOT_KEYS_FILE);
     let file = match std::fs::read_to_string(&path) {
         Ok(text) => Some(text),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
@@ -226,10 +226,10 @@ pub(super) fn vault(
         ServerStartError::Invalid(format!("{path}, line {line}: must be 32 bytes in base64"))
     };
     let roots = RootKeys::new(file.as_deref(), &ca.key_der()?).map_err(wrong)?;
-    let vault = Vault::new(store.clone(), roots, &options.sealed);
+    let vault = Vault::new(store.clone(), roots, &options.encrypted_kinds);
     let missing = vault
         .check(&store.view())
-        .map_err(|missing| ServerStartError::Sealed {
+        .map_err(|missing| ServerStartError::MissingKeys {
             dir,
             problem: missing.to_string(),
         });
@@ -237,7 +237,7 @@ pub(super) fn vault(
 }
 
 /// Creates the token authenticator.
-pub(super) fn identities(
+pub(super) fn authenticator(
     options: &Options,
     trust: &TrustState,
 ) -> Result<TokenAuthenticator, ServerStartError> {
@@ -248,8 +248,8 @@ pub(super) fn identities(
         TokenFile::open(path.clone()).map_err(unusable)
     });
     let url = options.service_account_issuer.clone();
-    let issuer = Issuer::new(url, Signer::of(&trust.issuing.key_der()?));
-    issuer.replace(signers(trust)?, trust.retired.clone());
+    let issuer = Issuer::new(url, Signer::from_pkcs8(&trust.issuing.key_der()?));
+    issuer.replace_keys(signers(trust)?, trust.retired.clone());
     Ok(TokenAuthenticator::new(
         trust.clone().into(),
         issuer,
@@ -257,8 +257,8 @@ pub(super) fn identities(
     ))
 }
 
-pub(super) fn mint(cas: &CaSet, role: JoinRole, now_s: u64) -> String {
-    cas.mint(
+pub(super) fn issue_join_token(cas: &CaSet, role: JoinRole, now_s: u64) -> String {
+    cas.issue_token(
         role,
         (now_s, now_s + token_lifetime_s(role)),
         ambient::random_u32(),
@@ -271,13 +271,13 @@ async fn ca_and_bootstrap(
 ) -> Result<(ClusterCa, store::StoreBootstrap), ServerStartError> {
     let dir = &pki_dir(options);
     // This must happen before anything checks whether this server has a store.
-    let store = options.data_dir.join(STORE);
+    let store = options.data_dir.join(STORE_DIR);
     store::backup::complete_interrupted(&store).map_err(|source| ServerStartError::Io {
         path: store,
         source,
     })?;
     match &options.bootstrap {
-        ServerBootstrap::Alone => {
+        ServerBootstrap::Standalone => {
             let initial = vec![(options.name.clone(), bound.peer_address.clone())];
             let ca = ClusterCa::load_or_create(dir, ambient::now_s())?;
             Ok((ca, store::StoreBootstrap::Static { initial }))
@@ -302,7 +302,7 @@ async fn ca_and_bootstrap(
 /// The file that holds the result of a join until the store's first start. It must be removed then,
 /// even if the start failed: a store that is wiped later must join again, not come back under its
 /// old id.
-const JOINED: &str = "join.json";
+const JOIN_RECORD_FILE: &str = "join.json";
 
 /// Determines this replica's membership: the existing one, the one from a recorded join, or a new
 /// one from joining now.
@@ -313,11 +313,11 @@ async fn join(
     url: &str,
     token: &str,
 ) -> Result<(ClusterCa, store::StoreBootstrap), ServerStartError> {
-    let record = options.data_dir.join(JOINED);
+    let record = options.data_dir.join(JOIN_RECORD_FILE);
     if let Some(ca) = ClusterCa::load(dir)? {
         // The store writes this file last when it becomes a member, and from then on ignores the
         // bootstrap options.
-        if options.data_dir.join(STORE).join("identity").exists() {
+        if options.data_dir.join(STORE_DIR).join("identity").exists() {
             let nobody = store::StoreBootstrap::Join {
                 node_id: 0,
                 cluster_id: 0,
@@ -325,7 +325,7 @@ async fn join(
             };
             return Ok((ca, nobody));
         }
-        if let Some(joined) = remembered(&record)? {
+        if let Some(joined) = read_join_record(&record)? {
             return Ok((ca, join_bootstrap(joined)?));
         }
     }
@@ -340,21 +340,21 @@ async fn join(
     let ca = ClusterCa::from_pem(&response.ca, &response.ca_key)?;
     ca.save(dir)?;
     if !response.encryption_keys.is_empty() {
-        pki::write_secret(&dir.join(ROOTS), &response.encryption_keys)?;
+        pki::write_secret(&dir.join(ROOT_KEYS_FILE), &response.encryption_keys)?;
     }
     let joined = JoinRecord {
         node_id: response.node_id,
         cluster_id: response.cluster_id,
         peers: response.peers,
     };
-    promotion::want(&options.data_dir, !options.learner)?;
+    promotion::set_wanted(&options.data_dir, !options.learner)?;
     let text = serde_json::to_string(&joined)
         .map_err(|error| ServerStartError::Invalid(format!("join.json: {error}")))?;
     pki::write_secret(&record, &text)?;
     Ok((ca, join_bootstrap(joined)?))
 }
 
-fn remembered(path: &Path) -> Result<Option<JoinRecord>, ServerStartError> {
+fn read_join_record(path: &Path) -> Result<Option<JoinRecord>, ServerStartError> {
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -395,7 +395,7 @@ fn sans(options: &Options, bound: &BoundListeners) -> Vec<String> {
     ];
     let mut sans: Vec<String> = fixed.map(String::from).into();
     sans.push(bound.host.clone());
-    sans.push(reachable(options.listen.ip()));
+    sans.push(dialable_host(options.listen.ip()));
     sans.extend(hostname());
     sans.extend(options.extra_sans.iter().cloned());
     sans.sort();
@@ -409,16 +409,16 @@ pub(super) async fn store(
     identity: &ServerIdentity,
 ) -> Result<(ReplicatedStore, store::Service), ServerStartError> {
     let tls = PeerTls {
-        server: Arc::new(identity.live.peer_server()?),
-        client: Arc::new(identity.live.client()?),
+        server: Arc::new(identity.tls.peer_server()?),
+        client: Arc::new(identity.tls.client()?),
     };
     let peer_listener = bound.peer.take();
     let peer_listener = peer_listener
         .ok_or_else(|| ServerStartError::Invalid("the store was started twice".to_owned()))?;
-    let record = options.data_dir.join(JOINED);
+    let record = options.data_dir.join(JOIN_RECORD_FILE);
     let options = store::Options {
         name: options.name.clone(),
-        data_dir: options.data_dir.join(STORE),
+        data_dir: options.data_dir.join(STORE_DIR),
         peer_listener,
         peer_addr: bound.peer_address.clone(),
         api_addr: bound.api_address.clone(),
@@ -456,7 +456,7 @@ mod tests {
             ("https://h", None),
             ("", None),
         ] {
-            let found = advertised(text, 1).ok();
+            let found = parse_advertise(text, 1).ok();
             assert_eq!(
                 found,
                 expected.map(|(host, port)| (host.to_owned(), port)),

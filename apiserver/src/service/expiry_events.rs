@@ -12,7 +12,7 @@ use objects::{keys, metadata, object};
 use serde_json::{Value, json};
 
 use crate::ambient;
-use crate::bootstrap::KUBERNETES;
+use crate::bootstrap::KUBERNETES_SERVICE;
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
 use crate::pki::CaSet;
@@ -25,10 +25,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 const REFRESH_INTERVAL: SignedDuration = SignedDuration::from_mins(30);
 
 /// The prefix of a server certificate's owner name in `CaSet`.
-const SERVER: &str = "server ";
+const SERVER_PREFIX: &str = "server ";
 
 /// The same for an agent's.
-const AGENT: &str = "stoa:agent:";
+const AGENT_PREFIX: &str = "stoa:agent:";
 
 /// Runs the periodic check forever.
 pub(super) async fn run(engine: ApiEngine, cas: CaSet) {
@@ -40,9 +40,9 @@ pub(super) async fn run(engine: ApiEngine, cas: CaSet) {
 }
 
 /// Writes an event for each of these certificates, unless it was written recently.
-async fn emit(engine: &ApiEngine, ending: &[(String, u64)], now: Timestamp) {
-    for (whose, days) in ending {
-        let Some(about) = CertExpiryEvent::of(whose) else {
+async fn emit(engine: &ApiEngine, expiring: &[(String, u64)], now: Timestamp) {
+    for (owner, days) in expiring {
+        let Some(about) = CertExpiryEvent::for_owner(owner) else {
             continue;
         };
         let view = engine.store().view();
@@ -52,14 +52,14 @@ async fn emit(engine: &ApiEngine, ending: &[(String, u64)], now: Timestamp) {
             if !is_due(&old, now) {
                 continue;
             }
-            (RequestVerb::Update, about.again(old, *days, now))
+            (RequestVerb::Update, about.refreshed_event(old, *days, now))
         } else {
             let involved = match about.kind {
                 "Agent" => read(keys::object(GROUP, "agents", None, &about.name)),
                 _ => read(keys::object("", "services", Some("default"), &about.name)),
             };
             let uid = involved.map(|object| metadata::text(&object, "uid").to_owned());
-            (RequestVerb::Create, about.first(uid, *days, now))
+            (RequestVerb::Create, about.new_event(uid, *days, now))
         };
         let events = ("", "events", None);
         match put(engine, verb, events, Some("default"), &event).await {
@@ -67,7 +67,7 @@ async fn emit(engine: &ApiEngine, ending: &[(String, u64)], now: Timestamp) {
             // Another server has written it, or it has just expired.
             Err(failure) if [404, 409].contains(&failure.code()) => {}
             Err(failure) => {
-                tracing::warn!(%failure, whose, days, "cannot write the certificate expiry event");
+                tracing::warn!(%failure, owner, days, "cannot write the certificate expiry event");
             }
         }
     }
@@ -87,35 +87,35 @@ struct CertExpiryEvent {
     /// `kubernetes` represents all of them.
     kind: &'static str,
     name: String,
-    whose: String,
+    owner: String,
     advice: &'static str,
 }
 
 impl CertExpiryEvent {
     /// Returns `None` for a user's certificate, which is the user's responsibility.
-    fn of(whose: &str) -> Option<Self> {
+    fn for_owner(owner: &str) -> Option<Self> {
         let of_servers = |event: String, advice| Self {
             event,
             kind: "Service",
-            name: KUBERNETES.to_owned(),
-            whose: whose.to_owned(),
+            name: KUBERNETES_SERVICE.to_owned(),
+            owner: owner.to_owned(),
             advice,
         };
-        if let Some(agent) = whose.strip_prefix(AGENT) {
+        if let Some(agent) = owner.strip_prefix(AGENT_PREFIX) {
             return Some(Self {
                 event: format!("certificate-of-agent-{agent}"),
                 kind: "Agent",
                 name: agent.to_owned(),
-                whose: format!("agent {agent}"),
+                owner: format!("agent {agent}"),
                 advice: "the agent should have renewed it; see its log for the reason",
             });
         }
-        if let Some(server) = whose.strip_prefix(SERVER) {
+        if let Some(server) = owner.strip_prefix(SERVER_PREFIX) {
             let advice = "the server should have renewed it; see its log for the reason";
             let event = format!("certificate-of-server-{}", server.to_ascii_lowercase());
             return Some(of_servers(event, advice));
         }
-        match whose {
+        match owner {
             "CA" => Some(of_servers(
                 "certificate-of-ca".to_owned(),
                 "stoa auth rotate-ca replaces it without downtime",
@@ -129,12 +129,12 @@ impl CertExpiryEvent {
     }
 
     fn message(&self, days: u64) -> String {
-        let Self { whose, advice, .. } = self;
-        format!("the certificate of {whose} expires in {days} days; {advice}")
+        let Self { owner, advice, .. } = self;
+        format!("the certificate of {owner} expires in {days} days; {advice}")
     }
 
-    fn first(&self, uid: Option<String>, days: u64, now: Timestamp) -> Value {
-        let now = metadata::stamp(now);
+    fn new_event(&self, uid: Option<String>, days: u64, now: Timestamp) -> Value {
+        let now = metadata::format_time(now);
         let mut involved = match self.kind {
             "Agent" => json!({"apiVersion": API_VERSION}),
             _ => json!({"apiVersion": "v1", "namespace": "default"}),
@@ -154,14 +154,14 @@ impl CertExpiryEvent {
         })
     }
 
-    fn again(&self, mut event: Value, days: u64, now: Timestamp) -> Value {
+    fn refreshed_event(&self, mut event: Value, days: u64, now: Timestamp) -> Value {
         event["count"] = event["count"]
             .as_u64()
             .unwrap_or(0)
             .saturating_add(1)
             .into();
         event["message"] = self.message(days).into();
-        event["lastTimestamp"] = metadata::stamp(now).into();
+        event["lastTimestamp"] = metadata::format_time(now).into();
         event
     }
 }
@@ -175,13 +175,13 @@ mod tests {
     async fn each_certificate_has_one_event_that_is_refreshed() {
         let rig = EngineFixture::start().await;
         let names = ["CA", "server S1", "stoa:agent:a1", "jane", "kubeconfig"];
-        let ending = names.map(|whose| (whose.to_owned(), 12));
+        let ending = names.map(|owner| (owner.to_owned(), 12));
         let first: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         for (minutes, count) in [(0, 1), (29, 1), (30, 2), (45, 2), (61, 3)] {
             let now = first + SignedDuration::from_mins(minutes);
             emit(&rig.engine, &ending, now).await;
             let view = rig.engine.store().view();
-            let prefix = keys::resource("", "events");
+            let prefix = keys::resource_prefix("", "events");
             let events = view.keys(&prefix).filter_map(|(key, _)| view.get(&key));
             let events: Vec<Value> = events.map(|item| object::decode(&item)).collect();
             let reported = events.iter().map(|event| {

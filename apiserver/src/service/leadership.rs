@@ -81,14 +81,14 @@ impl LeadershipPublisher {
             tokio::select! {
                 biased;
                 changed = store.changed() => if changed.is_err() { return },
-                () = self.settle(now) => if store.changed().await.is_err() { return },
+                () = self.publish_term(now) => if store.changed().await.is_err() { return },
             }
         }
     }
 
-    async fn settle(&self, now: store::RaftLeadership) {
+    async fn publish_term(&self, now: store::RaftLeadership) {
         if now.is_local {
-            self.prepare().await;
+            self.prepare_to_lead().await;
             self.publish(now.epoch, true, Some(self.name.clone()));
             return;
         }
@@ -103,14 +103,14 @@ impl LeadershipPublisher {
         }
     }
 
-    async fn prepare(&self) {
-        let mut fails = LogThrottle::new();
+    async fn prepare_to_lead(&self) {
+        let mut failure_log = LogThrottle::new();
         loop {
             let done = ensure_system_objects(&self.engine, ambient::now(), ambient::seed()).await;
             match done {
                 Ok(()) => break,
                 Err(failure) => {
-                    if fails.observe((), Instant::now().into_std()).is_some() {
+                    if failure_log.observe((), Instant::now().into_std()).is_some() {
                         tracing::warn!(%failure, "the system objects are not in place yet");
                     }
                 }
@@ -118,7 +118,7 @@ impl LeadershipPublisher {
             tokio::time::sleep(BACKOFF).await;
         }
         // Finish an interrupted data key rotation, or encrypt for the first time after an upgrade.
-        let resealed = self.engine.reseal(ambient::now(), ambient::seed()).await;
+        let resealed = self.engine.reencrypt(ambient::now(), ambient::seed()).await;
         if let Err(failure) = resealed {
             tracing::warn!(%failure, "not all Secrets are encrypted with the newest key");
         }

@@ -10,12 +10,12 @@ use crate::pki::{self, PkiError};
 
 /// This file in the data directory marks a server that is still to be promoted. Learners that
 /// joined before automatic promotion existed have none, and stay learners.
-const WANTED: &str = "vote-wanted";
+const MARKER_FILE: &str = "vote-wanted";
 
 /// Each write waits for a majority of the voters. More than this make the cluster slower and hardly
 /// safer.
 const VOTERS_MAX: usize = 7;
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What a learner does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,8 +30,8 @@ enum PromotionStep {
 
 /// Records whether a joining server should become a voter. An earlier join may have recorded
 /// otherwise.
-pub(super) fn want(data_dir: &Path, is_wanted: bool) -> Result<(), PkiError> {
-    let path = data_dir.join(WANTED);
+pub(super) fn set_wanted(data_dir: &Path, is_wanted: bool) -> Result<(), PkiError> {
+    let path = data_dir.join(MARKER_FILE);
     if is_wanted {
         return pki::write_secret(&path, "");
     }
@@ -43,15 +43,15 @@ pub(super) fn want(data_dir: &Path, is_wanted: bool) -> Result<(), PkiError> {
 
 /// Requests promotion until this server is a voter, if it should become one.
 pub(super) async fn run(store: ReplicatedStore, data_dir: PathBuf) {
-    let wanted = data_dir.join(WANTED);
-    let (me, mut said) = (store.status().id, None);
+    let wanted = data_dir.join(MARKER_FILE);
+    let (me, mut logged) = (store.status().id, None);
     while wanted.exists() {
         // An error means that the store has stopped.
         let Ok(members) = store.members().await else {
             return;
         };
-        let step = next(&members, me);
-        if said.as_ref() != Some(&step) {
+        let step = next_step(&members, me);
+        if logged.as_ref() != Some(&step) {
             log_step(&step);
         }
         match &step {
@@ -68,17 +68,17 @@ pub(super) async fn run(store: ReplicatedStore, data_dir: PathBuf) {
             }
             PromotionStep::Wait(_) => {}
         }
-        said = Some(step);
-        tokio::time::sleep(PAUSE).await;
+        logged = Some(step);
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn next(members: &[RaftMember], me: NodeId) -> PromotionStep {
-    let voters = members.iter().filter(|member| member.votes);
+fn next_step(members: &[RaftMember], me: NodeId) -> PromotionStep {
+    let voters = members.iter().filter(|member| member.is_voter);
     let Some(own) = members.iter().find(|member| member.id == me) else {
         return PromotionStep::Wait("it has not received the list of members yet");
     };
-    if own.votes {
+    if own.is_voter {
         PromotionStep::Voter(voters.count())
     } else if voters.clone().any(|voter| voter.name == own.name) {
         PromotionStep::Wait("it will replace the old member of the same name once it has caught up")
@@ -110,12 +110,12 @@ mod tests {
 
     use super::*;
 
-    fn member(id: NodeId, name: &str, votes: bool) -> RaftMember {
+    fn member(id: NodeId, name: &str, is_voter: bool) -> RaftMember {
         RaftMember {
             id,
             name: name.to_owned(),
             role: RaftRole::Follower,
-            votes,
+            is_voter,
             peer_addr: String::new(),
             api_addr: String::new(),
             reachable: true,
@@ -130,8 +130,8 @@ mod tests {
     fn the_last_join_says_whether_a_vote_is_wanted() {
         let dir = tempfile::tempdir().unwrap();
         for is_wanted in [false, true, false] {
-            want(dir.path(), is_wanted).unwrap();
-            assert_eq!(dir.path().join(WANTED).exists(), is_wanted);
+            set_wanted(dir.path(), is_wanted).unwrap();
+            assert_eq!(dir.path().join(MARKER_FILE).exists(), is_wanted);
         }
     }
 
@@ -146,14 +146,14 @@ mod tests {
             (with(6, member(9, "s9", false)), PromotionStep::Promote),
             (with(3, member(9, "s9", true)), PromotionStep::Voter(4)),
         ] {
-            assert_eq!(next(&members, 9), expected);
+            assert_eq!(next_step(&members, 9), expected);
         }
         for members in [
             many[..3].to_vec(),
             with(3, member(9, "s2", false)),
             with(7, member(9, "s9", false)),
         ] {
-            assert!(matches!(next(&members, 9), PromotionStep::Wait(_)));
+            assert!(matches!(next_step(&members, 9), PromotionStep::Wait(_)));
         }
     }
 }

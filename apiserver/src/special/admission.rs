@@ -13,7 +13,7 @@ pub(crate) mod webhooks;
 
 use objects::registry::ResourceDescriptor;
 use objects::registry::builtin::admission::{
-    BINDINGS, MUTATING, POLICIES, QUOTAS, RANGES, VALIDATING,
+    BINDINGS, LIMIT_RANGES, MUTATING, POLICIES, QUOTAS, VALIDATING,
 };
 use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
@@ -25,7 +25,7 @@ pub(crate) fn complete(resource: &ResourceDescriptor, object: &mut Value) {
         POLICIES => policies::complete(object),
         BINDINGS => policies::complete_binding(object),
         QUOTAS => quotas::complete(object),
-        RANGES => ranges::complete(object),
+        LIMIT_RANGES => ranges::complete(object),
         _ => {}
     }
 }
@@ -38,13 +38,13 @@ pub(crate) fn check(resource: &ResourceDescriptor, object: &Value) -> Vec<Status
         POLICIES => policies::check(object),
         BINDINGS => policies::check_binding(object),
         QUOTAS => quotas::check(object),
-        RANGES => ranges::check(object),
+        LIMIT_RANGES => ranges::check(object),
         _ => Vec::new(),
     }
 }
 
 /// Sets a field that is absent.
-fn default(map: &mut Map<String, Value>, field: &str, value: Value) {
+fn set_default(map: &mut Map<String, Value>, field: &str, value: Value) {
     if map.get(field).is_none_or(Value::is_null) {
         map.insert(field.to_owned(), value);
     }
@@ -66,29 +66,35 @@ fn items<'a>(value: &'a Value, field: &str) -> &'a [Value] {
         .map_or(&[], Vec::as_slice)
 }
 
-fn word<'a>(value: &'a Value, field: &str) -> &'a str {
+fn str_field<'a>(value: &'a Value, field: &str) -> &'a str {
     value.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Checks that a field has one of the allowed values.
-fn one_of(value: &Value, field: &str, words: &[&str], place: &str, causes: &mut Vec<StatusCause>) {
-    let found = word(value, field);
+fn check_one_of(
+    value: &Value,
+    field: &str,
+    words: &[&str],
+    path: &str,
+    causes: &mut Vec<StatusCause>,
+) {
+    let found = str_field(value, field);
     if !found.is_empty() && !words.contains(&found) {
-        causes.push(not_supported(&format!("{place}.{field}"), found, words));
+        causes.push(not_supported(&format!("{path}.{field}"), found, words));
     }
 }
 
-fn not_supported(place: &str, found: &str, words: &[&str]) -> StatusCause {
+fn not_supported(path: &str, found: &str, words: &[&str]) -> StatusCause {
     let words: Vec<String> = words.iter().map(|word| format!("{word:?}")).collect();
     let text = format!(
         "Unsupported value: {found:?}: supported values: {}",
         words.join(", ")
     );
-    StatusCause::of(place, text)
+    StatusCause::new(path, text)
 }
 
-fn duplicate(place: impl Into<String>, found: &str) -> StatusCause {
-    StatusCause::of(place, format!("Duplicate value: {found:?}"))
+fn duplicate(path: impl Into<String>, found: &str) -> StatusCause {
+    StatusCause::new(path, format!("Duplicate value: {found:?}"))
 }
 
 /// Converts numbers to strings, the form in which quantities are stored.

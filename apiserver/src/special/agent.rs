@@ -10,11 +10,11 @@ use serde_json::{Map, Value};
 use crate::write::ObjectWrite;
 
 /// Fields of the spec that come from the agent's command line.
-const OWN: [&str; 2] = ["attributes", "reserved"];
+const AGENT_SPEC_FIELDS: [&str; 2] = ["attributes", "reserved"];
 
 /// Metadata that an agent may not change. With a missing owner, for example, the garbage collector
 /// would delete the object, and the agent could register again without its cordon.
-const METADATA: [&str; 4] = ["ownerReferences", "finalizers", "labels", "annotations"];
+const PROTECTED_METADATA: [&str; 4] = ["ownerReferences", "finalizers", "labels", "annotations"];
 
 /// Checks that an agent writes only the fields that it reports.
 ///
@@ -34,11 +34,13 @@ pub(crate) fn check(
     let old = old.unwrap_or(&Value::Null);
     let specs = [old, new].map(|object| object["spec"].as_object());
     let spec = specs.into_iter().flatten().flat_map(Map::keys);
-    let spec = spec.map(String::as_str).filter(|name| !OWN.contains(name));
+    let spec = spec
+        .map(String::as_str)
+        .filter(|name| !AGENT_SPEC_FIELDS.contains(name));
     let fields = spec.map(|name| ("spec", name));
     let mut changed: Vec<String> = fields
-        .chain(METADATA.map(|name| ("metadata", name)))
-        .filter(|&(part, name)| set(&old[part][name]) != set(&new[part][name]))
+        .chain(PROTECTED_METADATA.map(|name| ("metadata", name)))
+        .filter(|&(part, name)| non_empty(&old[part][name]) != non_empty(&new[part][name]))
         .map(|(part, name)| format!("{part}.{name}"))
         .collect();
     changed.sort();
@@ -59,7 +61,7 @@ pub(crate) fn check(
 }
 
 /// The value, unless it is absent, false or empty.
-fn set(value: &Value) -> Option<&Value> {
+fn non_empty(value: &Value) -> Option<&Value> {
     let is_empty =
         value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty);
     (!value.is_null() && *value != false && !is_empty).then_some(value)

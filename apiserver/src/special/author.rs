@@ -51,7 +51,7 @@ pub(crate) fn record(write: &ObjectWrite, user: &User, object: &mut Value, old: 
 /// Returns true when the controllers rewrite a task's spec from its group's current template. A
 /// user has changed the group, so the task is defaulted and admitted like a new one.
 #[must_use]
-pub(crate) fn is_remade(write: &ObjectWrite, user: &User) -> bool {
+pub(crate) fn is_rewritten_member(write: &ObjectWrite, user: &User) -> bool {
     write.is_task() && user.is_system() && write.input.value.pointer("/spec/command").is_some()
 }
 
@@ -59,10 +59,10 @@ pub(crate) fn is_remade(write: &ObjectWrite, user: &User) -> bool {
 /// `None` for any other write, and for a group whose spec was last changed by commit cc235a3 or
 /// earlier.
 #[must_use]
-pub(crate) fn of_member(staged: &StagedTxn, write: &ObjectWrite, user: &User) -> Option<User> {
+pub(crate) fn member_author(staged: &StagedTxn, write: &ObjectWrite, user: &User) -> Option<User> {
     let member = if write.action == WriteAction::Create && write.is_task() && user.is_system() {
         GroupMemberJson::deserialize(&write.input.value).ok()?
-    } else if is_remade(write, user) {
+    } else if is_rewritten_member(write, user) {
         staged.peek(&write.key())?
     } else {
         return None;

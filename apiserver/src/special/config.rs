@@ -35,8 +35,8 @@ fn reencode(object: &mut Value, field: &str, kind: &str) -> Result<(), StatusErr
     let mut wrong = Vec::new();
     for (key, value) in fields.into_iter().flatten() {
         let Some(text) = value.as_str() else { continue };
-        let bytes = match rules::problem(text) {
-            None => LENIENT.decode(rules::joined(text)).ok(),
+        let bytes = match rules::validation_error(text) {
+            None => LENIENT.decode(rules::strip_line_breaks(text)).ok(),
             Some(problem) => {
                 wrong.push(format!("{field}[{key}]: {problem}"));
                 continue;
@@ -104,10 +104,10 @@ pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
             .into_iter()
             .flatten()
         {
-            let place = format!("{field}[{key}]");
+            let path = format!("{field}[{key}]");
             if let Some(problem) = names::data_key(key) {
                 causes.push(StatusCause::invalid(
-                    place.clone(),
+                    path.clone(),
                     &key.as_str().into(),
                     &problem,
                 ));
@@ -115,7 +115,7 @@ pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
             if field == "data" && object["binaryData"].get(key).is_some() {
                 const TEXT: &str = "duplicate of key present in binaryData";
                 causes.push(StatusCause::invalid(
-                    place.clone(),
+                    path.clone(),
                     &key.as_str().into(),
                     TEXT,
                 ));
@@ -128,8 +128,8 @@ pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
                 text.len()
             };
             if encoded && STANDARD.decode(text).is_err() {
-                causes.push(StatusCause::of(
-                    place,
+                causes.push(StatusCause::new(
+                    path,
                     "Invalid value: must be base64 encoded",
                 ));
             }
@@ -138,18 +138,18 @@ pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     if bytes > DATA_BYTES_MAX {
         let field = if secret { "data" } else { "" };
         let text = format!("Too long: may not be more than {DATA_BYTES_MAX} bytes");
-        causes.push(StatusCause::of(field, text));
+        causes.push(StatusCause::new(field, text));
     }
     if secret {
         causes.extend(super::secret::check(object));
     }
     if let Some(old) = old {
-        causes.extend(immutable(object, old));
+        causes.extend(check_immutable(object, old));
     }
     causes
 }
 
-fn immutable(object: &Value, old: &Value) -> Vec<StatusCause> {
+fn check_immutable(object: &Value, old: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     if old.get("type") != object.get("type") {
         causes.push(StatusCause::invalid(
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn base64_is_taken_as_go_takes_it() {
+    fn base64_is_decoded_as_in_go() {
         let long = "c2VjcmV0IHZhbHVl";
         let secret = |data: Value| json!({"kind": "Secret", "type": "Opaque", "data": data});
         for (given, kept) in [
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_null_among_data_is_nothing() {
+    fn null_data_is_empty_and_non_string_values_are_rejected() {
         let mut secret = json!({"kind": "Secret", "data": null, "stringData": {"a": "b"}});
         complete(&mut secret).unwrap();
         assert_eq!(secret["data"], json!({"a": "Yg=="}));

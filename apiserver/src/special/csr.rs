@@ -13,13 +13,13 @@ use objects::status::{StatusCause, StatusError};
 use objects::user::{MASTERS, RequestAttributes, User};
 use serde_json::{Value, json};
 
-use self::conditions::{FINAL, is};
+use self::conditions::{FINAL, has_condition};
 use crate::authn::user_info;
 use crate::pki::{self, CsrSubject};
 use crate::write::{ObjectWrite, WriteContext};
 
 /// The signer that uses the cluster's CA.
-pub(crate) const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+pub(crate) const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 
 /// Shortest lifetime that may be requested.
 const LIFETIME_S_MIN: i64 = 600;
@@ -74,10 +74,10 @@ pub(crate) fn on_create(
     }
     spec.extend(user_info(user));
     object["status"] = json!({});
-    if object["spec"]["signerName"] != CLIENT {
+    if object["spec"]["signerName"] != CLIENT_SIGNER {
         return Ok(());
     }
-    match pem(object).and_then(|pem| CsrSubject::parse(&pem)) {
+    match request_pem(object).and_then(|pem| CsrSubject::parse(&pem)) {
         Ok(named) => check_subject(resource, object, &named),
         // `check` reports what is wrong with it.
         Err(_wrong) => Ok(()),
@@ -86,7 +86,7 @@ pub(crate) fn on_create(
 
 /// Returns the reserved group or user that a request names, if any. Administrators and the
 /// cluster's own components get their certificates in other ways.
-fn reserved(named: &CsrSubject) -> Option<String> {
+fn reserved_subject(named: &CsrSubject) -> Option<String> {
     let ours = |name: &str| name.starts_with("stoa:");
     let group = named
         .groups
@@ -104,10 +104,10 @@ fn check_subject(
     object: &Value,
     named: &CsrSubject,
 ) -> Result<(), StatusError> {
-    let Some(what) = reserved(named) else {
+    let Some(what) = reserved_subject(named) else {
         return Ok(());
     };
-    let text = format!("use of {CLIENT} signer with {what} is not allowed");
+    let text = format!("use of {CLIENT_SIGNER} signer with {what} is not allowed");
     Err(StatusError::forbidden(
         &resource.group_resource(),
         metadata::text(object, "name"),
@@ -136,7 +136,7 @@ pub(crate) fn on_approval(
     if !object["status"].is_object() {
         object["status"] = json!({});
     }
-    let all: Vec<Value> = conditions::of(new).cloned().collect();
+    let all: Vec<Value> = conditions::iter(new).cloned().collect();
     if all.is_empty() {
         object["status"]
             .as_object_mut()
@@ -145,7 +145,7 @@ pub(crate) fn on_approval(
         object["status"]["conditions"] = all.into();
     }
     conditions::stamp(old, &mut object, context.now);
-    refuse(write, conditions::changes(old, &object, true))?;
+    reject_if_invalid(write, conditions::check_changes(old, &object, true))?;
     Ok(object)
 }
 
@@ -161,16 +161,16 @@ pub(crate) fn on_status(
 ) -> Result<(), StatusError> {
     conditions::keep_decisions(old, new);
     conditions::stamp(old, new, context.now);
-    if certificate(old) == certificate(new) && conditions::of(old).eq(conditions::of(new)) {
+    if certificate(old) == certificate(new) && conditions::iter(old).eq(conditions::iter(new)) {
         return Ok(());
     }
     check_permission(write, old, "sign", context)?;
-    let mut causes = conditions::changes(old, new, false);
+    let mut causes = conditions::check_changes(old, new, false);
     causes.extend(check_certificate(old, new));
-    refuse(write, causes)
+    reject_if_invalid(write, causes)
 }
 
-fn refuse(write: &ObjectWrite, causes: Vec<StatusCause>) -> Result<(), StatusError> {
+fn reject_if_invalid(write: &ObjectWrite, causes: Vec<StatusCause>) -> Result<(), StatusError> {
     if causes.is_empty() {
         return Ok(());
     }
@@ -240,7 +240,7 @@ fn check_permission(
     ))
 }
 
-fn pem(object: &Value) -> Result<String, String> {
+fn request_pem(object: &Value) -> Result<String, String> {
     let text = object["spec"]["request"].as_str().unwrap_or_default();
     let bytes = STANDARD
         .decode(text)
@@ -260,8 +260,8 @@ pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
         return causes;
     }
     let spec = &object["spec"];
-    if let Err(text) = pem(object).and_then(|pem| CsrSubject::parse(&pem)) {
-        causes.push(StatusCause::of(
+    if let Err(text) = request_pem(object).and_then(|pem| CsrSubject::parse(&pem)) {
+        causes.push(StatusCause::new(
             "spec.request",
             format!("Invalid value: {text}"),
         ));
@@ -312,12 +312,12 @@ fn check_usages(usages: &Value) -> Vec<StatusCause> {
     for (n, usage) in all.iter().enumerate() {
         let field = format!("spec.usages[{n}]");
         if !USAGES.iter().any(|known| usage == known) {
-            causes.push(StatusCause::of(
+            causes.push(StatusCause::new(
                 field,
                 format!("Unsupported value: {usage}"),
             ));
         } else if all[..n].contains(usage) {
-            causes.push(StatusCause::of(field, format!("Duplicate value: {usage}")));
+            causes.push(StatusCause::new(field, format!("Duplicate value: {usage}")));
         }
     }
     causes
@@ -329,8 +329,13 @@ fn check_usages(usages: &Value) -> Vec<StatusCause> {
 pub(crate) fn to_sign(object: &Value) -> Option<Result<(String, u64), String>> {
     let spec = &object["spec"];
     let done = !certificate(object).is_empty();
-    let ours = spec["signerName"] == CLIENT && !metadata::is_deleting(object);
-    if done || !ours || !is(object, "Approved") || is(object, "Denied") || is(object, "Failed") {
+    let ours = spec["signerName"] == CLIENT_SIGNER && !metadata::is_deleting(object);
+    if done
+        || !ours
+        || !has_condition(object, "Approved")
+        || has_condition(object, "Denied")
+        || has_condition(object, "Failed")
+    {
         return None;
     }
     let usages: Vec<&str> = spec["usages"]
@@ -350,17 +355,17 @@ pub(crate) fn to_sign(object: &Value) -> Option<Result<(String, u64), String>> {
     }
     let requested_s = spec["expirationSeconds"].as_u64().unwrap_or(LIFETIME_S_MAX);
     let lifetime_s = requested_s.min(LIFETIME_S_MAX);
-    let named = |pem: String| match CsrSubject::parse(&pem).map(|named| reserved(&named)) {
+    let named = |pem: String| match CsrSubject::parse(&pem).map(|named| reserved_subject(&named)) {
         Ok(None) => Ok((pem, lifetime_s)),
         Ok(Some(what)) => Err(format!("certificates are not issued for the {what}")),
         Err(wrong) => Err(wrong),
     };
-    Some(pem(object).and_then(named))
+    Some(request_pem(object).and_then(named))
 }
 
 /// The request with its certificate or failure.
 #[must_use]
-pub(crate) fn signed(object: &Value, outcome: Result<String, String>) -> Value {
+pub(crate) fn with_signing_result(object: &Value, outcome: Result<String, String>) -> Value {
     let mut object = object.clone();
     match outcome {
         Ok(certificate) => object["status"]["certificate"] = STANDARD.encode(certificate).into(),
@@ -378,8 +383,11 @@ pub(crate) fn signed(object: &Value, outcome: Result<String, String>) -> Value {
 
 /// The state for kubectl's column.
 #[must_use]
-pub(crate) fn shown(object: &Value) -> String {
-    let mut words: Vec<&str> = FINAL.into_iter().filter(|kind| is(object, kind)).collect();
+pub(crate) fn condition_column(object: &Value) -> String {
+    let mut words: Vec<&str> = FINAL
+        .into_iter()
+        .filter(|kind| has_condition(object, kind))
+        .collect();
     if words.is_empty() {
         words.push("Pending");
     }

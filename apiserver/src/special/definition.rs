@@ -10,7 +10,7 @@ use objects::user::User;
 use serde_json::{Value, json};
 
 /// Finalizer that keeps a definition while objects of its kind exist.
-pub(crate) const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+pub(crate) const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 /// Fills in names, conversion and status. The kind is served as soon as this write is committed.
 ///
@@ -49,7 +49,7 @@ pub(crate) enum DefinitionDeletionStep {
 }
 
 impl DefinitionDeletionStep {
-    fn texts(self) -> (&'static str, &'static str) {
+    fn reason_and_message(self) -> (&'static str, &'static str) {
         match self {
             Self::Pending => (
                 "InstanceDeletionPending",
@@ -71,7 +71,7 @@ pub(crate) fn is_at(object: &Value, step: DefinitionDeletionStep) -> bool {
         .pointer("/status/conditions")
         .and_then(Value::as_array);
     let mut conditions = conditions.into_iter().flatten();
-    let reason = step.texts().0;
+    let reason = step.reason_and_message().0;
     conditions.any(|one| one["type"] == "Terminating" && one["reason"] == reason)
 }
 
@@ -83,7 +83,7 @@ pub(crate) fn set_step(object: &mut Value, step: DefinitionDeletionStep) {
     let terminating = condition(
         "Terminating",
         step != DefinitionDeletionStep::Completed,
-        step.texts(),
+        step.reason_and_message(),
         &since,
     );
     let conditions = object
@@ -98,10 +98,14 @@ pub(crate) fn set_step(object: &mut Value, step: DefinitionDeletionStep) {
 /// Restores the cleanup finalizer if a user's update drops it. Without it the definition could
 /// disappear while its objects exist, leaving them unreachable.
 pub(crate) fn keep_cleanup(old: &Value, new: &mut Value) {
-    let holds = |object: &Value| metadata::finalizers(object).iter().any(|f| f == CLEANUP);
+    let holds = |object: &Value| {
+        metadata::finalizers(object)
+            .iter()
+            .any(|f| f == CLEANUP_FINALIZER)
+    };
     if holds(old) && !holds(new) {
         let mut finalizers = metadata::finalizers(new);
-        finalizers.push(CLEANUP.to_owned());
+        finalizers.push(CLEANUP_FINALIZER.to_owned());
         metadata::set_finalizers(new, &finalizers);
     }
 }
@@ -222,7 +226,7 @@ pub(crate) fn accept_names(object: &mut Value, old: Option<&Value>, registry: &R
 }
 
 /// Sets the transition time of the `NamesAccepted` and `Established` conditions.
-pub(crate) fn touch(object: &mut Value, now: &str) {
+pub(crate) fn set_transition_time(object: &mut Value, now: &str) {
     let conditions = object.pointer_mut("/status/conditions");
     let conditions = conditions.and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten().take(2) {
@@ -231,7 +235,7 @@ pub(crate) fn touch(object: &mut Value, now: &str) {
 }
 
 /// Reads a string or a list of strings.
-fn words(value: &Value) -> Vec<String> {
+fn strings(value: &Value) -> Vec<String> {
     let list = value.as_array();
     let list = list.map_or(std::slice::from_ref(value), Vec::as_slice);
     let words = list.iter().filter_map(Value::as_str);
@@ -265,8 +269,8 @@ fn conflict(
         ("kind", "KindConflict", &kinds),
         ("listKind", "ListKindConflict", &kinds),
     ] {
-        let had: Vec<String> = before.map_or(Vec::new(), |before| words(&before[name]));
-        let wanted = words(&spec["names"][name]);
+        let had: Vec<String> = before.map_or(Vec::new(), |before| strings(&before[name]));
+        let wanted = strings(&spec["names"][name]);
         let clashes = wanted
             .iter()
             .filter(|wanted| taken.contains(*wanted) && !had.contains(wanted));
@@ -307,14 +311,14 @@ pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     }
     causes.extend(wrong);
     if let Some(old) = old {
-        causes.extend(immutable(spec, old));
+        causes.extend(check_immutable(spec, old));
     }
-    causes.extend(stored_versions(object));
+    causes.extend(check_stored_versions(object));
     causes
 }
 
 /// Checks that all versions in which objects may be stored remain in the definition.
-fn stored_versions(object: &Value) -> Vec<StatusCause> {
+fn check_stored_versions(object: &Value) -> Vec<StatusCause> {
     let list = |path: &str| {
         let list = object.pointer(path).and_then(Value::as_array);
         list.map_or(&[][..], Vec::as_slice)
@@ -336,7 +340,7 @@ fn stored_versions(object: &Value) -> Vec<StatusCause> {
 
 /// Checks the fields that cannot change: group and plural always, scope and kind once objects can
 /// exist.
-fn immutable(spec: &Value, old: &Value) -> Vec<StatusCause> {
+fn check_immutable(spec: &Value, old: &Value) -> Vec<StatusCause> {
     let conditions = old.pointer("/status/conditions").and_then(Value::as_array);
     let mut conditions = conditions.into_iter().flatten();
     let established = conditions.any(|one| one["type"] == "Established" && one["status"] == "True");
@@ -374,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_accepted_before_may_stay() {
+    fn previously_accepted_errors_are_ratcheted() {
         let written = manifests::kinds::definitions();
         let mut old = completed(&serde_json::to_value(&written[0]).unwrap());
         old["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"] =

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::time;
 
 /// Maximum length of action, reason and reporting instance.
-const WORD_MAX: usize = 128;
+const FIELD_LEN_MAX: usize = 128;
 
 /// Maximum length of the message.
 const MESSAGE_MAX: usize = 1024;
@@ -21,7 +21,7 @@ const MESSAGE_MAX: usize = 1024;
 /// # Errors
 /// 400 for an invalid time.
 pub(crate) fn complete(object: &mut Value) -> Result<(), StatusError> {
-    time::micro(object, &["/eventTime", "/series/lastObservedTime"])
+    time::normalize_micro_times(object, &["/eventTime", "/series/lastObservedTime"])
 }
 
 /// Checks an event.
@@ -32,11 +32,11 @@ pub(crate) fn check(
     old: Option<&Value>,
 ) -> Vec<StatusCause> {
     let newer = resource.view.is_some();
-    let mut causes = everywhere(object, newer);
+    let mut causes = check_common(object, newer);
     match old {
         _ if !newer => {}
-        None => causes.extend(created(object)),
-        Some(old) => causes.extend(updated(object, old)),
+        None => causes.extend(check_create(object)),
+        Some(old) => causes.extend(check_update(object, old)),
     }
     causes
 }
@@ -49,7 +49,7 @@ fn text<'a>(object: &'a Value, path: &str) -> &'a str {
 }
 
 /// Rules for both versions. An event without eventTime is a legacy event.
-fn everywhere(object: &Value, newer: bool) -> Vec<StatusCause> {
+fn check_common(object: &Value, newer: bool) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let own = metadata::text(object, "namespace");
     let involved = text(object, "/involvedObject/namespace");
@@ -69,12 +69,12 @@ fn everywhere(object: &Value, newer: bool) -> Vec<StatusCause> {
         ));
     }
     if modern {
-        causes.extend(words(object, newer));
+        causes.extend(check_required_fields(object, newer));
     }
     causes
 }
 
-fn words(object: &Value, newer: bool) -> Vec<StatusCause> {
+fn check_required_fields(object: &Value, newer: bool) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let controller = if newer {
         "reportingController"
@@ -87,17 +87,17 @@ fn words(object: &Value, newer: bool) -> Vec<StatusCause> {
     } else if let Some(problem) = names::label_key(reporter) {
         causes.push(StatusCause::invalid(controller, &reporter.into(), &problem));
     }
-    for (field, required, most) in [
-        ("reportingInstance", true, WORD_MAX),
-        ("action", true, WORD_MAX),
-        ("reason", true, WORD_MAX),
+    for (field, required, max) in [
+        ("reportingInstance", true, FIELD_LEN_MAX),
+        ("action", true, FIELD_LEN_MAX),
+        ("reason", true, FIELD_LEN_MAX),
         ("message", false, MESSAGE_MAX),
     ] {
         let word = object[field].as_str().unwrap_or_default();
         if required && word.is_empty() {
             causes.push(StatusCause::required(field, ""));
-        } else if word.len() > most {
-            let text = format!("can have at most {most} characters");
+        } else if word.len() > max {
+            let text = format!("can have at most {max} characters");
             causes.push(StatusCause::invalid(field, &"".into(), &text));
         }
     }
@@ -105,8 +105,8 @@ fn words(object: &Value, newer: bool) -> Vec<StatusCause> {
 }
 
 /// Rules for a new event of events.k8s.io/v1.
-fn created(object: &Value) -> Vec<StatusCause> {
-    let mut causes = series(object);
+fn check_create(object: &Value) -> Vec<StatusCause> {
+    let mut causes = check_series(object);
     if text(object, "/eventTime").is_empty() {
         causes.push(StatusCause::required("eventTime", ""));
     }
@@ -135,7 +135,7 @@ fn created(object: &Value) -> Vec<StatusCause> {
     causes
 }
 
-fn series(object: &Value) -> Vec<StatusCause> {
+fn check_series(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let Some(series) = object.get("series").filter(|series| series.is_object()) else {
         return causes;
@@ -151,7 +151,7 @@ fn series(object: &Value) -> Vec<StatusCause> {
 }
 
 /// Only the series of an events.k8s.io/v1 event may change.
-fn updated(object: &Value, old: &Value) -> Vec<StatusCause> {
+fn check_update(object: &Value, old: &Value) -> Vec<StatusCause> {
     const FIXED: [&str; 13] = [
         "involvedObject",
         "reason",
@@ -169,7 +169,7 @@ fn updated(object: &Value, old: &Value) -> Vec<StatusCause> {
     ];
     let mut causes = Vec::new();
     if object.get("series") != old.get("series") {
-        causes.extend(series(object));
+        causes.extend(check_series(object));
     }
     let changed = FIXED
         .iter()
@@ -182,13 +182,13 @@ fn updated(object: &Value, old: &Value) -> Vec<StatusCause> {
 
 /// Compares two fields. Go does not distinguish absent, null and empty ones.
 fn same(one: Option<&Value>, other: Option<&Value>) -> bool {
-    let said = |value: Option<&Value>| {
+    let non_empty = |value: Option<&Value>| {
         value
             .filter(|value| !value.is_null() && value.as_str() != Some(""))
             .filter(|value| !value.as_object().is_some_and(serde_json::Map::is_empty))
             .cloned()
     };
-    said(one) == said(other)
+    non_empty(one) == non_empty(other)
 }
 
 #[cfg(test)]

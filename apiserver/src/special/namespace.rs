@@ -14,26 +14,29 @@ pub(crate) const PROTECTED: [&str; 3] = ["default", "kube-system", "kube-public"
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
 /// The finalizer that a controller removes when the namespace is empty.
-const KUBERNETES: &str = "kubernetes";
+const KUBERNETES_FINALIZER: &str = "kubernetes";
 
 /// Sets the label to the name.
-fn label(object: &mut Value) {
+fn set_name_label(object: &mut Value) {
     let name = metadata::text(object, "name").to_owned();
-    let metadata = metadata::map(object);
+    let metadata = metadata::map_mut(object);
     metadata.entry("labels").or_insert_with(|| json!({}))[NAME_LABEL] = name.into();
 }
 
-fn own_finalizers(object: &Value) -> Vec<Value> {
+fn spec_finalizers(object: &Value) -> Vec<Value> {
     let found = object.pointer("/spec/finalizers").and_then(Value::as_array);
     found.cloned().unwrap_or_default()
 }
 
 /// Sets the phase and the finalizer of a new namespace.
 pub(crate) fn on_create(object: &mut Value) {
-    label(object);
-    let mut finalizers = own_finalizers(object);
-    if !finalizers.iter().any(|finalizer| finalizer == KUBERNETES) {
-        finalizers.push(KUBERNETES.into());
+    set_name_label(object);
+    let mut finalizers = spec_finalizers(object);
+    if !finalizers
+        .iter()
+        .any(|finalizer| finalizer == KUBERNETES_FINALIZER)
+    {
+        finalizers.push(KUBERNETES_FINALIZER.into());
     }
     object["spec"] = json!({ "finalizers": finalizers });
     object["status"] = json!({"phase": "Active"});
@@ -48,22 +51,22 @@ pub(crate) fn on_update(object: &mut Value, old: &Value, user: &User) {
         object["spec"] = old["spec"].clone();
     }
     object["status"] = old["status"].clone();
-    label(object);
+    set_name_label(object);
 }
 
 /// Checks finalizers and phase.
 #[must_use]
 pub(crate) fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
-    for (n, finalizer) in own_finalizers(object).iter().enumerate() {
+    for (n, finalizer) in spec_finalizers(object).iter().enumerate() {
         let text = finalizer.as_str().unwrap_or_default();
-        let place = format!("spec.finalizers[{n}]");
+        let path = format!("spec.finalizers[{n}]");
         if let Some(problem) = names::label_key(text) {
-            causes.push(StatusCause::invalid(place, finalizer, &problem));
-        } else if !text.contains('/') && text != KUBERNETES {
+            causes.push(StatusCause::invalid(path, finalizer, &problem));
+        } else if !text.contains('/') && text != KUBERNETES_FINALIZER {
             const TEXT: &str =
                 "name is neither a standard finalizer name nor is it fully qualified";
-            causes.push(StatusCause::invalid(place, finalizer, TEXT));
+            causes.push(StatusCause::invalid(path, finalizer, TEXT));
         }
     }
     let phase = &object["status"]["phase"];

@@ -3,7 +3,7 @@
 
 use jiff::Timestamp;
 use objects::registry::ResourceRegistry;
-use objects::registry::builtin::{DEFINITIONS, DEFINITIONS_GROUP};
+use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
 use objects::user::User;
 use objects::{keys, metadata, object};
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
 /// Claims a definition's names and sets whether they are accepted.
-pub(crate) fn settle(
+pub(crate) fn resolve_names(
     staged: &mut StagedTxn,
     context: &WriteContext<'_>,
     object: &mut Value,
@@ -32,7 +32,7 @@ pub(crate) fn settle(
 pub(crate) fn claim(staged: &mut StagedTxn, definition: &Value) {
     let spec = &definition["spec"];
     let group = spec["group"].as_str().unwrap_or_default();
-    let key = keys::names(group);
+    let key = keys::name_claims(group);
     let before = staged.read(&key);
     let before = before.as_deref().filter(|before| before.is_object());
     let mut claims = before.cloned().unwrap_or_else(|| {
@@ -53,19 +53,19 @@ pub(crate) fn claim(staged: &mut StagedTxn, definition: &Value) {
 
 /// A definition whose names have become free, with its new conditions.
 #[must_use]
-pub(crate) fn released(
+pub(crate) fn next_unblocked(
     view: &StoreView,
     registry: &ResourceRegistry,
     now: Timestamp,
 ) -> Option<(KvItem, Value)> {
-    let prefix = keys::resource(DEFINITIONS_GROUP, DEFINITIONS);
+    let prefix = keys::resource_prefix(CRD_GROUP, CRD_PLURAL);
     view.prefix(&prefix).find_map(|item| {
         let old = object::decode(&item);
         let waits = !accepted(&old)? && !metadata::is_deleting(&old);
         let mut new = Some(old.clone()).filter(|_| waits)?;
         definition::complete(&mut new, &User::controllers()).ok()?;
         definition::accept_names(&mut new, Some(&old), registry);
-        definition::touch(&mut new, &metadata::stamp(now));
+        definition::set_transition_time(&mut new, &metadata::format_time(now));
         accepted(&new)?.then_some((item, new))
     })
 }

@@ -18,7 +18,7 @@ use serde_json::Value;
 use crate::staged_txn::StagedTxn;
 
 /// How many pools a message names; the rest are counted.
-const NAMED: usize = 5;
+const POOLS_LISTED_MAX: usize = 5;
 
 /// The part of a pool that is read here.
 #[derive(Debug, Default, Deserialize)]
@@ -74,35 +74,35 @@ pub(crate) fn check(
         return Ok(());
     }
     let name = metadata::text(object, "name");
-    let mut quotas = stored(staged);
+    let mut quotas = stored_quotas(staged);
     quotas.remove(name);
     quotas.extend(before.map(|quota| (name.to_owned(), quota)));
-    let known = GuaranteeTotals::of(&quotas).breaches(name, None);
-    let known_sum = GuaranteeTotals::of(&quotas).sum("");
+    let known = GuaranteeTotals::new(&quotas).violations(name, None);
+    let known_sum = GuaranteeTotals::new(&quotas).children_sum("");
     quotas.remove(name);
     let forced = new.as_ref().is_some_and(|quota| quota.force);
     quotas.extend(new.clone().map(|quota| (name.to_owned(), quota)));
-    let totals = GuaranteeTotals::of(&quotas);
-    let grows = !known_sum.contains(&totals.sum(""));
-    let agents = (grows && !forced).then(|| agents(staged)).flatten();
-    let mut breaches = totals.breaches(name, agents.as_ref());
-    breaches.retain(|breach| match breach.bound {
-        GuaranteeBound::Agents => breach.guaranteed > known_sum.get(&breach.resource),
+    let totals = GuaranteeTotals::new(&quotas);
+    let grows = !known_sum.contains(&totals.children_sum(""));
+    let agents = (grows && !forced).then(|| total_capacity(staged)).flatten();
+    let mut violations = totals.violations(name, agents.as_ref());
+    violations.retain(|violation| match violation.bound {
+        GuaranteeBound::Agents => violation.guaranteed > known_sum.get(&violation.resource),
         GuaranteeBound::Guarantee(_) | GuaranteeBound::Limit(_) => {
-            !known.iter().any(|old| breach.is_no_worse(old))
+            !known.iter().any(|old| violation.is_no_worse(old))
         }
     });
-    if breaches.is_empty() {
+    if violations.is_empty() {
         return Ok(());
     }
     let quota = new.unwrap_or_default();
-    let causes = breaches.iter().map(|b| b.cause(name, &quota, &totals));
+    let causes = violations.iter().map(|b| b.cause(name, &quota, &totals));
     let (group, kind) = (&resource.group, &resource.kind);
     Err(StatusError::invalid(group, kind, name, causes.collect()))
 }
 
-fn stored(staged: &StagedTxn) -> PoolQuotas {
-    let keys = staged.keys(&keys::resource(GROUP, "resourcepools"));
+fn stored_quotas(staged: &StagedTxn) -> PoolQuotas {
+    let keys = staged.keys(&keys::resource_prefix(GROUP, "resourcepools"));
     let quotas = keys.iter().filter_map(|key| {
         let quota = staged.peek::<PoolQuotaJson>(key)?.spec.quota?;
         Some((keys::parse(key)?.name.to_owned(), quota))
@@ -111,8 +111,8 @@ fn stored(staged: &StagedTxn) -> PoolQuotas {
 }
 
 /// Returns the total capacity of all agents, or `None` if there are no agents yet.
-fn agents(staged: &StagedTxn) -> Option<Resources> {
-    let keys = staged.keys(&keys::resource(GROUP, "agents"));
+fn total_capacity(staged: &StagedTxn) -> Option<Resources> {
+    let keys = staged.keys(&keys::resource_prefix(GROUP, "agents"));
     let agents = keys
         .iter()
         .filter_map(|key| staged.peek::<AgentCapacityJson>(key));
@@ -122,12 +122,12 @@ fn agents(staged: &StagedTxn) -> Option<Resources> {
         let capacity = known.next().and_then(|list| list.exact().ok());
         capacity.unwrap_or_default().without_ports()
     });
-    let total = capacities.reduce(|sum, capacity| plus(&sum, &capacity));
+    let total = capacities.reduce(|sum, capacity| saturating_add(&sum, &capacity));
     total.filter(|total| !total.is_zero())
 }
 
 /// Returns the saturating sum.
-fn plus(a: &Resources, b: &Resources) -> Resources {
+fn saturating_add(a: &Resources, b: &Resources) -> Resources {
     let mut sum = a.clone();
     for (name, more) in b.scalars() {
         let both = sum.get(name).checked_add(more);
@@ -141,94 +141,94 @@ fn plus(a: &Resources, b: &Resources) -> Resources {
 struct GuaranteeTotals<'a> {
     quotas: &'a PoolQuotas,
     /// The effective guarantee of each pool, including its descendants.
-    needs: BTreeMap<&'a str, Resources>,
+    effective: BTreeMap<&'a str, Resources>,
     /// The sum of the effective guarantees of each pool's children. The empty name is the root.
-    below: BTreeMap<&'a str, Resources>,
+    children: BTreeMap<&'a str, Resources>,
 }
 
 impl<'a> GuaranteeTotals<'a> {
-    fn of(quotas: &'a PoolQuotas) -> Self {
+    fn new(quotas: &'a PoolQuotas) -> Self {
         let names: BTreeSet<&str> = quotas.keys().flat_map(|name| lineage(name)).collect();
         let mut names: Vec<&str> = names.into_iter().collect();
         names.sort_by_key(|name| Reverse(name.matches('.').count()));
-        let (mut needs, mut below) = (BTreeMap::new(), BTreeMap::<&str, Resources>::new());
+        let (mut effective, mut children) = (BTreeMap::new(), BTreeMap::<&str, Resources>::new());
         for name in names {
             let own = quotas.get(name).map(|quota| exact(&quota.guarantees));
-            let theirs = below.get(name).cloned().unwrap_or_default();
+            let theirs = children.get(name).cloned().unwrap_or_default();
             let need = own.unwrap_or_default().max(&theirs);
-            let sum = below.entry(parent(name)).or_default();
-            *sum = plus(sum, &need);
-            needs.insert(name, need);
+            let sum = children.entry(parent(name)).or_default();
+            *sum = saturating_add(sum, &need);
+            effective.insert(name, need);
         }
         Self {
             quotas,
-            needs,
-            below,
+            effective,
+            children,
         }
     }
 
     /// Returns the sum of the guarantees of a pool's children.
-    fn sum(&self, name: &str) -> Resources {
-        self.below.get(name).cloned().unwrap_or_default()
+    fn children_sum(&self, name: &str) -> Resources {
+        self.children.get(name).cloned().unwrap_or_default()
     }
 
     /// Returns the guarantees that cannot be met, in this pool and its ancestors.
-    fn breaches(&self, pool: &str, agents: Option<&Resources>) -> Vec<GuaranteeViolation> {
-        let mut breaches = Vec::new();
+    fn violations(&self, pool: &str, agents: Option<&Resources>) -> Vec<GuaranteeViolation> {
+        let mut violations = Vec::new();
         for name in lineage(pool) {
             let Some(quota) = self.quotas.get(name) else {
                 continue;
             };
             let (guarantees, limits) = (exact(&quota.guarantees), exact(&quota.limits));
-            for (resource, guaranteed) in self.sum(name).scalars() {
-                let mut compare = |bound: GuaranteeBound, list: &ResourceList, most: Milli| {
+            for (resource, guaranteed) in self.children_sum(name).scalars() {
+                let mut compare = |bound: GuaranteeBound, list: &ResourceList, max: Milli| {
                     let mut named = list.iter().map(|(name, _)| canonical(name));
-                    if guaranteed > most && named.any(|name| name == resource) {
-                        breaches.push(GuaranteeViolation {
+                    if guaranteed > max && named.any(|name| name == resource) {
+                        violations.push(GuaranteeViolation {
                             bound,
                             resource: resource.to_owned(),
                             guaranteed,
-                            most,
+                            max,
                         });
                     }
                 };
-                let most = guarantees.get(resource);
+                let max = guarantees.get(resource);
                 compare(
                     GuaranteeBound::Guarantee(name.to_owned()),
                     &quota.guarantees,
-                    most,
+                    max,
                 );
-                let most = limits.get(resource);
-                compare(GuaranteeBound::Limit(name.to_owned()), &quota.limits, most);
+                let max = limits.get(resource);
+                compare(GuaranteeBound::Limit(name.to_owned()), &quota.limits, max);
             }
         }
-        let all = self.sum("");
+        let all = self.children_sum("");
         for (resource, guaranteed) in all.scalars().filter(|_| agents.is_some()) {
-            let most = agents.map_or(Milli::ZERO, |agents| agents.get(resource));
-            if guaranteed > most {
-                breaches.push(GuaranteeViolation {
+            let max = agents.map_or(Milli::ZERO, |agents| agents.get(resource));
+            if guaranteed > max {
+                violations.push(GuaranteeViolation {
                     bound: GuaranteeBound::Agents,
                     resource: resource.to_owned(),
                     guaranteed,
-                    most,
+                    max,
                 });
             }
         }
-        breaches
+        violations
     }
 
     /// Formats the children's guarantees for one resource: `eng.a 3 + eng.b 2`.
     fn terms(&self, above: &str, resource: &str) -> String {
         let needs = self
-            .needs
+            .effective
             .iter()
             .map(|(name, need)| (*name, need.get(resource)));
         let mut needs: Vec<(&str, Milli)> = needs
             .filter(|(name, need)| parent(name) == above && !need.is_zero())
             .collect();
         needs.sort_by_key(|(name, need)| (Reverse(*need), *name));
-        let more = needs.len().saturating_sub(NAMED);
-        let named = needs.iter().take(NAMED);
+        let more = needs.len().saturating_sub(POOLS_LISTED_MAX);
+        let named = needs.iter().take(POOLS_LISTED_MAX);
         let named = named.map(|(name, need)| format!("{name} {}", amount_text(resource, *need)));
         let mut terms: Vec<String> = named.collect();
         if more > 0 {
@@ -255,12 +255,12 @@ struct GuaranteeViolation {
     bound: GuaranteeBound,
     resource: String,
     guaranteed: Milli,
-    most: Milli,
+    max: Milli,
 }
 
 impl GuaranteeViolation {
     fn is_no_worse(&self, old: &Self) -> bool {
-        let over = |breach: &Self| breach.guaranteed.saturating_sub(breach.most);
+        let over = |violation: &Self| violation.guaranteed.saturating_sub(violation.max);
         self.bound == old.bound && self.resource == old.resource && over(self) <= over(old)
     }
 
@@ -268,7 +268,7 @@ impl GuaranteeViolation {
     fn cause(&self, pool: &str, quota: &Quota, totals: &GuaranteeTotals<'_>) -> StatusCause {
         let resource = &self.resource;
         let text = |amount| amount_text(resource, amount);
-        let (guaranteed, most) = (text(self.guaranteed), text(self.most));
+        let (guaranteed, max) = (text(self.guaranteed), text(self.max));
         let sum = |above: &str| {
             let terms = totals.terms(above, resource);
             format!("are guaranteed {guaranteed} {resource} together ({terms})")
@@ -277,7 +277,7 @@ impl GuaranteeViolation {
             GuaranteeBound::Guarantee(above) => (
                 "guarantees",
                 format!(
-                    "the pools directly below {above} {}, but {above} itself only {most}: a \
+                    "the pools directly below {above} {}, but {above} itself only {max}: a \
                      child's guarantee is part of its parent's, so raise the guarantee of {above} \
                      first, or lower theirs",
                     sum(above)
@@ -290,7 +290,7 @@ impl GuaranteeViolation {
                     "guarantees"
                 },
                 format!(
-                    "the pools directly below {above} {}, but the limit of {above} is {most}: \
+                    "the pools directly below {above} {}, but the limit of {above} is {max}: \
                      raise its limit first, or lower the guarantees",
                     sum(above)
                 ),
@@ -298,7 +298,7 @@ impl GuaranteeViolation {
             GuaranteeBound::Agents => (
                 "guarantees",
                 format!(
-                    "all pools {}, but all agents together have {most}: lower the guarantees, or \
+                    "all pools {}, but all agents together have {max}: lower the guarantees, or \
                      set spec.quota.force to true",
                     sum("")
                 ),

@@ -205,7 +205,7 @@ fn check_reservation(
         return Ok(());
     };
     // Any change to the spec may select other agents.
-    if new.drain && !is_allowed(context, &patch("agents", "", "")) {
+    if new.drain && !is_allowed(context, &patch_attributes("agents", "", "")) {
         return Err(format!(
             "spec.drain stops other users' tasks, and user {:?} may not drain agents (the verb \
              patch on agents of {GROUP}): leave spec.drain out, or contact an administrator",
@@ -215,7 +215,7 @@ fn check_reservation(
     let Some(from) = &new.from else { return Ok(()) };
     let (home, name) = from.split_once('/').unwrap_or((namespace, from));
     // Checked before the other reservation is read, so that the response does not reveal whether it exists.
-    if home != namespace && !is_allowed(context, &patch("reservations", home, name)) {
+    if home != namespace && !is_allowed(context, &patch_attributes("reservations", home, name)) {
         return Err(format!(
             "spec.from takes resources from a reservation of another namespace, which user {:?} \
              may not patch: name one of this namespace, or contact an administrator",
@@ -232,7 +232,7 @@ fn check_reservation(
     check_pool(staged, namespace, &outer.pool).map_err(|text| format!("spec.from: {text}"))
 }
 
-fn patch(resource: &str, namespace: &str, name: &str) -> RequestAttributes {
+fn patch_attributes(resource: &str, namespace: &str, name: &str) -> RequestAttributes {
     RequestAttributes {
         verb: "patch".to_owned(),
         group: GROUP.to_owned(),
@@ -245,5 +245,9 @@ fn patch(resource: &str, namespace: &str, name: &str) -> RequestAttributes {
 }
 
 fn is_allowed(context: &WriteContext<'_>, attrs: &RequestAttributes) -> bool {
-    is_superuser(context.user) || context.authorizer.why(context.user, attrs).is_some()
+    is_superuser(context.user)
+        || context
+            .authorizer
+            .allow_reason(context.user, attrs)
+            .is_some()
 }

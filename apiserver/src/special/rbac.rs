@@ -36,20 +36,20 @@ pub(crate) fn check(
     old: Option<&Value>,
 ) -> Vec<StatusCause> {
     match resource.kind.as_str() {
-        "Role" | "ClusterRole" => rules(object, resource.namespaced),
-        _ => binding(resource, object, old),
+        "Role" | "ClusterRole" => check_rules(object, resource.namespaced),
+        _ => check_binding(resource, object, old),
     }
 }
 
-fn rules(object: &Value, namespaced: bool) -> Vec<StatusCause> {
+fn check_rules(object: &Value, namespaced: bool) -> Vec<StatusCause> {
     let rules = object.get("rules").and_then(Value::as_array);
     let rules = rules.into_iter().flatten().enumerate();
     rules
-        .flat_map(|(n, one)| rule(one, namespaced, &format!("rules[{n}]")))
+        .flat_map(|(n, one)| check_rule(one, namespaced, &format!("rules[{n}]")))
         .collect()
 }
 
-fn rule(rule: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
+fn check_rule(rule: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
     let count = |field: &str| {
         rule.get(field)
             .and_then(Value::as_array)
@@ -63,7 +63,7 @@ fn rule(rule: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
         require("verbs", "verbs must contain at least one value");
     }
     if count("nonResourceURLs") > 0 {
-        causes.extend(paths(rule, namespaced, at));
+        causes.extend(check_paths(rule, namespaced, at));
         return causes;
     }
     if count("apiGroups") == 0 {
@@ -87,7 +87,7 @@ fn rule(rule: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
     causes
 }
 
-fn paths(rule: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
+fn check_paths(rule: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
     const NAMESPACED: &str = "namespaced rules cannot apply to non-resource URLs";
     const MIXED: &str = "rules cannot apply to both regular resources and non-resource URLs";
     let filled = |field: &str| {
@@ -111,11 +111,19 @@ fn paths(rule: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
         .collect()
 }
 
-fn binding(resource: &ResourceDescriptor, object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
-    let mut causes = reference(&object["roleRef"], resource.namespaced);
+fn check_binding(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<StatusCause> {
+    let mut causes = check_role_ref(&object["roleRef"], resource.namespaced);
     let subjects = object.get("subjects").and_then(Value::as_array);
     for (n, one) in subjects.into_iter().flatten().enumerate() {
-        causes.extend(subject(one, resource.namespaced, &format!("subjects[{n}]")));
+        causes.extend(check_subject(
+            one,
+            resource.namespaced,
+            &format!("subjects[{n}]"),
+        ));
     }
     if old.is_some_and(|old| old["roleRef"] != object["roleRef"]) {
         let text = "cannot change roleRef";
@@ -124,7 +132,7 @@ fn binding(resource: &ResourceDescriptor, object: &Value, old: Option<&Value>) -
     causes
 }
 
-fn reference(reference: &Value, namespaced: bool) -> Vec<StatusCause> {
+fn check_role_ref(reference: &Value, namespaced: bool) -> Vec<StatusCause> {
     let (group, kind, name) = (
         text(reference, "apiGroup"),
         text(reference, "kind"),
@@ -152,7 +160,7 @@ fn reference(reference: &Value, namespaced: bool) -> Vec<StatusCause> {
     causes
 }
 
-fn subject(subject: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
+fn check_subject(subject: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
     const KINDS: [&str; 3] = ["Group", "ServiceAccount", "User"];
     let (group, kind, name) = (
         text(subject, "apiGroup"),
@@ -188,7 +196,7 @@ fn subject(subject: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
 fn unsupported(field: &str, value: &str, supported: &[&str]) -> StatusCause {
     let supported: Vec<String> = supported.iter().map(|one| format!("{one:?}")).collect();
     let supported = supported.join(", ");
-    StatusCause::of(
+    StatusCause::new(
         field,
         format!("Unsupported value: {value:?}: supported values: {supported}"),
     )
@@ -200,14 +208,14 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
 
 /// The role of a binding, for kubectl's column.
 #[must_use]
-pub(crate) fn shown_role(object: &Value) -> String {
+pub(crate) fn role_column(object: &Value) -> String {
     let reference = &object["roleRef"];
     format!("{}/{}", text(reference, "kind"), text(reference, "name"))
 }
 
 /// The subjects of one kind, for kubectl's column.
 #[must_use]
-pub(crate) fn shown_subjects(object: &Value, kind: &str) -> String {
+pub(crate) fn subjects_column(object: &Value, kind: &str) -> String {
     let subjects = object.get("subjects").and_then(Value::as_array);
     let fitting = subjects
         .into_iter()
@@ -330,7 +338,7 @@ mod tests {
         let found = lines("RoleBinding", &new, Some(&old));
         assert_eq!(found.len(), 1);
         assert!(found[0].ends_with(": cannot change roleRef"), "{found:?}");
-        assert_eq!(shown_role(&old), "Role/r");
-        assert_eq!(shown_subjects(&old, "User"), "u");
+        assert_eq!(role_column(&old), "Role/r");
+        assert_eq!(subjects_column(&old, "User"), "u");
     }
 }

@@ -21,9 +21,9 @@ pub(crate) fn check(object: &Value) -> Vec<StatusCause> {
             .collect()
     };
     match object["type"].as_str().unwrap_or_default() {
-        token::TYPE => account(object),
-        "kubernetes.io/dockercfg" => json(object, ".dockercfg"),
-        "kubernetes.io/dockerconfigjson" => json(object, ".dockerconfigjson"),
+        token::TYPE => check_account_annotation(object),
+        "kubernetes.io/dockercfg" => check_json(object, ".dockercfg"),
+        "kubernetes.io/dockerconfigjson" => check_json(object, ".dockerconfigjson"),
         "kubernetes.io/basic-auth" if !has("username") && !has("password") => {
             missing(&["username", "password"])
         }
@@ -36,22 +36,22 @@ pub(crate) fn check(object: &Value) -> Vec<StatusCause> {
     }
 }
 
-fn account(object: &Value) -> Vec<StatusCause> {
-    let named = object["metadata"]["annotations"][token::NAME].as_str();
+fn check_account_annotation(object: &Value) -> Vec<StatusCause> {
+    let named = object["metadata"]["annotations"][token::NAME_ANNOTATION].as_str();
     if named.is_some_and(|name| !name.is_empty()) {
         return Vec::new();
     }
     vec![StatusCause::required(
-        format!("metadata.annotations[{}]", token::NAME),
+        format!("metadata.annotations[{}]", token::NAME_ANNOTATION),
         "",
     )]
 }
 
 /// Checks that the key exists and holds JSON. Messages never contain the data.
-fn json(object: &Value, key: &str) -> Vec<StatusCause> {
-    let place = format!("data[{key}]");
+fn check_json(object: &Value, key: &str) -> Vec<StatusCause> {
+    let path = format!("data[{key}]");
     let Some(encoded) = object["data"].get(key).and_then(Value::as_str) else {
-        return vec![StatusCause::required(place, "")];
+        return vec![StatusCause::required(path, "")];
     };
     let text = STANDARD.decode(encoded).unwrap_or_default();
     if serde_json::from_slice::<serde::de::IgnoredAny>(&text).is_ok() {
@@ -59,7 +59,7 @@ fn json(object: &Value, key: &str) -> Vec<StatusCause> {
     }
     let hidden = "<secret contents redacted>".into();
     vec![StatusCause::invalid(
-        place,
+        path,
         &hidden,
         "the content is not valid JSON",
     )]
@@ -71,7 +71,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn types_demand_their_data() {
+    fn each_type_requires_its_keys() {
         let made = |type_: &str, data: Value| json!({"type": type_, "data": data});
         for (secret, fields) in [
             (made("Opaque", json!({})), vec![]),

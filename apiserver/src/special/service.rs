@@ -4,7 +4,7 @@
 mod columns;
 mod validation;
 
-pub(crate) use columns::shown;
+pub(crate) use columns::column_text;
 use serde_json::{Map, Value, json};
 pub(crate) use validation::check;
 
@@ -17,33 +17,33 @@ pub(crate) fn complete(object: &mut Value) {
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
         return;
     };
-    default(spec, "type", json!("ClusterIP"));
-    default(spec, "sessionAffinity", json!("None"));
+    set_default(spec, "type", json!("ClusterIP"));
+    set_default(spec, "sessionAffinity", json!("None"));
     if spec["sessionAffinity"] == "ClientIP" {
         let config = json!({"clientIP": {"timeoutSeconds": AFFINITY_S}});
-        default(spec, "sessionAffinityConfig", config);
+        set_default(spec, "sessionAffinityConfig", config);
     }
     if spec["type"] != "ExternalName" {
-        default(spec, "internalTrafficPolicy", json!("Cluster"));
+        set_default(spec, "internalTrafficPolicy", json!("Cluster"));
     }
     if is_external(spec) {
-        default(spec, "externalTrafficPolicy", json!("Cluster"));
+        set_default(spec, "externalTrafficPolicy", json!("Cluster"));
     }
     if let Some(address) = spec
         .get("clusterIP")
         .filter(|address| is_set(address))
         .cloned()
     {
-        default(spec, "clusterIPs", json!([address]));
+        set_default(spec, "clusterIPs", json!([address]));
     }
     let ports = spec.get_mut("ports").and_then(Value::as_array_mut);
     for port in ports.into_iter().flatten().filter_map(Value::as_object_mut) {
-        default(port, "protocol", json!("TCP"));
+        set_default(port, "protocol", json!("TCP"));
         let own = port.get("port").cloned().unwrap_or_default();
         if port.get("targetPort").is_some_and(|target| *target == 0) {
             port.remove("targetPort");
         }
-        default(port, "targetPort", own);
+        set_default(port, "targetPort", own);
     }
 }
 
@@ -116,9 +116,9 @@ fn drop_node_ports(spec: &mut Map<String, Value>, old: &Value) {
 
 /// The type, also before defaults are set.
 fn type_of(spec: &Map<String, Value>) -> &str {
-    match spec.get("type").map_or("", word) {
+    match spec.get("type").map_or("", as_str) {
         "" => "ClusterIP",
-        said => said,
+        type_ => type_,
     }
 }
 
@@ -137,11 +137,11 @@ fn is_set(value: &Value) -> bool {
     !value.is_null() && *value != ""
 }
 
-fn word(value: &Value) -> &str {
+fn as_str(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn default(map: &mut Map<String, Value>, field: &str, value: Value) {
+fn set_default(map: &mut Map<String, Value>, field: &str, value: Value) {
     if !map.get(field).is_some_and(is_set) {
         map.insert(field.to_owned(), value);
     }
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_update_takes_over_and_drops() {
+    fn updates_carry_over_or_drop_fields_by_type() {
         let ports = json!([{"port": 80}]);
         for (old, new, expected, refused) in [
             // An update without the cluster IP keeps it.

@@ -10,10 +10,10 @@ mod size;
 mod spec_change;
 mod status_updates;
 
-pub(crate) use spec_change::settle;
+pub(crate) use spec_change::apply_spec_change;
 pub(crate) use status_updates::queue_updates;
 
-use manifests::lifecycle::{TaskEvent, TaskState, next};
+use manifests::lifecycle::{TaskEvent, TaskState, next_state};
 use objects::metadata;
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
@@ -21,7 +21,7 @@ use objects::user::{MASTERS, User};
 use serde_json::{Value, json};
 
 /// Fields of the spec that only the verb `accept` and the controllers write.
-const BOUND: [&str; 3] = ["agent", "reservation", "pool"];
+const BINDING_FIELDS: [&str; 3] = ["agent", "reservation", "pool"];
 
 /// Fields that a new task may set, but that only the controllers may change afterwards.
 const SET_AT_CREATION: [&str; 2] = ["group", "mesos"];
@@ -69,7 +69,7 @@ fn guard_binding(
     } else {
         &SET_AT_CREATION[..]
     };
-    for field in BOUND.iter().chain(written).copied() {
+    for field in BINDING_FIELDS.iter().chain(written).copied() {
         let before = old
             .get("spec")
             .and_then(|spec| spec.get(field))
@@ -82,8 +82,8 @@ fn guard_binding(
                 "group" => "may not be changed: a task belongs to the group that created it",
                 "mesos" => "may not be changed; create another task instead",
                 _ => {
-                    "may not be set directly: it is set when the scheduler binds the task or an \
-                     offer is accepted"
+                    "may not be set directly; the scheduler sets it when it binds the task, or a \
+                     framework by accepting an offer"
                 }
             };
             causes.push(StatusCause::forbidden(format!("spec.{field}"), text));
@@ -120,7 +120,7 @@ pub(crate) fn on_status(
     }
     let message =
         format!("Invalid value: \"{after}\": a task that is {before} cannot become {after}");
-    let causes = vec![StatusCause::of("status.state", message)];
+    let causes = vec![StatusCause::new("status.state", message)];
     Err(StatusError::invalid(
         &resource.group,
         &resource.kind,
@@ -137,7 +137,7 @@ fn state(object: &Value) -> TaskState {
 }
 
 /// Events that an agent may report.
-const REPORTS: [TaskEvent; 9] = [
+const AGENT_EVENTS: [TaskEvent; 9] = [
     TaskEvent::AgentStarting,
     TaskEvent::AgentRunning,
     TaskEvent::KillRequested,
@@ -170,7 +170,10 @@ fn is_reachable(before: TaskState, after: TaskState) -> bool {
         if state == TaskState::Pending {
             continue;
         }
-        for to in REPORTS.iter().filter_map(|event| next(state, event).ok()) {
+        for to in AGENT_EVENTS
+            .iter()
+            .filter_map(|event| next_state(state, event).ok())
+        {
             if !reached.contains(&to) {
                 reached.push(to);
             }
@@ -185,7 +188,7 @@ mod tests {
     use TaskState::{Failed, Finished, Killing, Pending, Running, Staging, Starting, Unreachable};
 
     #[test]
-    fn moves() {
+    fn state_transitions() {
         for (before, after, legal) in [
             (Staging, Running, true),
             (Staging, Finished, true),

@@ -8,16 +8,19 @@ use serde_json::Value;
 ///
 /// # Errors
 /// 400 for an invalid time.
-pub(crate) fn micro(object: &mut Value, places: &[&str]) -> Result<(), StatusError> {
-    for place in places {
-        let Some(Value::String(text)) = object.pointer_mut(place) else {
+pub(crate) fn normalize_micro_times(
+    object: &mut Value,
+    pointers: &[&str],
+) -> Result<(), StatusError> {
+    for path in pointers {
+        let Some(Value::String(text)) = object.pointer_mut(path) else {
             continue;
         };
         let time: Timestamp = text.parse().map_err(|_not_a_time| {
             StatusError::bad_request(format!(
                 "the object cannot be decoded: {}: {text:?} is not a time like \
                  2006-01-02T15:04:05.000000Z",
-                place.trim_start_matches('/').replace('/', "."),
+                path.trim_start_matches('/').replace('/', "."),
             ))
         })?;
         *text = time.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string();
@@ -40,12 +43,14 @@ mod tests {
             ),
         ] {
             let mut lease = json!({"spec": {"renewTime": text}});
-            micro(&mut lease, &["/spec/renewTime", "/spec/acquireTime"]).unwrap();
+            normalize_micro_times(&mut lease, &["/spec/renewTime", "/spec/acquireTime"]).unwrap();
             assert_eq!(lease, json!({"spec": {"renewTime": expected}}));
         }
         let mut lease = json!({"spec": {"renewTime": "yesterday"}});
         assert_eq!(
-            micro(&mut lease, &["/spec/renewTime"]).unwrap_err().code(),
+            normalize_micro_times(&mut lease, &["/spec/renewTime"])
+                .unwrap_err()
+                .code(),
             400
         );
     }

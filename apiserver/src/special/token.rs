@@ -13,10 +13,10 @@ use crate::staged_txn::StagedTxn;
 pub(crate) const TYPE: &str = "kubernetes.io/service-account-token";
 
 /// Annotation with the name of the account.
-pub(crate) const NAME: &str = "kubernetes.io/service-account.name";
+pub(crate) const NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
 
 /// Annotation with the uid of the account. The server adds it.
-pub(crate) const UID: &str = "kubernetes.io/service-account.uid";
+pub(crate) const UID_ANNOTATION: &str = "kubernetes.io/service-account.uid";
 
 /// How long a Secret waits for its account, which may come later in the same file. Kubernetes does not wait.
 const TIMEOUT_S: i64 = 5;
@@ -29,22 +29,22 @@ fn annotation<'a>(secret: &'a Value, name: &str) -> &'a str {
 /// Returns the account whose token belongs in this Secret, or `None` for other Secrets.
 #[must_use]
 pub(crate) fn account(secret: &Value) -> Option<&str> {
-    let wants = secret["type"] == TYPE && !metadata::is_deleting(secret);
-    wants.then(|| annotation(secret, NAME))
+    let requests = secret["type"] == TYPE && !metadata::is_deleting(secret);
+    requests.then(|| annotation(secret, NAME_ANNOTATION))
 }
 
 /// True if the account is the one that the Secret belongs to, not a later one with the same name.
 #[must_use]
-pub(crate) fn is_of(secret: &Value, account: &Value) -> bool {
-    ["", metadata::text(account, "uid")].contains(&annotation(secret, UID))
+pub(crate) fn belongs_to(secret: &Value, account: &Value) -> bool {
+    ["", metadata::text(account, "uid")].contains(&annotation(secret, UID_ANNOTATION))
 }
 
 /// Returns true if the Secret's account may still be created in time.
 #[must_use]
-pub(crate) fn waits(secret: &Value, now: Timestamp) -> bool {
+pub(crate) fn is_waiting_for_account(secret: &Value, now: Timestamp) -> bool {
     let made = metadata::text(secret, "creationTimestamp").parse::<Timestamp>();
     let is_young = made.is_ok_and(|made| now.as_second() - made.as_second() < TIMEOUT_S);
-    is_young && annotation(secret, UID).is_empty()
+    is_young && annotation(secret, UID_ANNOTATION).is_empty()
 }
 
 /// Returns true if a Secret has no token. Removing the old token causes a new one to be issued.
@@ -60,13 +60,13 @@ pub(crate) fn lacks_token(secret: &Value) -> bool {
 /// release 59ace76 allowed. Such a Secret is not deleted with an account.
 #[must_use]
 pub(crate) fn is_foreign(secret: &Value) -> bool {
-    annotation(secret, UID).is_empty() && !lacks_token(secret)
+    annotation(secret, UID_ANNOTATION).is_empty() && !lacks_token(secret)
 }
 
 /// Adds everything but the token. `ca` is the cluster's CA certificate in PEM.
 pub(crate) fn complete(secret: &mut Value, account: &Value, ca: &str) {
-    let annotations = metadata::map(secret).entry("annotations");
-    annotations.or_insert_with(|| json!({}))[UID] = account["metadata"]["uid"].clone();
+    let annotations = metadata::map_mut(secret).entry("annotations");
+    annotations.or_insert_with(|| json!({}))[UID_ANNOTATION] = account["metadata"]["uid"].clone();
     let namespace = metadata::text(secret, "namespace").to_owned();
     if secret["data"]["namespace"]
         .as_str()
@@ -89,8 +89,8 @@ pub(crate) fn deletion_warning(staged: &mut StagedTxn, secret: &Value) -> Option
             "serviceaccounts \"{name}\" not found: this Secret gets its token once the account exists, and is \
              deleted if that takes more than {TIMEOUT_S} seconds"
         )),
-        Some(found) if !is_of(secret, &found) => Some(format!(
-            "serviceaccounts \"{name}\" has a different uid from the annotation {UID}, so this \
+        Some(found) if !belongs_to(secret, &found) => Some(format!(
+            "serviceaccounts \"{name}\" has a different uid from the annotation {UID_ANNOTATION}, so this \
              Secret will be deleted: leave the annotation out"
         )),
         Some(_) => None,
@@ -110,33 +110,48 @@ mod tests {
     }
 
     #[test]
-    fn which_accounts_count() {
+    fn a_secret_belongs_to_one_account() {
         let account = json!({"metadata": {"name": "robot", "uid": "u1"}});
         for (annotations, is_own, may_come) in [
-            (json!({NAME: "robot"}), true, true),
-            (json!({NAME: "robot", UID: "u1"}), true, false),
-            (json!({NAME: "robot", UID: "u0"}), false, false),
+            (json!({NAME_ANNOTATION: "robot"}), true, true),
+            (
+                json!({NAME_ANNOTATION: "robot", UID_ANNOTATION: "u1"}),
+                true,
+                false,
+            ),
+            (
+                json!({NAME_ANNOTATION: "robot", UID_ANNOTATION: "u0"}),
+                false,
+                false,
+            ),
         ] {
             let secret = secret(&annotations, &json!({}));
             assert_eq!(super::account(&secret), Some("robot"));
-            assert_eq!(is_of(&secret, &account), is_own, "{secret}");
+            assert_eq!(belongs_to(&secret, &account), is_own, "{secret}");
             for (time, is_young) in [
                 ("2026-01-01T00:00:04Z", true),
                 ("2026-01-01T00:00:05Z", false),
             ] {
                 let now = time.parse().unwrap();
-                assert_eq!(waits(&secret, now), may_come && is_young, "{secret} {time}");
+                assert_eq!(
+                    is_waiting_for_account(&secret, now),
+                    may_come && is_young,
+                    "{secret} {time}"
+                );
             }
         }
         assert_eq!(super::account(&json!({"type": "Opaque"})), None);
     }
 
     #[test]
-    fn what_is_added() {
+    fn managed_fields_are_filled_in() {
         let account = json!({"metadata": {"name": "robot", "uid": "u1"}});
-        let mut secret = secret(&json!({NAME: "robot"}), &Value::Null);
+        let mut secret = secret(&json!({NAME_ANNOTATION: "robot"}), &Value::Null);
         assert!(lacks_token(&secret) && !is_foreign(&secret));
-        let theirs = self::secret(&json!({NAME: "robot"}), &json!({"token": "dA=="}));
+        let theirs = self::secret(
+            &json!({NAME_ANNOTATION: "robot"}),
+            &json!({"token": "dA=="}),
+        );
         assert!(is_foreign(&theirs));
         complete(&mut secret, &account, "PEM");
         store_token(&mut secret, "t");
@@ -149,7 +164,7 @@ mod tests {
         );
         assert_eq!(
             secret["metadata"]["annotations"],
-            json!({NAME: "robot", UID: "u1"})
+            json!({NAME_ANNOTATION: "robot", UID_ANNOTATION: "u1"})
         );
         assert!(!is_foreign(&secret));
         let done = secret.clone();

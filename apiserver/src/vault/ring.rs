@@ -11,7 +11,7 @@ use super::seal::DataKey;
 
 /// Maximum number of keys in the ring. A rotation re-encrypts all objects, so older keys are needed
 /// only for older versions in the history.
-const KEPT: usize = 16;
+const KEYS_MAX: usize = 16;
 
 /// The data keys, newest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,11 +63,11 @@ impl KeyRing {
     ///
     /// # Errors
     /// The name of the missing root key.
-    pub(crate) fn with_new(&self, secret: &[u8], roots: &RootKeys) -> Result<Self, String> {
+    pub(crate) fn with_new_primary(&self, secret: &[u8], roots: &RootKeys) -> Result<Self, String> {
         let id = self.keys.iter().map(|key| key.id).max().unwrap_or(0) + 1;
         let mut secrets = vec![(id, secret.to_vec())];
         secrets.extend(self.secrets(roots)?);
-        secrets.truncate(KEPT);
+        secrets.truncate(KEYS_MAX);
         let wrap = |(id, secret): (u32, Vec<u8>)| {
             let (root, wrapped) = roots.wrap(&associated_data(id), &secret)?;
             let secret = STANDARD.encode(wrapped);
@@ -107,28 +107,30 @@ mod tests {
         let mut ring = KeyRing::default();
         let mut sealed = Vec::new();
         for n in 1..=20_u8 {
-            ring = ring.with_new(&[n; 32], &roots).unwrap();
+            ring = ring.with_new_primary(&[n; 32], &roots).unwrap();
             let ring = KeyRing::parse(&ring.encode()).unwrap();
             let keys = ring.unwrap(&roots).unwrap();
             assert_eq!((ring.primary(), keys[0].id()), (u32::from(n), u32::from(n)));
             sealed.push(keys[0].seal(b"/a", b"x"));
             let opens = |bytes: &Bytes| keys.iter().any(|key| key.open(b"/a", bytes).is_some());
             let kept = sealed.iter().filter(|bytes| opens(bytes)).count();
-            assert_eq!(kept, usize::from(n).min(KEPT));
+            assert_eq!(kept, usize::from(n).min(KEYS_MAX));
         }
         let text = String::from_utf8(ring.encode().to_vec()).unwrap();
         assert!(!text.contains(&STANDARD.encode([20; 32])), "wrapped");
     }
 
     #[test]
-    fn another_root_opens_nothing_until_it_is_handed_over() {
+    fn another_root_key_unwraps_nothing_until_the_ring_is_rewrapped() {
         let old = RootKeys::new(None, b"ca").unwrap();
-        let ring = KeyRing::default().with_new(&[1; 32], &old).unwrap();
+        let ring = KeyRing::default().with_new_primary(&[1; 32], &old).unwrap();
         let stranger = RootKeys::new(None, b"other").unwrap();
-        assert!(ring.unwrap(&stranger).is_err() && ring.with_new(&[2; 32], &stranger).is_err());
+        assert!(
+            ring.unwrap(&stranger).is_err() && ring.with_new_primary(&[2; 32], &stranger).is_err()
+        );
         let file = STANDARD.encode([9; 32]);
         let both = RootKeys::new(Some(&file), b"ca").unwrap();
-        let moved = ring.with_new(&[2; 32], &both).unwrap();
+        let moved = ring.with_new_primary(&[2; 32], &both).unwrap();
         assert!(
             moved.unwrap(&old).is_err(),
             "the file's root wraps all of it now"

@@ -80,16 +80,19 @@ impl RootKeys {
 
     /// Wraps a data key's secret. Returns the root key's name and the wrapped bytes.
     #[must_use]
-    pub(crate) fn wrap(&self, place: &[u8], secret: &[u8]) -> Option<(String, Vec<u8>)> {
+    pub(crate) fn wrap(&self, associated_data: &[u8], secret: &[u8]) -> Option<(String, Vec<u8>)> {
         let root = self.all.first()?;
-        Some((root.name.clone(), root.key.seal(place, secret).to_vec()))
+        Some((
+            root.name.clone(),
+            root.key.seal(associated_data, secret).to_vec(),
+        ))
     }
 
     /// Unwraps a secret; none if the root key is missing, or the bytes are damaged.
     #[must_use]
-    pub fn unwrap(&self, name: &str, place: &[u8], wrapped: &[u8]) -> Option<Vec<u8>> {
+    pub fn unwrap(&self, name: &str, associated_data: &[u8], wrapped: &[u8]) -> Option<Vec<u8>> {
         let root = self.all.iter().find(|root| root.name == name)?;
-        Some(root.key.open(place, wrapped)?.to_vec())
+        Some(root.key.open(associated_data, wrapped)?.to_vec())
     }
 }
 

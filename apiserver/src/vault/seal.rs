@@ -23,7 +23,7 @@ pub(crate) const LAYOUT: u8 = 2;
 /// Length of the secret from which a data key is made.
 pub(crate) const SECRET_BYTES: usize = 32;
 
-const HEADER: usize = 5;
+const HEADER_BYTES: usize = 5;
 
 /// Encrypts and decrypts with one secret.
 pub(crate) struct DataKey {
@@ -65,11 +65,11 @@ impl DataKey {
     pub(crate) fn seal(&self, store_key: &[u8], plain: &[u8]) -> Bytes {
         let nonce = self.nonce(store_key, plain);
         let mut body = plain.to_vec();
-        let aad = Aad::from(bound(self.id, store_key));
+        let aad = Aad::from(associated_data(self.id, store_key));
         self.cipher
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut body)
             .expect("objects are far smaller than what AES-GCM takes at once");
-        let mut out = Vec::with_capacity(HEADER + NONCE_LEN + body.len());
+        let mut out = Vec::with_capacity(HEADER_BYTES + NONCE_LEN + body.len());
         out.push(LAYOUT);
         out.extend_from_slice(&self.id.to_be_bytes());
         out.extend_from_slice(&nonce);
@@ -84,10 +84,10 @@ impl DataKey {
         if key_id(sealed)? != self.id {
             return None;
         }
-        let (nonce, body) = sealed[HEADER..].split_at_checked(NONCE_LEN)?;
+        let (nonce, body) = sealed[HEADER_BYTES..].split_at_checked(NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
         let mut body = body.to_vec();
-        let aad = Aad::from(bound(self.id, store_key));
+        let aad = Aad::from(associated_data(self.id, store_key));
         let plain = self.cipher.open_in_place(nonce, aad, &mut body).ok()?.len();
         body.truncate(plain);
         Some(body.into())
@@ -109,13 +109,13 @@ impl DataKey {
 /// Returns the id of the data key that encrypted this value, or `None` if it is not encrypted.
 #[must_use]
 pub(crate) fn key_id(sealed: &[u8]) -> Option<u32> {
-    let (head, _) = sealed.split_at_checked(HEADER)?;
+    let (head, _) = sealed.split_at_checked(HEADER_BYTES)?;
     let id = u32::from_be_bytes(head[1..].try_into().ok()?);
     (head[0] == LAYOUT).then_some(id)
 }
 
 /// The associated data, which prevents a value from being decrypted under another store key.
-fn bound(id: u32, store_key: &[u8]) -> Vec<u8> {
+fn associated_data(id: u32, store_key: &[u8]) -> Vec<u8> {
     let mut bound = vec![LAYOUT];
     bound.extend_from_slice(&id.to_be_bytes());
     bound.extend_from_slice(store_key);
@@ -154,7 +154,7 @@ mod tests {
         let key = DataKey::new(1, &[1; SECRET_BYTES]);
         assert_eq!(key.seal(b"/a", b"x"), key.seal(b"/a", b"x"));
         let nonce = |store_key: &[u8], plain: &[u8]| {
-            key.seal(store_key, plain)[HEADER..HEADER + NONCE_LEN].to_vec()
+            key.seal(store_key, plain)[HEADER_BYTES..HEADER_BYTES + NONCE_LEN].to_vec()
         };
         let mut nonces: Vec<Vec<u8>> =
             vec![nonce(b"/a", b"bx"), nonce(b"/ab", b"x"), nonce(b"/a", b"x")];

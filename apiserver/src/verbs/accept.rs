@@ -35,45 +35,45 @@ pub(crate) fn accept(
 ) -> Result<PlannedResult, StatusError> {
     let offer = versions::existing(staged, write, context)?;
     let acceptance: Acceptance = body(&write.input.value)?;
-    let further = further(staged, write, &acceptance, context)?;
+    let additional = additional_offers(staged, write, &acceptance, context)?;
     let tasks = context
         .registry
         .by_plural(GROUP, "tasks")
         .ok_or_else(StatusError::no_such_resource)?;
-    let taker = bind::taker(&offer, &acceptance);
+    let acceptor = bind::acceptor(&offer, &acceptance);
     let launch = AcceptContext {
         write,
         tasks: &tasks,
         offer: &offer,
-        taker,
-        framework: framework(staged, write, taker),
+        acceptor,
+        framework: framework(staged, write, acceptor),
     };
     let mut found = Vec::with_capacity(acceptance.tasks.len());
     for (n, wanted) in acceptance.tasks.iter().enumerate() {
         let named = launch.candidate(staged, wanted, context);
-        found.push(named.map_err(|failure| failure.within(&format!("tasks[{n}]")))?);
+        found.push(named.map_err(|failure| failure.with_path_prefix(&format!("tasks[{n}]")))?);
     }
     let accepted = AcceptedOffers {
         executors: launch.executors(staged, &found),
         offer: &offer,
-        further: &further,
+        additional: &additional,
     };
     let bound = bind::bind(&accepted, found, &acceptance, context.now)
-        .map_err(|refusal| refuse(write, refusal))?;
+        .map_err(|refusal| bind_failure(write, refusal))?;
     let namespace = write.namespace.as_deref();
     for task in bound.tasks {
-        let key = keys::of(&tasks, namespace, metadata::text(&task, "name"));
+        let key = keys::for_object(&tasks, namespace, metadata::text(&task, "name"));
         staged.put(&key, task);
     }
     for offer in bound.offers {
-        let key = keys::of(&write.resource, namespace, metadata::text(&offer, "name"));
+        let key = keys::for_object(&write.resource, namespace, metadata::text(&offer, "name"));
         staged.put(&key, offer);
     }
     Ok(PlannedResult::stored(write, 200, write.key(), Vec::new()))
 }
 
 /// Reads the additional offers that are accepted together with the one in the URL.
-fn further(
+fn additional_offers(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     acceptance: &Acceptance,
@@ -82,13 +82,13 @@ fn further(
     let (resource, namespace) = (&write.resource, write.namespace.as_deref());
     let mut found = Vec::with_capacity(acceptance.offers.len());
     for (n, name) in acceptance.offers.iter().enumerate() {
-        let offer = staged.read(&keys::of(resource, namespace, name));
+        let offer = staged.read(&keys::for_object(resource, namespace, name));
         let offer = offer.ok_or_else(|| StatusError::not_found(&resource.group_resource(), name));
         let offer = offer.and_then(|offer| {
             context.check_owner(staged, resource, &offer)?;
             Ok(offer)
         });
-        found.push(offer.map_err(|failure| failure.within(&format!("offers[{n}]")))?);
+        found.push(offer.map_err(|failure| failure.with_path_prefix(&format!("offers[{n}]")))?);
     }
     Ok(found)
 }
@@ -112,7 +112,7 @@ pub(crate) fn decline(
 ) -> Result<PlannedResult, StatusError> {
     let offer = versions::existing(staged, write, context)?;
     let refusal: Refusal = body(&write.input.value)?;
-    bind::check_open(&offer, context.now).map_err(|refusal| refuse(write, refusal))?;
+    bind::check_open(&offer, context.now).map_err(|refusal| bind_failure(write, refusal))?;
     let mut declined = (*offer).clone();
     let seconds = bind::refuse_seconds(refusal.refuse_seconds);
     declined["status"] = json!({"phase": "Declined", "refuseSeconds": seconds});
@@ -135,7 +135,7 @@ struct AcceptContext<'a> {
     tasks: &'a Arc<ResourceDescriptor>,
     offer: &'a Value,
     /// Name of the framework that accepts.
-    taker: &'a str,
+    acceptor: &'a str,
     /// That framework; null if it does not exist.
     framework: Value,
 }
@@ -146,10 +146,10 @@ impl AcceptContext<'_> {
     /// that on the task.
     fn executors(&self, staged: &StagedTxn, tasks: &[Value]) -> BTreeSet<String> {
         let runs = |name: &&str| {
-            let key = keys::of(self.tasks, self.write.namespace.as_deref(), name);
+            let key = keys::for_object(self.tasks, self.write.namespace.as_deref(), name);
             let item = staged.view().get(&key);
             item.is_some_and(|item| {
-                fit::is_executor(&object::decode(&item), self.offer, self.taker)
+                fit::is_executor(&object::decode(&item), self.offer, self.acceptor)
             })
         };
         let named = tasks
@@ -170,7 +170,7 @@ impl AcceptContext<'_> {
         let Some(name) = &wanted.name else {
             return self.new_task(staged, wanted, context);
         };
-        let key = keys::of(self.tasks, self.write.namespace.as_deref(), name);
+        let key = keys::for_object(self.tasks, self.write.namespace.as_deref(), name);
         let task = staged
             .read(&key)
             .ok_or_else(|| StatusError::not_found(&self.tasks.group_resource(), name))?;
@@ -197,7 +197,7 @@ impl AcceptContext<'_> {
             namespace: self.write.namespace.clone(),
             name: String::new(),
             subresource: String::new(),
-            input: ParsedBody::of(self.described(wanted)?),
+            input: ParsedBody::from_value(self.task_body(wanted)?),
             validation: self.write.validation,
         };
         let (task, _) = create::prepare(staged, &creation, context)?;
@@ -209,7 +209,7 @@ impl AcceptContext<'_> {
     }
 
     /// Builds the body for creating the new task.
-    fn described(&self, wanted: &AcceptedTask) -> Result<Value, StatusError> {
+    fn task_body(&self, wanted: &AcceptedTask) -> Result<Value, StatusError> {
         let failure = |error| StatusError::internal(format!("a task does not encode: {error}"));
         let mut spec = serde_json::to_value(&wanted.spec).map_err(failure)?;
         if !spec.is_object() {
@@ -217,7 +217,7 @@ impl AcceptContext<'_> {
             return Err(StatusError::invalid(GROUP, "Task", "", vec![cause]));
         }
         if spec["framework"].as_str().unwrap_or_default().is_empty() {
-            spec["framework"] = self.taker.into();
+            spec["framework"] = self.acceptor.into();
         }
         let mut metadata = serde_json::to_value(&wanted.metadata).map_err(failure)?;
         // Deleting a Mesos framework must delete its tasks, because nothing else tracks them.
@@ -231,7 +231,7 @@ impl AcceptContext<'_> {
     }
 }
 
-fn refuse(write: &ObjectWrite, refusal: bind::BindError) -> StatusError {
+fn bind_failure(write: &ObjectWrite, refusal: bind::BindError) -> StatusError {
     let (resource, name) = (&write.resource, write.name.as_str());
     match refusal {
         bind::BindError::Stale(text) => {

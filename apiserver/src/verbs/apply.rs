@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use objects::body::{Media, ParsedBody};
+use objects::body::{BodyMediaType, ParsedBody};
 use objects::managed::apply::Applier;
 use objects::managed::managers::{ManagedFields, ManagerWrite};
 use objects::managed::{conflict, validate};
@@ -22,9 +22,9 @@ use crate::write::{ObjectWrite, WriteContext};
 ///
 /// # Errors
 /// 422.
-pub(crate) fn check_options(params: &Params, media: Media) -> Result<(), StatusError> {
+pub(crate) fn check_options(params: &Params, media: BodyMediaType) -> Result<(), StatusError> {
     const KIND: &str = "PatchOptions";
-    let is_apply = media == Media::Apply;
+    let is_apply = media == BodyMediaType::Apply;
     if is_apply && params.field_manager.is_empty() {
         let text = "Required value: is required for apply patch";
         return Err(StatusError::invalid_options(KIND, "fieldManager", text));
@@ -49,7 +49,7 @@ pub(crate) fn run(
     let config = &write.input.value;
     check(&write.resource, config)?;
     if write.subresource.is_empty() && staged.read(&write.key()).is_none() {
-        return make(staged, write, context);
+        return create_object(staged, write, context);
     }
     let old = versions::existing(staged, write, context)?;
     merge_into(staged, write, &old, config, context)
@@ -78,7 +78,7 @@ fn check(resource: &ResourceDescriptor, config: &Value) -> Result<(), StatusErro
             "metadata.managedFields must be nil",
         ));
     }
-    let problems = validate::problems(resource.type_(), config);
+    let problems = validate::problems(resource.merge_type(), config);
     if problems.is_empty() {
         return Ok(());
     }
@@ -92,9 +92,9 @@ fn check(resource: &ResourceDescriptor, config: &Value) -> Result<(), StatusErro
         .unwrap_or_default();
     let what = format!(
         "{namespace}/{name}; {}",
-        spelled(text("apiVersion"), text("kind"))
+        format_gvk(text("apiVersion"), text("kind"))
     );
-    let problems = validate::text(&problems);
+    let problems = validate::join_problems(&problems);
     Err(StatusError::bare_500(&format!(
         "failed to create typed patch object ({what}): {problems}"
     )))
@@ -114,14 +114,14 @@ pub(crate) fn check_kind(api_version: &str, kind: &str, config: &Value) -> Resul
     if (text("apiVersion"), text("kind")) == (api_version, kind) {
         return Ok(());
     }
-    let found = spelled(text("apiVersion"), text("kind"));
+    let found = format_gvk(text("apiVersion"), text("kind"));
     Err(StatusError::bad_request(format!(
         "invalid object type: {found}"
     )))
 }
 
 /// `stoa.dev/v1, Kind=Task`, as Go prints it.
-fn spelled(api_version: &str, kind: &str) -> String {
+fn format_gvk(api_version: &str, kind: &str) -> String {
     let slash = if api_version.contains('/') { "" } else { "/" };
     format!("{slash}{api_version}, Kind={kind}")
 }
@@ -132,17 +132,17 @@ fn with_applier<T>(
     with: impl FnOnce(&Applier<'_>) -> T,
 ) -> T {
     let resource = &write.resource;
-    fields::claim(write, context, |claim: &ManagerWrite<'_>| {
+    fields::with_manager(write, context, |claim: &ManagerWrite<'_>| {
         with(&Applier {
-            type_: resource.type_(),
-            scope: resource.scope(&write.subresource),
-            claim: *claim,
+            type_: resource.merge_type(),
+            scope: resource.write_scope(&write.subresource),
+            writer: *claim,
         })
     })
 }
 
 /// Creates the object. `verbs::run` checks the permission to create.
-fn make(
+fn create_object(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
@@ -173,7 +173,7 @@ fn make(
         fields::put(&mut object, applier.create(config).encode());
     });
     let creation = ObjectWrite {
-        input: ParsedBody::of(object),
+        input: ParsedBody::from_value(object),
         ..write.clone()
     };
     create::run(staged, &creation, context)
@@ -195,23 +195,30 @@ pub(crate) fn merge_into(
     // The configuration has the version of the URL.
     resource.to_view(&mut live);
     live["apiVersion"] = resource.api_version().into();
-    let before = metadata::map(&mut live).remove("managedFields");
-    let ledger = ManagedFields::decode(before.as_ref());
-    let mut ledger = ledger.map_err(|error| {
+    let before = metadata::map_mut(&mut live).remove("managedFields");
+    let managed_fields = ManagedFields::decode(before.as_ref());
+    let mut managed_fields = managed_fields.map_err(|error| {
         StatusError::bare_500(&format!("failed to decode managed fields: {error}"))
     })?;
-    let is_first = ledger.is_empty();
-    ledger.refresh(resource.type_(), |version| {
+    let is_first = managed_fields.is_empty();
+    managed_fields.adapt_to_schema(resource.merge_type(), |version| {
         fields::is_served(write, context, version)
     });
-    ledger.expand(resource.type_(), &live);
+    managed_fields.expand(resource.merge_type(), &live);
     let object = with_applier(write, context, |applier| {
         if is_first {
-            ledger = applier.first(&live);
+            managed_fields = applier.before_first_apply(&live);
         }
-        merged(applier, &live, config, ledger, context.author.force)
+        merged(
+            applier,
+            &live,
+            config,
+            managed_fields,
+            context.field_manager.force,
+        )
     })?;
-    let (new, warnings) = validation::decode(resource, ParsedBody::of(object), write.validation)?;
+    let (new, warnings) =
+        validation::decode(resource, ParsedBody::from_value(object), write.validation)?;
     update::replace(staged, write, old, new, warnings, context)
 }
 
@@ -220,23 +227,23 @@ fn merged(
     applier: &Applier<'_>,
     live: &Value,
     config: &Value,
-    ledger: ManagedFields,
+    managed_fields: ManagedFields,
     force: bool,
 ) -> Result<Value, StatusError> {
-    let again = ledger.clone();
-    let applied = match applier.apply(live, config, ledger, force) {
+    let again = managed_fields.clone();
+    let applied = match applier.apply(live, config, managed_fields, force) {
         Ok(applied) => applied,
         Err(conflicts) => {
             let left = applier.real_conflicts(live, conflicts);
             if !left.is_empty() {
-                return Err(conflict::failure(&left));
+                return Err(conflict::to_status_error(&left));
             }
             let forced = applier.apply(live, config, again, true);
-            forced.map_err(|conflicts| conflict::failure(&conflicts))?
+            forced.map_err(|conflicts| conflict::to_status_error(&conflicts))?
         }
     };
-    let (mut object, ledger) = applied;
+    let (mut object, managed_fields) = applied;
     applier.update_last_applied(&mut object, config);
-    fields::put(&mut object, ledger.encode());
+    fields::put(&mut object, managed_fields.encode());
     Ok(object)
 }

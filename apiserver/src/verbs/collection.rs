@@ -43,7 +43,7 @@ pub(crate) fn run(
             "deletecollection",
         ));
     }
-    let prefix = keys::list(&wanted.resource, wanted.namespace.as_deref());
+    let prefix = keys::list_prefix(&wanted.resource, wanted.namespace.as_deref());
     let found = read::select((staged.view(), staged.vault()), &prefix, &wanted.selector);
     let names: Vec<(Option<String>, String)> = found
         .filter_map(|item| {
@@ -66,7 +66,7 @@ pub(crate) fn run(
         match delete::run(staged, &write, &wanted.options, context) {
             Ok(result) => results.push(with_object(result, &write, old)),
             // Continue, so that the webhooks for all objects are called concurrently.
-            Err(failure) if failure.is_undecided() => undecided = Some(failure),
+            Err(failure) if failure.is_webhook_pending() => undecided = Some(failure),
             Err(failure) => return Err(undecided.unwrap_or(failure)),
         }
     }

@@ -13,7 +13,7 @@ use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteContext};
 
 /// How many generated names are tried.
-const NAMES_TRIED: u32 = 8;
+const NAME_ATTEMPTS: u32 = 8;
 
 /// Creates the object of the body.
 ///
@@ -45,8 +45,8 @@ pub(crate) fn prepare(
     }
     let (mut object, mut warnings) =
         validation::decode(resource, write.input.clone(), write.validation)?;
-    place(write, &mut object)?;
-    identify(write, &mut object, context)?;
+    set_name_and_namespace(write, &mut object)?;
+    set_system_metadata(write, &mut object, context)?;
     if resource.subresources.status {
         object.as_object_mut().and_then(|map| map.remove("status"));
     }
@@ -69,7 +69,7 @@ pub(crate) fn prepare(
 }
 
 /// Checks that namespace and name agree with the URL.
-fn place(write: &ObjectWrite, object: &mut Value) -> Result<(), StatusError> {
+fn set_name_and_namespace(write: &ObjectWrite, object: &mut Value) -> Result<(), StatusError> {
     let own = metadata::text(object, "namespace").to_owned();
     match write
         .namespace
@@ -77,7 +77,7 @@ fn place(write: &ObjectWrite, object: &mut Value) -> Result<(), StatusError> {
         .filter(|_| write.resource.namespaced)
     {
         Some(namespace) if own.is_empty() || own == namespace => {
-            metadata::map(object).insert("namespace".into(), namespace.into());
+            metadata::map_mut(object).insert("namespace".into(), namespace.into());
         }
         Some(_) => {
             const TEXT: &str = "the namespace of the provided object does not match the namespace sent \
@@ -89,11 +89,11 @@ fn place(write: &ObjectWrite, object: &mut Value) -> Result<(), StatusError> {
                 "objects of this kind must be created in a namespace",
             ));
         }
-        None => _ = metadata::map(object).remove("namespace"),
+        None => _ = metadata::map_mut(object).remove("namespace"),
     }
     let name = metadata::text(object, "name");
     if !write.name.is_empty() && name.is_empty() {
-        metadata::map(object).insert("name".into(), write.name.as_str().into());
+        metadata::map_mut(object).insert("name".into(), write.name.as_str().into());
     } else if !write.name.is_empty() && name != write.name {
         let text = format!(
             "the name of the object ({name}) does not match the name on the URL ({})",
@@ -105,7 +105,7 @@ fn place(write: &ObjectWrite, object: &mut Value) -> Result<(), StatusError> {
 }
 
 /// Sets the metadata that only the server writes.
-fn identify(
+fn set_system_metadata(
     write: &ObjectWrite,
     object: &mut Value,
     context: &mut WriteContext<'_>,
@@ -123,10 +123,10 @@ fn identify(
             return Err(StatusError::invalid(group, kind, "", vec![cause]));
         }
         let name = context.ids.name(&base);
-        metadata::map(object).insert("name".into(), name.into());
+        metadata::map_mut(object).insert("name".into(), name.into());
     }
     let uid = context.ids.uid();
-    let map = metadata::map(object);
+    let map = metadata::map_mut(object);
     for field in [
         "resourceVersion",
         "deletionTimestamp",
@@ -142,7 +142,7 @@ fn identify(
     map.insert("uid".into(), uid.into());
     map.insert(
         "creationTimestamp".into(),
-        metadata::stamp(context.now).into(),
+        metadata::format_time(context.now).into(),
     );
     if write.resource.generation {
         map.insert("generation".into(), 1.into());
@@ -172,17 +172,17 @@ pub(crate) fn store(
     // A name given in the request is the one that was authorised and admitted, so it is never
     // replaced.
     let generated = write.name.is_empty() && metadata::text(&write.input.value, "name").is_empty();
-    for attempt in 0..NAMES_TRIED {
+    for attempt in 0..NAME_ATTEMPTS {
         let name = metadata::text(&object, "name").to_owned();
-        let key = keys::of(&write.resource, write.namespace.as_deref(), &name);
+        let key = keys::for_object(&write.resource, write.namespace.as_deref(), &name);
         let Some(present) = staged.read(&key) else {
             versions::put(staged, write, context, &key, object)?;
             return Ok(key);
         };
-        if !generated || attempt + 1 == NAMES_TRIED {
+        if !generated || attempt + 1 == NAME_ATTEMPTS {
             let gr = write.resource.group_resource();
             let failure = match metadata::is_deleting(&present) {
-                true => StatusError::still_exists(&gr, &name),
+                true => StatusError::being_deleted(&gr, &name),
                 false => StatusError::already_exists(&gr, &name),
             };
             return Err(if generated {
@@ -192,7 +192,7 @@ pub(crate) fn store(
             });
         }
         let other = context.ids.name(&base);
-        metadata::map(&mut object).insert("name".into(), other.into());
+        metadata::map_mut(&mut object).insert("name".into(), other.into());
     }
     Err(StatusError::internal("no name could be generated"))
 }
@@ -205,7 +205,7 @@ fn check_definition(staged: &mut StagedTxn, write: &ObjectWrite) -> Result<(), S
         return Ok(());
     }
     let key = keys::definition(&resource.group, &resource.plural);
-    if staged.is_at(&key, resource.defined_at) {
+    if staged.is_at(&key, resource.crd_revision) {
         return Ok(());
     }
     let Some(definition) = staged.read(&key) else {

@@ -28,7 +28,7 @@ pub(crate) fn run(
     check_preconditions(write, options, &old)?;
     check_allowed(write, context)?;
     let warnings = hooks::delete(staged, write, context, &old)?;
-    let result = end(staged, write, options, &old, context)?;
+    let result = mark_or_remove(staged, write, options, &old, context)?;
     Ok(PlannedResult { warnings, ..result })
 }
 
@@ -86,7 +86,7 @@ fn check_allowed(write: &ObjectWrite, context: &WriteContext<'_>) -> Result<(), 
 }
 
 /// Marks the object, or removes it if nothing keeps it.
-fn end(
+fn mark_or_remove(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     options: &Options,
@@ -105,14 +105,16 @@ fn end(
     let is_first = !metadata::is_deleting(old);
     if is_first
         && write.resource.special == SpecialKind::Definition
-        && !finalizers.iter().any(|f| f == definition::CLEANUP)
+        && !finalizers
+            .iter()
+            .any(|f| f == definition::CLEANUP_FINALIZER)
     {
         // The objects of the kind are deleted in a second step, when no new ones can appear.
-        finalizers.push(definition::CLEANUP.to_owned());
+        finalizers.push(definition::CLEANUP_FINALIZER.to_owned());
     }
     metadata::set_finalizers(&mut object, &finalizers);
     if is_first {
-        mark(&mut object, write, context);
+        mark_deleting(&mut object, write, context);
     }
     let held = !finalizers.is_empty()
         || (write.resource.special == SpecialKind::Namespace && !namespace::is_released(&object));
@@ -143,24 +145,24 @@ fn end(
     })
 }
 
-fn mark(object: &mut Value, write: &ObjectWrite, context: &WriteContext<'_>) {
+fn mark_deleting(object: &mut Value, write: &ObjectWrite, context: &WriteContext<'_>) {
     if write.resource.generation {
-        metadata::next_generation(object);
+        metadata::increment_generation(object);
     }
-    let map = metadata::map(object);
+    let map = metadata::map_mut(object);
     map.insert(
         "deletionTimestamp".into(),
-        metadata::stamp(context.now).into(),
+        metadata::format_time(context.now).into(),
     );
     map.insert("deletionGracePeriodSeconds".into(), 0.into());
     match write.resource.special {
         SpecialKind::Namespace => namespace::on_delete(object),
         SpecialKind::Definition => {
-            metadata::map(object).remove("deletionGracePeriodSeconds");
+            metadata::map_mut(object).remove("deletionGracePeriodSeconds");
             definition::set_step(object, definition::DefinitionDeletionStep::Pending);
         }
         SpecialKind::None
-        | SpecialKind::Account
+        | SpecialKind::ServiceAccount
         | SpecialKind::ConfigMap
         | SpecialKind::Secret
         | SpecialKind::Event

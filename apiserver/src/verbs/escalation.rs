@@ -9,7 +9,7 @@ use objects::user::RequestAttributes;
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{PlannedResult, ResultBody, compute};
+use super::{PlannedResult, ResultBody, dispatch};
 use crate::authorize::is_superuser;
 use crate::rbac::cover::{self, CoverageError};
 use crate::rbac::parse::aggregation_selectors;
@@ -32,7 +32,7 @@ pub(crate) fn run(
 ) -> Result<PlannedResult, StatusError> {
     let named = (!write.name.is_empty()).then(|| write.key());
     let old = named.and_then(|key| staged.read(&key));
-    let result = compute(staged, write, context)?;
+    let result = dispatch(staged, write, context)?;
     if let ResultBody::Stored(key) = &result.body
         && let Some(new) = staged.read(key)
     {
@@ -56,8 +56,8 @@ fn check(
         return Ok(());
     }
     match write.resource.kind.as_str() {
-        "Role" | "ClusterRole" => role(write, old, new, context),
-        _ => binding(staged, write, new, context),
+        "Role" | "ClusterRole" => check_role(write, old, new, context),
+        _ => check_binding(staged, write, new, context),
     }
 }
 
@@ -72,7 +72,7 @@ fn same_permissions(old: &Value, new: &Value) -> bool {
         && labels(old) == labels(new)
 }
 
-fn role(
+fn check_role(
     write: &ObjectWrite,
     old: Option<&Value>,
     new: &Value,
@@ -87,18 +87,18 @@ fn role(
     ) {
         return Ok(());
     }
-    let refuse = |text: &str| refusal(write, new, text);
-    covered(write, &PolicyRule::of(new), context).map_err(|text| refuse(&text))?;
+    let refuse = |text: &str| forbidden_error(write, new, text);
+    check_covered(write, &PolicyRule::from_role(new), context).map_err(|text| refuse(&text))?;
     let is_aggregated = |role: &Value| !aggregation_selectors(role).is_empty();
     if is_aggregated(new) || old.is_some_and(is_aggregated) {
         const TEXT: &str = "must have cluster-admin privileges to use the aggregationRule";
-        let everything = [PolicyRule::everything(), PolicyRule::everywhere()];
-        covered(write, &everything, context).map_err(|_missing| refuse(TEXT))?;
+        let everything = [PolicyRule::all_resources(), PolicyRule::all_paths()];
+        check_covered(write, &everything, context).map_err(|_missing| refuse(TEXT))?;
     }
     Ok(())
 }
 
-fn binding(
+fn check_binding(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     new: &Value,
@@ -113,7 +113,7 @@ fn binding(
         return Ok(());
     }
     let rules = rules_of(staged, write, plural, name, context)?;
-    covered(write, &rules, context).map_err(|text| refusal(write, new, &text))
+    check_covered(write, &rules, context).map_err(|text| forbidden_error(write, new, &text))
 }
 
 /// Returns the rules that a role grants. They are read through the staged transaction, because it
@@ -136,7 +136,7 @@ fn rules_of(
         .flatten()
     {
         Some(rules) => Ok(rules.to_vec()),
-        None => Ok(PolicyRule::of(&role)),
+        None => Ok(PolicyRule::from_role(&role)),
     }
 }
 
@@ -156,10 +156,13 @@ fn may(
         name: name.to_owned(),
         ..RequestAttributes::default()
     };
-    context.authorizer.why(context.user, &attrs).is_some()
+    context
+        .authorizer
+        .allow_reason(context.user, &attrs)
+        .is_some()
 }
 
-fn covered(
+fn check_covered(
     write: &ObjectWrite,
     wanted: &[PolicyRule],
     context: &WriteContext<'_>,
@@ -192,7 +195,7 @@ fn describe(gap: &CoverageError, context: &WriteContext<'_>) -> String {
     )
 }
 
-fn refusal(write: &ObjectWrite, object: &Value, text: &str) -> StatusError {
+fn forbidden_error(write: &ObjectWrite, object: &Value, text: &str) -> StatusError {
     StatusError::forbidden(
         &write.resource.group_resource(),
         metadata::text(object, "name"),

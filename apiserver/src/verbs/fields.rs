@@ -1,7 +1,7 @@
 //! Updates `metadata.managedFields` before an object is stored. For server-side apply, `apply.rs`
 //! has done it already.
 
-use objects::body::Media;
+use objects::body::BodyMediaType;
 use objects::managed::apply::same_except_managed_fields;
 use objects::managed::managers::{ManagedFields, ManagerWrite, is_reset};
 use objects::metadata;
@@ -12,7 +12,7 @@ use crate::write::{ObjectWrite, WriteAction, WriteContext};
 const FIELD: &str = "managedFields";
 
 fn is_applied(write: &ObjectWrite) -> bool {
-    write.action == WriteAction::Patch(Media::Apply)
+    write.action == WriteAction::Patch(BodyMediaType::Apply)
 }
 
 /// Sets the managedFields of a new object.
@@ -20,13 +20,17 @@ pub(crate) fn on_create(write: &ObjectWrite, object: &mut Value, context: &Write
     if is_applied(write) {
         return;
     }
-    metadata::map(object).remove(FIELD);
-    if context.author.tracked {
+    metadata::map_mut(object).remove(FIELD);
+    if context.field_manager.tracked {
         let resource = &write.resource;
-        let changes = resource.scope("").changes(resource.type_(), None, object);
-        let mut ledger = ManagedFields::default();
-        claim(write, context, |claim| ledger.update(&changes, claim));
-        put(object, ledger.encode());
+        let changes = resource
+            .write_scope("")
+            .changes(resource.merge_type(), None, object);
+        let mut managed_fields = ManagedFields::default();
+        with_manager(write, context, |claim| {
+            managed_fields.update(&changes, claim)
+        });
+        put(object, managed_fields.encode());
     }
 }
 
@@ -40,41 +44,41 @@ pub(crate) fn on_update(
 ) {
     let before = old["metadata"].get(FIELD);
     let owners = if is_applied(write) {
-        applied(old, new, given)
-    } else if context.author.tracked {
-        tracked(write, old, new, given, context)
+        after_apply(old, new, given)
+    } else if context.field_manager.tracked {
+        after_tracked_update(write, old, new, given, context)
     } else {
-        disowned(write, old, new)
+        after_system_update(write, old, new)
     };
     match owners {
-        ManagedFieldsUpdate::AsBefore => put(new, before.cloned()),
-        ManagedFieldsUpdate::Now(owners) => put(new, owners),
+        ManagedFieldsUpdate::Unchanged => put(new, before.cloned()),
+        ManagedFieldsUpdate::Replace(owners) => put(new, owners),
     }
 }
 
 enum ManagedFieldsUpdate {
-    AsBefore,
-    Now(Option<Value>),
+    Unchanged,
+    Replace(Option<Value>),
 }
 
 /// Keeps the old entry if an apply changes only its time.
-fn applied(old: &Value, new: &Value, given: Option<Value>) -> ManagedFieldsUpdate {
+fn after_apply(old: &Value, new: &Value, given: Option<Value>) -> ManagedFieldsUpdate {
     let before = old["metadata"].get(FIELD);
     let agree = || {
         let (before, now) = (
             ManagedFields::decode(before),
             ManagedFields::decode(given.as_ref()),
         );
-        before.is_ok_and(|before| now.is_ok_and(|now| now.agrees(&before)))
+        before.is_ok_and(|before| now.is_ok_and(|now| now.has_same_ownership(&before)))
     };
     if same_except_managed_fields(old, new) && agree() {
-        ManagedFieldsUpdate::AsBefore
+        ManagedFieldsUpdate::Unchanged
     } else {
-        ManagedFieldsUpdate::Now(given)
+        ManagedFieldsUpdate::Replace(given)
     }
 }
 
-fn tracked(
+fn after_tracked_update(
     write: &ObjectWrite,
     old: &Value,
     new: &Value,
@@ -85,35 +89,38 @@ fn tracked(
     // Only writes of the object itself may set managedFields.
     let given = given.filter(|_| write.subresource.is_empty());
     if given.as_ref().is_some_and(is_reset) {
-        return ManagedFieldsUpdate::Now(None);
+        return ManagedFieldsUpdate::Replace(None);
     }
     let theirs = given.filter(|given| Some(given) != before);
     let theirs = theirs.and_then(|given| ManagedFields::decode(Some(&given)).ok());
-    let theirs = theirs.filter(|ledger| !ledger.is_empty());
+    let theirs = theirs.filter(|managed_fields| !managed_fields.is_empty());
     if theirs.is_none() && before.is_none() {
         // The object has never been applied, and was not tracked from its creation.
-        return ManagedFieldsUpdate::AsBefore;
+        return ManagedFieldsUpdate::Unchanged;
     }
-    let (resource, type_) = (&write.resource, write.resource.type_());
+    let (resource, type_) = (&write.resource, write.resource.merge_type());
     let changes = resource
-        .scope(&write.subresource)
+        .write_scope(&write.subresource)
         .changes(type_, Some(old), new);
     if theirs.is_none() && changes.is_empty() {
-        return ManagedFieldsUpdate::AsBefore;
+        return ManagedFieldsUpdate::Unchanged;
     }
-    let mut ledger = theirs.unwrap_or_else(|| ManagedFields::decode(before).unwrap_or_default());
-    if ledger.is_empty() {
-        return ManagedFieldsUpdate::AsBefore;
+    let mut managed_fields =
+        theirs.unwrap_or_else(|| ManagedFields::decode(before).unwrap_or_default());
+    if managed_fields.is_empty() {
+        return ManagedFieldsUpdate::Unchanged;
     }
-    ledger.refresh(type_, |version| is_served(write, context, version));
-    claim(write, context, |claim| ledger.update(&changes, claim));
-    ManagedFieldsUpdate::Now(ledger.encode())
+    managed_fields.adapt_to_schema(type_, |version| is_served(write, context, version));
+    with_manager(write, context, |claim| {
+        managed_fields.update(&changes, claim)
+    });
+    ManagedFieldsUpdate::Replace(managed_fields.encode())
 }
 
 /// Handles a write by the cluster's own components: they own no fields, but other managers lose the
 /// fields that they change. Their most frequent write, a status that no other manager owns, is
 /// skipped.
-fn disowned(write: &ObjectWrite, old: &Value, new: &Value) -> ManagedFieldsUpdate {
+fn after_system_update(write: &ObjectWrite, old: &Value, new: &Value) -> ManagedFieldsUpdate {
     let before = old["metadata"].get(FIELD);
     let of_status = |entry: &Value| entry.get("subresource").is_some_and(|s| s == "status");
     let entries = before
@@ -121,32 +128,32 @@ fn disowned(write: &ObjectWrite, old: &Value, new: &Value) -> ManagedFieldsUpdat
         .map_or(&[][..], Vec::as_slice);
     let status_only = write.subresource == "status" && !entries.iter().any(of_status);
     if entries.is_empty() || status_only {
-        return ManagedFieldsUpdate::AsBefore;
+        return ManagedFieldsUpdate::Unchanged;
     }
-    let (resource, type_) = (&write.resource, write.resource.type_());
+    let (resource, type_) = (&write.resource, write.resource.merge_type());
     let changes = resource
-        .scope(&write.subresource)
+        .write_scope(&write.subresource)
         .changes(type_, Some(old), new);
     match ManagedFields::decode(before) {
-        Ok(mut ledger) if !changes.is_empty() => {
-            ledger.disown(&changes);
-            ManagedFieldsUpdate::Now(ledger.encode())
+        Ok(mut managed_fields) if !changes.is_empty() => {
+            managed_fields.disown(&changes);
+            ManagedFieldsUpdate::Replace(managed_fields.encode())
         }
-        Ok(_) | Err(_) => ManagedFieldsUpdate::AsBefore,
+        Ok(_) | Err(_) => ManagedFieldsUpdate::Unchanged,
     }
 }
 
 /// Calls `with` for the manager of a write.
-pub(crate) fn claim<T>(
+pub(crate) fn with_manager<T>(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
     with: impl FnOnce(&ManagerWrite<'_>) -> T,
 ) -> T {
     with(&ManagerWrite {
-        manager: context.author.name,
+        manager: context.field_manager.name,
         api_version: &write.resource.api_version(),
         subresource: &write.subresource,
-        now: &metadata::stamp(context.now),
+        now: &metadata::format_time(context.now),
     })
 }
 
@@ -166,7 +173,7 @@ pub(crate) fn is_served(
 /// Sets the managedFields of an object; none removes them.
 pub(crate) fn put(object: &mut Value, owners: Option<Value>) {
     match owners {
-        Some(owners) => _ = metadata::map(object).insert(FIELD.into(), owners),
-        None => _ = metadata::map(object).remove(FIELD),
+        Some(owners) => _ = metadata::map_mut(object).insert(FIELD.into(), owners),
+        None => _ = metadata::map_mut(object).remove(FIELD),
     }
 }

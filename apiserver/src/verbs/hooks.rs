@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use objects::body::Media;
+use objects::body::BodyMediaType;
 use objects::registry::SpecialKind;
 use objects::registry::builtin::admission::{GROUP, POLICIES, QUOTAS};
 use objects::status::StatusError;
@@ -19,7 +19,7 @@ use crate::admission::snapshot::AdmissionSnapshot;
 use crate::admission::webhook_calls::WebhookCalls;
 use crate::admission::webhooks::{self, AdmissionWebhook, WebhookDispatch};
 use crate::admission::{limits, policy, quota, type_checking};
-use crate::special::author::{self, is_remade};
+use crate::special::author::{self, is_rewritten_member};
 use crate::special::task::security;
 use crate::special::{agent, naming, pool_access};
 use crate::staged_txn::StagedTxn;
@@ -36,21 +36,21 @@ pub(crate) fn mutate(
     object: &mut Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, StatusError> {
-    if write.is_task() && (old.is_none() || is_remade(write, context.user)) {
-        let items = limits::items(staged.view(), namespace(write));
-        limits::fill(&items, object);
+    if write.is_task() && (old.is_none() || is_rewritten_member(write, context.user)) {
+        let items = limits::task_limits(staged.view(), namespace(write));
+        limits::apply_defaults(&items, object);
     }
-    settle_own(staged, write, context, object, old)?;
+    fill_status(staged, write, context, object, old)?;
     let (changed, warnings) = match sources_for(write, context) {
         Some(sources) => run_mutating(staged, write, context, sources, Some(object), old)?,
         None => (None, Vec::new()),
     };
     if let Some(changed) = changed {
         *object = changed;
-        settle_own(staged, write, context, object, old)?;
+        fill_status(staged, write, context, object, old)?;
     }
     if sets_processes(write, context, old) {
-        let before = before_remake(staged, write, context, old);
+        let before = before_rewrite(staged, write, context, old);
         security::confine(staged, write, context, object, before.as_ref().or(old));
     }
     author::record(write, context.user, object, old);
@@ -69,10 +69,10 @@ pub(crate) fn validate(
     old: Option<&Value>,
 ) -> Result<Vec<String>, StatusError> {
     pool_access::check(staged, write, context, object, old)?;
-    let before = before_remake(staged, write, context, old);
+    let before = before_rewrite(staged, write, context, old);
     let old = before.as_ref().or(old);
     agent::check(write, context.user, object, old)?;
-    let mut warnings = remarks(write, object, old);
+    let mut warnings = spec_warnings(write, object, old);
     if sets_processes(write, context, old) {
         warnings.extend(security::check(staged, write, context, object, old)?);
     }
@@ -82,8 +82,8 @@ pub(crate) fn validate(
         && is_enforced(write, context, old)
         && (changed("resources") || changed("limits"))
     {
-        let items = limits::items(staged.view(), namespace(write));
-        let problems = limits::problems(&items, object);
+        let items = limits::task_limits(staged.view(), namespace(write));
+        let problems = limits::violations(&items, object);
         if !problems.is_empty() {
             return Err(forbidden(write, object, &limits::aggregate(&problems)));
         }
@@ -128,7 +128,7 @@ pub(crate) fn delete(
 }
 
 /// Returns warnings about values in this write that are valid but probably unintended.
-fn remarks(write: &ObjectWrite, object: &Value, old: Option<&Value>) -> Vec<String> {
+fn spec_warnings(write: &ObjectWrite, object: &Value, old: Option<&Value>) -> Vec<String> {
     let resource = &write.resource;
     let is_new = old.is_none_or(|old| old["spec"] != object["spec"]);
     if resource.group != manifests::kinds::GROUP || !write.subresource.is_empty() || !is_new {
@@ -165,9 +165,11 @@ fn is_exempt(write: &ObjectWrite, user: &User) -> bool {
     }
     // Finalizers, retries, evictions, drains and garbage collection.
     let is_lifecycle = match write.action {
-        WriteAction::Create | WriteAction::Apply | WriteAction::Patch(Media::Apply) => false,
+        WriteAction::Create | WriteAction::Apply | WriteAction::Patch(BodyMediaType::Apply) => {
+            false
+        }
         WriteAction::Update | WriteAction::Patch(_) | WriteAction::Delete(_) => {
-            !is_remade(write, user)
+            !is_rewritten_member(write, user)
         }
     };
     user.is_system() && (is_report || is_lifecycle)
@@ -175,8 +177,8 @@ fn is_exempt(write: &ObjectWrite, user: &User) -> bool {
 
 /// Turns any webhook rejection of a controller's write into 403. After a 500 the controller would
 /// retry the transaction until the webhook is back, and its other writes would wait.
-fn definite(context: &WriteContext<'_>, failure: StatusError) -> StatusError {
-    if !context.user.is_system() || failure.is_undecided() || failure.code() == 403 {
+fn forbidden_for_controllers(context: &WriteContext<'_>, failure: StatusError) -> StatusError {
+    if !context.user.is_system() || failure.is_webhook_pending() || failure.code() == 403 {
         return failure;
     }
     StatusError::forbidden_text(failure.message())
@@ -243,7 +245,7 @@ fn run_mutating(
         &snapshot.mutating,
         |dispatch| webhooks::mutate(dispatch, &attrs, &apply),
     )
-    .map_err(|failure| definite(context, failure))
+    .map_err(|failure| forbidden_for_controllers(context, failure))
 }
 
 fn run_validating(
@@ -256,20 +258,20 @@ fn run_validating(
 ) -> Result<Vec<String>, StatusError> {
     let attrs = admission_request(write, context, object, old);
     let policies = &snapshot.policies;
-    let refused = |failure| definite(context, failure);
+    let refused = |failure| forbidden_for_controllers(context, failure);
     let mut warnings = webhook_calls
-        .with_annotations(|notes| {
-            policy::validate(staged, policies, context.registry, &attrs, notes)
+        .with_annotations(|annotations| {
+            policy::validate(staged, policies, context.registry, &attrs, annotations)
         })
         .map_err(refused)?;
-    let said = with_dispatch(
+    let webhook_warnings = with_dispatch(
         staged,
         context,
         webhook_calls,
         &snapshot.validating,
         |dispatch| webhooks::validate(dispatch, &attrs),
     );
-    warnings.extend(said.map_err(refused)?);
+    warnings.extend(webhook_warnings.map_err(refused)?);
     Ok(warnings)
 }
 
@@ -297,7 +299,8 @@ fn charge(
 
 /// Returns true if quotas and limits apply to this write.
 fn is_enforced(write: &ObjectWrite, context: &WriteContext<'_>, old: Option<&Value>) -> bool {
-    let made_by_controllers = write.is_task() && (old.is_none() || is_remade(write, context.user));
+    let made_by_controllers =
+        write.is_task() && (old.is_none() || is_rewritten_member(write, context.user));
     write.subresource.is_empty()
         && !context.user.is_in(AGENTS)
         && (!context.user.is_system() || made_by_controllers)
@@ -313,13 +316,13 @@ fn sets_processes(write: &ObjectWrite, context: &WriteContext<'_>, old: Option<&
 
 /// For a task that is being rewritten, returns it as it was before this transaction, whose first
 /// step cleared the fields that the second one sets.
-fn before_remake(
+fn before_rewrite(
     staged: &StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,
     old: Option<&Value>,
 ) -> Option<Value> {
-    old.filter(|_| is_remade(write, context.user))?;
+    old.filter(|_| is_rewritten_member(write, context.user))?;
     let item = staged.view().get(&write.key())?;
     Some(object::decode(&staged.vault().open(item)))
 }
@@ -337,7 +340,7 @@ fn forbidden(write: &ObjectWrite, object: &Value, text: &str) -> StatusError {
 }
 
 /// Fills the status of definitions, quotas and policies as they are written.
-fn settle_own(
+fn fill_status(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,
@@ -346,11 +349,11 @@ fn settle_own(
 ) -> Result<(), StatusError> {
     let resource = &write.resource;
     if resource.special == SpecialKind::Definition && write.subresource.is_empty() {
-        naming::settle(staged, context, object, old);
+        naming::resolve_names(staged, context, object, old);
     }
     if resource.group.is_empty() && resource.plural == QUOTAS && write.subresource.is_empty() {
-        let mut tally = quota::QuotaUsageCache::default();
-        object["status"] = quota::status(staged.view(), object, namespace(write), &mut tally);
+        let mut cache = quota::QuotaUsageCache::default();
+        object["status"] = quota::status(staged.view(), object, namespace(write), &mut cache);
     }
     if resource.group == GROUP && resource.plural == POLICIES && write.subresource.is_empty() {
         let generation = object["metadata"]["generation"].clone();

@@ -45,7 +45,7 @@ pub(crate) enum InventoryVerdict {
 ///
 /// # Errors
 /// 404 if the agent is not registered, or a transient failure to write an event.
-pub(crate) fn take(
+pub(crate) fn apply(
     staged: &mut StagedTxn,
     context: &mut WriteContext<'_>,
     agent: &str,
@@ -125,7 +125,7 @@ pub(crate) fn classify(task: Option<&Value>, run: &KnownRun, agent: &str) -> Inv
         } else {
             InventoryVerdict::Superseded
         }
-    } else if state.is_active() && !began_after(run, &status["boundAt"]) {
+    } else if state.is_active() && !started_after(run, &status["boundAt"]) {
         // It was placed after the restore, because this agent did not report in time.
         InventoryVerdict::Superseded
     } else {
@@ -134,7 +134,7 @@ pub(crate) fn classify(task: Option<&Value>, run: &KnownRun, agent: &str) -> Inv
 }
 
 /// True if the command was started after this time.
-fn began_after(run: &KnownRun, bound_at: &Value) -> bool {
+fn started_after(run: &KnownRun, bound_at: &Value) -> bool {
     let bound_at = bound_at.as_str().map(str::parse::<Timestamp>);
     match (run.started_us, bound_at) {
         (Some(started_us), Some(Ok(at))) => started_us > at.as_microsecond(),
@@ -164,7 +164,7 @@ fn adopt(
         pool: pool.as_ref(),
         reason: "Adopted",
         // Only the agent knows which ports the run was given.
-        taken: &TaskAllocation::default(),
+        allocation: &TaskAllocation::default(),
     };
     Ok(placement.bind(task, &spec, &before, now))
 }
@@ -185,7 +185,7 @@ fn name_lists(names: &[String]) -> Vec<String> {
 }
 
 fn event((agent, uid): (&str, &str), names: &str, now: Timestamp) -> Value {
-    let now = metadata::stamp(now);
+    let now = metadata::format_time(now);
     let message = format!(
         "stopping tasks that this cluster does not know, because they were deleted or are newer \
          than the snapshot that the cluster was restored from: {names}"
@@ -214,11 +214,11 @@ fn emit_event(
         namespace: Some("default".to_owned()),
         name: String::new(),
         subresource: String::new(),
-        input: ParsedBody::of(event),
+        input: ParsedBody::from_value(event),
         validation: FieldValidation::Ignore,
     };
     match create::run(staged, &creation, context) {
-        Err(failure) if failure.is_undecided() || failure.is_redefined() => Err(failure),
+        Err(failure) if failure.is_webhook_pending() || failure.is_crd_changed() => Err(failure),
         Ok(_) => Ok(()),
         Err(refused) => {
             tracing::warn!(
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_for_a_run() {
+    fn runs_are_classified() {
         let later = Some(11_000_000);
         let earlier = Some(9_000_000);
         let table = [

@@ -1,7 +1,7 @@
 //! PATCH: JSON patch (RFC 6902), merge patch (RFC 7396), strategic merge for built-in kinds.
 
 use json_patch::PatchOperation;
-use objects::body::{Media, ParsedBody};
+use objects::body::{BodyMediaType, ParsedBody};
 use objects::object::{DEPTH_MAX, depth};
 use objects::params::FieldValidation;
 use objects::status::{StatusCause, StatusError};
@@ -17,7 +17,7 @@ const OPERATIONS_MAX: usize = 10_000;
 
 /// Maximum number of bytes that a JSON patch may copy or move. Kubernetes has this limit for
 /// copies, each of which can double the object.
-const CARRIED_BYTES_MAX: usize = 3 << 20;
+const COPIED_BYTES_MAX: usize = 3 << 20;
 
 /// Applies the body to the present object.
 ///
@@ -26,7 +26,7 @@ const CARRIED_BYTES_MAX: usize = 3 << 20;
 pub fn run(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
-    media: Media,
+    media: BodyMediaType,
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
     let old = versions::existing(staged, write, context)?;
@@ -42,7 +42,7 @@ pub fn run(
     };
     let (new, mut warnings) = match validation::decode(resource, input, write.validation) {
         Err(failure) if write.validation == FieldValidation::Strict => {
-            return Err(strict(write, failure));
+            return Err(strict_decoding_error(write, failure));
         }
         other => other?,
     };
@@ -62,18 +62,18 @@ pub fn apply(
     if write.subresource.is_empty() && staged.read(&write.key()).is_none() {
         return create::run(staged, write, context);
     }
-    run(staged, write, Media::MergePatch, context)
+    run(staged, write, BodyMediaType::MergePatch, context)
 }
 
 /// Checks the media type before anything is read.
 ///
 /// # Errors
 /// 415 with the accepted types.
-pub(crate) fn check_media(write: &ObjectWrite, media: Media) -> Result<(), StatusError> {
+pub(crate) fn check_media(write: &ObjectWrite, media: BodyMediaType) -> Result<(), StatusError> {
     let accepted = match media {
-        Media::JsonPatch | Media::MergePatch | Media::Apply => true,
-        Media::StrategicMerge => write.resource.strategic_merge,
-        Media::Json | Media::Yaml | Media::Protobuf => false,
+        BodyMediaType::JsonPatch | BodyMediaType::MergePatch | BodyMediaType::Apply => true,
+        BodyMediaType::StrategicMerge => write.resource.strategic_merge,
+        BodyMediaType::Json | BodyMediaType::Yaml | BodyMediaType::Protobuf => false,
     };
     if accepted {
         Ok(())
@@ -88,23 +88,26 @@ pub(crate) fn check_media(write: &ObjectWrite, media: Media) -> Result<(), Statu
 /// 400, 413, 415, 422.
 pub fn apply_to(
     write: &ObjectWrite,
-    media: Media,
+    media: BodyMediaType,
     object: &mut Value,
 ) -> Result<Vec<String>, StatusError> {
     let patch = &write.input.value;
     match media {
-        Media::JsonPatch => json_patch(write, patch, object).map(|()| Vec::new()),
-        Media::MergePatch if patch.is_object() => {
+        BodyMediaType::JsonPatch => json_patch(write, patch, object).map(|()| Vec::new()),
+        BodyMediaType::MergePatch if patch.is_object() => {
             json_patch::merge(object, patch);
             Ok(Vec::new())
         }
-        Media::StrategicMerge if patch.is_object() => {
+        BodyMediaType::StrategicMerge if patch.is_object() => {
             strategic::merge(&write.resource.kind, object, patch)
         }
-        Media::MergePatch | Media::StrategicMerge => {
+        BodyMediaType::MergePatch | BodyMediaType::StrategicMerge => {
             Err(StatusError::bad_request("a merge patch must be an object"))
         }
-        Media::Json | Media::Yaml | Media::Apply | Media::Protobuf => {
+        BodyMediaType::Json
+        | BodyMediaType::Yaml
+        | BodyMediaType::Apply
+        | BodyMediaType::Protobuf => {
             Err(StatusError::unsupported_media(write.resource.patch_types()))
         }
     }
@@ -122,16 +125,16 @@ fn json_patch(write: &ObjectWrite, patch: &Value, object: &mut Value) -> Result<
         serde_json::from_value(patch.clone()).map_err(|error| {
             StatusError::bad_request(format!("the JSON patch does not decode: {error}"))
         })?;
-    let mut budget = CARRIED_BYTES_MAX;
+    let mut budget = COPIED_BYTES_MAX;
     for (n, operation) in operations.iter().enumerate() {
         // One at a time, because the cost of a copy depends on the operations before it.
         check_limits(operation, object, &mut budget)?;
-        if is_absent_as_tested(operation, object) {
+        if is_null_test_on_missing_path(operation, object) {
             continue;
         }
         json_patch::patch(object, std::slice::from_ref(operation)).map_err(|mut error| {
             error.operation = n;
-            let cause = StatusCause::of("patch", format!("Invalid value: {error}"));
+            let cause = StatusCause::new("patch", format!("Invalid value: {error}"));
             let (group, kind) = (&write.resource.group, &write.resource.kind);
             StatusError::invalid(group, kind, &write.name, vec![cause])
         })?;
@@ -141,7 +144,7 @@ fn json_patch(write: &ObjectWrite, patch: &Value, object: &mut Value) -> Result<
 
 /// True for a test for null at a missing path. It succeeds in Kubernetes, unlike in RFC 6902;
 /// kube-rs uses it to check that there is no finalizer yet.
-fn is_absent_as_tested(operation: &PatchOperation, object: &Value) -> bool {
+fn is_null_test_on_missing_path(operation: &PatchOperation, object: &Value) -> bool {
     let PatchOperation::Test(test) = operation else {
         return false;
     };
@@ -173,7 +176,7 @@ fn check_limits(
     if is_carried {
         *budget = budget.checked_sub(value.to_string().len()).ok_or_else(|| {
             StatusError::too_large(format!(
-                "a JSON patch may copy and move {CARRIED_BYTES_MAX} bytes in all"
+                "a JSON patch may copy and move {COPIED_BYTES_MAX} bytes in all"
             ))
         })?;
     }
@@ -181,7 +184,7 @@ fn check_limits(
 }
 
 /// Strict decoding of a patched object fails with 422, not 400.
-fn strict(write: &ObjectWrite, failure: StatusError) -> StatusError {
+fn strict_decoding_error(write: &ObjectWrite, failure: StatusError) -> StatusError {
     let Some((_, problems)) = failure.message().split_once("strict decoding error: ") else {
         return failure;
     };
@@ -191,6 +194,6 @@ fn strict(write: &ObjectWrite, failure: StatusError) -> StatusError {
         group,
         kind,
         &write.name,
-        vec![StatusCause::of("patch", text)],
+        vec![StatusCause::new("patch", text)],
     )
 }

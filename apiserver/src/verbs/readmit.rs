@@ -1,7 +1,7 @@
 //! Processes an object that a mutating webhook has changed like any other: decodes it, drops
 //! unknown fields, adds defaults, and restores fields that only the server writes.
 
-use objects::body::{Media, ParsedBody};
+use objects::body::{BodyMediaType, ParsedBody};
 use objects::metadata;
 use objects::params::FieldValidation;
 use objects::status::StatusError;
@@ -21,25 +21,29 @@ pub(crate) fn patched(
     context: &WriteContext<'_>,
     present: &Value,
     old: Option<&Value>,
-    by: &Value,
+    json_patch: &Value,
 ) -> Result<Value, StatusError> {
     let resource = &write.resource;
     let mut object = present.clone();
     let carrier = ObjectWrite {
-        input: ParsedBody::of(by.clone()),
+        input: ParsedBody::from_value(json_patch.clone()),
         ..write.clone()
     };
-    patch::apply_to(&carrier, Media::JsonPatch, &mut object)
+    patch::apply_to(&carrier, BodyMediaType::JsonPatch, &mut object)
         .map_err(|failure| StatusError::internal(failure.message()))?;
     if object.is_object() {
         object["apiVersion"] = resource.api_version().into();
     }
     // Unknown fields are dropped silently, as in Kubernetes.
-    let (mut object, _) = decode(resource, ParsedBody::of(object), FieldValidation::Ignore)?;
+    let (mut object, _) = decode(
+        resource,
+        ParsedBody::from_value(object),
+        FieldValidation::Ignore,
+    )?;
     match old {
         Some(old) => update::merge(write, old, &mut object, context)?,
         None => {
-            metadata::retain(present, &mut object);
+            metadata::restore_immutable(present, &mut object);
             if resource.subresources.status {
                 object.as_object_mut().and_then(|map| map.remove("status"));
             }
@@ -47,7 +51,7 @@ pub(crate) fn patched(
         }
     }
     if let Some(managed) = present["metadata"].get("managedFields") {
-        metadata::map(&mut object).insert("managedFields".into(), managed.clone());
+        metadata::map_mut(&mut object).insert("managedFields".into(), managed.clone());
     }
     Ok(object)
 }

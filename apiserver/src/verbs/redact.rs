@@ -38,11 +38,11 @@ pub(crate) fn redact(
         return result;
     }
     let mut values = SecretValues::default();
-    values.of_body(&write.input.value);
+    values.add_body(&write.input.value);
     if !write.name.is_empty()
         && let Some(old) = staged.read(&write.key())
     {
-        values.of_body(&old);
+        values.add_body(&old);
     }
     match result {
         Ok(mut planned) => {
@@ -51,7 +51,7 @@ pub(crate) fn redact(
             }
             Ok(planned)
         }
-        Err(failure) => Err(failure.reworded(|text| values.hide(text))),
+        Err(failure) => Err(failure.map_messages(|text| values.hide(text))),
     }
 }
 
@@ -64,32 +64,32 @@ struct SecretValues {
 
 impl SecretValues {
     /// Takes the data of an object or merge patch, or the values of a JSON patch.
-    fn of_body(&mut self, body: &Value) {
+    fn add_body(&mut self, body: &Value) {
         for field in ["data", "stringData"] {
             // Users sometimes write a single value where a map belongs.
             if let Some(value) = body.get(field) {
                 let fields = value.as_object().into_iter().flatten();
                 self.keys.extend(fields.map(|(key, _)| key.clone()));
-                self.leaves(value);
+                self.add_leaves(value);
             }
         }
         for operation in body.as_array().into_iter().flatten() {
-            self.leaves(&operation["value"]);
+            self.add_leaves(&operation["value"]);
         }
     }
 
-    fn leaves(&mut self, value: &Value) {
+    fn add_leaves(&mut self, value: &Value) {
         match value {
             Value::Null | Value::Bool(_) => {}
             Value::Number(number) => _ = self.hidden.insert(number.to_string()),
-            Value::String(text) => self.text(text),
-            Value::Array(items) => items.iter().for_each(|item| self.leaves(item)),
-            Value::Object(fields) => fields.values().for_each(|value| self.leaves(value)),
+            Value::String(text) => self.add_text(text),
+            Value::Array(items) => items.iter().for_each(|item| self.add_leaves(item)),
+            Value::Object(fields) => fields.values().for_each(|value| self.add_leaves(value)),
         }
     }
 
     /// Adds the text, its base64 decoding, and the lines of both.
-    fn text(&mut self, text: &str) {
+    fn add_text(&mut self, text: &str) {
         let decoded = STANDARD.decode(text.trim()).unwrap_or_default();
         let decoded = String::from_utf8(decoded).unwrap_or_default();
         for text in [text, &decoded] {
@@ -123,15 +123,15 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn no_form_of_a_value_stays() {
+    fn every_encoding_of_a_value_is_redacted() {
         let mut values = SecretValues::default();
-        values.of_body(&json!({
+        values.add_body(&json!({
             "metadata": {"name": "web"}, "type": "Opaque",
             "data": {"password": "aHVudGVyMg==", "user": "user"},
             "stringData": {"pin": 123_456, "x": "ab", "key": "first line\nsecond \"line\""},
         }));
-        values.of_body(&json!([{"op": "test", "path": "/data/p", "value": "cGF0Y2hlZA=="}]));
-        values.of_body(&json!({"stringData": "misplaced"}));
+        values.add_body(&json!([{"op": "test", "path": "/data/p", "value": "cGF0Y2hlZA=="}]));
+        values.add_body(&json!({"stringData": "misplaced"}));
         for (text, shown) in [
             (
                 "expected map, got &{misplaced}",

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use objects::body::Media;
+use objects::body::BodyMediaType;
 use objects::metadata;
 use objects::registry::{ResourceDescriptor, ScalePaths};
 use objects::status::{StatusCause, StatusError};
@@ -68,7 +68,7 @@ pub(crate) fn write(
 ) -> Result<PlannedResult, StatusError> {
     let resource = &write.resource;
     let old = versions::existing(staged, write, context)?;
-    if write.action == WriteAction::Patch(Media::Apply) {
+    if write.action == WriteAction::Patch(BodyMediaType::Apply) {
         return apply(staged, write, &old, context);
     }
     let mut scale = read(resource, &old)?;
@@ -81,14 +81,14 @@ pub(crate) fn write(
     let replicas = replicas(write, &scale)?;
     let mut new = (*old).clone();
     let path = paths(resource)?.spec.replace('.', "/");
-    if let Some(place) = new.pointer_mut(&path) {
-        *place = replicas.into();
+    if let Some(field) = new.pointer_mut(&path) {
+        *field = replicas.into();
     }
     let version = metadata::text(&scale, "resourceVersion");
-    metadata::map(&mut new).insert("resourceVersion".into(), version.into());
+    metadata::map_mut(&mut new).insert("resourceVersion".into(), version.into());
     let result = update::replace(staged, write, &old, new.clone(), Vec::new(), context)?;
     // The new version is known only after the commit.
-    metadata::map(&mut new).remove("resourceVersion");
+    metadata::map_mut(&mut new).remove("resourceVersion");
     let body = ResultBody::Value(read(resource, &new)?);
     Ok(PlannedResult {
         body,
@@ -139,7 +139,7 @@ fn apply(
     }
     let result = apply_verb::merge_into(staged, write, old, &config, context)?;
     let mut new = Value::clone(&*versions::existing(staged, write, context)?);
-    metadata::map(&mut new).remove("resourceVersion");
+    metadata::map_mut(&mut new).remove("resourceVersion");
     let body = ResultBody::Value(read(resource, &new)?);
     Ok(PlannedResult { body, ..result })
 }

@@ -15,7 +15,7 @@ use objects::{keys, metadata, object};
 use serde_json::Value;
 
 use super::{PlannedResult, delete};
-use crate::special::definition::{self, CLEANUP, DefinitionDeletionStep};
+use crate::special::definition::{self, CLEANUP_FINALIZER, DefinitionDeletionStep};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, Options, WriteContext};
 
@@ -43,12 +43,12 @@ pub(crate) fn run(
         staged.put(key, object);
         return Ok(Vec::new());
     }
-    let Some(resource) = describe(&definition) else {
+    let Some(resource) = resource_of(&definition) else {
         // Another kind has its names. It was never served, so it has no objects.
-        release(staged, key, &definition);
+        remove_cleanup_finalizer(staged, key, &definition);
         return Ok(Vec::new());
     };
-    let prefix = keys::resource(&resource.group, &resource.plural);
+    let prefix = keys::resource_prefix(&resource.group, &resource.plural);
     let unmarked = staged
         .view()
         .prefix(&prefix)
@@ -60,13 +60,13 @@ pub(crate) fn run(
         results.push(delete::run(staged, &write, &Options::default(), context)?);
     }
     if staged.keys(&prefix).is_empty() {
-        release(staged, key, &definition);
+        remove_cleanup_finalizer(staged, key, &definition);
     }
     Ok(results)
 }
 
 /// The resource of the definition, even if no version is served. None: its names were never accepted.
-fn describe(definition: &Value) -> Option<Arc<ResourceDescriptor>> {
+fn resource_of(definition: &Value) -> Option<Arc<ResourceDescriptor>> {
     let mut definition = definition.clone();
     let versions = definition.pointer_mut("/spec/versions")?.as_array_mut()?;
     for version in versions {
@@ -81,10 +81,10 @@ fn describe(definition: &Value) -> Option<Arc<ResourceDescriptor>> {
     }))
 }
 
-fn release(staged: &mut StagedTxn, key: &Bytes, definition: &Value) {
+fn remove_cleanup_finalizer(staged: &mut StagedTxn, key: &Bytes, definition: &Value) {
     let before = metadata::finalizers(definition);
     let mut finalizers = before.clone();
-    finalizers.retain(|finalizer| finalizer != CLEANUP);
+    finalizers.retain(|finalizer| finalizer != CLEANUP_FINALIZER);
     if finalizers.is_empty() {
         staged.remove(key);
     } else if finalizers != before {

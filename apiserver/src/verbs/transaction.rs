@@ -5,7 +5,7 @@ use std::sync::Arc;
 use manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
-use objects::body::{Media, ParsedBody};
+use objects::body::{BodyMediaType, ParsedBody};
 use objects::params::{FieldValidation, Params};
 use objects::registry::{ResourceDescriptor, ResourceRegistry};
 use objects::status::StatusError;
@@ -61,16 +61,17 @@ pub(crate) fn plan(
     user: &User,
     authorizer: &Authorizer,
 ) -> Result<ResolvedTransaction, StatusError> {
-    check_head(&transaction)?;
+    check_envelope(&transaction)?;
     let mut guards = Vec::with_capacity(transaction.guards.len());
     for (n, guard) in transaction.guards.into_iter().enumerate() {
-        let check = check(guard, registry, user, authorizer);
-        guards.push(check.map_err(|failure| failure.within(&format!("guards[{n}]")))?);
+        let check = resolve_guard(guard, registry, user, authorizer);
+        guards.push(check.map_err(|failure| failure.with_path_prefix(&format!("guards[{n}]")))?);
     }
     let mut writes = Vec::with_capacity(transaction.operations.len());
     for (n, operation) in transaction.operations.into_iter().enumerate() {
-        let write = write(operation, registry, validation, user, authorizer);
-        writes.push(write.map_err(|failure| failure.within(&format!("operations[{n}]")))?);
+        let write = resolve_write(operation, registry, validation, user, authorizer);
+        writes
+            .push(write.map_err(|failure| failure.with_path_prefix(&format!("operations[{n}]")))?);
     }
     Ok(ResolvedTransaction { guards, writes })
 }
@@ -93,7 +94,7 @@ pub(crate) fn requests(
     });
     let operations = transaction.operations.into_iter().enumerate();
     let operations = operations.filter_map(|(n, mut operation)| {
-        name_target(&mut operation);
+        default_target_name(&mut operation);
         let resource = resolve(&operation.target, registry).ok()?;
         let subresource = operation.subresource.unwrap_or_default();
         let verb = verbs(operation.verb).last()?;
@@ -104,13 +105,13 @@ pub(crate) fn requests(
 }
 
 /// Takes the name from the body if the operation has none.
-fn name_target(operation: &mut TransactionOperation) {
+fn default_target_name(operation: &mut TransactionOperation) {
     if operation.target.name.is_empty() {
         metadata::text(&operation.body, "name").clone_into(&mut operation.target.name);
     }
 }
 
-fn check_head(transaction: &Transaction) -> Result<(), StatusError> {
+fn check_envelope(transaction: &Transaction) -> Result<(), StatusError> {
     if transaction.api_version != manifests::kinds::API_VERSION || transaction.kind != "Transaction"
     {
         return Err(StatusError::bad_request(
@@ -151,7 +152,7 @@ fn resolve(
     Ok(resource)
 }
 
-fn check(
+fn resolve_guard(
     guard: TransactionGuard,
     registry: &ResourceRegistry,
     user: &User,
@@ -196,7 +197,7 @@ fn attributes(
     .with_own_namespace()
 }
 
-fn write(
+fn resolve_write(
     mut operation: TransactionOperation,
     registry: &ResourceRegistry,
     validation: FieldValidation,
@@ -204,7 +205,7 @@ fn write(
     authorizer: &Authorizer,
 ) -> Result<ObjectWrite, StatusError> {
     let resource = resolve(&operation.target, registry)?;
-    name_target(&mut operation);
+    default_target_name(&mut operation);
     let subresource = operation.subresource.unwrap_or_default();
     let target = operation.target;
     for verb in verbs(operation.verb) {
@@ -217,7 +218,7 @@ fn write(
     let input = match action {
         WriteAction::Delete(_) => ParsedBody::default(),
         WriteAction::Create | WriteAction::Update | WriteAction::Patch(_) | WriteAction::Apply => {
-            ParsedBody::of(operation.body)
+            ParsedBody::from_value(operation.body)
         }
     };
     let namespace = target.namespace.filter(|_| resource.namespaced);
@@ -246,9 +247,9 @@ fn action(verb: TransactionVerb, body: &Value) -> Result<WriteAction, StatusErro
     Ok(match verb {
         TransactionVerb::Create => WriteAction::Create,
         TransactionVerb::Update => WriteAction::Update,
-        TransactionVerb::Patch => WriteAction::Patch(Media::MergePatch),
+        TransactionVerb::Patch => WriteAction::Patch(BodyMediaType::MergePatch),
         TransactionVerb::Apply => WriteAction::Apply,
-        TransactionVerb::Delete => WriteAction::Delete(Options::of(body, &Params::default())?),
+        TransactionVerb::Delete => WriteAction::Delete(Options::parse(body, &Params::default())?),
     })
 }
 
@@ -263,7 +264,7 @@ pub(crate) fn run(
 ) -> Result<Vec<PlannedResult>, StatusError> {
     for (n, check) in plan.guards.iter().enumerate() {
         check_guard(staged, check, context)
-            .map_err(|failure| failure.within(&format!("guards[{n}]")))?;
+            .map_err(|failure| failure.with_path_prefix(&format!("guards[{n}]")))?;
     }
     let mut undecided = None;
     let mut results = Vec::with_capacity(plan.writes.len());
@@ -271,9 +272,9 @@ pub(crate) fn run(
         match run_write(staged, write, context) {
             Ok(result) => results.push(result),
             // Continue, so that the webhooks for all operations are called concurrently.
-            Err(failure) if failure.is_undecided() => undecided = Some(failure),
+            Err(failure) if failure.is_webhook_pending() => undecided = Some(failure),
             Err(failure) => {
-                let within = failure.within(&format!("operations[{n}]"));
+                let within = failure.with_path_prefix(&format!("operations[{n}]"));
                 return Err(undecided.unwrap_or(within));
             }
         }
@@ -316,5 +317,5 @@ fn check_guard(
 }
 
 fn key(resource: &ResourceDescriptor, target: &TransactionTarget) -> bytes::Bytes {
-    keys::of(resource, target.namespace.as_deref(), &target.name)
+    keys::for_object(resource, target.namespace.as_deref(), &target.name)
 }

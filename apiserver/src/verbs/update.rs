@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::body::Media;
+use objects::body::BodyMediaType;
 use objects::metadata;
 use objects::registry::SpecialKind;
 use objects::status::{StatusCause, StatusError};
@@ -34,7 +34,7 @@ pub(crate) fn run(
     let versioned = !metadata::text(&old, "resourceVersion").is_empty();
     if unversioned && versioned && !resource.unconditional_update {
         const TEXT: &str = "Invalid value: 0: must be specified for an update";
-        let cause = StatusCause::of("metadata.resourceVersion", TEXT);
+        let cause = StatusCause::new("metadata.resourceVersion", TEXT);
         // In Kubernetes the storage layer refuses this, and it knows only the resource, not the
         // kind.
         return Err(StatusError::invalid(
@@ -61,7 +61,7 @@ pub(crate) fn replace(
 ) -> Result<PlannedResult, StatusError> {
     let resource = &write.resource;
     check_identity(write, old, &new)?;
-    let owners = metadata::map(&mut new).remove("managedFields");
+    let owners = metadata::map_mut(&mut new).remove("managedFields");
     merge(write, old, &mut new, context)?;
     fields::on_update(write, old, &mut new, owners, context);
     if resource.special == SpecialKind::Event {
@@ -74,7 +74,7 @@ pub(crate) fn replace(
         if resource.generation && !validation::differs_beyond_status(resource, old, &new) {
             new["metadata"]["generation"] = old["metadata"]["generation"].clone();
         }
-        special::task::settle(staged, resource, &mut new, old, context.user)?;
+        special::task::apply_spec_change(staged, resource, &mut new, old, context.user)?;
     }
     validation::check(resource, &new, Some(old))?;
     if write.subresource.is_empty() {
@@ -101,14 +101,14 @@ fn deletion_warning(
     }
     let is_applied = matches!(
         write.action,
-        WriteAction::Patch(Media::Apply) | WriteAction::Apply
+        WriteAction::Patch(BodyMediaType::Apply) | WriteAction::Apply
     );
     let config = write.input.value.as_object().into_iter().flatten();
     let mut body =
         config.filter(|(key, _)| !matches!(key.as_str(), "apiVersion" | "kind" | "metadata"));
-    let is_vain = validation::differs_beyond_status(resource, old, new)
+    let is_lost = validation::differs_beyond_status(resource, old, new)
         || is_applied && body.next().is_some();
-    is_vain.then(|| {
+    is_lost.then(|| {
         let (gr, name) = (resource.group_resource(), &write.name);
         format!(
             "{gr} \"{name}\" is being deleted, so this change will be lost: write it again once \
@@ -143,25 +143,25 @@ pub(crate) fn merge(
         }
         "finalize" => *new = with_finalizers(old, new),
         "approval" => *new = special::csr::on_approval(write, old, new, context)?,
-        _ => main(write, old, new, context)?,
+        _ => merge_main_resource(write, old, new, context)?,
     }
     Ok(())
 }
 
 /// Restores metadata that never changes, and the status, in an update of the object itself.
-fn main(
+fn merge_main_resource(
     write: &ObjectWrite,
     old: &Value,
     new: &mut Value,
     context: &WriteContext<'_>,
 ) -> Result<(), StatusError> {
     let resource = &write.resource;
-    metadata::retain(old, new);
+    metadata::restore_immutable(old, new);
     if resource.subresources.status {
         set_status(new, old.get("status"));
     }
     special::on_update(resource, new, old, context.user)?;
-    special::task::security::keep(resource, new, old);
+    special::task::security::keep_namespace_user(resource, new, old);
     if metadata::is_deleting(old) {
         if resource.special == SpecialKind::Definition && !context.user.is_system() {
             special::definition::keep_cleanup(old, new);
@@ -169,7 +169,7 @@ fn main(
         check_finalizers(write, old, new)?;
     }
     if resource.generation && validation::differs_beyond_status(resource, old, new) {
-        metadata::next_generation(new);
+        metadata::increment_generation(new);
     }
     Ok(())
 }

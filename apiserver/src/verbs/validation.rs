@@ -32,7 +32,7 @@ pub fn decode(
     check_type(resource, &mut object)?;
     let mut unknown = Vec::new();
     metadata::decode(&mut object, &mut unknown)?;
-    unknown.extend(clean(resource, &mut object));
+    unknown.extend(prune_and_default(resource, &mut object));
     resource.to_stored(&mut object);
     let problems = problems(&unknown, &input.duplicates);
     match validation {
@@ -92,7 +92,7 @@ fn check_type(resource: &ResourceDescriptor, object: &mut Value) -> Result<(), S
 }
 
 /// Takes type and metadata out of an object. Its schema describes the rest.
-fn split(object: &mut Value) -> Map<String, Value> {
+fn take_header(object: &mut Value) -> Map<String, Value> {
     let mut head = Map::new();
     if let Some(map) = object.as_object_mut() {
         for field in ["apiVersion", "kind", "metadata"] {
@@ -104,18 +104,18 @@ fn split(object: &mut Value) -> Map<String, Value> {
     head
 }
 
-fn join(object: &mut Value, head: Map<String, Value>) {
+fn restore_header(object: &mut Value, head: Map<String, Value>) {
     if let Some(map) = object.as_object_mut() {
         map.extend(head);
     }
 }
 
 /// Prunes unknown fields and applies defaults. Returns the pruned paths.
-fn clean(resource: &ResourceDescriptor, object: &mut Value) -> Vec<String> {
+fn prune_and_default(resource: &ResourceDescriptor, object: &mut Value) -> Vec<String> {
     let Some(schema) = &resource.schema else {
         return Vec::new();
     };
-    let head = split(object);
+    let head = take_header(object);
     if resource.origin == ResourceOrigin::BuiltIn {
         // Go decodes these kinds into typed structs, which normalizes their byte fields.
         byte_fields::normalize(schema, object);
@@ -125,7 +125,7 @@ fn clean(resource: &ResourceDescriptor, object: &mut Value) -> Vec<String> {
         schema::prune(schema, object);
     }
     schema::apply_defaults(schema, object);
-    join(object, head);
+    restore_header(object, head);
     unknown
 }
 
@@ -139,9 +139,11 @@ pub fn check(
     old: Option<&Value>,
 ) -> Result<(), StatusError> {
     let mut causes = metadata::problems(object, old, |name| resource.name_problem(name));
-    let found = rules(resource.stored(), object, old);
+    let found = schema_errors(resource.stored(), object, old);
     if !found.is_empty() {
-        let known = old.map_or(Vec::new(), |old| rules(resource.stored(), old, None));
+        let known = old.map_or(Vec::new(), |old| {
+            schema_errors(resource.stored(), old, None)
+        });
         causes.extend(found.into_iter().filter(|cause| !known.contains(cause)));
     }
     causes.extend(special::check(resource, object, old));
@@ -166,7 +168,7 @@ pub(crate) fn check_review(
     resource: &ResourceDescriptor,
     object: &Value,
 ) -> Result<(), StatusError> {
-    let mut causes = rules(resource, object, None);
+    let mut causes = schema_errors(resource, object, None);
     causes.retain(|cause| cause.reason != "FieldValueRequired");
     if causes.is_empty() {
         return Ok(());
@@ -177,33 +179,37 @@ pub(crate) fn check_review(
 
 /// Checks the schema and, for our kinds, values that must be parsed. CEL rules run only if types
 /// and required fields are right.
-fn rules(resource: &ResourceDescriptor, object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
+fn schema_errors(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<StatusCause> {
     let Some(schema) = &resource.schema else {
         return Vec::new();
     };
     let found = if old.is_some_and(|old| !differs_beyond_status(resource, old, object)) {
         status_errors(resource, schema, object)
-    } else if is_ours(resource) {
-        validate::complete(schema, &resource.kind, object)
+    } else if is_stoa_kind(resource) {
+        validate::validate_with_schema(schema, &resource.kind, object)
     } else {
         schema::validate(schema, object)
     };
     if found.is_empty()
-        || !is_ours(resource) && !found.iter().any(|error| error.reason.blocks_cel_rules())
+        || !is_stoa_kind(resource) && !found.iter().any(|error| error.reason.blocks_cel_rules())
     {
         let own = resource.rules.as_ref();
         let broken = own.map_or(Vec::new(), |rules| rules.check(object, old));
         return found.into_iter().map(cause).chain(broken).collect();
     }
-    let unchecked = (resource.rules.is_some() && !is_ours(resource)).then(unchecked);
+    let unchecked = (resource.rules.is_some() && !is_stoa_kind(resource)).then(rules_not_checked);
     found.into_iter().map(cause).chain(unchecked).collect()
 }
 
 /// The message that rules were not evaluated. It has no field, and Go prints `<nil>`.
-fn unchecked() -> StatusCause {
+fn rules_not_checked() -> StatusCause {
     const TEXT: &str = "Invalid value: \"null\": some validation rules were not checked because the object \
                         was invalid; correct the existing errors to complete validation";
-    StatusCause::of("<nil>", TEXT)
+    StatusCause::new("<nil>", TEXT)
 }
 
 /// Checks only the status if nothing else has changed. This is the most frequent write.
@@ -213,8 +219,8 @@ fn status_errors(
     object: &Value,
 ) -> Vec<schema::FieldError> {
     // An agent's status contains quantities, which must be parsed.
-    if is_ours(resource) && resource.kind == "Agent" {
-        return validate::complete(schema, &resource.kind, object);
+    if is_stoa_kind(resource) && resource.kind == "Agent" {
+        return validate::validate_with_schema(schema, &resource.kind, object);
     }
     let (Some(schema), Some(status)) = (schema.pointer("/properties/status"), object.get("status"))
     else {
@@ -232,7 +238,7 @@ fn status_errors(
     errors
 }
 
-fn is_ours(resource: &ResourceDescriptor) -> bool {
+fn is_stoa_kind(resource: &ResourceDescriptor) -> bool {
     resource.origin == ResourceOrigin::Definition && resource.group == manifests::kinds::GROUP
 }
 

@@ -42,12 +42,12 @@ pub(crate) fn open(
     };
     let working = resource.working_api_version();
     let revision = metadata::text(&object, "resourceVersion").parse();
-    if object["apiVersion"] == *working && !family.is_older(revision.unwrap_or(0)) {
+    if object["apiVersion"] == *working && !family.may_be_outdated(revision.unwrap_or(0)) {
         return Ok(object);
     }
     let mut opened = Value::clone(&object);
     family.prune_and_default(&mut opened);
-    into(write, context, &working, opened).map(Arc::new)
+    convert(write, context, &working, opened).map(Arc::new)
 }
 
 /// Plans to store an object in the stored version.
@@ -66,7 +66,7 @@ pub(crate) fn put(
         check_current(staged, write)?;
         let resource = &write.resource;
         let storage = resource.storage_api_version();
-        object = into(write, context, &storage, object)?;
+        object = convert(write, context, &storage, object)?;
         if let Some(family) = &resource.crd_versions
             && resource.version != resource.storage_version
         {
@@ -78,7 +78,7 @@ pub(crate) fn put(
     Ok(())
 }
 
-fn into(
+fn convert(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
     to: &str,
@@ -97,8 +97,9 @@ fn into(
     let webhook_calls = context.admission.webhook_calls;
     let webhook_calls = webhook_calls
         .ok_or_else(|| StatusError::internal("no conversion webhook can be called here"))?;
-    let known = webhook_calls.convert(PendingConversion::new(&write.resource, to, &object));
-    known.ok_or_else(StatusError::undecided)?
+    let known =
+        webhook_calls.get_or_queue_conversion(PendingConversion::new(&write.resource, to, &object));
+    known.ok_or_else(StatusError::webhook_pending)?
 }
 
 /// Checks that the request knows the present definition. Readers assume that an object written
@@ -106,15 +107,15 @@ fn into(
 fn check_current(staged: &mut StagedTxn, write: &ObjectWrite) -> Result<(), StatusError> {
     let resource = &write.resource;
     let key = keys::definition(&resource.group, &resource.plural);
-    if staged.is_at(&key, resource.defined_at) {
+    if staged.is_at(&key, resource.crd_revision) {
         return Ok(());
     }
     let definition = staged
         .read(&key)
         .ok_or_else(StatusError::no_such_resource)?;
     let revision = metadata::text(&definition, "resourceVersion").parse().ok();
-    if revision == resource.defined_at {
+    if revision == resource.crd_revision {
         return Ok(());
     }
-    Err(StatusError::redefined())
+    Err(StatusError::crd_changed())
 }

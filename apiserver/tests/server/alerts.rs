@@ -87,8 +87,8 @@ fn every_alert_links_to_its_section() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_and_requests_are_counted_as_they_change() {
-    let rig = TestApiServer::start().await;
-    let client = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let client = server.admin().await;
     let metrics = async |line: &str| {
         let (_, text) = raw(&client, "GET", "/metrics", &[], "").await;
         text.as_str().unwrap().lines().any(|it| it == line)
@@ -105,5 +105,5 @@ async fn tasks_and_requests_are_counted_as_they_change() {
     tokio::time::timeout(TIMEOUT, counted).await.unwrap();
     let created = "stoa_requests_total{verb=\"create\",resource=\"tasks\",code=\"201\"} 2";
     assert!(metrics(created).await);
-    rig.stop().await;
+    server.stop().await;
 }

@@ -26,12 +26,12 @@ async fn audit_records() {
     let audit = AuditOptions {
         path: path.clone(),
         policy: AuditPolicy::parse(POLICY).unwrap(),
-        file_bytes: 1 << 20,
+        file_bytes_max: 1 << 20,
         backups: 1,
-        age: Duration::ZERO,
+        age_max: Duration::ZERO,
     };
-    let rig = TestApiServer::with(dir, |options| options.audit = Some(audit)).await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::with_options(dir, |options| options.audit = Some(audit)).await;
+    let admin = server.admin().await;
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
     let body = json!({"metadata": {"name": "x"}, "data": {"a": "b"}}).to_string();
     let id = [("audit-id", "mine"), ("user-agent", "tester/1")];
@@ -51,7 +51,7 @@ async fn audit_records() {
     let watch = format!("{MAPS}?watch=true&timeoutSeconds=1&resourceVersion=0");
     assert_eq!(raw(&admin, "GET", &watch, &[], "").await.0, 200);
     drop(admin);
-    let _dir = rig.stop().await;
+    let _dir = server.stop().await;
 
     let text = std::fs::read_to_string(&path).unwrap();
     let notes: Vec<Value> = text

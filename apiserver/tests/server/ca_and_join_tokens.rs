@@ -7,15 +7,15 @@ use serde_json::{Value, json};
 use crate::rig::{TIMEOUT, TestApiServer, raw};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
-const CHANGE: &str = "/apis/stoa.dev/v1/authorities";
+const ROTATION: &str = "/apis/stoa.dev/v1/authorities";
 const TOKENS: &str = "/apis/stoa.dev/v1/jointokens";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 /// Polls until the rotation has reached this stage on every server.
-pub(crate) async fn reached(client: &kube::Client, stage: &str) -> Value {
+pub(crate) async fn wait_for_stage(client: &kube::Client, stage: &str) -> Value {
     let looks = async {
         loop {
-            let (code, change) = raw(client, "GET", CHANGE, &[], "").await;
+            let (code, change) = raw(client, "GET", ROTATION, &[], "").await;
             assert_eq!(code, 200, "{change}");
             let status = &change["status"];
             if status["stage"] == stage && status["behind"] == json!([]) {
@@ -30,65 +30,72 @@ pub(crate) async fn reached(client: &kube::Client, stage: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_cluster_gets_a_new_ca() {
-    let rig = TestApiServer::start().await;
-    let other = rig.joined_by("s2").await;
-    let old = rig.ca();
-    let before = rig.admin().await;
+    let api_server = TestApiServer::start().await;
+    let other = api_server.joined_by("s2").await;
+    let old = api_server.ca();
+    let before = api_server.admin().await;
     let secret = json!({"metadata": {"name": "x"}, "stringData": {"a": "b"}}).to_string();
     assert_eq!(raw(&before, "POST", SECRETS, &[JSON], secret).await.0, 201);
 
-    let finish = format!("{CHANGE}/new/finish");
+    let finish = format!("{ROTATION}/new/finish");
     let refused = raw(&before, "POST", &finish, &[JSON], "{}").await;
     assert_eq!(refused.0, 409, "nothing has begun: {}", refused.1);
-    assert_eq!(raw(&before, "POST", CHANGE, &[JSON], "{}").await.0, 200);
-    reached(&before, "Issue").await;
+    assert_eq!(raw(&before, "POST", ROTATION, &[JSON], "{}").await.0, 200);
+    wait_for_stage(&before, "Issue").await;
     let refused = raw(&before, "POST", &finish, &[JSON], "{}").await;
     assert_eq!(refused.0, 409, "this client is late: {}", refused.1);
     assert!(refused.1["message"].as_str().unwrap().contains("admin"));
 
-    let fresh = rig.admin().await;
+    let fresh = api_server.admin().await;
     let forced = raw(&fresh, "POST", &finish, &[JSON], "{\"force\": true}").await;
     assert_eq!(forced.0, 200, "{}", forced.1);
-    reached(&fresh, "Done").await;
+    wait_for_stage(&fresh, "Done").await;
     let (code, response) = raw(&before, "GET", SECRETS, &[], "").await;
     assert_eq!(code, 401, "an open connection ends, too: {response}");
-    for server in [&rig, &other] {
+    for server in [&api_server, &other] {
         let client = server.admin().await;
         let (code, found) = raw(&client, "GET", &format!("{SECRETS}/x"), &[], "").await;
         assert_eq!((code, &found["data"]["a"]), (200, &json!("Yg==")));
         assert_ne!(server.ca().hash(), old.hash());
     }
-    assert_eq!(rig.ca().key_pem(), other.ca().key_pem());
+    assert_eq!(api_server.ca().key_pem(), other.ca().key_pem());
 
-    let third = rig.joined_by("s3").await;
+    let third = api_server.joined_by("s3").await;
     third.stop().await;
     other.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_and_kubeconfig_outlive_the_ca_over_a_restart() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let secret = json!({"metadata": {"name": "x"}, "stringData": {"a": "b"}}).to_string();
     assert_eq!(raw(&admin, "POST", SECRETS, &[JSON], secret).await.0, 201);
-    assert_eq!(raw(&admin, "POST", CHANGE, &[JSON], "{}").await.0, 200);
-    reached(&admin, "Issue").await;
-    let rig = TestApiServer::in_dir(rig.stop().await).await;
-    let admin = rig.admin().await;
-    let finish = format!("{CHANGE}/new/finish");
+    assert_eq!(raw(&admin, "POST", ROTATION, &[JSON], "{}").await.0, 200);
+    wait_for_stage(&admin, "Issue").await;
+    let server = TestApiServer::in_dir(server.stop().await).await;
+    let admin = server.admin().await;
+    let finish = format!("{ROTATION}/new/finish");
     let forced = raw(&admin, "POST", &finish, &[JSON], "{\"force\": true}").await;
     assert_eq!(forced.0, 200, "{}", forced.1);
-    reached(&admin, "Done").await;
-    let rig = TestApiServer::in_dir(rig.stop().await).await;
-    let (code, found) = raw(&rig.admin().await, "GET", &format!("{SECRETS}/x"), &[], "").await;
+    wait_for_stage(&admin, "Done").await;
+    let server = TestApiServer::in_dir(server.stop().await).await;
+    let (code, found) = raw(
+        &server.admin().await,
+        "GET",
+        &format!("{SECRETS}/x"),
+        &[],
+        "",
+    )
+    .await;
     assert_eq!((code, &found["data"]["a"]), (200, &json!("Yg==")));
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_for_servers_works_once() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     for (body, code) in [
         (json!({"role": "king"}), 400),
         (json!({"role": "server", "ttlSeconds": 1_000_000}), 400),
@@ -103,11 +110,11 @@ async fn a_token_for_servers_works_once() {
     let token = made["status"]["token"].as_str().unwrap();
     let options = |name: &str| Options {
         name: name.to_owned(),
-        data_dir: rig.dir.path().join(name),
+        data_dir: server.dir.path().join(name),
         listen: "127.0.0.1:0".parse().unwrap(),
         peer_listen: "127.0.0.1:0".parse().unwrap(),
         bootstrap: ServerBootstrap::Join {
-            url: rig.handle.url(),
+            url: server.handle.url(),
             token: token.to_owned(),
         },
         ..Options::default()
@@ -117,14 +124,14 @@ async fn a_token_for_servers_works_once() {
     let refused = Service::start(options("s3")).await.err().unwrap();
     let cause = std::error::Error::source(&refused).unwrap().to_string();
     assert!(cause.contains("has already been used"), "{cause}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_repetition_does_not_make_a_token_good_again() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
-    let bearer = format!("Bearer {}", rig.handle.server_token());
+async fn a_failed_retry_does_not_release_a_used_token() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    let bearer = format!("Bearer {}", server.handle.server_token());
     let headers = [JSON, ("authorization", bearer.as_str())];
     let request = || ClusterCa::throwaway_request().unwrap();
     let (first, second) = (request(), request());
@@ -143,15 +150,15 @@ async fn a_failed_repetition_does_not_make_a_token_good_again() {
         let (code, response) = raw(&admin, "POST", path, &headers, body.to_string()).await;
         assert_eq!(code, expected, "{response}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_used_token_is_replaced_in_its_file() {
-    let rig = TestApiServer::start().await;
-    let file = rig.dir.path().join("data/tokens/server");
+    let server = TestApiServer::start().await;
+    let file = server.dir.path().join("data/tokens/server");
     let read = || std::fs::read_to_string(&file).unwrap().trim().to_owned();
-    let admin = rig.admin().await;
+    let admin = server.admin().await;
     let bearer = |token: &str| format!("Bearer {token}");
     // An address that is never dialled: the request fails before anything is handed out.
     let body = json!({"role": "server", "name": "s9", "csr": "nonsense"}).to_string();
@@ -161,10 +168,10 @@ async fn a_used_token_is_replaced_in_its_file() {
     assert_eq!(raw(&admin, "POST", path, &headers, body).await.0, 400);
 
     let used = read();
-    let other = TestApiServer::with(tempfile::tempdir().unwrap(), |options| {
+    let other = TestApiServer::with_options(tempfile::tempdir().unwrap(), |options| {
         options.name = "s2".to_owned();
         options.bootstrap = ServerBootstrap::Join {
-            url: rig.handle.url(),
+            url: server.handle.url(),
             token: used.clone(),
         };
     })

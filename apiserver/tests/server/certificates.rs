@@ -43,7 +43,7 @@ async fn put(client: &kube::Client, path: &str, body: &Value) -> (u16, Value) {
 }
 
 /// Waits until the object at the path satisfies the predicate.
-async fn until(client: &kube::Client, path: &str, is_done: impl Fn(&Value) -> bool) -> Value {
+async fn wait_until(client: &kube::Client, path: &str, is_done: impl Fn(&Value) -> bool) -> Value {
     let seen = async {
         loop {
             let (_, object) = raw(client, "GET", path, &[], "").await;
@@ -56,14 +56,14 @@ async fn until(client: &kube::Client, path: &str, is_done: impl Fn(&Value) -> bo
     tokio::time::timeout(TIMEOUT, seen).await.expect(path)
 }
 
-fn with(object: &Value, kind: &str) -> Value {
+fn with_condition(object: &Value, kind: &str) -> Value {
     let mut object = object.clone();
     object["status"]["conditions"] = json!([{"type": kind, "status": "True", "reason": "Test"}]);
     object
 }
 
 /// Checks that the issued certificate authenticates the user but grants no permissions.
-async fn speaks_for_jane(rig: &TestApiServer, key: &KeyPair, done: &Value) {
+async fn assert_authenticates_jane(server: &TestApiServer, key: &KeyPair, done: &Value) {
     let certificate = STANDARD
         .decode(done["status"]["certificate"].as_str().unwrap())
         .unwrap();
@@ -71,8 +71,8 @@ async fn speaks_for_jane(rig: &TestApiServer, key: &KeyPair, done: &Value) {
         certificate: String::from_utf8(certificate).unwrap(),
         key: key.serialize_pem(),
     };
-    let text = kubeconfig(&rig.ca(), &pair, &rig.handle.url());
-    let jane = rig.client(Kubeconfig::from_yaml(&text).unwrap()).await;
+    let text = kubeconfig(&server.ca(), &pair, &server.handle.url());
+    let jane = server.client(Kubeconfig::from_yaml(&text).unwrap()).await;
     let (_, own) = post(
         &jane,
         "/apis/authentication.k8s.io/v1/selfsubjectreviews",
@@ -83,13 +83,13 @@ async fn speaks_for_jane(rig: &TestApiServer, key: &KeyPair, done: &Value) {
     let (code, _) = put(
         &jane,
         &format!("{PATH}/jane/approval"),
-        &with(done, "Denied"),
+        &with_condition(done, "Denied"),
     )
     .await;
     assert_eq!(code, 403);
 }
 
-async fn what_stands_is_not_rewritten(admin: &kube::Client, done: &Value) {
+async fn assert_issued_request_is_immutable(admin: &kube::Client, done: &Value) {
     let status = format!("{PATH}/jane/status");
     let mut other = done.clone();
     other["status"]["conditions"][0]["reason"] = json!("Other");
@@ -102,8 +102,8 @@ async fn what_stands_is_not_rewritten(admin: &kube::Client, done: &Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_approved_request_becomes_a_certificate() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let key = KeyPair::generate().unwrap();
     let requested = csr("jane", &request(&key, "jane", "team"), &["client auth"]);
     let (code, made) = post(&admin, PATH, &requested).await;
@@ -121,32 +121,37 @@ async fn an_approved_request_becomes_a_certificate() {
     let (code, response) = put(
         &admin,
         &format!("{PATH}/jane/status"),
-        &with(&made, "Approved"),
+        &with_condition(&made, "Approved"),
     )
     .await;
     assert_eq!(code, 422, "{response}");
     let approval = format!("{PATH}/jane/approval");
-    let (code, seen) = put(&admin, &approval, &with(&made, "example.com/Seen")).await;
+    let (code, seen) = put(
+        &admin,
+        &approval,
+        &with_condition(&made, "example.com/Seen"),
+    )
+    .await;
     assert_eq!(code, 200, "other conditions may be added: {seen}");
-    let (code, response) = put(&admin, &approval, &with(&seen, "Approved")).await;
+    let (code, response) = put(&admin, &approval, &with_condition(&seen, "Approved")).await;
     assert_eq!(code, 200, "{response}");
     assert!(response["status"]["conditions"][0]["lastUpdateTime"].is_string());
-    let done = until(&admin, &format!("{PATH}/jane"), |csr| {
+    let done = wait_until(&admin, &format!("{PATH}/jane"), |csr| {
         csr["status"]["certificate"].is_string()
     })
     .await;
-    let (code, response) = put(&admin, &approval, &with(&done, "Denied")).await;
+    let (code, response) = put(&admin, &approval, &with_condition(&done, "Denied")).await;
     assert_eq!(code, 422, "a decision is final: {response}");
-    what_stands_is_not_rewritten(&admin, &done).await;
+    assert_issued_request_is_immutable(&admin, &done).await;
 
-    speaks_for_jane(&rig, &key, &done).await;
-    rig.stop().await;
+    assert_authenticates_jane(&server, &key, &done).await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_refused_and_what_fails() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+async fn invalid_requests_are_rejected_or_marked_failed() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let key = KeyPair::generate().unwrap();
     let good = request(&key, "jane", "team");
     for (why, body, code) in [
@@ -189,11 +194,11 @@ async fn what_is_refused_and_what_fails() {
     let (code, _) = put(
         &admin,
         &format!("{PATH}/s/approval"),
-        &with(&made, "Approved"),
+        &with_condition(&made, "Approved"),
     )
     .await;
     assert_eq!(code, 200);
-    let failed = until(&admin, &format!("{PATH}/s"), |csr| {
+    let failed = wait_until(&admin, &format!("{PATH}/s"), |csr| {
         csr["status"]["conditions"][1]["type"] == "Failed"
     })
     .await;
@@ -204,25 +209,25 @@ async fn what_is_refused_and_what_fails() {
     let table = ("accept", "application/json;as=Table;v=v1;g=meta.k8s.io");
     let (_, shown) = raw(&admin, "GET", PATH, &[table], "").await;
     assert_eq!(shown["rows"][0]["cells"][5], "Approved,Failed", "{shown}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_namespace_is_furnished() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+async fn every_namespace_gets_its_default_objects() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let namespaces = "/api/v1/namespaces";
     let (code, _) = post(&admin, namespaces, &json!({"metadata": {"name": "team"}})).await;
     assert_eq!(code, 201);
     for namespace in ["default", "kube-system", "team"] {
         let account = format!("{namespaces}/{namespace}/serviceaccounts/default");
-        until(&admin, &account, |found| {
+        wait_until(&admin, &account, |found| {
             found["metadata"]["uid"].is_string()
         })
         .await;
         let root = format!("{namespaces}/{namespace}/configmaps/kube-root-ca.crt");
-        let ours = rig.ca().certificate_pem().to_owned();
-        until(&admin, &root, |found| {
+        let ours = server.ca().certificate_pem().to_owned();
+        wait_until(&admin, &root, |found| {
             found["data"]["ca.crt"] == ours.as_str()
         })
         .await;
@@ -239,7 +244,7 @@ async fn every_namespace_is_furnished() {
         let again = |found: &Value| {
             found["metadata"]["uid"].is_string() && found["metadata"]["uid"] != *uid
         };
-        until(&admin, &path, again).await;
+        wait_until(&admin, &path, again).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }

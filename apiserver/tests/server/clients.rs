@@ -16,8 +16,8 @@ fn parse<T: serde::de::DeserializeOwned>(value: Value) -> T {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kube_client_writes_and_reads_and_a_restart_keeps_it() {
-    let rig = TestApiServer::start().await;
-    let client = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let client = server.admin().await;
     let tasks: Api<Task> = Api::namespaced(client.clone(), "default");
     let frameworks: Api<Framework> = Api::namespaced(client.clone(), "default");
     frameworks
@@ -57,16 +57,16 @@ async fn kube_client_writes_and_reads_and_a_restart_keeps_it() {
     );
     tasks.delete("b", &DeleteParams::default()).await.unwrap();
 
-    let dir = rig.stop().await;
-    let rig = TestApiServer::in_dir(dir).await;
-    let tasks: Api<Task> = Api::namespaced(rig.admin().await, "default");
+    let dir = server.stop().await;
+    let server = TestApiServer::in_dir(dir).await;
+    let tasks: Api<Task> = Api::namespaced(server.admin().await, "default");
     let names: Vec<_> = tasks.list(&ListParams::default()).await.unwrap().items;
     let names: Vec<_> = names
         .into_iter()
         .filter_map(|task| task.metadata.name)
         .collect();
     assert_eq!(names, ["a"]);
-    rig.stop().await;
+    server.stop().await;
 }
 
 const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
@@ -76,7 +76,7 @@ const TABLE: (&str, &str) = (
 );
 
 /// Method, path, header, body, and the expected code and reason.
-const FORMS: &str = "
+const REQUEST_CASES: &str = "
 POST    TASKS           json    task     201 -
 GET     TASKS           table   -        200 -
 GET     GROUP/tasks/    json    -        200 -
@@ -96,9 +96,9 @@ PATCH   TASKS/one       strategic empty  415 UnsupportedMediaType
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forms_and_refusals() {
-    let rig = TestApiServer::start().await;
-    let client = rig.admin().await;
+async fn request_formats_and_rejections() {
+    let server = TestApiServer::start().await;
+    let client = server.admin().await;
     let frameworks = TASKS.replace("tasks", "frameworks");
     raw(
         &client,
@@ -108,7 +108,7 @@ async fn forms_and_refusals() {
         framework().to_string(),
     )
     .await;
-    for line in FORMS.lines().filter(|line| !line.is_empty()) {
+    for line in REQUEST_CASES.lines().filter(|line| !line.is_empty()) {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [method, path, header, body, code, reason] = words[..] else {
             panic!("{line}")
@@ -141,11 +141,11 @@ async fn forms_and_refusals() {
     let (_, response) = raw(&client, "GET", TASKS, &[TABLE], "").await;
     assert_eq!(response["kind"], "Table");
     assert_eq!(response["rows"][0]["cells"][0], "one");
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// What agent a1 may do: method, path, body, expected code.
-const OWN: &str = "
+const AGENT_CASES: &str = "
 POST GROUP/agents                                   agent-a2 403
 POST GROUP/agents                                   agent-a1 201
 GET  GROUP/agents/a1                                -        200
@@ -161,11 +161,11 @@ GET  /api                                           -        200
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn agents_reach_their_own_and_nothing_else() {
-    let rig = TestApiServer::start().await;
+async fn agents_access_only_their_own_objects() {
+    let server = TestApiServer::start().await;
     let (admin, a1) = (
-        rig.admin().await,
-        rig.as_subject(&CertSubject::Agent("a1".into())).await,
+        server.admin().await,
+        server.as_subject(&CertSubject::Agent("a1".into())).await,
     );
     let frameworks: Api<Framework> = Api::namespaced(admin.clone(), "default");
     frameworks
@@ -177,7 +177,7 @@ async fn agents_reach_their_own_and_nothing_else() {
         .create(&PostParams::default(), &parse(task("mine")))
         .await
         .unwrap();
-    for line in OWN.lines().filter(|line| !line.is_empty()) {
+    for line in AGENT_CASES.lines().filter(|line| !line.is_empty()) {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [method, path, body, code] = words[..] else {
             panic!("{line}")
@@ -203,7 +203,7 @@ async fn agents_reach_their_own_and_nothing_else() {
         (&member["role"], &member["name"]),
         (&json!("Leader"), &json!("s1"))
     );
-    let agents: Api<Agent> = Api::all(rig.handle.client());
+    let agents: Api<Agent> = Api::all(server.handle.client());
     assert_eq!(
         agents
             .list(&ListParams::default())
@@ -213,7 +213,7 @@ async fn agents_reach_their_own_and_nothing_else() {
             .len(),
         1
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Checks that the metrics are valid Prometheus text.
@@ -263,8 +263,8 @@ async fn assert_metrics(client: &kube::Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_discovery_and_documents() {
-    let rig = TestApiServer::start().await;
-    let client = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let client = server.admin().await;
     let (_, version) = raw(&client, "GET", "/version/", &[], "").await;
     assert!(version["minor"].as_str().unwrap().parse::<u32>().is_ok());
     for path in [
@@ -326,14 +326,14 @@ async fn health_discovery_and_documents() {
         crds.list(&ListParams::default()).await.unwrap().items.len(),
         manifests::kinds::definitions().len()
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_joins_by_token() {
     use apiserver::{Options, ServerBootstrap, Service};
-    let rig = TestApiServer::start().await;
-    let token = std::fs::read_to_string(rig.dir.path().join("data/tokens/server")).unwrap();
+    let server = TestApiServer::start().await;
+    let token = std::fs::read_to_string(server.dir.path().join("data/tokens/server")).unwrap();
     let loopback = "127.0.0.1:0".parse().unwrap();
     // A member keeps its peer address: the others dial it there.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -341,18 +341,18 @@ async fn a_server_joins_by_token() {
     drop(free);
     let options = |token: &str| Options {
         name: "s2".into(),
-        data_dir: rig.dir.path().join("second"),
+        data_dir: server.dir.path().join("second"),
         listen: loopback,
         peer_listen: peer,
         bootstrap: ServerBootstrap::Join {
-            url: rig.handle.url(),
+            url: server.handle.url(),
             token: token.into(),
         },
         // The first server must keep working alone.
         learner: true,
         ..Options::default()
     };
-    let wrong = Service::start(options(&rig.handle.agent_token()))
+    let wrong = Service::start(options(&server.handle.agent_token()))
         .await
         .unwrap_err();
     let cause = std::error::Error::source(&wrong).unwrap().to_string();
@@ -360,21 +360,21 @@ async fn a_server_joins_by_token() {
         cause.contains("a server needs a server join token"),
         "{cause}"
     );
-    let first = second_server(&rig, options(token.trim())).await;
+    let first = second_server(&server, options(token.trim())).await;
     assert_eq!(
-        second_server(&rig, options(token.trim())).await,
+        second_server(&server, options(token.trim())).await,
         first,
         "a restart does not join again"
     );
-    std::fs::remove_dir_all(rig.dir.path().join("second/store")).unwrap();
+    std::fs::remove_dir_all(server.dir.path().join("second/store")).unwrap();
     // A token lets one server join once.
-    let again = second_server(&rig, options(&rig.handle.server_token())).await;
+    let again = second_server(&server, options(&server.handle.server_token())).await;
     assert!(again > first, "a wiped store comes back under a new id");
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Runs the second server until it knows the leader and has written through it. Returns its id.
-async fn second_server(rig: &TestApiServer, options: apiserver::Options) -> u64 {
+async fn second_server(server: &TestApiServer, options: apiserver::Options) -> u64 {
     let (service, handle) = apiserver::Service::start(options).await.unwrap();
     let shutdown = tokio_util::sync::CancellationToken::new();
     let run = tokio::spawn(service.run(shutdown.clone()));
@@ -386,13 +386,13 @@ async fn second_server(rig: &TestApiServer, options: apiserver::Options) -> u64 
     let note =
         Patch::Merge(json!({"metadata": {"annotations": {"by": handle.address().to_string()}}}));
     let written = spaces.patch("default", &params, &note).await.unwrap();
-    let read = namespaces(rig.handle.client())
+    let read = namespaces(server.handle.client())
         .get("default")
         .await
         .unwrap();
     assert_eq!(read.metadata.annotations, written.metadata.annotations);
     let path = "/apis/stoa.dev/v1/members";
-    let (_, members) = raw(&rig.handle.client(), "GET", path, &[], "").await;
+    let (_, members) = raw(&server.handle.client(), "GET", path, &[], "").await;
     let items = members["items"].as_array().unwrap();
     let second = items.iter().find(|member| member["name"] == "s2").unwrap();
     shutdown.cancel();

@@ -8,7 +8,7 @@ use apiserver::pki::CertSubject;
 use manifests::wire::{ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
 use serde_json::{Value, json};
 
-use crate::logs::place;
+use crate::logs::bind_task;
 use crate::rig::{TestApiServer, framework, raw, task};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -25,7 +25,7 @@ rules:
 - {level: None}
 ";
 
-async fn make(admin: &kube::Client, path: &str, object: &Value) -> Value {
+async fn create(admin: &kube::Client, path: &str, object: &Value) -> Value {
     let (code, made) = raw(admin, "POST", path, &[JSON], object.to_string()).await;
     assert_eq!(code, 201, "{path}: {made}");
     made
@@ -33,15 +33,15 @@ async fn make(admin: &kube::Client, path: &str, object: &Value) -> Value {
 
 /// Creates a task that references the ConfigMap `c`, the Secret `s` and a missing one, and a Secret
 /// that it does not reference.
-async fn create_objects(rig: &TestApiServer, admin: &kube::Client) -> ConfigTask {
+async fn create_objects(server: &TestApiServer, admin: &kube::Client) -> ConfigTask {
     let core = |plural: &str| format!("/api/v1/namespaces/default/{plural}");
     let map = json!({"metadata": {"name": "c"}, "data": {"k": "v"}});
-    make(admin, &core("configmaps"), &map).await;
+    create(admin, &core("configmaps"), &map).await;
     for name in ["s", "other"] {
         let secret = json!({"metadata": {"name": name}, "stringData": {"k": "hunter2"}});
-        make(admin, &core("secrets"), &secret).await;
+        create(admin, &core("secrets"), &secret).await;
     }
-    make(
+    create(
         admin,
         "/apis/stoa.dev/v1/namespaces/default/frameworks",
         &framework(),
@@ -53,8 +53,8 @@ async fn create_objects(rig: &TestApiServer, admin: &kube::Client) -> ConfigTask
         {"name": "s", "secret": {"secretName": "s"}},
         {"name": "none", "secret": {"secretName": "none", "optional": true}},
     ]);
-    let made = make(admin, TASKS, &wanted).await;
-    place(rig, "127.0.0.1:1").await;
+    let made = create(admin, TASKS, &wanted).await;
+    bind_task(server, "127.0.0.1:1").await;
     ConfigTask {
         namespace: "default".into(),
         name: "t".into(),
@@ -82,11 +82,11 @@ fn version(response: &ConfigResponse) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn agents_read_what_their_tasks_name() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
-    let mut wanted = create_objects(&rig, &admin).await;
-    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
+async fn agents_read_the_config_that_their_tasks_reference() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    let mut wanted = create_objects(&server, &admin).await;
+    let agent = server.as_subject(&CertSubject::Agent("a1".into())).await;
 
     let response = fetch_config(&agent, "a1", std::slice::from_ref(&wanted)).await;
     let names: Vec<&str> = response.objects.keys().map(String::as_str).collect();
@@ -118,35 +118,35 @@ async fn agents_read_what_their_tasks_name() {
     assert_ne!(version(&response), wanted.seen);
     assert_eq!(response.objects["configmaps/default/c"].text["k"], "w");
 
-    let other = rig.as_subject(&CertSubject::Agent("a2".into())).await;
+    let other = server.as_subject(&CertSubject::Agent("a2".into())).await;
     let response = fetch_config(&other, "a2", &[wanted]).await;
     assert_eq!(response.tasks, [TaskConfigResult::NotYours]);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_else_does() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+async fn other_users_cannot_read_an_agents_config() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let everything = json!({
         "metadata": {"name": "all"},
         "rules": [{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}],
     });
     let rbac = "/apis/rbac.authorization.k8s.io/v1";
-    make(&admin, &format!("{rbac}/clusterroles"), &everything).await;
+    create(&admin, &format!("{rbac}/clusterroles"), &everything).await;
     let binding = json!({
         "metadata": {"name": "all"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "all"},
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "eve"}],
     });
-    make(&admin, &format!("{rbac}/clusterrolebindings"), &binding).await;
+    create(&admin, &format!("{rbac}/clusterrolebindings"), &binding).await;
     let body = r#"{"tasks":[]}"#;
     let eve = [JSON, ("impersonate-user", "eve")];
     assert_eq!(raw(&admin, "POST", CONFIG, &eve, body).await.0, 403);
-    let other = rig.as_subject(&CertSubject::Agent("a2".into())).await;
+    let other = server.as_subject(&CertSubject::Agent("a2".into())).await;
     assert_eq!(raw(&other, "POST", CONFIG, &[JSON], body).await.0, 403);
 
-    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
+    let agent = server.as_subject(&CertSubject::Agent("a1".into())).await;
     let many = ConfigRequest {
         tasks: vec![ConfigTask::default(); 513],
     };
@@ -158,27 +158,27 @@ async fn nobody_else_does() {
         assert_eq!(raw(&agent, "POST", CONFIG, &[JSON], body).await.0, code);
     }
     assert_eq!(raw(&agent, "GET", CONFIG, &[], "").await.0, 403);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_audit_log_names_what_was_read_and_holds_none_of_it() {
+async fn the_audit_log_lists_the_objects_read_but_not_their_data() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.json");
     let audit = AuditOptions {
         path: path.clone(),
         policy: AuditPolicy::parse(POLICY).unwrap(),
-        file_bytes: 1 << 20,
+        file_bytes_max: 1 << 20,
         backups: 1,
-        age: Duration::ZERO,
+        age_max: Duration::ZERO,
     };
-    let rig = TestApiServer::with(dir, |options| options.audit = Some(audit)).await;
-    let admin = rig.admin().await;
-    let wanted = create_objects(&rig, &admin).await;
-    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
+    let server = TestApiServer::with_options(dir, |options| options.audit = Some(audit)).await;
+    let admin = server.admin().await;
+    let wanted = create_objects(&server, &admin).await;
+    let agent = server.as_subject(&CertSubject::Agent("a1".into())).await;
     fetch_config(&agent, "a1", &[wanted]).await;
     drop((admin, agent));
-    let _dir = rig.stop().await;
+    let _dir = server.stop().await;
     let text = std::fs::read_to_string(&path).unwrap();
     let note: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
     assert_eq!(note["user"]["username"], "stoa:agent:a1");

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::raw_client::RawDialer;
 use crate::rig::{TIMEOUT, TestApiServer, now_s};
 
-const MOST: usize = 3;
+const CONNECTIONS_MAX: usize = 3;
 
 const REQUEST: &str = "GET /readyz HTTP/1.1\r\nHost: x\r\n";
 
@@ -23,21 +23,21 @@ async fn is_served(dialer: &RawDialer, headers: &str) -> Option<impl Sized + use
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn anonymous_of_one_address_are_few() {
+async fn unauthenticated_connections_are_limited_per_address() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tokens.csv");
     std::fs::write(&file, "l0w,bob,8\n").unwrap();
-    let rig = TestApiServer::with(dir, |options| {
+    let server = TestApiServer::with_options(dir, |options| {
         options.token_auth_file = Some(file);
-        options.limits.unauthenticated = MOST;
+        options.limits.unauthenticated = CONNECTIONS_MAX;
     })
     .await;
-    let anonymous = RawDialer::with(&rig, None);
-    let admin = rig.ca().issue(&CertSubject::Admin, &[], now_s());
-    let admins = RawDialer::with(&rig, Some(&admin.unwrap()));
+    let anonymous = RawDialer::with_certificate(&server, None);
+    let admin = server.ca().issue(&CertSubject::Admin, &[], now_s());
+    let admins = RawDialer::with_certificate(&server, Some(&admin.unwrap()));
     let token = "Authorization: Bearer l0w\r\n";
     let mut known = Vec::new();
-    for _ in 0..MOST * 3 {
+    for _ in 0..CONNECTIONS_MAX * 3 {
         known.push(
             is_served(&admins, "")
                 .await
@@ -46,7 +46,7 @@ async fn anonymous_of_one_address_are_few() {
         known.push(is_served(&anonymous, token).await.expect("a token, too"));
     }
     let mut open = Vec::new();
-    for _ in 0..MOST {
+    for _ in 0..CONNECTIONS_MAX {
         open.push(is_served(&anonymous, "").await.expect("some strangers"));
     }
     assert!(is_served(&anonymous, "").await.is_none(), "too many");
@@ -58,5 +58,5 @@ async fn anonymous_of_one_address_are_few() {
     let again = async { while is_served(&anonymous, "").await.is_none() {} };
     tokio::time::timeout(TIMEOUT, again).await.unwrap();
     drop(known);
-    rig.stop().await;
+    server.stop().await;
 }

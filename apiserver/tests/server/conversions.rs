@@ -132,7 +132,7 @@ impl ConversionWebhookServer {
         std::mem::take(&mut self.state.lock().unwrap().received)
     }
 
-    fn spoil(&self, how: Option<CorruptResponse>) {
+    fn corrupt_responses(&self, how: Option<CorruptResponse>) {
         self.state.lock().unwrap().spoil = how;
     }
 
@@ -163,15 +163,15 @@ fn gate(version: &str, name: &str, spec: &Value) -> String {
 }
 
 async fn ready() -> (TestApiServer, kube::Client, ConversionWebhookServer) {
-    let (rig, converter) = (
+    let (server, converter) = (
         TestApiServer::start().await,
         ConversionWebhookServer::start().await,
     );
-    let client = rig.admin().await;
+    let client = server.admin().await;
     let body = converter.definition().to_string();
     let (code, response) = raw(&client, "POST", DEFINITIONS, &[JSON], body).await;
     assert_eq!(code, 201, "{response}");
-    (rig, client, converter)
+    (server, client, converter)
 }
 
 async fn get(client: &kube::Client, path: &str) -> Value {
@@ -194,7 +194,7 @@ async fn send(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_are_written_and_read_in_either_version() {
-    let (rig, client, converter) = ready().await;
+    let (server, client, converter) = ready().await;
     let made = send(
         &client,
         "POST",
@@ -237,7 +237,7 @@ async fn objects_are_written_and_read_in_either_version() {
     lists(&client, &converter).await;
     writes(&client).await;
     deletes(&client, &converter).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 async fn lists(client: &kube::Client, converter: &ConversionWebhookServer) {
@@ -318,7 +318,7 @@ async fn deletes(client: &kube::Client, converter: &ConversionWebhookServer) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_convert_and_end_when_that_fails() {
-    let (rig, client, converter) = ready().await;
+    let (server, client, converter) = ready().await;
     send(
         &client,
         "POST",
@@ -359,7 +359,7 @@ async fn watches_convert_and_end_when_that_fails() {
     let mut resumed = WatchLineReader::open(&client, &path).await;
     assert_eq!(resumed.next().await.unwrap(), modified);
 
-    converter.spoil(Some(|response| {
+    converter.corrupt_responses(Some(|response| {
         response["response"]["result"] = json!({"status": "Failed", "message": "no idea"});
     }));
     let patch = json!({"spec": {"port": "3"}}).to_string();
@@ -371,13 +371,13 @@ async fn watches_convert_and_end_when_that_fails() {
         (&json!("ERROR"), &json!(text))
     );
     assert_eq!(watch.next().await, None);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_webhook_that_fails_is_quoted_and_nothing_is_written() {
-    const WHO: &str = "conversion webhook for example.com/v1, Kind=Gate ";
-    let (rig, client, converter) = ready().await;
+    const ERROR_PREFIX: &str = "conversion webhook for example.com/v1, Kind=Gate ";
+    let (server, client, converter) = ready().await;
     send(
         &client,
         "POST",
@@ -407,11 +407,11 @@ async fn a_webhook_that_fails_is_quoted_and_nothing_is_written() {
         ),
     ];
     for (spoil, text) in spoilt {
-        converter.spoil(Some(spoil));
+        converter.corrupt_responses(Some(spoil));
         let (code, response) = raw(&client, "GET", &format!("{V2}/a"), &[], "").await;
         assert_eq!(
             (code, &response["message"]),
-            (500, &json!(format!("{WHO}{text}")))
+            (500, &json!(format!("{ERROR_PREFIX}{text}")))
         );
         assert_eq!(response.get("reason"), None, "{response}");
     }
@@ -430,11 +430,11 @@ async fn a_webhook_that_fails_is_quoted_and_nothing_is_written() {
     let list = get(&client, V1).await;
     assert_eq!(list["items"].as_array().unwrap().len(), 1);
     assert_eq!(list["items"][0]["spec"]["port"], "1");
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Invalid values for parts of the definition's webhook configuration, with the expected errors.
-fn wrong_names() -> [(&'static str, Value, &'static str); 8] {
+fn invalid_configs() -> [(&'static str, Value, &'static str); 8] {
     [
         (
             "/clientConfig",
@@ -481,16 +481,16 @@ fn wrong_names() -> [(&'static str, Value, &'static str); 8] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn how_a_webhook_may_be_named() {
-    let rig = TestApiServer::start().await;
-    let client = rig.admin().await;
+async fn webhook_configuration_is_validated() {
+    let server = TestApiServer::start().await;
+    let client = server.admin().await;
     let converter = ConversionWebhookServer {
         url: "https://localhost:1/convert".into(),
         ca_bundle: String::new(),
         state: Arc::default(),
     };
     let good = converter.definition();
-    for (path, value, text) in wrong_names() {
+    for (path, value, text) in invalid_configs() {
         let mut definition = good.clone();
         *definition
             .pointer_mut(&format!("/spec/conversion/webhook{path}"))
@@ -521,5 +521,5 @@ async fn how_a_webhook_may_be_named() {
         response["message"].as_str().unwrap().contains(text),
         "{response}"
     );
-    rig.stop().await;
+    server.stop().await;
 }

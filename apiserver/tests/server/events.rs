@@ -16,12 +16,12 @@ const NEW: &str = "/apis/events.k8s.io/v1/namespaces/default/events";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_have_two_views() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     recorded(&admin).await;
     written_in_core(&admin).await;
-    refused(&admin).await;
-    rig.stop().await;
+    assert_invalid_events_rejected(&admin).await;
+    server.stop().await;
 }
 
 /// Checks what an agent may change in its own events and in those of others.
@@ -51,10 +51,10 @@ async fn changes(admin: &kube::Client, agent: &kube::Client, mut own: Value) {
 
 /// An agent reports events about itself and its tasks, under its own name.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_writes_of_its_own() {
-    let rig = TestApiServer::start().await;
-    let (admin, ours) = (rig.admin().await, rig.handle.client());
-    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
+async fn an_agent_writes_only_its_own_events() {
+    let server = TestApiServer::start().await;
+    let (admin, ours) = (server.admin().await, server.handle.client());
+    let agent = server.as_subject(&CertSubject::Agent("a1".into())).await;
     let put = async |client: &kube::Client, path: &str, object: Value| {
         let (code, response) = raw(client, "POST", path, &[], object.to_string()).await;
         assert_eq!(code, 201, "{response}");
@@ -108,7 +108,7 @@ async fn an_agent_writes_of_its_own() {
         assert_eq!(found, code, "{about} {host}: {response}");
     }
     changes(&admin, &agent, event(&about("Task", "mine"), "a1")).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Checks that the query of `kubectl describe` finds what kube-rs's recorder writes.
@@ -210,7 +210,7 @@ async fn written_in_core(admin: &kube::Client) {
     assert_eq!(raw(admin, "GET", &path, &[], "").await.0, 404);
 }
 
-async fn refused(admin: &kube::Client) {
+async fn assert_invalid_events_rejected(admin: &kube::Client) {
     let json = &[("content-type", "application/json")];
     let event =
         json!({"metadata": {"name": "bad"}, "regarding": {"namespace": "default"}, "message": "m"});

@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 
-use crate::logs::{make, place};
+use crate::logs::{bind_task, create_task};
 use crate::raw_client::RawDialer;
 use crate::rig::{TIMEOUT, TestApiServer};
 use crate::tunnels::{NOWHERE, TestTunnel};
@@ -20,18 +20,21 @@ const SOCKET: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket
 
 /// Returns a client that has sent the exec request.
 async fn send_request(
-    rig: &TestApiServer,
+    server: &TestApiServer,
     subject: CertSubject,
     headers: &str,
 ) -> TlsStream<TcpStream> {
-    let mut client = RawDialer::of(rig, &subject).dial().await.unwrap();
+    let mut client = RawDialer::for_subject(server, &subject)
+        .dial()
+        .await
+        .unwrap();
     let request = format!("GET {EXEC} HTTP/1.1\r\nHost: x\r\n{headers}\r\n");
     client.write_all(request.as_bytes()).await.unwrap();
     client.flush().await.unwrap();
     client
 }
 
-async fn head(client: &mut TlsStream<TcpStream>) -> String {
+async fn read_head(client: &mut TlsStream<TcpStream>) -> String {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         let byte = timeout(TIMEOUT, client.read_u8()).await;
@@ -40,7 +43,7 @@ async fn head(client: &mut TlsStream<TcpStream>) -> String {
     String::from_utf8(head).unwrap()
 }
 
-async fn passes(from: &mut TlsStream<TcpStream>, to: &mut TlsStream<TcpStream>) {
+async fn assert_relayed(from: &mut TlsStream<TcpStream>, to: &mut TlsStream<TcpStream>) {
     from.write_all(b"hello").await.unwrap();
     from.flush().await.unwrap();
     let mut heard = [0; 5];
@@ -50,20 +53,20 @@ async fn passes(from: &mut TlsStream<TcpStream>, to: &mut TlsStream<TcpStream>) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_is_joined_to_the_tasks_agent() {
-    let rig = TestApiServer::start().await;
-    let uid = make(&rig).await.metadata.uid.unwrap();
-    place(&rig, NOWHERE).await;
-    let mut line = TestTunnel::open(&rig).await;
-    let mut client = send_request(&rig, CertSubject::Admin, SOCKET).await;
-    line.head().await;
+async fn a_client_is_connected_to_the_tasks_agent() {
+    let server = TestApiServer::start().await;
+    let uid = create_task(&server).await.metadata.uid.unwrap();
+    bind_task(&server, NOWHERE).await;
+    let mut line = TestTunnel::open(&server).await;
+    let mut client = send_request(&server, CertSubject::Admin, SOCKET).await;
+    line.read_head().await;
     let requested = format!("GET /v1/tasks/{uid}/0/exec?command=sh&stdout=true HTTP/1.1\r\n");
     assert!(line.head.starts_with(&requested), "{}", line.head);
     let agreed = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
                   Sec-WebSocket-Accept: own\r\nSec-WebSocket-Protocol: v5.channel.k8s.io\r\n\r\n";
     line.stream.write_all(agreed.as_bytes()).await.unwrap();
     line.stream.flush().await.unwrap();
-    let head = head(&mut client).await.to_lowercase();
+    let head = read_head(&mut client).await.to_lowercase();
     for part in [
         "http/1.1 101 ",
         "sec-websocket-accept: own\r\n",
@@ -71,32 +74,32 @@ async fn a_client_is_joined_to_the_tasks_agent() {
     ] {
         assert!(head.contains(part), "{part}\n{head}");
     }
-    passes(&mut client, &mut line.stream).await;
-    passes(&mut line.stream, &mut client).await;
+    assert_relayed(&mut client, &mut line.stream).await;
+    assert_relayed(&mut line.stream, &mut client).await;
     drop(client);
     line.ended().await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_agents_rejection_is_passed_on() {
-    let rig = TestApiServer::start().await;
-    make(&rig).await;
-    place(&rig, NOWHERE).await;
-    let mut line = TestTunnel::open(&rig).await;
-    let mut client = send_request(&rig, CertSubject::Admin, SOCKET).await;
-    line.head().await;
+    let server = TestApiServer::start().await;
+    create_task(&server).await;
+    bind_task(&server, NOWHERE).await;
+    let mut line = TestTunnel::open(&server).await;
+    let mut client = send_request(&server, CertSubject::Admin, SOCKET).await;
+    line.read_head().await;
     let refused = "HTTP/1.1 400 Bad Request\r\nContent-Length: 19\r\n\r\nthe task has ended\n";
     line.stream.write_all(refused.as_bytes()).await.unwrap();
     line.stream.flush().await.unwrap();
-    assert!(head(&mut client).await.starts_with("HTTP/1.1 400 "));
-    rig.stop().await;
+    assert!(read_head(&mut client).await.starts_with("HTTP/1.1 400 "));
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_may_exec_and_how() {
-    let rig = TestApiServer::start().await;
-    make(&rig).await;
+    let server = TestApiServer::start().await;
+    create_task(&server).await;
     for (subject, headers, code) in [
         (CertSubject::Agent("a1".into()), SOCKET, "403"),
         (CertSubject::Admin, "", "400"),
@@ -104,9 +107,9 @@ async fn who_may_exec_and_how() {
         (CertSubject::Admin, SOCKET, "400"),
     ] {
         let name = format!("{subject:?} {headers}");
-        let mut client = send_request(&rig, subject, headers).await;
-        let head = head(&mut client).await;
+        let mut client = send_request(&server, subject, headers).await;
+        let head = read_head(&mut client).await;
         assert_eq!(head.split(' ').nth(1), Some(code), "{name}: {head}");
     }
-    rig.stop().await;
+    server.stop().await;
 }

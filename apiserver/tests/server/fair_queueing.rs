@@ -14,19 +14,21 @@ const LIST: &str = "/apis/stoa.dev/v1/tasks";
 #[tokio::test(flavor = "multi_thread")]
 async fn a_noisy_user_does_not_starve_others() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = TestApiServer::with(dir, |options| {
+    let server = TestApiServer::with_options(dir, |options| {
         options.limits.requests = FairQueueLimits {
             permits: 2,
             flow_permits: 1,
             waiting: 64,
             flow_waiting: 8,
         };
-        options.limits.queue_wait = TIMEOUT;
+        options.limits.queue_timeout = TIMEOUT;
         options.limits.user_watches = 2;
     })
     .await;
-    let noisy = rig.as_subject(&CertSubject::Admin).await;
-    let quiet = rig.as_subject(&CertSubject::Server("s9".to_owned())).await;
+    let noisy = server.as_subject(&CertSubject::Admin).await;
+    let quiet = server
+        .as_subject(&CertSubject::Server("s9".to_owned()))
+        .await;
     let crowd = join_all((0..100).map(|_| raw(&noisy, "GET", LIST, &[], "")));
     let calm = async {
         for _ in 0..50 {
@@ -46,7 +48,7 @@ async fn a_noisy_user_does_not_starve_others() {
         assert_eq!(refusal["details"]["retryAfterSeconds"], 1);
     }
     watches(&noisy).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 async fn watches(client: &kube::Client) {
@@ -74,22 +76,22 @@ async fn watches(client: &kube::Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_may_be_slowed_down() {
+async fn a_user_can_be_rate_limited() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = TestApiServer::with(dir, |options| {
+    let server = TestApiServer::with_options(dir, |options| {
         options.limits.rate = Some(RateLimit {
             per_second: 1,
             burst: 3,
         });
-        options.limits.queue_wait = Duration::ZERO;
+        options.limits.queue_timeout = Duration::ZERO;
     })
     .await;
-    let admin = rig.admin().await;
+    let admin = server.admin().await;
     let mut codes = Vec::new();
     for _ in 0..20 {
         codes.push(raw(&admin, "GET", LIST, &[], "").await.0);
     }
     assert_eq!(codes[..3], [200, 200, 200]);
     assert!(codes.contains(&429));
-    rig.stop().await;
+    server.stop().await;
 }

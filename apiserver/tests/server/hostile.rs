@@ -13,8 +13,8 @@ const YEAR_S: u64 = 366 * 24 * 60 * 60;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn anonymous_and_forgers() {
-    let rig = TestApiServer::start().await;
-    let ours = rig.ca();
+    let server = TestApiServer::start().await;
+    let ours = server.ca();
     let other = ClusterCa::create(now_s()).unwrap();
     let forged = other.issue(&CertSubject::Admin, &[], now_s()).unwrap();
     let expired = ours
@@ -46,12 +46,12 @@ async fn anonymous_and_forgers() {
         (None, get(LIST, &token("x.y.z")), Some(401)),
         (
             None,
-            get(LIST, &token(&rig.handle.agent_token())),
+            get(LIST, &token(&server.handle.agent_token())),
             Some(403),
         ),
         (
             None,
-            get(LIST, &token(&rig.handle.server_token())),
+            get(LIST, &token(&server.handle.server_token())),
             Some(403),
         ),
         (Some(&good), get(LIST, ""), Some(200)),
@@ -70,19 +70,19 @@ async fn anonymous_and_forgers() {
         (Some(&expired), get(LIST, ""), None),
         (Some(&premature), get(LIST, ""), None),
     ] {
-        let responses = RawDialer::with(&rig, pair)
+        let responses = RawDialer::with_certificate(&server, pair)
             .send_request(request.as_bytes())
             .await;
         assert_eq!(responses.codes().first().copied(), code, "{request}");
     }
-    let text = kubeconfig(&other, &good, &rig.handle.url());
-    let client = rig.client(Kubeconfig::from_yaml(&text).unwrap()).await;
+    let text = kubeconfig(&other, &good, &server.handle.url());
+    let client = server.client(Kubeconfig::from_yaml(&text).unwrap()).await;
     let refused = client.apiserver_version().await;
     assert!(
         refused.is_err(),
         "a client that trusts another CA must not connect"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// A small deterministic generator of garbage.
@@ -169,17 +169,17 @@ impl GarbageGenerator {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_thousand_garbage_requests() {
-    let rig = TestApiServer::start().await;
-    let client = rig.admin().await;
-    let mut dice = GarbageGenerator(42);
+    let server = TestApiServer::start().await;
+    let client = server.admin().await;
+    let mut rng = GarbageGenerator(42);
     let before = raw(&client, "GET", "/apis/stoa.dev/v1/tasks", &[], "")
         .await
         .1;
     for _ in 0..9_600 {
-        let method = dice.pick(&[
+        let method = rng.pick(&[
             "GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS", "TRACE", "BREW",
         ]);
-        let media = dice.pick(&[
+        let media = rng.pick(&[
             "application/json",
             "application/yaml",
             "application/merge-patch+json",
@@ -189,14 +189,14 @@ async fn ten_thousand_garbage_requests() {
             "text/html",
             ";;;",
         ]);
-        let path = dice.path();
+        let path = rng.path();
         let Ok(request) = http::Request::builder()
             .method(method)
             .uri(&path)
             .header("content-type", media)
             .header(
                 "accept",
-                dice.pick(&[
+                rng.pick(&[
                     "*/*",
                     "application/json",
                     "application/yaml",
@@ -204,7 +204,7 @@ async fn ten_thousand_garbage_requests() {
                     ",,,",
                 ]),
             )
-            .body(kube::client::Body::from(dice.body()))
+            .body(kube::client::Body::from(rng.body()))
         else {
             continue;
         };
@@ -216,24 +216,27 @@ async fn ten_thousand_garbage_requests() {
             assert_ne!(response.status(), 500, "{method} {path} {media}");
         }
     }
-    raw_sockets(&rig, &mut dice).await;
+    raw_sockets(&server, &mut rng).await;
     let (code, after) = raw(&client, "GET", "/apis/stoa.dev/v1/tasks", &[], "").await;
     assert_eq!(code, 200);
     assert_eq!(after["items"], before["items"], "garbage changed something");
     assert_eq!(raw(&client, "GET", "/readyz", &[], "").await.0, 200);
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Sends bytes that are not TLS and TLS that is not HTTP, and opens silent connections.
-async fn raw_sockets(rig: &TestApiServer, dice: &mut GarbageGenerator) {
-    let pair = rig.ca().issue(&CertSubject::Admin, &[], now_s()).unwrap();
-    let dialer = RawDialer::with(rig, Some(&pair));
+async fn raw_sockets(server: &TestApiServer, rng: &mut GarbageGenerator) {
+    let pair = server
+        .ca()
+        .issue(&CertSubject::Admin, &[], now_s())
+        .unwrap();
+    let dialer = RawDialer::with_certificate(server, Some(&pair));
     let mut silent = Vec::new();
     for n in 0..400 {
-        let length = dice.roll(2_000);
-        let bytes = dice.bytes(length);
+        let length = rng.roll(2_000);
+        let bytes = rng.bytes(length);
         if n % 2 == 0 {
-            let mut tcp = TcpStream::connect(rig.handle.address()).await.unwrap();
+            let mut tcp = TcpStream::connect(server.handle.address()).await.unwrap();
             // The server may close while we still write.
             let _refused = tcp.write_all(&bytes).await;
             silent.push(tcp);

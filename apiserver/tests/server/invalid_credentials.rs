@@ -30,17 +30,17 @@ const REQUESTS: [(&str, &str); 12] = [
     ("GET", "/readyz"),
 ];
 
-async fn opens_nothing(client: &kube::Client, why: &str, token: Option<&str>) {
+async fn assert_rejected_everywhere(client: &kube::Client, context: &str, token: Option<&str>) {
     let bearer = token.map(|token| format!("Bearer {token}"));
     for (method, path) in REQUESTS {
         let mut headers = vec![JSON];
         headers.extend(bearer.as_deref().map(|bearer| ("authorization", bearer)));
         let (code, response) = raw(client, method, path, &headers, "{}").await;
-        assert_eq!(code, 401, "{why}: {method} {path}: {response}");
+        assert_eq!(code, 401, "{context}: {method} {path}: {response}");
     }
 }
 
-async fn make(admin: &kube::Client, path: &str, object: Value) -> Value {
+async fn create(admin: &kube::Client, path: &str, object: Value) -> Value {
     let (code, response) = raw(admin, "POST", path, &[JSON], object.to_string()).await;
     assert_eq!(code, 201, "{path} {response}");
     response
@@ -59,7 +59,7 @@ fn bootstrap(id: &str, ends_s: u64) -> Value {
 }
 
 /// The file is checked once a second.
-async fn line_gone(anonymous: &kube::Client) {
+async fn wait_for_token_removal(anonymous: &kube::Client) {
     let gone = async {
         let bearer = [("authorization", "Bearer gone")];
         while raw(anonymous, "GET", "/api", &bearer, "").await.0 != 401 {}
@@ -67,7 +67,7 @@ async fn line_gone(anonymous: &kube::Client) {
     tokio::time::timeout(crate::rig::TIMEOUT, gone)
         .await
         .unwrap();
-    opens_nothing(anonymous, "static, gone", Some("gone")).await;
+    assert_rejected_everywhere(anonymous, "static, gone", Some("gone")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,13 +79,14 @@ async fn tokens_of_every_kind() {
         "gone,admin,1,\"system:masters\"\nlost,boss,2,\"system:masters\"\n",
     )
     .unwrap();
-    let rig = TestApiServer::with(dir, |options| options.token_auth_file = Some(file)).await;
-    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
-    let (ours, theirs) = (rig.ca(), ClusterCa::create(now_s()).unwrap());
+    let server =
+        TestApiServer::with_options(dir, |options| options.token_auth_file = Some(file)).await;
+    let (admin, anonymous) = (server.admin().await, server.anonymous().await);
+    let (ours, theirs) = (server.ca(), ClusterCa::create(now_s()).unwrap());
     let now_s = now_s();
 
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    let robot = make(&admin, accounts, json!({"metadata": {"name": "robot"}})).await;
+    let robot = create(&admin, accounts, json!({"metadata": {"name": "robot"}})).await;
     let issuer = apiserver::authn::issuer::DEFAULT_URL;
     let claims = |jti: &str, ends_s: u64| {
         json!({
@@ -97,15 +98,15 @@ async fn tokens_of_every_kind() {
             },
         })
     };
-    let signer = |ca: &ClusterCa| Signer::of(&ca.key_der().unwrap());
+    let signer = |ca: &ClusterCa| Signer::from_pkcs8(&ca.key_der().unwrap());
     let account =
         |ca: &ClusterCa, jti: &str, ends_s: u64| signer(ca).sign(&claims(jti, ends_s)).unwrap();
-    let join = |ca: &ClusterCa, ends_s: u64, dice: u32| {
-        ca.mint(JoinRole::Agent, (now_s - 900, ends_s), dice)
+    let join = |ca: &ClusterCa, ends_s: u64, rng: u32| {
+        ca.issue_token(JoinRole::Agent, (now_s - 900, ends_s), rng)
     };
     let secrets = "/api/v1/namespaces/kube-system/secrets";
-    make(&admin, secrets, bootstrap("aaaaaa", now_s - 60)).await;
-    make(&admin, secrets, bootstrap("bbbbbb", now_s + 600)).await;
+    create(&admin, secrets, bootstrap("aaaaaa", now_s - 60)).await;
+    create(&admin, secrets, bootstrap("bbbbbb", now_s + 600)).await;
     let lost = JoinToken::parse(&join(&ours, now_s + 600, 7)).unwrap();
     for (name, spec) in [
         ("boss", json!({"user": "boss"})),
@@ -115,7 +116,7 @@ async fn tokens_of_every_kind() {
     ] {
         revoke(&admin, name, spec).await;
     }
-    let path = rig.dir.path().join("tokens.csv");
+    let path = server.dir.path().join("tokens.csv");
     std::fs::write(path, "lost,boss,2,\"system:masters\"\n").unwrap();
     for (why, token) in [
         ("account, forged", account(&theirs, "x", now_s + 600)),
@@ -130,26 +131,26 @@ async fn tokens_of_every_kind() {
         ("static, forged", "gone2".to_owned()),
         ("static, revoked", "lost".to_owned()),
     ] {
-        opens_nothing(&anonymous, why, Some(&token)).await;
+        assert_rejected_everywhere(&anonymous, why, Some(&token)).await;
         // A token takes precedence over the certificate, even an invalid token.
-        opens_nothing(&admin, why, Some(&token)).await;
+        assert_rejected_everywhere(&admin, why, Some(&token)).await;
     }
-    line_gone(&anonymous).await;
+    wait_for_token_removal(&anonymous).await;
     let good = account(&ours, "good", now_s + 600);
     let bearer = format!("Bearer {good}");
     let (code, _) = raw(&anonymous, "GET", "/api", &[("authorization", &bearer)], "").await;
     assert_eq!(code, 200, "the living are heard");
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// A certificate from another CA, or outside its validity period, fails the handshake.
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_every_kind() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
-    let (ours, theirs) = (rig.ca(), ClusterCa::create(now_s()).unwrap());
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    let (ours, theirs) = (server.ca(), ClusterCa::create(now_s()).unwrap());
     let shakes = async |pair: &CertAndKey| {
-        let client = rig.with_pair(pair).await;
+        let client = server.with_pair(pair).await;
         let request = http::Request::get("/readyz").body(kube::client::Body::empty());
         client.send(request.unwrap()).await.is_ok()
     };
@@ -164,6 +165,6 @@ async fn certificates_of_every_kind() {
     let good = certificate(&ours, "jane", 60, 3600);
     assert!(shakes(&good).await);
     revoke(&admin, "jane", json!({"user": "jane"})).await;
-    opens_nothing(&rig.with_pair(&good).await, "revoked", None).await;
-    rig.stop().await;
+    assert_rejected_everywhere(&server.with_pair(&good).await, "revoked", None).await;
+    server.stop().await;
 }

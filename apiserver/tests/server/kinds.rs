@@ -28,8 +28,8 @@ fn ports(service: &Value) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_keeps_the_ports_that_nobody_removes() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let port = |port: u16, protocol: &str, name: &str| json!({"port": port, "protocol": protocol, "name": name});
     let three = [
         port(53, "TCP", "a"),
@@ -69,13 +69,13 @@ async fn a_service_keeps_the_ports_that_nobody_removes() {
     assert_eq!(apply("other", udp).await, "53/TCP 53/UDP");
     let moved = json!([{"port": 54, "name": "a"}]);
     assert_eq!(apply("one", moved).await, "53/UDP 54/TCP");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deletion_responds_as_in_kubernetes() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let held = json!({"name": "x", "finalizers": ["example.com/hold"]});
     let free = json!({"name": "x"});
     for (plural, metadata, kind, is_marked) in [
@@ -113,7 +113,7 @@ async fn a_deletion_responds_as_in_kubernetes() {
             assert_eq!(raw(&admin, "PATCH", &path, &[MERGE], free).await.0, 200);
         }
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 fn definition() -> Value {
@@ -129,7 +129,7 @@ fn definition() -> Value {
 
 /// Returns what a watch sees of the deletion: each reason of the `Terminating` condition, then the
 /// removal.
-async fn seen(watch: &mut WatchLineReader) -> Vec<String> {
+async fn deletion_events(watch: &mut WatchLineReader) -> Vec<String> {
     let mut seen = Vec::new();
     while seen.last().is_none_or(|last| last != "DELETED") {
         let event = watch.next().await.unwrap();
@@ -149,9 +149,9 @@ async fn seen(watch: &mut WatchLineReader) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_definition_can_be_seen_going() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+async fn a_watch_sees_each_step_of_deleting_a_definition() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     created(&admin, DEFINITIONS, &definition()).await;
     let foos = "/apis/example.com/v1/namespaces/default/foos";
     // A finalizer holds it until the watches have started.
@@ -186,13 +186,16 @@ async fn a_definition_can_be_seen_going() {
     let (code, _) = raw(&admin, "PATCH", &format!("{foos}/x"), &[MERGE], free).await;
     assert_eq!(code, 200);
     assert_eq!(
-        seen(&mut since).await,
+        deletion_events(&mut since).await,
         ["InstanceDeletionInProgress", "DELETED"]
     );
-    assert!(seen(&mut now).await.len() > 1, "it was still there");
+    assert!(
+        deletion_events(&mut now).await.len() > 1,
+        "it was still there"
+    );
     let again = created(&admin, DEFINITIONS, &definition()).await;
     assert_eq!(again["status"]["conditions"][1]["status"], "True");
     let (code, left) = raw(&admin, "GET", foos, &[], "").await;
     assert_eq!((code, &left["items"]), (200, &json!([])));
-    rig.stop().await;
+    server.stop().await;
 }

@@ -14,8 +14,8 @@ use tokio_rustls::TlsAcceptor;
 use crate::rig::{TestApiServer, framework, now_s, raw, task};
 
 /// Serves one request over mutual TLS with `response`. Returns the request line.
-async fn agent(rig: &TestApiServer, listener: TcpListener, response: &'static str) -> String {
-    let ca = rig.ca();
+async fn agent(server: &TestApiServer, listener: TcpListener, response: &'static str) -> String {
+    let ca = server.ca();
     let names = ["stoa-agent".to_owned()];
     let pair = ca
         .issue(&CertSubject::Agent("a1".into()), &names, now_s())
@@ -42,19 +42,19 @@ pub(crate) const LOG: &str =
     "/apis/stoa.dev/v1/namespaces/default/tasks/t/log?follow=true&tailLines=3";
 
 /// Makes the task `t`.
-pub(crate) async fn make(rig: &TestApiServer) -> Task {
-    let frameworks: Api<Framework> = Api::namespaced(rig.admin().await, "default");
+pub(crate) async fn create_task(server: &TestApiServer) -> Task {
+    let frameworks: Api<Framework> = Api::namespaced(server.admin().await, "default");
     let framework = serde_json::from_value(framework()).unwrap();
     let params = PostParams::default();
     frameworks.create(&params, &framework).await.unwrap();
-    let tasks: Api<Task> = Api::namespaced(rig.handle.client(), "default");
+    let tasks: Api<Task> = Api::namespaced(server.handle.client(), "default");
     let created = serde_json::from_value(task("t")).unwrap();
     tasks.create(&params, &created).await.unwrap()
 }
 
 /// Runs the task on the agent `a1`, which reports this address.
-pub(crate) async fn place(rig: &TestApiServer, address: &str) {
-    let agents: Api<Agent> = Api::all(rig.handle.client());
+pub(crate) async fn bind_task(server: &TestApiServer, address: &str) {
+    let agents: Api<Agent> = Api::all(server.handle.client());
     let host = json!({"apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "a1"}, "spec": {}});
     let host = serde_json::from_value(host).unwrap();
     let created = agents.create(&PostParams::default(), &host).await;
@@ -63,7 +63,7 @@ pub(crate) async fn place(rig: &TestApiServer, address: &str) {
     let params = PatchParams::default();
     let status = merge(json!({"status": {"address": address}}));
     agents.patch_status("a1", &params, &status).await.unwrap();
-    let tasks: Api<Task> = Api::namespaced(rig.handle.client(), "default");
+    let tasks: Api<Task> = Api::namespaced(server.handle.client(), "default");
     let bound = merge(json!({"spec": {"agent": "a1"}}));
     tasks.patch("t", &params, &bound).await.unwrap();
     let status = merge(json!({"status": {"state": "Staging", "agent": "a1"}}));
@@ -76,17 +76,17 @@ pub(crate) const HELLO: &str =
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_come_from_the_agent() {
-    let rig = TestApiServer::start().await;
-    let (admin, created) = (rig.admin().await, make(&rig).await);
+    let server = TestApiServer::start().await;
+    let (admin, created) = (server.admin().await, create_task(&server).await);
     let (code, waiting) = raw(&admin, "GET", LOG, &[], "").await;
     assert_eq!(code, 400);
     let message = waiting["message"].as_str().unwrap();
     assert!(message.contains("waiting to start"), "{message}");
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    place(&rig, &listener.local_addr().unwrap().to_string()).await;
+    bind_task(&server, &listener.local_addr().unwrap().to_string()).await;
     let (line, (code, text)) = tokio::join!(
-        agent(&rig, listener, HELLO),
+        agent(&server, listener, HELLO),
         raw(&admin, "GET", LOG, &[], "")
     );
     assert_eq!((code, text), (200, json!("hello\n")));
@@ -95,5 +95,5 @@ async fn logs_come_from_the_agent() {
         line,
         format!("GET /v1/tasks/{uid}/0/log?follow=true&tailLines=3 HTTP/1.1")
     );
-    rig.stop().await;
+    server.stop().await;
 }

@@ -11,7 +11,7 @@ const TRANSACTIONS: &str = "/apis/stoa.dev/v1/transactions";
 
 /// Resources that every user may call: they concern the caller, or each part is authorized
 /// separately.
-const OWN: [&str; 4] = [
+const SELF_RESOURCES: [&str; 4] = [
     "selfsubjectaccessreviews",
     "selfsubjectrulesreviews",
     "selfsubjectreviews",
@@ -78,7 +78,7 @@ fn content_type(method: &str) -> &'static str {
     }
 }
 
-async fn make(admin: &kube::Client, path: &str, object: &Value) {
+async fn create(admin: &kube::Client, path: &str, object: &Value) {
     let (code, response) = raw(admin, "POST", path, &[], object.to_string()).await;
     assert_eq!(code, 201, "{path} {response}");
 }
@@ -105,7 +105,7 @@ async fn define(admin: &kube::Client) {
             },
         });
         let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-        make(admin, path, &definition).await;
+        create(admin, path, &definition).await;
     }
 }
 
@@ -128,13 +128,13 @@ async fn requests(admin: &kube::Client, namespace: &str) -> Vec<(&'static str, S
     for root in roots {
         let (_, list) = raw(admin, "GET", &root, &[], "").await;
         for one in list["resources"].as_array().unwrap() {
-            found.extend(of_resource(&root, one, namespace));
+            found.extend(resource_requests(&root, one, namespace));
         }
     }
     found
 }
 
-fn of_resource(root: &str, resource: &Value, namespace: &str) -> Vec<(&'static str, String)> {
+fn resource_requests(root: &str, resource: &Value, namespace: &str) -> Vec<(&'static str, String)> {
     let name = resource["name"].as_str().unwrap();
     let (plural, sub) = name.split_once('/').unwrap_or((name, ""));
     let namespaced = resource["namespaced"] == true;
@@ -171,13 +171,13 @@ fn of_resource(root: &str, resource: &Value, namespace: &str) -> Vec<(&'static s
 }
 
 fn is_own(path: &str) -> bool {
-    OWN.iter().any(|own| path.ends_with(own))
+    SELF_RESOURCES.iter().any(|own| path.ends_with(own))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_refused_everywhere() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+async fn a_user_without_permissions_is_rejected_everywhere() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     define(&admin).await;
     let mut all = requests(&admin, "default").await;
     assert!(all.len() > 150, "{} requests", all.len());
@@ -206,7 +206,7 @@ async fn nobody_is_refused_everywhere() {
         let (code, _) = send_request(&admin, "nobody", "GET", path, &Value::Null).await;
         assert_eq!(code, 200, "{path}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 fn binding(name: &str, role: &str, user: &str) -> Value {
@@ -218,13 +218,13 @@ fn binding(name: &str, role: &str, user: &str) -> Value {
 
 /// Creates two namespaces. In `a`, the tenant has `edit`, the lead has `admin`, and the boss may do
 /// everything.
-async fn populated_server(rig: &TestApiServer) -> kube::Client {
-    let admin = rig.admin().await;
+async fn populated_server(server: &TestApiServer) -> kube::Client {
+    let admin = server.admin().await;
     for name in ["a", "b"] {
         let object = json!({"metadata": {"name": name}});
-        make(&admin, "/api/v1/namespaces", &object).await;
+        create(&admin, "/api/v1/namespaces", &object).await;
         let secret = json!({"metadata": {"name": "s"}, "stringData": {"k": "v"}});
-        make(
+        create(
             &admin,
             &format!("/api/v1/namespaces/{name}/secrets"),
             &secret,
@@ -237,15 +237,15 @@ async fn populated_server(rig: &TestApiServer) -> kube::Client {
         ("admin", "lead"),
         ("cluster-admin", "boss"),
     ] {
-        make(&admin, &bindings, &binding(user, role, user)).await;
+        create(&admin, &bindings, &binding(user, role, user)).await;
     }
     admin
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tenants_keep_to_their_namespace() {
-    let rig = TestApiServer::start().await;
-    let admin = populated_server(&rig).await;
+    let server = TestApiServer::start().await;
+    let admin = populated_server(&server).await;
     let tasks = "/apis/stoa.dev/v1/namespaces/a/tasks";
     let frameworks = "/apis/stoa.dev/v1/namespaces/a/frameworks";
     for (method, path, body, code) in [
@@ -300,14 +300,14 @@ async fn tenants_keep_to_their_namespace() {
     }
     define(&admin).await;
     for user in ["tenant", "lead", "boss"] {
-        fenced_in(&admin, user).await;
+        assert_confined(&admin, user).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Checks that the user can access nothing in `b` and nothing cluster-scoped, with any verb or
 /// kind.
-async fn fenced_in(admin: &kube::Client, user: &str) {
+async fn assert_confined(admin: &kube::Client, user: &str) {
     let mut all = requests(admin, "b").await;
     all.extend(EXTRAS.map(|(method, path)| (method, path.to_owned())));
     for (method, path) in &all {
@@ -320,9 +320,9 @@ async fn fenced_in(admin: &kube::Client, user: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bundles_are_no_way_around() {
-    let rig = TestApiServer::start().await;
-    let admin = populated_server(&rig).await;
+async fn transactions_do_not_bypass_authorization() {
+    let server = TestApiServer::start().await;
+    let admin = populated_server(&server).await;
     let operation = |version: &str, resource: &str, namespace: &str, body: Value| {
         json!({
             "apiVersion": version, "resource": resource, "namespace": namespace,
@@ -388,17 +388,17 @@ async fn bundles_are_no_way_around() {
         let (found, response) = send_request(&admin, user, "POST", TRANSACTIONS, &bundle).await;
         assert_eq!(found, code, "{user} {bundle}: {response}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn permissions_come_and_go_at_once() {
-    let rig = TestApiServer::start().await;
-    let admin = populated_server(&rig).await;
+async fn permission_changes_take_effect_immediately() {
+    let server = TestApiServer::start().await;
+    let admin = populated_server(&server).await;
     let secret = "/api/v1/namespaces/b/secrets/s";
     let bindings = format!("{RBAC}/namespaces/b/rolebindings");
     for _ in 0..5 {
-        make(&admin, &bindings, &binding("new", "edit", "tenant")).await;
+        create(&admin, &bindings, &binding("new", "edit", "tenant")).await;
         assert_eq!(
             send_request(&admin, "tenant", "GET", secret, &Value::Null)
                 .await
@@ -414,7 +414,7 @@ async fn permissions_come_and_go_at_once() {
             403
         );
     }
-    make(&admin, &bindings, &binding("lost", "gone", "tenant")).await;
+    create(&admin, &bindings, &binding("lost", "gone", "tenant")).await;
     let (_, response) = send_request(&admin, "tenant", "GET", secret, &Value::Null).await;
     let text = response["message"].as_str().unwrap();
     let end = ": RBAC: clusterrole.rbac.authorization.k8s.io \"gone\" not found";
@@ -423,8 +423,8 @@ async fn permissions_come_and_go_at_once() {
         "metadata": {"name": "one"},
         "rules": [{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["m"], "verbs": ["*"]}],
     });
-    make(&admin, &format!("{RBAC}/clusterroles"), &named).await;
-    make(&admin, &bindings, &binding("one", "one", "reader")).await;
+    create(&admin, &format!("{RBAC}/clusterroles"), &named).await;
+    create(&admin, &bindings, &binding("one", "one", "reader")).await;
     let maps = "/api/v1/namespaces/b/configmaps";
     for (query, code) in [
         ("", 403),
@@ -449,13 +449,13 @@ async fn permissions_come_and_go_at_once() {
         .await;
         assert_eq!(found, code, "{query}: {response}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// A service account may impersonate the one user that it is allowed to, and no other.
 async fn a_robot_acts_as_jane(admin: &kube::Client) {
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    make(admin, accounts, &json!({"metadata": {"name": "robot"}})).await;
+    create(admin, accounts, &json!({"metadata": {"name": "robot"}})).await;
     let path = format!("{accounts}/robot/token");
     let (_, response) = raw(admin, "POST", &path, &[], "{\"spec\":{}}").await;
     let bearer = format!("Bearer {}", response["status"]["token"].as_str().unwrap());
@@ -463,11 +463,11 @@ async fn a_robot_acts_as_jane(admin: &kube::Client) {
         "metadata": {"name": "actor"},
         "rules": [{"apiGroups": [""], "resources": ["users"], "resourceNames": ["jane"], "verbs": ["impersonate"]}],
     });
-    make(admin, &format!("{RBAC}/clusterroles"), &role).await;
+    create(admin, &format!("{RBAC}/clusterroles"), &role).await;
     let mut bound = binding("actor", "actor", "robot");
     bound["subjects"] =
         json!([{"kind": "ServiceAccount", "namespace": "default", "name": "robot"}]);
-    make(admin, &format!("{RBAC}/clusterrolebindings"), &bound).await;
+    create(admin, &format!("{RBAC}/clusterrolebindings"), &bound).await;
     let whoami = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let jane = ("impersonate-user", "jane");
     for (headers, code, name) in [
@@ -494,8 +494,8 @@ async fn a_robot_acts_as_jane(admin: &kube::Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn impersonation_needs_a_permission() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let reviews = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let all = json!({"spec": {"resourceAttributes": {"verb": "*", "group": "*", "resource": "*"}}});
     for (headers, code, allowed) in [
@@ -521,12 +521,12 @@ async fn impersonation_needs_a_permission() {
         );
     }
     a_robot_acts_as_jane(&admin).await;
-    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
+    let agent = server.as_subject(&CertSubject::Agent("a1".into())).await;
     let headers = [
         ("impersonate-user", "admin"),
         ("impersonate-group", "system:masters"),
     ];
     let (code, _) = raw(&agent, "GET", "/api/v1/secrets", &headers, "").await;
     assert!(matches!(code, 401 | 403), "{code}");
-    rig.stop().await;
+    server.stop().await;
 }

@@ -13,13 +13,13 @@ const BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissio
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-async fn make(admin: &kube::Client, path: &str, object: &Value) {
+async fn create(admin: &kube::Client, path: &str, object: &Value) {
     let (code, response) = raw(admin, "POST", path, &[], object.to_string()).await;
     assert_eq!(code, 201, "{path} {response}");
 }
 
 /// Creates a policy on ConfigMaps, and a binding for it.
-async fn set(admin: &kube::Client, name: &str, spec: Value, actions: Value) {
+async fn create_policy(admin: &kube::Client, name: &str, spec: Value, actions: Value) {
     let mut whole = json!({
         "matchConstraints": {"resourceRules": [{
             "operations": ["CREATE", "UPDATE"], "apiGroups": [""], "apiVersions": ["v1"],
@@ -29,14 +29,14 @@ async fn set(admin: &kube::Client, name: &str, spec: Value, actions: Value) {
     for (field, value) in spec.as_object().unwrap() {
         whole[field] = value.clone();
     }
-    make(
+    create(
         admin,
         POLICIES,
         &json!({"metadata": {"name": name}, "spec": whole}),
     )
     .await;
     let spec = json!({"policyName": name, "validationActions": actions});
-    make(
+    create(
         admin,
         BINDINGS,
         &json!({"metadata": {"name": name}, "spec": spec}),
@@ -53,10 +53,10 @@ async fn create_as(admin: &kube::Client, user: &str, map: &Value) -> (u16, Value
 async fn grant(admin: &kube::Client, name: &str, verb: &str, subjects: Value) {
     let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": [verb]}]);
     let role = json!({"metadata": {"name": name}, "rules": rules});
-    make(admin, &format!("{RBAC}/namespaces/default/roles"), &role).await;
+    create(admin, &format!("{RBAC}/namespaces/default/roles"), &role).await;
     let reference = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": name});
     let binding = json!({"metadata": {"name": name}, "roleRef": reference, "subjects": subjects});
-    make(
+    create(
         admin,
         &format!("{RBAC}/namespaces/default/rolebindings"),
         &binding,
@@ -68,8 +68,8 @@ async fn grant(admin: &kube::Client, name: &str, verb: &str, subjects: Value) {
 /// creation to users who cannot delete, and references to what a service account cannot read.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_policy_checks_permissions() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let user =
         |name: &str| json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": name});
     let robot = json!({"kind": "ServiceAccount", "name": "robot", "namespace": "default"});
@@ -92,7 +92,7 @@ async fn a_policy_checks_permissions() {
              "messageExpression": "variables.account + ' cannot read it'"},
         ],
     });
-    set(&admin, "access", spec, json!(["Deny"])).await;
+    create_policy(&admin, "access", spec, json!(["Deny"])).await;
     let map = |name: &str, account: &str| json!({"metadata": {"name": name}, "data": {"account": account}});
     assert_eq!(create_as(&admin, "ann", &map("a", "robot")).await.0, 201);
     let said = |response: &Value| response["message"].as_str().unwrap_or_default().to_owned();
@@ -115,7 +115,7 @@ async fn a_policy_checks_permissions() {
     // A newly granted permission takes effect immediately.
     grant(&admin, "more", "delete", json!([user("bob")])).await;
     assert_eq!(create_as(&admin, "bob", &map("b", "robot")).await.0, 201);
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Returns the code and annotations of each ConfigMap write in the audit log.
@@ -135,7 +135,7 @@ fn annotated(log: &str) -> Vec<(u64, Value)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn policies_warn_and_leave_notes_in_the_audit_log() {
+async fn policies_warn_and_annotate_the_audit_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.json");
     let rules = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n\
@@ -143,20 +143,20 @@ async fn policies_warn_and_leave_notes_in_the_audit_log() {
     let audit = AuditOptions {
         path: path.clone(),
         policy: AuditPolicy::parse(rules).unwrap(),
-        file_bytes: 1 << 20,
+        file_bytes_max: 1 << 20,
         backups: 1,
-        age: Duration::ZERO,
+        age_max: Duration::ZERO,
     };
-    let rig = TestApiServer::with(dir, |options| options.audit = Some(audit)).await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::with_options(dir, |options| options.audit = Some(audit)).await;
+    let admin = server.admin().await;
     let spec = json!({
         "validations": [{"expression": "object.data.size() < 2", "message": "too much"}],
         "auditAnnotations": [{"key": "size", "valueExpression": "string(object.data.size())"}],
     });
-    set(&admin, "sizes", spec, json!(["Audit", "Warn"])).await;
+    create_policy(&admin, "sizes", spec, json!(["Audit", "Warn"])).await;
     let map = |name: &str, data: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "default"}, "data": data});
     let (small, large) = (json!({"a": "1"}), json!({"a": "1", "b": "2"}));
-    make(&admin, MAPS, &map("small", small.clone())).await;
+    create(&admin, MAPS, &map("small", small.clone())).await;
     let request = http::Request::post(MAPS).header("content-type", "application/json");
     let body = map("large", large.clone()).to_string().into_bytes();
     let response = admin
@@ -173,7 +173,7 @@ async fn policies_warn_and_leave_notes_in_the_audit_log() {
     let done = raw(&admin, "POST", transactions, &[], bundle.to_string()).await;
     assert_eq!(done.0, 200, "{}", done.1);
     drop(admin);
-    let _dir = rig.stop().await;
+    let _dir = server.stop().await;
     let failure = r#"[{"message":"too much","policy":"sizes","binding":"sizes","expressionIndex":0,"validationActions":["Audit","Warn"]}]"#;
     let key = "validation.policy.admission.k8s.io/validation_failure";
     assert_eq!(
@@ -189,9 +189,9 @@ async fn policies_warn_and_leave_notes_in_the_audit_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_policy_knows_what_time_it_is_elsewhere() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+async fn a_policy_can_use_time_zones() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let spec = json!({
         "variables": [{"name": "at", "expression": "timestamp(object.data.at)"}],
         "validations": [{
@@ -199,7 +199,7 @@ async fn a_policy_knows_what_time_it_is_elsewhere() {
             "messageExpression": "'nobody works at ' + string(variables.at.getHours(object.data.place))",
         }],
     });
-    set(&admin, "hours", spec, json!(["Deny"])).await;
+    create_policy(&admin, "hours", spec, json!(["Deny"])).await;
     let map = |place: &str| json!({"metadata": {"name": "m"}, "data": {"at": "2026-07-15T20:30:00Z", "place": place}});
     for (place, code, text) in [
         ("America/New_York", 201, ""),
@@ -218,5 +218,5 @@ async fn a_policy_knows_what_time_it_is_elsewhere() {
             "{place} {response:?}"
         );
     }
-    rig.stop().await;
+    server.stop().await;
 }

@@ -14,8 +14,8 @@ struct PoolAccessClient(kube::Client);
 
 impl PoolAccessClient {
     /// Jane has every permission within the namespace `b`, and none outside.
-    async fn new(rig: &TestApiServer) -> Self {
-        let users = Self(rig.admin().await);
+    async fn new(server: &TestApiServer) -> Self {
+        let users = Self(server.admin().await);
         let namespace = json!({"metadata": {"name": "b"}});
         assert_eq!(
             users
@@ -58,9 +58,9 @@ impl PoolAccessClient {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pool_is_for_the_namespaces_that_it_or_the_nearest_pool_above_names() {
-    let rig = TestApiServer::start().await;
-    let users = PoolAccessClient::new(&rig).await;
+async fn a_pool_admits_the_namespaces_that_it_or_its_nearest_ancestor_lists() {
+    let server = TestApiServer::start().await;
+    let users = PoolAccessClient::new(&server).await;
     assert_eq!(
         users
             .create("jane", FRAMEWORKS, "early", json!({"pool": "eng"}))
@@ -101,13 +101,13 @@ async fn a_pool_is_for_the_namespaces_that_it_or_the_nearest_pool_above_names() 
             "{pool}"
         );
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_cluster_wide_permission_lifts_a_confinement() {
-    let rig = TestApiServer::start().await;
-    let users = PoolAccessClient::new(&rig).await;
+    let server = TestApiServer::start().await;
+    let users = PoolAccessClient::new(&server).await;
     for (pools, expected) in [("", 422), ("b,,c", 422), ("B", 422), ("b, shared", 200)] {
         assert_eq!(users.confine("", json!(pools)).await, expected, "{pools}");
     }
@@ -122,13 +122,13 @@ async fn only_a_cluster_wide_permission_lifts_a_confinement() {
             .await;
         assert_eq!(code, expected, "{pool}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reservation_takes_nothing_that_its_writer_may_not_take() {
-    let rig = TestApiServer::start().await;
-    let users = PoolAccessClient::new(&rig).await;
+async fn a_reservation_is_limited_by_its_writers_permissions() {
+    let server = TestApiServer::start().await;
+    let users = PoolAccessClient::new(&server).await;
     let plain = json!({"pool": "eng", "resources": {"cpus": 1}});
     let with = |field: &str, value: Value| {
         let mut spec = json!({"pool": "eng.b", "exclusive": true, "resources": {"cpus": 1}});
@@ -168,5 +168,5 @@ async fn a_reservation_takes_nothing_that_its_writer_may_not_take() {
             expected
         );
     }
-    rig.stop().await;
+    server.stop().await;
 }

@@ -14,7 +14,7 @@ use tokio_rustls::client::TlsStream;
 use crate::rig::{TIMEOUT, TestApiServer, now_s};
 
 /// The receive buffer size of a client that does not read.
-const NARROW: u32 = 4 << 10;
+const SMALL_BUFFER_BYTES: u32 = 4 << 10;
 
 /// The server's address and the client certificate to connect with.
 #[derive(Clone)]
@@ -25,9 +25,9 @@ pub(crate) struct RawDialer {
 
 impl RawDialer {
     /// HTTP/1.1 with this certificate, or with none.
-    pub(crate) fn with(rig: &TestApiServer, pair: Option<&CertAndKey>) -> Self {
+    pub(crate) fn with_certificate(server: &TestApiServer, pair: Option<&CertAndKey>) -> Self {
         let mut roots = RootCertStore::empty();
-        roots.add(rig.ca().certificate().clone()).unwrap();
+        roots.add(server.ca().certificate().clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -40,15 +40,15 @@ impl RawDialer {
             None => builder.with_no_client_auth(),
         };
         Self {
-            address: rig.handle.address(),
+            address: server.handle.address(),
             connector: TlsConnector::from(Arc::new(config)),
         }
     }
 
     /// HTTP/1.1 as this subject.
-    pub(crate) fn of(rig: &TestApiServer, subject: &CertSubject) -> Self {
-        let pair = rig.ca().issue(subject, &[], now_s()).unwrap();
-        Self::with(rig, Some(&pair))
+    pub(crate) fn for_subject(server: &TestApiServer, subject: &CertSubject) -> Self {
+        let pair = server.ca().issue(subject, &[], now_s()).unwrap();
+        Self::with_certificate(server, Some(&pair))
     }
 
     /// The same, but HTTP/2.
@@ -71,9 +71,9 @@ impl RawDialer {
     }
 
     /// A connection with a small receive buffer.
-    pub(crate) async fn dial_narrow(&self) -> std::io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn dial_small_buffer(&self) -> std::io::Result<TlsStream<TcpStream>> {
         let socket = TcpSocket::new_v4()?;
-        socket.set_recv_buffer_size(NARROW)?;
+        socket.set_recv_buffer_size(SMALL_BUFFER_BYTES)?;
         self.handshake(socket.connect(self.address).await?).await
     }
 

@@ -13,20 +13,20 @@ const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const JSON: (&str, &str) = ("content-type", "application/json");
 const MAPS: &str = "/api/v1/namespaces/default/configmaps?watch=true&resourceVersion=0";
 
-async fn make(admin: &kube::Client, path: &str, object: Value) -> Value {
+async fn create(admin: &kube::Client, path: &str, object: Value) -> Value {
     let (code, response) = raw(admin, "POST", path, &[JSON], object.to_string()).await;
     assert!(matches!(code, 200 | 201), "{path} {response}");
     response
 }
 
 /// Lets a user view the namespace.
-async fn admit(admin: &kube::Client, user: &str) {
+async fn grant_view(admin: &kube::Client, user: &str) {
     let binding = json!({
         "metadata": {"name": user}, "roleRef": {"kind": "ClusterRole", "name": "view"},
         "subjects": [{"kind": "User", "name": user}],
     });
     let path = format!("{RBAC}/namespaces/default/rolebindings");
-    make(admin, &path, binding).await;
+    create(admin, &path, binding).await;
 }
 
 /// Opens a watch with these headers and skips the existing objects.
@@ -35,7 +35,7 @@ async fn watch(client: &kube::Client, headers: &[(&str, &str)]) -> WatchLineRead
 }
 
 /// Checks that the watch ends with this code.
-async fn ends(mut lines: WatchLineReader, code: u16) -> Value {
+async fn assert_ends(mut lines: WatchLineReader, code: u16) -> Value {
     loop {
         let line = lines.next().await.expect("it says why it ends");
         if line["type"] == "ERROR" {
@@ -47,9 +47,9 @@ async fn ends(mut lines: WatchLineReader, code: u16) -> Value {
 }
 
 /// Checks that the watch continues unaffected.
-async fn goes_on(admin: &kube::Client, mut lines: WatchLineReader) {
+async fn assert_continues(admin: &kube::Client, mut lines: WatchLineReader) {
     let maps = "/api/v1/namespaces/default/configmaps";
-    make(admin, maps, json!({"metadata": {"name": "fresh"}})).await;
+    create(admin, maps, json!({"metadata": {"name": "fresh"}})).await;
     loop {
         let line = lines.next().await.expect("it goes on");
         assert_ne!(line["type"], "ERROR", "{line}");
@@ -60,95 +60,96 @@ async fn goes_on(admin: &kube::Client, mut lines: WatchLineReader) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_the_role_and_with_the_certificate() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
-    let ca = rig.ca();
+async fn a_watch_ends_with_its_role_or_certificate() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    let ca = server.ca();
     let mut open = Vec::new();
     for user in ["jane", "joe", "jim"] {
-        admit(&admin, user).await;
-        let client = rig.with_pair(&certificate(&ca, user, 60, 3600)).await;
+        grant_view(&admin, user).await;
+        let client = server.with_pair(&certificate(&ca, user, 60, 3600)).await;
         open.push(watch(&client, &[]).await);
     }
     let [jane, joe, jim] = open.try_into().ok().unwrap();
     let path = format!("{RBAC}/namespaces/default/rolebindings/jane");
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
-    let status = ends(jane, 403).await;
+    let status = assert_ends(jane, 403).await;
     let text = "User \"jane\" cannot watch resource \"configmaps\"";
     assert!(
         status["message"].as_str().unwrap().contains(text),
         "{status}"
     );
     revoke(&admin, "joe", json!({"user": "joe"})).await;
-    ends(joe, 401).await;
-    goes_on(&admin, jim).await;
-    rig.stop().await;
+    assert_ends(joe, 401).await;
+    assert_continues(&admin, jim).await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_the_token_and_what_it_stands_on() {
+async fn a_watch_ends_with_its_token_or_the_tokens_dependencies() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tokens.csv");
     std::fs::write(&file, "l0w,bob,8\n").unwrap();
-    let rig =
-        TestApiServer::with(dir, |options| options.token_auth_file = Some(file.clone())).await;
-    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
-    admit(&admin, "bob").await;
+    let server =
+        TestApiServer::with_options(dir, |options| options.token_auth_file = Some(file.clone()))
+            .await;
+    let (admin, anonymous) = (server.admin().await, server.anonymous().await);
+    grant_view(&admin, "bob").await;
     let robot = "system:serviceaccount:default:robot";
-    admit(&admin, robot).await;
+    grant_view(&admin, robot).await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    make(&admin, accounts, json!({"metadata": {"name": "robot"}})).await;
-    let response = make(&admin, &format!("{accounts}/robot/token"), json!({})).await;
+    create(&admin, accounts, json!({"metadata": {"name": "robot"}})).await;
+    let response = create(&admin, &format!("{accounts}/robot/token"), json!({})).await;
     let bearer = format!("Bearer {}", response["status"]["token"].as_str().unwrap());
     let account = watch(&anonymous, &[("authorization", &bearer)]).await;
     let fixed = watch(&anonymous, &[("authorization", "Bearer l0w")]).await;
     let path = format!("{accounts}/robot");
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
-    ends(account, 401).await;
+    assert_ends(account, 401).await;
     std::fs::write(&file, "other,bob,8\n").unwrap();
-    ends(fixed, 401).await;
-    rig.stop().await;
+    assert_ends(fixed, 401).await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_the_permission_to_impersonate() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
-    admit(&admin, "jane").await;
+async fn a_watch_ends_with_the_permission_to_impersonate() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    grant_view(&admin, "jane").await;
     let role = json!({
         "metadata": {"name": "actor"},
         "rules": [{"apiGroups": [""], "resources": ["users"], "resourceNames": ["jane"], "verbs": ["impersonate"]}],
     });
-    make(&admin, &format!("{RBAC}/clusterroles"), role).await;
+    create(&admin, &format!("{RBAC}/clusterroles"), role).await;
     let bindings = format!("{RBAC}/clusterrolebindings");
     let binding = json!({
         "metadata": {"name": "actor"}, "roleRef": {"kind": "ClusterRole", "name": "actor"},
         "subjects": [{"kind": "User", "name": "proxy"}],
     });
-    make(&admin, &bindings, binding).await;
-    let pair = certificate(&rig.ca(), "proxy", 60, 3600);
-    let proxy = rig.with_pair(&pair).await;
+    create(&admin, &bindings, binding).await;
+    let pair = certificate(&server.ca(), "proxy", 60, 3600);
+    let proxy = server.with_pair(&pair).await;
     let acting = watch(&proxy, &[("impersonate-user", "jane")]).await;
     let path = format!("{bindings}/actor");
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
-    let status = ends(acting, 403).await;
+    let status = assert_ends(acting, 403).await;
     assert!(
         status["message"].as_str().unwrap().contains("impersonate"),
         "{status}"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_its_time() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
-    admit(&admin, "jane").await;
+async fn a_watch_ends_when_its_credential_expires() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    grant_view(&admin, "jane").await;
     // Long enough to start the watch on a busy host.
-    let pair = certificate(&rig.ca(), "jane", 60, 66);
-    let client = rig.with_pair(&pair).await;
+    let pair = certificate(&server.ca(), "jane", 60, 66);
+    let client = server.with_pair(&pair).await;
     let lines = watch(&client, &[]).await;
-    let status = ends(lines, 401).await;
+    let status = assert_ends(lines, 401).await;
     let message = status["message"].as_str().unwrap();
     assert!(
         message.starts_with("the certificate has expired"),
@@ -158,32 +159,32 @@ async fn with_its_time() {
     let map = "/api/v1/namespaces/default/configmaps";
     let later = raw(&client, "GET", map, &[], "").await;
     assert_eq!(later.0, 401, "on the connection that is open: {}", later.1);
-    rig.stop().await;
+    server.stop().await;
 }
 
-async fn join(rig: &TestApiServer, client: &kube::Client, name: &str) -> kube::Client {
+async fn join(server: &TestApiServer, client: &kube::Client, name: &str) -> kube::Client {
     let key = KeyPair::generate().unwrap();
     let request = CertificateParams::default().serialize_request(&key);
     let csr = request.unwrap().pem().unwrap();
     let body = json!({"role": "agent", "name": name, "csr": csr});
-    let response = make(client, "/apis/stoa.dev/v1/join", body).await;
+    let response = create(client, "/apis/stoa.dev/v1/join", body).await;
     let pair = CertAndKey {
         certificate: response["certificate"].as_str().unwrap().to_owned(),
         key: key.serialize_pem(),
     };
-    rig.with_pair(&pair).await
+    server.with_pair(&pair).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_the_agents_name() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
-    let first = join(&rig, &admin, "a1").await;
+async fn a_watch_ends_when_the_agent_loses_its_name() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    let first = join(&server, &admin, "a1").await;
     let tasks = "/apis/stoa.dev/v1/tasks?watch=true&fieldSelector=spec.agent%3Da1";
     let lines = WatchLineReader::open(&first, tasks).await;
-    let second = join(&rig, &admin, "a1").await;
+    let second = join(&server, &admin, "a1").await;
     let mut goes_on = WatchLineReader::open(&second, tasks).await;
-    let status = ends(lines, 401).await;
+    let status = assert_ends(lines, 401).await;
     let text = "belongs to a different key";
     assert!(
         status["message"].as_str().unwrap().contains(text),
@@ -192,18 +193,18 @@ async fn with_the_agents_name() {
     revoke(&admin, "a1", json!({"user": "stoa:agent:a1"})).await;
     let last = goes_on.next().await.unwrap();
     assert_eq!(last["object"]["code"], 401, "{last}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// An expired administrator certificate from the same CA fails the handshake.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_begins_with_what_has_ended() {
-    let rig = TestApiServer::start().await;
+async fn an_expired_certificate_fails_the_handshake() {
+    let server = TestApiServer::start().await;
     let year_s = 366 * 24 * 3600;
-    let ca: ClusterCa = rig.ca();
+    let ca: ClusterCa = server.ca();
     let expired = ca.issue(&CertSubject::Admin, &[], now_s() - 2 * year_s);
-    let client = rig.with_pair(&expired.unwrap()).await;
+    let client = server.with_pair(&expired.unwrap()).await;
     let request = http::Request::get(MAPS).body(kube::client::Body::empty());
     assert!(client.send(request.unwrap()).await.is_err());
-    rig.stop().await;
+    server.stop().await;
 }

@@ -19,8 +19,8 @@ fn review(spec: &Value) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reviews_are_evaluated_and_not_stored() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let secrets =
         json!({"resourceAttributes": {"verb": "get", "resource": "secrets", "name": "x"}});
     let (code, response) = raw(&admin, "POST", OWN, &[], review(&secrets)).await;
@@ -42,8 +42,8 @@ async fn reviews_are_evaluated_and_not_stored() {
         .iter()
         .find(|one| one["name"] == "selfsubjectaccessreviews");
     assert_eq!(own.unwrap()["verbs"], json!(["create"]));
-    anonymous_are_refused(&rig).await;
-    rig.stop().await;
+    anonymous_are_refused(&server).await;
+    server.stop().await;
 }
 
 async fn refusals(admin: &kube::Client, question: &str) {
@@ -79,8 +79,8 @@ async fn refusals(admin: &kube::Client, question: &str) {
 }
 
 /// Agents may not create reviews.
-async fn anonymous_are_refused(rig: &TestApiServer) {
-    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
+async fn anonymous_are_refused(server: &TestApiServer) {
+    let agent = server.as_subject(&CertSubject::Agent("a1".into())).await;
     let (code, _) = raw(&agent, "POST", OWN, &[], review(&json!({}))).await;
     assert!(matches!(code, 401 | 403), "{code}");
 }

@@ -1,7 +1,7 @@
 //! Revocations: a revoked credential is rejected on every replica, on open and on new connections,
 //! and other credentials are unaffected.
 
-use apiserver::pki::{CertAndKey, CertSubject, ClusterCa, certified};
+use apiserver::pki::{CertAndKey, CertSubject, ClusterCa, cert_identity};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,14 +15,14 @@ pub(crate) const PATH: &str = "/apis/stoa.dev/v1/revocations";
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 /// Returns a client certificate for a user, issued `ago_s` seconds ago with this lifetime.
-pub(crate) fn certificate(ca: &ClusterCa, user: &str, ago_s: u64, lasts_s: u64) -> CertAndKey {
+pub(crate) fn certificate(ca: &ClusterCa, user: &str, ago_s: u64, lifetime_s: u64) -> CertAndKey {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, user);
     let request = params.serialize_request(&key).unwrap().pem().unwrap();
     let made_s = now_s() - ago_s;
-    let certificate = ca.sign_client(&request, lasts_s, made_s, made_s ^ ago_s << 40 | 1);
+    let certificate = ca.sign_client(&request, lifetime_s, made_s, made_s ^ ago_s << 40 | 1);
     CertAndKey {
         certificate: certificate.unwrap(),
         key: key.serialize_pem(),
@@ -30,7 +30,7 @@ pub(crate) fn certificate(ca: &ClusterCa, user: &str, ago_s: u64, lasts_s: u64) 
 }
 
 fn serial(pair: &CertAndKey) -> String {
-    certified(&pair.chain().unwrap()[0]).unwrap().serial
+    cert_identity(&pair.chain().unwrap()[0]).unwrap().serial
 }
 
 pub(crate) async fn revoke(admin: &kube::Client, name: &str, spec: Value) {
@@ -43,8 +43,13 @@ pub(crate) async fn revoke(admin: &kube::Client, name: &str, spec: Value) {
 struct KeepAliveConnection(TlsStream<TcpStream>);
 
 impl KeepAliveConnection {
-    async fn dial(rig: &TestApiServer, pair: &CertAndKey) -> Self {
-        Self(RawDialer::with(rig, Some(pair)).dial().await.unwrap())
+    async fn dial(server: &TestApiServer, pair: &CertAndKey) -> Self {
+        Self(
+            RawDialer::with_certificate(server, Some(pair))
+                .dial()
+                .await
+                .unwrap(),
+        )
     }
 
     /// Returns the status code of a response, after reading its body.
@@ -66,14 +71,14 @@ impl KeepAliveConnection {
         head[9..12].parse().unwrap()
     }
 
-    async fn until(&mut self, path: &str, code: u16) {
+    async fn wait_for_code(&mut self, path: &str, code: u16) {
         let turned = async { while self.send_request(path).await != code {} };
         tokio::time::timeout(TIMEOUT, turned).await.expect(path);
     }
 }
 
 /// Waits until the response has this code.
-async fn until(client: &kube::Client, headers: &[(&str, &str)], path: &str, code: u16) {
+async fn wait_for_code(client: &kube::Client, headers: &[(&str, &str)], path: &str, code: u16) {
     let turned = async { while raw(client, "GET", path, headers, "").await.0 != code {} };
     tokio::time::timeout(TIMEOUT, turned).await.expect(path);
 }
@@ -88,8 +93,8 @@ async fn a_certificate_is_refused_on_every_replica_and_connection() {
     let lost = lost.unwrap();
     let list = "/api/v1/namespaces/default/configmaps?limit=1";
     let mut open = Vec::new();
-    for rig in replicas {
-        let mut kept = KeepAliveConnection::dial(rig, &lost).await;
+    for server in replicas {
+        let mut kept = KeepAliveConnection::dial(server, &lost).await;
         assert_eq!(kept.send_request(list).await, 200);
         open.push(kept);
     }
@@ -101,29 +106,29 @@ async fn a_certificate_is_refused_on_every_replica_and_connection() {
         401,
         "at once where it was written"
     );
-    for (rig, kept) in replicas.into_iter().zip(&mut open) {
-        kept.until(list, 401).await;
+    for (server, kept) in replicas.into_iter().zip(&mut open) {
+        kept.wait_for_code(list, 401).await;
         assert_eq!(
-            KeepAliveConnection::dial(rig, &lost)
+            KeepAliveConnection::dial(server, &lost)
                 .await
                 .send_request(list)
                 .await,
             401
         );
         assert_eq!(
-            KeepAliveConnection::dial(rig, &lost)
+            KeepAliveConnection::dial(server, &lost)
                 .await
                 .send_request("/readyz")
                 .await,
             401
         );
-        let own = rig.admin().await;
+        let own = server.admin().await;
         assert_eq!(raw(&own, "GET", list, &[], "").await.0, 200, "others");
     }
     let (code, _) = raw(&admin, "DELETE", &format!("{PATH}/laptop"), &[], "").await;
     assert_eq!(code, 200);
     for kept in &mut open {
-        kept.until(list, 200).await;
+        kept.wait_for_code(list, 200).await;
     }
     drop(open);
     third.stop().await;
@@ -132,18 +137,18 @@ async fn a_certificate_is_refused_on_every_replica_and_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_loses_what_he_was_given_until_then() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
-    let ca = rig.ca();
+async fn revoking_a_user_revokes_all_earlier_credentials() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    let ca = server.ca();
     let whoami = "/api/v1/namespaces/kube-system/secrets";
-    let old = rig.with_pair(&certificate(&ca, "jane", 600, 3600)).await;
-    let new = rig.with_pair(&certificate(&ca, "jane", 60, 3600)).await;
-    let joe = rig.with_pair(&certificate(&ca, "joe", 600, 3600)).await;
+    let old = server.with_pair(&certificate(&ca, "jane", 600, 3600)).await;
+    let new = server.with_pair(&certificate(&ca, "jane", 60, 3600)).await;
+    let joe = server.with_pair(&certificate(&ca, "joe", 600, 3600)).await;
     for client in [&old, &new, &joe] {
         assert_eq!(raw(client, "GET", whoami, &[], "").await.0, 403);
     }
-    let before = jiff_text(now_s() - 300);
+    let before = timestamp_text(now_s() - 300);
     revoke(&admin, "j", json!({"user": "jane", "issuedBefore": before})).await;
     assert_eq!(raw(&old, "GET", whoami, &[], "").await.0, 401);
     assert_eq!(raw(&new, "GET", whoami, &[], "").await.0, 403);
@@ -151,36 +156,37 @@ async fn a_user_loses_what_he_was_given_until_then() {
     assert_eq!(raw(&new, "GET", whoami, &[], "").await.0, 401);
     assert_eq!(raw(&joe, "GET", whoami, &[], "").await.0, 403);
 
-    let agent = rig.as_subject(&CertSubject::Agent("a1".into())).await;
+    let agent = server.as_subject(&CertSubject::Agent("a1".into())).await;
     let own = "/apis/stoa.dev/v1/agents/a1";
     assert_eq!(raw(&agent, "GET", own, &[], "").await.0, 404);
     revoke(&admin, "a1", json!({"user": "stoa:agent:a1"})).await;
     assert_eq!(raw(&agent, "GET", own, &[], "").await.0, 401);
-    rig.stop().await;
+    server.stop().await;
 }
 
-fn jiff_text(second: u64) -> String {
+fn timestamp_text(second: u64) -> String {
     let time = jiff::Timestamp::from_second(i64::try_from(second).unwrap());
     time.unwrap().to_string()
 }
 
 /// Returns the status code that this token gets on an admin-only path.
-async fn bearer(rig: &TestApiServer, token: &str) -> u16 {
+async fn bearer(server: &TestApiServer, token: &str) -> u16 {
     let bearer = format!("Bearer {token}");
     let path = "/api/v1/namespaces/kube-system/secrets";
-    let anonymous = rig.anonymous().await;
+    let anonymous = server.anonymous().await;
     raw(&anonymous, "GET", path, &[("authorization", &bearer)], "")
         .await
         .0
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_one_by_one_and_all_of_a_user() {
+async fn tokens_are_revoked_by_id_or_by_user() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tokens.csv");
     std::fs::write(&file, "l0w,bob,8\n").unwrap();
-    let rig = TestApiServer::with(dir, |options| options.token_auth_file = Some(file)).await;
-    let admin = rig.admin().await;
+    let server =
+        TestApiServer::with_options(dir, |options| options.token_auth_file = Some(file)).await;
+    let admin = server.admin().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let robot = json!({"metadata": {"name": "robot"}}).to_string();
     assert_eq!(raw(&admin, "POST", accounts, &[JSON], robot).await.0, 201);
@@ -191,11 +197,11 @@ async fn tokens_one_by_one_and_all_of_a_user() {
         tokens.push(response["status"]["token"].as_str().unwrap().to_owned());
     }
     for token in &tokens {
-        assert_eq!(bearer(&rig, token).await, 403);
+        assert_eq!(bearer(&server, token).await, 403);
     }
     revoke(&admin, "one", json!({"token": jti(&tokens[0])})).await;
-    assert_eq!(bearer(&rig, &tokens[0]).await, 401);
-    assert_eq!(bearer(&rig, &tokens[1]).await, 403);
+    assert_eq!(bearer(&server, &tokens[0]).await, 401);
+    assert_eq!(bearer(&server, &tokens[1]).await, 403);
     let path = "/apis/authentication.k8s.io/v1/tokenreviews";
     let review = json!({"spec": {"token": tokens[0]}}).to_string();
     let (_, response) = raw(&admin, "POST", path, &[JSON], review).await;
@@ -206,14 +212,18 @@ async fn tokens_one_by_one_and_all_of_a_user() {
     );
     let user = "system:serviceaccount:default:robot";
     revoke(&admin, "all", json!({"user": user})).await;
-    assert_eq!(bearer(&rig, &tokens[1]).await, 401);
+    assert_eq!(bearer(&server, &tokens[1]).await, 401);
 
-    assert_eq!(bearer(&rig, "l0w").await, 403);
+    assert_eq!(bearer(&server, "l0w").await, 403);
     revoke(&admin, "bob", json!({"user": "bob"})).await;
-    assert_eq!(bearer(&rig, "l0w").await, 401, "it does not say since when");
+    assert_eq!(
+        bearer(&server, "l0w").await,
+        401,
+        "it does not say since when"
+    );
 
-    join_tokens(&rig, &admin).await;
-    rig.stop().await;
+    join_tokens(&server, &admin).await;
+    server.stop().await;
 }
 
 fn jti(token: &str) -> String {
@@ -224,9 +234,9 @@ fn jti(token: &str) -> String {
     claims["jti"].as_str().unwrap().to_owned()
 }
 
-async fn join_tokens(rig: &TestApiServer, admin: &kube::Client) {
+async fn join_tokens(server: &TestApiServer, admin: &kube::Client) {
     use manifests::token::{JoinRole, JoinToken};
-    let anonymous = rig.anonymous().await;
+    let anonymous = server.anonymous().await;
     let join = async |token: &str| {
         let csr = ClusterCa::throwaway_request().unwrap();
         let body = json!({"role": "agent", "name": "a9", "csr": csr}).to_string();
@@ -235,7 +245,7 @@ async fn join_tokens(rig: &TestApiServer, admin: &kube::Client) {
         let path = "/apis/stoa.dev/v1/join";
         raw(&anonymous, "POST", path, &headers, body).await.0
     };
-    let (one, other) = (rig.handle.agent_token(), rig.handle.agent_token());
+    let (one, other) = (server.handle.agent_token(), server.handle.agent_token());
     let nonce = JoinToken::parse(&one).unwrap().nonce;
     assert_eq!(join(&one).await, 200);
     revoke(admin, "join-one", json!({"token": nonce})).await;
@@ -247,15 +257,17 @@ async fn join_tokens(rig: &TestApiServer, admin: &kube::Client) {
     revoke(admin, "joiners", json!({"user": "stoa:joiner:agent"})).await;
     assert_eq!(join(&other).await, 401);
     let now_s = now_s();
-    let later = rig.ca().mint(JoinRole::Agent, (now_s + 60, now_s + 600), 1);
+    let later = server
+        .ca()
+        .issue_token(JoinRole::Agent, (now_s + 60, now_s + 600), 1);
     assert_eq!(join(&later).await, 200, "made later");
-    assert_ne!(bearer(rig, &rig.handle.server_token()).await, 401);
+    assert_ne!(bearer(server, &server.handle.server_token()).await, 401);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revocation_is_checked_and_never_changes() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     for spec in [
         json!({}),
         json!({"serial": "xyz"}),
@@ -280,6 +292,6 @@ async fn a_revocation_is_checked_and_never_changes() {
         let (found, response) = raw(&admin, "POST", PATH, &headers, body).await;
         assert_eq!(found, code, "{user}: {response}");
     }
-    until(&admin, &[], PATH, 200).await;
-    rig.stop().await;
+    wait_for_code(&admin, &[], PATH, 200).await;
+    server.stop().await;
 }

@@ -30,21 +30,21 @@ impl TestApiServer {
     }
 
     pub(crate) async fn with_history(dir: TempDir, history_bytes: usize) -> Self {
-        Self::with(dir, |options| {
+        Self::with_options(dir, |options| {
             options.store_limits.history_bytes = history_bytes;
         })
         .await
     }
 
     /// Starts a server with modified options.
-    pub(crate) async fn with(dir: TempDir, change: impl FnOnce(&mut Options)) -> Self {
+    pub(crate) async fn with_options(dir: TempDir, change: impl FnOnce(&mut Options)) -> Self {
         let loopback = "127.0.0.1:0".parse().unwrap();
         let mut options = Options {
             data_dir: dir.path().join("data"),
             listen: loopback,
             peer_listen: loopback,
             limits: ApiLimits {
-                handshake: Duration::from_secs(2),
+                handshake_timeout: Duration::from_secs(2),
                 ..ApiLimits::default()
             },
             ..Options::default()
@@ -70,7 +70,7 @@ impl TestApiServer {
             url: self.handle.url(),
             token: self.handle.server_token(),
         };
-        Self::with(tempfile::tempdir().unwrap(), |options| {
+        Self::with_options(tempfile::tempdir().unwrap(), |options| {
             options.name = name.to_owned();
             options.bootstrap = bootstrap;
         })

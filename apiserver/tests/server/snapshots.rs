@@ -23,7 +23,7 @@ async fn download(client: &kube::Client) -> (u64, Vec<u8>) {
     (revision.unwrap(), bytes.to_vec())
 }
 
-fn to(dir: &Path) -> RestoreTarget {
+fn restore_target(dir: &Path) -> RestoreTarget {
     let name = "s1".to_owned();
     RestoreTarget {
         data_dir: dir.join("data"),
@@ -35,8 +35,8 @@ fn to(dir: &Path) -> RestoreTarget {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_becomes_a_new_cluster() {
-    let rig = TestApiServer::start().await;
-    let client = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let client = server.admin().await;
     let created = framework().to_string();
     let json = [("content-type", "application/json")];
     let (code, created) = raw(&client, "POST", FRAMEWORKS, &json, created).await;
@@ -46,7 +46,7 @@ async fn a_snapshot_becomes_a_new_cluster() {
         .unwrap()
         .to_owned();
     let (revision, bytes) = download(&client).await;
-    rig.stop().await;
+    server.stop().await;
 
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), &bytes).unwrap();
@@ -58,14 +58,14 @@ async fn a_snapshot_becomes_a_new_cluster() {
     assert!(whole.items > 1);
 
     let dir = tempfile::tempdir().unwrap();
-    refuses_damage(&bytes, dir.path());
-    let restored = backup::restore(file.path(), &to(dir.path())).unwrap();
+    assert_corruption_detected(&bytes, dir.path());
+    let restored = backup::restore(file.path(), &restore_target(dir.path())).unwrap();
     assert_eq!(restored.items, whole.items);
     assert_eq!(restored.revision, revision + backup::REVISION_BUMP);
-    backup::restore(file.path(), &to(dir.path())).unwrap_err();
+    backup::restore(file.path(), &restore_target(dir.path())).unwrap_err();
 
-    let rig = TestApiServer::in_dir(dir).await;
-    let client = rig.admin().await;
+    let server = TestApiServer::in_dir(dir).await;
+    let client = server.admin().await;
     let (code, found) = raw(&client, "GET", &format!("{FRAMEWORKS}/f"), &[], "").await;
     assert_eq!((code, &found["spec"]["pool"]), (200, &json!("default")));
     let path = format!("{FRAMEWORKS}?watch=true&resourceVersion={old}");
@@ -75,11 +75,11 @@ async fn a_snapshot_becomes_a_new_cluster() {
         .await
         .unwrap();
     assert_eq!(event["object"]["code"], 410, "{event}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Checks that any corruption is detected and located, and that nothing is restored from the file.
-fn refuses_damage(bytes: &[u8], dir: &Path) {
+fn assert_corruption_detected(bytes: &[u8], dir: &Path) {
     let file = tempfile::NamedTempFile::new().unwrap();
     let flipped = |at: usize| {
         let mut bytes = bytes.to_vec();
@@ -95,7 +95,7 @@ fn refuses_damage(bytes: &[u8], dir: &Path) {
             error.contains(|c: char| c.is_ascii_digit()),
             "no place: {error}"
         );
-        backup::restore(file.path(), &to(dir)).unwrap_err();
+        backup::restore(file.path(), &restore_target(dir)).unwrap_err();
         assert!(!dir.join("data/store/identity").exists());
     }
 }

@@ -21,13 +21,13 @@ const ADMIN: &str = "";
 
 /// A server with the namespace `b`, which jane may edit.
 struct TenantFixture {
-    rig: TestApiServer,
+    server: TestApiServer,
     admin: kube::Client,
 }
 
 impl TenantFixture {
     async fn start() -> Self {
-        Self::on(TestApiServer::start().await).await
+        Self::from_server(TestApiServer::start().await).await
     }
 
     /// With the audit log in `audit.log` of this directory.
@@ -35,16 +35,19 @@ impl TenantFixture {
         let audit = AuditOptions {
             path: dir.path().join("audit.log"),
             policy,
-            file_bytes: 1 << 30,
+            file_bytes_max: 1 << 30,
             backups: 1,
-            age: Duration::ZERO,
+            age_max: Duration::ZERO,
         };
-        Self::on(TestApiServer::with(dir, |options| options.audit = Some(audit)).await).await
+        Self::from_server(
+            TestApiServer::with_options(dir, |options| options.audit = Some(audit)).await,
+        )
+        .await
     }
 
-    async fn on(rig: TestApiServer) -> Self {
-        let admin = rig.admin().await;
-        let tenant = Self { rig, admin };
+    async fn from_server(server: TestApiServer) -> Self {
+        let admin = server.admin().await;
+        let tenant = Self { server, admin };
         let namespace = json!({"metadata": {"name": "b"}});
         tenant.create(ADMIN, "/api/v1/namespaces", &namespace).await;
         tenant.bind(JANE, "ClusterRole", "edit").await;
@@ -103,7 +106,7 @@ async fn an_agent_cannot_lift_its_cordon_taints_or_drain() {
     const AGENTS: &str = "/apis/stoa.dev/v1/agents";
     let tenant = TenantFixture::start().await;
     let agent = tenant
-        .rig
+        .server
         .as_subject(&CertSubject::Agent("a1".into()))
         .await;
     let object = json!({"metadata": {"name": "a1"}, "spec": {"attributes": {"rack": "r1"}}});
@@ -132,5 +135,5 @@ async fn an_agent_cannot_lift_its_cordon_taints_or_drain() {
     let own = json!({"spec": {"attributes": {"rack": "r2"}}}).to_string();
     let (code, patched) = raw(&agent, "PATCH", &path, &[MERGE], own).await;
     assert_eq!((code, &patched["spec"]["taints"]), (200, &closed["taints"]));
-    tenant.rig.stop().await;
+    tenant.server.stop().await;
 }

@@ -47,7 +47,7 @@ fn text(response: &Value) -> &str {
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
-fn keeper(name: &str, account: &str) -> Value {
+fn token_secret(name: &str, account: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
         "metadata": {"name": name, "annotations": {"kubernetes.io/service-account.name": account}},
@@ -55,7 +55,11 @@ fn keeper(name: &str, account: &str) -> Value {
 }
 
 /// Waits until the Secret satisfies the predicate.
-async fn until(admin: &kube::Client, name: &str, is_done: impl Fn(u16, &Value) -> bool) -> Value {
+async fn wait_for_secret(
+    admin: &kube::Client,
+    name: &str,
+    is_done: impl Fn(u16, &Value) -> bool,
+) -> Value {
     let path = format!("{SECRETS}/{name}");
     let seen = async {
         loop {
@@ -69,27 +73,30 @@ async fn until(admin: &kube::Client, name: &str, is_done: impl Fn(u16, &Value) -
     tokio::time::timeout(TIMEOUT, seen).await.expect(name)
 }
 
-fn held(secret: &Value, key: &str) -> String {
+fn secret_value(secret: &Value, key: &str) -> String {
     let data = secret["data"][key].as_str().unwrap();
     String::from_utf8(STANDARD.decode(data).unwrap()).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secret_keeps_a_token_for_an_account() {
-    let rig = TestApiServer::start().await;
-    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
+    let server = TestApiServer::start().await;
+    let (admin, anonymous) = (server.admin().await, server.anonymous().await);
     // The Secret may be created first, as when a file is applied.
-    created(&admin, SECRETS, keeper("first", "robot")).await;
+    created(&admin, SECRETS, token_secret("first", "robot")).await;
     let robot = created(&admin, ACCOUNTS, account("robot")).await;
-    let first = until(&admin, "first", |_, secret| {
+    let first = wait_for_secret(&admin, "first", |_, secret| {
         secret["data"]["token"].is_string()
     })
     .await;
-    assert_eq!(held(&first, "namespace"), "default");
-    assert_eq!(held(&first, "ca.crt"), rig.ca().certificate_pem());
+    assert_eq!(secret_value(&first, "namespace"), "default");
+    assert_eq!(
+        secret_value(&first, "ca.crt"),
+        server.ca().certificate_pem()
+    );
     let uid = &first["metadata"]["annotations"]["kubernetes.io/service-account.uid"];
     assert_eq!(*uid, robot["metadata"]["uid"]);
-    let token = held(&first, "token");
+    let token = secret_value(&first, "token");
     assert_eq!(whoami(&anonymous, &token).await, (403, ROBOT.to_owned()));
 
     // Removing the token invalidates it, and a new one is issued.
@@ -101,33 +108,33 @@ async fn a_secret_keeps_a_token_for_an_account() {
         let now = secret["data"]["token"].as_str();
         now.is_some_and(|now| now != STANDARD.encode(&token))
     };
-    let other = held(&until(&admin, "first", is_other).await, "token");
+    let other = secret_value(&wait_for_secret(&admin, "first", is_other).await, "token");
     assert_eq!(whoami(&anonymous, &token).await.0, 401);
     assert_eq!(whoami(&anonymous, &other).await.0, 403);
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
     assert_eq!(whoami(&anonymous, &other).await.0, 401);
 
     // A Secret is deleted with its account, and so is one whose account does not exist.
-    created(&admin, SECRETS, keeper("second", "robot")).await;
-    created(&admin, SECRETS, keeper("stray", "nobody")).await;
-    until(&admin, "second", |_, secret| {
+    created(&admin, SECRETS, token_secret("second", "robot")).await;
+    created(&admin, SECRETS, token_secret("stray", "nobody")).await;
+    wait_for_secret(&admin, "second", |_, secret| {
         secret["data"]["token"].is_string()
     })
     .await;
     let path = format!("{ACCOUNTS}/robot");
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
     for name in ["second", "stray"] {
-        until(&admin, name, |code, _| code == 404).await;
+        wait_for_secret(&admin, name, |code, _| code == 404).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 const ROBOT: &str = "system:serviceaccount:default:robot";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_account_speaks_until_it_is_deleted() {
-    let rig = TestApiServer::start().await;
-    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
+async fn a_service_account_authenticates_until_it_is_deleted() {
+    let server = TestApiServer::start().await;
+    let (admin, anonymous) = (server.admin().await, server.anonymous().await);
     created(&admin, ACCOUNTS, account("robot")).await;
     let response = token(&admin, "robot", json!({})).await;
     assert_eq!(response["kind"], "TokenRequest");
@@ -163,7 +170,7 @@ async fn a_service_account_speaks_until_it_is_deleted() {
         401,
         "another of the same name"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 async fn reviews(admin: &kube::Client, token: &str) {
@@ -194,8 +201,8 @@ async fn reviews(admin: &kube::Client, token: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bound_token_ends_with_its_secret() {
-    let rig = TestApiServer::start().await;
-    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
+    let server = TestApiServer::start().await;
+    let (admin, anonymous) = (server.admin().await, server.anonymous().await);
     created(&admin, ACCOUNTS, account("robot")).await;
     let path = format!("{ACCOUNTS}/robot/token");
     let reference = json!({"kind": "Secret", "apiVersion": "v1", "name": "s"});
@@ -245,7 +252,7 @@ async fn a_bound_token_ends_with_its_secret() {
     )
     .await;
     assert_eq!(code, 401);
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Returns claims like the server's own, for building forged tokens.
@@ -259,13 +266,13 @@ fn claims(uid: &str, begins_s: u64, ends_s: u64) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forged_and_expired_tokens_say_nothing() {
-    let rig = TestApiServer::start().await;
-    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
+async fn forged_and_expired_tokens_are_rejected() {
+    let server = TestApiServer::start().await;
+    let (admin, anonymous) = (server.admin().await, server.anonymous().await);
     let robot = created(&admin, ACCOUNTS, account("robot")).await;
     let uid = robot["metadata"]["uid"].as_str().unwrap();
-    let ours = Signer::of(&rig.ca().key_der().unwrap());
-    let theirs = Signer::of(&ClusterCa::create(now_s()).unwrap().key_der().unwrap());
+    let ours = Signer::from_pkcs8(&server.ca().key_der().unwrap());
+    let theirs = Signer::from_pkcs8(&ClusterCa::create(now_s()).unwrap().key_der().unwrap());
     let now_s = now_s();
     let good = claims(uid, now_s, now_s + 600);
     let with = |pointer: &str, value: Value| {
@@ -328,7 +335,7 @@ async fn forged_and_expired_tokens_say_nothing() {
         raw(&anonymous, "GET", "/openid/v1/jwks", &[], "").await.0,
         401
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -336,8 +343,9 @@ async fn static_and_bootstrap_tokens() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tokens.csv");
     std::fs::write(&file, "t0p,alice,7,\"system:masters,others\"\nl0w,bob,8\n").unwrap();
-    let rig = TestApiServer::with(dir, |options| options.token_auth_file = Some(file)).await;
-    let (admin, anonymous) = (rig.admin().await, rig.anonymous().await);
+    let server =
+        TestApiServer::with_options(dir, |options| options.token_auth_file = Some(file)).await;
+    let (admin, anonymous) = (server.admin().await, server.anonymous().await);
     assert_eq!(whoami(&anonymous, "t0p").await.0, 200);
     assert_eq!(whoami(&anonymous, "l0w").await, (403, "bob".to_owned()));
     assert_eq!(whoami(&anonymous, "l0").await.0, 401);
@@ -360,5 +368,5 @@ async fn static_and_bootstrap_tokens() {
     let path = format!("{secrets}/bootstrap-token-abcdef");
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
     assert_eq!(whoami(&anonymous, bootstrap).await.0, 401);
-    rig.stop().await;
+    server.stop().await;
 }

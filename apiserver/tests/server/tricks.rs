@@ -17,7 +17,7 @@ use crate::raw_client::{RawDialer, RawResponses};
 use crate::rig::{TestApiServer, raw};
 
 /// A value that only an administrator may see.
-const THEIRS: &str = "value-of-b-5f3a";
+const PROTECTED_VALUE: &str = "value-of-b-5f3a";
 
 /// May edit namespace `a`, and has no permissions elsewhere.
 const TENANT: &str = "Authorization: Bearer tenant-token\r\n";
@@ -37,14 +37,14 @@ async fn populated_server(change: impl FnOnce(&mut Options)) -> (TestApiServer, 
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tokens.csv");
     std::fs::write(&file, TOKENS).unwrap();
-    let rig = TestApiServer::with(dir, |options| {
+    let server = TestApiServer::with_options(dir, |options| {
         options.token_auth_file = Some(file);
         change(options);
     })
     .await;
-    let admin = rig.admin().await;
+    let admin = server.admin().await;
     for name in ["a", "b"] {
-        make(
+        create(
             &admin,
             "/api/v1/namespaces",
             json!({"metadata": {"name": name}}),
@@ -53,17 +53,17 @@ async fn populated_server(change: impl FnOnce(&mut Options)) -> (TestApiServer, 
     }
     for (place, name, value) in [
         ("a", "own", "ours"),
-        ("a", "other", THEIRS),
-        ("b", "x", THEIRS),
+        ("a", "other", PROTECTED_VALUE),
+        ("b", "x", PROTECTED_VALUE),
     ] {
         let root = format!("/api/v1/namespaces/{place}");
         let map = json!({"metadata": {"name": name}, "data": {"k": value}});
-        make(&admin, &format!("{root}/configmaps"), map).await;
+        create(&admin, &format!("{root}/configmaps"), map).await;
         let secret = json!({"metadata": {"name": name}, "stringData": {"k": value}});
-        make(&admin, &format!("{root}/secrets"), secret).await;
+        create(&admin, &format!("{root}/secrets"), secret).await;
     }
     create_roles(&admin).await;
-    (rig, admin)
+    (server, admin)
 }
 
 async fn create_roles(admin: &kube::Client) {
@@ -83,8 +83,8 @@ async fn create_roles(admin: &kube::Client) {
         "resourceNames": ["tenant"],
     });
     let local = format!("{RBAC}/namespaces/a");
-    make(admin, &format!("{local}/roles"), role(one)).await;
-    make(admin, &format!("{RBAC}/clusterroles"), role(acts)).await;
+    create(admin, &format!("{local}/roles"), role(one)).await;
+    create(admin, &format!("{RBAC}/clusterroles"), role(acts)).await;
     for (path, kind, role, user) in [
         (
             format!("{local}/rolebindings"),
@@ -100,11 +100,11 @@ async fn create_roles(admin: &kube::Client) {
             "proxy",
         ),
     ] {
-        make(admin, &path, grant(kind, role, user)).await;
+        create(admin, &path, grant(kind, role, user)).await;
     }
 }
 
-async fn make(admin: &kube::Client, path: &str, object: Value) {
+async fn create(admin: &kube::Client, path: &str, object: Value) {
     let (code, response) = raw(admin, "POST", path, &[], object.to_string()).await;
     assert_eq!(code, 201, "{path} {response}");
 }
@@ -116,16 +116,16 @@ async fn get(dialer: &RawDialer, target: &str, headers: &str) -> RawResponses {
 }
 
 /// Returns a dialer without a client certificate.
-fn anonymous(rig: &TestApiServer) -> RawDialer {
-    RawDialer::with(rig, None)
+fn anonymous(server: &TestApiServer) -> RawDialer {
+    RawDialer::with_certificate(server, None)
 }
 
-fn admins(rig: &TestApiServer) -> RawDialer {
-    RawDialer::of(rig, &CertSubject::Admin)
+fn admins(server: &TestApiServer) -> RawDialer {
+    RawDialer::for_subject(server, &CertSubject::Admin)
 }
 
 /// Checks that the server still serves, and that nothing called `smuggled` was created.
-async fn unharmed(admin: &kube::Client, what: &str) {
+async fn assert_unharmed(admin: &kube::Client, what: &str) {
     let path = "/api/v1/namespaces/a/configmaps/smuggled";
     let (code, response) = raw(admin, "GET", path, &[], "").await;
     assert_eq!(code, 404, "after {what}: {response}");

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use crate::logs::{HELLO, LOG, make, place};
+use crate::logs::{HELLO, LOG, bind_task, create_task};
 use crate::raw_client::RawDialer;
 use crate::revocations::revoke;
 use crate::rig::{TIMEOUT, TestApiServer, raw};
@@ -24,24 +24,27 @@ pub(crate) struct TestTunnel {
 
 impl TestTunnel {
     /// Requests a tunnel for the agent `a1` and reads the server's response.
-    async fn send_request(rig: &TestApiServer, subject: CertSubject, headers: &str) -> Self {
-        let mut stream = RawDialer::of(rig, &subject).dial().await.unwrap();
+    async fn send_request(server: &TestApiServer, subject: CertSubject, headers: &str) -> Self {
+        let mut stream = RawDialer::for_subject(server, &subject)
+            .dial()
+            .await
+            .unwrap();
         let request = format!("GET {TUNNEL} HTTP/1.1\r\nHost: x\r\n{headers}\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         stream.flush().await.unwrap();
         let head = String::new();
         let mut tunnel = Self { stream, head };
-        tunnel.head().await;
+        tunnel.read_head().await;
         tunnel
     }
 
-    pub(crate) async fn open(rig: &TestApiServer) -> Self {
-        let tunnel = Self::send_request(rig, CertSubject::Agent("a1".into()), UPGRADE).await;
+    pub(crate) async fn open(server: &TestApiServer) -> Self {
+        let tunnel = Self::send_request(server, CertSubject::Agent("a1".into()), UPGRADE).await;
         assert_eq!(tunnel.code(), "101", "{}", tunnel.head);
         tunnel
     }
 
-    pub(crate) async fn head(&mut self) {
+    pub(crate) async fn read_head(&mut self) {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             let byte = tokio::time::timeout(TIMEOUT, self.stream.read_u8()).await;
@@ -62,7 +65,7 @@ impl TestTunnel {
 
     /// Waits for a request whose head contains this text, and responds to it.
     async fn respond_to(mut self, what: &str) {
-        self.head().await;
+        self.read_head().await;
         assert!(self.head.contains(what), "{}", self.head);
         self.stream.write_all(HELLO.as_bytes()).await.unwrap();
         self.stream.flush().await.unwrap();
@@ -80,7 +83,7 @@ const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: stoa-line\r\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_an_agent_opens_its_tunnels() {
-    let rig = TestApiServer::start().await;
+    let server = TestApiServer::start().await;
     let acting =
         format!("{UPGRADE}Impersonate-User: stoa:agent:a1\r\nImpersonate-Group: stoa:agents\r\n");
     for (subject, headers, code) in [
@@ -91,19 +94,19 @@ async fn only_an_agent_opens_its_tunnels() {
         (CertSubject::Admin, acting.as_str(), "403"),
     ] {
         let name = format!("{subject:?} {headers}");
-        let tunnel = TestTunnel::send_request(&rig, subject, headers).await;
+        let tunnel = TestTunnel::send_request(&server, subject, headers).await;
         assert_eq!(tunnel.code(), code, "{name}: {}", tunnel.head);
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Sequential and concurrent requests each take their own tunnel.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_go_over_tunnels() {
-    let rig = TestApiServer::start().await;
-    make(&rig).await;
-    place(&rig, NOWHERE).await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    create_task(&server).await;
+    bind_task(&server, NOWHERE).await;
+    let admin = server.admin().await;
     let (code, refusal) = raw(&admin, "GET", LOG, &[], "").await;
     assert_eq!(code, 503, "{refusal}");
     let send_request = async || {
@@ -113,67 +116,67 @@ async fn requests_go_over_tunnels() {
         )
     };
     for _ in 0..2 {
-        let tunnel = TestTunnel::open(&rig).await;
+        let tunnel = TestTunnel::open(&server).await;
         tokio::join!(tunnel.respond(), send_request());
     }
-    let (one, other) = tokio::join!(TestTunnel::open(&rig), TestTunnel::open(&rig));
+    let (one, other) = tokio::join!(TestTunnel::open(&server), TestTunnel::open(&server));
     tokio::join!(
         one.respond(),
         other.respond(),
         send_request(),
         send_request()
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_outlives_its_tunnel() {
-    let rig = TestApiServer::start().await;
-    make(&rig).await;
-    place(&rig, NOWHERE).await;
-    let admin = rig.admin().await;
-    let mut broken = TestTunnel::open(&rig).await;
+    let server = TestApiServer::start().await;
+    create_task(&server).await;
+    bind_task(&server, NOWHERE).await;
+    let admin = server.admin().await;
+    let mut broken = TestTunnel::open(&server).await;
     let agent = async {
-        broken.head().await;
-        let next = TestTunnel::open(&rig).await;
+        broken.read_head().await;
+        let next = TestTunnel::open(&server).await;
         drop(broken);
         next.respond().await;
     };
     let (responded, ()) = tokio::join!(raw(&admin, "GET", LOG, &[], ""), agent);
     assert_eq!(responded, (200, json!("hello\n")));
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tunnel_ends_with_the_agents_permission_or_the_server() {
-    let rig = TestApiServer::start().await;
-    let tunnel = TestTunnel::open(&rig).await;
+    let server = TestApiServer::start().await;
+    let tunnel = TestTunnel::open(&server).await;
     let spec = json!({"user": "stoa:agent:a1"});
-    revoke(&rig.admin().await, "a1", spec).await;
+    revoke(&server.admin().await, "a1", spec).await;
     tunnel.ended().await;
-    rig.stop().await;
+    server.stop().await;
 
-    let rig = TestApiServer::start().await;
-    let tunnel = TestTunnel::open(&rig).await;
-    tokio::join!(tunnel.ended(), rig.stop());
+    let server = TestApiServer::start().await;
+    let tunnel = TestTunnel::open(&server).await;
+    tokio::join!(tunnel.ended(), server.stop());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agents_metrics_go_over_its_tunnels() {
-    let rig = TestApiServer::start().await;
-    make(&rig).await;
-    place(&rig, NOWHERE).await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    create_task(&server).await;
+    bind_task(&server, NOWHERE).await;
+    let admin = server.admin().await;
     let metrics = "/apis/stoa.dev/v1/agents/a1/metrics";
     let (code, refusal) = raw(&admin, "GET", metrics, &[], "").await;
     assert_eq!(code, 503, "{refusal}");
-    let tunnel = TestTunnel::open(&rig).await;
+    let tunnel = TestTunnel::open(&server).await;
     let (response, ()) = tokio::join!(
         raw(&admin, "GET", metrics, &[], ""),
         tunnel.respond_to("GET /metrics HTTP/1.1")
     );
     assert_eq!(response, (200, json!("hello\n")));
-    let other = rig.as_subject(&CertSubject::Agent("a2".into())).await;
+    let other = server.as_subject(&CertSubject::Agent("a2".into())).await;
     assert_eq!(raw(&other, "GET", metrics, &[], "").await.0, 403);
-    rig.stop().await;
+    server.stop().await;
 }

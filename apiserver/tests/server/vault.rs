@@ -16,7 +16,7 @@ const JSON: (&str, &str) = ("content-type", "application/json");
 const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 
 /// Returns true if the bytes contain the word in either of its unencrypted forms.
-fn shows(bytes: &[u8]) -> bool {
+fn contains_plaintext(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
     text.contains(WORD) || text.contains(&STANDARD.encode(WORD))
 }
@@ -28,7 +28,7 @@ fn leaks(dir: &Path) -> Vec<String> {
         let path = entry.unwrap().path();
         if path.is_dir() {
             found.extend(leaks(&path));
-        } else if shows(&std::fs::read(&path).unwrap()) {
+        } else if contains_plaintext(&std::fs::read(&path).unwrap()) {
             found.push(path.display().to_string());
         }
     }
@@ -60,7 +60,7 @@ async fn snapshot(client: &kube::Client) -> Vec<u8> {
 }
 
 /// Checks that every read path decrypts: list with selectors, table, partial metadata, watch.
-async fn all_ways(client: &kube::Client, word: &str) {
+async fn assert_all_reads_decrypt(client: &kube::Client, word: &str) {
     let partial = (
         "accept",
         "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io",
@@ -96,8 +96,8 @@ async fn all_ways(client: &kube::Client, word: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_on_disk_reveals_a_secret() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let made = write(&admin).await;
     let same = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
     let (_, unchanged) = raw(&admin, "PATCH", ONE, &[MERGE], same).await;
@@ -107,14 +107,14 @@ async fn nothing_on_disk_reveals_a_secret() {
     );
     let other = json!({"metadata": {"labels": {"c": "d"}}}).to_string();
     assert_eq!(raw(&admin, "PATCH", ONE, &[MERGE], other).await.0, 200);
-    all_ways(&admin, WORD).await;
-    assert!(!shows(&snapshot(&admin).await));
+    assert_all_reads_decrypt(&admin, WORD).await;
+    assert!(!contains_plaintext(&snapshot(&admin).await));
     let before = read(&admin).await;
-    let dir = rig.stop().await;
+    let dir = server.stop().await;
     assert_eq!(leaks(dir.path()), [""; 0]);
 
-    let rig = TestApiServer::in_dir(dir).await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::in_dir(dir).await;
+    let admin = server.admin().await;
     assert_eq!(read(&admin).await, before);
     let path = "/apis/stoa.dev/v1/datakeys";
     let (code, response) = raw(&admin, "POST", path, &[], "").await;
@@ -128,13 +128,13 @@ async fn nothing_on_disk_reveals_a_secret() {
         after["metadata"]["resourceVersion"], before["metadata"]["resourceVersion"],
         "it was rewritten"
     );
-    all_ways(&admin, WORD).await;
+    assert_all_reads_decrypt(&admin, WORD).await;
     let (code, _) = raw(&admin, "DELETE", ONE, &[], "").await;
     assert_eq!(code, 200);
     write(&admin).await;
-    let dir = rig.stop().await;
+    let dir = server.stop().await;
     assert_eq!(leaks(dir.path()), [""; 0]);
-    other_keys(dir).await;
+    check_root_key_change(dir).await;
 }
 
 fn options(dir: &Path) -> Options {
@@ -149,7 +149,7 @@ fn options(dir: &Path) -> Options {
 
 /// The server does not start without the key that encrypted the data; a rotation switches to
 /// another root key.
-async fn other_keys(dir: tempfile::TempDir) {
+async fn check_root_key_change(dir: tempfile::TempDir) {
     let pki = dir.path().join("data/pki");
     let kept = ["ca.crt", "ca.key"].map(|name| {
         let path = pki.join(name);
@@ -159,7 +159,7 @@ async fn other_keys(dir: tempfile::TempDir) {
     });
     let refused = Service::start(options(dir.path())).await.unwrap_err();
     assert!(
-        matches!(refused, ServerStartError::Sealed { .. }),
+        matches!(refused, ServerStartError::MissingKeys { .. }),
         "{refused}"
     );
     assert!(refused.to_string().contains("encryption.keys"), "{refused}");
@@ -168,8 +168,8 @@ async fn other_keys(dir: tempfile::TempDir) {
     }
     let roots = pki.join("encryption.keys");
     std::fs::write(&roots, STANDARD.encode([7; 32])).unwrap();
-    let rig = TestApiServer::in_dir(dir).await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::in_dir(dir).await;
+    let admin = server.admin().await;
     assert_eq!(read(&admin).await["data"]["k"], STANDARD.encode(WORD));
     assert_eq!(
         raw(&admin, "POST", "/apis/stoa.dev/v1/datakeys", &[], "")
@@ -177,24 +177,25 @@ async fn other_keys(dir: tempfile::TempDir) {
             .0,
         201
     );
-    let dir = rig.stop().await;
+    let dir = server.stop().await;
     std::fs::remove_file(&roots).unwrap();
     let refused = Service::start(options(dir.path())).await.unwrap_err();
     assert!(
-        matches!(refused, ServerStartError::Sealed { .. }),
+        matches!(refused, ServerStartError::MissingKeys { .. }),
         "{refused}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_stored_in_clear_is_sealed_at_the_next_start() {
+async fn plaintext_secrets_are_encrypted_at_the_next_start() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = TestApiServer::with(dir, |options| options.sealed = Vec::new()).await;
-    let before = write(&rig.admin().await).await;
-    let rig = TestApiServer::in_dir(rig.stop().await).await;
-    let admin = rig.admin().await;
+    let server =
+        TestApiServer::with_options(dir, |options| options.encrypted_kinds = Vec::new()).await;
+    let before = write(&server.admin().await).await;
+    let server = TestApiServer::in_dir(server.stop().await).await;
+    let admin = server.admin().await;
     let after = read(&admin).await;
     assert_eq!(after["data"], before["data"]);
-    assert!(!shows(&snapshot(&admin).await));
-    rig.stop().await;
+    assert!(!contains_plaintext(&snapshot(&admin).await));
+    server.stop().await;
 }

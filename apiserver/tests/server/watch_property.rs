@@ -24,8 +24,8 @@ type ObservedWatchEvent = (String, String, u64);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_delivers_the_changes_of_its_list() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     define(&admin).await;
     for seed in 0..SEEDS {
         let mut random = StdRng::seed_from_u64(seed);
@@ -46,7 +46,7 @@ async fn a_watch_delivers_the_changes_of_its_list() {
         let changes: usize = futures::future::join_all(checks).await.iter().sum();
         assert!(changes > WATCHES, "seed {seed} selects next to nothing");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Compares a watch that was open all the time, and one that starts afterwards, with the lists. Returns the number of

@@ -58,7 +58,7 @@ impl WatchLineReader {
     }
 
     /// `TYPE name`.
-    async fn word(&mut self) -> String {
+    async fn next_summary(&mut self) -> String {
         match self.next().await {
             Some(event) => format!(
                 "{} {}",
@@ -71,15 +71,15 @@ impl WatchLineReader {
 }
 
 async fn ready() -> (TestApiServer, kube::Client) {
-    let rig = TestApiServer::start().await;
-    let client = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let client = server.admin().await;
     let frameworks: Api<Framework> = Api::namespaced(client.clone(), "default");
     let framework = serde_json::from_value(framework()).unwrap();
     frameworks
         .create(&PostParams::default(), &framework)
         .await
         .unwrap();
-    (rig, client)
+    (server, client)
 }
 
 async fn create(client: &kube::Client, name: &str) -> Value {
@@ -104,15 +104,15 @@ fn revision(object: &Value) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn beginnings_and_resuming() {
-    let (rig, client) = ready().await;
+async fn start_points_and_resuming() {
+    let (server, client) = ready().await;
     let first = create(&client, "a").await;
     let mut from_state = WatchLineReader::open(&client, &format!("{TASKS}?watch=true")).await;
-    assert_eq!(from_state.word().await, "ADDED a");
+    assert_eq!(from_state.next_summary().await, "ADDED a");
     create(&client, "b").await;
-    assert_eq!(from_state.word().await, "ADDED b");
+    assert_eq!(from_state.next_summary().await, "ADDED b");
     patch(&client, "a", json!({"spec": {"priority": 3}})).await;
-    assert_eq!(from_state.word().await, "MODIFIED a");
+    assert_eq!(from_state.next_summary().await, "MODIFIED a");
     raw(&client, "DELETE", &format!("{TASKS}/b"), &[], "").await;
     let gone = from_state.next().await.unwrap();
     assert_eq!(gone["type"], "DELETED");
@@ -120,7 +120,7 @@ async fn beginnings_and_resuming() {
     let path = format!("{TASKS}?watch=true&resourceVersion={}", revision(&first));
     let mut resumed = WatchLineReader::open(&client, &path).await;
     for expected in ["ADDED b", "MODIFIED a"] {
-        assert_eq!(resumed.word().await, expected);
+        assert_eq!(resumed.next_summary().await, expected);
     }
     assert_eq!(
         resumed.next().await.unwrap(),
@@ -136,14 +136,14 @@ async fn beginnings_and_resuming() {
     )
     .await;
     create(&client, "c").await;
-    assert_eq!(later.word().await, "ADDED c");
+    assert_eq!(later.next_summary().await, "ADDED c");
 
     let path = format!(
         "{TASKS}?watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true"
     );
     let mut list = WatchLineReader::open(&client, &path).await;
     assert_eq!(
-        (list.word().await, list.word().await),
+        (list.next_summary().await, list.next_summary().await),
         ("ADDED a".into(), "ADDED c".into())
     );
     let mark = list.next().await.unwrap();
@@ -153,9 +153,9 @@ async fn beginnings_and_resuming() {
         "true"
     );
     assert_eq!(mark["object"]["kind"], "Task");
-    rig.stop().await;
+    server.stop().await;
     assert_eq!(
-        list.word().await,
+        list.next_summary().await,
         "end",
         "watches end with the server, cleanly"
     );
@@ -163,7 +163,7 @@ async fn beginnings_and_resuming() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn selectors_tables_and_ends() {
-    let (rig, client) = ready().await;
+    let (server, client) = ready().await;
     create(&client, "a").await;
     let path = format!("{TASKS}?watch=true&labelSelector=app%3Dother");
     let mut labels = WatchLineReader::open(&client, &path).await;
@@ -173,7 +173,7 @@ async fn selectors_tables_and_ends() {
         json!({"metadata": {"labels": {"app": "other"}}}),
     )
     .await;
-    assert_eq!(labels.word().await, "ADDED a");
+    assert_eq!(labels.next_summary().await, "ADDED a");
     let changed = patch(
         &client,
         "a",
@@ -197,8 +197,8 @@ async fn selectors_tables_and_ends() {
     .await;
     create(&client, "c").await;
     create(&client, "b").await;
-    assert_eq!(name.word().await, "ADDED b");
-    assert_eq!(name.word().await, "end", "at the deadline");
+    assert_eq!(name.next_summary().await, "ADDED b");
+    assert_eq!(name.next_summary().await, "end", "at the deadline");
 
     let mut table = WatchLineReader::table(&client, &format!("{TASKS}?watch=true")).await;
     let first = table.next().await.unwrap();
@@ -227,12 +227,12 @@ async fn selectors_tables_and_ends() {
         .await;
         assert_eq!(found, code, "{query}: {response}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_future_revision_is_an_error_in_the_stream() {
-    let (rig, client) = ready().await;
+    let (server, client) = ready().await;
     let path = format!(
         "{TASKS}?watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&resourceVersion=999999"
     );
@@ -242,16 +242,16 @@ async fn a_future_revision_is_an_error_in_the_stream() {
         (&event["type"], &event["object"]["code"]),
         (&json!("ERROR"), &json!(504))
     );
-    assert_eq!(lines.word().await, "end");
-    rig.stop().await;
+    assert_eq!(lines.next_summary().await, "end");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forgotten_revision_is_expired_in_the_stream() {
-    let (rig, client) = ready().await;
+async fn a_compacted_revision_is_expired_in_the_stream() {
+    let (server, client) = ready().await;
     create(&client, "a").await;
-    let rig = TestApiServer::with_history(rig.stop().await, 1).await;
-    let client = rig.admin().await;
+    let server = TestApiServer::with_history(server.stop().await, 1).await;
+    let client = server.admin().await;
     let mut lines =
         WatchLineReader::open(&client, &format!("{TASKS}?watch=true&resourceVersion=1")).await;
     let event = lines.next().await.unwrap();
@@ -260,13 +260,13 @@ async fn a_forgotten_revision_is_expired_in_the_stream() {
         (&event["object"]["code"], &event["object"]["reason"]),
         (&json!(410), &json!("Expired"))
     );
-    assert_eq!(lines.word().await, "end");
-    rig.stop().await;
+    assert_eq!(lines.next_summary().await, "end");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plain_watch_waits_for_its_future() {
-    let (rig, client) = ready().await;
+async fn a_plain_watch_waits_for_a_future_revision() {
+    let (server, client) = ready().await;
     let made = create(&client, "a").await;
     let now: u64 = made["metadata"]["resourceVersion"]
         .as_str()
@@ -296,18 +296,21 @@ async fn a_plain_watch_waits_for_its_future() {
     );
     let path = format!("{TASKS}?watch=true&resourceVersion=999999999&timeoutSeconds=1");
     assert_eq!(
-        WatchLineReader::open(&client, &path).await.word().await,
+        WatchLineReader::open(&client, &path)
+            .await
+            .next_summary()
+            .await,
         "end"
     );
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// With more objects than one batch, of which a watch selects some, the initial state contains
 /// exactly those, in order and once, and later events follow.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_by_the_value_of_a_field() {
+async fn initial_state_with_a_field_selector() {
     const EACH: usize = 600;
-    let (rig, client) = ready().await;
+    let (server, client) = ready().await;
     let body = |name: &str, framework: &str| {
         let mut body = task(name);
         body["spec"]["framework"] = json!(framework);
@@ -340,7 +343,7 @@ async fn a_state_by_the_value_of_a_field() {
     );
     let mut watch = WatchLineReader::open(&client, &path).await;
     for n in 0..EACH {
-        assert_eq!(watch.word().await, format!("ADDED {n:03}-g"));
+        assert_eq!(watch.next_summary().await, format!("ADDED {n:03}-g"));
     }
     let mark = watch.next().await.unwrap();
     assert_eq!(mark["type"], "BOOKMARK");
@@ -359,6 +362,6 @@ async fn a_state_by_the_value_of_a_field() {
         .await;
         assert_eq!(made.0, 201, "{}", made.1);
     }
-    assert_eq!(watch.word().await, "ADDED new-g");
-    rig.stop().await;
+    assert_eq!(watch.next_summary().await, "ADDED new-g");
+    server.stop().await;
 }

@@ -71,7 +71,7 @@ impl TestWatchSocket {
     }
 }
 
-async fn make(admin: &kube::Client, path: &str, object: Value) {
+async fn create(admin: &kube::Client, path: &str, object: Value) {
     let (code, response) = raw(admin, "POST", path, &[JSON], object.to_string()).await;
     assert_eq!(code, 201, "{response}");
 }
@@ -85,12 +85,12 @@ fn named(event: &Value) -> (&str, &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_come_one_by_one() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
-    let dialer = RawDialer::of(&rig, &CertSubject::Admin);
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    let dialer = RawDialer::for_subject(&server, &CertSubject::Admin);
     for name in ["a", "b"] {
         let map = json!({"metadata": {"name": name, "labels": {"t": "1"}}, "data": {"k": "ü\n"}});
-        make(&admin, MAPS, map).await;
+        create(&admin, MAPS, map).await;
     }
     let path = format!("{MAPS}?watch=true&labelSelector=t%3D1");
     let mut socket = TestWatchSocket::open(&dialer, &path).await;
@@ -128,21 +128,21 @@ async fn events_come_one_by_one() {
         &format!("{MAPS}?watch=true&resourceVersion=999999999"),
     )
     .await;
-    let stopped = tokio::spawn(rig.stop());
+    let stopped = tokio::spawn(server.stop());
     open.closes().await;
     drop(open);
     stopped.await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_who_may_watch_gets_one() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
-    let pair = certificate(&rig.ca(), "jane", 60, 3600);
-    let jane = RawDialer::with(&rig, Some(&pair));
+async fn a_websocket_requires_the_watch_permission() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    let pair = certificate(&server.ca(), "jane", 60, 3600);
+    let jane = RawDialer::with_certificate(&server, Some(&pair));
     let path = format!("{MAPS}?watch=true&resourceVersion=999999999");
-    let anonymous = RawDialer::with(&rig, None);
-    let admins = RawDialer::of(&rig, &CertSubject::Admin);
+    let anonymous = RawDialer::with_certificate(&server, None);
+    let admins = RawDialer::for_subject(&server, &CertSubject::Admin);
     let evil = format!("{HELLO}Origin: https://evil.example\r\n");
     let own = format!("{HELLO}Origin: https://localhost\r\nSec-WebSocket-Protocol: v1.x, v2.x\r\n");
     let half = HELLO.replace("13", "8");
@@ -166,7 +166,7 @@ async fn only_who_may_watch_gets_one() {
         "subjects": [{"kind": "User", "name": "jane"}],
     });
     let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
-    make(&admin, bindings, binding).await;
+    create(&admin, bindings, binding).await;
     let mut socket = TestWatchSocket::open(&jane, &path).await;
     revoke(&admin, "jane", json!({"user": "jane"})).await;
     let event = socket.event().await;
@@ -175,5 +175,5 @@ async fn only_who_may_watch_gets_one() {
         (&json!("ERROR"), &json!(401))
     );
     socket.closes().await;
-    rig.stop().await;
+    server.stop().await;
 }

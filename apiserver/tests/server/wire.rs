@@ -43,13 +43,13 @@ fn lease(holder: &str, resource_version: &str) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn typed_clients_write_protobuf() {
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     leases(&admin).await;
     definitions(&admin).await;
     options(&admin).await;
     refusals(&admin).await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 async fn leases(admin: &kube::Client) {
@@ -183,8 +183,8 @@ async fn text(client: &kube::Client, path: &str) -> String {
 async fn responses_match_those_of_go() {
     const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
     const NAMESPACES: &str = "/api/v1/namespaces";
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let missing = text(&admin, &format!("{CONFIGMAPS}/none")).await;
     assert_eq!(
         missing,
@@ -209,14 +209,14 @@ async fn responses_match_those_of_go() {
     // A flag without a value is set.
     let events = text(&admin, &format!("{NAMESPACES}?watch&timeoutSeconds=1")).await;
     assert!(events.starts_with(r#"{"type":"ADDED""#), "{events}");
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_may_be_numbers_or_broken_text() {
     const SECRETS: &str = "/api/v1/namespaces/default/secrets";
-    let rig = TestApiServer::start().await;
-    let admin = rig.admin().await;
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
     let json = &[("content-type", "application/json")];
     let data = json!({"a": [104, 105], "b": "aG\nk=\n", "c": null});
     let secret = json!({"metadata": {"name": "s"}, "data": data});
@@ -226,5 +226,5 @@ async fn bytes_may_be_numbers_or_broken_text() {
         (&made["data"]["a"], &made["data"]["b"]),
         (&json!("aGk="), &json!("aGk="))
     );
-    rig.stop().await;
+    server.stop().await;
 }

@@ -8,7 +8,7 @@ use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, Tr
 use serde_json::Value;
 
 use super::{Applied, ApplyAction, Options, PreparedObject};
-use crate::cluster::{ClusterConnection, query};
+use crate::cluster::{ClusterConnection, with_query};
 use crate::effect::WriteMode;
 use crate::exit::{self, CliError};
 use crate::merge;
@@ -38,22 +38,26 @@ pub(super) async fn apply(
         if transaction.operations.is_empty() {
             return finish(plan, Vec::new());
         }
-        let path = query(PATH, &[("fieldValidation", options.validation.as_str())]);
-        let backoff = Backoff::doubling(100, 1_000);
+        let path = with_query(PATH, &[("fieldValidation", options.validation.as_str())]);
+        let backoff = Backoff::exponential(100, 1_000);
         // Fail immediately, unless the transaction may already have been committed.
-        let should_retry =
-            |doubt: &UnresolvedTransaction| doubt.may_be_written && doubt.elapsed < RETRY_TIMEOUT;
+        let should_retry = |unresolved: &UnresolvedTransaction| {
+            unresolved.may_be_written && unresolved.elapsed < RETRY_TIMEOUT
+        };
         match submit(cluster.client(), &path, transaction, backoff, should_retry).await {
             TransactionOutcome::Applied(result) => return finish(plan, result.results),
-            TransactionOutcome::Refused(denial) => {
+            TransactionOutcome::Rejected(denial) => {
                 let denied = ApiRequestError::from(denial);
                 if !denied.is_conflict() && !denied.is_already_exists() {
-                    return Err(nothing_applied(&cluster.explain(denied), &locations(&plan)));
+                    return Err(nothing_applied(
+                        &cluster.to_cli_error(denied),
+                        &locations(&plan),
+                    ));
                 }
                 refused = Some(denied);
             }
-            TransactionOutcome::Unknown(doubt) if doubt.may_be_written => {
-                let last = cluster.explain(doubt.last);
+            TransactionOutcome::Unknown(unresolved) if unresolved.may_be_written => {
+                let last = cluster.to_cli_error(unresolved.last_error);
                 let text = format!(
                     "it is not known whether anything was applied: {}",
                     last.text()
@@ -62,9 +66,9 @@ pub(super) async fn apply(
                     "run the same command again; objects that were already applied stay unchanged",
                 ));
             }
-            TransactionOutcome::Unknown(doubt) => {
+            TransactionOutcome::Unknown(unresolved) => {
                 return Err(nothing_applied(
-                    &cluster.explain(doubt.last),
+                    &cluster.to_cli_error(unresolved.last_error),
                     &locations(&plan),
                 ));
             }
@@ -72,7 +76,7 @@ pub(super) async fn apply(
     }
     let last = refused.map_or_else(
         || CliError::new("no request was sent"),
-        |e| cluster.explain(e),
+        |e| cluster.to_cli_error(e),
     );
     Err(nothing_applied(&last, &[]))
 }
@@ -81,19 +85,22 @@ pub(super) async fn apply(
 fn locations(plan: &[PlannedApply<'_>]) -> Vec<String> {
     let sent = plan
         .iter()
-        .filter(|step| step.change != ApplyAction::Unchanged);
-    sent.map(|step| step.ready.location.clone()).collect()
+        .filter(|step| step.action != ApplyAction::Unchanged);
+    sent.map(|step| step.prepared.location.clone()).collect()
 }
 
 /// Builds the "nothing was applied" error. The hint maps each `operations[3]` in the server's
 /// message to its manifest location.
-fn nothing_applied(failure: &CliError, places: &[String]) -> CliError {
+fn nothing_applied(failure: &CliError, locations: &[String]) -> CliError {
     let text = failure.text();
-    let named = places.iter().enumerate().filter_map(|(index, place)| {
-        let operation = format!("operations[{index}]");
-        text.contains(&operation)
-            .then(|| format!("{operation} is {place}"))
-    });
+    let named = locations
+        .iter()
+        .enumerate()
+        .filter_map(|(index, location)| {
+            let operation = format!("operations[{index}]");
+            text.contains(&operation)
+                .then(|| format!("{operation} is {location}"))
+        });
     let hint = named.collect::<Vec<_>>().join("\n");
     let failure = CliError::new(format!("nothing was applied: {text}")).with_code(failure.code());
     if hint.is_empty() {
@@ -106,8 +113,8 @@ fn nothing_applied(failure: &CliError, places: &[String]) -> CliError {
 /// The planned action for one object.
 #[derive(Debug)]
 struct PlannedApply<'a> {
-    ready: &'a PreparedObject,
-    change: ApplyAction,
+    prepared: &'a PreparedObject,
+    action: ApplyAction,
     /// The live object, or null if it does not exist.
     live: Value,
     /// The object or patch to send, or null if nothing changes.
@@ -116,18 +123,22 @@ struct PlannedApply<'a> {
 
 async fn plan<'a>(
     cluster: &ClusterConnection,
-    ready: &'a [PreparedObject],
+    prepared: &'a [PreparedObject],
 ) -> exit::CliResult<Vec<PlannedApply<'a>>> {
     let mut steps = Vec::new();
-    for ready in ready {
-        let wanted = merge::annotated(&ready.object);
+    for prepared in prepared {
+        let wanted = merge::with_last_applied(&prepared.object);
         let live = cluster
-            .find(&ready.kind.object(&ready.namespace, &ready.name))
+            .find(
+                &prepared
+                    .kind
+                    .object_path(&prepared.namespace, &prepared.name),
+            )
             .await?;
         if !merge::annotations_fit(&wanted, live.as_ref()) {
             let text = format!(
                 "{}: {} is too large for --atomic",
-                ready.location, ready.name
+                prepared.location, prepared.name
             );
             return Err(CliError::new(text).hint(
                 "--atomic stores a copy of each object in its annotations, which are limited to \
@@ -136,20 +147,20 @@ async fn plan<'a>(
         }
         steps.push(match live {
             None => PlannedApply {
-                ready,
-                change: ApplyAction::Created,
+                prepared,
+                action: ApplyAction::Created,
                 live: Value::Null,
                 body: wanted,
             },
-            Some(live) => step(ready, live, &wanted),
+            Some(live) => plan_update(prepared, live, &wanted),
         });
     }
     Ok(steps)
 }
 
-fn step<'a>(ready: &'a PreparedObject, live: Value, wanted: &Value) -> PlannedApply<'a> {
+fn plan_update<'a>(prepared: &'a PreparedObject, live: Value, wanted: &Value) -> PlannedApply<'a> {
     let patch = merge::patch(merge::last_applied(&live).as_ref(), &live, wanted);
-    let (change, body) = match patch {
+    let (action, body) = match patch {
         None => (ApplyAction::Unchanged, Value::Null),
         Some(mut patch) => {
             // The patch is only valid for the resourceVersion that it was computed against.
@@ -158,8 +169,8 @@ fn step<'a>(ready: &'a PreparedObject, live: Value, wanted: &Value) -> PlannedAp
         }
     };
     PlannedApply {
-        ready,
-        change,
+        prepared,
+        action,
         live,
         body,
     }
@@ -167,13 +178,13 @@ fn step<'a>(ready: &'a PreparedObject, live: Value, wanted: &Value) -> PlannedAp
 
 fn operations(plan: &[PlannedApply<'_>]) -> Vec<TransactionOperation> {
     let operations = plan.iter().filter_map(|step| {
-        let verb = match step.change {
+        let verb = match step.action {
             ApplyAction::Created => TransactionVerb::Create,
             ApplyAction::Configured => TransactionVerb::Patch,
             ApplyAction::Unchanged => return None,
         };
         Some(TransactionOperation {
-            target: target(step.ready),
+            target: target(step.prepared),
             subresource: None,
             verb,
             body: step.body.clone(),
@@ -195,19 +206,31 @@ fn finish(plan: Vec<PlannedApply<'_>>, results: Vec<Value>) -> exit::CliResult<V
     let mut results = results.into_iter();
     let applied = plan.into_iter().map(|step| {
         let PlannedApply {
-            ready,
-            change,
+            prepared,
+            action,
             live,
             ..
         } = step;
-        if change == ApplyAction::Unchanged {
-            return Ok(Applied::new(ready, None, change, live, WriteMode::Real));
+        if action == ApplyAction::Unchanged {
+            return Ok(Applied::new(
+                prepared,
+                None,
+                action,
+                live,
+                WriteMode::Persisted,
+            ));
         }
         let object = results
             .next()
             .ok_or_else(|| CliError::new("the server returned fewer objects than were sent"))?;
-        let before = (change == ApplyAction::Configured).then_some(&live);
-        Ok(Applied::new(ready, before, change, object, WriteMode::Real))
+        let before = (action == ApplyAction::Configured).then_some(&live);
+        Ok(Applied::new(
+            prepared,
+            before,
+            action,
+            object,
+            WriteMode::Persisted,
+        ))
     });
     applied.collect()
 }
@@ -288,14 +311,14 @@ mod tests {
         )
         .unwrap();
         let ready = PreparedObject {
-            kind: Kinds::offline().resolve("task").unwrap().clone(),
+            kind: Kinds::built_in().resolve("task").unwrap().clone(),
             namespace: "default".to_owned(),
             name: "x".to_owned(),
             object: json!({"metadata": {"name": "x"}, "spec": {"framework": "f"}}),
             location: "x.yaml".to_owned(),
         };
         let applied = apply(&cluster, &[ready], Options::default()).await.unwrap();
-        assert_eq!(applied[0].change, ApplyAction::Created);
+        assert_eq!(applied[0].action, ApplyAction::Created);
         assert_eq!(applied[0].object["metadata"]["resourceVersion"], "7");
         let sent = server.await.unwrap();
         assert!(sent[0]["requestId"].is_string());

@@ -8,10 +8,10 @@ pub(super) const MANAGER: &str = "stoa";
 /// The field managers that stoa and kubectl use for client-side apply.
 const CLIENT_SIDE: [&str; 2] = ["stoa-apply", "kubectl-client-side-apply"];
 
-fn is_by(entry: &Value, operation: &str, managers: &[&str]) -> bool {
-    let of_part = entry["subresource"].as_str().is_some_and(|s| !s.is_empty());
+fn is_entry_of(entry: &Value, operation: &str, managers: &[&str]) -> bool {
+    let is_subresource = entry["subresource"].as_str().is_some_and(|s| !s.is_empty());
     let manager = entry["manager"].as_str().unwrap_or_default();
-    entry["operation"] == operation && !of_part && managers.contains(&manager)
+    entry["operation"] == operation && !is_subresource && managers.contains(&manager)
 }
 
 /// Returns true if stoa applied the object server-side and it has no last-applied annotation. Only
@@ -20,7 +20,7 @@ pub(super) fn is_server_side_applied(object: &Value) -> bool {
     let entries = object["metadata"]["managedFields"].as_array();
     let mut entries = entries.into_iter().flatten();
     crate::merge::last_applied(object).is_none()
-        && entries.any(|entry| is_by(entry, "Apply", &[MANAGER]))
+        && entries.any(|entry| is_entry_of(entry, "Apply", &[MANAGER]))
 }
 
 /// Returns `managedFields` with the client-side apply fields transferred to [`MANAGER`], or `None`
@@ -28,19 +28,22 @@ pub(super) fn is_server_side_applied(object: &Value) -> bool {
 pub(super) fn migrated(managed: &Value) -> Option<Value> {
     let entries = managed.as_array()?.iter().cloned();
     let (old, mut kept): (Vec<Value>, Vec<Value>) =
-        entries.partition(|entry| is_by(entry, "Update", &CLIENT_SIDE));
-    let mut own = old.first()?.clone();
-    if let Some(at) = kept.iter().position(|e| is_by(e, "Apply", &[MANAGER])) {
-        own = kept.remove(at);
+        entries.partition(|entry| is_entry_of(entry, "Update", &CLIENT_SIDE));
+    let mut apply_entry = old.first()?.clone();
+    if let Some(at) = kept
+        .iter()
+        .position(|e| is_entry_of(e, "Apply", &[MANAGER]))
+    {
+        apply_entry = kept.remove(at);
     }
-    own["manager"] = MANAGER.into();
-    own["operation"] = "Apply".into();
+    apply_entry["manager"] = MANAGER.into();
+    apply_entry["operation"] = "Apply".into();
     // Field names differ between API versions.
-    let version = own["apiVersion"].clone();
+    let version = apply_entry["apiVersion"].clone();
     for entry in old.iter().filter(|entry| entry["apiVersion"] == version) {
-        merge_fields(&mut own["fieldsV1"], &entry["fieldsV1"]);
+        merge_fields(&mut apply_entry["fieldsV1"], &entry["fieldsV1"]);
     }
-    kept.push(own);
+    kept.push(apply_entry);
     Some(Value::Array(kept))
 }
 
@@ -48,7 +51,7 @@ pub(super) fn migrated(managed: &Value) -> Option<Value> {
 fn merge_fields(fields: &mut Value, other: &Value) {
     for (key, inner) in other.as_object().into_iter().flatten() {
         match fields.get_mut(key) {
-            Some(own) => merge_fields(own, inner),
+            Some(existing) => merge_fields(existing, inner),
             None => fields[key.as_str()] = inner.clone(),
         }
     }
@@ -68,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_go_over_to_the_manager_of_server_side_apply() {
+    fn fields_migrate_to_the_server_side_manager() {
         let a = json!({"f:data": {".": {}, "f:a": {}}});
         let b = json!({"f:data": {"f:b": {}}});
         let both = json!({"f:data": {".": {}, "f:a": {}, "f:b": {}}});
@@ -104,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_what_was_applied_goes_first() {
+    fn last_applied_annotation_takes_precedence() {
         let managed = json!([entry("stoa", "Apply", &json!({}))]);
         let served = json!({"metadata": {"managedFields": managed}});
         assert!(is_server_side_applied(&served));

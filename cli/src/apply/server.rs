@@ -3,13 +3,13 @@
 use client::ApiRequestError;
 use serde_json::{Value, json};
 
-use super::single::{self, change, parameters};
+use super::single::{self, action_taken, with_write_params};
 use super::{Applied, ApplyAction, Options, PreparedObject, managed_fields};
-use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::{merge, output};
 
 /// Media type of a server-side apply.
-const APPLY: &str = "application/apply-patch+yaml";
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
 /// Media type of a JSON patch.
 const JSON_PATCH: &str = "application/json-patch+json";
@@ -24,22 +24,30 @@ pub(super) async fn apply(
     live: Option<Value>,
     options: Options,
 ) -> Result<Applied, ApiRequestError> {
-    let path = ready.kind.object(&ready.namespace, &ready.name);
+    let path = ready.kind.object_path(&ready.namespace, &ready.name);
     let live = match live {
         Some(live) if !options.dry_run => Some(migrate_ownership(cluster, &path, live).await?),
         live => live,
     };
-    let mut path = parameters(&path, options);
+    let mut path = with_write_params(&path, options);
     if options.force_conflicts {
-        path = query(&path, &[("force", "true")]);
+        path = with_query(&path, &[("force", "true")]);
     }
     let response = cluster
-        .send(CliRequest::patch(path, APPLY, &ready.object))
+        .send(CliRequest::patch(path, APPLY_PATCH, &ready.object))
         .await?;
     output::warn(&response.warnings);
     let (live, object) = (live.as_ref(), response.value);
-    let change = live.map_or(ApplyAction::Created, |live| change(live, &object, options));
-    Ok(Applied::new(ready, live, change, object, options.mood()))
+    let change = live.map_or(ApplyAction::Created, |live| {
+        action_taken(live, &object, options)
+    });
+    Ok(Applied::new(
+        ready,
+        live,
+        change,
+        object,
+        options.write_mode(),
+    ))
 }
 
 /// Transfers the fields set by client-side apply to the server-side field manager, as kubectl does.
@@ -58,7 +66,7 @@ async fn migrate_ownership(
             {"op": "replace", "path": "/metadata/managedFields", "value": owners},
             {"op": "replace", "path": "/metadata/resourceVersion", "value": metadata["resourceVersion"]},
         ]);
-        let manager = query(path, &[("fieldManager", managed_fields::MANAGER)]);
+        let manager = with_query(path, &[("fieldManager", managed_fields::MANAGER)]);
         match cluster
             .send(CliRequest::patch(manager, JSON_PATCH, &patch))
             .await
@@ -73,7 +81,7 @@ async fn migrate_ownership(
 
 /// Applies an object that is too large for the last-applied annotation. `managedFields` serves the
 /// same purpose, so nothing is lost.
-pub(super) async fn without_last_applied(
+pub(super) async fn apply_without_last_applied(
     cluster: &ClusterConnection,
     ready: &PreparedObject,
     live: Option<Value>,
@@ -83,7 +91,7 @@ pub(super) async fn without_last_applied(
         // A dry run does not migrate ownership, so a server-side one would still show fields that
         // will be removed.
         Some(live) if options.dry_run && !managed_fields::is_server_side_applied(&live) => {
-            let wanted = merge::annotated(&ready.object);
+            let wanted = merge::with_last_applied(&ready.object);
             let patch = merge::patch(merge::last_applied(&live).as_ref(), &live, &wanted);
             let patch = patch.and_then(|patch| merge::strip_last_applied(patch, &live));
             single::update(cluster, ready, live, patch, options).await

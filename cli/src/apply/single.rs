@@ -4,7 +4,7 @@ use client::ApiRequestError;
 use serde_json::Value;
 
 use super::{Applied, ApplyAction, Options, PreparedObject, managed_fields, server};
-use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::exit::{CliError, CliResult};
 use crate::{merge, output};
 
@@ -12,7 +12,7 @@ use crate::{merge, output};
 const ATTEMPTS_MAX: usize = 5;
 
 /// Media type of a merge patch.
-pub(crate) const MERGE: &str = "application/merge-patch+json";
+pub(crate) const MERGE_PATCH: &str = "application/merge-patch+json";
 
 /// Applies `ready`.
 pub(super) async fn apply(
@@ -20,8 +20,8 @@ pub(super) async fn apply(
     ready: &PreparedObject,
     options: Options,
 ) -> CliResult<Applied> {
-    let place = |e| {
-        let failure = cluster.explain(e);
+    let with_location = |e| {
+        let failure = cluster.to_cli_error(e);
         let code = failure.code();
         let label = ready.kind.label();
         CliError::new(format!(
@@ -34,21 +34,21 @@ pub(super) async fn apply(
     };
     let mut last = None;
     for _ in 0..ATTEMPTS_MAX {
-        match attempt(cluster, ready, options).await {
+        match try_apply(cluster, ready, options).await {
             Ok(applied) => return Ok(applied),
             Err(e) if e.is_already_exists() || e.is_not_found() => last = Some(e),
-            Err(e) => return Err(place(e)),
+            Err(e) => return Err(with_location(e)),
         }
     }
-    Err(last.map_or_else(|| CliError::new("no request was sent"), place))
+    Err(last.map_or_else(|| CliError::new("no request was sent"), with_location))
 }
 
-async fn attempt(
+async fn try_apply(
     cluster: &ClusterConnection,
     ready: &PreparedObject,
     options: Options,
 ) -> Result<Applied, ApiRequestError> {
-    let path = ready.kind.object(&ready.namespace, &ready.name);
+    let path = ready.kind.object_path(&ready.namespace, &ready.name);
     let live = match cluster.send(CliRequest::get(&path)).await {
         Ok(response) => Some(response.value),
         Err(e) if e.is_not_found() => None,
@@ -57,12 +57,12 @@ async fn attempt(
     if options.server_side {
         return server::apply(cluster, ready, live, options).await;
     }
-    let wanted = merge::annotated(&ready.object);
-    let is_served = live
+    let wanted = merge::with_last_applied(&ready.object);
+    let is_server_side = live
         .as_ref()
         .is_some_and(managed_fields::is_server_side_applied);
-    if is_served || !merge::annotations_fit(&wanted, live.as_ref()) {
-        return server::without_last_applied(cluster, ready, live, options).await;
+    if is_server_side || !merge::annotations_fit(&wanted, live.as_ref()) {
+        return server::apply_without_last_applied(cluster, ready, live, options).await;
     }
     let Some(live) = live else {
         return create(cluster, ready, &wanted, options).await;
@@ -78,16 +78,16 @@ pub(super) async fn create(
     object: &Value,
     options: Options,
 ) -> Result<Applied, ApiRequestError> {
-    let path = parameters(&ready.kind.path(Some(&ready.namespace)), options);
+    let path = with_write_params(&ready.kind.collection_path(Some(&ready.namespace)), options);
     let response = cluster.send(CliRequest::post(path, object)).await?;
     output::warn(&response.warnings);
-    let mood = options.mood();
+    let mode = options.write_mode();
     Ok(Applied::new(
         ready,
         None,
         ApplyAction::Created,
         response.value,
-        mood,
+        mode,
     ))
 }
 
@@ -99,32 +99,32 @@ pub(super) async fn update(
     patch: Option<Value>,
     options: Options,
 ) -> Result<Applied, ApiRequestError> {
-    let mood = options.mood();
+    let mode = options.write_mode();
     let Some(patch) = patch else {
         return Ok(Applied::new(
             ready,
             None,
             ApplyAction::Unchanged,
             live,
-            mood,
+            mode,
         ));
     };
-    let path = ready.kind.object(&ready.namespace, &ready.name);
-    let request = CliRequest::patch(parameters(&path, options), MERGE, &patch);
+    let path = ready.kind.object_path(&ready.namespace, &ready.name);
+    let request = CliRequest::patch(with_write_params(&path, options), MERGE_PATCH, &patch);
     let response = cluster.send(request).await?;
     output::warn(&response.warnings);
-    let change = change(&live, &response.value, options);
+    let change = action_taken(&live, &response.value, options);
     Ok(Applied::new(
         ready,
         Some(&live),
         change,
         response.value,
-        mood,
+        mode,
     ))
 }
 
 /// Returns whether a write changed an existing object. A dry run does not bump the resourceVersion.
-pub(super) fn change(before: &Value, after: &Value, options: Options) -> ApplyAction {
+pub(super) fn action_taken(before: &Value, after: &Value, options: Options) -> ApplyAction {
     let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
     if version(before) == version(after) && !options.dry_run {
         ApplyAction::Unchanged
@@ -134,7 +134,7 @@ pub(super) fn change(before: &Value, after: &Value, options: Options) -> ApplyAc
 }
 
 /// Adds the query parameters of a write to `path`.
-pub(super) fn parameters(path: &str, options: Options) -> String {
+pub(super) fn with_write_params(path: &str, options: Options) -> String {
     let manager = if options.server_side {
         managed_fields::MANAGER
     } else {
@@ -144,9 +144,9 @@ pub(super) fn parameters(path: &str, options: Options) -> String {
         ("fieldManager", manager),
         ("fieldValidation", options.validation.as_str()),
     ];
-    let path = query(path, &validation);
+    let path = with_query(path, &validation);
     if options.dry_run {
-        query(&path, &[("dryRun", "All")])
+        with_query(&path, &[("dryRun", "All")])
     } else {
         path
     }

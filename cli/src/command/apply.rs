@@ -99,10 +99,10 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         ""
     };
     let mut on_applied = |one: &Applied| match &form {
-        None => output::line(&one.line(suffix)),
+        None => output::line(&one.result_line(suffix)),
         Some(_) => Ok(()),
     };
-    let applied = apply::all(&cluster, loaded.objects, options, &mut on_applied).await?;
+    let applied = apply::apply_all(&cluster, loaded.objects, options, &mut on_applied).await?;
     if let Some(form) = &form {
         print(&applied, form)?;
     }
@@ -145,12 +145,12 @@ pub(crate) fn check_manifests(
 }
 
 fn print_client_dry_run(objects: &[ManifestObject], form: Option<&OutputFormat>) -> CliResult {
-    let kinds = Kinds::offline();
+    let kinds = Kinds::built_in();
     for given in objects {
         let object = &given.object;
-        let label = match kinds.of_object(object) {
+        let label = match kinds.for_object(object) {
             Some(kind) => kind.label(),
-            None => unknown(object),
+            None => custom_kind_label(object),
         };
         match form {
             None => {
@@ -164,7 +164,7 @@ fn print_client_dry_run(objects: &[ManifestObject], form: Option<&OutputFormat>)
 }
 
 /// Returns a label such as `widget.example.com` for a kind that is not built in.
-fn unknown(object: &Value) -> String {
+fn custom_kind_label(object: &Value) -> String {
     let kind = object["kind"].as_str().unwrap_or_default().to_lowercase();
     let version = object["apiVersion"].as_str().unwrap_or_default();
     version
@@ -179,7 +179,7 @@ fn print(applied: &[Applied], form: &OutputFormat) -> CliResult {
             let items: Vec<_> = applied.iter().map(|one| one.object.clone()).collect();
             form.print(&format::list(&items), "")
         }
-        (OutputFormat::Wide | OutputFormat::Name | OutputFormat::Path(_), _) => applied
+        (OutputFormat::Wide | OutputFormat::Name | OutputFormat::JsonPath(_), _) => applied
             .iter()
             .try_for_each(|one| form.print(&one.object, &one.kind.label())),
     }
@@ -218,7 +218,7 @@ async fn wait_for_applied(
 fn default_condition(kind: &str) -> Option<String> {
     let ready = match kind {
         "CustomResourceDefinition" => Some("Established"),
-        _ => StoaKindInfo::of(kind)?.ready,
+        _ => StoaKindInfo::lookup(kind)?.ready_condition,
     };
     ready.map(|condition| format!("condition={condition}"))
 }
@@ -232,7 +232,7 @@ async fn wait_for_tasks(
     let goals = applied.iter();
     let goals: Vec<_> = goals
         .filter_map(|one| {
-            let mut found = goal(&one.object, one.namespace())?;
+            let mut found = progress_target(&one.object, one.namespace())?;
             if let ProgressTarget::Group(_, uid, _) = &mut found {
                 *uid = one.object["metadata"]["uid"].as_str().map(str::to_owned);
             }
@@ -244,7 +244,7 @@ async fn wait_for_tasks(
     }
     let mut progress = ProgressDisplay::start(vec![cluster.clone()], goals);
     // Check once even if the timeout is zero.
-    progress.first_list(FIRST_LIST_TIMEOUT).await;
+    progress.wait_for_initial_list(FIRST_LIST_TIMEOUT).await;
     let mut done = progress.is_done();
     while !done && Instant::now() < deadline {
         let step = tokio::time::timeout_at(deadline, progress.step()).await;
@@ -262,13 +262,13 @@ async fn wait_for_tasks(
     }
     let lines: Vec<_> = failures
         .iter()
-        .map(|e| format!("{}: {}", e.subject, e.why))
+        .map(|e| format!("{}: {}", e.subject, e.reason))
         .collect();
     Err(CliError::new(progress.summary()).hint(lines.join("\n")))
 }
 
 /// Returns what to wait for in this object: a task, or the tasks of a group.
-pub(crate) fn goal(object: &Value, namespace: &str) -> Option<ProgressTarget> {
+pub(crate) fn progress_target(object: &Value, namespace: &str) -> Option<ProgressTarget> {
     let key = |name: String| TrackedKey {
         namespace: namespace.to_owned(),
         name,

@@ -22,17 +22,17 @@ pub(crate) struct Args {
 
 /// Runs `attach`. Exits with the task's exit code.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let ends = LocalStreams {
+    let streams = LocalStreams {
         stdin: args.stdin,
         tty: false,
     };
-    let task = task_stream::task(&args.task)?;
+    let task = task_stream::parse_task_name(&args.task)?;
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let member = args
+    let container = args
         .container
         .iter()
         .map(|name| ("container", name.as_str()));
-    let pairs: Vec<(&str, &str)> = member.chain(ends.pairs()).collect();
-    let talk = task_stream::open(&cluster, task, "attach", &pairs).await?;
-    task_stream::exit_with(talk.run(ends).await?)
+    let pairs: Vec<(&str, &str)> = container.chain(streams.query_params()).collect();
+    let session = task_stream::open(&cluster, task, "attach", &pairs).await?;
+    task_stream::exit_with(session.run(streams).await?)
 }

@@ -85,21 +85,21 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     match args.what {
         AuthCommand::CanI(args) => can_i(args, outer).await,
         AuthCommand::Whoami(args) => whoami(&args.connect.or(outer).cluster().await?).await,
-        AuthCommand::Token(args) => token(args, outer).await,
+        AuthCommand::Token(args) => create_token(args, outer).await,
         AuthCommand::Revoke(args) => Box::pin(revoke::run(args, outer)).await,
         AuthCommand::RotateCa(args) => Box::pin(rotate::run(args, outer)).await,
     }
 }
 
-const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
+const AUTHORIZATION_API: &str = "/apis/authorization.k8s.io/v1";
 
 async fn can_i(args: CanI, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     if args.list {
-        return rules(&cluster).await;
+        return list_rules(&cluster).await;
     }
     let spec = access_review_spec(&cluster, &args).await?;
-    let path = format!("{REVIEWS}/selfsubjectaccessreviews");
+    let path = format!("{AUTHORIZATION_API}/selfsubjectaccessreviews");
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": spec,
     });
@@ -129,7 +129,7 @@ async fn access_review_spec(cluster: &ClusterConnection, args: &CanI) -> CliResu
     let (group, resource) = if word == "*" {
         ("*".to_owned(), "*".to_owned())
     } else {
-        let kinds = Kinds::of(cluster).await?;
+        let kinds = Kinds::discover(cluster).await?;
         match kinds.resolve(word) {
             Ok(kind) => (kind.group.clone(), kind.plural.clone()),
             // `use` permissions for host features name resources that are not API kinds.
@@ -151,15 +151,15 @@ async fn access_review_spec(cluster: &ClusterConnection, args: &CanI) -> CliResu
     }}))
 }
 
-async fn rules(cluster: &ClusterConnection) -> CliResult {
-    let path = format!("{REVIEWS}/selfsubjectrulesreviews");
+async fn list_rules(cluster: &ClusterConnection) -> CliResult {
+    let path = format!("{AUTHORIZATION_API}/selfsubjectrulesreviews");
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview",
         "spec": {"namespace": cluster.namespace},
     });
     let response = cluster.fetch(CliRequest::post(path, &review)).await?;
-    let heads = ["RESOURCES", "GROUPS", "URLS", "NAMES", "VERBS"];
-    let mut grid = Grid::new(&heads);
+    let headers = ["RESOURCES", "GROUPS", "URLS", "NAMES", "VERBS"];
+    let mut grid = Grid::new(&headers);
     let words = |rule: &Value, field: &str| {
         let words = rule[field].as_array().into_iter().flatten();
         words
@@ -177,10 +177,10 @@ async fn rules(cluster: &ClusterConnection) -> CliResult {
                 "resourceNames",
                 "verbs",
             ];
-            grid.row(cells.map(|field| words(rule, field)).to_vec());
+            grid.add_row(cells.map(|field| words(rule, field)).to_vec());
         }
     }
-    output::line(&grid.text())?;
+    output::line(&grid.render())?;
     if status["incomplete"] == true {
         eprintln!("warning: the list may be incomplete");
     }
@@ -194,17 +194,17 @@ async fn whoami(cluster: &ClusterConnection) -> CliResult {
     let user = &response["status"]["userInfo"];
     let mut grid = Grid::new(&["ATTRIBUTE", "VALUE"]);
     let text = |field: &str| user[field].as_str().unwrap_or_default().to_owned();
-    grid.row(vec!["Username".to_owned(), text("username")]);
+    grid.add_row(vec!["Username".to_owned(), text("username")]);
     if !text("uid").is_empty() {
-        grid.row(vec!["UID".to_owned(), text("uid")]);
+        grid.add_row(vec!["UID".to_owned(), text("uid")]);
     }
     let groups = user["groups"].as_array().into_iter().flatten();
     let groups: Vec<_> = groups.filter_map(Value::as_str).collect();
-    grid.row(vec!["Groups".to_owned(), groups.join(", ")]);
-    output::line(&grid.text())
+    grid.add_row(vec!["Groups".to_owned(), groups.join(", ")]);
+    output::line(&grid.render())
 }
 
-async fn token(args: AuthTokenArgs, outer: &ConnectionFlags) -> CliResult {
+async fn create_token(args: AuthTokenArgs, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let path = format!(
         "/api/v1/namespaces/{}/serviceaccounts/{}/token",

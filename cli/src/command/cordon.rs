@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::ambient::now;
-use crate::apply::MERGE;
+use crate::apply::MERGE_PATCH;
 use crate::cluster::CliRequest;
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
@@ -24,19 +24,19 @@ pub(crate) struct Args {
 /// Runs `cordon` or `uncordon`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags, cordoned: bool) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
-    let kinds = Kinds::offline();
+    let kinds = Kinds::built_in();
     let kind = kinds.resolve("agents.stoa.dev")?;
     let done = if cordoned { "cordoned" } else { "uncordoned" };
     for agent in &args.agents {
         let name = agent.strip_prefix("agent/").unwrap_or(agent);
-        let path = kind.object("", name);
+        let path = kind.object_path("", name);
         let before = cluster.fetch(CliRequest::get(&path)).await?;
-        let Some(patch) = patch(&before, cordoned, now()) else {
+        let Some(patch) = cordon_patch(&before, cordoned, now()) else {
             output::line(&format!("{}/{name} already {done}", kind.label()))?;
             continue;
         };
         cluster
-            .fetch(CliRequest::patch(path, MERGE, &patch))
+            .fetch(CliRequest::patch(path, MERGE_PATCH, &patch))
             .await?;
         output::line(&format!("{}/{name} {done}", kind.label()))?;
     }
@@ -45,7 +45,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags, cordoned: bool) -> 
 
 /// Returns the patch to send, if any. Uncordoning also cancels a drain and removes maintenance
 /// windows that have started.
-fn patch(agent: &Value, cordoned: bool, now: Timestamp) -> Option<Value> {
+fn cordon_patch(agent: &Value, cordoned: bool, now: Timestamp) -> Option<Value> {
     let spec = &agent["spec"];
     let was = spec["unschedulable"].as_bool().unwrap_or(false);
     if cordoned {
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uncordoning_ends_a_drain_and_the_maintenance_that_has_begun() {
+    fn uncordon_cancels_a_drain_and_started_maintenance() {
         let now: Timestamp = "2026-01-02T00:00:00Z".parse().unwrap();
         let begun = json!({"from": "2026-01-01T00:00:00Z"});
         let later = json!({"from": "2026-01-03T00:00:00Z"});
@@ -98,7 +98,7 @@ mod tests {
                 Some(json!({"unschedulable": false, "drain": null, "maintenance": [later]})),
             ),
         ] {
-            let written = patch(&json!({"spec": spec}), cordoned, now);
+            let written = cordon_patch(&json!({"spec": spec}), cordoned, now);
             let expected = expected.map(|expected| json!({"spec": expected}));
             assert_eq!(written, expected, "{spec} {cordoned}");
         }

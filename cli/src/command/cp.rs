@@ -11,7 +11,7 @@ use client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::task_stream::{self, CHUNK, QUEUE, TaskStream};
+use super::task_stream::{self, CHUNK_BYTES, QUEUE_CHUNKS, TaskStream};
 use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
@@ -51,13 +51,15 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let peer = |task| {
         Ok::<_, CliError>(CopyContainer {
             cluster: &cluster,
-            task: task_stream::task(task)?,
+            task: task_stream::parse_task_name(task)?,
             container,
         })
     };
-    match (CopyPath::read(&args.from), CopyPath::read(&args.to)) {
-        (CopyPath::InTask(task, path), CopyPath::Local(to)) => peer(task)?.fetch(path, to).await,
-        (CopyPath::Local(from), CopyPath::InTask(task, path)) => peer(task)?.send(from, path).await,
+    match (CopyPath::parse(&args.from), CopyPath::parse(&args.to)) {
+        (CopyPath::InTask(task, path), CopyPath::Local(to)) => peer(task)?.download(path, to).await,
+        (CopyPath::Local(from), CopyPath::InTask(task, path)) => {
+            peer(task)?.upload(from, path).await
+        }
         (CopyPath::Local(_), CopyPath::Local(_)) => {
             Err(CliError::usage("neither path is in a task")
                 .hint("write the path in the task as TASK:PATH"))
@@ -71,44 +73,44 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 
 impl CopyContainer<'_> {
     /// Copies from the task.
-    async fn fetch(&self, path: &str, to: &Path) -> CliResult {
+    async fn download(&self, path: &str, to: &Path) -> CliResult {
         let (dir, name) = copy_path::split(path);
         let from = format!("./{name}");
         let session = self
-            .open(&["tar", "cf", "-", "-C", dir, &from], false)
+            .exec(&["tar", "cf", "-", "-C", dir, &from], false)
             .await?;
         let target = match name {
             _ if !to.is_dir() => to.to_path_buf(),
             "." => fs::canonicalize(to)?,
             name => to.join(name),
         };
-        let (chunks, archive) = mpsc::channel(QUEUE);
+        let (chunks, archive) = mpsc::channel(QUEUE_CHUNKS);
         let name = name.to_owned();
         let unpacked = spawn_blocking(move || unpack(ChunkReader::new(archive), &name, &target));
         let tar_result = run_tar(session, None, Some(chunks)).await;
         let unpacked = unpacked.await.map_err(io::Error::other)?;
         // Report tar's error first: it explains why the archive is invalid.
         tar_result?;
-        unpacked.map_err(|e| CliError::new(format!("cannot write {}", to.display())).because(e))
+        unpacked.map_err(|e| CliError::new(format!("cannot write {}", to.display())).with_cause(e))
     }
 
     /// Copies into the task.
-    async fn send(&self, from: &Path, path: &str) -> CliResult {
+    async fn upload(&self, from: &Path, path: &str) -> CliResult {
         let unreadable =
-            |e: io::Error| CliError::new(format!("cannot read {}", from.display())).because(e);
-        let whole = fs::canonicalize(from).map_err(unreadable)?;
+            |e: io::Error| CliError::new(format!("cannot read {}", from.display())).with_cause(e);
+        let canonical = fs::canonicalize(from).map_err(unreadable)?;
         // `.` has no name of its own.
-        let own = from.file_name().or(whole.file_name());
-        let own = own.map(PathBuf::from).unwrap_or_default();
+        let file_name = from.file_name().or(canonical.file_name());
+        let file_name = file_name.map(PathBuf::from).unwrap_or_default();
         let (dir, name) = if self.is_dir(path).await? {
-            (path, own)
+            (path, file_name)
         } else {
             let (dir, name) = copy_path::split(path);
             (dir, PathBuf::from(name))
         };
-        let session = self.open(&["tar", "xof", "-", "-C", dir], true).await?;
-        let (chunks, archive) = mpsc::channel(QUEUE);
-        let packed = spawn_blocking(move || pack(&whole, &name, ChunkWriter(chunks)));
+        let session = self.exec(&["tar", "xof", "-", "-C", dir], true).await?;
+        let (chunks, archive) = mpsc::channel(QUEUE_CHUNKS);
+        let packed = spawn_blocking(move || pack(&canonical, &name, ChunkWriter(chunks)));
         let tar_result = run_tar(session, Some(archive), None).await;
         let packed = packed.await.map_err(io::Error::other)?;
         tar_result?;
@@ -116,19 +118,19 @@ impl CopyContainer<'_> {
     }
 
     async fn is_dir(&self, path: &str) -> CliResult<bool> {
-        let session = self.open(&["test", "-d", path], false).await?;
-        match drain(session, None, None).await?.0 {
+        let session = self.exec(&["test", "-d", path], false).await?;
+        match stream_until_exit(session, None, None).await?.0 {
             ExecResult::Exit(code) => Ok(code == 0),
             ExecResult::Failed(message) => Err(CliError::new(message)),
         }
     }
 
-    async fn open(&self, command: &[&str], stdin: bool) -> CliResult<TaskStream> {
+    async fn exec(&self, command: &[&str], stdin: bool) -> CliResult<TaskStream> {
         let words = command.iter().map(|word| ("command", *word));
         let streams = [("stdout", "true"), ("stderr", "true")];
         let stdin = stdin.then_some(("stdin", "true"));
-        let member = self.container.map(|name| ("container", name));
-        let pairs = words.chain(streams).chain(stdin).chain(member);
+        let container = self.container.map(|name| ("container", name));
+        let pairs = words.chain(streams).chain(stdin).chain(container);
         let pairs: Vec<(&str, &str)> = pairs.collect();
         task_stream::open(self.cluster, self.task, "exec", &pairs).await
     }
@@ -140,9 +142,9 @@ async fn run_tar(
     input: Option<mpsc::Receiver<Bytes>>,
     output: Option<mpsc::Sender<Bytes>>,
 ) -> CliResult {
-    let (ending, stderr) = drain(session, input, output).await?;
+    let (result, stderr) = stream_until_exit(session, input, output).await?;
     let stderr = stderr.trim();
-    match ending {
+    match result {
         ExecResult::Exit(0) => Ok(()),
         ExecResult::Exit(126 | 127) => Err(CliError::new(format!("the task has no tar: {stderr}"))
             .hint("to copy a single file without tar, try `stoa exec TASK -- cat FILE`")),
@@ -157,7 +159,7 @@ async fn run_tar(
 const STDERR_BYTES_MAX: usize = 4_096;
 
 /// Streams input and output until the command exits. Returns its exit status and standard error.
-async fn drain(
+async fn stream_until_exit(
     session: TaskStream,
     mut input: Option<mpsc::Receiver<Bytes>>,
     output: Option<mpsc::Sender<Bytes>>,
@@ -167,7 +169,7 @@ async fn drain(
         mut reader,
     } = session;
     let mut stderr = Vec::new();
-    let hear = async {
+    let receive = async {
         while let Some(frame) = reader.recv_frame().await {
             match frame {
                 ChannelFrame::Data(STDOUT, data) => {
@@ -181,13 +183,13 @@ async fn drain(
                 ChannelFrame::Data(STDERR, data) if stderr.len() < STDERR_BYTES_MAX => {
                     stderr.extend_from_slice(&data);
                 }
-                ChannelFrame::Data(ERROR, data) => return ExecResult::read(&data),
+                ChannelFrame::Data(ERROR, data) => return ExecResult::parse(&data),
                 ChannelFrame::Data(..) | ChannelFrame::End(_) => {}
             }
         }
         ExecResult::Failed("lost the connection to the task".to_owned())
     };
-    let say = async {
+    let send = async {
         if let Some(input) = &mut input {
             while let Some(chunk) = input.recv().await {
                 // The receiving half reports a closed connection.
@@ -197,16 +199,16 @@ async fn drain(
         }
         std::future::pending::<()>().await;
     };
-    let ending = tokio::select! {
-        ending = hear => ending,
-        () = say => ExecResult::Exit(0),
+    let result = tokio::select! {
+        result = receive => result,
+        () = send => ExecResult::Exit(0),
     };
-    Ok((ending, String::from_utf8_lossy(&stderr).into_owned()))
+    Ok((result, String::from_utf8_lossy(&stderr).into_owned()))
 }
 
 /// Writes a tar archive that contains the file or directory under `name`.
 fn pack(from: &Path, name: &Path, to: ChunkWriter) -> io::Result<()> {
-    let mut archive = tar::Builder::new(BufWriter::with_capacity(CHUNK, to));
+    let mut archive = tar::Builder::new(BufWriter::with_capacity(CHUNK_BYTES, to));
     archive.follow_symlinks(false);
     let packed = if from.is_dir() {
         archive.append_dir_all(name, from)
@@ -224,20 +226,20 @@ fn pack(from: &Path, name: &Path, to: ChunkWriter) -> io::Result<()> {
 /// entry `name` to the target. The task controls the archive, so this keeps it from writing
 /// anywhere else.
 fn unpack(mut archive: ChunkReader, name: &str, target: &Path) -> io::Result<()> {
-    let beside = match target.parent() {
+    let staging_parent = match target.parent() {
         // The directory may be a mount point.
         _ if target.is_dir() && !target.is_symlink() => target,
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
     };
-    let draft = CopyStagingDir(beside.join(format!(".stoa-cp-{}", std::process::id())));
-    fs::create_dir(&draft.0)?;
-    tar::Archive::new(&mut archive).unpack(&draft.0)?;
+    let staging = CopyStagingDir(staging_parent.join(format!(".stoa-cp-{}", std::process::id())));
+    fs::create_dir(&staging.0)?;
+    tar::Archive::new(&mut archive).unpack(&staging.0)?;
     // `tar` pads its last block, and only then reports whether it could read everything.
     io::copy(&mut archive, &mut io::sink())?;
     let found = match name {
-        "." => draft.0.clone(),
-        name => draft.0.join(name),
+        "." => staging.0.clone(),
+        name => staging.0.join(name),
     };
     match fs::symlink_metadata(&found) {
         // There was nothing to copy. `tar` in the task reports that.
@@ -264,11 +266,11 @@ fn move_into_place(from: &Path, to: &Path) -> io::Result<()> {
     if to.is_symlink() {
         // An earlier copy may have created the symlink, which would let the task choose the
         // destination.
-        let why = format!(
+        let message = format!(
             "{} is a symlink to a directory; remove it first",
             to.display()
         );
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
     }
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -331,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn dirs_and_files_come_under_their_new_names() {
+    fn files_and_directories_are_unpacked_under_the_target_name() {
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
         fs::create_dir_all(at("a/inner")).unwrap();
@@ -356,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_of_an_earlier_copy_leads_nowhere() {
+    fn symlink_from_an_earlier_copy_is_not_followed() {
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
         fs::create_dir(at("a")).unwrap();
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_writes_nothing_beside_its_target() {
+    fn archive_cannot_write_outside_the_target() {
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
         fs::create_dir(at("a")).unwrap();

@@ -3,7 +3,7 @@
 mod tenant;
 
 use super::apply::check_manifests;
-use crate::cluster::{CliRequest, query};
+use crate::cluster::{CliRequest, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
@@ -48,9 +48,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let loaded = args.manifests.load(args.validate)?;
     check_manifests(&loaded, false)?;
     let cluster = args.connect.or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
+    let kinds = Kinds::discover(&cluster).await?;
     for given in loaded.objects {
-        let Some(kind) = kinds.of_object(&given.object) else {
+        let Some(kind) = kinds.for_object(&given.object) else {
             let word = &given.object["kind"];
             return Err(CliError::new(format!(
                 "{}: the server does not recognize kind {word}",
@@ -58,17 +58,17 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             )));
         };
         let namespace = given.object["metadata"]["namespace"].as_str();
-        let path = kind.path(Some(namespace.unwrap_or(&cluster.namespace)));
-        let how = [
+        let path = kind.collection_path(Some(namespace.unwrap_or(&cluster.namespace)));
+        let params = [
             ("fieldManager", "stoa-create"),
             ("fieldValidation", args.validate.as_str()),
         ];
-        let path = query(&path, &how);
+        let path = with_query(&path, &params);
         let response = cluster
             .send(CliRequest::post(path, &given.object))
             .await
             .map_err(|e| {
-                let failure = cluster.explain(e);
+                let failure = cluster.to_cli_error(e);
                 let code = failure.code();
                 CliError::new(format!("{}: {}", given.location, failure.text())).with_code(code)
             })?;

@@ -42,15 +42,15 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         agent_timeout_ms: 0,
         offer_timeout_ms: 0,
     });
-    for sort in RESOURCE_TYPES.iter() {
-        let items = list(&cluster, sort).await?;
+    for resource_type in RESOURCE_TYPES.iter() {
+        let items = list(&cluster, resource_type).await?;
         let seen = items
             .iter()
             .map(|item| ListWatchEvent::Item(Box::new(item)));
         let seen = std::iter::once(ListWatchEvent::Reset).chain(seen);
         for one in seen.chain([ListWatchEvent::Synced(0)]) {
             // Skip objects that fail to decode, such as those from a newer release.
-            if let Some(Ok(watched)) = WatchedEvent::read(&sort.plural, one) {
+            if let Some(Ok(watched)) = WatchedEvent::read(&resource_type.plural, one) {
                 core.handle(Event::Watched(watched), now_ms);
             }
         }
@@ -58,23 +58,23 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let (ledger, shares) = (&core.allocator.ledger, &core.allocator.shares);
     let search = DefragSearch::new(&core.cache, ledger, shares, true, now_ms);
     let plans: Vec<DefragPlan> = search.plans().collect();
-    output::line(&text(&plans))
+    output::line(&format_plans(&plans))
 }
 
 /// Lists all objects of a kind that affects free capacity. Returns nothing for other kinds.
-async fn list(cluster: &ClusterConnection, sort: &ResourceType) -> CliResult<Vec<Value>> {
-    let plural = sort.plural.as_str();
+async fn list(cluster: &ClusterConnection, resource_type: &ResourceType) -> CliResult<Vec<Value>> {
+    let plural = resource_type.plural.as_str();
     // Ignore offers: offered resources may be returned, and only the leader knows which offers are
     // valid.
     if ["leases", "namespaces", "offers"].contains(&plural) {
         return Ok(Vec::new());
     }
-    let root = if sort.api_version.contains('/') {
+    let root = if resource_type.api_version.contains('/') {
         "apis"
     } else {
         "api"
     };
-    let path = format!("/{root}/{}/{plural}", sort.api_version);
+    let path = format!("/{root}/{}/{plural}", resource_type.api_version);
     let mut list = cluster.fetch(CliRequest::get(path)).await?;
     match list.get_mut("items").map(Value::take) {
         Some(Value::Array(items)) => Ok(items),
@@ -85,46 +85,46 @@ async fn list(cluster: &ClusterConnection, sort: &ResourceType) -> CliResult<Vec
 }
 
 /// Formats the plans for display.
-fn text(plans: &[DefragPlan]) -> String {
+fn format_plans(plans: &[DefragPlan]) -> String {
     if plans.is_empty() {
         return "no pending task would fit if other tasks moved".to_owned();
     }
     let mut parts = Vec::new();
-    let mut unwilling = BTreeSet::new();
+    let mut not_allowed = BTreeSet::new();
     for plan in plans {
-        let (waiting, agent) = (&plan.waiting, &plan.agent);
+        let (waiting, agent) = (&plan.pending, &plan.agent);
         let mut grid = Grid::new(&["MOVES", "ASKS FOR", "FROM", "TO"]);
         for one in &plan.moves {
             let from = one.task.agent.as_deref().unwrap_or_default();
-            grid.row(vec![
+            grid.add_row(vec![
                 one.task.key.to_string(),
-                needs(&one.task),
+                format_resources(&one.task),
                 from.to_owned(),
-                one.to.to_string(),
+                one.destination.to_string(),
             ]);
             if !one.is_allowed {
-                unwilling.insert(one.task.key.to_string());
+                not_allowed.insert(one.task.key.to_string());
             }
         }
-        let needs = needs(waiting);
+        let needs = format_resources(waiting);
         parts.push(format!(
             "task {} ({needs}) would fit on agent {agent}:\n{}",
             waiting.key,
-            grid.text()
+            grid.render()
         ));
     }
-    parts.push(match unwilling.first() {
+    parts.push(match not_allowed.first() {
         None => "the servers will move these tasks, one plan at a time".to_owned(),
         Some(first) => format!(
             "the servers do not move {} of these tasks, such as {first}: their pools do not set \
              `defragment: true`",
-            unwilling.len()
+            not_allowed.len()
         ),
     });
     parts.join("\n\n")
 }
 
-fn needs(task: &CachedTask) -> String {
+fn format_resources(task: &CachedTask) -> String {
     task.shape.resources.to_string()
 }
 
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_names_who_moves_and_who_would_have_to_allow_it() {
+    fn plan_lists_moves_and_tasks_whose_pools_forbid_them() {
         let script = "pool p
             framework f pool=p
             agent n1 cpus=4
@@ -162,7 +162,7 @@ mod tests {
         };
         assert!(plans(false).is_empty(), "no pool allows it");
         let mut found = plans(true);
-        let reported = text(&found);
+        let reported = format_plans(&found);
         assert!(reported.starts_with("task default/big (cpus 4) would fit on agent n1:"));
         assert!(
             reported.contains("default/a-1   cpus 1     n1     n2"),
@@ -171,11 +171,11 @@ mod tests {
         assert!(reported.contains("do not move 1 of these"), "{reported}");
         let willing = found[0].moves.iter().map(|one| DefragMove {
             task: Arc::clone(&one.task),
-            to: one.to.clone(),
+            destination: one.destination.clone(),
             is_allowed: true,
         });
         found[0].moves = willing.collect();
-        assert!(text(&found).ends_with("one plan at a time"));
-        assert!(text(&[]).starts_with("no pending task"));
+        assert!(format_plans(&found).ends_with("one plan at a time"));
+        assert!(format_plans(&[]).starts_with("no pending task"));
     }
 }

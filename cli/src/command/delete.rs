@@ -75,23 +75,23 @@ impl Cascade {
 /// Runs `delete`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
-    let doomed = objects_to_delete(&cluster, &kinds, &args).await?;
-    let mut going = Vec::new();
+    let kinds = Kinds::discover(&cluster).await?;
+    let targets = objects_to_delete(&cluster, &kinds, &args).await?;
+    let mut deleted = Vec::new();
     let mut missing = Vec::new();
-    for one in doomed {
+    for one in targets {
         match delete(&cluster, &one, &args).await? {
             Some(uid) => {
                 output::line(&format!("{} {:?} deleted", one.kind.label(), one.name))?;
-                going.push((one, uid));
+                deleted.push((one, uid));
             }
             None if args.ignore_not_found => {}
             None => missing.push(format!("{} {:?} does not exist", one.kind.plural, one.name)),
         }
     }
     if args.wait {
-        let deadline = args.timeout.or_a_week().deadline();
-        for (one, uid) in going {
+        let deadline = args.timeout.zero_as_unlimited().deadline();
+        for (one, uid) in deleted {
             wait::until(&cluster, &one, &WaitGoal::Deleted { uid }, deadline).await?;
         }
     }
@@ -143,12 +143,12 @@ async fn delete(
             output::warn(&response.warnings);
             // The response is the object if deletion is deferred, and otherwise a Status that
             // identifies it.
-            let of = |place: &Value| place["uid"].as_str().map(str::to_owned);
+            let uid_of = |metadata: &Value| metadata["uid"].as_str().map(str::to_owned);
             Ok(Some(
-                of(&response.value["metadata"]).or_else(|| of(&response.value["details"])),
+                uid_of(&response.value["metadata"]).or_else(|| uid_of(&response.value["details"])),
             ))
         }
         Err(e) if e.is_not_found() => Ok(None),
-        Err(e) => Err(cluster.explain(e)),
+        Err(e) => Err(cluster.to_cli_error(e)),
     }
 }

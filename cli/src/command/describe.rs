@@ -26,11 +26,11 @@ pub(crate) struct Args {
 /// Runs `describe`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
+    let kinds = Kinds::discover(&cluster).await?;
     let mut texts = Vec::new();
     for target in target::parse(&kinds, &args.words)? {
         for object in objects(&cluster, &target).await? {
-            let events = events::about(&cluster, &target.kind, &object).await?;
+            let events = events::for_object(&cluster, &target.kind, &object).await?;
             texts.push(describe(&target.kind, &object, &events));
         }
     }
@@ -42,35 +42,35 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 
 async fn objects(cluster: &ClusterConnection, target: &ResourceArg) -> CliResult<Vec<Value>> {
     let Some(name) = &target.name else {
-        let path = target.kind.path(Some(&cluster.namespace));
+        let path = target.kind.collection_path(Some(&cluster.namespace));
         let mut list = cluster.fetch(CliRequest::get(path)).await?;
         return Ok(list["items"]
             .as_array_mut()
             .map(std::mem::take)
             .unwrap_or_default());
     };
-    let path = target.kind.object(&cluster.namespace, name);
+    let path = target.kind.object_path(&cluster.namespace, name);
     Ok(vec![cluster.fetch(CliRequest::get(path)).await?])
 }
 
 fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> String {
     let mut out = Vec::new();
-    head(kind, object, &mut out);
-    section("Spec", &object["spec"], &mut out);
+    write_metadata(kind, object, &mut out);
+    write_section("Spec", &object["spec"], &mut out);
     let mut status = object["status"].clone();
     let conditions = status.as_object_mut().and_then(|s| s.remove("conditions"));
     if let Some(status) = status.as_object_mut() {
         status.remove("waiting");
     }
-    section("Status", &status, &mut out);
+    write_section("Status", &status, &mut out);
     for (key, value) in object.as_object().unwrap_or(&Map::new()) {
         if !["apiVersion", "kind", "metadata", "spec", "status"].contains(&key.as_str()) {
-            section(key, value, &mut out);
+            write_section(key, value, &mut out);
         }
     }
     if let Some(Value::Array(conditions)) = conditions {
         out.push("Conditions:".to_owned());
-        out.extend(table(conditions_grid(&conditions)));
+        out.extend(indented_table(conditions_grid(&conditions)));
     }
     if kind.kind == "Task"
         && let Ok(task) = serde_json::from_value::<Task>(object.clone())
@@ -86,19 +86,19 @@ fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> String {
         out.push("Events:  <none>".to_owned());
     } else {
         out.push("Events:".to_owned());
-        out.extend(table(events::grid(events)));
+        out.extend(indented_table(events::grid(events)));
     }
     out.join("\n")
 }
 
-fn table(mut grid: Grid) -> Vec<String> {
+fn indented_table(mut grid: Grid) -> Vec<String> {
     grid.drain()
         .into_iter()
         .map(|line| format!("  {line}"))
         .collect()
 }
 
-fn head(kind: &DiscoveredKind, object: &Value, out: &mut Vec<String>) {
+fn write_metadata(kind: &DiscoveredKind, object: &Value, out: &mut Vec<String>) {
     let metadata = &object["metadata"];
     let mut line = |label: &str, value: &Value| {
         let value = value
@@ -114,11 +114,11 @@ fn head(kind: &DiscoveredKind, object: &Value, out: &mut Vec<String>) {
         "Kind",
         &Value::String(format!("{} ({})", kind.kind, kind.api_version())),
     );
-    line("Labels", &pairs(&metadata["labels"]));
-    line("Annotations", &pairs(&metadata["annotations"]));
+    line("Labels", &format_map(&metadata["labels"]));
+    line("Annotations", &format_map(&metadata["annotations"]));
     line("Created", &metadata["creationTimestamp"]);
     line("Deleted", &metadata["deletionTimestamp"]);
-    line("Finalizers", &list(&metadata["finalizers"]));
+    line("Finalizers", &format_list(&metadata["finalizers"]));
     line("UID", &metadata["uid"]);
     line("Generation", &metadata["generation"]);
     for owner in metadata["ownerReferences"]
@@ -134,7 +134,7 @@ fn head(kind: &DiscoveredKind, object: &Value, out: &mut Vec<String>) {
 }
 
 /// Formats a list of strings as `a, b`.
-fn list(items: &Value) -> Value {
+fn format_list(items: &Value) -> Value {
     let Some(items) = items.as_array() else {
         return Value::Null;
     };
@@ -143,7 +143,7 @@ fn list(items: &Value) -> Value {
 }
 
 /// Formats a map as `a=b c=d`, without the last-applied annotation.
-fn pairs(map: &Value) -> Value {
+fn format_map(map: &Value) -> Value {
     let Some(map) = map.as_object() else {
         return Value::Null;
     };
@@ -158,7 +158,7 @@ fn pairs(map: &Value) -> Value {
     }
 }
 
-fn section(title: &str, value: &Value, out: &mut Vec<String>) {
+fn write_section(title: &str, value: &Value, out: &mut Vec<String>) {
     let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
     if !empty {
         out.push(format!("{title}:"));
@@ -172,7 +172,7 @@ fn conditions_grid(conditions: &[Value]) -> Grid {
     for condition in conditions {
         let cell = |key: &str| condition[key].as_str().unwrap_or_default().to_owned();
         let keys = ["type", "status", "reason", "lastTransitionTime", "message"];
-        grid.row(keys.map(cell).to_vec());
+        grid.add_row(keys.map(cell).to_vec());
     }
     grid
 }

@@ -45,14 +45,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         ..Options::default()
     };
     let mut before = Vec::new();
-    let kinds = Kinds::of(&cluster).await?;
+    let kinds = Kinds::discover(&cluster).await?;
     for given in &loaded.objects {
-        before.push(live(&cluster, &kinds, &given.object).await?);
+        before.push(get_live(&cluster, &kinds, &given.object).await?);
     }
-    let places: Vec<Value> = loaded.objects.iter().map(|g| g.object.clone()).collect();
-    let applied = apply::all(&cluster, loaded.objects, options, &mut |_| Ok(())).await?;
+    let manifests: Vec<Value> = loaded.objects.iter().map(|g| g.object.clone()).collect();
+    let applied = apply::apply_all(&cluster, loaded.objects, options, &mut |_| Ok(())).await?;
     let mut differs = false;
-    for (was, object) in before.into_iter().zip(&places) {
+    for (was, object) in before.into_iter().zip(&manifests) {
         let same = |one: &&apply::Applied| {
             // The server drops the namespace of a cluster-scoped object.
             let namespace = one.object["metadata"]["namespace"].as_str();
@@ -68,9 +68,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         };
         let (mut was, mut is) = (was.unwrap_or_default(), one.object.clone());
         if is["kind"] == "Secret" {
-            text_diff::mask(&mut was, &mut is);
+            text_diff::mask_secret(&mut was, &mut is);
         }
-        let (old, new) = (shown(was, &args)?, shown(is, &args)?);
+        let (old, new) = (comparable_yaml(was, &args)?, comparable_yaml(is, &args)?);
         if let Some(text) = text_diff::unified(&old, &new, &one.label()) {
             differs = true;
             output::raw(text.as_bytes())?;
@@ -86,29 +86,29 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     Ok(())
 }
 
-async fn live(
+async fn get_live(
     cluster: &ClusterConnection,
     kinds: &Kinds,
     object: &Value,
 ) -> CliResult<Option<Value>> {
-    let Some(kind) = kinds.of_object(object) else {
+    let Some(kind) = kinds.for_object(object) else {
         return Ok(None);
     };
     let metadata = &object["metadata"];
     let namespace = metadata["namespace"].as_str().unwrap_or(&cluster.namespace);
     let name = metadata["name"].as_str().unwrap_or_default();
     match cluster
-        .send(CliRequest::get(kind.object(namespace, name)))
+        .send(CliRequest::get(kind.object_path(namespace, name)))
         .await
     {
         Ok(response) => Ok(Some(response.value)),
         Err(e) if e.is_not_found() => Ok(None),
-        Err(e) => Err(cluster.explain(e)),
+        Err(e) => Err(cluster.to_cli_error(e)),
     }
 }
 
 /// The object as YAML, without fields that always differ. Empty for a missing object.
-fn shown(mut object: Value, args: &Args) -> CliResult<String> {
+fn comparable_yaml(mut object: Value, args: &Args) -> CliResult<String> {
     if object.is_null() {
         return Ok(String::new());
     }
@@ -121,5 +121,5 @@ fn shown(mut object: Value, args: &Args) -> CliResult<String> {
         }
     }
     serde_saphyr::to_string(&object)
-        .map_err(|e| CliError::new("cannot format the object as YAML").because(e))
+        .map_err(|e| CliError::new("cannot format the object as YAML").with_cause(e))
 }

@@ -8,7 +8,7 @@ use manifests::kinds::agent::DRAINED;
 use serde_json::{Value, json};
 
 use super::wait::WaitTimeout;
-use crate::apply::MERGE;
+use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, JSON};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
@@ -50,7 +50,7 @@ pub(crate) struct Args {
 /// Runs `drain`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
-    let kinds = Kinds::offline();
+    let kinds = Kinds::built_in();
     let kind = kinds.resolve("agents.stoa.dev")?;
     let names = args.agents.iter();
     let names: Vec<&str> = names
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     // Check that all agents exist before changing any.
     for name in &names {
         cluster
-            .fetch(CliRequest::get(kind.object("", name)))
+            .fetch(CliRequest::get(kind.object_path("", name)))
             .await?;
     }
     // Clear the fields of any earlier drain, so that this one starts fresh.
@@ -70,19 +70,19 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         },
     }});
     for name in &names {
-        let path = kind.object("", name);
+        let path = kind.object_path("", name);
         cluster
-            .fetch(CliRequest::patch(path, MERGE, &patch))
+            .fetch(CliRequest::patch(path, MERGE_PATCH, &patch))
             .await?;
         output::line(&format!("{}/{name} draining", kind.label()))?;
     }
     if args.no_wait || !args.wait {
         return Ok(());
     }
-    let mut board = DrainTracker::new(&names);
-    let deadline = args.timeout.or_a_week().deadline();
+    let mut tracker = DrainTracker::new(&names);
+    let deadline = args.timeout.zero_as_unlimited().deadline();
     let label = kind.label();
-    let follow = follow(&cluster, kind.path(None), &label, &mut board);
+    let follow = follow(&cluster, kind.collection_path(None), &label, &mut tracker);
     let followed = tokio::time::timeout_at(deadline, follow).await;
     match followed {
         Ok(outcome) => outcome,
@@ -91,7 +91,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             .hint(format!(
                 "{}\nthe drain continues: run `stoa drain` to wait again, add --deadline TIME to \
                  force it, or run `stoa uncordon` to cancel it",
-                board.left().join("\n")
+                tracker.remaining().join("\n")
             ))),
     }
 }
@@ -100,16 +100,16 @@ async fn follow(
     cluster: &ClusterConnection,
     path: String,
     label: &str,
-    board: &mut DrainTracker,
+    tracker: &mut DrainTracker,
 ) -> CliResult {
     let mut feed = ChangeFeed::new(cluster, path, JSON).retry_forever();
-    while !board.is_done() {
-        let said = match feed.next().await? {
-            ListWatchUpdate::Item(agent) => board.on_update(&agent),
-            ListWatchUpdate::Deleted(agent) => board.on_delete(&agent),
+    while !tracker.is_done() {
+        let update = match feed.next().await? {
+            ListWatchUpdate::Item(agent) => tracker.on_update(&agent),
+            ListWatchUpdate::Deleted(agent) => tracker.on_delete(&agent),
             ListWatchUpdate::Synced(_) | ListWatchUpdate::Reset => continue,
         };
-        match said {
+        match update {
             None => {}
             Some(DrainUpdate::Progress(name, text)) => {
                 output::line(&format!("{label}/{name} {text}"))?
@@ -148,10 +148,10 @@ impl DrainTracker {
     }
 
     /// Returns one status line for each agent that is not drained yet.
-    fn left(&self) -> Vec<String> {
-        let line = |(name, said): (&String, &String)| match said.as_str() {
+    fn remaining(&self) -> Vec<String> {
+        let line = |(name, message): (&String, &String)| match message.as_str() {
             "" => format!("{name}: the drain has not started"),
-            said => format!("{name}: {said}"),
+            message => format!("{name}: {message}"),
         };
         self.0.iter().map(line).collect()
     }
@@ -159,7 +159,7 @@ impl DrainTracker {
     /// Handles an update of an agent.
     fn on_update(&mut self, agent: &Value) -> Option<DrainUpdate> {
         let name = agent["metadata"]["name"].as_str()?;
-        let said = self.0.get_mut(name)?;
+        let last_message = self.0.get_mut(name)?;
         let spec = &agent["spec"];
         if spec["drain"].is_null() || spec["unschedulable"] != true {
             let text = format!("agent {name} was uncordoned, which cancelled the drain");
@@ -177,10 +177,10 @@ impl DrainTracker {
             return Some(line);
         }
         let message = condition["message"].as_str().unwrap_or_default();
-        if said == message {
+        if last_message == message {
             return None;
         }
-        message.clone_into(said);
+        message.clone_into(last_message);
         Some(DrainUpdate::Progress(
             name.to_owned(),
             format!("draining: {message}"),
@@ -209,27 +209,30 @@ mod tests {
 
     #[test]
     fn progress_is_reported_once_and_until_the_agent_is_empty() {
-        let mut board = DrainTracker::new(&["a", "b"]);
+        let mut tracker = DrainTracker::new(&["a", "b"]);
         let line = |text: &str| Some(DrainUpdate::Progress("a".to_owned(), text.to_owned()));
         let (requested, begun) = (json!({}), json!({"since": "2026-01-01T00:00:00Z"}));
-        assert_eq!(board.on_update(&agent(&requested, "True", "")), None);
+        assert_eq!(tracker.on_update(&agent(&requested, "True", "")), None);
         let two = agent(&begun, "False", "2 tasks are left");
-        assert_eq!(board.on_update(&two), line("draining: 2 tasks are left"));
-        assert_eq!(board.on_update(&two), None);
+        assert_eq!(tracker.on_update(&two), line("draining: 2 tasks are left"));
+        assert_eq!(tracker.on_update(&two), None);
         assert_eq!(
-            board.left(),
+            tracker.remaining(),
             ["a: 2 tasks are left", "b: the drain has not started"]
         );
-        assert_eq!(board.on_update(&agent(&begun, "True", "")), line("drained"));
-        assert_eq!(board.on_update(&agent(&Value::Null, "True", "")), None);
-        assert_eq!(board.left().len(), 1);
+        assert_eq!(
+            tracker.on_update(&agent(&begun, "True", "")),
+            line("drained")
+        );
+        assert_eq!(tracker.on_update(&agent(&Value::Null, "True", "")), None);
+        assert_eq!(tracker.remaining().len(), 1);
     }
 
     #[test]
-    fn a_drain_that_is_called_off_ends_the_wait() {
-        let mut board = DrainTracker::new(&["a"]);
+    fn cancelled_drain_ends_the_wait() {
+        let mut tracker = DrainTracker::new(&["a"]);
         let gone = agent(&Value::Null, "True", "");
-        for events in [board.on_update(&gone), board.on_delete(&gone)] {
+        for events in [tracker.on_update(&gone), tracker.on_delete(&gone)] {
             assert!(
                 matches!(events, Some(DrainUpdate::Aborted(_))),
                 "{events:?}"

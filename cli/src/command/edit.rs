@@ -6,8 +6,8 @@ use std::process::Command;
 use manifests::decode;
 use serde_json::{Map, Value};
 
-use crate::apply::MERGE;
-use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::apply::MERGE_PATCH;
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
@@ -30,22 +30,22 @@ pub(crate) struct Args {
 /// Runs `edit`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
-    for (kind, name) in target::named(&kinds, &args.words)? {
-        one(&cluster, &kind, &name, args.subresource.as_deref()).await?;
+    let kinds = Kinds::discover(&cluster).await?;
+    for (kind, name) in target::parse_named(&kinds, &args.words)? {
+        edit_object(&cluster, &kind, &name, args.subresource.as_deref()).await?;
     }
     Ok(())
 }
 
-async fn one(
+async fn edit_object(
     cluster: &ClusterConnection,
     kind: &DiscoveredKind,
     name: &str,
-    part: Option<&str>,
+    subresource: Option<&str>,
 ) -> CliResult {
-    let mut path = kind.object(&cluster.namespace, name);
-    if let Some(part) = part {
-        path = format!("{path}/{part}");
+    let mut path = kind.object_path(&cluster.namespace, name);
+    if let Some(subresource) = subresource {
+        path = format!("{path}/{subresource}");
     }
     let mut live = cluster.fetch(CliRequest::get(&path)).await?;
     if let Some(metadata) = live["metadata"].as_object_mut() {
@@ -54,15 +54,15 @@ async fn one(
     let yaml = decode::to_yaml(&live);
     let intro = "# Edit the object below. Lines that start with # are ignored, and an empty file cancels \
          the edit.\n";
-    let edited = edit(&format!("{intro}{yaml}"))?;
+    let edited = edit_text(&format!("{intro}{yaml}"))?;
     let label = kind.label();
-    let wanted = decode::value(&edited).map_err(|e| {
-        CliError::new("the edited file is not valid YAML; nothing was changed").because(e)
+    let wanted = decode::parse_value(&edited).map_err(|e| {
+        CliError::new("the edited file is not valid YAML; nothing was changed").with_cause(e)
     })?;
     if wanted.is_null() {
         return output::line(&format!("{label}/{name} not changed: the file is empty"));
     }
-    let mut patch = difference(&live, &wanted);
+    let mut patch = merge_patch(&live, &wanted);
     if patch.is_empty() {
         return output::line(&format!("{label}/{name} not changed"));
     }
@@ -72,25 +72,30 @@ async fn one(
         .or_insert_with(|| Value::Object(Map::new()));
     metadata["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
     let manager = [("fieldManager", "stoa-edit"), ("fieldValidation", "Strict")];
-    let request = CliRequest::patch(query(&path, &manager), MERGE, &Value::Object(patch));
+    let request = CliRequest::patch(
+        with_query(&path, &manager),
+        MERGE_PATCH,
+        &Value::Object(patch),
+    );
     let response = cluster
         .send(request)
         .await
-        .map_err(|e| cluster.explain(e))?;
+        .map_err(|e| cluster.to_cli_error(e))?;
     output::warn(&response.warnings);
-    let effect = effect::suffix(&kind.kind, &live, &response.value, WriteMode::Real);
+    let effect = effect::suffix(&kind.kind, &live, &response.value, WriteMode::Persisted);
     output::line(&format!("{label}/{name} edited{effect}"))
 }
 
 /// Opens the text in the user's editor, and returns what the user saved.
-fn edit(text: &str) -> CliResult<Vec<u8>> {
-    let failed = |e: std::io::Error| CliError::new("cannot access the temporary file").because(e);
+fn edit_text(text: &str) -> CliResult<Vec<u8>> {
+    let failed =
+        |e: std::io::Error| CliError::new("cannot access the temporary file").with_cause(e);
     let dir = std::env::temp_dir().join(format!("stoa-edit-{}", std::process::id()));
     std::fs::create_dir_all(&dir).map_err(failed)?;
     let file = dir.join("object.yaml");
     let edited = std::fs::write(&file, text)
         .map_err(failed)
-        .and_then(|()| open(&file))
+        .and_then(|()| run_editor(&file))
         .and_then(|()| std::fs::read(&file).map_err(failed));
     // A leftover temporary directory is harmless.
     _ = std::fs::remove_dir_all(&dir);
@@ -101,7 +106,7 @@ fn edit(text: &str) -> CliResult<Vec<u8>> {
     clippy::disallowed_methods,
     reason = "the editor is not a task, and needs this terminal"
 )]
-fn open(file: &Path) -> CliResult {
+fn run_editor(file: &Path) -> CliResult {
     let named = ["STOA_EDITOR", "KUBE_EDITOR", "EDITOR", "VISUAL"];
     let editor = named.iter().find_map(|name| std::env::var(name).ok());
     let editor = editor.filter(|text| !text.trim().is_empty());
@@ -113,7 +118,7 @@ fn open(file: &Path) -> CliResult {
         .arg("sh")
         .arg(file)
         .status()
-        .map_err(|e| CliError::new(format!("cannot run the editor {editor:?}")).because(e))?;
+        .map_err(|e| CliError::new(format!("cannot run the editor {editor:?}")).with_cause(e))?;
     if status.success() {
         return Ok(());
     }
@@ -124,7 +129,7 @@ fn open(file: &Path) -> CliResult {
 }
 
 /// Returns the merge patch that turns `live` into `wanted`.
-fn difference(live: &Value, wanted: &Value) -> Map<String, Value> {
+fn merge_patch(live: &Value, wanted: &Value) -> Map<String, Value> {
     let empty = Map::new();
     let (live, wanted) = (
         live.as_object().unwrap_or(&empty),
@@ -135,7 +140,7 @@ fn difference(live: &Value, wanted: &Value) -> Map<String, Value> {
         match live.get(key) {
             Some(have) if have == want => {}
             Some(have) if have.is_object() && want.is_object() => {
-                patch.insert(key.clone(), difference(have, want).into());
+                patch.insert(key.clone(), merge_patch(have, want).into());
             }
             Some(_) | None => _ = patch.insert(key.clone(), want.clone()),
         }
@@ -152,7 +157,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_was_changed_is_sent() {
+    fn patch_contains_only_changed_fields() {
         for (live, wanted, patch) in [
             (json!({"a": 1}), json!({"a": 1}), json!({})),
             (
@@ -166,7 +171,7 @@ mod tests {
                 json!({"a": {"b": null}, "x": null, "y": {"z": 1}}),
             ),
         ] {
-            assert_eq!(Value::from(difference(&live, &wanted)), patch);
+            assert_eq!(Value::from(merge_patch(&live, &wanted)), patch);
         }
     }
 }

@@ -35,7 +35,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let subject = match &args.about {
         None => None,
         Some(word) => {
-            let target = target::pair(&Kinds::of(&cluster).await?, word)?;
+            let target = target::parse_kind_slash_name(&Kinds::discover(&cluster).await?, word)?;
             Some((target.kind.kind, target.name.unwrap_or_default()))
         }
     };
@@ -47,7 +47,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     };
     // Events about cluster-scoped objects live in `default`.
     let namespace = (!args.all_namespaces).then_some(cluster.namespace.as_str());
-    let path = namespace.map_or_else(|| "/api/v1/events".to_owned(), collection);
+    let path = namespace.map_or_else(|| "/api/v1/events".to_owned(), collection_path);
     if args.watch {
         return watch(&cluster, path, wanted).await;
     }
@@ -57,15 +57,15 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         eprintln!("No events found.");
         return Ok(());
     }
-    output::line(&grid(&events).text())
+    output::line(&grid(&events).render())
 }
 
-fn collection(namespace: &str) -> String {
+fn collection_path(namespace: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/events")
 }
 
 /// Returns the events about one object, oldest first.
-pub(crate) async fn about(
+pub(crate) async fn for_object(
     cluster: &ClusterConnection,
     kind: &DiscoveredKind,
     object: &Value,
@@ -73,11 +73,11 @@ pub(crate) async fn about(
     let namespace = object["metadata"]["namespace"]
         .as_str()
         .unwrap_or("default");
-    let mut events = list(cluster, &collection(namespace)).await?;
+    let mut events = list(cluster, &collection_path(namespace)).await?;
     let name = object["metadata"]["name"].as_str();
     events.retain(|event| {
-        let of = &event.involved_object;
-        of.kind.as_ref() == Some(&kind.kind) && of.name.as_deref() == name
+        let involved = &event.involved_object;
+        involved.kind.as_ref() == Some(&kind.kind) && involved.name.as_deref() == name
     });
     Ok(events)
 }
@@ -86,12 +86,12 @@ async fn list(cluster: &ClusterConnection, path: &str) -> CliResult<Vec<Event>> 
     let mut list = cluster.fetch(CliRequest::get(path)).await?;
     let items = list["items"].as_array_mut();
     let items = items.map(std::mem::take).unwrap_or_default();
-    let mut events: Vec<Event> = items.into_iter().filter_map(read).collect();
+    let mut events: Vec<Event> = items.into_iter().filter_map(decode_event).collect();
     events.sort_by_key(last_seen);
     Ok(events)
 }
 
-fn read(value: Value) -> Option<Event> {
+fn decode_event(value: Value) -> Option<Event> {
     serde_json::from_value(value).ok()
 }
 
@@ -112,13 +112,15 @@ async fn watch(
                 fresh.clear();
             }
             ListWatchUpdate::Synced(_) => listing = false,
-            ListWatchUpdate::Item(event) => fresh.extend(read(event).filter(&wanted)),
+            ListWatchUpdate::Item(event) => fresh.extend(decode_event(event).filter(&wanted)),
             ListWatchUpdate::Deleted(_) => {}
         }
         if !listing {
             fresh.sort_by_key(last_seen);
             let now = ambient::now();
-            fresh.drain(..).for_each(|event| grid.row(row(&event, now)));
+            fresh
+                .drain(..)
+                .for_each(|event| grid.add_row(row(&event, now)));
             let lines = grid.drain();
             lines.iter().try_for_each(|line| output::line(line))?;
         }
@@ -129,7 +131,9 @@ async fn watch(
 pub(crate) fn grid(events: &[Event]) -> Grid {
     let mut grid = Grid::new(&["LAST SEEN", "TYPE", "REASON", "OBJECT", "MESSAGE"]);
     let now = ambient::now();
-    events.iter().for_each(|event| grid.row(row(event, now)));
+    events
+        .iter()
+        .for_each(|event| grid.add_row(row(event, now)));
     grid
 }
 
@@ -140,7 +144,7 @@ fn row(event: &Event, now: Timestamp) -> Vec<String> {
         .count
         .filter(|&count| count > 1)
         .map(|count| format!(" (x{count})"));
-    let age = last_seen(event).map_or_else(|| "<unknown>".to_owned(), |seen| age(seen, now));
+    let age = last_seen(event).map_or_else(|| "<unknown>".to_owned(), |seen| format_age(seen, now));
     vec![
         format!("{age}{}", count.unwrap_or_default()),
         text(&event.type_),
@@ -168,7 +172,7 @@ fn last_seen(event: &Event) -> Option<Timestamp> {
 }
 
 /// Formats the time since `then` as kubectl does.
-pub(super) fn age(then: Timestamp, now: Timestamp) -> String {
+pub(super) fn format_age(then: Timestamp, now: Timestamp) -> String {
     let seconds = now.duration_since(then).as_secs().max(0);
     let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
     match seconds {
@@ -197,7 +201,7 @@ mod tests {
         ];
         for (seconds, expected) in table {
             let now = Timestamp::from_second(1_000_000 + seconds).unwrap();
-            assert_eq!(age(then, now), expected);
+            assert_eq!(format_age(then, now), expected);
         }
     }
 }

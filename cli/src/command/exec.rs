@@ -28,19 +28,22 @@ pub(crate) struct Args {
 
 /// Runs `exec`. Exits with the command's exit code.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let ends = LocalStreams {
+    let streams = LocalStreams {
         stdin: args.stdin,
         tty: args.tty,
     };
-    ends.check()?;
-    let task = task_stream::task(&args.task)?;
+    streams.check()?;
+    let task = task_stream::parse_task_name(&args.task)?;
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let words = args.command.iter().map(|word| ("command", word.as_str()));
-    let member = args
+    let container = args
         .container
         .iter()
         .map(|name| ("container", name.as_str()));
-    let pairs: Vec<(&str, &str)> = words.chain(member).chain(ends.pairs()).collect();
+    let pairs: Vec<(&str, &str)> = words
+        .chain(container)
+        .chain(streams.query_params())
+        .collect();
     let session = task_stream::open(&cluster, task, "exec", &pairs).await?;
-    task_stream::exit_with(session.run(ends).await?)
+    task_stream::exit_with(session.run(streams).await?)
 }

@@ -30,15 +30,15 @@ pub(crate) struct Args {
 /// Runs `explain`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
-    let (kind, fields) = find(&kinds, &args)?;
+    let kinds = Kinds::discover(&cluster).await?;
+    let (kind, fields) = parse_kind_and_fields(&kinds, &args)?;
     let version = args.api_version.clone().unwrap_or(kind.api_version());
     let root = if version.contains('/') { "apis" } else { "api" };
     let path = format!("/openapi/v3/{root}/{version}");
     let document = cluster.fetch(CliRequest::get(path)).await?;
     let group_version = version.rsplit_once('/').unwrap_or(("", &version));
     let schemas = &document["components"]["schemas"];
-    let Some(schema) = of_kind(schemas, group_version, &kind.kind) else {
+    let Some(schema) = schema_for_kind(schemas, group_version, &kind.kind) else {
         return Err(CliError::new(format!(
             "the server has no schema for {} in {version}",
             kind.kind
@@ -48,15 +48,15 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     for field in &fields {
         at = at.field(field).ok_or_else(|| {
             CliError::new(format!("field \"{field}\" does not exist"))
-                .hint(format!("available fields: {}", at.names().join(", ")))
+                .hint(format!("available fields: {}", at.field_names().join(", ")))
         })?;
     }
-    output::line(text(&kind, group_version, &fields, at, args.recursive).trim_end())
+    output::line(render(&kind, group_version, &fields, at, args.recursive).trim_end())
 }
 
 /// Splits the argument into a kind and a field path, as in `task.spec`. A qualified kind such as
 /// `tasks.v1.stoa.dev` has no field path.
-fn find(kinds: &Kinds, args: &Args) -> CliResult<(DiscoveredKind, Vec<String>)> {
+fn parse_kind_and_fields(kinds: &Kinds, args: &Args) -> CliResult<(DiscoveredKind, Vec<String>)> {
     let (word, rest) = args.what.split_once('.').unwrap_or((&args.what, ""));
     let named = match kinds.resolve(&args.what) {
         Ok(kind) => return Ok((kind.clone(), Vec::new())),
@@ -72,8 +72,8 @@ fn find(kinds: &Kinds, args: &Args) -> CliResult<(DiscoveredKind, Vec<String>)> 
     Ok((kind, fields.map(str::to_owned).collect()))
 }
 
-fn of_kind<'a>(schemas: &'a Value, version: (&str, &str), kind: &str) -> Option<&'a Value> {
-    let is_it = |schema: &&Value| {
+fn schema_for_kind<'a>(schemas: &'a Value, version: (&str, &str), kind: &str) -> Option<&'a Value> {
+    let matches_kind = |schema: &&Value| {
         let mut names = schema["x-kubernetes-group-version-kind"]
             .as_array()
             .into_iter()
@@ -82,7 +82,7 @@ fn of_kind<'a>(schemas: &'a Value, version: (&str, &str), kind: &str) -> Option<
             gvk["kind"] == kind && gvk["group"] == version.0 && gvk["version"] == version.1
         })
     };
-    schemas.as_object()?.values().find(is_it)
+    schemas.as_object()?.values().find(matches_kind)
 }
 
 /// A schema, with the schemas that its `$ref`s may point to.
@@ -109,7 +109,7 @@ impl<'a> Schema<'a> {
     }
 
     /// Returns the element schema, unwrapping nested lists and maps.
-    fn inner(self) -> Self {
+    fn element(self) -> Self {
         let mut at = self.resolved();
         for _ in 0..DEPTH_MAX {
             let next = match (&at.schema["items"], &at.schema["additionalProperties"]) {
@@ -123,14 +123,14 @@ impl<'a> Schema<'a> {
     }
 
     fn properties(self) -> Option<&'a Map<String, Value>> {
-        self.inner().schema["properties"].as_object()
+        self.element().schema["properties"].as_object()
     }
 
     fn field(self, name: &str) -> Option<Self> {
         self.properties()?.get(name).map(|schema| self.with(schema))
     }
 
-    fn names(self) -> Vec<&'a str> {
+    fn field_names(self) -> Vec<&'a str> {
         let fields = self.properties().into_iter().flat_map(Map::keys);
         fields.map(String::as_str).collect()
     }
@@ -162,12 +162,12 @@ impl<'a> Schema<'a> {
     }
 
     fn requires(self, name: &str) -> bool {
-        let required = self.inner().schema["required"].as_array();
+        let required = self.element().schema["required"].as_array();
         required.is_some_and(|names| names.iter().any(|own| own == name))
     }
 }
 
-fn text(
+fn render(
     kind: &DiscoveredKind,
     version: (&str, &str),
     fields: &[String],
@@ -189,13 +189,13 @@ fn text(
     }
     if at.properties().is_some() {
         out.push_str("\nFIELDS:\n");
-        list(&mut out, at, recursive, 1);
+        write_fields(&mut out, at, recursive, 1);
     }
     out
 }
 
-fn list(out: &mut String, at: Schema<'_>, recursive: bool, depth: usize) {
-    for name in at.names() {
+fn write_fields(out: &mut String, at: Schema<'_>, recursive: bool, depth: usize) {
+    for name in at.field_names() {
         let Some(field) = at.field(name) else {
             continue;
         };
@@ -207,7 +207,7 @@ fn list(out: &mut String, at: Schema<'_>, recursive: bool, depth: usize) {
         ));
         if recursive {
             if depth < DEPTH_MAX {
-                list(out, field, recursive, depth + 1);
+                write_fields(out, field, recursive, depth + 1);
             }
         } else {
             for line in field.description().lines() {
@@ -242,7 +242,7 @@ mod tests {
             },
             "M": {"type": "object", "properties": {"name": {"type": "string", "description": "Its name."}}},
         });
-        let schema = of_kind(&schemas, ("g", "v1"), "Widget").unwrap();
+        let schema = schema_for_kind(&schemas, ("g", "v1"), "Widget").unwrap();
         let root = Schema {
             schema,
             schemas: &schemas,
@@ -254,7 +254,7 @@ mod tests {
         let version = ("g", "v1");
         let spec = root.field("spec").unwrap();
         assert_eq!(
-            text(&kind, version, &["spec".to_owned()], spec, true),
+            render(&kind, version, &["spec".to_owned()], spec, true),
             "GROUP:      g\nKIND:       Widget\nVERSION:    v1\n\nFIELD: spec \
              <Object>\n\nDESCRIPTION:\n    <empty>\n\nFIELDS:\n  l\t<[]Object> -required-\n    \
              k\t<string>\n  m\t<map[string]string>\n"
@@ -268,6 +268,6 @@ mod tests {
             ("Its name.", "string".to_owned())
         );
         assert!(spec.field("l").and_then(|l| l.field("k")).is_some());
-        assert!(of_kind(&schemas, ("g", "v2"), "Widget").is_none());
+        assert!(schema_for_kind(&schemas, ("g", "v2"), "Widget").is_none());
     }
 }

@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::task_stream::{self, CHUNK, TaskStream};
+use super::task_stream::{self, CHUNK_BYTES, TaskStream};
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
@@ -67,7 +67,7 @@ const CONNECTIONS_MAX: usize = 100;
 /// Runs `port-forward`, until Ctrl-C.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let task: Arc<str> = task_stream::task(&args.task)?.into();
+    let task: Arc<str> = task_stream::parse_task_name(&args.task)?.into();
     let namespace = &cluster.namespace;
     let path = format!("/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{task}");
     // Report a wrong task name now, not on the first connection.
@@ -79,20 +79,20 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         let listener = TcpListener::bind(at).await;
         let listener = listener.map_err(|e| {
             CliError::new(format!("cannot listen on {at}"))
-                .because(e)
+                .with_cause(e)
                 .hint(format!("use :{} to pick a free local port", pair.remote))
         })?;
         let at = listener.local_addr()?;
         output::line(&format!("{at} forwards to port {} of {task}", pair.remote))?;
-        let line = LocalPortForwarder {
+        let forwarder = LocalPortForwarder {
             cluster: cluster.clone(),
             task: Arc::clone(&task),
             port: pair.remote,
         };
-        listeners.spawn(line.listen(listener, Arc::clone(&permits)));
+        listeners.spawn(forwarder.listen(listener, Arc::clone(&permits)));
     }
     while let Some(ended) = listeners.join_next().await {
-        ended.map_err(|e| CliError::new("a listener failed").because(e))??;
+        ended.map_err(|e| CliError::new("a listener failed").with_cause(e))??;
     }
     Ok(())
 }
@@ -109,9 +109,9 @@ impl LocalPortForwarder {
     async fn listen(self, listener: TcpListener, permits: Arc<Semaphore>) -> CliResult {
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
             let (stream, _) = listener.accept().await?;
-            let line = self.clone();
+            let forwarder = self.clone();
             tokio::spawn(async move {
-                if let Err(failure) = line.forward(stream).await {
+                if let Err(failure) = forwarder.forward(stream).await {
                     eprintln!("error: {failure}");
                 }
                 drop(permit);
@@ -144,42 +144,42 @@ impl LocalPortForwarder {
 }
 
 /// The data and error channels of the port.
-const DATA: u8 = 0;
+const DATA_CHANNEL: u8 = 0;
 const ERROR_CHANNEL: u8 = 1;
 
 async fn send(mut from: OwnedReadHalf, writer: &mut WebSocketWriter) {
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; CHUNK_BYTES];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
         let chunk = buffer.get(..count).unwrap_or_default();
-        let frame = ChannelFrame::Data(DATA, Bytes::copy_from_slice(chunk));
+        let frame = ChannelFrame::Data(DATA_CHANNEL, Bytes::copy_from_slice(chunk));
         if writer.send_frame(&frame).await.is_none() {
             return;
         }
     }
     // `receive` reports a closed connection.
-    let _ended = writer.send_frame(&ChannelFrame::End(DATA)).await;
+    let _ended = writer.send_frame(&ChannelFrame::End(DATA_CHANNEL)).await;
 }
 
 async fn receive(reader: &mut WebSocketReader, mut to: OwnedWriteHalf) -> CliResult {
     // The first frame on each channel is the port number.
-    let mut begun = [false; 2];
+    let mut port_received = [false; 2];
     while let Some(frame) = reader.recv_frame().await {
         match frame {
-            ChannelFrame::Data(channel @ (DATA | ERROR_CHANNEL), _)
-                if !begun[usize::from(channel)] =>
+            ChannelFrame::Data(channel @ (DATA_CHANNEL | ERROR_CHANNEL), _)
+                if !port_received[usize::from(channel)] =>
             {
-                begun[usize::from(channel)] = true;
+                port_received[usize::from(channel)] = true;
             }
-            ChannelFrame::Data(DATA, data) => {
+            ChannelFrame::Data(DATA_CHANNEL, data) => {
                 if to.write_all(&data).await.is_err() {
                     // The local client has disconnected.
                     return Ok(());
                 }
             }
-            ChannelFrame::Data(ERROR_CHANNEL, words) => {
-                return Err(CliError::new(String::from_utf8_lossy(&words)));
+            ChannelFrame::Data(ERROR_CHANNEL, message) => {
+                return Err(CliError::new(String::from_utf8_lossy(&message)));
             }
-            ChannelFrame::End(DATA) => {
+            ChannelFrame::End(DATA_CHANNEL) => {
                 let _gone = to.shutdown().await;
             }
             ChannelFrame::Data(..) | ChannelFrame::End(_) => {}
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs() {
+    fn port_pairs_are_parsed() {
         for (text, expected) in [
             ("80", Some((80, 80))),
             ("8080:80", Some((8_080, 80))),

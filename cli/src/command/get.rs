@@ -4,7 +4,7 @@ mod follow;
 
 use serde_json::Value;
 
-use crate::cluster::{CliRequest, ClusterConnection, TABLE, query};
+use crate::cluster::{ACCEPT_TABLE, CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::{DiscoveredKind, Kinds};
@@ -52,7 +52,7 @@ pub(crate) async fn run(mut args: Args, outer: &ConnectionFlags) -> CliResult {
         args.output = args.output.map(OutputFormat::with_managed_fields);
     }
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
+    let kinds = Kinds::discover(&cluster).await?;
     let mut targets = target::parse(&kinds, &args.words)?;
     // A category may include kinds that cannot be listed.
     targets.retain(|t| t.name.is_some() || t.kind.verbs.iter().any(|verb| verb == "list"));
@@ -74,26 +74,26 @@ pub(crate) async fn run(mut args: Args, outer: &ConnectionFlags) -> CliResult {
         };
     }
     match &args.output {
-        None | Some(OutputFormat::Wide) => tables(&cluster, &args, &targets).await,
-        Some(form) => objects(&cluster, &args, &targets, form).await,
+        None | Some(OutputFormat::Wide) => print_tables(&cluster, &args, &targets).await,
+        Some(form) => print_objects(&cluster, &args, &targets, form).await,
     }
 }
 
 impl Args {
     /// Returns the path of the target's collection. For a watch, a name becomes a field selector.
-    fn collection(&self, cluster: &ClusterConnection, target: &ResourceArg) -> String {
+    fn collection_path(&self, cluster: &ClusterConnection, target: &ResourceArg) -> String {
         let namespace = (!self.all_namespaces).then_some(cluster.namespace.as_str());
         let name = target
             .name
             .as_ref()
             .map(|name| format!("metadata.name={name}"));
         let fields: Vec<_> = self.field_selector.iter().chain(&name).cloned().collect();
-        let mut path = target.kind.path(namespace);
+        let mut path = target.kind.collection_path(namespace);
         if let Some(labels) = &self.selector {
-            path = query(&path, &[("labelSelector", labels)]);
+            path = with_query(&path, &[("labelSelector", labels)]);
         }
         if !fields.is_empty() {
-            path = query(&path, &[("fieldSelector", &fields.join(","))]);
+            path = with_query(&path, &[("fieldSelector", &fields.join(","))]);
         }
         path
     }
@@ -101,8 +101,8 @@ impl Args {
     /// Returns the path of the target object or collection.
     fn path(&self, cluster: &ClusterConnection, target: &ResourceArg) -> String {
         match &target.name {
-            Some(name) => target.kind.object(&cluster.namespace, name),
-            None => self.collection(cluster, target),
+            Some(name) => target.kind.object_path(&cluster.namespace, name),
+            None => self.collection_path(cluster, target),
         }
     }
 
@@ -116,7 +116,7 @@ impl Args {
 }
 
 /// Fetches each target. Missing objects are collected into one error and do not hide the others.
-async fn read(
+async fn fetch_targets(
     cluster: &ClusterConnection,
     args: &Args,
     targets: &[ResourceArg],
@@ -130,10 +130,10 @@ async fn read(
             Ok(response) => found.push((target.kind.clone(), response.value)),
             Err(e) if e.is_not_found() && target.name.is_some() => {
                 if !args.ignore_not_found {
-                    missing.push(cluster.explain(e).text());
+                    missing.push(cluster.to_cli_error(e).text());
                 }
             }
-            Err(e) => return Err(cluster.explain(e)),
+            Err(e) => return Err(cluster.to_cli_error(e)),
         }
     }
     let failure = (!missing.is_empty())
@@ -141,8 +141,12 @@ async fn read(
     Ok((found, failure))
 }
 
-async fn tables(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg]) -> CliResult {
-    let (found, failure) = read(cluster, args, targets, TABLE).await?;
+async fn print_tables(
+    cluster: &ClusterConnection,
+    args: &Args,
+    targets: &[ResourceArg],
+) -> CliResult {
+    let (found, failure) = fetch_targets(cluster, args, targets, ACCEPT_TABLE).await?;
     let mut kinds: Vec<DiscoveredKind> = Vec::new();
     for (kind, _) in &found {
         if !kinds.contains(kind) {
@@ -160,7 +164,7 @@ async fn tables(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg
         } else {
             String::new()
         };
-        texts.extend(grid(
+        texts.extend(render_tables(
             &of_kind.collect::<Vec<_>>(),
             args,
             args.style(kind, &prefix),
@@ -175,7 +179,7 @@ async fn tables(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg
 }
 
 /// Renders the tables of one kind as one table, or returns `None` if there are no rows.
-fn grid(tables: &[&Value], args: &Args, style: TableStyle<'_>) -> Option<String> {
+fn render_tables(tables: &[&Value], args: &Args, style: TableStyle<'_>) -> Option<String> {
     let rows: Vec<_> = tables
         .iter()
         .flat_map(|table| table::rows(table, table, style))
@@ -185,10 +189,10 @@ fn grid(tables: &[&Value], args: &Args, style: TableStyle<'_>) -> Option<String>
     }
     let mut grid = Grid::new(&[]);
     if !args.no_headers {
-        grid.row(table::headings(tables[0], style));
+        grid.add_row(table::headings(tables[0], style));
     }
-    rows.into_iter().for_each(|row| grid.row(row));
-    Some(grid.text())
+    rows.into_iter().for_each(|row| grid.add_row(row));
+    Some(grid.render())
 }
 
 fn print_no_resources(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg]) {
@@ -199,13 +203,13 @@ fn print_no_resources(cluster: &ClusterConnection, args: &Args, targets: &[Resou
     }
 }
 
-async fn objects(
+async fn print_objects(
     cluster: &ClusterConnection,
     args: &Args,
     targets: &[ResourceArg],
     form: &OutputFormat,
 ) -> CliResult {
-    let (found, failure) = read(cluster, args, targets, "application/json").await?;
+    let (found, failure) = fetch_targets(cluster, args, targets, "application/json").await?;
     let single = matches!(targets, [ResourceArg { name: Some(_), .. }]);
     let mut items: Vec<(String, Value)> = Vec::new();
     for (kind, mut value) in found {
@@ -214,7 +218,7 @@ async fn objects(
             Value::Array(inner) => {
                 let whole = inner
                     .into_iter()
-                    .map(|item| (label.clone(), typed(item, &kind)));
+                    .map(|item| (label.clone(), with_type_meta(item, &kind)));
                 items.extend(whole);
             }
             Value::Null
@@ -234,7 +238,7 @@ async fn objects(
         OutputFormat::Wide
         | OutputFormat::Yaml(_)
         | OutputFormat::Json(_)
-        | OutputFormat::Path(_)
+        | OutputFormat::JsonPath(_)
             if single =>
         {
             items.iter().try_for_each(|(l, i)| form.print(i, l))?;
@@ -242,7 +246,7 @@ async fn objects(
         OutputFormat::Wide
         | OutputFormat::Yaml(_)
         | OutputFormat::Json(_)
-        | OutputFormat::Path(_) => {
+        | OutputFormat::JsonPath(_) => {
             let items: Vec<_> = items.into_iter().map(|(_, item)| item).collect();
             form.print(&format::list(&items), "")?;
         }
@@ -251,7 +255,7 @@ async fn objects(
 }
 
 /// Adds `apiVersion` and `kind`, which list items omit.
-fn typed(mut item: Value, kind: &DiscoveredKind) -> Value {
+fn with_type_meta(mut item: Value, kind: &DiscoveredKind) -> Value {
     if item["kind"].is_null() {
         item["apiVersion"] = Value::String(kind.api_version());
         item["kind"] = Value::String(kind.kind.clone());

@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::apply::MERGE;
-use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::apply::MERGE_PATCH;
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::kinds::{DiscoveredKind, Kinds};
@@ -56,7 +56,7 @@ impl MetadataField {
         }
     }
 
-    const fn word(self) -> &'static str {
+    const fn past_tense(self) -> &'static str {
         match self {
             Self::Label => "labeled",
             Self::Annotation => "annotated",
@@ -65,20 +65,20 @@ impl MetadataField {
 }
 
 /// Runs `label` or `annotate`.
-pub(crate) async fn run(args: Args, outer: &ConnectionFlags, mark: MetadataField) -> CliResult {
-    let (words, changes) = split(&args.words)?;
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags, field: MetadataField) -> CliResult {
+    let (words, changes) = parse_changes(&args.words)?;
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
+    let kinds = Kinds::discover(&cluster).await?;
     for target in target::parse(&kinds, &words)? {
-        for name in names(&cluster, &args, &target).await? {
-            one(&cluster, &args, &target.kind, &name, &changes, mark).await?;
+        for name in target_names(&cluster, &args, &target).await? {
+            update_object(&cluster, &args, &target.kind, &name, &changes, field).await?;
         }
     }
     Ok(())
 }
 
 /// Splits the arguments into objects and changes: `KEY=VALUE` sets a key, `KEY-` removes it.
-fn split(words: &[String]) -> CliResult<(Vec<String>, Map<String, Value>)> {
+fn parse_changes(words: &[String]) -> CliResult<(Vec<String>, Map<String, Value>)> {
     let is_change = |word: &String| word.contains('=') || word.len() > 1 && word.ends_with('-');
     let at = words.iter().position(is_change).unwrap_or(words.len());
     let (objects, rest) = words.split_at(at);
@@ -104,7 +104,7 @@ fn split(words: &[String]) -> CliResult<(Vec<String>, Map<String, Value>)> {
     Ok((objects.to_vec(), changes))
 }
 
-async fn names(
+async fn target_names(
     cluster: &ClusterConnection,
     args: &Args,
     target: &ResourceArg,
@@ -118,9 +118,9 @@ async fn names(
                 .hint("specify names, --all or -l LABELS"),
         );
     }
-    let mut path = target.kind.path(Some(&cluster.namespace));
+    let mut path = target.kind.collection_path(Some(&cluster.namespace));
     if let Some(selector) = &args.selector {
-        path = query(&path, &[("labelSelector", selector)]);
+        path = with_query(&path, &[("labelSelector", selector)]);
     }
     let list = cluster.fetch(CliRequest::get(path)).await?;
     let items = list["items"].as_array().into_iter().flatten();
@@ -128,17 +128,17 @@ async fn names(
     Ok(names.map(str::to_owned).collect())
 }
 
-async fn one(
+async fn update_object(
     cluster: &ClusterConnection,
     args: &Args,
     kind: &DiscoveredKind,
     name: &str,
     changes: &Map<String, Value>,
-    mark: MetadataField,
+    field: MetadataField,
 ) -> CliResult {
-    let path = kind.object(&cluster.namespace, name);
+    let path = kind.object_path(&cluster.namespace, name);
     let live = cluster.fetch(CliRequest::get(&path)).await?;
-    let present = &live["metadata"][mark.field()];
+    let present = &live["metadata"][field.field()];
     if !args.overwrite
         && let Some((key, is)) = first_conflict(present, changes)
     {
@@ -148,20 +148,26 @@ async fn one(
         ))
         .hint("pass --overwrite to replace it"));
     }
-    let mut patch = json!({"metadata": {mark.field(): changes}});
+    let mut patch = json!({"metadata": {field.field(): changes}});
     if !args.overwrite {
         // Fail if the object has changed since the conflict check.
         patch["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
     }
-    let mut path = query(&path, &[("fieldManager", mark.manager())]);
+    let mut path = with_query(&path, &[("fieldManager", field.manager())]);
     if args.dry_run {
-        path = query(&path, &[("dryRun", "All")]);
+        path = with_query(&path, &[("dryRun", "All")]);
     }
-    let response = cluster.send(CliRequest::patch(path, MERGE, &patch)).await;
-    let response = response.map_err(|e| cluster.explain(e))?;
+    let response = cluster
+        .send(CliRequest::patch(path, MERGE_PATCH, &patch))
+        .await;
+    let response = response.map_err(|e| cluster.to_cli_error(e))?;
     output::warn(&response.warnings);
-    let same = response.value["metadata"][mark.field()] == *present;
-    let word = if same { "not changed" } else { mark.word() };
+    let same = response.value["metadata"][field.field()] == *present;
+    let word = if same {
+        "not changed"
+    } else {
+        field.past_tense()
+    };
     let suffix = if args.dry_run {
         " (server dry run)"
     } else {
@@ -186,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_objects_and_then_changes() {
+    fn arguments_split_into_objects_and_changes() {
         for (line, expected) in [
             ("task x a=b", "task x | {\"a\":\"b\"}"),
             ("task/x a=b c-", "task/x | {\"a\":\"b\",\"c\":null}"),
@@ -196,7 +202,7 @@ mod tests {
             ("task x a=b y", "error"),
         ] {
             let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-            let got = split(&words).map_or("error".to_owned(), |(objects, changes)| {
+            let got = parse_changes(&words).map_or("error".to_owned(), |(objects, changes)| {
                 format!("{} | {}", objects.join(" "), Value::from(changes))
             });
             assert_eq!(got, expected, "{line}");
@@ -204,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_not_replaced_unasked() {
+    fn existing_values_require_overwrite() {
         let present = json!({"a": "b"});
         let changes = |value: Value| value.as_object().cloned().unwrap();
         assert_eq!(

@@ -9,7 +9,7 @@ use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 
 use super::wait::{self, WaitGoal};
-use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
@@ -78,70 +78,70 @@ impl LogStreamArg {
 /// Runs `logs`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let name = name(&args.task)?;
+    let name = task_name(&args.task)?;
     let mut attempt = args.attempt;
     if args.follow && attempt.is_none() && !args.previous {
         wait_until_started(&cluster, name).await?;
         // Pin the attempt, so that a reconnect does not switch to a newer run.
         attempt = Some(latest_attempt(&cluster, name).await?);
     }
-    let mut path = format!("{}/log", object(&cluster.namespace, name));
-    path = query(&path, &[("stream", args.stream.as_str())]);
+    let mut path = format!("{}/log", task_path(&cluster.namespace, name));
+    path = with_query(&path, &[("stream", args.stream.as_str())]);
     if args.follow {
-        path = query(&path, &[("follow", "true")]);
+        path = with_query(&path, &[("follow", "true")]);
     }
     if let Some(lines) = args.tail {
-        path = query(&path, &[("tailLines", &lines.to_string())]);
+        path = with_query(&path, &[("tailLines", &lines.to_string())]);
     }
     if let Some(since) = args.since {
         let seconds = since.ms().div_ceil(1_000).to_string();
-        path = query(&path, &[("sinceSeconds", &seconds)]);
+        path = with_query(&path, &[("sinceSeconds", &seconds)]);
     }
     if let Some(time) = &args.since_time {
-        path = query(&path, &[("sinceTime", time)]);
+        path = with_query(&path, &[("sinceTime", time)]);
     }
     if args.previous {
-        path = query(&path, &[("previous", "true")]);
+        path = with_query(&path, &[("previous", "true")]);
     }
     if args.timestamps {
-        path = query(&path, &[("timestamps", "true")]);
+        path = with_query(&path, &[("timestamps", "true")]);
     }
     if let Some(name) = &args.container {
-        path = query(&path, &[("container", name)]);
+        path = with_query(&path, &[("container", name)]);
     }
     if let Some(attempt) = attempt {
-        path = query(&path, &[("attempt", &attempt.to_string())]);
+        path = with_query(&path, &[("attempt", &attempt.to_string())]);
     }
-    let refused = |e| {
-        cluster.explain(e).hint(format!(
+    let with_hint = |e| {
+        cluster.to_cli_error(e).hint(format!(
             "check the task's state with `stoa why task/{name}{}`",
             cluster.namespace_flag(&cluster.namespace)
         ))
     };
-    let is_whole = args.tail.is_none() && args.since.is_none() && args.since_time.is_none();
-    if args.follow && is_whole {
-        return match resume::copy(&cluster, &path, output::raw).await? {
+    let is_whole_log = args.tail.is_none() && args.since.is_none() && args.since_time.is_none();
+    if args.follow && is_whole_log {
+        return match resume::copy_log(&cluster, &path, output::raw).await? {
             None => Ok(()),
-            Some(LogStreamError::Refused(e)) => Err(refused(e)),
-            Some(LogStreamError::Broken(why)) => {
-                Err(CliError::new("the log stream was interrupted").because(why))
+            Some(LogStreamError::Rejected(e)) => Err(with_hint(e)),
+            Some(LogStreamError::Interrupted(why)) => {
+                Err(CliError::new("the log stream was interrupted").with_cause(why))
             }
         };
     }
-    let mut bytes = cluster.stream(&path).await.map_err(refused)?;
+    let mut bytes = cluster.stream(&path).await.map_err(with_hint)?;
     while let Some(chunk) = bytes.next().await {
         let chunk =
-            chunk.map_err(|e| CliError::new("the log stream was interrupted").because(e))?;
+            chunk.map_err(|e| CliError::new("the log stream was interrupted").with_cause(e))?;
         output::raw(&chunk)?;
     }
     Ok(())
 }
 
-fn object(namespace: &str, name: &str) -> String {
+fn task_path(namespace: &str, name: &str) -> String {
     format!("/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{name}")
 }
 
-fn name(word: &str) -> CliResult<&str> {
+fn task_name(word: &str) -> CliResult<&str> {
     let Some((kind, name)) = word.split_once('/') else {
         return Ok(word);
     };
@@ -154,7 +154,7 @@ fn name(word: &str) -> CliResult<&str> {
 
 /// Returns the number of the latest attempt.
 async fn latest_attempt(cluster: &ClusterConnection, name: &str) -> CliResult<u32> {
-    let path = object(&cluster.namespace, name);
+    let path = task_path(&cluster.namespace, name);
     let value = cluster.fetch(CliRequest::get(path)).await?;
     let attempt = value["status"]["attempt"].as_u64().unwrap_or(0);
     Ok(u32::try_from(attempt).unwrap_or(0))
@@ -163,10 +163,10 @@ async fn latest_attempt(cluster: &ClusterConnection, name: &str) -> CliResult<u3
 /// Waits until the task has started, so that it has logs.
 async fn wait_until_started(cluster: &ClusterConnection, name: &str) -> CliResult {
     let value = cluster
-        .fetch(CliRequest::get(object(&cluster.namespace, name)))
+        .fetch(CliRequest::get(task_path(&cluster.namespace, name)))
         .await?;
     let task: Task = serde_json::from_value(value).map_err(|e| {
-        CliError::new("cannot decode the object that the server returned").because(e)
+        CliError::new("cannot decode the object that the server returned").with_cause(e)
     })?;
     let state = task
         .status
@@ -181,7 +181,7 @@ async fn wait_until_started(cluster: &ClusterConnection, name: &str) -> CliResul
     }
     eprintln!("{}", explain::task(&task).join("\n  "));
     let one = TargetObject {
-        kind: Kinds::offline().resolve("task")?.clone(),
+        kind: Kinds::built_in().resolve("task")?.clone(),
         namespace: cluster.namespace.clone(),
         name: name.to_owned(),
     };

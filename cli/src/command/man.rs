@@ -28,7 +28,7 @@ pub(crate) fn run(args: &Args) -> CliResult {
     };
     let unusable = |error| {
         let what = format!("cannot write man pages to {}", dir.display());
-        CliError::new(what).because(error)
+        CliError::new(what).with_cause(error)
     };
     std::fs::create_dir_all(dir).map_err(unusable)?;
     clap_mangen::generate_to(command, dir).map_err(unusable)

@@ -55,11 +55,11 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         MemberCommand::List { output, connect } => list(connect.or(outer), output.as_ref()).await,
         MemberCommand::Promote(one) => {
             let path = format!("{PATH}/{}/promote", one.name);
-            act(&one, outer, CliRequest::post(path, &json!({})), "promoted").await
+            send_and_report(&one, outer, CliRequest::post(path, &json!({})), "promoted").await
         }
         MemberCommand::Transfer(one) => {
             let path = format!("{PATH}/{}/transfer", one.name);
-            act(
+            send_and_report(
                 &one,
                 outer,
                 CliRequest::post(path, &json!({})),
@@ -69,21 +69,21 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         }
         MemberCommand::Remove(one) => {
             let path = format!("{PATH}/{}", one.name);
-            act(&one, outer, CliRequest::delete(path, &json!({})), "removed").await
+            send_and_report(&one, outer, CliRequest::delete(path, &json!({})), "removed").await
         }
         MemberCommand::Recover(args) => recover::run(args).await,
     }
 }
 
-async fn act(
-    one: &MemberArgs,
+async fn send_and_report(
+    member: &MemberArgs,
     outer: &ConnectionFlags,
     request: CliRequest,
     done: &str,
 ) -> CliResult {
-    let cluster = one.connect.clone().or(outer).cluster().await?;
+    let cluster = member.connect.clone().or(outer).cluster().await?;
     cluster.fetch(request).await?;
-    output::line(&format!("member/{} {done}", one.name))
+    output::line(&format!("member/{} {done}", member.name))
 }
 
 async fn list(connect: ConnectionFlags, form: Option<&OutputFormat>) -> CliResult {
@@ -94,31 +94,31 @@ async fn list(connect: ConnectionFlags, form: Option<&OutputFormat>) -> CliResul
         .await?;
     let items = members["items"].as_array().map_or(&[][..], Vec::as_slice);
     match form {
-        Some(form @ (OutputFormat::Yaml(_) | OutputFormat::Json(_) | OutputFormat::Path(_))) => {
-            form.print(&members, "")
-        }
+        Some(
+            form @ (OutputFormat::Yaml(_) | OutputFormat::Json(_) | OutputFormat::JsonPath(_)),
+        ) => form.print(&members, ""),
         Some(OutputFormat::Name) => items
             .iter()
             .try_for_each(|m| output::line(&cell(&m["name"]))),
         Some(OutputFormat::Wide) | None => {
-            output::line(&grid(items).text())?;
-            output::warn(&notes(items));
+            output::line(&grid(items).render())?;
+            output::warn(&quorum_warnings(items));
             Ok(())
         }
     }
 }
 
 /// Returns warnings about unreachable voters and an even number of voters.
-fn notes(members: &[Value]) -> Vec<String> {
+fn quorum_warnings(members: &[Value]) -> Vec<String> {
     let voters = members.iter().filter(|member| member["votes"] == true);
     let voters: Vec<&Value> = voters.collect();
-    let silent = voters.iter().filter(|member| member["reachable"] == false);
-    let silent: Vec<String> = silent.map(|member| cell(&member["name"])).collect();
+    let unreachable = voters.iter().filter(|member| member["reachable"] == false);
+    let unreachable: Vec<String> = unreachable.map(|member| cell(&member["name"])).collect();
     let (all, needed) = (voters.len(), voters.len() / 2 + 1);
-    let reached = all - silent.len();
+    let reached = all - unreachable.len();
     let mut notes = Vec::new();
-    if !silent.is_empty() {
-        let names = silent.join(", ");
+    if !unreachable.is_empty() {
+        let names = unreachable.join(", ");
         notes.push(if reached >= needed {
             format!("the responding server cannot reach {names}")
         } else {
@@ -166,7 +166,7 @@ fn grid(members: &[Value]) -> Grid {
     ];
     let mut grid = Grid::new(&headings);
     for member in members {
-        grid.row(keys.iter().map(|key| cell(&member[*key])).collect());
+        grid.add_row(keys.iter().map(|key| cell(&member[*key])).collect());
     }
     grid
 }
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_says_who_is_missing_and_what_that_means() {
+    fn list_warns_about_unreachable_voters_and_quorum() {
         let member = |name: &str, votes: bool, reachable: bool| json!({"name": name, "votes": votes, "reachable": reachable});
         let (a, b, c) = (
             member("a", true, true),
@@ -208,7 +208,7 @@ mod tests {
                 vec!["2 voters tolerate no more failures than 1"],
             ),
         ] {
-            let notes = notes(&members);
+            let notes = quorum_warnings(&members);
             assert_eq!(notes.len(), expected.len(), "{notes:?}");
             for (note, part) in notes.iter().zip(expected) {
                 assert!(note.contains(part), "{note}");

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 use serde_json::Value;
 
-use crate::apply::MERGE;
-use crate::cluster::{CliRequest, query};
+use crate::apply::MERGE_PATCH;
+use crate::cluster::{CliRequest, with_query};
 use crate::connect::ConnectionFlags;
 use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
@@ -57,21 +57,21 @@ pub(crate) enum PatchTypeArg {
 
 /// Runs `patch`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let patch = patch(&args)?;
+    let patch = read_patch(&args)?;
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
+    let kinds = Kinds::discover(&cluster).await?;
     let media = match args.form {
-        PatchTypeArg::Merge => MERGE,
+        PatchTypeArg::Merge => MERGE_PATCH,
         PatchTypeArg::Json => "application/json-patch+json",
         PatchTypeArg::Strategic => "application/strategic-merge-patch+json",
     };
-    for (kind, name) in target::named(&kinds, &args.words)? {
-        let mut path = kind.object(&cluster.namespace, &name);
+    for (kind, name) in target::parse_named(&kinds, &args.words)? {
+        let mut path = kind.object_path(&cluster.namespace, &name);
         if let Some(part) = &args.subresource {
             path = format!("{path}/{part}");
         }
         let before = cluster.fetch(CliRequest::get(&path)).await?;
-        let path = query(
+        let path = with_query(
             &path,
             &[
                 ("fieldManager", "stoa-patch"),
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             ],
         );
         let response = cluster.send(CliRequest::patch(path, media, &patch)).await;
-        let response = response.map_err(|e| cluster.explain(e))?;
+        let response = response.map_err(|e| cluster.to_cli_error(e))?;
         output::warn(&response.warnings);
         if let Some(form) = &args.output {
             form.print(&response.value, &kind.label())?;
@@ -90,7 +90,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         let word = if same {
             "patched (no change)".to_owned()
         } else {
-            let effect = effect::suffix(&kind.kind, &before, &response.value, WriteMode::Real);
+            let effect = effect::suffix(&kind.kind, &before, &response.value, WriteMode::Persisted);
             format!("patched{effect}")
         };
         output::line(&format!("{}/{name} {word}", kind.label()))?;
@@ -98,13 +98,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     Ok(())
 }
 
-fn patch(args: &Args) -> CliResult<Value> {
+fn read_patch(args: &Args) -> CliResult<Value> {
     let text = match (&args.patch, &args.patch_file) {
         (Some(text), _) => text.clone().into_bytes(),
-        (None, Some(file)) => std::fs::read(file)
-            .map_err(|e| CliError::new(format!("{} cannot be read", file.display())).because(e))?,
+        (None, Some(file)) => std::fs::read(file).map_err(|e| {
+            CliError::new(format!("{} cannot be read", file.display())).with_cause(e)
+        })?,
         (None, None) => Vec::new(),
     };
-    manifests::decode::value(&text)
-        .map_err(|e| CliError::usage("the patch is neither JSON nor YAML").because(e))
+    manifests::decode::parse_value(&text)
+        .map_err(|e| CliError::usage("the patch is neither JSON nor YAML").with_cause(e))
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::apply::check_manifests;
-use crate::cluster::{CliRequest, query};
+use crate::cluster::{CliRequest, with_query};
 use crate::connect::ConnectionFlags;
 use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
@@ -31,32 +31,32 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let loaded = args.manifests.load(args.validate)?;
     check_manifests(&loaded, false)?;
     let cluster = args.connect.or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
+    let kinds = Kinds::discover(&cluster).await?;
     for mut given in loaded.objects {
-        let place = given.location;
-        let Some(kind) = kinds.of_object(&given.object) else {
+        let location = given.location;
+        let Some(kind) = kinds.for_object(&given.object) else {
             let word = &given.object["kind"];
             return Err(CliError::new(format!(
-                "{place}: the server does not recognize kind {word}"
+                "{location}: the server does not recognize kind {word}"
             )));
         };
         let metadata = &given.object["metadata"];
         let name = metadata["name"].as_str().unwrap_or_default().to_owned();
         let namespace = metadata["namespace"].as_str().unwrap_or(&cluster.namespace);
-        let path = kind.object(namespace, &name);
-        let is_any = metadata["resourceVersion"].is_null();
+        let path = kind.object_path(namespace, &name);
+        let unconditional = metadata["resourceVersion"].is_null();
         let live = match cluster.send(CliRequest::get(&path)).await {
             Ok(response) => response.value,
-            Err(e) if is_any => return Err(cluster.explain(e)),
+            Err(e) if unconditional => return Err(cluster.to_cli_error(e)),
             Err(_) => Value::Null,
         };
-        if is_any {
+        if unconditional {
             // The manifest has no resourceVersion, so replace the current version.
             given.object["metadata"]["resourceVersion"] =
                 live["metadata"]["resourceVersion"].clone();
         }
         let validation = args.validate.as_str();
-        let mut path = query(
+        let mut path = with_query(
             &path,
             &[
                 ("fieldManager", "stoa-replace"),
@@ -64,21 +64,21 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             ],
         );
         if args.dry_run {
-            path = query(&path, &[("dryRun", "All")]);
+            path = with_query(&path, &[("dryRun", "All")]);
         }
         let response = cluster.send(CliRequest::put(path, &given.object)).await;
         let response = response.map_err(|e| {
-            let failure = cluster.explain(e);
+            let failure = cluster.to_cli_error(e);
             let code = failure.code();
-            CliError::new(format!("{place}: {}", failure.text())).with_code(code)
+            CliError::new(format!("{location}: {}", failure.text())).with_code(code)
         })?;
         output::warn(&response.warnings);
-        let (suffix, mood) = if args.dry_run {
-            (" (server dry run)", WriteMode::Dry)
+        let (suffix, mode) = if args.dry_run {
+            (" (server dry run)", WriteMode::DryRun)
         } else {
-            ("", WriteMode::Real)
+            ("", WriteMode::Persisted)
         };
-        let effect = effect::suffix(&kind.kind, &live, &response.value, mood);
+        let effect = effect::suffix(&kind.kind, &live, &response.value, mode);
         output::line(&format!("{}/{name} replaced{suffix}{effect}", kind.label()))?;
     }
     Ok(())

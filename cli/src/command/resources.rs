@@ -23,10 +23,10 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         "KIND",
         "VERBS",
     ]);
-    for kind in Kinds::of(&cluster).await?.0 {
+    for kind in Kinds::discover(&cluster).await?.0 {
         let (names, verbs) = (kind.short_names.join(","), kind.verbs.join(","));
         let scope = kind.namespaced.to_string();
-        grid.row(vec![
+        grid.add_row(vec![
             kind.plural.clone(),
             names,
             kind.api_version(),
@@ -35,5 +35,5 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             verbs,
         ]);
     }
-    output::line(&grid.text())
+    output::line(&grid.render())
 }

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use self::follow::TaskFollower;
 use self::manifest::TaskFlags;
 use self::terminal::InteractiveFlags;
-use crate::apply::MERGE;
-use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::apply::MERGE_PATCH;
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::{explain, output, runtime};
@@ -51,23 +51,23 @@ pub(crate) struct Args {
 
 /// Runs `run`. Exits with the task's exit code.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let ends = args.typing.ends();
-    let mut task = manifest::task(&args.shape, args.name.as_deref(), &args.command)?;
-    let is_interactive = ends.stdin || ends.tty;
+    let streams = args.typing.streams();
+    let mut task = manifest::task_manifest(&args.shape, args.name.as_deref(), &args.command)?;
+    let is_interactive = streams.stdin || streams.tty;
     let spec = task["spec"].as_object_mut().filter(|_| is_interactive);
-    let inner = spec.map(terminal::prepare).transpose()?;
+    let inner = spec.map(terminal::install_placeholder).transpose()?;
     if args.dry_run {
         return output::line(manifests::decode::to_yaml(&task).trim_end());
     }
-    ends.check()?;
+    streams.check()?;
     let cluster = args.connect.or(outer).cluster().await?;
     if task["spec"]["framework"] == DEFAULT_FRAMEWORK {
         ensure_default_framework(&cluster).await?;
     }
-    let how = [("fieldManager", "stoa-run"), ("fieldValidation", "Strict")];
-    let path = query(&collection(&cluster, "tasks"), &how);
+    let params = [("fieldManager", "stoa-run"), ("fieldValidation", "Strict")];
+    let path = with_query(&collection_path(&cluster, "tasks"), &params);
     let response = cluster.send(CliRequest::post(path, &task)).await;
-    let response = response.map_err(|e| cluster.explain(e))?;
+    let response = response.map_err(|e| cluster.to_cli_error(e))?;
     output::warn(&response.warnings);
     let name = response.value["metadata"]["name"]
         .as_str()
@@ -76,36 +76,36 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         return output::line(&format!("task/{name}"));
     }
     if let Some(words) = inner {
-        let outcome = terminal::run_interactive(&cluster, name, &words, ends).await;
+        let outcome = terminal::run_interactive(&cluster, name, &words, streams).await;
         if args.rm {
-            remove(&cluster, name).await?;
+            delete_task(&cluster, name).await?;
         }
         return outcome;
     }
     // If following fails, the task keeps running.
     let task = follow_until_done(&cluster, name).await?;
     if args.rm {
-        remove(&cluster, name).await?;
+        delete_task(&cluster, name).await?;
     }
     exit_with_task_status(name, &task)
 }
 
 /// Deletes the task, if it still exists.
-async fn remove(cluster: &ClusterConnection, name: &str) -> CliResult {
+async fn delete_task(cluster: &ClusterConnection, name: &str) -> CliResult {
     let options = json!({"apiVersion": "v1", "kind": "DeleteOptions"});
-    let path = format!("{}/{name}", collection(cluster, "tasks"));
+    let path = format!("{}/{name}", collection_path(cluster, "tasks"));
     match cluster.send(CliRequest::delete(path, &options)).await {
-        Err(e) if !e.is_not_found() => Err(cluster.explain(e)),
+        Err(e) if !e.is_not_found() => Err(cluster.to_cli_error(e)),
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
 /// Stops the task by setting `spec.killed`.
-async fn stop(cluster: &ClusterConnection, name: &str) -> CliResult {
-    let path = format!("{}/{name}", collection(cluster, "tasks"));
+async fn stop_task(cluster: &ClusterConnection, name: &str) -> CliResult {
+    let path = format!("{}/{name}", collection_path(cluster, "tasks"));
     let killed = json!({"spec": {"killed": true}});
     cluster
-        .fetch(CliRequest::patch(path, MERGE, &killed))
+        .fetch(CliRequest::patch(path, MERGE_PATCH, &killed))
         .await?;
     Ok(())
 }
@@ -113,14 +113,14 @@ async fn stop(cluster: &ClusterConnection, name: &str) -> CliResult {
 /// Follows the task until it finishes. Ctrl-C stops the task, and a second Ctrl-C exits without
 /// waiting.
 async fn follow_until_done(cluster: &ClusterConnection, name: &str) -> CliResult<Task> {
-    let interrupted = runtime::shutdown(false)?;
+    let interrupted = runtime::shutdown_token(false)?;
     let mut following = Box::pin(TaskFollower::new(cluster, name).follow_to_end());
     tokio::select! {
         task = &mut following => return task,
         () = interrupted.cancelled() => {}
     }
     eprintln!("stopping task/{name}; press Ctrl-C again to exit without waiting");
-    stop(cluster, name).await?;
+    stop_task(cluster, name).await?;
     following.await
 }
 
@@ -129,19 +129,19 @@ fn exit_with_task_status(name: &str, task: &Task) -> CliResult {
     let Some(status) = &task.status else {
         return Ok(());
     };
-    let why = explain::because(status);
+    let reason = explain::reason_suffix(status);
     match status.exit_code {
         // A task that was stopped because of a fault has failed, even if it exited with 0.
         Some(0) if status.state != TaskState::Failed => Ok(()),
         Some(code @ 1..) => {
             // The command printed its own error, unless it was killed or could not start.
             if status.signal.is_some() || status.reason.as_deref() == Some("LaunchFailed") {
-                eprintln!("task/{name} is {}{why}", status.state);
+                eprintln!("task/{name} is {}{reason}", status.state);
             }
             Err(CliError::exit(u8::try_from(code).unwrap_or(1)))
         }
         Some(_) | None => Err(CliError::new(format!(
-            "task/{name} is {}{why}",
+            "task/{name} is {}{reason}",
             status.state
         ))),
     }
@@ -149,7 +149,7 @@ fn exit_with_task_status(name: &str, task: &Task) -> CliResult {
 
 /// Creates the default framework and pool if they do not exist.
 async fn ensure_default_framework(cluster: &ClusterConnection) -> CliResult {
-    let frameworks = collection(cluster, "frameworks");
+    let frameworks = collection_path(cluster, "frameworks");
     let known = format!("{frameworks}/{DEFAULT_FRAMEWORK}");
     if cluster.find(&known).await?.is_some() {
         return Ok(());
@@ -180,18 +180,18 @@ async fn create_default(
     let object = json!({
         "apiVersion": API_VERSION, "kind": kind, "metadata": {"name": DEFAULT_FRAMEWORK}, "spec": spec,
     });
-    let path = query(path, &[("fieldManager", "stoa-run")]);
+    let path = with_query(path, &[("fieldManager", "stoa-run")]);
     match cluster.send(CliRequest::post(path, &object)).await {
         Ok(_) => Ok(()),
         // Another client created it concurrently.
         Err(ApiRequestError::Status(denial)) if denial.code == 409 => Ok(()),
         Err(e) => Err(cluster
-            .explain(e)
+            .to_cli_error(e)
             .hint("use --framework NAME to select a framework that you have access to")),
     }
 }
 
-fn collection(cluster: &ClusterConnection, plural: &str) -> String {
+fn collection_path(cluster: &ClusterConnection, plural: &str) -> String {
     let namespace = &cluster.namespace;
     format!("/apis/{API_VERSION}/namespaces/{namespace}/{plural}")
 }
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_that_failed_is_no_success() {
+    fn failed_task_exits_with_an_error() {
         for (status, is_well) in [
             (json!({"state": "Finished", "exitCode": 0}), true),
             (json!({"state": "Killed", "exitCode": 0}), true),

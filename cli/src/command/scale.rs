@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::apply::MERGE;
-use crate::cluster::{CliRequest, query};
+use crate::apply::MERGE_PATCH;
+use crate::cluster::{CliRequest, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
@@ -31,9 +31,9 @@ pub(crate) struct Args {
 /// Runs `scale`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
-    for (kind, name) in target::named(&kinds, &args.words)? {
-        let path = format!("{}/scale", kind.object(&cluster.namespace, &name));
+    let kinds = Kinds::discover(&cluster).await?;
+    for (kind, name) in target::parse_named(&kinds, &args.words)? {
+        let path = format!("{}/scale", kind.object_path(&cluster.namespace, &name));
         let mut patch = json!({"spec": {"replicas": args.replicas}});
         if let Some(expected) = args.current_replicas {
             let now = cluster.fetch(CliRequest::get(&path)).await?;
@@ -48,12 +48,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             let version = now["metadata"]["resourceVersion"].clone();
             patch["metadata"] = json!({"resourceVersion": version});
         }
-        let mut path = query(&path, &[("fieldManager", "stoa-scale")]);
+        let mut path = with_query(&path, &[("fieldManager", "stoa-scale")]);
         if args.dry_run {
-            path = query(&path, &[("dryRun", "All")]);
+            path = with_query(&path, &[("dryRun", "All")]);
         }
-        let response = cluster.send(CliRequest::patch(path, MERGE, &patch)).await;
-        let response = response.map_err(|e| cluster.explain(e))?;
+        let response = cluster
+            .send(CliRequest::patch(path, MERGE_PATCH, &patch))
+            .await;
+        let response = response.map_err(|e| cluster.to_cli_error(e))?;
         output::warn(&response.warnings);
         let suffix = if args.dry_run {
             " (server dry run)"

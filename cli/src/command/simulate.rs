@@ -16,13 +16,13 @@ use crate::exit::{CliError, CliResult};
 use crate::output::{self, OutputFormat};
 
 /// Maximum length of a trace line. Real ones have a few hundred bytes.
-const LINE_MAX: u64 = 64 << 10;
+const LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// Maximum size of a manifest file.
-const MANIFESTS_MAX: u64 = 256 << 20;
+const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 
 /// The gzip magic number.
-const GZIP: [u8; 2] = [0x1f, 0x8b];
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// Flags of `simulate`.
 #[derive(Debug, clap::Args)]
@@ -52,47 +52,49 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> CliResult {
     let mut plan = ReplayPlan::default();
     for file in &args.files {
-        read(&mut plan, file, args.tasks)?;
+        load_file(&mut plan, file, args.tasks)?;
     }
     for file in &args.machines {
         let mut hosts = HostTrace::default();
-        lines(open(file)?, file, |line| hosts.line(line))?;
-        hosts.enter(&mut plan);
+        for_each_line(open(file)?, file, |line| hosts.parse_line(line))?;
+        hosts.add_to(&mut plan);
     }
     if let Some(until) = args.until {
         plan.stop_at(until);
     }
-    let report = replay::run(plan).map_err(|fault| CliError::new(fault.to_string()))?;
+    let report = replay::run(plan).map_err(|error| CliError::new(error.to_string()))?;
     for note in &report.notes {
         eprintln!("note: {note}");
     }
     if let Some(file) = &args.svg {
         let unwritten = || CliError::new(format!("{} cannot be written", file.display()));
-        std::fs::write(file, report.svg()).map_err(|e| unwritten().because(e))?;
+        std::fs::write(file, report.svg()).map_err(|e| unwritten().with_cause(e))?;
     }
     match &args.output {
         Some(form) => form.print(&json!(report), "simulation"),
-        None => output::line(&table::text(&report)),
+        None => output::line(&table::render(&report)),
     }
 }
 
 /// Reads a manifest file or a trace, detected from the first line.
-fn read(plan: &mut ReplayPlan, file: &Path, tasks: usize) -> CliResult {
+fn load_file(plan: &mut ReplayPlan, file: &Path, tasks: usize) -> CliResult {
     let mut text = open(file)?;
-    let start = text.fill_buf().map_err(|e| unreadable(file).because(e))?;
+    let start = text
+        .fill_buf()
+        .map_err(|e| unreadable(file).with_cause(e))?;
     let first = start
         .split(|byte| *byte == b'\n')
         .next()
         .unwrap_or_default();
-    if TaskTrace::is_one(&String::from_utf8_lossy(first)) {
+    if TaskTrace::is_task_row(&String::from_utf8_lossy(first)) {
         let mut trace = TaskTrace::new(tasks);
-        lines(text, file, |line| trace.line(line))?;
-        trace.enter(plan);
+        for_each_line(text, file, |line| trace.parse_line(line))?;
+        trace.add_to(plan);
         return Ok(());
     }
     let mut manifests = Vec::new();
-    let read = text.take(MANIFESTS_MAX).read_to_end(&mut manifests);
-    read.map_err(|e| unreadable(file).because(e))?;
+    let read = text.take(MANIFEST_BYTES_MAX).read_to_end(&mut manifests);
+    read.map_err(|e| unreadable(file).with_cause(e))?;
     let decoded = decode::decode(&manifests);
     let (bad, _remarks): (Vec<_>, Vec<_>) =
         decoded.problems.into_iter().partition(|one| !one.warning);
@@ -113,34 +115,39 @@ fn open(file: &Path) -> CliResult<Box<dyn BufRead>> {
     let bytes: Box<dyn Read> = if file.as_os_str() == "-" {
         Box::new(std::io::stdin())
     } else {
-        Box::new(File::open(file).map_err(|e| unreadable(file).because(e))?)
+        Box::new(File::open(file).map_err(|e| unreadable(file).with_cause(e))?)
     };
     let mut text = BufReader::new(bytes);
-    let start = text.fill_buf().map_err(|e| unreadable(file).because(e))?;
-    Ok(if start.starts_with(&GZIP) {
+    let start = text
+        .fill_buf()
+        .map_err(|e| unreadable(file).with_cause(e))?;
+    Ok(if start.starts_with(&GZIP_MAGIC) {
         Box::new(BufReader::new(MultiGzDecoder::new(text)))
     } else {
         Box::new(text)
     })
 }
 
-/// Calls `take` for each non-empty line.
-fn lines(
+/// Calls `on_line` for each non-empty line.
+fn for_each_line(
     mut text: Box<dyn BufRead>,
     file: &Path,
-    mut take: impl FnMut(&str) -> Result<(), String>,
+    mut on_line: impl FnMut(&str) -> Result<(), String>,
 ) -> CliResult {
     let mut line = Vec::new();
     for number in 1_u64.. {
         line.clear();
-        let read = text.by_ref().take(LINE_MAX).read_until(b'\n', &mut line);
-        if read.map_err(|e| unreadable(file).because(e))? == 0 {
+        let read = text
+            .by_ref()
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line);
+        if read.map_err(|e| unreadable(file).with_cause(e))? == 0 {
             break;
         }
         let line = String::from_utf8_lossy(&line);
         if !line.trim().is_empty() {
-            let place = format!("{}, line {number}", file.display());
-            take(&line).map_err(|fault| CliError::new(format!("{place}: {fault}")))?;
+            let location = format!("{}, line {number}", file.display());
+            on_line(&line).map_err(|error| CliError::new(format!("{location}: {error}")))?;
         }
     }
     Ok(())
@@ -174,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn traces_are_unpacked_and_drawn_with_agents_from_manifests() {
+    fn gzipped_trace_is_replayed_and_charted_with_manifest_agents() {
         let dir = tempfile::tempdir().unwrap();
         let (trace, cluster) = (dir.path().join("t.csv.gz"), dir.path().join("c.yaml"));
         let mut packed = GzEncoder::new(File::create(&trace).unwrap(), Compression::fast());
@@ -193,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_file_is_named_with_its_line() {
+    fn errors_name_the_file_and_line() {
         let dir = tempfile::tempdir().unwrap();
         for (text, part) in [
             (format!("{TASKS}what is this\n"), "line 4"),

@@ -75,7 +75,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             connect,
         } => save(&file, overwrite, connect.or(outer)).await,
         SnapshotCommand::Verify { file } => {
-            let summary = verified(&file)?;
+            let summary = verify(&file)?;
             print_summary("is valid", &file, &summary)
         }
         SnapshotCommand::Restore {
@@ -87,7 +87,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         } => {
             let to = RestoreTarget {
                 data_dir,
-                initial: server::members(&initial_cluster, &name)?,
+                initial: server::parse_initial_cluster(&initial_cluster, &name)?,
                 name,
                 token: initial_cluster_token,
             };
@@ -105,8 +105,8 @@ async fn save(file: &Path, overwrite: bool, connect: ConnectionFlags) -> CliResu
     part.push(".part");
     let part = PathBuf::from(part);
     let saved = async {
-        fetch(&connect, &part).await?;
-        let summary = verified(&part)?;
+        download(&connect, &part).await?;
+        let summary = verify(&part)?;
         fs::rename(&part, file)
             .and_then(|()| sync_dir_of(file))
             .map_err(unwritable(file))?;
@@ -123,13 +123,13 @@ async fn save(file: &Path, overwrite: bool, connect: ConnectionFlags) -> CliResu
 }
 
 /// Streams the cluster's snapshot to the file and fsyncs it.
-async fn fetch(connect: &ConnectionFlags, part: &Path) -> CliResult {
+async fn download(connect: &ConnectionFlags, part: &Path) -> CliResult {
     let cluster = connect.cluster().await?;
     let response = cluster.stream(backup::PATH).await;
-    let mut chunks = response.map_err(|refused| cluster.explain(refused))?;
+    let mut chunks = response.map_err(|refused| cluster.to_cli_error(refused))?;
     let mut out = File::create(part).await.map_err(unwritable(part))?;
     let broken = |error: io::Error| {
-        CliError::new("the connection was lost while downloading the snapshot").because(error)
+        CliError::new("the connection was lost while downloading the snapshot").with_cause(error)
     };
     while let Some(chunk) = chunks.try_next().await.map_err(broken)? {
         out.write_all(&chunk).await.map_err(unwritable(part))?;
@@ -144,13 +144,13 @@ fn sync_dir_of(file: &Path) -> io::Result<()> {
 
 fn unwritable(path: &Path) -> impl Fn(io::Error) -> CliError + use<> {
     let path = path.display().to_string();
-    move |error| CliError::new(format!("{path} cannot be written")).because(error)
+    move |error| CliError::new(format!("{path} cannot be written")).with_cause(error)
 }
 
-fn verified(file: &Path) -> CliResult<BackupSummary> {
+fn verify(file: &Path) -> CliResult<BackupSummary> {
     backup::verify(file).map_err(|error| {
         CliError::new(format!("{} is not a valid snapshot", file.display()))
-            .because(error)
+            .with_cause(error)
             .hint("use another copy of it, or an older snapshot")
     })
 }
@@ -162,7 +162,7 @@ fn restore(file: &Path, to: &RestoreTarget) -> CliResult {
             to.data_dir.display(),
             file.display()
         ))
-        .because(error)
+        .with_cause(error)
     })?;
     print_summary("restored", file, &summary)
 }

@@ -12,14 +12,14 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetat
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::cluster::{ClusterConnection, query};
+use crate::cluster::{ClusterConnection, with_query};
 use crate::exit::{CliError, CliResult};
 
 /// Bytes read at a time.
-pub(super) const CHUNK: usize = 16 << 10;
+pub(super) const CHUNK_BYTES: usize = 16 << 10;
 
 /// Capacity of the send queue, in chunks: enough to keep the connection busy.
-pub(super) const QUEUE: usize = 4;
+pub(super) const QUEUE_CHUNKS: usize = 4;
 
 /// A WebSocket session with a task.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct TaskStream {
 }
 
 /// Parses a task name given as NAME or task/NAME.
-pub(super) fn task(word: &str) -> CliResult<&str> {
+pub(super) fn parse_task_name(word: &str) -> CliResult<&str> {
     let Some((kind, name)) = word.split_once('/') else {
         return Ok(word);
     };
@@ -48,9 +48,9 @@ pub(super) async fn open(
 ) -> CliResult<TaskStream> {
     let namespace = &cluster.namespace;
     let path = format!("/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{task}/{subresource}");
-    let opened = socket::dial(cluster.client(), &query(&path, pairs)).await;
+    let opened = socket::dial(cluster.client(), &with_query(&path, pairs)).await;
     let (writer, reader) = opened.map_err(|refused| {
-        cluster.explain(refused).hint(format!(
+        cluster.to_cli_error(refused).hint(format!(
             "check the task's state with `stoa describe task/{task}{}`",
             cluster.namespace_flag(namespace)
         ))
@@ -79,7 +79,7 @@ impl LocalStreams {
     }
 
     /// Returns the query parameters that request these streams.
-    pub(super) fn pairs(self) -> Vec<(&'static str, &'static str)> {
+    pub(super) fn query_params(self) -> Vec<(&'static str, &'static str)> {
         let wanted = [
             ("stdin", self.stdin),
             ("stdout", true),
@@ -94,17 +94,17 @@ impl LocalStreams {
 
 impl TaskStream {
     /// Connects the local streams to the remote command until it exits.
-    pub(super) async fn run(self, ends: LocalStreams) -> CliResult<ExecResult> {
+    pub(super) async fn run(self, streams: LocalStreams) -> CliResult<ExecResult> {
         let Self {
             mut writer,
             mut reader,
         } = self;
-        let _raw = ends.tty.then(RawModeGuard::enter).transpose()?;
-        let ending = tokio::select! {
-            ending = print(&mut reader) => ending?,
-            Err(error) = forward_input(&mut writer, ends) => return Err(error),
+        let _raw = streams.tty.then(RawModeGuard::enter).transpose()?;
+        let result = tokio::select! {
+            result = print(&mut reader) => result?,
+            Err(error) = forward_input(&mut writer, streams) => return Err(error),
         };
-        Ok(ending)
+        Ok(result)
     }
 }
 
@@ -114,7 +114,7 @@ async fn print(reader: &mut WebSocketReader) -> CliResult<ExecResult> {
         match frame {
             ChannelFrame::Data(STDOUT, data) => write(std::io::stdout().lock(), &data)?,
             ChannelFrame::Data(STDERR, data) => write(std::io::stderr().lock(), &data)?,
-            ChannelFrame::Data(channel::ERROR, data) => return Ok(ExecResult::read(&data)),
+            ChannelFrame::Data(channel::ERROR, data) => return Ok(ExecResult::parse(&data)),
             ChannelFrame::Data(..) | ChannelFrame::End(_) => {}
         }
     }
@@ -129,26 +129,26 @@ fn write(mut to: impl Write, data: &[u8]) -> CliResult {
 }
 
 /// Sends standard input and terminal resizes. Returns only on error.
-async fn forward_input(writer: &mut WebSocketWriter, ends: LocalStreams) -> CliResult {
+async fn forward_input(writer: &mut WebSocketWriter, streams: LocalStreams) -> CliResult {
     let mut resized = signal(SignalKind::window_change())?;
-    let mut typed = ends.stdin.then(read_stdin);
-    if ends.tty {
+    let mut input = streams.stdin.then(read_stdin);
+    if streams.tty {
         send_size(writer).await;
     }
     loop {
         tokio::select! {
-            chunk = next(&mut typed) => {
+            chunk = next_input(&mut input) => {
                 let frame = match chunk {
                     Some(data) => ChannelFrame::Data(STDIN, data),
                     None => {
-                        typed = None;
+                        input = None;
                         ChannelFrame::End(STDIN)
                     }
                 };
                 // `print` reports a closed connection.
                 let _ended = writer.send_frame(&frame).await;
             }
-            _ = resized.recv(), if ends.tty => send_size(writer).await,
+            _ = resized.recv(), if streams.tty => send_size(writer).await,
         }
     }
 }
@@ -162,19 +162,19 @@ async fn send_size(writer: &mut WebSocketWriter) {
 }
 
 /// Returns the next chunk, or `None` at EOF. Never completes if standard input is not forwarded.
-async fn next(typed: &mut Option<mpsc::Receiver<Bytes>>) -> Option<Bytes> {
-    match typed {
-        Some(typed) => typed.recv().await,
+async fn next_input(input: &mut Option<mpsc::Receiver<Bytes>>) -> Option<Bytes> {
+    match input {
+        Some(input) => input.recv().await,
         None => std::future::pending().await,
     }
 }
 
 /// Reads standard input in chunks on a dedicated thread, because the read cannot be cancelled.
 fn read_stdin() -> mpsc::Receiver<Bytes> {
-    let (to, chunks) = mpsc::channel(QUEUE);
+    let (to, chunks) = mpsc::channel(QUEUE_CHUNKS);
     thread::spawn(move || {
         let mut stdin = std::io::stdin().lock();
-        let mut buffer = vec![0; CHUNK];
+        let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = stdin.read(&mut buffer) {
             let chunk = buffer.get(..count).unwrap_or_default();
             if to.blocking_send(Bytes::copy_from_slice(chunk)).is_err() {
@@ -206,8 +206,8 @@ impl Drop for RawModeGuard {
 }
 
 /// Converts the remote command's exit status into this process's result.
-pub(super) fn exit_with(ending: ExecResult) -> CliResult {
-    match ending {
+pub(super) fn exit_with(result: ExecResult) -> CliResult {
+    match result {
         ExecResult::Exit(0) => Ok(()),
         ExecResult::Exit(code) => Err(CliError::exit(u8::try_from(code).unwrap_or(u8::MAX))),
         ExecResult::Failed(message) => Err(CliError::new(message)),

@@ -56,7 +56,7 @@ enum JoinRoleArg {
 }
 
 impl JoinRoleArg {
-    const fn joins(self) -> JoinRole {
+    const fn join_role(self) -> JoinRole {
         match self {
             Self::Agent => JoinRole::Agent,
             Self::Server => JoinRole::Server,
@@ -74,18 +74,19 @@ impl JoinRoleArg {
 /// Runs `token`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let TokenCommand::Create(create) = args.action;
-    let lasts_s = create
+    let ttl_s = create
         .ttl
         .map_or(create.role.default_ttl_s(), |ttl| ttl.ms() / 1_000);
     let connect = create.connect.or(outer);
     let names_cluster =
         connect.kubeconfig.is_some() || connect.context.is_some() || !connect.servers.is_empty();
-    let near = Path::new(LOCAL_PKI_DIR);
-    let near = (!names_cluster && near.join("ca.key").is_file()).then(|| near.to_path_buf());
-    if let Some(dir) = create.pki_dir.or(near) {
-        return output::line(&sign_locally(&dir, create.role, lasts_s)?);
+    let local_pki = Path::new(LOCAL_PKI_DIR);
+    let local_pki =
+        (!names_cluster && local_pki.join("ca.key").is_file()).then(|| local_pki.to_path_buf());
+    if let Some(dir) = create.pki_dir.or(local_pki) {
+        return output::line(&sign_locally(&dir, create.role, ttl_s)?);
     }
-    let body = json!({"role": create.role.joins().as_str(), "ttlSeconds": lasts_s});
+    let body = json!({"role": create.role.join_role().as_str(), "ttlSeconds": ttl_s});
     let response = connect
         .cluster()
         .await?
@@ -98,14 +99,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 }
 
 /// Signs a token with the CA key in this directory.
-fn sign_locally(dir: &Path, role: JoinRoleArg, lasts_s: u64) -> CliResult<String> {
+fn sign_locally(dir: &Path, role: JoinRoleArg, ttl_s: u64) -> CliResult<String> {
     let unusable = || CliError::new(format!("{} contains no usable CA", dir.display()));
     let ca = ClusterCa::load(dir)
-        .map_err(|e| unusable().because(e))?
+        .map_err(|e| unusable().with_cause(e))?
         .ok_or_else(|| unusable().hint("pass the directory of ca.crt and ca.key with --pki-dir"))?;
     let now_s = ambient::now_s();
-    let expires_s = now_s.saturating_add(lasts_s);
+    let expires_s = now_s.saturating_add(ttl_s);
     // The random nonce makes each token unique.
     let nonce = u32::try_from(ambient::random() & u128::from(u32::MAX)).unwrap_or(0);
-    Ok(ca.mint(role.joins(), (now_s, expires_s), nonce))
+    Ok(ca.issue_token(role.join_role(), (now_s, expires_s), nonce))
 }

@@ -67,27 +67,27 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     match args.of {
         TopKind::Agents => print_usage(&args, &cluster, true).await,
         TopKind::Tasks => print_usage(&args, &cluster, false).await,
-        TopKind::Pools => shares::pools(&cluster, args.sort_by).await,
+        TopKind::Pools => shares::print_pools(&cluster, args.sort_by).await,
         TopKind::Frameworks => {
-            shares::frameworks(&cluster, args.all_namespaces, args.sort_by).await
+            shares::print_frameworks(&cluster, args.all_namespaces, args.sort_by).await
         }
     }
 }
 
 /// Prints the CPU, memory and disk usage of agents or tasks.
-async fn print_usage(args: &Args, cluster: &ClusterConnection, of_agents: bool) -> CliResult {
-    let path = if of_agents || args.all_namespaces {
+async fn print_usage(args: &Args, cluster: &ClusterConnection, for_agents: bool) -> CliResult {
+    let path = if for_agents || args.all_namespaces {
         "/apis/stoa.dev/v1/usage".to_owned()
     } else {
         format!("/apis/stoa.dev/v1/namespaces/{}/usage", cluster.namespace)
     };
-    let before = measure(cluster, &path).await?;
+    let before = sample_usage(cluster, &path).await?;
     tokio::time::sleep(SAMPLE_INTERVAL).await;
-    let now = measure(cluster, &path).await?;
-    let mut rows = if of_agents {
-        agents(&before, &now)
+    let now = sample_usage(cluster, &path).await?;
+    let mut rows = if for_agents {
+        agent_rows(&before, &now)
     } else {
-        tasks(&before, &now, args.all_namespaces)
+        task_rows(&before, &now, args.all_namespaces)
     };
     match args.sort_by {
         TopSortOrder::Name => rows.sort_by(|one, other| one.names.cmp(&other.names)),
@@ -99,7 +99,7 @@ async fn print_usage(args: &Args, cluster: &ClusterConnection, of_agents: bool) 
             eprintln!("warning: agent {}: {problem}", agent.agent);
         }
     }
-    let mut headings: Vec<&str> = match (of_agents, args.all_namespaces) {
+    let mut headings: Vec<&str> = match (for_agents, args.all_namespaces) {
         (true, _) => vec!["NAME"],
         (false, false) => vec!["NAME", "AGENT"],
         (false, true) => vec!["NAMESPACE", "NAME", "AGENT"],
@@ -107,15 +107,15 @@ async fn print_usage(args: &Args, cluster: &ClusterConnection, of_agents: bool) 
     headings.extend(["CPU", "MEMORY", "READ/S", "WRITTEN/S"]);
     let mut grid = Grid::new(&headings);
     for row in rows {
-        grid.row(row.cells());
+        grid.add_row(row.cells());
     }
-    output::line(&grid.text())
+    output::line(&grid.render())
 }
 
-async fn measure(cluster: &ClusterConnection, path: &str) -> CliResult<UsageList> {
+async fn sample_usage(cluster: &ClusterConnection, path: &str) -> CliResult<UsageList> {
     let value = cluster.fetch(CliRequest::get(path)).await?;
     serde_json::from_value(value)
-        .map_err(|e| CliError::new("cannot decode the server's response").because(e))
+        .map_err(|e| CliError::new("cannot decode the server's response").with_cause(e))
 }
 
 /// A table row. CPU time and I/O are per second.
@@ -135,13 +135,13 @@ impl UsageRow {
         } = self.rates;
         let mut cells = self.names;
         cells.push(format!("{}m", cpu_us / 1_000));
-        cells.extend([memory_bytes, read_bytes, written_bytes].map(size));
+        cells.extend([memory_bytes, read_bytes, written_bytes].map(format_size));
         cells
     }
 }
 
 /// Formats a size in binary units, with at most four digits.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     let units = ["", "Ki", "Mi", "Gi", "Ti"];
     let mut rest = bytes;
     for unit in units {
@@ -153,22 +153,22 @@ fn size(bytes: u64) -> String {
     format!("{rest}Pi")
 }
 
-fn agents(before: &UsageList, now: &UsageList) -> Vec<UsageRow> {
+fn agent_rows(before: &UsageList, now: &UsageList) -> Vec<UsageRow> {
     let before = before.agents.iter();
     let before: BTreeMap<&str, _> = before.map(|one| (one.agent.as_str(), one)).collect();
     let known = now.agents.iter().filter(|one| one.problem.is_none());
     let rows = known.filter_map(|one| {
         let earlier = before.get(one.agent.as_str())?;
-        let passed_us = one.at_us.saturating_sub(earlier.at_us);
+        let elapsed_us = one.at_us.saturating_sub(earlier.at_us);
         Some(UsageRow {
             names: vec![one.agent.clone()],
-            rates: rates(earlier.host, one.host, passed_us)?,
+            rates: rates(earlier.host, one.host, elapsed_us)?,
         })
     });
     rows.collect()
 }
 
-fn tasks(before: &UsageList, now: &UsageList, with_namespace: bool) -> Vec<UsageRow> {
+fn task_rows(before: &UsageList, now: &UsageList, with_namespace: bool) -> Vec<UsageRow> {
     let runs =
         |list: &UsageList| -> BTreeMap<(String, String, u32), (String, i64, ResourceUsageSample)> {
             let all = list.agents.iter().flat_map(|agent| {
@@ -205,11 +205,11 @@ fn tasks(before: &UsageList, now: &UsageList, with_namespace: bool) -> Vec<Usage
 fn rates(
     before: ResourceUsageSample,
     now: ResourceUsageSample,
-    passed_us: i64,
+    elapsed_us: i64,
 ) -> Option<ResourceUsageSample> {
-    let passed_us = u128::try_from(passed_us).ok().filter(|time| *time > 0)?;
+    let elapsed_us = u128::try_from(elapsed_us).ok().filter(|time| *time > 0)?;
     let rate = |before: u64, now: u64| {
-        let rate = u128::from(now.saturating_sub(before)) * 1_000_000 / passed_us;
+        let rate = u128::from(now.saturating_sub(before)) * 1_000_000 / elapsed_us;
         u64::try_from(rate).unwrap_or(u64::MAX)
     };
     Some(ResourceUsageSample {
@@ -256,19 +256,19 @@ mod tests {
     }
 
     #[test]
-    fn rates_of_two_measurements() {
+    fn rates_are_computed_from_two_samples() {
         let (before, now) = (list(1_000_000, 500_000), list(3_000_000, 1_500_000));
         let cells = |rows: Vec<UsageRow>| rows.into_iter().next().unwrap().cells();
-        assert_eq!(cells(agents(&before, &now)), row(&["a1"]));
-        assert_eq!(cells(tasks(&before, &now, false)), row(&["web", "a1"]));
-        let all = cells(tasks(&before, &now, true));
+        assert_eq!(cells(agent_rows(&before, &now)), row(&["a1"]));
+        assert_eq!(cells(task_rows(&before, &now, false)), row(&["web", "a1"]));
+        let all = cells(task_rows(&before, &now, true));
         assert_eq!(all, row(&["default", "web", "a1"]));
-        assert!(agents(&now, &now).is_empty(), "no time has passed");
-        assert!(agents(&UsageList::default(), &now).is_empty());
+        assert!(agent_rows(&now, &now).is_empty(), "no time has passed");
+        assert!(agent_rows(&UsageList::default(), &now).is_empty());
     }
 
     #[test]
-    fn sizes() {
+    fn sizes_use_binary_units() {
         for (bytes, expected) in [
             (0, "0"),
             (9_999, "9999"),
@@ -276,7 +276,7 @@ mod tests {
             (64 << 20, "64Mi"),
             (20 << 30, "20Gi"),
         ] {
-            assert_eq!(size(bytes), expected);
+            assert_eq!(format_size(bytes), expected);
         }
     }
 }

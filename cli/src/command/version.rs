@@ -22,7 +22,7 @@ pub(crate) struct Args {
 
 /// Runs `version`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let own = env!("CARGO_PKG_VERSION");
+    let client_version = env!("CARGO_PKG_VERSION");
     let server = if args.client {
         None
     } else {
@@ -39,12 +39,13 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     };
     match &args.output {
         Some(form) => {
-            output::line(
-                &form.render(&json!({"clientVersion": own, "serverVersion": server}), ""),
-            )?;
+            output::line(&form.render(
+                &json!({"clientVersion": client_version, "serverVersion": server}),
+                "",
+            ))?;
         }
         None => {
-            output::line(&format!("Client Version: {own}"))?;
+            output::line(&format!("Client Version: {client_version}"))?;
             if let Some(version) = server["gitVersion"].as_str() {
                 output::line(&format!("Server Version: {version}"))?;
             }

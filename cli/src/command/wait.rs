@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::apply::check_manifests;
-use crate::cluster::{ClusterConnection, JSON, query};
+use crate::cluster::{ClusterConnection, JSON, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::explain::deletion::blockers;
@@ -59,10 +59,10 @@ pub(crate) struct Args {
 /// Runs `wait`. Reports the result for each object as soon as it is known.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
+    let kinds = Kinds::discover(&cluster).await?;
     let deadline = args.timeout.deadline();
     let objects = objects(&cluster, &kinds, &args).await?;
-    let is_deletion = args.goal.met(None);
+    let is_deletion = args.goal.is_met(None);
     if objects.is_empty() && !is_deletion {
         return Err(CliError::new("no object matches").with_code(CliExitCode::NotFound));
     }
@@ -90,7 +90,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
                 // Any other exit code is more informative than a timeout.
                 worst = match worst {
                     None | Some(CliExitCode::Timeout) => Some(failure.code()),
-                    said => said,
+                    earlier => earlier,
                 };
             }
         }
@@ -123,15 +123,15 @@ async fn objects(
 /// Retries during server outages.
 pub(crate) async fn until(
     cluster: &ClusterConnection,
-    one: &TargetObject,
+    target: &TargetObject,
     goal: &WaitGoal,
     deadline: Instant,
 ) -> CliResult {
-    let mut last = cluster.find(&one.path()).await?;
+    let mut last = cluster.find(&target.path()).await?;
     let wait = ObjectWait {
-        one,
+        target,
         goal: goal.pinned_to(last.as_ref()),
-        namespace_flag: cluster.namespace_flag(&one.namespace),
+        namespace_flag: cluster.namespace_flag(&target.namespace),
     };
     if let Some(outcome) = wait.outcome(last.as_ref(), false) {
         return outcome;
@@ -147,7 +147,7 @@ pub(crate) async fn until(
 
 /// A wait for one object.
 struct ObjectWait<'a> {
-    one: &'a TargetObject,
+    target: &'a TargetObject,
     goal: WaitGoal,
     /// The ` -n NAME` flag for suggested commands.
     namespace_flag: String,
@@ -155,9 +155,12 @@ struct ObjectWait<'a> {
 
 impl ObjectWait<'_> {
     async fn follow(&self, cluster: &ClusterConnection, last: &mut Option<Value>) -> CliResult {
-        let field = format!("metadata.name={}", self.one.name);
-        let path = self.one.kind.path(Some(&self.one.namespace));
-        let path = query(&path, &[("fieldSelector", &field)]);
+        let field = format!("metadata.name={}", self.target.name);
+        let path = self
+            .target
+            .kind
+            .collection_path(Some(&self.target.namespace));
+        let path = with_query(&path, &[("fieldSelector", &field)]);
         let mut feed = ChangeFeed::new(cluster, path, JSON).retry_forever();
         let (mut listed, mut existed) = (false, last.is_some());
         loop {
@@ -176,41 +179,49 @@ impl ObjectWait<'_> {
     /// Returns the result of the wait, or `None` if it is not decided yet.
     fn outcome(&self, object: Option<&Value>, existed: bool) -> Option<CliResult> {
         let Self {
-            one,
+            target,
             goal,
             namespace_flag,
         } = self;
         let missing =
             |text: String| Some(Err(CliError::new(text).with_code(CliExitCode::NotFound)));
-        let deleted = format!("{} was deleted while waiting for it", one.label());
+        let deleted = format!("{} was deleted while waiting for it", target.label());
         let Some(object) = object else {
-            return if goal.met(None) {
+            return if goal.is_met(None) {
                 Some(Ok(()))
             } else if goal.allows_missing_object() {
                 None
             } else if existed {
                 missing(deleted)
             } else {
-                missing(format!("{} {:?} does not exist", one.kind.plural, one.name))
+                missing(format!(
+                    "{} {:?} does not exist",
+                    target.kind.plural, target.name
+                ))
             };
         };
-        match goal.evaluate(&one.kind.kind, object) {
+        match goal.evaluate(&target.kind.kind, object) {
             GoalStatus::Met => Some(Ok(())),
-            GoalStatus::Open => None,
+            GoalStatus::Pending => None,
             // The task was stopped because it is being deleted.
-            GoalStatus::Never(_) if !object["metadata"]["deletionTimestamp"].is_null() => {
+            GoalStatus::Unsatisfiable(_) if !object["metadata"]["deletionTimestamp"].is_null() => {
                 missing(deleted)
             }
-            GoalStatus::Never(end) => {
-                let (why, next) = match end {
+            GoalStatus::Unsatisfiable(end) => {
+                let (reason, next) = match end {
                     FinalResult::Succeeded => ("it has already succeeded".to_owned(), None),
-                    FinalResult::Failed(why) => (
-                        why,
-                        Some(explain::failure_hint(&one.kind, &one.name, namespace_flag)),
+                    FinalResult::Failed(reason) => (
+                        reason,
+                        Some(explain::failure_hint(
+                            &target.kind,
+                            &target.name,
+                            namespace_flag,
+                        )),
                     ),
                 };
-                let failure = CliError::new(format!("{} will not meet {goal}: {why}", one.label()));
-                Some(Err(match goal.typo_hint(&one.kind, object).or(next) {
+                let failure =
+                    CliError::new(format!("{} will not meet {goal}: {reason}", target.label()));
+                Some(Err(match goal.typo_hint(&target.kind, object).or(next) {
                     Some(hint) => failure.hint(hint),
                     None => failure,
                 }))
@@ -220,21 +231,21 @@ impl ObjectWait<'_> {
 
     fn timeout_error(&self, object: Option<&Value>) -> CliError {
         let Self {
-            one,
+            target,
             goal,
             namespace_flag,
         } = self;
         let mut hint = format!(
             "check its state with `stoa why {}/{}{namespace_flag}`, or wait longer with --timeout TIME",
-            one.kind.singular, one.name
+            target.kind.singular, target.name
         );
         if let Some(object) = object {
             let mut remarks = blockers(object);
-            remarks.extend(goal.typo_hint(&one.kind, object));
+            remarks.extend(goal.typo_hint(&target.kind, object));
             remarks.push(hint);
             hint = remarks.join("\n");
         }
-        let text = format!("timed out waiting for {}", one.label());
+        let text = format!("timed out waiting for {}", target.label());
         CliError::new(text)
             .with_code(CliExitCode::Timeout)
             .hint(hint)
@@ -288,7 +299,7 @@ mod tests {
     #[test]
     fn unreachable_goals_fail_immediately() {
         let one = TargetObject {
-            kind: Kinds::offline().resolve("task").unwrap().clone(),
+            kind: Kinds::built_in().resolve("task").unwrap().clone(),
             namespace: "default".to_owned(),
             name: "t".to_owned(),
         };
@@ -298,7 +309,7 @@ mod tests {
                 panic!("{line}");
             };
             let wait = ObjectWait {
-                one: &one,
+                target: &one,
                 goal: goal.parse().unwrap(),
                 namespace_flag: String::new(),
             };

@@ -30,25 +30,25 @@ pub(crate) struct Args {
 /// Runs `why`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
-    let kinds = Kinds::of(&cluster).await?;
-    for (kind, name) in target::named(&kinds, &args.words)? {
-        let path = kind.object(&cluster.namespace, &name);
+    let kinds = Kinds::discover(&cluster).await?;
+    for (kind, name) in target::parse_named(&kinds, &args.words)? {
+        let path = kind.object_path(&cluster.namespace, &name);
         let object = cluster.fetch(CliRequest::get(path)).await?;
         let mut lines = match kind.kind.as_str() {
-            "Task" => task(&cluster, &kinds, &object).await?,
-            "TaskGroup" => group(&cluster, &kinds, &object).await?,
-            "Reservation" => reservation(&read::<Reservation>(&object)?),
-            _ => conditions(&kind, &name, &object),
+            "Task" => explain_task(&cluster, &kinds, &object).await?,
+            "TaskGroup" => explain_group(&cluster, &kinds, &object).await?,
+            "Reservation" => explain_reservation(&decode::<Reservation>(&object)?),
+            _ => explain_conditions(&kind, &name, &object),
         };
-        let around = RelatedObjects::new(&cluster, &kinds);
+        let related = RelatedObjects::new(&cluster, &kinds);
         lines.extend(match kind.kind.as_str() {
-            "Task" => around.task(&read(&object)?).await,
-            "ResourcePool" => around.pool(&read(&object)?).await,
-            "Framework" => around.framework(&read(&object)?).await,
-            "Agent" => around.agent(&read(&object)?).await,
+            "Task" => related.explain_task(&decode(&object)?).await,
+            "ResourcePool" => related.explain_pool(&decode(&object)?).await,
+            "Framework" => related.explain_framework(&decode(&object)?).await,
+            "Agent" => related.explain_agent(&decode(&object)?).await,
             _ => Vec::new(),
         });
-        lines.extend(deletion(&cluster, &kinds, &object).await?);
+        lines.extend(explain_deletion(&cluster, &kinds, &object).await?);
         let mut lines = lines.into_iter();
         output::line(&lines.next().unwrap_or_default())?;
         lines.try_for_each(|line| output::line(&format!("  {line}")))?;
@@ -56,51 +56,52 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     Ok(())
 }
 
-fn read<K: serde::de::DeserializeOwned>(object: &Value) -> CliResult<K> {
-    serde_json::from_value(object.clone())
-        .map_err(|e| CliError::new("cannot decode the object that the server returned").because(e))
+fn decode<K: serde::de::DeserializeOwned>(object: &Value) -> CliResult<K> {
+    serde_json::from_value(object.clone()).map_err(|e| {
+        CliError::new("cannot decode the object that the server returned").with_cause(e)
+    })
 }
 
 /// Explains a task. If it is stuck on an unreachable agent, adds the agent's condition that says
 /// why it has not been replaced.
-async fn task(
+async fn explain_task(
     cluster: &ClusterConnection,
     kinds: &Kinds,
     object: &Value,
 ) -> CliResult<Vec<String>> {
-    let task = read::<Task>(object)?;
+    let task = decode::<Task>(object)?;
     let mut lines = explain::task(&task);
-    let is_silent = task
+    let is_unreachable = task
         .status
         .is_some_and(|status| status.state == TaskState::Unreachable);
-    let Some(name) = task.spec.agent.filter(|_| is_silent) else {
+    let Some(name) = task.spec.agent.filter(|_| is_unreachable) else {
         return Ok(lines);
     };
-    let path = kinds.resolve("agents.stoa.dev")?.object("", &name);
+    let path = kinds.resolve("agents.stoa.dev")?.object_path("", &name);
     // Users with access to only one namespace cannot read agents. The task's own status must
     // suffice.
     if let Ok(Some(agent)) = cluster.find(&path).await {
-        let agent = read::<Agent>(&agent)?.status.unwrap_or_default();
+        let agent = decode::<Agent>(&agent)?.status.unwrap_or_default();
         let mut conditions = agent.conditions.into_iter();
-        let held = conditions.find(|condition| condition.kind == TASKS_REPLACED);
-        lines.extend(held.and_then(|held| held.message));
+        let replaced = conditions.find(|condition| condition.kind == TASKS_REPLACED);
+        lines.extend(replaced.and_then(|replaced| replaced.message));
     }
     Ok(lines)
 }
 
 /// Explains what blocks a deletion, including an unreachable agent that has to stop the task.
-async fn deletion(
+async fn explain_deletion(
     cluster: &ClusterConnection,
     kinds: &Kinds,
     object: &Value,
 ) -> CliResult<Vec<String>> {
     let mut lines = deletion::blockers(object);
-    let Some(name) = deletion::agent(object) else {
+    let Some(name) = deletion::blocking_agent(object) else {
         return Ok(lines);
     };
-    let path = kinds.resolve("agents.stoa.dev")?.object("", name);
+    let path = kinds.resolve("agents.stoa.dev")?.object_path("", name);
     let agent = match cluster.find(&path).await? {
-        Some(agent) => read::<Agent>(&agent)?,
+        Some(agent) => decode::<Agent>(&agent)?,
         None => {
             lines.push(format!("agent {name} no longer exists"));
             return Ok(lines);
@@ -118,12 +119,12 @@ async fn deletion(
 }
 
 /// Explains a group: why its tasks are pending, or why they cannot be created.
-async fn group(
+async fn explain_group(
     cluster: &ClusterConnection,
     kinds: &Kinds,
     object: &Value,
 ) -> CliResult<Vec<String>> {
-    let group = read::<TaskGroup>(object)?;
+    let group = decode::<TaskGroup>(object)?;
     let name = group.metadata.name.as_deref().unwrap_or_default();
     let phase = group.status.as_ref().and_then(|s| s.phase.as_deref());
     let mut lines = vec![format!(
@@ -135,12 +136,12 @@ async fn group(
     for member in &group.spec.tasks {
         let member = format!("{name}-{}", member.name);
         let task = cluster
-            .find(&tasks.object(&cluster.namespace, &member))
+            .find(&tasks.object_path(&cluster.namespace, &member))
             .await?;
-        let task = task.map(|task| read::<Task>(&task)).transpose()?;
+        let task = task.map(|task| decode::<Task>(&task)).transpose()?;
         lines.extend(match task {
             None => vec![format!("task/{member} does not exist")],
-            Some(task) if is_of(&task, &group) => explain::task(&task),
+            Some(task) if is_owned_by(&task, &group) => explain::task(&task),
             Some(_) => vec![format!(
                 "task/{member} exists, but is not owned by this group"
             )],
@@ -149,12 +150,12 @@ async fn group(
     Ok(lines)
 }
 
-fn is_of(task: &Task, group: &TaskGroup) -> bool {
+fn is_owned_by(task: &Task, group: &TaskGroup) -> bool {
     let mut owners = task.metadata.owner_references.iter().flatten();
     owners.any(|owner| Some(&owner.uid) == group.metadata.uid.as_ref())
 }
 
-fn reservation(reservation: &Reservation) -> Vec<String> {
+fn explain_reservation(reservation: &Reservation) -> Vec<String> {
     let name = reservation.metadata.name.as_deref().unwrap_or_default();
     let spec = &reservation.spec;
     let none = manifests::kinds::ReservationStatus::default();
@@ -172,7 +173,7 @@ fn reservation(reservation: &Reservation) -> Vec<String> {
 }
 
 /// Explains any other kind by its conditions.
-fn conditions(kind: &DiscoveredKind, name: &str, object: &Value) -> Vec<String> {
+fn explain_conditions(kind: &DiscoveredKind, name: &str, object: &Value) -> Vec<String> {
     let status = &object["status"];
     let phase = status["phase"]
         .as_str()
@@ -180,7 +181,7 @@ fn conditions(kind: &DiscoveredKind, name: &str, object: &Value) -> Vec<String> 
         .unwrap_or_default();
     let mut lines = vec![format!("{}/{name}{phase}", kind.singular)];
     let conditions = status["conditions"].as_array().into_iter().flatten();
-    lines.extend(conditions.map(explain::condition));
+    lines.extend(conditions.map(explain::format_condition));
     let has_context = matches!(&*kind.kind, "ResourcePool" | "Framework" | "Agent");
     let is_deleting = !object["metadata"]["deletionTimestamp"].is_null();
     if lines.len() == 1 && !has_context && !is_deleting {

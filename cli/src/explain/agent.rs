@@ -6,7 +6,7 @@ use manifests::kinds::agent::DISK_PRESSURE;
 use manifests::kinds::{Agent, AgentPhase, AgentStatus, Reservation, Task};
 use manifests::resources::Resources;
 
-use super::pool::text;
+use super::pool::format_resources;
 
 /// Maximum number of frameworks that are listed individually.
 const FRAMEWORKS_MAX: usize = 10;
@@ -17,21 +17,21 @@ pub(crate) fn describe(agent: &Agent, tasks: &[Task], reservations: &[Reservatio
     let none = AgentStatus::default();
     let status = agent.status.as_ref().unwrap_or(&none);
     let mut lines = unschedulable_reasons(agent, status);
-    lines.extend(runs(tasks));
-    let own = agent.spec.reserved.iter().map(|held| {
+    lines.extend(tasks_by_framework(tasks));
+    let configured = agent.spec.reserved.iter().map(|held| {
         format!(
             "reserved for pool {} by the agent's configuration: {}",
             held.pool,
-            text(&held.resources)
+            format_resources(&held.resources)
         )
     });
-    lines.extend(own);
+    lines.extend(configured);
     let here = reservations.iter().filter(|one| {
         let agents = one.status.as_ref().map(|status| &status.agents);
         agents.is_some_and(|agents| agents.iter().any(|agent| agent == name))
     });
-    lines.extend(here.map(held));
-    let used = sum(tasks);
+    lines.extend(here.map(format_reservation));
+    let used = allocated(tasks);
     let all = status.allocatable.exact().unwrap_or_default();
     let free = all.saturating_sub(&used);
     lines.push(format!("not used by any task: {free}"));
@@ -68,7 +68,7 @@ fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<String> {
 }
 
 /// Summarizes the agent's tasks by framework.
-fn runs(tasks: &[Task]) -> Vec<String> {
+fn tasks_by_framework(tasks: &[Task]) -> Vec<String> {
     let mut frameworks: BTreeMap<String, Vec<&Task>> = BTreeMap::new();
     for task in tasks {
         let namespace = task.metadata.namespace.as_deref().unwrap_or_default();
@@ -81,7 +81,7 @@ fn runs(tasks: &[Task]) -> Vec<String> {
     let listed = frameworks.iter().take(FRAMEWORKS_MAX);
     let mut lines: Vec<String> = listed
         .map(|(framework, tasks)| {
-            let (count, used) = (tasks.len(), sum(tasks.iter().copied()));
+            let (count, used) = (tasks.len(), allocated(tasks.iter().copied()));
             let noun = if count == 1 { "task" } else { "tasks" };
             format!("runs {count} {noun} of framework {framework}: {used}")
         })
@@ -93,7 +93,7 @@ fn runs(tasks: &[Task]) -> Vec<String> {
     lines
 }
 
-fn held(reservation: &Reservation) -> String {
+fn format_reservation(reservation: &Reservation) -> String {
     let name = reservation.metadata.name.as_deref().unwrap_or_default();
     let spec = &reservation.spec;
     let alone = if spec.exclusive {
@@ -104,12 +104,12 @@ fn held(reservation: &Reservation) -> String {
     format!(
         "reserved for pool {} by reservation {name}: {}{alone}",
         spec.pool,
-        text(&spec.resources)
+        format_resources(&spec.resources)
     )
 }
 
 /// Returns the total resources allocated to the tasks, excluding ports.
-fn sum<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Resources {
+fn allocated<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Resources {
     let given = tasks.into_iter().map(|task| {
         let process = task.status.as_ref().and_then(|s| s.process.as_ref());
         let given = process.map_or(&task.spec.resources, |process| &process.resources);

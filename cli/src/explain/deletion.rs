@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// The finalizer on a task that may still be running on an agent.
-const AGENT: &str = "stoa.dev/agent";
+const AGENT_FINALIZER: &str = "stoa.dev/agent";
 
 /// Explains what blocks the deletion. Returns nothing if the object is not being deleted.
 pub(crate) fn blockers(object: &Value) -> Vec<String> {
@@ -25,10 +25,10 @@ pub(crate) fn blockers(object: &Value) -> Vec<String> {
 }
 
 /// Returns the agent that must stop the task before it can be deleted.
-pub(crate) fn agent(object: &Value) -> Option<&str> {
+pub(crate) fn blocking_agent(object: &Value) -> Option<&str> {
     let finalizers = object["metadata"]["finalizers"].as_array()?;
     let waits = !object["metadata"]["deletionTimestamp"].is_null();
-    let waits = waits && finalizers.iter().any(|name| name == AGENT);
+    let waits = waits && finalizers.iter().any(|name| name == AGENT_FINALIZER);
     let named = object["spec"]["agent"].as_str();
     named
         .or(object["status"]["agent"].as_str())
@@ -37,8 +37,8 @@ pub(crate) fn agent(object: &Value) -> Option<&str> {
 
 fn reason(finalizer: &str, object: &Value) -> String {
     match finalizer {
-        AGENT => {
-            let agent = agent(object).unwrap_or("its agent");
+        AGENT_FINALIZER => {
+            let agent = blocking_agent(object).unwrap_or("its agent");
             format!("waiting for {agent} to stop its process")
         }
         "foregroundDeletion" => "waiting for its dependents to be deleted".to_owned(),
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deletion_says_whom_it_waits_for() {
+    fn deletion_lists_its_blockers() {
         let object = |finalizers: &[&str]| {
             json!({
                 "metadata": {"deletionTimestamp": "T", "finalizers": finalizers},
@@ -67,7 +67,7 @@ mod tests {
         };
         for (finalizers, expected) in [
             (&[][..], "no finalizers remain"),
-            (&[AGENT], "for a1 to stop its process"),
+            (&[AGENT_FINALIZER], "for a1 to stop its process"),
             (&["foregroundDeletion"], "its dependents to be deleted"),
             (&["a.b/c"], "finalizer a.b/c"),
         ] {
@@ -79,8 +79,8 @@ mod tests {
             "metadata": {"deletionTimestamp": "T"}, "spec": {"finalizers": ["kubernetes"]},
         });
         assert!(blockers(&namespace)[1].contains("all objects in the namespace"));
-        assert_eq!(agent(&object(&[AGENT])), Some("a1"));
-        let alive = json!({"metadata": {"finalizers": [AGENT]}, "spec": {"agent": "a1"}});
-        assert!(blockers(&alive).is_empty() && agent(&alive).is_none());
+        assert_eq!(blocking_agent(&object(&[AGENT_FINALIZER])), Some("a1"));
+        let alive = json!({"metadata": {"finalizers": [AGENT_FINALIZER]}, "spec": {"agent": "a1"}});
+        assert!(blockers(&alive).is_empty() && blocking_agent(&alive).is_none());
     }
 }

@@ -7,7 +7,7 @@ use manifests::resources::{Ratio, ResourceList, Resources};
 const EXAMPLES_MAX: usize = 3;
 
 /// Returns the pool and its ancestors, e.g. `eng.batch`, `eng`.
-pub(crate) fn lineage(pool: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn with_ancestors(pool: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(pool), |name| {
         name.rsplit_once('.').map(|(parent, _)| parent)
     })
@@ -19,7 +19,7 @@ pub(crate) fn name(pool: &ResourcePool) -> &str {
 
 /// Returns a line such as `pool eng: share 0.250 for weight 2; uses cpus 3, at most cpus 4,
 /// guaranteed cpus 2`.
-pub(crate) fn level(pool: &ResourcePool) -> String {
+pub(crate) fn usage_line(pool: &ResourcePool) -> String {
     let none = ResourcePoolStatus::default();
     let status = pool.status.as_ref().unwrap_or(&none);
     let share = status.dominant_share.as_deref().unwrap_or("0.000");
@@ -27,7 +27,7 @@ pub(crate) fn level(pool: &ResourcePool) -> String {
         "pool {}: share {share} of the cluster for weight {}; uses {}",
         name(pool),
         pool.spec.weight,
-        text(&status.allocated)
+        format_resources(&status.allocated)
     );
     let quota = pool.spec.quota.as_ref();
     for (what, list) in [
@@ -35,14 +35,14 @@ pub(crate) fn level(pool: &ResourcePool) -> String {
         ("guaranteed", quota.map(|quota| &quota.guarantees)),
     ] {
         if let Some(list) = list.filter(|list| !list.is_empty()) {
-            line.push_str(&format!(", {what} {}", text(list)));
+            line.push_str(&format!(", {what} {}", format_resources(list)));
         }
     }
     line
 }
 
 /// Formats a resource list. Keeps zero amounts, because 0 is a valid limit.
-pub(crate) fn text(list: &ResourceList) -> String {
+pub(crate) fn format_resources(list: &ResourceList) -> String {
     let all = list.iter().map(|(name, amount)| format!("{name} {amount}"));
     let all: Vec<String> = all.collect();
     if all.is_empty() {
@@ -53,7 +53,7 @@ pub(crate) fn text(list: &ResourceList) -> String {
 }
 
 /// Returns the total allocatable resources of all agents, excluding ports.
-pub(crate) fn total(agents: &[Agent]) -> Resources {
+pub(crate) fn total_allocatable(agents: &[Agent]) -> Resources {
     let allocatable = agents.iter().filter_map(|agent| {
         let allocatable = agent.status.as_ref()?.allocatable.exact().ok()?;
         Some(allocatable.without_ports())
@@ -70,16 +70,19 @@ pub(crate) fn siblings_ahead(
     all: &[ResourcePool],
     total: &Resources,
 ) -> Option<String> {
-    let parent = |pool: &ResourcePool| lineage(name(pool)).nth(1).map(str::to_owned);
+    let parent = |pool: &ResourcePool| with_ancestors(name(pool)).nth(1).map(str::to_owned);
     let waits = |pool: &&ResourcePool| pool.status.as_ref().is_some_and(|s| s.waiting > 0);
-    let (own, above) = (weighted(pool, total), parent(pool));
+    let (own_share, own_parent) = (weighted_share(pool, total), parent(pool));
     if !waits(&pool) {
         return None;
     }
-    let beside = all.iter().filter(waits).filter(|it| parent(it) == above);
-    let mut ahead: Vec<(Ratio, &str)> = beside
-        .map(|other| (weighted(other, total), name(other)))
-        .filter(|(share, _)| *share < own)
+    let siblings = all
+        .iter()
+        .filter(waits)
+        .filter(|it| parent(it) == own_parent);
+    let mut ahead: Vec<(Ratio, &str)> = siblings
+        .map(|other| (weighted_share(other, total), name(other)))
+        .filter(|(share, _)| *share < own_share)
         .collect();
     ahead.sort();
     let names = ahead.iter().take(EXAMPLES_MAX);
@@ -91,14 +94,16 @@ pub(crate) fn siblings_ahead(
         more => format!(" and {more} more"),
     };
     Some(if names.is_empty() {
-        format!("its weighted share is {own}, the lowest among sibling pools with pending tasks")
+        format!(
+            "its weighted share is {own_share}, the lowest among sibling pools with pending tasks"
+        )
     } else {
         let names = names.join(", ");
-        format!("its weighted share is {own}; ahead of it: {names}{more}")
+        format!("its weighted share is {own_share}; ahead of it: {names}{more}")
     })
 }
 
-fn weighted(pool: &ResourcePool, total: &Resources) -> Ratio {
+fn weighted_share(pool: &ResourcePool, total: &Resources) -> Ratio {
     let allocated = pool.status.as_ref().map(|status| status.allocated.exact());
     let allocated = allocated.and_then(Result::ok).unwrap_or_default();
     let share = allocated.dominant_share(total);
@@ -127,7 +132,7 @@ pub(crate) fn preemption(pool: &ResourcePool) -> String {
 }
 
 /// Describes a `LimitedPrice` pool: its capacity C, its allocated resources and its reserve price.
-pub(crate) fn market(pool: &ResourcePool, total: &Resources, resource: &str) -> Option<String> {
+pub(crate) fn price_line(pool: &ResourcePool, total: &Resources, resource: &str) -> Option<String> {
     if pool.spec.policy != QueuePolicy::LimitedPrice {
         return None;
     }
@@ -170,24 +175,24 @@ mod tests {
     }
 
     #[test]
-    fn a_level_shows_share_weight_and_quota() {
+    fn usage_line_shows_share_weight_and_quota() {
         let quota = json!({ "limits": { "cpus": "4" }, "guarantees": { "cpus": "2" } });
         let spec =
             json!({ "weight": 2, "quota": quota, "policy": "LimitedPrice", "reservePrice": 3 });
         let pool = pool("eng.batch", &spec, "3", 0);
         assert_eq!(
-            level(&pool),
+            usage_line(&pool),
             "pool eng.batch: share 0.250 of the cluster for weight 2; uses cpus 3, at most cpus 4, guaranteed cpus 2"
         );
         assert_eq!(
-            market(&pool, &total(), "cpus").unwrap(),
+            price_line(&pool, &total(), "cpus").unwrap(),
             "pool eng.batch: C = 4 cpus, placed ΣR = 3, 1 free; reserve price 3"
         );
-        assert!(lineage("eng.batch").eq(["eng.batch", "eng"]));
+        assert!(with_ancestors("eng.batch").eq(["eng.batch", "eng"]));
     }
 
     #[test]
-    fn only_pools_beside_it_that_want_something_go_before() {
+    fn only_siblings_with_pending_tasks_rank_ahead() {
         let none = json!({});
         let all = [
             pool("a", &none, "4", 1),

@@ -19,11 +19,11 @@ type QueueSortKey = (i64, i64, i64);
 
 impl ExplainedQueueOrder {
     /// Uses the framework's policy, or else its pool's.
-    pub(crate) fn of(framework: &Framework, pool: &ResourcePool, total: Resources) -> Self {
+    pub(crate) fn new(framework: &Framework, pool: &ResourcePool, total: Resources) -> Self {
         let ageing_ms = pool
             .spec
             .ageing
-            .map_or(0, |ageing| signed(Span::ms(ageing)));
+            .map_or(0, |ageing| saturating_i64(Span::ms(ageing)));
         Self {
             policy: policy(framework, pool),
             ageing_ms,
@@ -35,26 +35,26 @@ impl ExplainedQueueOrder {
     /// the task is not in `waiting`.
     pub(crate) fn position(&self, task: &Task, waiting: &[Task]) -> Option<String> {
         let name = task.metadata.name.as_deref()?;
-        let own = (self.rank(task), name);
+        let own = (self.sort_key(task), name);
         let before = |other: &&Task| {
             let name = other.metadata.name.as_deref().unwrap_or_default();
-            (self.rank(other), name) < own
+            (self.sort_key(other), name) < own
         };
         let is_there = |other: &Task| other.metadata.name.as_deref() == Some(name);
         if !waiting.iter().any(is_there) {
             return None;
         }
-        let place = waiting.iter().filter(before).count() + 1;
+        let position = waiting.iter().filter(before).count() + 1;
         Some(format!(
             "{} of {} in the queue of framework {}, {}",
-            ordinal(place),
+            ordinal(position),
             waiting.len(),
             task.spec.framework,
-            self.words()
+            self.policy_description()
         ))
     }
 
-    fn words(&self) -> &'static str {
+    fn policy_description(&self) -> &'static str {
         match self.policy {
             QueuePolicy::Fifo => "oldest first",
             QueuePolicy::Priority => "by priority",
@@ -63,12 +63,12 @@ impl ExplainedQueueOrder {
         }
     }
 
-    fn rank(&self, task: &Task) -> QueueSortKey {
+    fn sort_key(&self, task: &Task) -> QueueSortKey {
         let created = task.metadata.creation_timestamp.as_ref();
         let created = created.map_or(0, |time| time.0.as_millisecond());
         let priority = i64::from(task.spec.priority);
-        let lasts = task.spec.expected_duration;
-        let lasts = lasts.map_or(i64::MAX, |lasts| signed(Span::ms(lasts)));
+        let duration = task.spec.expected_duration;
+        let duration = duration.map_or(i64::MAX, |duration| saturating_i64(Span::ms(duration)));
         let (first, second) = match (self.policy, self.ageing_ms) {
             (QueuePolicy::Fifo, _) => (0, 0),
             (QueuePolicy::Priority, 0) => (-priority, 0),
@@ -76,14 +76,16 @@ impl ExplainedQueueOrder {
                 let ahead = priority.saturating_mul(ageing);
                 (created.saturating_sub(ahead), -priority)
             }
-            (QueuePolicy::ShortestJobFirst, 0) => (lasts, 0),
+            (QueuePolicy::ShortestJobFirst, 0) => (duration, 0),
             (QueuePolicy::ShortestJobFirst, ageing) => {
-                (created.saturating_add(lasts.min(ageing)), lasts)
+                (created.saturating_add(duration.min(ageing)), duration)
             }
             (QueuePolicy::LimitedPrice, _) => {
                 // Non-negative floats sort in the same order as their bit patterns.
-                let price = Price::of(task, &self.total).share_per_bid.map(f64::to_bits);
-                (price.map_or(i64::MAX, signed), -priority)
+                let price = Price::new(task, &self.total)
+                    .share_per_bid
+                    .map(f64::to_bits);
+                (price.map_or(i64::MAX, saturating_i64), -priority)
             }
         };
         (first, second, created)
@@ -108,13 +110,13 @@ pub(crate) struct Price {
 
 impl Price {
     /// Computes the price in a cluster with `total` resources.
-    pub(crate) fn of(task: &Task, total: &Resources) -> Self {
+    pub(crate) fn new(task: &Task, total: &Resources) -> Self {
         let requested = task.spec.resources.exact().unwrap_or_default();
-        let most = requested.dominant_share(total);
+        let dominant = requested.dominant_share(total);
         let bid = task.spec.bid.unwrap_or_default();
-        let share = most.map_or(0.0, |(_, share)| share.to_f64());
+        let share = dominant.map_or(0.0, |(_, share)| share.to_f64());
         Self {
-            dominant: most.map(|(name, share)| (name.to_owned(), share)),
+            dominant: dominant.map(|(name, share)| (name.to_owned(), share)),
             bid,
             share_per_bid: (bid > 0.0).then(|| share / bid),
         }
@@ -145,13 +147,13 @@ impl Price {
     }
 }
 
-fn signed(ms: u64) -> i64 {
+fn saturating_i64(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
 }
 
 /// `1st`, `2nd`, `11th`
 fn ordinal(n: usize) -> String {
-    let ending = if (11..=13).contains(&(n % 100)) {
+    let suffix = if (11..=13).contains(&(n % 100)) {
         "th"
     } else {
         match n % 10 {
@@ -161,7 +163,7 @@ fn ordinal(n: usize) -> String {
             _ => "th",
         }
     };
-    format!("{n}{ending}")
+    format!("{n}{suffix}")
 }
 
 #[cfg(test)]
@@ -189,7 +191,7 @@ mod tests {
             "spec": { "pool": "p" },
         });
         let total: manifests::resources::ResourceList = "cpus=10".parse().unwrap();
-        ExplainedQueueOrder::of(
+        ExplainedQueueOrder::new(
             &serde_json::from_value(framework).unwrap(),
             &serde_json::from_value(pool).unwrap(),
             total.exact().unwrap(),
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_price_shows_its_numbers() {
+    fn price_shows_bid_share_and_ratio() {
         let total: manifests::resources::ResourceList = "cpus=10".parse().unwrap();
         let total = total.exact().unwrap();
         let bidder = json!({ "bid": 10.0, "resources": { "cpus": "5" } });
@@ -242,7 +244,10 @@ mod tests {
                 "has no bid for R = 0: tasks with a bid are scheduled first",
             ),
         ] {
-            assert_eq!(Price::of(&task("t", 0, &spec), &total).describe(), expected);
+            assert_eq!(
+                Price::new(&task("t", 0, &spec), &total).describe(),
+                expected
+            );
         }
     }
 

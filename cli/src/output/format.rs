@@ -20,7 +20,7 @@ pub(crate) enum OutputFormat {
     /// `kind.group/name`.
     Name,
     /// A JSONPath template.
-    Path(JsonPathTemplate),
+    JsonPath(JsonPathTemplate),
 }
 
 /// Whether to show `metadata.managedFields`, which are long and rarely wanted.
@@ -34,20 +34,20 @@ pub(crate) enum ManagedFieldsVisibility {
 
 impl ManagedFieldsVisibility {
     /// Returns the object or List, with `managedFields` removed if they are hidden.
-    fn of(self, object: &Value) -> Cow<'_, Value> {
+    fn apply(self, object: &Value) -> Cow<'_, Value> {
         if self == Self::Shown {
             return Cow::Borrowed(object);
         }
         let mut object = object.clone();
-        hide(&mut object);
+        remove_managed_fields(&mut object);
         if let Some(items) = object.get_mut("items").and_then(Value::as_array_mut) {
-            items.iter_mut().for_each(hide);
+            items.iter_mut().for_each(remove_managed_fields);
         }
         Cow::Owned(object)
     }
 }
 
-fn hide(object: &mut Value) {
+fn remove_managed_fields(object: &mut Value) {
     let metadata = object.get_mut("metadata");
     if let Some(metadata) = metadata.and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
@@ -59,7 +59,7 @@ impl FromStr for OutputFormat {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if let Some(template) = text.strip_prefix("jsonpath=") {
-            return JsonPathTemplate::parse(template).map(Self::Path);
+            return JsonPathTemplate::parse(template).map(Self::JsonPath);
         }
         match text {
             "wide" => Ok(Self::Wide),
@@ -77,7 +77,7 @@ impl OutputFormat {
         match self {
             Self::Yaml(_) => Self::Yaml(ManagedFieldsVisibility::Shown),
             Self::Json(_) => Self::Json(ManagedFieldsVisibility::Shown),
-            other @ (Self::Wide | Self::Name | Self::Path(_)) => other,
+            other @ (Self::Wide | Self::Name | Self::JsonPath(_)) => other,
         }
     }
 
@@ -85,7 +85,7 @@ impl OutputFormat {
     pub(crate) fn print(&self, object: &Value, label: &str) -> CliResult {
         let text = self.render(object, label);
         match self {
-            Self::Path(_) => super::raw(text.as_bytes()),
+            Self::JsonPath(_) => super::raw(text.as_bytes()),
             Self::Wide | Self::Yaml(_) | Self::Json(_) | Self::Name => super::line(&text),
         }
     }
@@ -94,13 +94,13 @@ impl OutputFormat {
     pub(crate) fn render(&self, object: &Value, label: &str) -> String {
         match self {
             Self::Yaml(managed) => {
-                let text = manifests::decode::to_yaml(&managed.of(object));
+                let text = manifests::decode::to_yaml(&managed.apply(object));
                 text.trim_end().to_owned()
             }
             Self::Json(managed) => {
-                serde_json::to_string_pretty(&managed.of(object)).unwrap_or_default()
+                serde_json::to_string_pretty(&managed.apply(object)).unwrap_or_default()
             }
-            Self::Path(template) => template.render(object),
+            Self::JsonPath(template) => template.render(object),
             Self::Name | Self::Wide => {
                 format!(
                     "{label}/{}",
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms_are_parsed_and_rendered() {
+    fn formats_are_parsed_and_rendered() {
         let object = json!({"metadata": {"name": "x"}});
         let render = |form: &str| {
             form.parse::<OutputFormat>()

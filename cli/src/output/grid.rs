@@ -15,13 +15,13 @@ impl Grid {
     pub(crate) fn new(headings: &[&str]) -> Self {
         let mut grid = Self::default();
         if !headings.is_empty() {
-            grid.row(headings.iter().map(|&h| h.to_owned()).collect());
+            grid.add_row(headings.iter().map(|&h| h.to_owned()).collect());
         }
         grid
     }
 
     /// Adds a row.
-    pub(crate) fn row(&mut self, cells: Vec<String>) {
+    pub(crate) fn add_row(&mut self, cells: Vec<String>) {
         self.widths.resize(self.widths.len().max(cells.len()), 0);
         for (width, cell) in self.widths.iter_mut().zip(&cells) {
             *width = (*width).max(cell.chars().count());
@@ -36,7 +36,7 @@ impl Grid {
     }
 
     /// Renders all rows.
-    pub(crate) fn text(mut self) -> String {
+    pub(crate) fn render(mut self) -> String {
         self.drain().join("\n")
     }
 
@@ -56,15 +56,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_and_stay_so() {
+    fn columns_stay_aligned_across_batches() {
         let mut grid = Grid::new(&["NAME", "STATE"]);
-        grid.row(vec!["longer-name".into(), "Running".into()]);
-        grid.row(vec!["é".into(), String::new()]);
+        grid.add_row(vec!["longer-name".into(), "Running".into()]);
+        grid.add_row(vec!["é".into(), String::new()]);
         assert_eq!(
             grid.drain(),
             ["NAME          STATE", "longer-name   Running", "é"]
         );
-        grid.row(vec!["b".into(), "Failed".into()]);
+        grid.add_row(vec!["b".into(), "Failed".into()]);
         assert_eq!(grid.drain(), ["b             Failed"]);
     }
 }

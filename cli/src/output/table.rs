@@ -15,7 +15,7 @@ pub(crate) struct TableStyle<'a> {
 
 /// Returns the column headers in upper case.
 pub(crate) fn headings(table: &Value, style: TableStyle<'_>) -> Vec<String> {
-    let columns = shown(table, style);
+    let columns = visible_columns(table, style);
     let names = columns
         .iter()
         .map(|&(_, column)| text(&column["name"]).to_uppercase());
@@ -29,7 +29,7 @@ pub(crate) fn headings(table: &Value, style: TableStyle<'_>) -> Vec<String> {
 
 /// Returns the cells of each row.
 pub(crate) fn rows(table: &Value, columns: &Value, style: TableStyle<'_>) -> Vec<Vec<String>> {
-    let shown = shown(columns, style);
+    let shown = visible_columns(columns, style);
     let rows = table["rows"].as_array().map_or(&[][..], Vec::as_slice);
     rows.iter().map(|row| cells(row, &shown, style)).collect()
 }
@@ -38,9 +38,9 @@ fn cells(row: &Value, columns: &[(usize, &Value)], style: TableStyle<'_>) -> Vec
     let namespace = style
         .namespaces
         .then(|| text(&row["object"]["metadata"]["namespace"]));
-    let cells = columns.iter().enumerate().map(|(place, &(index, _))| {
+    let cells = columns.iter().enumerate().map(|(position, &(index, _))| {
         let cell = text(&row["cells"][index]);
-        if place == 0 {
+        if position == 0 {
             format!("{}{cell}", style.prefix)
         } else {
             cell
@@ -50,7 +50,7 @@ fn cells(row: &Value, columns: &[(usize, &Value)], style: TableStyle<'_>) -> Vec
 }
 
 /// Returns the index and definition of each visible column.
-fn shown<'a>(table: &'a Value, style: TableStyle<'_>) -> Vec<(usize, &'a Value)> {
+fn visible_columns<'a>(table: &'a Value, style: TableStyle<'_>) -> Vec<(usize, &'a Value)> {
     let columns = table["columnDefinitions"]
         .as_array()
         .map_or(&[][..], Vec::as_slice);

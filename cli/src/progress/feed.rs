@@ -17,19 +17,21 @@ const BACKLOG: usize = 256;
 #[derive(Clone, Debug)]
 pub(crate) enum ProgressUpdate {
     /// A complete list of tasks.
-    All(Vec<Task>),
+    TaskList(Vec<Task>),
     /// One change.
-    One(Event),
+    Change(Event),
 }
 
 impl ProgressUpdate {
     /// Converts the update to tracker events.
     pub(crate) fn into_events(self) -> Vec<Event> {
         match self {
-            Self::One(event) => vec![event],
-            Self::All(tasks) => {
-                let present = tasks.iter().map(TrackedKey::of).collect();
-                let seen = tasks.into_iter().map(|task| Event::Seen(Box::new(task)));
+            Self::Change(event) => vec![event],
+            Self::TaskList(tasks) => {
+                let present = tasks.iter().map(TrackedKey::from_object).collect();
+                let seen = tasks
+                    .into_iter()
+                    .map(|task| Event::TaskUpdated(Box::new(task)));
                 seen.chain([Event::Listed(present)]).collect()
             }
         }
@@ -50,19 +52,19 @@ pub(crate) fn start(
     };
     if with_groups {
         let follow = FailoverCollection::follow(clusters.clone(), path("taskgroups"), JSON);
-        tokio::spawn(groups(follow, sender.clone()));
+        tokio::spawn(watch_groups(follow, sender.clone()));
     }
     let follow = FailoverCollection::follow(clusters, path("tasks"), JSON);
-    tokio::spawn(tasks(follow, sender));
+    tokio::spawn(watch_tasks(follow, sender));
     receiver
 }
 
-async fn tasks(mut follow: ListWatcher<FailoverCollection>, sender: Sender<ProgressUpdate>) {
+async fn watch_tasks(mut watcher: ListWatcher<FailoverCollection>, sender: Sender<ProgressUpdate>) {
     // The items of the list in progress, or `None` once it is complete.
     let mut listed = None;
     loop {
         let change = tokio::select! {
-            change = follow.next() => change,
+            change = watcher.next() => change,
             () = sender.closed() => return,
         };
         let update = match change {
@@ -75,12 +77,15 @@ async fn tasks(mut follow: ListWatcher<FailoverCollection>, sender: Sender<Progr
                     listed.push(task);
                     None
                 }
-                (Some(task), None) => Some(ProgressUpdate::One(Event::Seen(Box::new(task)))),
+                (Some(task), None) => {
+                    Some(ProgressUpdate::Change(Event::TaskUpdated(Box::new(task))))
+                }
                 (None, _) => None,
             },
-            Ok(ListWatchUpdate::Deleted(object)) => read(object)
-                .map(|task: Task| ProgressUpdate::One(Event::Gone(TrackedKey::of(&task)))),
-            Ok(ListWatchUpdate::Synced(_)) => listed.take().map(ProgressUpdate::All),
+            Ok(ListWatchUpdate::Deleted(object)) => read(object).map(|task: Task| {
+                ProgressUpdate::Change(Event::TaskDeleted(TrackedKey::from_object(&task)))
+            }),
+            Ok(ListWatchUpdate::Synced(_)) => listed.take().map(ProgressUpdate::TaskList),
             Err(error) => {
                 tracing::debug!(%error, "task watch failed");
                 None
@@ -94,19 +99,21 @@ async fn tasks(mut follow: ListWatcher<FailoverCollection>, sender: Sender<Progr
     }
 }
 
-async fn groups(mut follow: ListWatcher<FailoverCollection>, sender: Sender<ProgressUpdate>) {
+async fn watch_groups(
+    mut watcher: ListWatcher<FailoverCollection>,
+    sender: Sender<ProgressUpdate>,
+) {
     loop {
         let change = tokio::select! {
-            change = follow.next() => change,
+            change = watcher.next() => change,
             () = sender.closed() => return,
         };
         let event = match change {
             Ok(ListWatchUpdate::Item(object)) => {
-                read(object).map(|group| Event::Group(Box::new(group)))
+                read(object).map(|group| Event::GroupUpdated(Box::new(group)))
             }
-            Ok(ListWatchUpdate::Deleted(object)) => {
-                read(object).map(|group: TaskGroup| Event::GroupDeleted(TrackedKey::of(&group)))
-            }
+            Ok(ListWatchUpdate::Deleted(object)) => read(object)
+                .map(|group: TaskGroup| Event::GroupDeleted(TrackedKey::from_object(&group))),
             Ok(ListWatchUpdate::Reset | ListWatchUpdate::Synced(_)) => None,
             Err(error) => {
                 tracing::debug!(%error, "task group watch failed");
@@ -114,7 +121,7 @@ async fn groups(mut follow: ListWatcher<FailoverCollection>, sender: Sender<Prog
             }
         };
         if let Some(event) = event
-            && sender.send(ProgressUpdate::One(event)).await.is_err()
+            && sender.send(ProgressUpdate::Change(event)).await.is_err()
         {
             return;
         }

@@ -12,7 +12,7 @@ const DEFAULT_SIZE: (usize, usize) = (24, 100);
 #[derive(Debug)]
 pub(crate) struct Screen {
     live: bool,
-    drawn: usize,
+    drawn_lines: usize,
 }
 
 impl Screen {
@@ -21,7 +21,7 @@ impl Screen {
         let dumb = std::env::var_os("TERM").is_none_or(|term| term == "dumb");
         Self {
             live: stdout().is_terminal() && !dumb,
-            drawn: 0,
+            drawn_lines: 0,
         }
     }
 
@@ -44,33 +44,33 @@ impl Screen {
         if !self.live {
             return;
         }
-        let (height, width) = size();
+        let (height, width) = terminal_size();
         let rows_max = height.saturating_sub(2).max(1);
-        let mut text = self.erase();
+        let mut text = self.erase_sequence();
         for line in lines.iter().take(rows_max) {
             text.extend(line.chars().take(width));
             text.push('\n');
         }
-        self.drawn = lines.len().min(rows_max);
+        self.drawn_lines = lines.len().min(rows_max);
         write(&text);
     }
 
     /// Removes the block.
     pub(crate) fn clear(&mut self) {
-        let erase = self.erase();
-        self.drawn = 0;
+        let erase = self.erase_sequence();
+        self.drawn_lines = 0;
         write(&erase);
     }
 
-    fn erase(&self) -> String {
-        match self.drawn {
+    fn erase_sequence(&self) -> String {
+        match self.drawn_lines {
             0 => String::new(),
             lines => format!("\x1b[{lines}A\x1b[J"),
         }
     }
 }
 
-fn size() -> (usize, usize) {
+fn terminal_size() -> (usize, usize) {
     let Ok(size) = rustix::termios::tcgetwinsize(stdout()) else {
         return DEFAULT_SIZE;
     };

@@ -30,7 +30,7 @@ pub(crate) struct TrackedKey {
 
 impl TrackedKey {
     /// Returns the key of an object.
-    pub(crate) fn of(object: &impl kube::ResourceExt) -> Self {
+    pub(crate) fn from_object(object: &impl kube::ResourceExt) -> Self {
         Self {
             namespace: object.namespace().unwrap_or_default(),
             name: object.name_any(),
@@ -38,7 +38,7 @@ impl TrackedKey {
     }
 
     /// Formats the key as `task/x`, adding the namespace unless it is `default`.
-    fn shown(&self, kind: &str) -> String {
+    fn format_as(&self, kind: &str) -> String {
         match self.namespace.as_str() {
             "default" | "" => format!("{kind}/{}", self.name),
             namespace => format!("{kind}/{} in {namespace}", self.name),
@@ -49,7 +49,7 @@ impl TrackedKey {
 /// Formats the key as a task.
 impl std::fmt::Display for TrackedKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.shown("task"))
+        f.write_str(&self.format_as("task"))
     }
 }
 
@@ -79,13 +79,13 @@ impl ProgressTarget {
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     /// A task was added or updated.
-    Seen(Box<Task>),
+    TaskUpdated(Box<Task>),
     /// A task was deleted.
-    Gone(TrackedKey),
+    TaskDeleted(TrackedKey),
     /// A list has completed. Tasks that are not in it do not exist.
     Listed(Vec<TrackedKey>),
     /// A group was added or updated.
-    Group(Box<TaskGroup>),
+    GroupUpdated(Box<TaskGroup>),
     /// A group was deleted.
     GroupDeleted(TrackedKey),
 }
@@ -106,23 +106,23 @@ pub(crate) struct FailedWorkload {
     /// The kind and name, e.g. `task/x`.
     pub(crate) subject: String,
     /// The state, reason, message and exit code, where known.
-    pub(crate) why: String,
+    pub(crate) reason: String,
     /// The task whose log has details. `None` if the task, and so its log, was deleted.
     pub(crate) log: Option<TrackedKey>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct TrackedTask {
-    seen: Option<ObservedTaskState>,
-    end: Option<FinalResult>,
-    is_gone: bool,
+    observed: Option<ObservedTaskState>,
+    result: Option<FinalResult>,
+    is_deleted: bool,
     printed_reason: String,
     /// The group that must own the task, and the spec that the group wants it to run.
     group: Option<(TrackedKey, Option<TaskSpec>)>,
     /// The UID of that group, if known.
     owner: Option<String>,
     /// A final result that a pending change to the group may still invalidate.
-    tentative_end: Option<FinalResult>,
+    tentative_result: Option<FinalResult>,
 }
 
 #[derive(Clone, Debug)]
@@ -138,7 +138,7 @@ struct ObservedTaskState {
 impl TrackedTask {
     /// Returns false for a task with this name that the group does not own, such as one left by an
     /// earlier group with the same name.
-    fn is_about(&self, task: &Task) -> bool {
+    fn matches_task(&self, task: &Task) -> bool {
         let Some((group, _)) = &self.group else {
             return true;
         };
@@ -149,18 +149,18 @@ impl TrackedTask {
             .any(|owner| owner.name == group.name)
     }
 
-    fn is_of(&self, group: &TrackedKey) -> bool {
+    fn belongs_to(&self, group: &TrackedKey) -> bool {
         self.group.as_ref().is_some_and(|(of, _)| of == group)
     }
 
-    fn update_end(&mut self, task: &Task, status: &TaskStatus) {
-        let end = final_state::of_task(task);
+    fn update_result(&mut self, task: &Task, status: &TaskStatus) {
+        let end = final_state::task_result(task);
         // The group was changed, and the task has not been updated yet.
         let wanted = self.group.as_ref().and_then(|(_, wanted)| wanted.as_ref());
         if wanted.is_some_and(|wanted| is_outdated(wanted, status)) {
-            (self.end, self.tentative_end) = (None, end);
+            (self.result, self.tentative_result) = (None, end);
         } else {
-            (self.end, self.tentative_end) = (end, None);
+            (self.result, self.tentative_result) = (end, None);
         }
     }
 }
@@ -175,10 +175,12 @@ pub(crate) struct ProgressTracker {
 impl ProgressTracker {
     /// Creates a tracker for these targets.
     pub(crate) fn new(goals: Vec<ProgressTarget>) -> Self {
-        let mut board = Self::default();
+        let mut tracker = Self::default();
         for goal in goals {
             match goal {
-                ProgressTarget::Task(key) => _ = board.entries.insert(key, TrackedTask::default()),
+                ProgressTarget::Task(key) => {
+                    _ = tracker.entries.insert(key, TrackedTask::default())
+                }
                 ProgressTarget::Group(group, uid, members) => {
                     for (key, wanted) in members {
                         let entry = TrackedTask {
@@ -186,53 +188,53 @@ impl ProgressTracker {
                             owner: uid.clone(),
                             ..TrackedTask::default()
                         };
-                        board.entries.insert(key, entry);
+                        tracker.entries.insert(key, entry);
                     }
-                    board.groups.insert(group, TrackedGroup::default());
+                    tracker.groups.insert(group, TrackedGroup::default());
                 }
             }
         }
-        board
+        tracker
     }
 
     /// Handles an event and returns the lines to print. Ignores objects that are not followed.
     pub(crate) fn observe(&mut self, event: Event, now_ms: u64) -> Vec<ProgressLine> {
         match event {
-            Event::Seen(task) => self.seen(&task, now_ms).into_iter().collect(),
-            Event::Gone(key) => self.gone(&key).into_iter().collect(),
-            Event::Listed(present) => self.listed(&present),
-            Event::Group(group) => {
-                let key = TrackedKey::of(&*group);
+            Event::TaskUpdated(task) => self.on_task_update(&task, now_ms).into_iter().collect(),
+            Event::TaskDeleted(key) => self.on_task_delete(&key).into_iter().collect(),
+            Event::Listed(present) => self.on_list(&present),
+            Event::GroupUpdated(group) => {
+                let key = TrackedKey::from_object(&*group);
                 let tracked_group = self.groups.get_mut(&key);
                 let line = tracked_group
-                    .and_then(|tracked_group| tracked_group.seen(&key, &group, now_ms));
+                    .and_then(|tracked_group| tracked_group.on_update(&key, &group, now_ms));
                 line.into_iter().collect()
             }
             Event::GroupDeleted(key) => {
                 let tracked_group = self.groups.get_mut(&key);
-                let line = tracked_group.and_then(|tracked_group| tracked_group.deleted(&key));
+                let line = tracked_group.and_then(|tracked_group| tracked_group.on_delete(&key));
                 line.into_iter().collect()
             }
         }
     }
 
-    fn seen(&mut self, task: &Task, now_ms: u64) -> Option<ProgressLine> {
-        let key = TrackedKey::of(task);
+    fn on_task_update(&mut self, task: &Task, now_ms: u64) -> Option<ProgressLine> {
+        let key = TrackedKey::from_object(task);
         let entry = self.entries.get_mut(&key)?;
         let version = task.metadata.resource_version.as_ref();
         let version = version.and_then(|text| text.parse().ok()).unwrap_or(0);
         let is_old = entry
-            .seen
+            .observed
             .as_ref()
             .is_some_and(|seen| version < seen.version);
-        if is_old || !entry.is_about(task) {
+        if is_old || !entry.matches_task(task) {
             return None;
         }
         let none = TaskStatus::default();
         let status = task.status.as_ref().unwrap_or(&none);
-        entry.update_end(task, status);
-        entry.is_gone = false;
-        let before = entry.seen.take();
+        entry.update_result(task, status);
+        entry.is_deleted = false;
+        let before = entry.observed.take();
         let same = before
             .as_ref()
             .filter(|b| b.state == status.state && b.attempt == status.attempt);
@@ -253,23 +255,26 @@ impl ProgressTracker {
             version,
         };
         let line = same.is_none().then(|| {
-            let text = format!("{key}  {}", change(before.as_ref(), &seen, status));
+            let text = format!(
+                "{key}  {}",
+                format_transition(before.as_ref(), &seen, status)
+            );
             ProgressLine {
                 text,
                 persistent: seen.state.is_terminal(),
             }
         });
-        entry.seen = Some(seen);
+        entry.observed = Some(seen);
         line
     }
 
-    fn gone(&mut self, key: &TrackedKey) -> Option<ProgressLine> {
+    fn on_task_delete(&mut self, key: &TrackedKey) -> Option<ProgressLine> {
         let entry = self.entries.get_mut(key)?;
-        if entry.end.is_some() || entry.seen.is_none() {
+        if entry.result.is_some() || entry.observed.is_none() {
             return None;
         }
-        entry.is_gone = true;
-        entry.end = Some(FinalResult::Failed(
+        entry.is_deleted = true;
+        entry.result = Some(FinalResult::Failed(
             "was deleted before it finished".to_owned(),
         ));
         Some(ProgressLine {
@@ -278,22 +283,27 @@ impl ProgressTracker {
         })
     }
 
-    fn listed(&mut self, present: &[TrackedKey]) -> Vec<ProgressLine> {
+    fn on_list(&mut self, present: &[TrackedKey]) -> Vec<ProgressLine> {
         let absent = self.entries.keys().filter(|key| !present.contains(key));
         let absent: Vec<TrackedKey> = absent.cloned().collect();
-        absent.iter().filter_map(|key| self.gone(key)).collect()
+        absent
+            .iter()
+            .filter_map(|key| self.on_task_delete(key))
+            .collect()
     }
 
     /// Returns time-triggered lines: why tasks are pending, once per reason.
     pub(crate) fn tick(&mut self, now_ms: u64) -> Vec<ProgressLine> {
         let mut lines = Vec::new();
         for (key, entry) in &mut self.entries {
-            let Some(seen) = &entry.seen else { continue };
+            let Some(seen) = &entry.observed else {
+                continue;
+            };
             let since_ms = now_ms.saturating_sub(seen.since_ms);
             if since_ms >= TRUST_STATUS_AFTER_MS
-                && let Some(end) = entry.tentative_end.take()
+                && let Some(end) = entry.tentative_result.take()
             {
-                entry.end = Some(end);
+                entry.result = Some(end);
             }
             let waits = seen.state == TaskState::Pending && !seen.pending_reason.is_empty();
             if since_ms >= EXPLAIN_AFTER_MS && waits && entry.printed_reason != seen.pending_reason
@@ -306,42 +316,42 @@ impl ProgressTracker {
             }
         }
         for (key, group) in &mut self.groups {
-            let members = self.entries.values().filter(|entry| entry.is_of(key));
-            let mut open = members.filter(|entry| entry.end.is_none()).peekable();
+            let members = self.entries.values().filter(|entry| entry.belongs_to(key));
+            let mut open = members.filter(|entry| entry.result.is_none()).peekable();
             // Use the group's status for tasks that were never observed.
-            if open.peek().is_some() && open.all(|entry| entry.seen.is_none()) {
-                group.accept_reported_end(now_ms);
+            if open.peek().is_some() && open.all(|entry| entry.observed.is_none()) {
+                group.accept_reported_result(now_ms);
             }
         }
         lines
     }
 
     /// Returns the unfinished tasks of unfinished groups, and unfinished standalone tasks.
-    fn open(&self) -> impl Iterator<Item = (&TrackedKey, &TrackedTask)> {
+    fn unfinished_entries(&self) -> impl Iterator<Item = (&TrackedKey, &TrackedTask)> {
         self.entries.iter().filter(|(_, entry)| {
             let group = entry
                 .group
                 .as_ref()
                 .and_then(|(group, _)| self.groups.get(group));
-            entry.end.is_none() && !group.is_some_and(TrackedGroup::has_ended)
+            entry.result.is_none() && !group.is_some_and(TrackedGroup::has_ended)
         })
     }
 
     /// Returns true if every task has reached a final state.
-    pub(crate) fn done(&self) -> bool {
-        self.open().next().is_none()
+    pub(crate) fn is_done(&self) -> bool {
+        self.unfinished_entries().next().is_none()
     }
 
     /// Returns the tasks and groups that failed.
     pub(crate) fn failures(&self) -> Vec<FailedWorkload> {
         let tasks = self.entries.iter().filter_map(|(key, entry)| {
-            let FinalResult::Failed(why) = entry.end.clone()? else {
+            let FinalResult::Failed(reason) = entry.result.clone()? else {
                 return None;
             };
             Some(FailedWorkload {
                 subject: key.to_string(),
-                why,
-                log: (!entry.is_gone).then(|| key.clone()),
+                reason,
+                log: (!entry.is_deleted).then(|| key.clone()),
             })
         });
         let groups = self.groups.iter();
@@ -351,11 +361,13 @@ impl ProgressTracker {
 
     /// Returns a status line for each unfinished task.
     pub(crate) fn unfinished(&self) -> Vec<String> {
-        let lines = self.open().map(|(key, entry)| match &entry.seen {
-            None => format!("{key} does not exist (yet)"),
-            Some(seen) if seen.pending_reason.is_empty() => format!("{key} is {}", seen.state),
-            Some(seen) => format!("{key} is {}: {}", seen.state, seen.pending_reason),
-        });
+        let lines = self
+            .unfinished_entries()
+            .map(|(key, entry)| match &entry.observed {
+                None => format!("{key} does not exist (yet)"),
+                Some(seen) if seen.pending_reason.is_empty() => format!("{key} is {}", seen.state),
+                Some(seen) => format!("{key} is {}: {}", seen.state, seen.pending_reason),
+            });
         lines.collect()
     }
 
@@ -363,8 +375,8 @@ impl ProgressTracker {
     pub(crate) fn summary(&self) -> String {
         let mut counts: BTreeMap<&'static str, usize> = BTreeMap::new();
         for entry in self.entries.values() {
-            let word = match &entry.seen {
-                _ if entry.is_gone => "deleted",
+            let word = match &entry.observed {
+                _ if entry.is_deleted => "deleted",
                 Some(seen) => seen.state.as_str(),
                 None => "not created yet",
             };
@@ -382,8 +394,8 @@ impl ProgressTracker {
     /// Returns a row for each unfinished task: name, state, agent, time in that state, and pending
     /// reason.
     pub(crate) fn rows(&self, now_ms: u64) -> Vec<Vec<String>> {
-        let rows = self.open().filter_map(|(key, entry)| {
-            let seen = entry.seen.as_ref()?;
+        let rows = self.unfinished_entries().filter_map(|(key, entry)| {
+            let seen = entry.observed.as_ref()?;
             let since = now_ms.saturating_sub(seen.since_ms) / 100;
             let waits = if seen.state == TaskState::Pending {
                 seen.pending_reason.clone()
@@ -403,7 +415,7 @@ impl ProgressTracker {
 }
 
 /// Formats a transition such as `Pending → Running on a1`.
-fn change(
+fn format_transition(
     before: Option<&ObservedTaskState>,
     now: &ObservedTaskState,
     status: &TaskStatus,
@@ -411,7 +423,7 @@ fn change(
     let mut text = before.map_or_else(String::new, |before| format!("{} → ", before.state));
     text.push_str(now.state.as_str());
     if now.state.is_terminal() && now.state != TaskState::Finished {
-        text.push_str(&explain::because(status));
+        text.push_str(&explain::reason_suffix(status));
     } else if now.state.is_active() && !now.agent.is_empty() {
         text.push_str(&format!("  on {}", now.agent));
     }

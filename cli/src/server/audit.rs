@@ -59,9 +59,9 @@ impl Args {
         Ok(Some(AuditOptions {
             path,
             policy,
-            file_bytes: self.audit_log_maxsize.max(1).saturating_mul(1 << 20),
+            file_bytes_max: self.audit_log_maxsize.max(1).saturating_mul(1 << 20),
             backups: self.audit_log_maxbackup,
-            age: DAY.saturating_mul(self.audit_log_maxage),
+            age_max: DAY.saturating_mul(self.audit_log_maxage),
         }))
     }
 
@@ -71,9 +71,9 @@ impl Args {
         };
         let shown = path.display();
         let unreadable = || CliError::usage(format!("--audit-policy-file {shown} cannot be read"));
-        let bytes = std::fs::read(path).map_err(|error| unreadable().because(error))?;
-        let text = decode::text(&bytes).map_err(|error| unreadable().because(error))?;
+        let bytes = std::fs::read(path).map_err(|error| unreadable().with_cause(error))?;
+        let text = decode::to_text(&bytes).map_err(|error| unreadable().with_cause(error))?;
         AuditPolicy::parse(&text)
-            .map_err(|why| CliError::usage(format!("--audit-policy-file {shown}: {why}")))
+            .map_err(|reason| CliError::usage(format!("--audit-policy-file {shown}: {reason}")))
     }
 }

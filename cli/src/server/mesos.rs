@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::{Args, address};
+use super::{Args, resolve_address};
 use crate::exit::{CliError, CliResult};
 
 /// Binds immediately, so that a port conflict fails startup, then serves until `stop` is cancelled.
@@ -23,15 +23,15 @@ pub(super) async fn serve(
         Some(listen) => Some(bind("--mesos-zk-listen", listen).await?),
         None => None,
     };
-    let (acting, policy) = (handle.clone(), handle.clone());
+    let (impersonator, policy) = (handle.clone(), handle.clone());
     let options = master::Options {
         client: handle.client(),
-        impersonate: Arc::new(move |name, groups| acting.acting(name, groups)),
+        impersonate: Arc::new(move |name, groups| impersonator.client_as(name, groups)),
         authorize: Arc::new(move |user, groups, verb, plural, object| {
             policy.allows(user, groups, verb, plural, object)
         }),
         server: args.name.clone(),
-        advertise: advertised(args, &listener),
+        advertise: advertised_address(args, &listener),
         zookeeper,
         tls: args.mesos_tls.then(|| handle.tls()),
     };
@@ -44,7 +44,7 @@ pub(super) async fn serve(
 }
 
 /// Returns the advertised address: the host from `--advertise` with this listener's port.
-fn advertised(args: &Args, listener: &TcpListener) -> Option<SocketAddr> {
+fn advertised_address(args: &Args, listener: &TcpListener) -> Option<SocketAddr> {
     let advertise = args.advertise.as_deref()?;
     let port = listener.local_addr().ok()?.port();
     let host = advertise
@@ -56,10 +56,10 @@ fn advertised(args: &Args, listener: &TcpListener) -> Option<SocketAddr> {
 }
 
 async fn bind(flag: &str, listen: &str) -> CliResult<TcpListener> {
-    let address = address(flag, listen)?;
+    let address = resolve_address(flag, listen)?;
     TcpListener::bind(address).await.map_err(|error| {
         CliError::new(format!("cannot listen on {address} for the Mesos API"))
-            .because(error)
+            .with_cause(error)
             .hint(format!("choose another address with {flag}"))
     })
 }

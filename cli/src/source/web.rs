@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use client::edge::proxy::{self, of_environment};
+use client::edge::proxy::{self, from_env};
 use http::header::LOCATION;
 use http::{Request, Response, Uri};
 use http_body_util::{BodyExt, Limited};
@@ -22,46 +22,50 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const BYTES_MAX: usize = 64 << 20;
 
 /// Returns the argument as a URL, if it is one.
-pub(super) fn address(file: &Path) -> Option<&str> {
+pub(super) fn as_url(file: &Path) -> Option<&str> {
     let text = file.to_str()?;
     let is_web = text.starts_with("https://") || text.starts_with("http://");
     is_web.then_some(text)
 }
 
 /// Downloads the URL.
-pub(super) fn read(address: &str) -> CliResult<Vec<u8>> {
+pub(super) fn download(address: &str) -> CliResult<Vec<u8>> {
     let reading = || -> CliResult<Vec<u8>> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
-            let read = tokio::time::timeout(TIMEOUT, follow(address));
-            let late = |_| Err(refused(address, "timed out after one minute"));
+            let read = tokio::time::timeout(TIMEOUT, get_following_redirects(address));
+            let late = |_| Err(read_error_with(address, "timed out after one minute"));
             read.await.unwrap_or_else(late)
         })
     };
     // Use a separate thread, because the caller may be inside a runtime, which must not block on
     // another one.
     let read = std::thread::scope(|scope| scope.spawn(reading).join());
-    read.unwrap_or_else(|_panic| Err(unread(address)))
+    read.unwrap_or_else(|_panic| Err(read_error(address)))
 }
 
-fn unread(address: &str) -> CliError {
+fn read_error(address: &str) -> CliError {
     CliError::new(format!("{address} cannot be read"))
 }
 
-fn refused(address: &str, why: &str) -> CliError {
-    CliError::new(format!("{address} cannot be read: {why}"))
+fn read_error_with(address: &str, reason: &str) -> CliError {
+    CliError::new(format!("{address} cannot be read: {reason}"))
 }
 
-async fn follow(address: &str) -> CliResult<Vec<u8>> {
-    let mut uri: Uri = address.parse().map_err(|e| unread(address).because(e))?;
+async fn get_following_redirects(address: &str) -> CliResult<Vec<u8>> {
+    let mut uri: Uri = address
+        .parse()
+        .map_err(|e| read_error(address).with_cause(e))?;
     for _ in 0..=REDIRECTS_MAX {
-        let response = get(&uri).await.map_err(|e| unread(address).because(e))?;
+        let response = get(&uri)
+            .await
+            .map_err(|e| read_error(address).with_cause(e))?;
         let status = response.status();
         if status.is_success() {
             let body = Limited::new(response.into_body(), BYTES_MAX)
                 .collect()
                 .await;
-            let body = body.map_err(|e| unread(address).because(e))?;
+            let body = body.map_err(|e| read_error(address).with_cause(e))?;
             return Ok(body.to_bytes().to_vec());
         }
         let next = response
@@ -69,16 +73,19 @@ async fn follow(address: &str) -> CliResult<Vec<u8>> {
             .get(LOCATION)
             .filter(|_| status.is_redirection());
         let Some(next) = next.and_then(|next| next.to_str().ok()) else {
-            return Err(refused(address, &format!("the server returned {status}")));
+            return Err(read_error_with(
+                address,
+                &format!("the server returned {status}"),
+            ));
         };
-        uri = resolve(&uri, next).ok_or_else(|| {
-            refused(
+        uri = resolve_redirect(&uri, next).ok_or_else(|| {
+            read_error_with(
                 address,
                 &format!("refusing to follow the redirect to {next}"),
             )
         })?;
     }
-    Err(refused(address, "too many redirects"))
+    Err(read_error_with(address, "too many redirects"))
 }
 
 async fn get(uri: &Uri) -> Result<Response<Body>, Box<dyn std::error::Error + Send + Sync>> {
@@ -87,7 +94,7 @@ async fn get(uri: &Uri) -> Result<Response<Body>, Box<dyn std::error::Error + Se
         .authority(uri.authority().map_or("", |host| host.as_str()))
         .path_and_query("/")
         .build()?;
-    let proxy = of_environment(&server);
+    let proxy = from_env(&server);
     let mut config = kube::Config::new(server);
     config.default_retry = false;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
@@ -100,7 +107,7 @@ async fn get(uri: &Uri) -> Result<Response<Body>, Box<dyn std::error::Error + Se
 }
 
 /// Resolves a redirect. Refuses to go from HTTPS to HTTP.
-fn resolve(from: &Uri, location: &str) -> Option<Uri> {
+fn resolve_redirect(from: &Uri, location: &str) -> Option<Uri> {
     let scheme = from.scheme_str()?;
     let server = format!("{scheme}://{}", from.authority()?);
     let dir = from.path().rsplit_once('/').map_or("", |(dir, _)| dir);
@@ -156,7 +163,7 @@ mod tests {
         let paths = ["/d/a.yaml", "/round", "/end"];
         let [found, round, missing] = std::thread::scope(|scope| {
             scope.spawn(|| serve(&listener));
-            paths.map(|path| read(&format!("{server}{path}")).map_err(|e| e.text()))
+            paths.map(|path| download(&format!("{server}{path}")).map_err(|e| e.text()))
         });
         assert_eq!(found.unwrap(), b"kind: Task\n");
         assert!(round.unwrap_err().contains("too many redirects"));
@@ -164,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirection_leads_somewhere_safe() {
+    fn redirects_never_downgrade_to_http() {
         let table = [
             ("https://a/x/y", "z", Some("https://a/x/z")),
             ("https://a/x/y", "/z?q=1", Some("https://a/z?q=1")),
@@ -176,7 +183,7 @@ mod tests {
             ("https://a/x", "file:///etc/passwd", None),
         ];
         for (from, location, expected) in table {
-            let found = resolve(&from.parse().unwrap(), location);
+            let found = resolve_redirect(&from.parse().unwrap(), location);
             assert_eq!(
                 found,
                 expected.map(|uri| uri.parse().unwrap()),
@@ -186,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn only_addresses_are_of_the_web() {
+    fn only_http_and_https_arguments_are_urls() {
         for (file, is_web) in [
             ("https://a/b", true),
             ("http://a", true),
             ("https", false),
             ("a/http://", false),
         ] {
-            assert_eq!(address(Path::new(file)).is_some(), is_web, "{file}");
+            assert_eq!(as_url(Path::new(file)).is_some(), is_web, "{file}");
         }
     }
 }

@@ -15,10 +15,10 @@ use crate::cluster::{CliRequest, ClusterConnection};
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Interval between readiness checks.
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Returns the planned agents that are still not ready after the timeout.
-pub(super) async fn missing(
+pub(super) async fn wait_until_ready(
     cluster: &ClusterConnection,
     plan: &LocalClusterPlan,
 ) -> BTreeSet<String> {
@@ -26,38 +26,39 @@ pub(super) async fn missing(
     let all: BTreeSet<String> = plan.agents.iter().map(|agent| agent.name.clone()).collect();
     let mut missing = all.clone();
     while !missing.is_empty() {
-        let ready = ready(cluster).await;
+        let ready = ready_agents(cluster).await;
         missing = all.difference(&ready).cloned().collect();
         if Instant::now() > deadline {
             break;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     missing
 }
 
 /// Returns the agents that are Ready and have sent a heartbeat to the current leader. The phase
 /// alone may be left over from the cluster's previous run.
-async fn ready(cluster: &ClusterConnection) -> BTreeSet<String> {
-    let heard: Option<HeartbeatAges> = read(cluster, "/apis/stoa.dev/v1/heartbeats").await;
-    let heard: BTreeSet<String> = heard
+async fn ready_agents(cluster: &ClusterConnection) -> BTreeSet<String> {
+    let with_heartbeat: Option<HeartbeatAges> =
+        try_get(cluster, "/apis/stoa.dev/v1/heartbeats").await;
+    let with_heartbeat: BTreeSet<String> = with_heartbeat
         .into_iter()
         .flat_map(|ages| ages.items)
         .map(|age| age.agent)
         .collect();
     let agents: Option<kube::core::ObjectList<Agent>> =
-        read(cluster, "/apis/stoa.dev/v1/agents").await;
+        try_get(cluster, "/apis/stoa.dev/v1/agents").await;
     let agents = agents.into_iter().flat_map(|list| list.items);
     let phase = |agent: &Agent| agent.status.as_ref().map(|status| status.phase);
     agents
         .filter(|agent| phase(agent) == Some(AgentPhase::Ready))
         .filter_map(|agent| agent.metadata.name)
-        .filter(|name| heard.contains(name))
+        .filter(|name| with_heartbeat.contains(name))
         .collect()
 }
 
 /// Returns `None` on any error, e.g. while there is no leader.
-async fn read<T: DeserializeOwned>(cluster: &ClusterConnection, path: &str) -> Option<T> {
+async fn try_get<T: DeserializeOwned>(cluster: &ClusterConnection, path: &str) -> Option<T> {
     let response = cluster.send(CliRequest::get(path)).await.ok()?;
     serde_json::from_value(response.value).ok()
 }

@@ -44,7 +44,7 @@ pub(super) struct ChildRunner {
     /// File for its output.
     pub(super) log: PathBuf,
     /// Builds the command line.
-    pub(super) launch: Box<dyn Fn() -> ChildCommand + Send + Sync>,
+    pub(super) build_command: Box<dyn Fn() -> ChildCommand + Send + Sync>,
     /// Receives messages about the child.
     pub(super) events: Sender<ChildEvent>,
     /// Cancelled when the child has to stop.
@@ -58,7 +58,7 @@ impl ChildRunner {
         let mut first = true;
         while !self.stop.is_cancelled() {
             let started = Instant::now();
-            let mut child = match spawn(&self.log, &(self.launch)()) {
+            let mut child = match spawn(&self.log, &(self.build_command)()) {
                 Ok(child) => child,
                 Err(error) => {
                     return self
@@ -70,7 +70,7 @@ impl ChildRunner {
             let _pipe = child.stdin.take();
             let status = tokio::select! {
                 status = child.wait() => status,
-                () = self.stop.cancelled() => return self.finish(child).await,
+                () = self.stop.cancelled() => return self.terminate(child).await,
             };
             let how = describe_exit(status);
             let ran = started.elapsed();
@@ -100,7 +100,7 @@ impl ChildRunner {
         }
     }
 
-    async fn finish(&self, mut child: Child) {
+    async fn terminate(&self, mut child: Child) {
         let pid = child
             .id()
             .and_then(|id| i32::try_from(id).ok())

@@ -28,8 +28,10 @@ impl UpDataDir {
             CliError::new(format!("cannot use the data directory {}", root.display()))
                 .hint("choose another with --data-dir")
         };
-        fs::create_dir_all(root.join("logs")).map_err(|e| unusable(root).because(e))?;
-        let root = root.canonicalize().map_err(|e| unusable(root).because(e))?;
+        fs::create_dir_all(root.join("logs")).map_err(|e| unusable(root).with_cause(e))?;
+        let root = root
+            .canonicalize()
+            .map_err(|e| unusable(root).with_cause(e))?;
         Ok(Self { root })
     }
 
@@ -64,7 +66,7 @@ impl UpDataDir {
     }
 
     /// Returns the shell command that points `stoa` and kubectl at this cluster.
-    pub(crate) fn export(&self) -> String {
+    pub(crate) fn export_command(&self) -> String {
         let path = self.kubeconfig();
         // KUBECONFIG is a colon-separated list.
         let listed = path.as_os_str().as_encoded_bytes().contains(&b':');
@@ -110,7 +112,7 @@ impl UpDataDir {
         };
         serde_json::from_slice(&text).map(Some).map_err(|e| {
             CliError::new(format!("cannot parse {}", path.display()))
-                .because(e)
+                .with_cause(e)
                 .hint("restore the file, or start a new cluster with another --data-dir")
         })
     }
@@ -118,16 +120,16 @@ impl UpDataDir {
     /// Saves the plan.
     pub(crate) fn save_plan(&self, plan: &LocalClusterPlan) -> CliResult {
         let text = serde_json::to_vec_pretty(plan)
-            .map_err(|e| CliError::new("the plan cannot be written").because(e))?;
-        replace(&self.plan_file(), &text, 0o644)
+            .map_err(|e| CliError::new("the plan cannot be written").with_cause(e))?;
+        write_atomically(&self.plan_file(), &text, 0o644)
     }
 
     /// Writes the cluster's kubeconfig, based on the first server's. Adds a context for each server
     /// (`--context s2`), for use while the first one is down.
-    pub(crate) fn adopt_kubeconfig(&self, plan: &LocalClusterPlan) -> CliResult {
+    pub(crate) fn write_kubeconfig(&self, plan: &LocalClusterPlan) -> CliResult {
         let unusable = || CliError::new("cannot parse the first server's kubeconfig");
         let text = fs::read_to_string(self.data(&plan.replicas[0].name).join("kubeconfig"))?;
-        let mut config = Kubeconfig::from_yaml(&text).map_err(|e| unusable().because(e))?;
+        let mut config = Kubeconfig::from_yaml(&text).map_err(|e| unusable().with_cause(e))?;
         let (Some(cluster), Some(context)) = (
             config.clusters.first().cloned(),
             config.contexts.first().cloned(),
@@ -146,9 +148,9 @@ impl UpDataDir {
             config.clusters.push(cluster);
             config.contexts.push(context);
         }
-        let text = serde_saphyr::to_string(&config).map_err(|e| unusable().because(e))?;
+        let text = serde_saphyr::to_string(&config).map_err(|e| unusable().with_cause(e))?;
         let text = apiserver::pki::with_servers(&text, &servers).unwrap_or(text);
-        replace(&self.kubeconfig(), text.as_bytes(), 0o600)
+        write_atomically(&self.kubeconfig(), text.as_bytes(), 0o600)
     }
 
     /// Rewrites the cluster's kubeconfig whenever the first server renews its certificates, e.g.
@@ -164,7 +166,7 @@ impl UpDataDir {
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let present = certificates();
-            if present != adopted && self.adopt_kubeconfig(plan).is_ok() {
+            if present != adopted && self.write_kubeconfig(plan).is_ok() {
                 adopted = present;
             }
         }
@@ -192,7 +194,7 @@ pub(super) fn tail(log: &Path, lines: usize) -> String {
 }
 
 /// Replaces a file atomically.
-fn replace(path: &Path, text: &[u8], mode: u32) -> CliResult {
+fn write_atomically(path: &Path, text: &[u8], mode: u32) -> CliResult {
     let fresh = path.with_extension("new");
     let mut file = OpenOptions::new()
         .create(true)

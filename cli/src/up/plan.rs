@@ -54,13 +54,13 @@ pub(crate) struct PlannedAgent {
 impl LocalClusterPlan {
     /// Builds the plan for this start. `free` returns the preferred port if it is free, or else
     /// another one.
-    pub(crate) fn make(
-        remembered: Option<Self>,
+    pub(crate) fn build(
+        saved: Option<Self>,
         replicas: Option<u16>,
         agents: Option<u16>,
         mut free: impl FnMut(u16, &BTreeSet<u16>) -> CliResult<u16>,
     ) -> CliResult<Self> {
-        let mut plan = remembered.unwrap_or_default();
+        let mut plan = saved.unwrap_or_default();
         let mut taken = plan.ports();
         let mut pick = |preferred| {
             let port = free(preferred, &taken)?;
@@ -116,7 +116,7 @@ impl LocalClusterPlan {
     }
 
     /// Returns the Mesos API addresses, e.g. `127.0.0.1:5050,127.0.0.1:5049`.
-    pub(crate) fn mesos(&self) -> String {
+    pub(crate) fn mesos_addresses(&self) -> String {
         let addresses = self
             .replicas
             .iter()
@@ -143,15 +143,18 @@ mod tests {
     }
 
     #[test]
-    fn ports_follow_the_design() {
-        let plan = LocalClusterPlan::make(None, Some(3), Some(2), always_preferred).unwrap();
+    fn default_ports_are_assigned() {
+        let plan = LocalClusterPlan::build(None, Some(3), Some(2), always_preferred).unwrap();
         let api: Vec<_> = plan.replicas.iter().map(|r| (r.api, r.peer)).collect();
         assert_eq!(api, [(7443, 7444), (7445, 7446), (7447, 7448)]);
         assert_eq!(
             plan.agents.iter().map(|a| a.port).collect::<Vec<_>>(),
             [5051, 5052]
         );
-        assert_eq!(plan.mesos(), "127.0.0.1:5050,127.0.0.1:5049,127.0.0.1:5048");
+        assert_eq!(
+            plan.mesos_addresses(),
+            "127.0.0.1:5050,127.0.0.1:5049,127.0.0.1:5048"
+        );
         assert_eq!(
             plan.initial_cluster(),
             "s1=127.0.0.1:7444,s2=127.0.0.1:7446,s3=127.0.0.1:7448"
@@ -160,13 +163,13 @@ mod tests {
 
     #[test]
     fn a_restart_keeps_the_cluster_and_may_change_the_agents() {
-        let first = LocalClusterPlan::make(None, Some(3), Some(2), always_preferred).unwrap();
+        let first = LocalClusterPlan::build(None, Some(3), Some(2), always_preferred).unwrap();
         let again =
-            LocalClusterPlan::make(Some(first.clone()), None, None, always_preferred).unwrap();
+            LocalClusterPlan::build(Some(first.clone()), None, None, always_preferred).unwrap();
         assert_eq!(again, first);
-        let more = LocalClusterPlan::make(Some(first.clone()), Some(3), Some(3), always_preferred)
+        let more = LocalClusterPlan::build(Some(first.clone()), Some(3), Some(3), always_preferred)
             .unwrap();
         assert_eq!((more.replicas.len(), more.agents.len()), (3, 3));
-        assert!(LocalClusterPlan::make(Some(first), Some(5), None, always_preferred).is_err());
+        assert!(LocalClusterPlan::build(Some(first), Some(5), None, always_preferred).is_err());
     }
 }

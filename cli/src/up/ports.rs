@@ -27,7 +27,7 @@ impl ReservedPorts {
         for _ in 0..EPHEMERAL_TRIES {
             reserved = reserved.or_else(|_in_use| self.reserve(0));
         }
-        reserved.map_err(|error| CliError::new("cannot bind a port on 127.0.0.1").because(error))
+        reserved.map_err(|error| CliError::new("cannot bind a port on 127.0.0.1").with_cause(error))
     }
 
     /// Reserves exactly this port, or an ephemeral one for 0.

@@ -12,16 +12,16 @@ use super::plan::{LocalClusterPlan, PlannedAgent, PlannedReplica};
 use crate::exit::{CliError, CliResult};
 
 /// First port for tasks, as in Mesos.
-const PORTS_FIRST: u16 = 31_000;
+const FIRST_TASK_PORT: u16 = 31_000;
 
 /// Ports per agent, so that 99 agents fit below 65,536.
-const PORTS_EACH: u16 = 300;
+const PORTS_PER_AGENT: u16 = 300;
 
 /// Messages buffered while the display is busy.
 const BACKLOG: usize = 64;
 
 /// Limits the C library's malloc arenas. Its default of eight per core wastes memory.
-const ARENAS: (&str, &str) = ("MALLOC_ARENA_MAX", "2");
+const MALLOC_ARENA_ENV: (&str, &str) = ("MALLOC_ARENA_MAX", "2");
 
 /// An event from a child process.
 #[derive(Debug)]
@@ -82,12 +82,12 @@ impl LocalProcesses {
             );
             let title = format!("server {}", replica.name);
             let log = self.layout.log(&replica.name);
-            let launch = move || server(&layout, &plan, &settings, &replica);
+            let launch = move || server_command(&layout, &plan, &settings, &replica);
             let stop = self.stop_servers.clone();
             let runner = ChildRunner {
                 title,
                 log,
-                launch: Box::new(launch),
+                build_command: Box::new(launch),
                 events: self.sender.clone(),
                 stop,
             };
@@ -114,12 +114,12 @@ impl LocalProcesses {
             let title = format!("agent {}", planned.name);
             let log = self.layout.log(&planned.name);
             let token = token.clone();
-            let launch = move || agent(&layout, &plan, &settings, &planned, &token);
+            let launch = move || agent_command(&layout, &plan, &settings, &planned, &token);
             let stop = self.stop_agents.clone();
             let runner = ChildRunner {
                 title,
                 log,
-                launch: Box::new(launch),
+                build_command: Box::new(launch),
                 events: self.sender.clone(),
                 stop,
             };
@@ -147,7 +147,7 @@ impl LocalProcesses {
 }
 
 /// Returns the command line of a server.
-fn server(
+fn server_command(
     layout: &UpDataDir,
     plan: &LocalClusterPlan,
     settings: &ChildSettings,
@@ -169,7 +169,7 @@ fn server(
         format!("127.0.0.1:{}", replica.mesos).into(),
     );
     flag("--agent-timeout", settings.agent_timeout.clone().into());
-    let mut env = vec![(ARENAS.0, ARENAS.1.to_owned())];
+    let mut env = vec![(MALLOC_ARENA_ENV.0, MALLOC_ARENA_ENV.1.to_owned())];
     let lost = was_formed(layout) && !data.join("store").exists();
     let others = || (0..plan.replicas.len()).find(|&i| plan.replicas[i].name != replica.name);
     match (lost, others(), layout.token(plan, "server")) {
@@ -195,7 +195,7 @@ fn was_formed(layout: &UpDataDir) -> bool {
 }
 
 /// Returns the command line of an agent.
-fn agent(
+fn agent_command(
     layout: &UpDataDir,
     plan: &LocalClusterPlan,
     settings: &ChildSettings,
@@ -222,7 +222,7 @@ fn agent(
     ChildCommand {
         args,
         env: vec![
-            (ARENAS.0, ARENAS.1.to_owned()),
+            (MALLOC_ARENA_ENV.0, MALLOC_ARENA_ENV.1.to_owned()),
             ("STOA_TOKEN", token.to_owned()),
         ],
     }
@@ -231,8 +231,8 @@ fn agent(
 /// Returns one agent's `--resources`. Agents on the same host must not offer the same ports.
 fn resources(settings: &ChildSettings, planned: &PlannedAgent) -> String {
     let number: u16 = planned.name.trim_start_matches('a').parse().unwrap_or(1);
-    let first = PORTS_FIRST + PORTS_EACH * (number - 1);
-    let ports = format!("ports=[{first}-{}]", first + PORTS_EACH - 1);
+    let first = FIRST_TASK_PORT + PORTS_PER_AGENT * (number - 1);
+    let ports = format!("ports=[{first}-{}]", first + PORTS_PER_AGENT - 1);
     match &settings.resources {
         Some(resources) if resources.contains("ports") => resources.clone(),
         Some(resources) => format!("{resources};{ports}"),
@@ -258,14 +258,15 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("stoa-fleet-{}", std::process::id()));
         let layout = UpDataDir::new(&dir).unwrap();
         let mut plan =
-            LocalClusterPlan::make(None, Some(3), Some(1), |preferred, _| Ok(preferred)).unwrap();
+            LocalClusterPlan::build(None, Some(3), Some(1), |preferred, _| Ok(preferred)).unwrap();
         let settings = ChildSettings {
             resources: None,
             agent_timeout: "75s".into(),
         };
         layout.save_plan(&plan).unwrap();
-        let line =
-            |plan: &LocalClusterPlan| text(&server(&layout, plan, &settings, &plan.replicas[1]));
+        let line = |plan: &LocalClusterPlan| {
+            text(&server_command(&layout, plan, &settings, &plan.replicas[1]))
+        };
         assert!(line(&plan).contains("--initial-cluster s1=127.0.0.1:7444,"));
         plan.formed = true;
         layout.save_plan(&plan).unwrap();

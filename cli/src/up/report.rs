@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::layout::UpDataDir;
-use crate::cluster::{CliRequest, ClusterConnection, query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::command::wait::{self, WaitGoal};
 use crate::exit::{CliError, CliResult};
 use crate::final_state::{self, StatusFinality};
@@ -19,7 +19,7 @@ use crate::source::ManifestObject;
 use crate::target::TargetObject;
 
 /// Lines of a failed task's standard error to show.
-const TAIL: &str = "5";
+const TAIL_LINES: &str = "5";
 
 /// Timeout for fetching a failed task's log.
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,9 +35,9 @@ pub(super) async fn print(
 ) -> CliResult {
     let failures = progress.failures();
     for ended in &failures {
-        output::line(&format!("\n{}: {}", ended.subject, ended.why))?;
+        output::line(&format!("\n{}: {}", ended.subject, ended.reason))?;
         if let Some(task) = &ended.log
-            && let Some(log) = stderr(&clusters[0], task).await
+            && let Some(log) = stderr_tail(&clusters[0], task).await
         {
             output::line("  its standard error ends with:")?;
             log.lines()
@@ -58,12 +58,12 @@ pub(super) async fn print(
     )
 }
 
-async fn stderr(cluster: &ClusterConnection, task: &TrackedKey) -> Option<String> {
+async fn stderr_tail(cluster: &ClusterConnection, task: &TrackedKey) -> Option<String> {
     let path = format!(
         "/apis/stoa.dev/v1/namespaces/{}/tasks/{}/log",
         task.namespace, task.name
     );
-    let path = query(&path, &[("stream", "Stderr"), ("tailLines", TAIL)]);
+    let path = with_query(&path, &[("stream", "Stderr"), ("tailLines", TAIL_LINES)]);
     let read = async {
         let mut chunks = cluster.stream(&path).await.ok()?;
         let mut text = Vec::new();
@@ -86,10 +86,10 @@ pub(super) async fn delete_finished(
     cluster: &ClusterConnection,
     objects: &[ManifestObject],
 ) -> CliResult {
-    let kinds = Kinds::offline();
+    let kinds = Kinds::built_in();
     let deadline = Instant::now() + DELETE_TIMEOUT;
     for given in objects {
-        let ours = kinds.of_object(&given.object);
+        let ours = kinds.for_object(&given.object);
         if !ours.is_some_and(|kind| ["Task", "TaskGroup"].contains(&kind.kind.as_str())) {
             continue;
         }

@@ -50,21 +50,21 @@ fn expect(dir: &Path, line: &str, input: &str, code: i32, word: &str) -> CliOutp
 }
 
 #[test]
-fn an_end_says_whether_the_work_was_done() {
+fn exit_code_reflects_the_workload_result() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let up = UpProcess::start(dir);
     assert_eq!(piped(dir, "apply -f -", FRAMEWORK).code, Some(0));
-    tasks(dir);
-    killed_and_deleted(dir);
-    changed(dir);
-    groups(dir);
-    typed(dir);
+    check_finished_tasks(dir);
+    check_killed_and_deleted(dir);
+    check_updated_tasks(dir);
+    check_groups(dir);
+    check_run_command(dir);
     assert_eq!(up.interrupt(), Some(0));
 }
 
 /// Tasks that finish on their own: `apply --wait`, and a later `wait`.
-fn tasks(dir: &Path) {
+fn check_finished_tasks(dir: &Path) {
     let mark = dir.join("mark");
     let second = format!("test -e {0} || {{ touch {0}; exit 1; }}", mark.display());
     let retried = ", restartPolicy: OnFailure, retry: {maxAttempts: 3, backoff: 10ms}";
@@ -84,7 +84,7 @@ fn tasks(dir: &Path) {
 
 /// `stoa run` prints the task's output and exits with its code. The pool and framework do not exist
 /// beforehand.
-fn typed(dir: &Path) {
+fn check_run_command(dir: &Path) {
     let script = dir.join("job.sh");
     std::fs::write(&script, "echo out; echo err >&2; exit ${CODE:-0}").unwrap();
     let script = script.display();
@@ -99,7 +99,7 @@ fn typed(dir: &Path) {
     assert_eq!(said.code, Some(1), "the name is taken: {}", said.err);
 }
 
-fn killed_and_deleted(dir: &Path) {
+fn check_killed_and_deleted(dir: &Path) {
     let kill = |name: &str| {
         let line = format!("patch task/{name} -p {{\"spec\":{{\"killed\":true}}}}");
         assert_eq!(run(dir, &line).code, Some(0), "{line}");
@@ -132,7 +132,7 @@ fn killed_and_deleted(dir: &Path) {
 }
 
 /// An update reports its effect, and a wait then waits for the new run.
-fn changed(dir: &Path) {
+fn check_updated_tasks(dir: &Path) {
     let version = |n: u32| task("report", &format!("echo version {n}"), "");
     expect(dir, "apply -f - --wait", &version(1), 0, "created");
     let again = "task.stoa.dev/report configured; it runs again";
@@ -156,7 +156,7 @@ fn changed(dir: &Path) {
     eventually(dir, "logs service", "version 2");
 }
 
-fn groups(dir: &Path) {
+fn check_groups(dir: &Path) {
     let good = group("good-group", &[("a", "true"), ("b", "true")]);
     expect(dir, "apply -f - --wait", &good, 0, "2 Finished");
     let bad = group("bad-group", &[("a", "true"), ("b", "exit 5")]);
@@ -184,6 +184,6 @@ fn groups(dir: &Path) {
         1,
         "taskgroup/shop: its tasks cannot be created",
     );
-    let why = run(dir, "why taskgroup/shop");
-    assert!(why.out.contains("Created=False"), "{}", why.out);
+    let reason = run(dir, "why taskgroup/shop");
+    assert!(reason.out.contains("Created=False"), "{}", reason.out);
 }

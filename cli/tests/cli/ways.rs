@@ -24,7 +24,7 @@ type ConnectionCase = (
 
 const PROXY: (&str, &str) = ("HTTPS_PROXY", "http://u:secret@127.0.0.1:1");
 
-const BARE: (&str, &str) = ("https_proxy", "127.0.0.1:1");
+const PROXY_WITHOUT_SCHEME: (&str, &str) = ("https_proxy", "127.0.0.1:1");
 
 /// No server is running. Each error must name the server and any proxy.
 const CASES: &[ConnectionCase] = &[
@@ -34,7 +34,7 @@ const CASES: &[ConnectionCase] = &[
         "at https://127.0.0.1:1/ did not respond",
     ),
     (
-        &[("KUBECONFIG", ":missing"), BARE],
+        &[("KUBECONFIG", ":missing"), PROXY_WITHOUT_SCHEME],
         "",
         "none of the files in $KUBECONFIG exists: missing",
     ),
@@ -46,12 +46,12 @@ const CASES: &[ConnectionCase] = &[
     (
         &[("KUBECONFIG", "far"), PROXY],
         "",
-        "the proxy http://127.0.0.1:1 is out of reach",
+        "the proxy http://127.0.0.1:1 is unreachable",
     ),
     (
-        &[("KUBECONFIG", "far"), BARE],
+        &[("KUBECONFIG", "far"), PROXY_WITHOUT_SCHEME],
         "",
-        "the proxy http://127.0.0.1:1 is out of reach",
+        "the proxy http://127.0.0.1:1 is unreachable",
     ),
     (
         &[("KUBECONFIG", "led"), ("NO_PROXY", "*")],
@@ -66,7 +66,7 @@ const CASES: &[ConnectionCase] = &[
 ];
 
 #[test]
-fn the_way_to_the_cluster_is_that_of_kubectl() {
+fn kubeconfig_and_proxy_are_resolved_as_in_kubectl() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     for (name, server, more) in [
@@ -106,7 +106,7 @@ fn the_command_that_up_prints_can_be_pasted() {
     for name in ["My Projects", "it's: $HOME"] {
         let data = dir.path().join(name).join("d");
         let mut command = stoa(dir.path(), "up --agents 0 --data-dir");
-        let up = UpProcess::of(command.arg(&data));
+        let up = UpProcess::spawn(command.arg(&data));
         let (_, export) = up.line.split_once("terminal: ").unwrap();
         let script = format!("{export}; exec \"$0\" get pools");
         let mut shell = Command::new("sh");

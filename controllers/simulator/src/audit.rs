@@ -22,10 +22,10 @@ use manifests::lifecycle::TaskState;
 use manifests::resources::{Milli, Ranges, Resources};
 use serde_json::Value;
 
-pub(super) use fair::{fairness_violations, in_flight};
+pub(super) use fair::{fairness_violations, pending_bindings};
 pub(super) use runs::attempt_violation;
 
-use super::server::{exact, key_of, spec, state, taken};
+use super::server::{binding_allocation, key_of, parse_resources, spec, state};
 use controllers::core::ControllerCore;
 use controllers::model::{CachedAgent, ObjectKey, ObjectName};
 
@@ -45,26 +45,26 @@ pub struct ResourceClaim {
 impl ResourceClaim {
     /// Returns a task's claim, which is what it was bound with, or `None` if it is not active.
     #[must_use]
-    pub fn of_task(task: &Value) -> Option<Self> {
+    pub fn from_task(task: &Value) -> Option<Self> {
         let claim = Self::new(task).filter(|_| state(task).is_active())?;
         let process = &task["status"]["process"];
         if process.is_null() {
             return Some(claim);
         }
-        let resources = exact(&process["resources"]).ok()?;
+        let resources = parse_resources(&process["resources"]).ok()?;
         Some(Self { resources, ..claim })
     }
 
     /// Returns an offer's claim, or `None` if it is no longer open.
     #[must_use]
-    pub(crate) fn of_offer(offer: &Value) -> Option<Self> {
+    pub(crate) fn from_offer(offer: &Value) -> Option<Self> {
         let phase = offer["status"]["phase"].as_str().unwrap_or("Open");
         Self::new(offer).filter(|_| phase == "Open")
     }
 
     /// Returns the claim that this binding would create, or `None` if it will be rejected.
     #[must_use]
-    pub(crate) fn of_binding(task: &Value, binding: &Value) -> Option<Self> {
+    pub(crate) fn from_binding(task: &Value, binding: &Value) -> Option<Self> {
         if binding["resourceVersion"] != task["metadata"]["resourceVersion"] {
             return None;
         }
@@ -72,7 +72,7 @@ impl ResourceClaim {
         for field in ["agent", "reservation", "pool"] {
             bound["spec"][field] = binding[field].clone();
         }
-        let taken = taken(&spec(task).ok()?, binding).ok()?;
+        let taken = binding_allocation(&spec(task).ok()?, binding).ok()?;
         let claim = Self::new(&bound).filter(|_| state(task) == TaskState::Pending)?;
         Some(Self {
             resources: taken.resources,
@@ -87,30 +87,30 @@ impl ResourceClaim {
             framework: key.sibling(spec["framework"].as_str()?),
             pool: spec["pool"].as_str().map(ObjectName::from),
             reservation: spec["reservation"].as_str().and_then(ObjectKey::parse),
-            resources: exact(&spec["resources"]).ok()?,
+            resources: parse_resources(&spec["resources"]).ok()?,
             key,
         })
     }
 }
 
-/// Checks a core's accounting against all claims. `fresh` lists the offers and bindings that were
-/// just planned. `rest` means that nothing is in flight and the core has seen everything.
+/// Checks a core's accounting against all claims. `planned` lists the offers and bindings that were
+/// just planned. `quiescent` means that nothing is in flight and the core has seen everything.
 ///
 /// # Errors
 /// Returns a message for each violation.
 pub fn audit<'a>(
     core: &'a ControllerCore,
     claims: impl IntoIterator<Item = &'a ResourceClaim>,
-    fresh: &BTreeSet<ObjectKey>,
-    rest: bool,
+    planned: &BTreeSet<ObjectKey>,
+    quiescent: bool,
 ) -> Result<(), Vec<String>> {
     let mut auditor = AccountingAuditor {
         core,
-        rest,
+        quiescent,
         agents: BTreeMap::new(),
         frameworks: BTreeMap::new(),
-        payers: BTreeMap::new(),
-        faults: Vec::new(),
+        by_framework_and_pool: BTreeMap::new(),
+        violations: Vec::new(),
     };
     let mut offers = Vec::new();
     for claim in claims {
@@ -119,17 +119,20 @@ pub fn audit<'a>(
         let sums = auditor.frameworks.entry(&claim.framework).or_default();
         add(sums, &claim.resources);
         let payer = (&claim.framework, claim.pool.as_ref());
-        add(auditor.payers.entry(payer).or_default(), &claim.resources);
-        offers.extend(fresh.contains(&claim.key).then_some(claim));
+        add(
+            auditor.by_framework_and_pool.entry(payer).or_default(),
+            &claim.resources,
+        );
+        offers.extend(planned.contains(&claim.key).then_some(claim));
     }
     for offer in offers {
-        auditor.offer(offer);
+        auditor.check_offer(offer);
     }
-    auditor.accounts();
-    auditor.shares();
-    match auditor.faults {
-        faults if faults.is_empty() => Ok(()),
-        faults => Err(faults),
+    auditor.check_agents();
+    auditor.check_frameworks_and_pools();
+    match auditor.violations {
+        violations if violations.is_empty() => Ok(()),
+        violations => Err(violations),
     }
 }
 
@@ -142,34 +145,34 @@ fn add(sums: &mut ClaimTotals, resources: &Resources) {
     }
 }
 
-fn of(sums: &ClaimTotals, name: &str) -> i64 {
+fn amount_of(sums: &ClaimTotals, name: &str) -> i64 {
     sums.get(name).copied().unwrap_or(0)
 }
 
-/// Whether `pool` is `above` or one of its descendants.
-fn is_below(pool: &str, above: &str) -> bool {
-    pool == above || pool.starts_with(&format!("{above}."))
+/// Whether `pool` is `ancestor` or one of its descendants.
+fn is_in_subtree(pool: &str, ancestor: &str) -> bool {
+    pool == ancestor || pool.starts_with(&format!("{ancestor}."))
 }
 
 struct AccountingAuditor<'a> {
     core: &'a ControllerCore,
-    rest: bool,
+    quiescent: bool,
     agents: BTreeMap<&'a ObjectName, Vec<&'a ResourceClaim>>,
     frameworks: BTreeMap<&'a ObjectKey, ClaimTotals>,
     /// By framework and the pool that is charged.
-    payers: BTreeMap<(&'a ObjectKey, Option<&'a ObjectName>), ClaimTotals>,
-    faults: Vec<String>,
+    by_framework_and_pool: BTreeMap<(&'a ObjectKey, Option<&'a ObjectName>), ClaimTotals>,
+    violations: Vec<String>,
 }
 
 impl<'a> AccountingAuditor<'a> {
     /// Rule 1. Exempts an offer that is already marked for rescinding because its agent or pool
     /// changed while it was queued.
-    fn offer(&mut self, offer: &'a ResourceClaim) {
+    fn check_offer(&mut self, offer: &'a ResourceClaim) {
         let entry = self.core.allocator.offers.get(&offer.key);
         if entry.is_some_and(|entry| entry.must_rescind) {
             return;
         }
-        let fault = match self.core.cache.agents.get(&offer.agent) {
+        let violation = match self.core.cache.agents.get(&offer.agent) {
             None => Some("of an unknown agent".to_owned()),
             Some(agent)
                 if agent.phase != AgentPhase::Ready
@@ -178,15 +181,17 @@ impl<'a> AccountingAuditor<'a> {
             {
                 Some(format!("of {}, which takes no tasks", agent.name))
             }
-            Some(agent) => self.excess(agent, offer).or_else(|| self.limit(offer)),
+            Some(agent) => self
+                .capacity_violation(agent, offer)
+                .or_else(|| self.limit_violation(offer)),
         };
-        let fault = fault.map(|fault| format!("offer {} is {fault}", offer.key));
-        self.faults.extend(fault);
+        let violation = violation.map(|violation| format!("offer {} is {violation}", offer.key));
+        self.violations.extend(violation);
     }
 
     /// Reports an offer that exceeds the agent's capacity, given all claims and reservations.
-    fn excess(&self, agent: &CachedAgent, offer: &ResourceClaim) -> Option<String> {
-        let ports = agent.allocatable.ports().union(&self.named(offer));
+    fn capacity_violation(&self, agent: &CachedAgent, offer: &ResourceClaim) -> Option<String> {
+        let ports = agent.allocatable.ports().union(&self.static_ports(offer));
         if !ports.contains(offer.resources.ports()) {
             return Some(format!("of ports that {} does not have", agent.name));
         }
@@ -207,7 +212,7 @@ impl<'a> AccountingAuditor<'a> {
             let source = Some(reservation.key.clone());
             let used = from.remove(&source).unwrap_or_default();
             for (name, held) in reservation.resources.scalars() {
-                let unused = held.get() - of(&used, name);
+                let unused = held.get() - amount_of(&used, name);
                 if offer.reservation == source && unused < 0 {
                     return Some(format!("of more {name} than {} holds", reservation.key));
                 }
@@ -217,27 +222,29 @@ impl<'a> AccountingAuditor<'a> {
                 }
             }
         }
-        let over = |(name, _): &(&str, Milli)| of(&taken, name) > agent.allocatable.get(name).get();
+        let over =
+            |(name, _): &(&str, Milli)| amount_of(&taken, name) > agent.allocatable.get(name).get();
         let (name, _) = offer.resources.scalars().find(over)?;
         Some(format!("of more {name} than {} has left", agent.name))
     }
 
     /// Returns a task's static ports, which need not be in the agent's advertised range.
-    fn named(&self, offer: &ResourceClaim) -> Ranges {
+    fn static_ports(&self, offer: &ResourceClaim) -> Ranges {
         let task = self.core.cache.tasks.get(&offer.key);
-        task.map_or_else(Ranges::default, |task| task.shape.ports.named.clone())
+        task.map_or_else(Ranges::default, |task| task.shape.ports.fixed.clone())
     }
 
     /// Reports an offer that exceeds a limit of its pool or an ancestor.
-    fn limit(&self, offer: &ResourceClaim) -> Option<String> {
+    fn limit_violation(&self, offer: &ResourceClaim) -> Option<String> {
         let first = self.core.cache.frameworks.get(&offer.framework);
         let charged = offer.pool.as_ref().or_else(|| Some(&first?.pool))?;
         let mut pools = self.core.cache.pools.iter();
         pools.find_map(|pool| {
-            let has = is_below(charged, &pool.name).then(|| self.pool(&pool.name))?;
+            let has =
+                is_in_subtree(charged, &pool.name).then(|| self.subtree_claims(&pool.name))?;
             let mut limits = pool.limits.iter();
             let over = |(name, limit): &(&String, &i64)| {
-                !offer.resources.get(name).is_zero() && of(&has, name) > **limit
+                !offer.resources.get(name).is_zero() && amount_of(&has, name) > **limit
             };
             let (name, _) = limits.find(over)?;
             Some(format!("of more {name} than {} may have", pool.name))
@@ -246,14 +253,14 @@ impl<'a> AccountingAuditor<'a> {
 
     /// Returns the total claims of a pool and its descendants. Claims on a pool that does not exist
     /// are ignored.
-    fn pool(&self, above: &str) -> ClaimTotals {
+    fn subtree_claims(&self, root: &str) -> ClaimTotals {
         let cache = &self.core.cache;
         let mut sums = ClaimTotals::new();
-        for ((framework, named), claimed) in &self.payers {
+        for ((framework, named), claimed) in &self.by_framework_and_pool {
             let framework = cache.frameworks.get(*framework);
             let pool = named.or(framework.map(|framework| &framework.pool));
             let pool = pool.filter(|pool| cache.pools.get(*pool).is_some());
-            if pool.is_some_and(|pool| is_below(pool, above)) {
+            if pool.is_some_and(|pool| is_in_subtree(pool, root)) {
                 for (name, amount) in claimed {
                     *sums.entry(name.clone()).or_default() += amount;
                 }
@@ -263,7 +270,7 @@ impl<'a> AccountingAuditor<'a> {
     }
 
     /// Rules 2 and 3 for agents, in total and per reservation.
-    fn accounts(&mut self) {
+    fn check_agents(&mut self) {
         let ledger = &self.core.allocator.ledger;
         let known = ledger.iter().map(|(agent, _)| agent);
         let names: BTreeSet<&ObjectName> = self.agents.keys().copied().chain(known).collect();
@@ -276,7 +283,7 @@ impl<'a> AccountingAuditor<'a> {
                     match sum.checked_add(&claim.resources) {
                         Ok(more) => *sum = more,
                         Err(twice) => self
-                            .faults
+                            .violations
                             .push(format!("{} on {name}: {twice}", claim.key)),
                     }
                 }
@@ -294,37 +301,41 @@ impl<'a> AccountingAuditor<'a> {
     }
 
     /// Rules 2 and 3 for frameworks and pools.
-    fn shares(&mut self) {
+    fn check_frameworks_and_pools(&mut self) {
         let (cache, usage) = (&self.core.cache, &self.core.allocator.shares);
         let known = cache.frameworks.iter().map(|framework| &framework.key);
         let keys: BTreeSet<&ObjectKey> = self.frameworks.keys().copied().chain(known).collect();
         for key in keys {
             let framework = cache.frameworks.get(key);
-            if !self.rest && framework.is_some_and(|of| of.demand.terms.shared) {
+            if !self.quiescent && framework.is_some_and(|of| of.demand.requirements.shared) {
                 continue;
             }
-            let claimed = total(self.frameworks.get(key).unwrap_or(&ClaimTotals::new()));
-            self.compare(&format!("framework {key}"), &usage.framework(key), &claimed);
+            let claimed = to_resources(self.frameworks.get(key).unwrap_or(&ClaimTotals::new()));
+            self.compare(
+                &format!("framework {key}"),
+                &usage.framework_allocation(key),
+                &claimed,
+            );
         }
         for pool in cache.pools.iter() {
-            let claimed = total(&self.pool(&pool.name));
+            let claimed = to_resources(&self.subtree_claims(&pool.name));
             self.compare(
                 &format!("pool {}", pool.name),
-                &usage.subtree(&pool.name),
+                &usage.subtree_allocation(&pool.name),
                 &claimed,
             );
         }
     }
 
-    fn compare(&mut self, whose: &str, charged: &Resources, claimed: &Resources) {
-        if !charged.contains(claimed) || self.rest && charged != claimed {
-            let fault = format!("{whose} is charged {charged}, and {claimed} is claimed");
-            self.faults.push(fault);
+    fn compare(&mut self, subject: &str, charged: &Resources, claimed: &Resources) {
+        if !charged.contains(claimed) || self.quiescent && charged != claimed {
+            let violation = format!("{subject} is charged {charged}, and {claimed} is claimed");
+            self.violations.push(violation);
         }
     }
 }
 
-fn total(sums: &ClaimTotals) -> Resources {
+fn to_resources(sums: &ClaimTotals) -> Resources {
     let amounts = sums.iter().filter(|(_, sum)| **sum > 0);
     Resources::new(amounts.map(|(name, sum)| (name, Milli::new(*sum).unwrap_or(Milli::MAX))))
 }

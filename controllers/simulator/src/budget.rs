@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::fields::{CommandFields, value};
+use super::fields::{CommandFields, invalid_value};
 use super::problem::ScenarioProblem;
 
 /// Builds the PodDisruptionBudget object.
@@ -34,6 +34,6 @@ fn labels(text: Option<&str>) -> Result<Value, ScenarioProblem> {
     };
     let pair = text.split_once(':');
     let (name, label) =
-        pair.ok_or_else(|| value(text, "a label and its value, as in `app:web`"))?;
+        pair.ok_or_else(|| invalid_value(text, "a label and its value, as in `app:web`"))?;
     Ok(json!({ name: label }))
 }

@@ -14,8 +14,8 @@ const RESOURCES: [&str; 6] = ["cpus", "mem", "disk", "gpus", "network", "ports"]
 
 #[derive(Debug)]
 pub(super) struct CommandFields<'a> {
-    given: BTreeMap<&'a str, &'a str>,
-    known: Vec<&'static str>,
+    unread: BTreeMap<&'a str, &'a str>,
+    accepted: Vec<&'static str>,
 }
 
 impl<'a> CommandFields<'a> {
@@ -23,17 +23,17 @@ impl<'a> CommandFields<'a> {
     pub(super) fn new(words: impl Iterator<Item = &'a str>) -> Self {
         let field = |word: &'a str| word.split_once('=').unwrap_or((word, ""));
         Self {
-            given: words.map(field).collect(),
-            known: Vec::new(),
+            unread: words.map(field).collect(),
+            accepted: Vec::new(),
         }
     }
 
     pub(super) fn text(&mut self, name: &'static str) -> Option<&'a str> {
-        self.known.push(name);
-        self.given.remove(name)
+        self.accepted.push(name);
+        self.unread.remove(name)
     }
 
-    pub(super) fn needed(&mut self, name: &'static str) -> Result<&'a str, ScenarioProblem> {
+    pub(super) fn required(&mut self, name: &'static str) -> Result<&'a str, ScenarioProblem> {
         self.text(name)
             .ok_or_else(|| ScenarioProblem::Missing(format!("`{name}=`")))
     }
@@ -47,7 +47,7 @@ impl<'a> CommandFields<'a> {
         name: &'static str,
         default: T,
     ) -> Result<T, ScenarioProblem> {
-        self.text(name).map_or(Ok(default), number)
+        self.text(name).map_or(Ok(default), parse_number)
     }
 
     /// Parses a list such as `limits=cpus:4,mem:8Gi`.
@@ -56,57 +56,57 @@ impl<'a> CommandFields<'a> {
         let parts = text.split(',').filter(|part| !part.is_empty());
         let pair = |part: &'a str| {
             part.split_once(':')
-                .ok_or_else(|| value(part, "a resource and its amount, as in `cpus:4`"))
+                .ok_or_else(|| invalid_value(part, "a resource and its amount, as in `cpus:4`"))
         };
-        exact(parts.map(pair).collect::<Result<_, _>>()?)
+        validate_amounts(parts.map(pair).collect::<Result<_, _>>()?)
     }
 
     /// Parses resource fields such as `cpus=4 mem=8Gi`.
     pub(super) fn resources(&mut self) -> Result<Value, ScenarioProblem> {
         let named = RESOURCES.map(|name| (name, self.text(name)));
         let named = named.into_iter();
-        exact(named.filter_map(|(n, amount)| Some((n, amount?))).collect())
+        validate_amounts(named.filter_map(|(n, amount)| Some((n, amount?))).collect())
     }
 
     /// Takes all remaining fields.
-    pub(super) fn rest(&mut self) -> BTreeMap<&'a str, &'a str> {
-        std::mem::take(&mut self.given)
+    pub(super) fn take_remaining(&mut self) -> BTreeMap<&'a str, &'a str> {
+        std::mem::take(&mut self.unread)
     }
 
     /// Fails if any field was not read.
-    pub(super) fn end(self) -> Result<(), ScenarioProblem> {
-        let Some((field, _)) = self.given.first_key_value() else {
+    pub(super) fn finish(self) -> Result<(), ScenarioProblem> {
+        let Some((field, _)) = self.unread.first_key_value() else {
             return Ok(());
         };
-        let known = if self.known.is_empty() {
+        let known = if self.accepted.is_empty() {
             "none".to_owned()
         } else {
-            self.known.join(", ")
+            self.accepted.join(", ")
         };
-        Err(ScenarioProblem::Field {
+        Err(ScenarioProblem::UnknownField {
             field: (*field).to_owned(),
             known,
         })
     }
 }
 
-pub(super) fn number<T: FromStr>(text: &str) -> Result<T, ScenarioProblem> {
+pub(super) fn parse_number<T: FromStr>(text: &str) -> Result<T, ScenarioProblem> {
     let number = text.parse().ok();
-    number.ok_or_else(|| value(text, "a number that fits here"))
+    number.ok_or_else(|| invalid_value(text, "a number that fits here"))
 }
 
-pub(super) fn value(value: &str, wanted: &str) -> ScenarioProblem {
-    ScenarioProblem::Value {
+pub(super) fn invalid_value(value: &str, wanted: &str) -> ScenarioProblem {
+    ScenarioProblem::InvalidValue {
         value: value.to_owned(),
         wanted: wanted.to_owned(),
     }
 }
 
 /// Validates the amounts and returns them in manifest form.
-fn exact(amounts: Vec<(&str, &str)>) -> Result<Value, ScenarioProblem> {
+fn validate_amounts(amounts: Vec<(&str, &str)>) -> Result<Value, ScenarioProblem> {
     let list: ResourceList = amounts.into_iter().collect();
     match list.exact() {
         Ok(_) => Ok(json!(list)),
-        Err(mut problems) => Err(ScenarioProblem::Resource(problems.swap_remove(0))),
+        Err(mut problems) => Err(ScenarioProblem::InvalidResource(problems.swap_remove(0))),
     }
 }

@@ -15,15 +15,15 @@ pub enum MesosSimEvent {
     /// The framework disconnects.
     Disconnected(ObjectKey),
     /// The framework is torn down.
-    Ended(ObjectKey),
+    TornDown(ObjectKey),
     /// A server renews its Lease.
-    Renewed(String),
+    LeaseRenewed(String),
 }
 
 impl MesosSimEvent {
     /// Applies the event to the server model.
-    pub(super) fn write(&self, server: &mut ServerModel) -> Result<(), WriteRejection> {
-        let now = ops::micro_time(server.now_ms);
+    pub(super) fn apply(&self, server: &mut ServerModel) -> Result<(), WriteRejection> {
+        let now = ops::format_micro_time(server.now_ms);
         let (framework, status) = match self {
             Self::Connected(framework, through) => {
                 let stream = format!("{through}-{now}");
@@ -36,8 +36,8 @@ impl MesosSimEvent {
                 let connection = json!({ "connected": false, "since": now });
                 (framework, json!({ "connection": connection }))
             }
-            Self::Ended(framework) => (framework, json!({ "endedAt": now })),
-            Self::Renewed(name) => {
+            Self::TornDown(framework) => (framework, json!({ "endedAt": now })),
+            Self::LeaseRenewed(name) => {
                 let name = format!("stoa-mesos-{name}");
                 let lease = json!({
                     "apiVersion": "coordination.k8s.io/v1",

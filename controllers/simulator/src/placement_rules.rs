@@ -2,21 +2,22 @@
 
 use serde_json::{Value, json};
 
-use super::fields::{CommandFields, number, value};
+use super::fields::{CommandFields, invalid_value, parse_number};
 use super::problem::ScenarioProblem;
 
 /// Parses `app:db` as labels.
 fn labels(text: &str) -> Result<Value, ScenarioProblem> {
     let pair = text.split_once(':');
-    let (key, label) = pair.ok_or_else(|| value(text, "a label and its value, as in `app:db`"))?;
+    let (key, label) =
+        pair.ok_or_else(|| invalid_value(text, "a label and its value, as in `app:db`"))?;
     Ok(json!({ key: label }))
 }
 
 /// Parses an affinity term. `app:db@rack` selects tasks with this label in the same rack; without
 /// `@`, on the same agent.
 fn affinity_term(text: &str) -> Result<Value, ScenarioProblem> {
-    let (whom, key) = text.split_once('@').unwrap_or((text, "agent"));
-    let term = json!({ "topologyKey": key, "labelSelector": { "matchLabels": labels(whom)? } });
+    let (selector, key) = text.split_once('@').unwrap_or((text, "agent"));
+    let term = json!({ "topologyKey": key, "labelSelector": { "matchLabels": labels(selector)? } });
     Ok(json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] }))
 }
 
@@ -38,12 +39,12 @@ pub(super) fn placement_rules(
     if let Some(text) = from.text("spread") {
         let pair = text.split_once(':');
         let (key, skew) = pair.ok_or_else(|| {
-            value(
+            invalid_value(
                 text,
                 "an attribute and the largest difference, as in `rack:1`",
             )
         })?;
-        let skew: i32 = number(skew)?;
+        let skew: i32 = parse_number(skew)?;
         spec["topologySpreadConstraints"] = json!([{
             "topologyKey": key, "maxSkew": skew, "whenUnsatisfiable": "DoNotSchedule",
             "labelSelector": { "matchLabels": own },

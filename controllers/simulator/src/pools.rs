@@ -3,7 +3,7 @@
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use serde_json::{Value, json};
 
-use super::fields::{CommandFields, number};
+use super::fields::{CommandFields, parse_number};
 use super::problem::ScenarioProblem;
 use super::script::ScenarioCommand;
 
@@ -28,7 +28,7 @@ pub(super) fn pool(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProble
         "priority": from.number("priority", 0)?,
         "policy": from.text("policy").unwrap_or("Fifo"),
         "ageing": from.text("ageing"),
-        "reservePrice": from.text("reserve").map(number::<f64>).transpose()?,
+        "reservePrice": from.text("reserve").map(parse_number::<f64>).transpose()?,
         "preemption": if from.flag("preempts") { "LowerPriority" } else { "Never" },
         "placement": from.text("placement").unwrap_or("Spread"),
         "defragment": from.flag("defrag"),

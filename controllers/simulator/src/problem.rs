@@ -23,7 +23,7 @@ impl Error {
 pub enum ScenarioProblem {
     /// An unknown command or `show` target.
     #[error("unknown word `{word}`; expected one of {known}")]
-    Word {
+    UnknownWord {
         /// The word.
         word: String,
         /// The valid alternatives.
@@ -31,7 +31,7 @@ pub enum ScenarioProblem {
     },
     /// A field that the command does not accept.
     #[error("unknown field `{field}=`; this command takes {known}")]
-    Field {
+    UnknownField {
         /// The field.
         field: String,
         /// The valid fields.
@@ -42,7 +42,7 @@ pub enum ScenarioProblem {
     Missing(String),
     /// An invalid value.
     #[error("`{value}` is not {wanted}")]
-    Value {
+    InvalidValue {
         /// The value.
         value: String,
         /// What was expected.
@@ -50,13 +50,13 @@ pub enum ScenarioProblem {
     },
     /// Invalid resources.
     #[error("{0}")]
-    Resource(manifests::resources::ResourceEntryError),
+    InvalidResource(manifests::resources::ResourceEntryError),
     /// The agent has no open offer to accept or decline.
     #[error("no open offer of agent {0}")]
     NoOffer(String),
     /// The server model rejected one of the scenario's writes.
     #[error("the server responded with {}: {}", .0.code, .0.message)]
-    Refused(WriteRejection),
+    Rejected(WriteRejection),
     /// The controllers never stop writing.
     #[error("the controllers do not converge; they keep writing {0}")]
     NotConverging(String),

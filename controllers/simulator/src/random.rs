@@ -13,27 +13,27 @@ use super::server::{key_of, state};
 use super::{ControllerSimulation, ScenarioCommand, SimScenario, resources};
 
 /// Number of random actions after the cluster is set up.
-const ACTS: u64 = 60;
+const ACTIONS: u64 = 60;
 
 /// Long enough for every timer in a scenario to fire.
-const END_MS: u64 = 60_000;
+const FINAL_WAIT_MS: u64 = 60_000;
 
 /// A `SplitMix64` generator: small, and identical on every platform.
 #[derive(Debug)]
 struct ScenarioRng(u64);
 
 impl ScenarioRng {
-    fn roll(&mut self, sides: u64) -> u64 {
+    fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % sides.max(1)
+        (mixed ^ (mixed >> 31)) % bound.max(1)
     }
 
     /// Picks one of several words separated by `|`.
     fn pick<'a>(&mut self, words: &'a str) -> &'a str {
         let count = words.split('|').count();
-        let chosen = self.roll(u64::try_from(count).unwrap_or(1));
+        let chosen = self.below(u64::try_from(count).unwrap_or(1));
         let mut words = words.split('|');
         words
             .nth(usize::try_from(chosen).unwrap_or(0))
@@ -46,41 +46,45 @@ impl ScenarioRng {
 #[must_use]
 pub fn script(seed: u64) -> String {
     let mut rng = ScenarioRng(seed);
-    let alike = seed.is_multiple_of(3);
-    let mut lines = cluster(&mut rng, alike);
-    for number in 1..=ACTS {
-        lines.push(if alike {
-            plain(&mut rng, number)
+    let identical_tasks = seed.is_multiple_of(3);
+    let mut lines = setup_lines(&mut rng, identical_tasks);
+    for number in 1..=ACTIONS {
+        lines.push(if identical_tasks {
+            uniform_action(&mut rng, number)
         } else {
-            act(&mut rng, number)
+            general_action(&mut rng, number)
         });
     }
     lines.join("\n")
 }
 
-fn cluster(rng: &mut ScenarioRng, alike: bool) -> Vec<String> {
+fn setup_lines(rng: &mut ScenarioRng, identical_tasks: bool) -> Vec<String> {
     let mut lines = Vec::new();
     for pool in ["a", "b", "a.x", "a.y"] {
         let weight = rng.pick("1|1|2|3");
         let limit = rng.pick("|||limits=cpus:5");
-        let promise = rng.pick("|||guarantees=cpus:2");
-        let preempts = if alike { "" } else { rng.pick("|||preempts") };
+        let guarantee = rng.pick("|||guarantees=cpus:2");
+        let preempts = if identical_tasks {
+            ""
+        } else {
+            rng.pick("|||preempts")
+        };
         lines.push(format!(
-            "pool {pool} weight={weight} {limit} {promise} {preempts}"
+            "pool {pool} weight={weight} {limit} {guarantee} {preempts}"
         ));
     }
     for (name, pool) in [("f", "a"), ("g", "b"), ("h", "a.x"), ("i", "a.y")] {
         lines.push(format!("framework {name} pool={pool}"));
     }
-    if !alike {
+    if !identical_tasks {
         let shared = rng.pick("|shared");
         lines.push(format!("framework e pool=b pools=a external {shared}"));
         if !shared.is_empty() {
             lines.push("framework s pool=a external shared".to_owned());
         }
     }
-    for agent in 1..=2 + rng.roll(4) {
-        let (cpus, rack) = (2 + rng.roll(7), rng.pick("r1|r2"));
+    for agent in 1..=2 + rng.below(4) {
+        let (cpus, rack) = (2 + rng.below(7), rng.pick("r1|r2"));
         lines.push(format!(
             "agent n{agent} cpus={cpus} mem=8Gi ports=1-4 rack={rack}"
         ));
@@ -89,27 +93,27 @@ fn cluster(rng: &mut ScenarioRng, alike: bool) -> Vec<String> {
 }
 
 /// Generates an action for a script with identical tasks.
-fn plain(rng: &mut ScenarioRng, number: u64) -> String {
-    let old = 1 + rng.roll(number);
-    match rng.roll(10) {
+fn uniform_action(rng: &mut ScenarioRng, number: u64) -> String {
+    let old = 1 + rng.below(number);
+    match rng.below(10) {
         0..=3 => {
-            let (framework, count) = (rng.pick("f|g|h|i"), 1 + rng.roll(6));
+            let (framework, count) = (rng.pick("f|g|h|i"), 1 + rng.below(6));
             format!("task t{number} framework={framework} cpus=1 count={count}")
         }
         4 => format!("run t{old}-1"),
         5 => format!("{} t{old}-1", rng.pick("finish|fail")),
         6 => format!("delete t{old}-2"),
-        _ => order(rng, number),
+        _ => ordering_command(rng, number),
     }
 }
 
 /// Generates an action for a general script.
-fn act(rng: &mut ScenarioRng, number: u64) -> String {
-    let (old, agent) = (1 + rng.roll(number), 1 + rng.roll(3));
-    match rng.roll(24) {
+fn general_action(rng: &mut ScenarioRng, number: u64) -> String {
+    let (old, agent) = (1 + rng.below(number), 1 + rng.below(3));
+    match rng.below(24) {
         0..=4 => {
             let (framework, cpus) = (rng.pick("f|g|h|i"), rng.pick("0.5|1|2|3"));
-            let (count, priority) = (1 + rng.roll(4), rng.roll(3));
+            let (count, priority) = (1 + rng.below(4), rng.below(3));
             let restart = rng.pick("Never|Always");
             let more = rng.pick("||||constraint=rack:r1|ports=2|mem=3Gi|replace=5s|revocable");
             format!(
@@ -117,7 +121,7 @@ fn act(rng: &mut ScenarioRng, number: u64) -> String {
             )
         }
         5 => {
-            let (size, same) = (2 + rng.roll(3), rng.pick("|same"));
+            let (size, same) = (2 + rng.below(3), rng.pick("|same"));
             format!("group t{number} framework=f size={size} cpus=1 {same}")
         }
         6 => {
@@ -136,30 +140,30 @@ fn act(rng: &mut ScenarioRng, number: u64) -> String {
         14 => format!("decline n{agent} refuse=1"),
         15 => format!(
             "pool b weight={} {}",
-            1 + rng.roll(3),
+            1 + rng.below(3),
             rng.pick("|limits=cpus:3")
         ),
         16 => format!("{} n{agent}", rng.pick("silence|beat")),
-        _ => order(rng, number),
+        _ => ordering_command(rng, number),
     }
 }
 
 /// Generates a command that controls the order of deliveries and steps.
-fn order(rng: &mut ScenarioRng, number: u64) -> String {
+fn ordering_command(rng: &mut ScenarioRng, number: u64) -> String {
     let kinds: Vec<&str> = resources().collect();
-    let chosen = usize::try_from(rng.roll(u64::try_from(kinds.len()).unwrap_or(1)));
+    let chosen = usize::try_from(rng.below(u64::try_from(kinds.len()).unwrap_or(1)));
     let kind = chosen
         .ok()
         .and_then(|at| kinds.get(at).copied())
         .unwrap_or("tasks");
-    match rng.roll(16) {
+    match rng.below(16) {
         0..=3 => format!("deliver {kind}"),
         4 | 5 => "step 1".to_owned(),
         6 | 7 => "serve 1".to_owned(),
         8 | 9 => "hear 1".to_owned(),
         10 => format!("relist {kind}"),
         11 => format!("leader {}", number + 1),
-        12 => format!("pass {}", rng.roll(10_000)),
+        12 => format!("pass {}", rng.below(10_000)),
         13 => "obey now".to_owned(),
         _ => "settle now".to_owned(),
     }
@@ -170,17 +174,17 @@ fn order(rng: &mut ScenarioRng, number: u64) -> String {
 /// # Errors
 /// Fails at the first line that cannot be parsed or after which an audit fails. A failure in the
 /// final minute is reported one line past the end.
-pub fn play(script: &str) -> Result<(), Error> {
+pub fn run_script(script: &str) -> Result<(), Error> {
     let mut simulation = ControllerSimulation::default();
     for (index, line) in script.lines().enumerate() {
-        let played = line_of(&mut simulation, line);
+        let played = run_line(&mut simulation, line);
         played.map_err(|problem| Error::new(index + 1, problem))?;
     }
-    let ended = simulation.pass(END_MS);
+    let ended = simulation.advance(FINAL_WAIT_MS);
     ended.map_err(|problem| Error::new(script.lines().count() + 1, problem))
 }
 
-fn line_of(simulation: &mut ControllerSimulation, line: &str) -> Result<(), ScenarioProblem> {
+fn run_line(simulation: &mut ControllerSimulation, line: &str) -> Result<(), ScenarioProblem> {
     let mut words = line.split_whitespace();
     let (word, what) = (words.next().unwrap_or(""), words.next().unwrap_or(""));
     match word {
@@ -189,13 +193,13 @@ fn line_of(simulation: &mut ControllerSimulation, line: &str) -> Result<(), Scen
         "serve" => _ = simulation.serve(),
         "hear" => _ = simulation.deliver_response(),
         "step" => _ = simulation.step()?,
-        "settle" => simulation.settle()?,
-        "obey" => obey(simulation)?,
+        "settle" => simulation.run_until_idle()?,
+        "obey" => stop_requested_tasks(simulation)?,
         _in_the_language => {
             let scenario: SimScenario = line.parse().map_err(|error: Error| error.problem)?;
             for (_, command) in &scenario.commands {
                 if is_possible(simulation, command) {
-                    excuse(simulation.execute(command).map(drop))?;
+                    ignore_rejection(simulation.execute(command).map(drop))?;
                 }
             }
         }
@@ -205,11 +209,11 @@ fn line_of(simulation: &mut ControllerSimulation, line: &str) -> Result<(), Scen
 
 /// Ignores rejections, since a random action may be outdated or refer to an object that does not
 /// exist.
-fn excuse(outcome: Result<(), ScenarioProblem>) -> Result<(), ScenarioProblem> {
+fn ignore_rejection(outcome: Result<(), ScenarioProblem>) -> Result<(), ScenarioProblem> {
     outcome.or_else(|problem| {
         let late = matches!(
             problem,
-            ScenarioProblem::Refused(_) | ScenarioProblem::NoOffer(_)
+            ScenarioProblem::Rejected(_) | ScenarioProblem::NoOffer(_)
         );
         if late { Ok(()) } else { Err(problem) }
     })
@@ -226,7 +230,7 @@ fn is_possible(simulation: &ControllerSimulation, command: &ScenarioCommand) -> 
 }
 
 /// Simulates the agents stopping every task that should stop.
-fn obey(simulation: &mut ControllerSimulation) -> Result<(), ScenarioProblem> {
+fn stop_requested_tasks(simulation: &mut ControllerSimulation) -> Result<(), ScenarioProblem> {
     let should_stop = |task: &&serde_json::Value| {
         let stops = task["spec"]["killed"] == true
             || !task["metadata"]["deletionTimestamp"].is_null()
@@ -242,7 +246,7 @@ fn obey(simulation: &mut ControllerSimulation) -> Result<(), ScenarioProblem> {
     for task in tasks {
         let killed = json!({ "status": { "state": "Killed", "reason": "SpecChanged" } });
         let written = simulation.server.patch("tasks", &task, &killed);
-        written.map_err(ScenarioProblem::Refused)?;
+        written.map_err(ScenarioProblem::Rejected)?;
     }
     Ok(())
 }
@@ -258,7 +262,7 @@ pub fn shrink(script: &str) -> String {
             let rest = lines.iter().enumerate();
             let rest = rest.filter(|(index, _)| *index < at || *index >= at + size);
             let rest: Vec<&str> = rest.map(|(_, line)| *line).collect();
-            if play(&rest.join("\n")).is_err() {
+            if run_script(&rest.join("\n")).is_err() {
                 lines = rest;
             } else {
                 at += size;

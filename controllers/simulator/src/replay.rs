@@ -2,7 +2,7 @@
 //! cluster trace.
 //!
 //! A [`ReplayPlan`] lists the hosts, and which tasks arrive when. It is read from manifests and a
-//! `ControllerSimulation` document (`plan.rs`), or from Google's cluster traces (`google.rs`).
+//! `Simulation` document (`plan.rs`), or from Google's cluster traces (`google.rs`).
 //! [`run`] executes and measures it (`meter.rs`), and the [`ReplayReport`] can be rendered as a
 //! chart (`chart.rs`).
 //!
@@ -43,7 +43,7 @@ pub enum ReplayError {
     NoTasks,
     /// The server model rejected an object of the plan.
     #[error("{what} cannot be used: {why}")]
-    Refused {
+    Rejected {
         /// Kind and name.
         what: String,
         /// The server's message.
@@ -59,6 +59,6 @@ pub enum ReplayError {
 
 /// Converts an amount to a float, for shares and charts.
 #[expect(clippy::cast_precision_loss, reason = "only displayed, never compared")]
-fn real(amount: u64) -> f64 {
+fn to_f64(amount: u64) -> f64 {
     amount as f64
 }

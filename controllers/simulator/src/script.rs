@@ -38,7 +38,7 @@ use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use super::budget::budget;
-use super::fields::{CommandFields, number, value};
+use super::fields::{CommandFields, invalid_value, parse_number};
 use super::mesos::MesosSimEvent;
 use super::placement_rules::{placement_rules, taints};
 use super::pools::{namespace, pool};
@@ -79,9 +79,9 @@ pub enum ScenarioCommand {
     /// These agents sent their last heartbeat this many milliseconds ago.
     Heartbeats(Vec<String>, u64),
     /// Advances time by this many milliseconds.
-    Pass(u64),
+    AdvanceTime(u64),
     /// A new leader takes over with this epoch.
-    Lead(u64),
+    NewLeader(u64),
     /// Prints a view.
     Show(ShowView),
 }
@@ -154,15 +154,15 @@ fn command(
         "disconnect" => {
             ScenarioCommand::Mesos(MesosSimEvent::Disconnected(key("frameworks", name)))
         }
-        "end" => ScenarioCommand::Mesos(MesosSimEvent::Ended(key("frameworks", name))),
-        "renew" => ScenarioCommand::Mesos(MesosSimEvent::Renewed(name.to_owned())),
+        "end" => ScenarioCommand::Mesos(MesosSimEvent::TornDown(key("frameworks", name))),
+        "renew" => ScenarioCommand::Mesos(MesosSimEvent::LeaseRenewed(name.to_owned())),
         "beat" => ScenarioCommand::Heartbeats(names(name), 0),
         "silence" => ScenarioCommand::Heartbeats(names(name), SILENCE_MS),
-        "pass" => ScenarioCommand::Pass(number(name)?),
-        "leader" => ScenarioCommand::Lead(number(name)?),
+        "pass" => ScenarioCommand::AdvanceTime(parse_number(name)?),
+        "leader" => ScenarioCommand::NewLeader(parse_number(name)?),
         "show" => ScenarioCommand::Show(view(name, from)?),
         _unknown => {
-            return Err(ScenarioProblem::Word {
+            return Err(ScenarioProblem::UnknownWord {
                 word: word.to_owned(),
                 known: "pool, agent, framework, task, group, reservation, budget, namespace, delete, run, \
                         finish, fail, killed, accept, decline, connect, disconnect, end, renew, beat, \
@@ -171,7 +171,7 @@ fn command(
             });
         }
     };
-    fields.end()?;
+    fields.finish()?;
     Ok(command)
 }
 
@@ -213,15 +213,15 @@ fn agent(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, Sc
         .then(|| json!({ "type": DISK_PRESSURE, "status": "True" }));
     let drain = from.flag("drain");
     let drain = drain.then(|| json!({ "deadline": from.text("deadline") }));
-    let away = from.text("away").map(away).transpose()?;
+    let away = from.text("away").map(maintenance_window).transpose()?;
     let taints = taints(from);
-    let reserved = from.text("reserve").map(reserved).transpose()?;
+    let reserved = from.text("reserve").map(static_reservation).transpose()?;
     let mut spec = json!({
         "unschedulable": cordoned,
         "maintenance": away.into_iter().collect::<Vec<_>>(),
         "taints": taints,
         "reserved": reserved.into_iter().collect::<Vec<_>>(),
-        "attributes": from.rest(),
+        "attributes": from.take_remaining(),
     });
     if let Some(drain) = drain {
         spec["drain"] = drain;
@@ -237,23 +237,24 @@ fn agent(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, Sc
 }
 
 /// Parses `away=1010..1060`, in Unix seconds.
-fn away(text: &str) -> Result<Value, ScenarioProblem> {
+fn maintenance_window(text: &str) -> Result<Value, ScenarioProblem> {
     let pair = text.split_once("..");
-    let (from, until) = pair.ok_or_else(|| value(text, "two times, as in `1010..1060`"))?;
-    Ok(json!({ "from": second(from)?, "until": second(until)? }))
+    let (from, until) = pair.ok_or_else(|| invalid_value(text, "two times, as in `1010..1060`"))?;
+    Ok(json!({ "from": parse_unix_time(from)?, "until": parse_unix_time(until)? }))
 }
 
 /// Converts Unix seconds to an RFC 3339 time.
-fn second(text: &str) -> Result<String, ScenarioProblem> {
-    let seconds: u64 = number(text)?;
-    Ok(ops::time(seconds.saturating_mul(1_000)))
+fn parse_unix_time(text: &str) -> Result<String, ScenarioProblem> {
+    let seconds: u64 = parse_number(text)?;
+    Ok(ops::format_time(seconds.saturating_mul(1_000)))
 }
 
 /// Parses `reserve=eng:cpus:2`.
-fn reserved(text: &str) -> Result<Value, ScenarioProblem> {
+fn static_reservation(text: &str) -> Result<Value, ScenarioProblem> {
     let mut parts = text.splitn(3, ':');
     let (pool, name, amount) = (parts.next(), parts.next(), parts.next());
-    let amount = amount.ok_or_else(|| value(text, "a pool and an amount, as in `eng:cpus:2`"))?;
+    let amount =
+        amount.ok_or_else(|| invalid_value(text, "a pool and an amount, as in `eng:cpus:2`"))?;
     let resources = json!({ name.unwrap_or_default(): amount });
     Ok(json!({ "pool": pool, "resources": resources }))
 }
@@ -275,7 +276,7 @@ fn framework(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
         json!({ "capabilities": capabilities.collect::<Vec<_>>() })
     });
     Ok(json!({
-        "pool": from.needed("pool")?,
+        "pool": from.required("pool")?,
         "pools": list(from.text("pools")),
         "scheduler": scheduler,
         "policy": from.text("policy"),
@@ -304,7 +305,7 @@ fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
         "image": from.text("image"),
         "resources": from.resources()?,
         "priority": from.number("priority", 0)?,
-        "bid": from.text("bid").map(number::<f64>).transpose()?,
+        "bid": from.text("bid").map(parse_number::<f64>).transpose()?,
         "expectedDuration": from.text("lasts"),
         "revocable": from.flag("revocable"),
         "constraints": constraint.into_iter().collect::<Vec<_>>(),
@@ -317,7 +318,7 @@ fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
 fn constraint(text: &str) -> Result<Value, ScenarioProblem> {
     let (attribute, values) = text
         .split_once(':')
-        .ok_or_else(|| value(text, "an attribute and its values, as in `rack:r1,r2`"))?;
+        .ok_or_else(|| invalid_value(text, "an attribute and its values, as in `rack:r1,r2`"))?;
     let (attribute, operator) = match attribute.strip_suffix('!') {
         Some(attribute) => (attribute, "NotIn"),
         None => (attribute, "In"),
@@ -346,7 +347,7 @@ fn tasks(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, Sc
 }
 
 fn group(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
-    let size: u32 = number(from.needed("size")?)?;
+    let size: u32 = parse_number(from.required("size")?)?;
     let placement = if from.flag("same") {
         "SameAgent"
     } else {
@@ -363,12 +364,12 @@ fn group(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
 
 fn reservation(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     Ok(json!({
-        "pool": from.needed("pool")?,
+        "pool": from.required("pool")?,
         "count": from.number("count", 1_u32)?,
         "exclusive": from.flag("exclusive"),
         "drain": from.flag("drain"),
         "from": from.text("from"),
-        "expiresAt": from.text("expires").map(second).transpose()?,
+        "expiresAt": from.text("expires").map(parse_unix_time).transpose()?,
         "agentSelector": { "matchAttributes": selector(from)? },
         "resources": from.resources()?,
     }))
@@ -381,7 +382,7 @@ fn selector(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     };
     let pair = text.split_once(':');
     let (name, wanted) =
-        pair.ok_or_else(|| value(text, "an attribute and its value, as in `rack:r1`"))?;
+        pair.ok_or_else(|| invalid_value(text, "an attribute and its value, as in `rack:r1`"))?;
     Ok(json!({ name: wanted }))
 }
 
@@ -414,8 +415,8 @@ fn view(what: &str, from: &mut CommandFields<'_>) -> Result<ShowView, ScenarioPr
         "why" => ShowView::Why,
         "events" => ShowView::Events,
         "status" => {
-            let (resource, name) = (from.needed("kind")?, from.needed("name")?);
-            let fields = from.needed("fields")?.split(',');
+            let (resource, name) = (from.required("kind")?, from.required("name")?);
+            let fields = from.required("fields")?.split(',');
             ShowView::Status {
                 resource: resource.to_owned(),
                 key: key(resource, name),
@@ -423,7 +424,7 @@ fn view(what: &str, from: &mut CommandFields<'_>) -> Result<ShowView, ScenarioPr
             }
         }
         _unknown => {
-            return Err(ScenarioProblem::Word {
+            return Err(ScenarioProblem::UnknownWord {
                 word: what.to_owned(),
                 known: "tasks, offers, shares, why, events, status".to_owned(),
             });

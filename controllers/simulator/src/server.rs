@@ -12,7 +12,7 @@ use manifests::lifecycle::TaskState;
 use manifests::resources::{ResourceList, Resources};
 use serde_json::{Value, json};
 
-pub(super) use self::offers::{spec, taken};
+pub(super) use self::offers::{binding_allocation, spec};
 use super::audit::{ResourceClaim, attempt_violation};
 use super::stream::{event, resources};
 use controllers::effect::{BatchResponse, WriteRejection};
@@ -33,9 +33,9 @@ pub struct ServerModel {
     /// Watch events of the current transaction.
     pending_events: Vec<(String, Event)>,
     /// Undo log of the current transaction.
-    replaced: Vec<(String, ObjectKey, Option<Value>)>,
+    undo_log: Vec<(String, ObjectKey, Option<Value>)>,
     /// Audit violations in the controllers' task writes.
-    faults: Vec<String>,
+    violations: Vec<String>,
 }
 
 /// Creates an empty server, with an empty initial list queued for each kind.
@@ -48,8 +48,8 @@ impl Default for ServerModel {
             revision: 0,
             streams: BTreeMap::new(),
             pending_events: Vec::new(),
-            replaced: Vec::new(),
-            faults: Vec::new(),
+            undo_log: Vec::new(),
+            violations: Vec::new(),
         };
         for resource in resources() {
             server.relist(resource);
@@ -79,8 +79,8 @@ impl ServerModel {
     }
 
     /// Returns the audit violations in the controllers' task writes so far.
-    pub(super) fn faults(&self) -> &[String] {
-        &self.faults
+    pub(super) fn violations(&self) -> &[String] {
+        &self.violations
     }
 
     /// Pops the next watch event for a resource.
@@ -110,7 +110,7 @@ impl ServerModel {
         let key = key_of(&object);
         if let Some(known) = self.get(resource, &key) {
             if resource == "tasks" {
-                return Err(refusal(409, &format!("task {key} exists")));
+                return Err(rejection(409, &format!("task {key} exists")));
             }
             if object["status"].is_null() {
                 object["status"] = known["status"].clone();
@@ -130,8 +130,8 @@ impl ServerModel {
         patch: &Value,
     ) -> Result<(), WriteRejection> {
         self.write(|server| {
-            let mut object = server.known(resource, key)?;
-            merge(&mut object, patch);
+            let mut object = server.require(resource, key)?;
+            merge_patch(&mut object, patch);
             server.store(resource, key, object)
         })
     }
@@ -141,7 +141,7 @@ impl ServerModel {
     /// # Errors
     /// Fails if the object does not exist.
     pub fn delete(&mut self, resource: &str, key: &ObjectKey) -> Result<(), WriteRejection> {
-        self.write(|server| server.end(resource, key))
+        self.write(|server| server.mark_deleted(resource, key))
     }
 
     /// Removes the `kubernetes` finalizer from a namespace, if the namespace exists.
@@ -160,12 +160,12 @@ impl ServerModel {
 
     /// Applies the operations atomically.
     pub(crate) fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
-        let (mut at, before) = (0, self.written(operations));
+        let (mut at, before) = (0, self.target_tasks(operations));
         let result = self.write(|server| {
             let mut results = Vec::new();
             for (index, operation) in operations.iter().enumerate() {
                 at = index;
-                results.push(server.run(operation)?);
+                results.push(server.apply_operation(operation)?);
             }
             Ok(results)
         });
@@ -174,9 +174,9 @@ impl ServerModel {
                 self.audit_tasks(&before);
                 BatchResponse::Applied(results)
             }
-            Err(refusal) => BatchResponse::Refused(WriteRejection {
-                at: Some(at),
-                ..refusal
+            Err(rejection) => BatchResponse::Rejected(WriteRejection {
+                operation_index: Some(at),
+                ..rejection
             }),
         }
     }
@@ -188,7 +188,7 @@ impl ServerModel {
     ) -> Result<T, WriteRejection> {
         let revision = self.revision;
         let result = write(self);
-        let replaced = std::mem::take(&mut self.replaced);
+        let replaced = std::mem::take(&mut self.undo_log);
         let pending_events = std::mem::take(&mut self.pending_events);
         if result.is_ok() {
             for (resource, event) in pending_events {
@@ -204,7 +204,7 @@ impl ServerModel {
     }
 
     /// Returns the current versions of the tasks that these operations write.
-    fn written(&self, operations: &[TransactionOperation]) -> BTreeMap<ObjectKey, Value> {
+    fn target_tasks(&self, operations: &[TransactionOperation]) -> BTreeMap<ObjectKey, Value> {
         let targets = operations.iter().map(|operation| &operation.target);
         let tasks = targets.filter(|target| target.resource == "tasks");
         let known = tasks.filter_map(|target| {
@@ -224,12 +224,15 @@ impl ServerModel {
             };
             let agent = before["spec"]["agent"].as_str();
             let agent = agent.and_then(|name| self.get("agents", &ObjectKey::new("", name)));
-            let fault = attempt_violation(before, after, agent, self.now_ms);
-            self.faults.extend(fault);
+            let violation = attempt_violation(before, after, agent, self.now_ms);
+            self.violations.extend(violation);
         }
     }
 
-    fn run(&mut self, operation: &TransactionOperation) -> Result<Value, WriteRejection> {
+    fn apply_operation(
+        &mut self,
+        operation: &TransactionOperation,
+    ) -> Result<Value, WriteRejection> {
         let target = &operation.target;
         let namespace = target.namespace.as_deref().unwrap_or_default();
         let (resource, key) = (&target.resource, ObjectKey::new(namespace, &target.name));
@@ -240,17 +243,20 @@ impl ServerModel {
             (TransactionVerb::Create, Some("binding")) => self.bind(&key, body)?,
             (TransactionVerb::Create, Some("decline")) => self.decline(&key, body)?,
             (TransactionVerb::Patch, _) => {
-                let mut object = self.known(resource, &key)?;
-                expect(&object, &body["metadata"])?;
-                merge(&mut object, body);
+                let mut object = self.require(resource, &key)?;
+                check_preconditions(&object, &body["metadata"])?;
+                merge_patch(&mut object, body);
                 self.store(resource, &key, object)?;
             }
             (TransactionVerb::Delete, _) => {
-                expect(&self.known(resource, &key)?, &body["preconditions"])?;
-                self.end(resource, &key)?;
+                check_preconditions(&self.require(resource, &key)?, &body["preconditions"])?;
+                self.mark_deleted(resource, &key)?;
             }
             (TransactionVerb::Create | TransactionVerb::Update | TransactionVerb::Apply, _) => {
-                return Err(refusal(405, "the server model does not support this verb"));
+                return Err(rejection(
+                    405,
+                    "the server model does not support this verb",
+                ));
             }
         }
         Ok(self.get(resource, &key).cloned().unwrap_or_default())
@@ -263,7 +269,7 @@ impl ServerModel {
         body: &Value,
     ) -> Result<(), WriteRejection> {
         if self.get(resource, key).is_some() {
-            return Err(refusal(409, &format!("{resource} {key} exists")));
+            return Err(rejection(409, &format!("{resource} {key} exists")));
         }
         let mut object = body.clone();
         if let Some(fields) = object.as_object_mut() {
@@ -272,14 +278,14 @@ impl ServerModel {
         self.store(resource, key, object)
     }
 
-    fn known(&self, resource: &str, key: &ObjectKey) -> Result<Value, WriteRejection> {
-        let missing = || refusal(404, &format!("{resource} {key} is not there"));
+    fn require(&self, resource: &str, key: &ObjectKey) -> Result<Value, WriteRejection> {
+        let missing = || rejection(404, &format!("{resource} {key} is not there"));
         self.get(resource, key).cloned().ok_or_else(missing)
     }
 
-    fn end(&mut self, resource: &str, key: &ObjectKey) -> Result<(), WriteRejection> {
-        let mut object = self.known(resource, key)?;
-        object["metadata"]["deletionTimestamp"] = ops::time(self.now_ms).into();
+    fn mark_deleted(&mut self, resource: &str, key: &ObjectKey) -> Result<(), WriteRejection> {
+        let mut object = self.require(resource, key)?;
+        object["metadata"]["deletionTimestamp"] = ops::format_time(self.now_ms).into();
         self.store(resource, key, object)
     }
 
@@ -297,7 +303,7 @@ impl ServerModel {
         if metadata["uid"].is_null() {
             let new = format!("uid-{}", self.revision);
             metadata["uid"] = known.map_or(new.into(), |known| known["uid"].clone());
-            let now = ops::time(self.now_ms);
+            let now = ops::format_time(self.now_ms);
             let created = known.map_or(now.into(), |known| known["creationTimestamp"].clone());
             metadata["creationTimestamp"] = created;
         }
@@ -307,32 +313,32 @@ impl ServerModel {
             .is_some_and(|finalizers| !finalizers.is_empty());
         let gone = !metadata["deletionTimestamp"].is_null() && !held;
         let seen = if gone {
-            ListWatchEvent::Gone
+            ListWatchEvent::Deleted
         } else {
             ListWatchEvent::Item
         };
         if let Some(event) = event(resource, seen(Box::new(&object))) {
-            let unfit = |error: serde_json::Error| refusal(422, &error.to_string());
+            let invalid = |error: serde_json::Error| rejection(422, &error.to_string());
             self.pending_events
-                .push((resource.to_owned(), event.map_err(unfit)?));
+                .push((resource.to_owned(), event.map_err(invalid)?));
         }
         let before = self.set(resource, key, (!gone).then_some(object));
-        self.replaced
+        self.undo_log
             .push((resource.to_owned(), key.clone(), before));
         Ok(())
     }
 
     /// Replaces an object and its claim. Returns the previous object.
     fn set(&mut self, resource: &str, key: &ObjectKey, object: Option<Value>) -> Option<Value> {
-        let place = (resource.to_owned(), key.clone());
+        let claim_key = (resource.to_owned(), key.clone());
         let claim = object.as_ref().and_then(|object| match resource {
-            "tasks" => ResourceClaim::of_task(object),
-            "offers" => ResourceClaim::of_offer(object),
+            "tasks" => ResourceClaim::from_task(object),
+            "offers" => ResourceClaim::from_offer(object),
             _without_resources => None,
         });
         match claim {
-            Some(claim) => self.claims.insert(place, claim),
-            None => self.claims.remove(&place),
+            Some(claim) => self.claims.insert(claim_key, claim),
+            None => self.claims.remove(&claim_key),
         };
         let objects = self.objects.entry(resource.to_owned()).or_default();
         match object {
@@ -342,11 +348,11 @@ impl ServerModel {
     }
 }
 
-pub(super) fn refusal(code: u16, message: &str) -> WriteRejection {
+pub(super) fn rejection(code: u16, message: &str) -> WriteRejection {
     WriteRejection {
         code,
         message: message.to_owned(),
-        at: None,
+        operation_index: None,
     }
 }
 
@@ -363,24 +369,24 @@ pub(super) fn state(task: &Value) -> TaskState {
 }
 
 /// Parses an object's resource list.
-pub(super) fn exact(list: &Value) -> Result<Resources, WriteRejection> {
+pub(super) fn parse_resources(list: &Value) -> Result<Resources, WriteRejection> {
     let list: ResourceList = serde_json::from_value(list.clone()).unwrap_or_default();
     list.exact()
-        .map_err(|problems| refusal(422, &problems[0].to_string()))
+        .map_err(|problems| rejection(422, &problems[0].to_string()))
 }
 
 /// Checks the uid and resourceVersion preconditions.
-pub(super) fn expect(object: &Value, wanted: &Value) -> Result<(), WriteRejection> {
+pub(super) fn check_preconditions(object: &Value, wanted: &Value) -> Result<(), WriteRejection> {
     for field in ["uid", "resourceVersion"] {
         if !wanted[field].is_null() && wanted[field] != object["metadata"][field] {
-            return Err(refusal(409, &format!("{field} does not match")));
+            return Err(rejection(409, &format!("{field} does not match")));
         }
     }
     Ok(())
 }
 
 /// Applies a JSON merge patch (RFC 7396).
-fn merge(into: &mut Value, patch: &Value) {
+fn merge_patch(into: &mut Value, patch: &Value) {
     let Value::Object(changes) = patch else {
         *into = patch.clone();
         return;
@@ -395,7 +401,7 @@ fn merge(into: &mut Value, patch: &Value) {
         if value.is_null() {
             fields.remove(name);
         } else {
-            merge(fields.entry(name).or_insert(Value::Null), value);
+            merge_patch(fields.entry(name).or_insert(Value::Null), value);
         }
     }
 }

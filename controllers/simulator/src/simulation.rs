@@ -15,7 +15,7 @@ use manifests::bundle::{TransactionOperation, TransactionVerb};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::audit::{ResourceClaim, audit, fairness_violations, in_flight};
+use super::audit::{ResourceClaim, audit, fairness_violations, pending_bindings};
 use super::problem::ScenarioProblem;
 use super::server::{ServerModel, key_of};
 use super::stream::resources;
@@ -24,7 +24,7 @@ use super::stream::resources;
 const START_MS: u64 = 1_000_000;
 
 /// How long the first leader has led at the start: long enough to detect unreachable agents.
-const LED_MS: u64 = 50_000;
+const INITIAL_TERM_AGE_MS: u64 = 50_000;
 
 /// Delivery rounds at one instant after which the controllers are considered not to converge.
 const ROUNDS_MAX: usize = 2_000;
@@ -39,7 +39,7 @@ pub struct ControllerSimulation {
     settings: CoreSettings,
     now_ms: u64,
     /// When the current leader's term started.
-    led_since_ms: u64,
+    term_start_ms: u64,
     wake_ms: Option<u64>,
     sent: VecDeque<(BatchId, Vec<TransactionOperation>)>,
     responses: VecDeque<Event>,
@@ -69,7 +69,7 @@ impl ControllerSimulation {
             server,
             settings,
             now_ms: START_MS,
-            led_since_ms: START_MS - LED_MS,
+            term_start_ms: START_MS - INITIAL_TERM_AGE_MS,
             wake_ms: None,
             sent: VecDeque::new(),
             responses: VecDeque::new(),
@@ -90,14 +90,14 @@ impl ControllerSimulation {
     }
 
     /// Simulates a leader change: all in-memory state and in-flight requests are lost.
-    pub fn depose(&mut self, epoch: u64) {
+    pub fn change_leader(&mut self, epoch: u64) {
         self.settings = CoreSettings {
             epoch,
             run: epoch,
             ..self.settings
         };
         self.core = ControllerCore::new(self.settings);
-        self.led_since_ms = self.now_ms;
+        self.term_start_ms = self.now_ms;
         self.sent.clear();
         self.responses.clear();
         for resource in resources() {
@@ -120,7 +120,8 @@ impl ControllerSimulation {
         };
         self.served += 1;
         let response = self.server.transact(&operations);
-        self.responses.push_back(Event::Done(batch, response));
+        self.responses
+            .push_back(Event::BatchCompleted(batch, response));
         true
     }
 
@@ -137,7 +138,7 @@ impl ControllerSimulation {
     /// # Errors
     /// Returns the audit violations.
     pub fn step(&mut self) -> Result<bool, ScenarioProblem> {
-        let before = in_flight(&self.core);
+        let before = pending_bindings(&self.core);
         let step = self.core.step(self.now_ms);
         let unfair = fairness_violations(&self.core, &before);
         if !unfair.is_empty() {
@@ -152,14 +153,14 @@ impl ControllerSimulation {
                     fresh.extend(offers(&operations).map(|offer| key_of(&offer.body)));
                     // The rest of a rejected transaction is resent. It was audited when it was
                     // first planned.
-                    let tasks = bindings(&operations).map(bound);
+                    let tasks = bindings(&operations).map(bound_task);
                     fresh.extend(tasks.filter(|task| !before.contains(task)));
                     self.sent.push_back((batch, operations));
                 }
-                Effect::Verify(owners) => {
+                Effect::VerifyOwners(owners) => {
                     let verified = owners.into_iter().map(|owner| self.verify(owner));
                     self.responses
-                        .push_back(Event::Verified(verified.collect()));
+                        .push_back(Event::OwnersVerified(verified.collect()));
                 }
                 // Heartbeats come only from the scenario.
                 Effect::SetHeartbeatInterval(_) => {}
@@ -178,7 +179,7 @@ impl ControllerSimulation {
     ///
     /// # Errors
     /// Fails if the audit fails or the controllers do not converge.
-    pub fn settle(&mut self) -> Result<(), ScenarioProblem> {
+    pub fn run_until_idle(&mut self) -> Result<(), ScenarioProblem> {
         let mut last = String::new();
         for _ in 0..ROUNDS_MAX {
             let mut busy = false;
@@ -207,21 +208,21 @@ impl ControllerSimulation {
     /// Advances time, firing the timers on the way.
     ///
     /// # Errors
-    /// As [`ControllerSimulation::settle`].
-    pub fn pass(&mut self, ms: u64) -> Result<(), ScenarioProblem> {
+    /// As [`ControllerSimulation::run_until_idle`].
+    pub fn advance(&mut self, ms: u64) -> Result<(), ScenarioProblem> {
         let end = self.now_ms.saturating_add(ms);
-        self.settle()?;
+        self.run_until_idle()?;
         while let Some(at) = self.wake_ms.filter(|at| *at <= end) {
-            self.jump(at.max(self.now_ms + 1));
+            self.set_clock(at.max(self.now_ms + 1));
             self.core.handle(Event::Tick, self.now_ms);
-            self.settle()?;
+            self.run_until_idle()?;
         }
-        self.jump(end);
-        self.settle()
+        self.set_clock(end);
+        self.run_until_idle()
     }
 
     /// Sets the clock without firing timers. It never goes backwards.
-    pub fn jump(&mut self, now_ms: u64) {
+    pub fn set_clock(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.server.now_ms = self.now_ms;
     }
@@ -251,7 +252,7 @@ impl ControllerSimulation {
                     let resource = format!("{}.{}", resource_type.plural, resource_type.group());
                     let heap = left.by_resource.entry(resource).or_default();
                     heap.count += 1;
-                    heap.items.push(PartialObject::of(&metadata));
+                    heap.items.push(PartialObject::from_metadata(&metadata));
                 }
             }
         }
@@ -261,10 +262,10 @@ impl ControllerSimulation {
         left
     }
 
-    fn audit(&self, fresh: &BTreeSet<ObjectKey>, rest: bool) -> Result<(), ScenarioProblem> {
-        let faults = self.server.faults();
-        if !faults.is_empty() {
-            return Err(ScenarioProblem::Audit(faults.to_vec()));
+    fn audit(&self, planned: &BTreeSet<ObjectKey>, quiescent: bool) -> Result<(), ScenarioProblem> {
+        let violations = self.server.violations();
+        if !violations.is_empty() {
+            return Err(ScenarioProblem::Audit(violations.to_vec()));
         }
         if !self.core.cache.is_complete() {
             return Ok(());
@@ -273,18 +274,18 @@ impl ControllerSimulation {
             .sent
             .iter()
             .flat_map(|(_, operations)| offers(operations));
-        let promised = sent.filter_map(|operation| ResourceClaim::of_offer(&operation.body));
+        let promised = sent.filter_map(|operation| ResourceClaim::from_offer(&operation.body));
         let sent = self
             .sent
             .iter()
             .flat_map(|(_, operations)| bindings(operations));
         let departed = sent.filter_map(|operation| {
-            let task = self.server.get("tasks", &bound(operation))?;
-            ResourceClaim::of_binding(task, &operation.body)
+            let task = self.server.get("tasks", &bound_task(operation))?;
+            ResourceClaim::from_binding(task, &operation.body)
         });
         let promised: Vec<ResourceClaim> = promised.chain(departed).collect();
         let claims = self.server.claims().chain(&promised);
-        audit(&self.core, claims, fresh, rest).map_err(ScenarioProblem::Audit)
+        audit(&self.core, claims, planned, quiescent).map_err(ScenarioProblem::Audit)
     }
 }
 
@@ -309,7 +310,7 @@ fn bindings(operations: &[TransactionOperation]) -> impl Iterator<Item = &Transa
 }
 
 /// Returns the task that an operation binds.
-fn bound(operation: &TransactionOperation) -> ObjectKey {
+fn bound_task(operation: &TransactionOperation) -> ObjectKey {
     let target = &operation.target;
     ObjectKey::new(
         target.namespace.as_deref().unwrap_or_default(),

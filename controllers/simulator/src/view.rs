@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use controllers::model::ObjectKey;
 use serde_json::Value;
 
-use super::server::{ServerModel, exact, key_of, state};
+use super::server::{ServerModel, key_of, parse_resources, state};
 
 /// What a `show` command prints.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,15 +34,15 @@ pub enum ShowView {
 impl ShowView {
     /// Renders the view as lines.
     #[must_use]
-    pub fn of(&self, server: &ServerModel) -> Vec<String> {
+    pub fn render(&self, server: &ServerModel) -> Vec<String> {
         match self {
-            Self::Tasks => server.all("tasks").map(task).collect(),
+            Self::Tasks => server.all("tasks").map(task_line).collect(),
             Self::Offers => {
                 let offers = server.all("offers");
-                offers.map(|one| offer(server, one)).collect()
+                offers.map(|one| offer_line(server, one)).collect()
             }
             Self::Shares => shares(server),
-            Self::Why => server.all("tasks").filter_map(why).collect(),
+            Self::Why => server.all("tasks").filter_map(why_line).collect(),
             Self::Events => events(server),
             Self::Status {
                 resource,
@@ -64,18 +64,18 @@ fn name(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-fn task(task: &Value) -> String {
+fn task_line(task: &Value) -> String {
     let agent = task["spec"]["agent"].as_str().unwrap_or("-");
     format!("{} {} {agent}", name(task), state(task))
 }
 
-fn why(task: &Value) -> Option<String> {
+fn why_line(task: &Value) -> Option<String> {
     let why = task["status"]["waiting"]["summary"].as_str()?;
     Some(format!("{}: {why}", name(task)))
 }
 
 /// Formats an offer. The pool is shown only if it is not the framework's default.
-fn offer(server: &ServerModel, offer: &Value) -> String {
+fn offer_line(server: &ServerModel, offer: &Value) -> String {
     let spec = &offer["spec"];
     let text = |field: &str| spec[field].as_str().unwrap_or_default();
     let framework = key_of(offer).sibling(text("framework"));
@@ -91,7 +91,7 @@ fn offer(server: &ServerModel, offer: &Value) -> String {
         frameworks.join(" or "),
         pool.unwrap_or_default(),
         text("agent"),
-        exact(&spec["resources"]).unwrap_or_default(),
+        parse_resources(&spec["resources"]).unwrap_or_default(),
         reservation.unwrap_or_default(),
         offer["status"]["phase"].as_str().unwrap_or("Open"),
     )

@@ -17,7 +17,7 @@ pub(super) struct BudgetRule {
 }
 
 impl BudgetRule {
-    pub(super) fn of(spec: Option<&PodDisruptionBudgetSpec>) -> Self {
+    pub(super) fn from_spec(spec: Option<&PodDisruptionBudgetSpec>) -> Self {
         let Some(spec) = spec else {
             return Self::default();
         };
@@ -44,22 +44,22 @@ impl BudgetRule {
     /// Returns how many of `expected` tasks must be healthy. All must be if the rule gives no
     /// number or an invalid one.
     pub(super) fn desired(&self, expected: i32) -> i32 {
-        let amount = |of: &IntOrString| resolve_count(of, expected);
+        let amount = |value: &IntOrString| resolve_count(value, expected);
         match (&self.min_available, &self.max_unavailable) {
-            (Some(least), _) => amount(least).unwrap_or(expected),
-            (None, Some(most)) => amount(most).map_or(expected, |most| (expected - most).max(0)),
+            (Some(min), _) => amount(min).unwrap_or(expected),
+            (None, Some(max)) => amount(max).map_or(expected, |max| (expected - max).max(0)),
             (None, None) => expected,
         }
     }
 }
 
-/// Resolves an absolute number, or a percentage of `all` rounded up, as in Kubernetes.
-fn resolve_count(of: &IntOrString, all: i32) -> Option<i32> {
-    match of {
+/// Resolves an absolute number, or a percentage of `total` rounded up, as in Kubernetes.
+fn resolve_count(value: &IntOrString, total: i32) -> Option<i32> {
+    match value {
         IntOrString::Int(count) => Some((*count).max(0)),
         IntOrString::String(text) => {
             let percent: u32 = text.strip_suffix('%')?.parse().ok()?;
-            let hundredths = i64::from(all) * i64::from(percent);
+            let hundredths = i64::from(total) * i64::from(percent);
             i32::try_from((hundredths + 99).div_euclid(100)).ok()
         }
     }
@@ -69,12 +69,15 @@ fn resolve_count(of: &IntOrString, all: i32) -> Option<i32> {
 /// namespace.
 pub(super) fn selects(selector: &LabelSelector, labels: &BTreeMap<String, String>) -> bool {
     let mut pairs = selector.match_labels.iter().flatten();
-    let mut further = selector.match_expressions.iter().flatten();
+    let mut expressions = selector.match_expressions.iter().flatten();
     pairs.all(|(key, value)| labels.get(key) == Some(value))
-        && further.all(|one| holds(one, labels))
+        && expressions.all(|one| matches_requirement(one, labels))
 }
 
-fn holds(requirement: &LabelSelectorRequirement, labels: &BTreeMap<String, String>) -> bool {
+fn matches_requirement(
+    requirement: &LabelSelectorRequirement,
+    labels: &BTreeMap<String, String>,
+) -> bool {
     let value = labels.get(&requirement.key);
     let mut values = requirement.values.iter().flatten();
     let named = value.is_some_and(|value| values.any(|one| one == value));
@@ -95,11 +98,11 @@ mod tests {
 
     fn rule(spec: &Value) -> BudgetRule {
         let spec: PodDisruptionBudgetSpec = serde_json::from_value(spec.clone()).unwrap();
-        BudgetRule::of(Some(&spec))
+        BudgetRule::from_spec(Some(&spec))
     }
 
     #[test]
-    fn numbers_and_percentages_are_those_of_kubernetes() {
+    fn counts_and_percentages_resolve_as_in_kubernetes() {
         for (spec, expected, desired) in [
             (json!({ "minAvailable": 2 }), 5, 2),
             (json!({ "minAvailable": "50%" }), 5, 3),
@@ -114,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_choose() {
+    fn selector_matches_labels() {
         let labels = [("app", "web"), ("tier", "front")];
         let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
         let labels: BTreeMap<String, String> = labels.into();

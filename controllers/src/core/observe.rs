@@ -16,7 +16,7 @@ impl ControllerCore {
             let writes = self.allocator.observe_pool_access(&self.cache);
             self.push(writes);
         }
-        self.waits.observe(change, now_ms);
+        self.explainer.observe(change, now_ms);
         for reconciler in &mut self.reconcilers {
             reconciler.observe(change, &self.cache, now_ms);
         }

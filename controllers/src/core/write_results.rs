@@ -6,39 +6,45 @@ use crate::outbox::CompletedWrite;
 
 impl ControllerCore {
     /// Passes the result of a write to the component that issued it.
-    pub(super) fn on_write_result(&mut self, settled: CompletedWrite, now_ms: u64) {
-        let CompletedWrite { token, result } = settled;
-        match &token {
-            WriteTag::Create(key) => {
-                let writes = self.allocator.created(key, &result, now_ms);
+    pub(super) fn on_write_result(&mut self, completed: CompletedWrite, now_ms: u64) {
+        let CompletedWrite { tag, result } = completed;
+        match &tag {
+            WriteTag::CreateOffer(key) => {
+                let writes = self.allocator.on_create_result(key, &result, now_ms);
                 self.push(writes);
                 self.allocator.dirty = true;
             }
             WriteTag::Bind(keys) => {
-                self.allocator.bound(&self.cache, keys, &result);
+                self.allocator.on_bind_result(&self.cache, keys, &result);
                 self.allocator.dirty |= result.is_err();
             }
-            WriteTag::Withdraw(key) => {
-                self.allocator.withdrawn(&self.cache, key, &result, now_ms);
+            WriteTag::Rescind(key) => {
+                self.allocator
+                    .on_rescind_result(&self.cache, key, &result, now_ms);
                 self.allocator.dirty = true;
             }
-            WriteTag::Remove(key) => self.allocator.removed(&self.cache, key, &result, now_ms),
-            WriteTag::Explain(key) => self.waits.settled(key),
-            WriteTag::Event(uid, reason) => self.recorder.settled(uid, reason, result.is_ok()),
+            WriteTag::DeleteOffer(key) => {
+                self.allocator
+                    .on_delete_result(&self.cache, key, &result, now_ms)
+            }
+            WriteTag::Explain(key) => self.explainer.on_write_result(key),
+            WriteTag::Event(uid, reason) => {
+                self.recorder.on_write_result(uid, reason, result.is_ok())
+            }
             WriteTag::Evict(task) => {
                 if result.is_err() {
-                    self.cache.stopping.forget(task);
+                    self.cache.stopping.remove(task);
                 }
-                self.preemptor.settled(&token, result.is_ok());
+                self.preemptor.on_write_result(&tag, result.is_ok());
             }
             WriteTag::Reconciler(index, about) => {
-                if let Err(refusal) = &result {
-                    let (code, message) = (refusal.code, &refusal.message);
+                if let Err(rejection) = &result {
+                    let (code, message) = (rejection.code, &rejection.message);
                     tracing::debug!(?about, code, message, "write rejected");
                     // The write may have been an eviction, which would otherwise count against its
                     // disruption budget forever.
                     if about.resource_type.kind == "Task" {
-                        self.cache.stopping.forget(&about.key);
+                        self.cache.stopping.remove(&about.key);
                     }
                 }
                 if let Some(reconciler) = self.reconcilers.get_mut(*index) {

@@ -19,7 +19,7 @@ impl MonotonicClock {
     /// Starts a clock at the current wall-clock time.
     pub(super) fn start() -> Self {
         Self {
-            started: steady(),
+            started: monotonic_now(),
             started_ms: wall_ms(),
         }
     }
@@ -27,7 +27,7 @@ impl MonotonicClock {
     /// Returns a clock that behaves as if the wall clock had been set back by `by_ms` since it
     /// started.
     #[cfg(test)]
-    pub(super) fn ahead(by_ms: u64) -> Self {
+    pub(super) fn ahead_of_wall_clock(by_ms: u64) -> Self {
         let clock = Self::start();
         Self {
             started_ms: clock.started_ms + by_ms,
@@ -37,7 +37,9 @@ impl MonotonicClock {
 
     /// Returns the time in Unix milliseconds.
     pub(super) fn now_ms(&self) -> u64 {
-        let passed = steady().saturating_duration_since(self.started).as_millis();
+        let passed = monotonic_now()
+            .saturating_duration_since(self.started)
+            .as_millis();
         let passed_ms = u64::try_from(passed).unwrap_or(u64::MAX);
         self.started_ms.saturating_add(passed_ms)
     }
@@ -50,17 +52,17 @@ impl MonotonicClock {
 
 /// Returns the wall-clock time, for comparison with timestamps written by other processes.
 #[expect(clippy::disallowed_methods, reason = "the edge is where time is read")]
-pub(super) fn wall() -> jiff::Timestamp {
+pub(super) fn wall_time() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }
 
 /// Returns the wall-clock time in Unix milliseconds.
 pub(super) fn wall_ms() -> u64 {
-    u64::try_from(wall().as_millisecond()).unwrap_or(0)
+    u64::try_from(wall_time().as_millisecond()).unwrap_or(0)
 }
 
 #[expect(clippy::disallowed_methods, reason = "the edge is where time is read")]
-fn steady() -> Instant {
+fn monotonic_now() -> Instant {
     Instant::now()
 }
 
@@ -69,8 +71,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_was_set_is_noticed() {
+    fn detects_a_stepped_wall_clock() {
         assert!(!MonotonicClock::start().was_stepped());
-        assert!(MonotonicClock::ahead(7_200_000).was_stepped());
+        assert!(MonotonicClock::ahead_of_wall_clock(7_200_000).was_stepped());
     }
 }

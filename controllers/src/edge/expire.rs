@@ -11,24 +11,24 @@ use super::clock::wall_ms;
 use super::fence::Fence;
 use super::send::{Deposed, submit};
 use crate::effect::BatchResponse;
-use crate::expiry::{EventAge, due};
+use crate::expiry::{EventAge, delete_expired};
 
-const EVERY: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Page size for listing Events.
-const PAGE: u32 = 500;
+const PAGE_SIZE: u32 = 500;
 
 /// Deletions per transaction. Kept small so that other writes are not delayed.
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 
 /// Sweeps until this controller run is deposed. `request_id` generates the request ids of its
 /// transactions.
 pub(super) async fn sweep(client: Client, fence: Fence, request_id: impl Fn(u64) -> String + Send) {
     let mut number = 0;
     loop {
-        match aged(&client).await {
+        match list_event_ages(&client).await {
             Ok(events) => {
-                for batch in due(events, wall_ms()).chunks(BATCH) {
+                for batch in delete_expired(events, wall_ms()).chunks(BATCH_SIZE) {
                     if delete(&client, &fence, &request_id, &mut number, batch.to_vec()).await
                         == Err(Deposed)
                     {
@@ -38,17 +38,17 @@ pub(super) async fn sweep(client: Client, fence: Fence, request_id: impl Fn(u64)
             }
             Err(error) => tracing::debug!(%error, "cannot list events"),
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(SWEEP_INTERVAL).await;
     }
 }
 
-async fn aged(client: &Client) -> Result<Vec<EventAge>, Error> {
+async fn list_event_ages(client: &Client) -> Result<Vec<EventAge>, Error> {
     let api: Api<Event> = Api::all(client.clone());
-    let mut params = ListParams::default().limit(PAGE);
+    let mut params = ListParams::default().limit(PAGE_SIZE);
     let mut events = Vec::new();
     loop {
         let page = api.list(&params).await?;
-        events.extend(page.items.iter().map(EventAge::of));
+        events.extend(page.items.iter().map(EventAge::from_event));
         match page.metadata.continue_.filter(|token| !token.is_empty()) {
             Some(token) => params = params.continue_token(&token),
             None => return Ok(events),
@@ -74,11 +74,13 @@ async fn delete(
         );
         match sent.await? {
             BatchResponse::Applied(_) => return Ok(()),
-            BatchResponse::Refused(refusal) => match refusal.at.filter(|at| *at < operations.len())
+            BatchResponse::Rejected(rejection) => match rejection
+                .operation_index
+                .filter(|at| *at < operations.len())
             {
                 Some(at) => _ = operations.remove(at),
                 None => {
-                    tracing::debug!(message = refusal.message, "cannot delete expired events");
+                    tracing::debug!(message = rejection.message, "cannot delete expired events");
                     return Ok(());
                 }
             },

@@ -15,8 +15,8 @@ use serde_json::json;
 use super::send::{Deposed, submit};
 use crate::effect::BatchResponse;
 
-const NAME: &str = "stoa-controllers";
-const NAMESPACE: &str = "kube-system";
+const LEASE_NAME: &str = "stoa-controllers";
+const LEASE_NAMESPACE: &str = "kube-system";
 
 /// The preconditions attached to every write of a controller run.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub(super) struct Fence {
 pub(super) enum FenceError {
     Deposed,
     /// The server rejected the Lease, with this message.
-    Refused(String),
+    Rejected(String),
 }
 
 impl Fence {
@@ -43,13 +43,13 @@ impl Fence {
         let target = TransactionTarget {
             api_version: "coordination.k8s.io/v1".to_owned(),
             resource: "leases".to_owned(),
-            namespace: Some(NAMESPACE.to_owned()),
-            name: NAME.to_owned(),
+            namespace: Some(LEASE_NAMESPACE.to_owned()),
+            name: LEASE_NAME.to_owned(),
         };
         let body = json!({
             "apiVersion": target.api_version,
             "kind": "Lease",
-            "metadata": { "name": NAME, "namespace": NAMESPACE },
+            "metadata": { "name": LEASE_NAME, "namespace": LEASE_NAMESPACE },
             "spec": { "holderIdentity": format!("epoch-{epoch}-{request_id}"), "acquireTime": now },
         });
         let operation = TransactionOperation {
@@ -67,8 +67,8 @@ impl Fence {
         );
         let results = match response.await {
             Ok(BatchResponse::Applied(results)) => results,
-            Ok(BatchResponse::Refused(refusal)) => {
-                return Err(FenceError::Refused(refusal.message));
+            Ok(BatchResponse::Rejected(rejection)) => {
+                return Err(FenceError::Rejected(rejection.message));
             }
             Err(Deposed) => return Err(FenceError::Deposed),
         };
@@ -77,7 +77,7 @@ impl Fence {
             Some(version.to_owned())
         });
         let version =
-            version.ok_or_else(|| FenceError::Refused("the Lease has no version".to_owned()))?;
+            version.ok_or_else(|| FenceError::Rejected("the Lease has no version".to_owned()))?;
         Ok(Self {
             guards: vec![epoch, TransactionGuard::Exists(target, Some(version))],
         })
@@ -117,7 +117,7 @@ mod tests {
         Client::new(service, "default")
     }
 
-    fn refused(field: &str) -> Value {
+    fn rejection(field: &str) -> Value {
         json!({
             "kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 409,
             "reason": "Conflict", "message": "no",
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_write_of_a_run_names_the_epoch_and_the_version_of_its_lease() {
+    async fn writes_are_guarded_by_epoch_and_lease_version() {
         let seen = Arc::default();
         let lease = json!({ "metadata": { "resourceVersion": "7" } });
         let result = json!({
@@ -150,12 +150,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_run_whose_lease_was_written_by_another_ends() {
+    async fn run_is_deposed_when_its_lease_is_overwritten() {
         let seen = Arc::default();
-        let client = server(&seen, 409, refused("guards[1]"));
+        let client = server(&seen, 409, rejection("guards[1]"));
         let sent = submit(&client, &[], "id".to_owned(), Vec::new()).await;
         assert_eq!(sent, Err(Deposed));
-        let client = server(&seen, 409, refused("operations[0]"));
+        let client = server(&seen, 409, rejection("operations[0]"));
         assert!(
             submit(&client, &[], "id".to_owned(), Vec::new())
                 .await

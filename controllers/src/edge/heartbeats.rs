@@ -24,20 +24,20 @@ pub(super) async fn poll(
     mut interval: watch::Receiver<Duration>,
 ) {
     loop {
-        let beats = fetch_ages(&client, epoch).await;
-        let most = if beats.is_some() {
+        let heartbeats = fetch_ages(&client, epoch).await;
+        let max = if heartbeats.is_some() {
             Duration::MAX
         } else {
             RETRY_DELAY
         };
-        if let Some(beats) = beats
-            && inbox.send(Event::Heartbeats(beats)).await.is_err()
+        if let Some(heartbeats) = heartbeats
+            && inbox.send(Event::Heartbeats(heartbeats)).await.is_err()
         {
             return;
         }
-        let pause = most.min(*interval.borrow_and_update());
+        let delay = max.min(*interval.borrow_and_update());
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
             changed = interval.changed() => if changed.is_err() { return },
         }
     }
@@ -47,7 +47,7 @@ async fn fetch_ages(client: &Client, epoch: u64) -> Option<HeartbeatAges> {
     let request = http::Request::get(PATH).body(Vec::new()).ok()?;
     match client.request::<HeartbeatAges>(request).await {
         // Ignore a response from another epoch: that leader's controllers act on it.
-        Ok(beats) => (beats.epoch == epoch).then_some(beats),
+        Ok(heartbeats) => (heartbeats.epoch == epoch).then_some(heartbeats),
         Err(error) => {
             tracing::debug!(%error, "cannot fetch agent heartbeats");
             None

@@ -20,7 +20,7 @@ use crate::model::{ObjectRef, OwnerRef, ResourceType};
 use crate::object_cache::RESOURCE_TYPES;
 
 /// Maximum interval between discovery requests.
-const EVERY: Duration = Duration::from_secs(60);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Delay before repeating discovery. CRDs often arrive in batches, and a struggling server should
 /// not be flooded.
@@ -32,16 +32,16 @@ const DISCOVERY_DELAY: Duration = Duration::from_millis(200);
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// Runs the watches until the inbox is closed.
-pub(super) async fn follow(client: Client, inbox: Inbox) {
+pub(super) async fn watch_all(client: Client, inbox: Inbox) {
     let changed = Arc::new(Notify::new());
     let mut tasks = JoinSet::new();
-    let mut followed: BTreeMap<Arc<ResourceType>, AbortHandle> = BTreeMap::new();
+    let mut watches: BTreeMap<Arc<ResourceType>, AbortHandle> = BTreeMap::new();
     let mut known: Option<Vec<Arc<ResourceType>>> = None;
     while !inbox.is_closed() {
         match resource_types(&client).await {
             Ok(resource_types) if known.as_ref() != Some(&resource_types) => {
                 known = Some(resource_types.clone());
-                followed.retain(|resource_type, task| {
+                watches.retain(|resource_type, task| {
                     let kept = resource_types.contains(resource_type);
                     if !kept {
                         task.abort();
@@ -61,7 +61,7 @@ pub(super) async fn follow(client: Client, inbox: Inbox) {
                     return;
                 }
                 for resource_type in foreign {
-                    followed
+                    watches
                         .entry(Arc::clone(&resource_type))
                         .or_insert_with(|| {
                             tasks.spawn(watch_type(
@@ -81,7 +81,7 @@ pub(super) async fn follow(client: Client, inbox: Inbox) {
         }
         tokio::select! {
             () = changed.notified() => {}
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(DISCOVERY_INTERVAL) => {}
         }
         tokio::time::sleep(DISCOVERY_DELAY).await;
         while tasks.try_join_next().is_some() {}
@@ -95,14 +95,14 @@ async fn watch_type(
     changed: Arc<Notify>,
 ) {
     let defines = resource_type.kind == "CustomResourceDefinition";
-    let feed = MetadataSource(Api::all_with(client, &resource(&resource_type)));
+    let feed = MetadataSource(Api::all_with(client, &api_resource(&resource_type)));
     let wrap = |seen| {
         if defines {
             changed.notify_one();
         }
         Event::Metadata(Arc::clone(&resource_type), seen)
     };
-    watch::follow_batched(feed, wrap, inbox, BATCH_DELAY).await;
+    watch::watch_kind_batched(feed, wrap, inbox, BATCH_DELAY).await;
 }
 
 /// Returns every resource type that supports list, watch and delete, sorted.
@@ -130,7 +130,7 @@ async fn resource_types(client: &Client) -> Result<Vec<Arc<ResourceType>>, Error
     Ok(resource_types)
 }
 
-fn resource(resource_type: &ResourceType) -> ApiResource {
+fn api_resource(resource_type: &ResourceType) -> ApiResource {
     let version = resource_type
         .api_version
         .rsplit('/')
@@ -142,32 +142,32 @@ fn resource(resource_type: &ResourceType) -> ApiResource {
 
 /// Checks whether each owner exists. An object with the same name but a different uid does not
 /// count.
-pub(super) async fn verify(
+pub(super) async fn verify_owners(
     client: &Client,
     owners: Vec<OwnerRef>,
 ) -> Vec<(OwnerRef, Option<bool>)> {
     let mut seen = Vec::with_capacity(owners.len());
     for owner in owners {
-        let there = match current_uid(client, &owner.object).await {
+        let exists = match current_uid(client, &owner.object).await {
             Ok(uid) => Some(uid.as_ref() == Some(&owner.uid)),
             Err(error) => {
                 tracing::debug!(owner = %owner.object.key, %error, "cannot look up owner");
                 None
             }
         };
-        seen.push((owner, there));
+        seen.push((owner, exists));
     }
     seen
 }
 
 /// Returns the uid of the object that currently has this name.
 async fn current_uid(client: &Client, object: &ObjectRef) -> Result<Option<String>, Error> {
-    let (client, resource) = (client.clone(), resource(&object.resource_type));
+    let (client, resource) = (client.clone(), api_resource(&object.resource_type));
     let api: Api<DynamicObject> = if object.resource_type.namespaced {
         Api::namespaced_with(client, &object.key.namespace, &resource)
     } else {
         Api::all_with(client, &resource)
     };
-    let head = api.get_metadata_opt(&object.key.name).await?;
-    Ok(head.and_then(|head| head.metadata.uid))
+    let partial = api.get_metadata_opt(&object.key.name).await?;
+    Ok(partial.and_then(|partial| partial.metadata.uid))
 }

@@ -16,19 +16,19 @@ const LIST_LIMIT: u32 = 500;
 const CONCURRENCY: usize = 50;
 
 /// The namespace finalizer that this module removes.
-const KUBERNETES: &str = "kubernetes";
+const KUBERNETES_FINALIZER: &str = "kubernetes";
 
 /// Attempts to remove the finalizer when the write conflicts.
-const TRIES: usize = 5;
+const FINALIZE_ATTEMPTS: usize = 5;
 
 /// Deletes the namespace's objects and returns those that remain. Removes the namespace's finalizer
 /// once none remain.
 pub(super) async fn purge(client: &Client, namespace: &str) -> NamespaceContents {
     let mut left = NamespaceContents::default();
-    let resources = match namespaced(client).await {
+    let resources = match namespaced_resources(client).await {
         Ok(resources) => resources,
         Err(error) => {
-            left.discovery_error = Some(text(error));
+            left.discovery_error = Some(error_message(error));
             return left;
         }
     };
@@ -39,12 +39,12 @@ pub(super) async fn purge(client: &Client, namespace: &str) -> NamespaceContents
             "" => resource.plural,
             group => format!("{}.{group}", resource.plural),
         };
-        let failed = |error| format!("{name}: {}", text(error));
-        match clear(&api).await {
-            Ok((heap, refused)) => {
+        let failed = |error| format!("{name}: {}", error_message(error));
+        match delete_all(&api).await {
+            Ok((remaining, refused)) => {
                 left.failures.extend(refused.map(failed));
-                if !heap.items.is_empty() {
-                    left.by_resource.insert(name, heap);
+                if !remaining.items.is_empty() {
+                    left.by_resource.insert(name, remaining);
                 }
             }
             // The kind was removed, along with its objects.
@@ -54,12 +54,12 @@ pub(super) async fn purge(client: &Client, namespace: &str) -> NamespaceContents
     }
     if left.is_empty() {
         let error = finalize(client, namespace).await.err();
-        left.failures.extend(error.map(text));
+        left.failures.extend(error.map(error_message));
     }
     left
 }
 
-async fn namespaced(client: &Client) -> Result<Vec<ApiResource>, Error> {
+async fn namespaced_resources(client: &Client) -> Result<Vec<ApiResource>, Error> {
     let discovery = Discovery::new(client.clone()).run_aggregated().await?;
     let resources = discovery
         .groups()
@@ -74,28 +74,31 @@ async fn namespaced(client: &Client) -> Result<Vec<ApiResource>, Error> {
 
 /// Deletes all objects of one kind. Returns those that remain, and the error if the server rejected
 /// the deletion.
-async fn clear(api: &Api<DynamicObject>) -> Result<(RemainingObjects, Option<Error>), Error> {
+async fn delete_all(api: &Api<DynamicObject>) -> Result<(RemainingObjects, Option<Error>), Error> {
     let found = list_remaining(api).await?;
-    let (going, staying): (Vec<&PartialObject>, _) =
+    let (terminating, undeleted): (Vec<&PartialObject>, _) =
         found.items.iter().partition(|head| head.meta.deleting);
-    if going.len() == found.count {
+    if terminating.len() == found.count {
         return Ok((found, None));
     }
-    let (how, which) = (DeleteParams::background(), ListParams::default());
-    let refused = api.delete_collection(&how, &which).await.err();
+    let (delete_params, list_params) = (DeleteParams::background(), ListParams::default());
+    let refused = api
+        .delete_collection(&delete_params, &list_params)
+        .await
+        .err();
     if refused.is_some() {
         // Deleting a collection is all-or-nothing. Delete individually, so that one protected
         // object does not block the rest.
-        delete_each(api, &staying).await;
+        delete_each(api, &undeleted).await;
     }
     Ok((list_remaining(api).await?, refused))
 }
 
-async fn delete_each(api: &Api<DynamicObject>, heads: &[&PartialObject]) {
-    for some in heads.chunks(CONCURRENCY) {
+async fn delete_each(api: &Api<DynamicObject>, objects: &[&PartialObject]) {
+    for chunk in objects.chunks(CONCURRENCY) {
         let mut deletions = JoinSet::new();
-        for head in some {
-            let (api, name) = (api.clone(), head.key.name.clone());
+        for object in chunk {
+            let (api, name) = (api.clone(), object.key.name.clone());
             deletions.spawn(async move {
                 // The error from the collection deletion is already reported.
                 api.delete(&name, &DeleteParams::background()).await.ok();
@@ -112,7 +115,7 @@ async fn list_remaining(api: &Api<DynamicObject>) -> Result<RemainingObjects, Er
     let items: Vec<PartialObject> = list
         .items
         .iter()
-        .map(|o| PartialObject::of(&o.metadata))
+        .map(|o| PartialObject::from_metadata(&o.metadata))
         .collect();
     let more = list.metadata.remaining_item_count.unwrap_or(0);
     Ok(RemainingObjects {
@@ -131,20 +134,20 @@ async fn finalize(client: &Client, namespace: &str) -> Result<(), Error> {
         };
         let spec = object.spec.get_or_insert_default();
         let finalizers = spec.finalizers.get_or_insert_default();
-        finalizers.retain(|finalizer| finalizer != KUBERNETES);
+        finalizers.retain(|finalizer| finalizer != KUBERNETES_FINALIZER);
         tries += 1;
         let params = PostParams::default();
         let response = api.replace_subresource("finalize", namespace, &params, &object);
         match response.await {
             Err(Error::Api(status)) if status.code == 404 => return Ok(()),
-            Err(Error::Api(status)) if status.code == 409 && tries < TRIES => {}
+            Err(Error::Api(status)) if status.code == 409 && tries < FINALIZE_ATTEMPTS => {}
             Ok(_) => return Ok(()),
             Err(error) => return Err(error),
         }
     }
 }
 
-fn text(error: Error) -> String {
+fn error_message(error: Error) -> String {
     if let Error::Api(status) = error {
         return status.message;
     }

@@ -23,18 +23,18 @@ pub(super) async fn submit(
         request_id: Some(request_id),
         ..Transaction::new(guards.to_vec(), operations)
     };
-    let pauses = Backoff::doubling(20, 1_000);
-    match client::submit(client, PATH, transaction, pauses, |_| true).await {
+    let backoff = Backoff::exponential(20, 1_000);
+    match client::submit(client, PATH, transaction, backoff, |_| true).await {
         TransactionOutcome::Applied(result) => Ok(BatchResponse::Applied(result.results)),
-        TransactionOutcome::Refused(denial) if denial.is_guard_failure() => Err(Deposed),
-        TransactionOutcome::Refused(denial) => Ok(BatchResponse::Refused(refusal(denial))),
+        TransactionOutcome::Rejected(denial) if denial.is_guard_failure() => Err(Deposed),
+        TransactionOutcome::Rejected(denial) => Ok(BatchResponse::Rejected(to_rejection(denial))),
         TransactionOutcome::Unknown(doubt) => unreachable!("controllers never give up: {doubt:?}"),
     }
 }
 
-fn refusal(denial: FailureStatus) -> WriteRejection {
+fn to_rejection(denial: FailureStatus) -> WriteRejection {
     WriteRejection {
-        at: denial.operation(),
+        operation_index: denial.operation_index(),
         code: denial.code,
         message: denial.message,
     }

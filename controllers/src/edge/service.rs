@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::clock::{MonotonicClock, wall};
+use super::clock::{MonotonicClock, wall_time};
 use super::fence::{Fence, FenceError};
 use super::send::Deposed;
 use super::{expire, heartbeats, metadata_watch, purge_namespace, send, watch};
@@ -21,13 +21,13 @@ use crate::object_cache::{KindVisitor, ListWatchEvent, WatchedEvent, follow_all}
 
 /// Capacity of the core's event channel, sized for a burst of tasks. When it is full, the watches
 /// block.
-const INBOX: usize = 4_096;
+const INBOX_CAPACITY: usize = 4_096;
 
 /// Maximum number of events handled between two steps.
 const EVENTS_PER_STEP: usize = 1_024;
 
 /// First batch number of the Event sweeper, far above any that the core uses.
-const SWEEPS: u64 = 1 << 40;
+const SWEEP_BATCH_BASE: u64 = 1 << 40;
 
 /// Configuration of the controllers.
 #[derive(Clone)]
@@ -83,7 +83,7 @@ pub enum Error {
     },
     /// The Lease that fences off earlier runs of the same epoch could not be written.
     #[error("cannot write the controllers' Lease: {message}")]
-    Unfenced {
+    FenceFailed {
         /// The server's error message.
         message: String,
     },
@@ -140,16 +140,16 @@ async fn run_once(
 ) -> Result<ControllerExit, Error> {
     let epoch = options.epoch;
     // Distinguishes the offers and request ids of this run from those of any other.
-    let run_id = wall().as_nanosecond().unsigned_abs();
-    let now = crate::ops::micro_time(clock.now_ms());
+    let run_id = wall_time().as_nanosecond().unsigned_abs();
+    let now = crate::ops::format_micro_time(clock.now_ms());
     let request_id = request_id(run_id, epoch, BatchId(0));
-    let raised = tokio::select! {
+    let acquired = tokio::select! {
         () = shutdown.cancelled() => return Ok(ControllerExit::Stopped),
-        raised = Fence::acquire(&options.client, epoch, request_id, &now) => raised,
+        acquired = Fence::acquire(&options.client, epoch, request_id, &now) => acquired,
     };
-    let fence = raised.map_err(|failed| match failed {
+    let fence = acquired.map_err(|failed| match failed {
         FenceError::Deposed => Error::Deposed { epoch },
-        FenceError::Refused(message) => Error::Unfenced { message },
+        FenceError::Rejected(message) => Error::FenceFailed { message },
     })?;
     let mut runner = ControllerLoop::start(options.clone(), clock, run_id, fence);
     let outcome = runner.run(shutdown).await;
@@ -174,7 +174,7 @@ struct ControllerLoop {
 
 impl ControllerLoop {
     fn start(options: Options, clock: MonotonicClock, run_id: u128, fence: Fence) -> Self {
-        let (inbox, events) = mpsc::channel(INBOX);
+        let (inbox, events) = mpsc::channel(INBOX_CAPACITY);
         let (heartbeat_interval, interval_rx) = tokio::sync::watch::channel(Duration::from_secs(1));
         let mut tasks = JoinSet::new();
         follow_all(&mut WatchSpawner {
@@ -188,7 +188,7 @@ impl ControllerLoop {
             inbox.clone(),
             interval_rx,
         ));
-        tasks.spawn(metadata_watch::follow(
+        tasks.spawn(metadata_watch::watch_all(
             options.client.clone(),
             inbox.clone(),
         ));
@@ -196,7 +196,7 @@ impl ControllerLoop {
         tasks.spawn(expire::sweep(
             options.client.clone(),
             fence.clone(),
-            move |number| request_id(run_id, epoch, BatchId(SWEEPS + number)),
+            move |number| request_id(run_id, epoch, BatchId(SWEEP_BATCH_BASE + number)),
         ));
         let mut core = ControllerCore::new(CoreSettings {
             epoch: options.epoch,
@@ -221,14 +221,14 @@ impl ControllerLoop {
         }
     }
 
-    async fn run(&mut self, running: &CancellationToken) -> Result<ControllerExit, Error> {
+    async fn run(&mut self, shutdown: &CancellationToken) -> Result<ControllerExit, Error> {
         let mut wake_ms: Option<u64> = None;
         let mut batch = Vec::with_capacity(EVENTS_PER_STEP);
         loop {
             let timer = sleep_until(wake_ms, &self.clock);
             tokio::select! {
                 biased;
-                () = running.cancelled() => return Ok(ControllerExit::Stopped),
+                () = shutdown.cancelled() => return Ok(ControllerExit::Stopped),
                 () = self.deposed.cancelled() => return Err(Error::Deposed { epoch: self.options.epoch }),
                 Some(joined) = self.tasks.join_next() => match joined {
                     Ok(()) => continue,
@@ -257,7 +257,7 @@ impl ControllerLoop {
     fn perform(&mut self, effect: Effect) {
         match effect {
             Effect::Submit(batch, operations) => self.submit(batch, operations),
-            Effect::Verify(owners) => self.verify(owners),
+            Effect::VerifyOwners(owners) => self.verify(owners),
             Effect::PurgeNamespace(namespace) => self.purge_namespace(namespace),
             // Cannot fail: the heartbeat poller outlives this loop.
             Effect::SetHeartbeatInterval(every_ms) => {
@@ -277,7 +277,10 @@ impl ControllerLoop {
             match send::submit(&client, fence.guards(), request_id, operations).await {
                 Ok(response) => {
                     // If the channel is closed, the loop has ended and the response is not needed.
-                    inbox.send(Event::Done(batch, response)).await.ok();
+                    inbox
+                        .send(Event::BatchCompleted(batch, response))
+                        .await
+                        .ok();
                 }
                 Err(Deposed) => deposed.cancel(),
             }
@@ -287,8 +290,8 @@ impl ControllerLoop {
     fn verify(&mut self, owners: Vec<OwnerRef>) {
         let (client, inbox) = (self.options.client.clone(), self.inbox.clone());
         self.tasks.spawn(async move {
-            let seen = metadata_watch::verify(&client, owners).await;
-            inbox.send(Event::Verified(seen)).await.ok();
+            let seen = metadata_watch::verify_owners(&client, owners).await;
+            inbox.send(Event::OwnersVerified(seen)).await.ok();
         });
     }
 
@@ -316,7 +319,7 @@ impl KindVisitor for WatchSpawner<'_> {
         let objects = ObjectSource::<T::Kind>::all(Api::all(self.client.clone()));
         let wrap = move |seen| Event::Watched(wrap(seen));
         self.tasks
-            .spawn(watch::follow(objects, wrap, self.inbox.clone()));
+            .spawn(watch::watch_kind(objects, wrap, self.inbox.clone()));
     }
 }
 
@@ -338,8 +341,8 @@ async fn sleep_until(wake_ms: Option<u64>, clock: &MonotonicClock) {
     match wake_ms {
         // Sleep at least 1 ms, so that an overdue timer cannot cause a busy loop.
         Some(at) => {
-            let pause = at.saturating_sub(clock.now_ms()).max(1);
-            tokio::time::sleep(Duration::from_millis(pause)).await;
+            let delay_ms = at.saturating_sub(clock.now_ms()).max(1);
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         }
         None => std::future::pending().await,
     }

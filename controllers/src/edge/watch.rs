@@ -16,34 +16,34 @@ const RETRY_DELAY_MS: u64 = 200;
 pub(super) type Inbox = mpsc::Sender<Event>;
 
 /// Watches a kind until the inbox is closed.
-pub(super) async fn follow<S: ListWatchSource>(
+pub(super) async fn watch_kind<S: ListWatchSource>(
     source: S,
     wrap: impl Fn(ListWatchEvent<S::Item>) -> Event + Send + Sync,
     inbox: Inbox,
 ) {
-    follow_batched(source, wrap, inbox, Duration::ZERO).await;
+    watch_kind_batched(source, wrap, inbox, Duration::ZERO).await;
 }
 
-/// Like `follow`, but sleeps for `delay` after draining the available changes, so that they arrive
-/// in batches.
-pub(super) async fn follow_batched<S: ListWatchSource>(
+/// Like `watch_kind`, but sleeps for `delay` after draining the available changes, so that they
+/// arrive in batches.
+pub(super) async fn watch_kind_batched<S: ListWatchSource>(
     source: S,
     wrap: impl Fn(ListWatchEvent<S::Item>) -> Event + Send + Sync,
     inbox: Inbox,
     delay: Duration,
 ) {
-    let mut follow = ListWatcher::new(source, Backoff::steady(RETRY_DELAY_MS));
+    let mut watcher = ListWatcher::new(source, Backoff::constant(RETRY_DELAY_MS));
     loop {
         // Failures are already logged, and the next call retries.
-        let mut next = follow.next().await.ok();
+        let mut next = watcher.next().await.ok();
         while let Some(change) = next {
-            if inbox.send(wrap(seen(change))).await.is_err() {
+            if inbox.send(wrap(to_event(change))).await.is_err() {
                 return;
             }
             next = if delay.is_zero() {
                 None
             } else {
-                follow.ready()
+                watcher.try_next()
             };
         }
         if !delay.is_zero() {
@@ -52,11 +52,11 @@ pub(super) async fn follow_batched<S: ListWatchSource>(
     }
 }
 
-fn seen<K>(change: ListWatchUpdate<K>) -> ListWatchEvent<K> {
+fn to_event<K>(change: ListWatchUpdate<K>) -> ListWatchEvent<K> {
     match change {
         ListWatchUpdate::Reset => ListWatchEvent::Reset,
         ListWatchUpdate::Item(object) => ListWatchEvent::Item(Box::new(object)),
-        ListWatchUpdate::Deleted(object) => ListWatchEvent::Gone(Box::new(object)),
+        ListWatchUpdate::Deleted(object) => ListWatchEvent::Deleted(Box::new(object)),
         ListWatchUpdate::Synced(version) => ListWatchEvent::Synced(version.parse().unwrap_or(0)),
     }
 }

@@ -9,7 +9,7 @@ use manifests::ports::HostPortRequest;
 use manifests::resources::{Milli, ResourceShortfall, Resources};
 
 use super::obstacle_text::describe_obstacle;
-use crate::model::{CachedAgent, CachedTask, ObjectName, plus};
+use crate::model::{CachedAgent, CachedTask, ObjectName, saturating_add};
 use crate::object_cache::ObjectCache;
 use crate::offers::Allocator;
 use crate::placement::{PlacementObstacle, PlacementRequest, check_fit};
@@ -22,9 +22,10 @@ const EXAMPLES_MAX: usize = 3;
 /// affinity messages may differ on every agent.
 const REASONS_MAX: usize = 12;
 
-/// The cause and wording for a shortage of total capacity; `FREE` is the same for free capacity.
-const ALL: (Cause, &str) = (Cause::TooLarge, "in total");
-const FREE: (Cause, &str) = (Cause::Insufficient, "free");
+/// The cause and wording for a shortage of total capacity; `FREE_SHORTAGE` is the same for free
+/// capacity.
+const TOTAL_SHORTAGE: (Cause, &str) = (Cause::TooLarge, "in total");
+const FREE_SHORTAGE: (Cause, &str) = (Cause::Insufficient, "free");
 
 /// The request that each agent is checked against.
 #[derive(Clone, Debug)]
@@ -35,7 +36,7 @@ pub(super) struct ScanRequest {
     pub(super) pool: ObjectName,
     /// Total request of all tasks of the unit, across agents. This is what the pool would be
     /// charged.
-    pub(super) whole: Resources,
+    pub(super) total: Resources,
     /// The resources that a single agent must provide.
     resources: Resources,
     ports: HostPortRequest,
@@ -45,16 +46,19 @@ impl ScanRequest {
     /// Creates the request for a unit. The caller may change `pool` later.
     pub(super) fn new(unit: SchedulingUnit, pool: ObjectName) -> Self {
         let none = (Resources::default(), HostPortRequest::default());
-        let (resources, ports) = together(&unit).fold(none, |(sum, ports), task| {
+        let (resources, ports) = tasks_per_agent(&unit).fold(none, |(sum, ports), task| {
             let shape = &task.shape;
-            (plus(&sum, &shape.resources), ports.and(&shape.ports))
+            (
+                saturating_add(&sum, &shape.resources),
+                ports.combine(&shape.ports),
+            )
         });
         let each = unit.tasks.iter().map(|task| &task.shape.resources);
-        let whole = each.fold(Resources::default(), |sum, one| {
-            plus(&sum, &one.without_ports())
+        let total = each.fold(Resources::default(), |sum, one| {
+            saturating_add(&sum, &one.without_ports())
         });
         Self {
-            whole,
+            total,
             unit,
             pool,
             resources,
@@ -71,23 +75,25 @@ impl ScanRequest {
     fn placement_request(&self, cache: &ObjectCache) -> PlacementRequest<'_> {
         let pool = cache.pools.get(&self.pool);
         PlacementRequest {
-            shapes: together(&self.unit).map(|task| &*task.shape).collect(),
+            shapes: tasks_per_agent(&self.unit)
+                .map(|task| &*task.shape)
+                .collect(),
             resources: &self.resources,
             ports: &self.ports,
             pool: &self.pool,
-            pin: self.unit.pin.as_ref(),
+            pinned_agent: self.unit.pinned_agent.as_ref(),
             strategy: pool.map(|pool| pool.placement).unwrap_or_default(),
-            expected_ms: together(&self.unit)
+            expected_ms: tasks_per_agent(&self.unit)
                 .filter_map(|task| task.expected_ms)
                 .max(),
         }
     }
 
     /// Formats the request, e.g. `cpus 1, 2 free ports`.
-    pub(super) fn wanted(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let mut resources = self.resources.clone();
-        resources.set_ports(resources.ports().union(&self.ports.named));
-        let any = match self.ports.any {
+        resources.set_ports(resources.ports().union(&self.ports.fixed));
+        let any = match self.ports.dynamic {
             0 => return resources.to_string(),
             1 => "a free port".to_owned(),
             any => format!("{any} free ports"),
@@ -102,8 +108,8 @@ impl ScanRequest {
 
 /// Returns the tasks that a single agent must fit: all of a colocated group, otherwise only the
 /// first.
-fn together(unit: &SchedulingUnit) -> impl Iterator<Item = &Arc<CachedTask>> {
-    let count = if unit.together { unit.tasks.len() } else { 1 };
+fn tasks_per_agent(unit: &SchedulingUnit) -> impl Iterator<Item = &Arc<CachedTask>> {
+    let count = if unit.colocated { unit.tasks.len() } else { 1 };
     unit.tasks.iter().take(count)
 }
 
@@ -113,7 +119,7 @@ pub(super) struct AgentScan {
     request: ScanRequest,
     /// The agent at which to resume.
     next: ObjectName,
-    tally: ScanCounts,
+    counts: ScanCounts,
 }
 
 /// Agent counts by scan result.
@@ -134,9 +140,9 @@ struct RejectedAgents {
 /// A resource that the agents have too little of.
 #[derive(Debug)]
 struct ResourceShortage {
-    short: ResourceShortfall,
+    shortfall: ResourceShortfall,
     /// The largest amount that any of these agents has.
-    most: Milli,
+    max_available: Milli,
     varies: bool,
 }
 
@@ -145,7 +151,7 @@ impl AgentScan {
         Self {
             request,
             next: "".into(),
-            tally: ScanCounts::default(),
+            counts: ScanCounts::default(),
         }
     }
 
@@ -159,7 +165,7 @@ impl AgentScan {
         now_ms: u64,
     ) -> bool {
         let (request, first) = (self.request.placement_request(cache), self.next.clone());
-        for agent in cache.agents.since(&first) {
+        for agent in cache.agents.iter_from(&first) {
             if *budget == 0 {
                 self.next = agent.name.clone();
                 return false;
@@ -167,19 +173,19 @@ impl AgentScan {
             *budget -= 1;
             let account = allocator.ledger.account(&agent.name);
             let Err(obstacle) = check_fit(cache, agent, account, &request, now_ms) else {
-                self.tally.fits = self.tally.fits.saturating_add(1);
+                self.counts.fits = self.counts.fits.saturating_add(1);
                 continue;
             };
             if obstacle == PlacementObstacle::TooLarge {
-                self.tally
-                    .record_shortage(agent, &request, account.total(), ALL);
+                self.counts
+                    .record_shortage(agent, &request, account.total(), TOTAL_SHORTAGE);
             } else if obstacle == PlacementObstacle::Insufficient {
-                self.tally
-                    .record_shortage(agent, &request, &account.free(&None), FREE);
+                self.counts
+                    .record_shortage(agent, &request, &account.free(&None), FREE_SHORTAGE);
             } else {
                 let (cause, detail) =
                     describe_obstacle(cache, self.request.namespace(), &obstacle, agent);
-                self.tally.refuse(agent, cause, detail);
+                self.counts.record_rejection(agent, cause, detail);
             }
         }
         true
@@ -187,22 +193,29 @@ impl AgentScan {
 
     /// Returns the request, the number of agents that fit, and the rejections, most frequent first.
     pub(super) fn finish(self) -> (ScanRequest, u32, Vec<Refused>) {
-        let reasons = self.tally.reasons.into_iter();
+        let reasons = self.counts.reasons.into_iter();
         let refused = reasons.map(|((cause, detail), reason)| Refused {
             agents: reason.agents,
             cause,
             detail: if reason.shortages.is_empty() {
                 detail
             } else {
-                let of = if cause == ALL.0 { ALL.1 } else { FREE.1 };
-                let lacks = reason.shortages.iter().map(|lack| lack.describe(of));
-                lacks.collect::<Vec<_>>().join("; ")
+                let qualifier = if cause == TOTAL_SHORTAGE.0 {
+                    TOTAL_SHORTAGE.1
+                } else {
+                    FREE_SHORTAGE.1
+                };
+                let shortages = reason
+                    .shortages
+                    .iter()
+                    .map(|shortage| shortage.describe(qualifier));
+                shortages.collect::<Vec<_>>().join("; ")
             },
             examples: reason.examples,
         });
         let mut refused: Vec<Refused> = refused.collect();
         refused.sort_by_key(|refused| std::cmp::Reverse(refused.agents));
-        (self.request, self.tally.fits, refused)
+        (self.request, self.counts.fits, refused)
     }
 }
 
@@ -214,40 +227,43 @@ impl ScanCounts {
         agent: &CachedAgent,
         request: &PlacementRequest<'_>,
         capacity: &Resources,
-        of: (Cause, &str),
+        kind: (Cause, &str),
     ) {
-        let shorts = request.shorts(capacity);
-        let names: Vec<&str> = shorts.iter().map(|short| &*short.resource).collect();
+        let shortfalls = request.shortfalls(capacity);
+        let names: Vec<&str> = shortfalls
+            .iter()
+            .map(|shortfall| &*shortfall.resource)
+            .collect();
         // Only a grouping key; the message is built from the amounts.
         let name = names.join(" ");
-        let reason = self.reason(agent, (of.0, name));
+        let reason = self.count_agent(agent, (kind.0, name));
         if reason.agents == 1 {
-            let lacks = shorts.into_iter().map(|short| ResourceShortage {
-                most: capacity.get(&short.resource),
-                short,
+            let shortages = shortfalls.into_iter().map(|shortfall| ResourceShortage {
+                max_available: capacity.get(&shortfall.resource),
+                shortfall,
                 varies: false,
             });
-            reason.shortages = lacks.collect();
+            reason.shortages = shortages.collect();
             return;
         }
-        for (lack, short) in reason.shortages.iter_mut().zip(shorts) {
-            let has = capacity.get(&short.resource);
-            lack.varies |= has != lack.most;
-            if has > lack.most {
-                (lack.most, lack.short) = (has, short);
+        for (shortage, shortfall) in reason.shortages.iter_mut().zip(shortfalls) {
+            let has = capacity.get(&shortfall.resource);
+            shortage.varies |= has != shortage.max_available;
+            if has > shortage.max_available {
+                (shortage.max_available, shortage.shortfall) = (has, shortfall);
             }
         }
     }
 
-    fn refuse(&mut self, agent: &CachedAgent, cause: Cause, detail: String) {
+    fn record_rejection(&mut self, agent: &CachedAgent, cause: Cause, detail: String) {
         let mut key = (cause, detail);
         if self.reasons.len() >= REASONS_MAX && !self.reasons.contains_key(&key) {
             key.1 = "is rejected for other, similar reasons".to_owned();
         }
-        self.reason(agent, key);
+        self.count_agent(agent, key);
     }
 
-    fn reason(&mut self, agent: &CachedAgent, key: (Cause, String)) -> &mut RejectedAgents {
+    fn count_agent(&mut self, agent: &CachedAgent, key: (Cause, String)) -> &mut RejectedAgents {
         let reason = self.reasons.entry(key).or_default();
         reason.agents = reason.agents.saturating_add(1);
         if reason.examples.len() < EXAMPLES_MAX {
@@ -259,13 +275,13 @@ impl ScanCounts {
 
 impl ResourceShortage {
     /// Formats the shortage, e.g. `needs 4 cpus, at most 1.5 free`.
-    fn describe(&self, of: &str) -> String {
+    fn describe(&self, qualifier: &str) -> String {
         let ResourceShortfall {
             resource,
             need,
             have,
-        } = &self.short;
-        let most = if self.varies { "at most " } else { "" };
-        format!("needs {need} {resource}, {most}{have} {of}")
+        } = &self.shortfall;
+        let prefix = if self.varies { "at most " } else { "" };
+        format!("needs {need} {resource}, {prefix}{have} {qualifier}")
     }
 }

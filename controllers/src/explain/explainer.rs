@@ -10,7 +10,7 @@ use std::sync::Arc;
 use manifests::explain::Explanation;
 
 use super::agent_scan::AgentScan;
-use super::class_explanations::{ClassExplanations, ClassKey, is_about};
+use super::class_explanations::{ClassExplanations, ClassKey, matches_class};
 use super::reasons::{self, Precheck};
 use crate::effect::{EventRecord, QueuedWrite};
 use crate::model::{CachedTask, ObjectKey};
@@ -47,7 +47,7 @@ const AGENTS_PER_MS: u64 = 5;
 struct PendingTaskState {
     since_ms: u64,
     /// The task's class, once it has been examined.
-    subject: Option<ClassKey>,
+    class_key: Option<ClassKey>,
     /// When to examine the task next.
     at_ms: Option<u64>,
     /// Whether an Event about the wait was recorded.
@@ -98,10 +98,10 @@ impl Explainer {
         if queue.is_empty() {
             return None;
         }
-        let owes =
+        let has_work =
             self.classes.outdated_count() > 0 || !self.in_backoff.is_empty() || self.scan.is_some();
         let times = [
-            owes.then_some(self.next_ms),
+            has_work.then_some(self.next_ms),
             self.schedule.first().map(|(at, _)| *at),
             self.classes.next_ms(self.changes),
         ];
@@ -117,9 +117,9 @@ impl Explainer {
     }
 
     /// Sets or clears the reason why all placement is suspended.
-    pub(crate) fn set_suspended(&mut self, why: Option<Explanation>) {
-        if self.suspended != why {
-            self.suspended = why;
+    pub(crate) fn set_suspended(&mut self, explanation: Option<Explanation>) {
+        if self.suspended != explanation {
+            self.suspended = explanation;
             self.changes += 1;
         }
     }
@@ -133,27 +133,27 @@ impl Explainer {
             return;
         };
         let task = delta.latest();
-        let waits = delta.new.is_some() && task.is_waiting();
+        let waits = delta.new.is_some() && task.is_pending();
         if !waits {
             self.changes += 1;
             self.forget(&task.key);
             return;
         }
         // A new pending task affects only the other members of its group.
-        let is_new = !self.tasks.contains_key(&task.key) || is_another(delta);
+        let is_new = !self.tasks.contains_key(&task.key) || is_new_attempt(delta);
         self.changes += u64::from(is_new && task.group.is_some());
         if is_new {
             self.forget(&task.key);
             let wait = PendingTaskState {
                 since_ms: now_ms,
-                subject: None,
+                class_key: None,
                 at_ms: None,
                 // A previous leader already recorded the Event.
-                event_recorded: task.waiting.is_some(),
+                event_recorded: task.explanation_hash.is_some(),
             };
             self.tasks.insert(task.key.clone(), wait);
             self.schedule_visit(&task.key, now_ms + INITIAL_DELAY_MS);
-        } else if is_changed(delta) {
+        } else if request_changed(delta) {
             self.schedule_visit(&task.key, now_ms);
         }
     }
@@ -183,8 +183,8 @@ impl Explainer {
     /// Removes the task from its class.
     fn leave_class(&mut self, task: &ObjectKey) {
         let wait = self.tasks.get_mut(task);
-        if let Some(subject) = wait.and_then(|wait| wait.subject.take()) {
-            self.classes.leave(&subject, task);
+        if let Some(class_key) = wait.and_then(|wait| wait.class_key.take()) {
+            self.classes.remove_task(&class_key, task);
         }
         self.in_backoff.remove(task);
     }
@@ -259,13 +259,14 @@ impl Explainer {
             }
         };
         let same = wait
-            .subject
-            .take_if(|known| is_about(known, framework, class));
-        let subject = same.unwrap_or_else(|| Arc::new((framework.clone(), class.clone())));
+            .class_key
+            .take_if(|known| matches_class(known, framework, class));
+        let class_key = same.unwrap_or_else(|| Arc::new((framework.clone(), class.clone())));
         self.leave_class(key);
-        self.classes.join(&subject, key, task.waiting, now_ms);
+        self.classes
+            .add_task(&class_key, key, task.explanation_hash, now_ms);
         let wait = self.tasks.get_mut(key)?;
-        wait.subject = Some(Arc::clone(&subject));
+        wait.class_key = Some(Arc::clone(&class_key));
         if wait.event_recorded {
             return None;
         }
@@ -274,12 +275,12 @@ impl Explainer {
             self.schedule_visit(key, report_ms);
             return None;
         }
-        let Some(said) = self.classes.explanation(&subject) else {
+        let Some(explanation) = self.classes.explanation(&class_key) else {
             self.schedule_visit(key, now_ms + EVENT_DELAY_MS);
             return None;
         };
         wait.event_recorded = true;
-        task_events::waits(task, &said.text)
+        task_events::waiting_event(task, &explanation.text)
     }
 
     /// Recomputes the explanations that are due, within the budget of one pass.
@@ -287,53 +288,53 @@ impl Explainer {
         let mut budget = AGENTS_MAX;
         for _ in 0..STEPS_MAX {
             let next = self.scan.take().or_else(|| self.start_scan(view));
-            let Some((subject, mut survey)) = next else {
-                if self.classes.due(self.changes, view.now_ms).is_none() {
+            let Some((class_key, mut scan)) = next else {
+                if self.classes.next_due(self.changes, view.now_ms).is_none() {
                     return;
                 }
                 continue;
             };
             let before = budget;
-            let done = survey.resume(view.cache, view.allocator, &mut budget, view.now_ms);
+            let done = scan.resume(view.cache, view.allocator, &mut budget, view.now_ms);
             self.steps += u64::try_from(before - budget).unwrap_or(u64::MAX);
             if !done {
-                self.scan = Some((subject, survey));
+                self.scan = Some((class_key, scan));
                 return;
             }
-            let why = reasons::conclude(view.cache, view.allocator, survey);
-            self.store_explanation(view, &subject, why);
+            let explanation = reasons::explain_scan(view.cache, view.allocator, scan);
+            self.store_explanation(view, &class_key, explanation);
         }
     }
 
     /// Starts on the next due class. Returns `None` if no class is due or it needs no agent scan.
     fn start_scan(&mut self, view: ExplainContext<'_>) -> Option<(ClassKey, AgentScan)> {
-        let subject = self.classes.due(self.changes, view.now_ms)?;
+        let class_key = self.classes.next_due(self.changes, view.now_ms)?;
         self.steps += 1;
-        if let Some(member) = self.classes.departed_task(&subject, view.queue) {
+        if let Some(member) = self.classes.departed_task(&class_key, view.queue) {
             self.leave_class(&member);
             self.schedule_visit(&member, view.now_ms);
             return None;
         }
         if let Some(held) = &self.suspended {
-            let why = held.clone();
-            self.store_explanation(view, &subject, why);
+            let explanation = held.clone();
+            self.store_explanation(view, &class_key, explanation);
             return None;
         }
-        if reasons::is_next(view.cache, view.queue, &subject) {
+        if reasons::is_about_to_be_tried(view.cache, view.queue, &class_key) {
             self.classes
-                .postpone(&subject, view.now_ms + INITIAL_DELAY_MS);
+                .postpone(&class_key, view.now_ms + INITIAL_DELAY_MS);
             return None;
         }
-        let (framework, class) = &*subject;
+        let (framework, class) = &*class_key;
         let victims = view.preemptor.victims_of(framework, class);
-        if let Some(why) = reasons::preempting(victims, &framework.namespace) {
-            self.store_explanation(view, &subject, why);
+        if let Some(explanation) = reasons::explain_preemption(victims, &framework.namespace) {
+            self.store_explanation(view, &class_key, explanation);
             return None;
         }
-        match reasons::precheck(view.cache, view.allocator, view.queue, &subject) {
-            Precheck::NeedsScan(survey) => Some((subject, *survey)),
-            Precheck::Explained(why) => {
-                self.store_explanation(view, &subject, why);
+        match reasons::precheck(view.cache, view.allocator, view.queue, &class_key) {
+            Precheck::NeedsScan(scan) => Some((class_key, *scan)),
+            Precheck::Explained(explanation) => {
+                self.store_explanation(view, &class_key, explanation);
                 None
             }
         }
@@ -342,8 +343,8 @@ impl Explainer {
     fn store_explanation(
         &mut self,
         view: ExplainContext<'_>,
-        subject: &ClassKey,
-        why: Explanation,
+        class_key: &ClassKey,
+        explanation: Explanation,
     ) {
         let agents = u64::try_from(view.cache.agents.len()).unwrap_or(0);
         self.interval_ms = self
@@ -351,18 +352,18 @@ impl Explainer {
             .max(RECOMPUTE_INTERVAL_MS + agents / AGENTS_PER_MS);
         let next_ms = view.now_ms + self.interval_ms;
         self.classes
-            .update(subject, why, self.changes, view.now_ms, next_ms);
+            .update(class_key, explanation, self.changes, view.now_ms, next_ms);
     }
 }
 
 /// Whether the task was recreated under the same name, or moved on to another attempt.
-fn is_another(delta: &ObjectDelta<CachedTask>) -> bool {
+fn is_new_attempt(delta: &ObjectDelta<CachedTask>) -> bool {
     let both = delta.old.as_ref().zip(delta.new.as_ref());
     both.is_some_and(|(old, new)| old.meta.uid != new.meta.uid || old.attempt != new.attempt)
 }
 
 /// Whether the task's request, expected duration or earliest start time changed.
-fn is_changed(delta: &ObjectDelta<CachedTask>) -> bool {
+fn request_changed(delta: &ObjectDelta<CachedTask>) -> bool {
     let both = delta.old.as_ref().zip(delta.new.as_ref());
     both.is_some_and(|(old, new)| {
         old.shape.id != new.shape.id

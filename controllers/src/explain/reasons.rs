@@ -6,7 +6,7 @@ use manifests::kinds::Preemption;
 use manifests::resources::{Ratio, amount_text};
 
 use super::agent_scan::{AgentScan, ScanRequest};
-use super::summary::{simple, summarise};
+use super::summary::{single_cause, summarise};
 use crate::fairness::{DrfPosition, LimitExceeded};
 use crate::model::{CachedFramework, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
@@ -26,22 +26,23 @@ pub(super) enum Precheck {
 }
 
 /// Whether the class has no known obstacle and is about to be tried by the scheduler.
-pub(super) fn is_next(
+pub(super) fn is_about_to_be_tried(
     cache: &ObjectCache,
     queue: &SchedulingQueue,
     (framework, class): &(ObjectKey, TaskClass),
 ) -> bool {
-    let of = cache.frameworks.get(framework);
-    !queue.is_blocked(framework, class) && of.is_some_and(|of| has_pool(cache, of))
+    let cached = cache.frameworks.get(framework);
+    !queue.is_blocked(framework, class) && cached.is_some_and(|cached| has_pool(cache, cached))
 }
 
-fn has_pool(cache: &ObjectCache, of: &CachedFramework) -> bool {
-    of.all_pools()
-        .any(|pool| cache.usable_pool(of, pool).is_some())
+fn has_pool(cache: &ObjectCache, framework: &CachedFramework) -> bool {
+    framework
+        .all_pools()
+        .any(|pool| cache.usable_pool(framework, pool).is_some())
 }
 
 /// Returns an explanation that lists the tasks being preempted for the class, if there are any.
-pub(super) fn preempting<'a>(
+pub(super) fn explain_preemption<'a>(
     victims: impl Iterator<Item = &'a ObjectKey>,
     namespace: &str,
 ) -> Option<Explanation> {
@@ -53,8 +54,8 @@ pub(super) fn preempting<'a>(
     names.extend((more > 0).then(|| format!("{more} more")));
     let names = names.join(", ");
     let text = format!("agents are full; preempting {names}");
-    let relief = format!("{names} to stop");
-    (!names.is_empty()).then(|| simple(Cause::Insufficient, text, Some(relief)))
+    let remedy = format!("{names} to stop");
+    (!names.is_empty()).then(|| single_cause(Cause::Insufficient, text, Some(remedy)))
 }
 
 /// Checks for obstacles that do not depend on any agent.
@@ -64,32 +65,40 @@ pub(super) fn precheck(
     queue: &SchedulingQueue,
     (framework, class): &(ObjectKey, TaskClass),
 ) -> Precheck {
-    let Some(of) = cache.frameworks.get(framework) else {
+    let Some(cached) = cache.frameworks.get(framework) else {
         let text = format!("framework {} does not exist", framework.name);
         return not_found(text);
     };
-    if !has_pool(cache, of) {
-        let mut pools = of.all_pools();
+    if !has_pool(cache, cached) {
+        let mut pools = cached.all_pools();
         if let Some(denied) = pools.find_map(|pool| cache.pool_denied(&framework.namespace, pool)) {
             let text = format!("framework {} is not ready: {denied}", framework.name);
-            let relief = "an administrator to allow the pool, or a framework in another pool";
-            return Precheck::Explained(simple(Cause::NoFramework, text, Some(relief.to_owned())));
+            let remedy = "an administrator to allow the pool, or a framework in another pool";
+            return Precheck::Explained(single_cause(
+                Cause::NoFramework,
+                text,
+                Some(remedy.to_owned()),
+            ));
         }
         let text = format!(
             "framework {} names pool {}, which does not exist",
-            framework.name, of.pool
+            framework.name, cached.pool
         );
         return not_found(text);
     }
-    let Some(unit) = queue.sample(cache, framework, class) else {
+    let Some(unit) = queue.peek_unit(cache, framework, class) else {
         let text = "waiting for the other tasks of its group to be created".to_owned();
-        return Precheck::Explained(simple(Cause::Group, text, None));
+        return Precheck::Explained(single_cause(Cause::Group, text, None));
     };
-    if let Some(fault) = unit.tasks.iter().find_map(|task| task.fault.as_ref()) {
-        let text = format!("its resource request is invalid: {fault}");
-        return Precheck::Explained(simple(Cause::TooLarge, text, None));
+    if let Some(error) = unit
+        .tasks
+        .iter()
+        .find_map(|task| task.request_error.as_ref())
+    {
+        let text = format!("its resource request is invalid: {error}");
+        return Precheck::Explained(single_cause(Cause::TooLarge, text, None));
     }
-    check_pools(cache, allocator, of, unit)
+    check_pools(cache, allocator, cached, unit)
 }
 
 /// Picks the first pool whose limits admit the unit and returns the agent scan to run, or explains
@@ -97,39 +106,43 @@ pub(super) fn precheck(
 fn check_pools(
     cache: &ObjectCache,
     allocator: &Allocator,
-    of: &CachedFramework,
+    framework: &CachedFramework,
     unit: SchedulingUnit,
 ) -> Precheck {
     let total = allocator.ledger.total();
-    let pools = SchedulingQueue::candidate_pools(cache, &allocator.shares, total, of, &unit);
+    let pools = SchedulingQueue::candidate_pools(cache, &allocator.shares, total, framework, &unit);
     let Some(pool) = pools.first() else {
-        return Precheck::Explained(bid_too_low(cache, of, &unit));
+        return Precheck::Explained(bid_too_low(cache, framework, &unit));
     };
-    let mut question = ScanRequest::new(unit, pool.clone());
+    let mut request = ScanRequest::new(unit, pool.clone());
     let mut first = None;
     for pool in pools {
-        match allocator.shares.within_limits(&pool, &question.whole) {
+        match allocator.shares.within_limits(&pool, &request.total) {
             Ok(()) => {
-                question.pool = pool;
-                return Precheck::NeedsScan(Box::new(AgentScan::new(question)));
+                request.pool = pool;
+                return Precheck::NeedsScan(Box::new(AgentScan::new(request)));
             }
             Err(hit) => first = first.or(Some(hit)),
         }
     }
-    Precheck::Explained(first.as_ref().map(limited).unwrap_or_default())
+    Precheck::Explained(first.as_ref().map(explain_limit).unwrap_or_default())
 }
 
 fn not_found(text: String) -> Precheck {
-    let relief = Some("it to be created".to_owned());
-    Precheck::Explained(simple(Cause::NoFramework, text, relief))
+    let remedy = Some("it to be created".to_owned());
+    Precheck::Explained(single_cause(Cause::NoFramework, text, remedy))
 }
 
 /// Explains a bid that is below the reserve price of every pool.
-fn bid_too_low(cache: &ObjectCache, of: &CachedFramework, unit: &SchedulingUnit) -> Explanation {
+fn bid_too_low(
+    cache: &ObjectCache,
+    framework: &CachedFramework,
+    unit: &SchedulingUnit,
+) -> Explanation {
     let bid = unit.tasks.first().map_or(0.0, |task| task.bid);
-    let known = of
+    let known = framework
         .all_pools()
-        .filter_map(|pool| cache.usable_pool(of, pool));
+        .filter_map(|pool| cache.usable_pool(framework, pool));
     let prices = known.map(|pool| {
         format!(
             "pool {} has a reserve price of {}",
@@ -138,44 +151,44 @@ fn bid_too_low(cache: &ObjectCache, of: &CachedFramework, unit: &SchedulingUnit)
     });
     let prices: Vec<String> = prices.take(EXAMPLES_MAX).collect();
     let text = format!("it bids {bid}, and {}", prices.join(", "));
-    let relief = "a higher bid (`spec.bid`), or a lower `spec.reservePrice` of the pool";
-    simple(Cause::QuotaLimit, text, Some(relief.to_owned()))
+    let remedy = "a higher bid (`spec.bid`), or a lower `spec.reservePrice` of the pool";
+    single_cause(Cause::QuotaLimit, text, Some(remedy.to_owned()))
 }
 
 /// Explains that the pool or an ancestor has reached its limit.
-fn limited(hit: &LimitExceeded) -> Explanation {
-    let amount = |amount| amount_text(&hit.resource, amount);
-    let (pool, resource) = (&hit.pool, &hit.resource);
+fn explain_limit(exceeded: &LimitExceeded) -> Explanation {
+    let amount = |amount| amount_text(&exceeded.resource, amount);
+    let (pool, resource) = (&exceeded.pool, &exceeded.resource);
     let detail = format!(
         "pool {pool} uses {} of at most {} {resource}, and this requests {} more",
-        amount(hit.has),
-        amount(hit.limit),
-        amount(hit.more)
+        amount(exceeded.used),
+        amount(exceeded.limit),
+        amount(exceeded.requested)
     );
-    let relief = if hit.more > hit.limit {
+    let remedy = if exceeded.requested > exceeded.limit {
         // The request would exceed the limit even if the pool were empty.
         format!("the limit of pool {pool} to be raised: nothing else can help")
     } else {
         format!("tasks of pool {pool} to end, or its limit to be raised")
     };
-    simple(Cause::QuotaLimit, detail, Some(relief))
+    single_cause(Cause::QuotaLimit, detail, Some(remedy))
 }
 
 /// Builds the explanation after all agents have been scanned.
-pub(super) fn conclude(
+pub(super) fn explain_scan(
     cache: &ObjectCache,
     allocator: &Allocator,
-    survey: AgentScan,
+    scan: AgentScan,
 ) -> Explanation {
-    let (question, fits, mut found) = survey.finish();
-    if let Some(why) = exceeds_cluster(allocator, &question).filter(|_| fits > 0) {
-        return why;
+    let (request, fits, mut found) = scan.finish();
+    if let Some(explanation) = exceeds_cluster(allocator, &request).filter(|_| fits > 0) {
+        return explanation;
     }
-    if let Some(why) = reserved(allocator, &question).filter(|_| fits > 0) {
-        return why;
+    if let Some(explanation) = explain_reserved_limit(allocator, &request).filter(|_| fits > 0) {
+        return explanation;
     }
     if fits > 0 {
-        let (cause, detail) = fitting(cache, allocator, &question);
+        let (cause, detail) = explain_despite_fit(cache, allocator, &request);
         found.push(Refused {
             agents: fits,
             examples: Vec::new(),
@@ -183,50 +196,53 @@ pub(super) fn conclude(
             detail,
         });
     }
-    let mut why = summarise(found, &question.wanted());
-    let full = why.refusals.iter().any(|r| r.cause == Cause::Insufficient);
+    let mut explanation = summarise(found, &request.describe());
+    let full = explanation
+        .refusals
+        .iter()
+        .any(|r| r.cause == Cause::Insufficient);
     if full && fits == 0 {
-        let stopped = preemption_note(cache, &question.pool);
-        why.waits_for = why.waits_for.map(|wait| format!("{wait}{stopped}"));
+        let stopped = preemption_note(cache, &request.pool);
+        explanation.waits_for = explanation.waits_for.map(|wait| format!("{wait}{stopped}"));
     }
-    why
+    explanation
 }
 
 /// Explains that reservations which the unit cannot use take up the rest of its pool's limit.
-fn reserved(allocator: &Allocator, question: &ScanRequest) -> Option<Explanation> {
+fn explain_reserved_limit(allocator: &Allocator, request: &ScanRequest) -> Option<Explanation> {
     let Allocator { shares, ledger, .. } = allocator;
-    let within = shares.within_limits_with_reserved(ledger, &question.pool, None, &question.whole);
+    let within = shares.within_limits_with_reserved(ledger, &request.pool, None, &request.total);
     let hit = within.err()?;
     let amount = |amount| amount_text(&hit.resource, amount);
     let detail = format!(
         "pool {} uses or reserves {} of at most {} {}, and this requests {} more than its \
          reservations can provide",
         hit.pool,
-        amount(hit.has),
+        amount(hit.used),
         amount(hit.limit),
         hit.resource,
-        amount(hit.more)
+        amount(hit.requested)
     );
-    let relief = format!(
+    let remedy = format!(
         "tasks or reservations of pool {} to end, or its limit to be raised",
         hit.pool
     );
-    Some(simple(Cause::QuotaLimit, detail, Some(relief)))
+    Some(single_cause(Cause::QuotaLimit, detail, Some(remedy)))
 }
 
 /// Explains a group whose tasks fit individually but together exceed the cluster's capacity.
-fn exceeds_cluster(allocator: &Allocator, question: &ScanRequest) -> Option<Explanation> {
+fn exceeds_cluster(allocator: &Allocator, request: &ScanRequest) -> Option<Explanation> {
     let total = allocator.ledger.total();
-    let mut whole = question.whole.scalars();
+    let mut whole = request.total.scalars();
     let (resource, need) = whole.find(|(resource, need)| *need > total.get(resource))?;
     let text = format!(
         "the {} tasks of its group need {} {resource} at the same time, and all agents together have {}",
-        question.unit.tasks.len(),
+        request.unit.tasks.len(),
         amount_text(resource, need),
         amount_text(resource, total.get(resource)),
     );
-    let relief = "more agents, or a smaller group".to_owned();
-    Some(simple(Cause::TooLarge, text, Some(relief)))
+    let remedy = "more agents, or a smaller group".to_owned();
+    Some(single_cause(Cause::TooLarge, text, Some(remedy)))
 }
 
 /// Returns a note about preemption if the pool enables it.
@@ -240,12 +256,16 @@ fn preemption_note(cache: &ObjectCache, pool: &ObjectName) -> &'static str {
 }
 
 /// Explains why the unit is pending although some agents have enough capacity.
-fn fitting(cache: &ObjectCache, allocator: &Allocator, question: &ScanRequest) -> (Cause, String) {
-    let (shares, pool) = (&allocator.shares, &question.pool);
+fn explain_despite_fit(
+    cache: &ObjectCache,
+    allocator: &Allocator,
+    request: &ScanRequest,
+) -> (Cause, String) {
+    let (shares, pool) = (&allocator.shares, &request.pool);
     let free = allocator.ledger.free();
-    let count = question.unit.tasks.len();
-    let namespace = question.namespace();
-    match shares.withholder(pool, free, &question.whole) {
+    let count = request.unit.tasks.len();
+    let namespace = request.namespace();
+    match shares.withholder(pool, free, &request.total) {
         Some(owed) => {
             let owed = cache.visible_pool(namespace, &owed);
             let owed = owed.map_or("another pool".to_owned(), |owed| format!("pool {owed}"));
@@ -260,19 +280,24 @@ fn fitting(cache: &ObjectCache, allocator: &Allocator, question: &ScanRequest) -
         ),
         None => (
             Cause::FairShare,
-            describe(cache, namespace, pool, &shares.position(pool)),
+            describe_drf_position(cache, namespace, pool, &shares.position(pool)),
         ),
     }
 }
 
 /// Describes which pools are ahead in DRF order, with their weighted shares.
-fn describe(cache: &ObjectCache, namespace: &str, pool: &ObjectName, turn: &DrfPosition) -> String {
+fn describe_drf_position(
+    cache: &ObjectCache,
+    namespace: &str,
+    pool: &ObjectName,
+    position: &DrfPosition,
+) -> String {
     let one = |(name, share): &(ObjectName, Ratio)| {
         let name = cache.visible_pool(namespace, name);
         format!("{} ({share})", name.unwrap_or("another pool"))
     };
-    let ahead = turn.ahead.iter().take(EXAMPLES_MAX).map(one);
-    let more = turn.ahead.len().saturating_sub(EXAMPLES_MAX);
+    let ahead = position.ahead.iter().take(EXAMPLES_MAX).map(one);
+    let more = position.ahead.len().saturating_sub(EXAMPLES_MAX);
     let ahead: Vec<String> = ahead
         .chain((more > 0).then(|| format!("{more} more")))
         .collect();
@@ -281,8 +306,8 @@ fn describe(cache: &ObjectCache, namespace: &str, pool: &ObjectName, turn: &DrfP
     }
     format!(
         "pool {} is waiting for its turn: its weighted share is {}, higher than that of {}",
-        turn.pool.0,
-        turn.pool.1,
+        position.pool.0,
+        position.pool.1,
         ahead.join(", ")
     )
 }

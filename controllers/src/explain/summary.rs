@@ -4,7 +4,7 @@
 use manifests::explain::{Cause, Explanation, Refused};
 
 /// Builds an explanation with a single cause that is not specific to any agent.
-pub(super) fn simple(cause: Cause, detail: String, waits_for: Option<String>) -> Explanation {
+pub(super) fn single_cause(cause: Cause, detail: String, waits_for: Option<String>) -> Explanation {
     let refused = Refused {
         agents: 0,
         examples: Vec::new(),
@@ -22,7 +22,7 @@ pub(super) fn simple(cause: Cause, detail: String, waits_for: Option<String>) ->
 pub(super) fn summarise(found: Vec<Refused>, wanted: &str) -> Explanation {
     let Some(first) = found.first() else {
         let detail = "there is no agent".to_owned();
-        return simple(Cause::NoAgents, detail, Some("an agent to join".to_owned()));
+        return single_cause(Cause::NoAgents, detail, Some("an agent to join".to_owned()));
     };
     // Lead with a cause that the user can change.
     let lead = found

@@ -34,7 +34,7 @@ impl ExplainerFixture {
         }
     }
 
-    fn see(&mut self, plural: &str, name: &str, mut object: Value) {
+    fn observe(&mut self, plural: &str, name: &str, mut object: Value) {
         object["metadata"]["name"] = name.into();
         let resource_type = RESOURCE_TYPES
             .iter()
@@ -51,28 +51,28 @@ impl ExplainerFixture {
         }
     }
 
-    /// Adds a framework whose tasks are pending because there is no agent. If `why` is given, they
-    /// already carry that explanation.
-    fn add_pending_tasks(&mut self, count: usize, why: Option<&Explanation>) {
+    /// Adds a framework whose tasks are pending because there is no agent. If `explanation` is
+    /// given, they already carry that explanation.
+    fn add_pending_tasks(&mut self, count: usize, explanation: Option<&Explanation>) {
         let spec = json!({ "pool": "p" });
-        self.see("resourcepools", "p", kind("ResourcePool", &json!({})));
-        self.see("frameworks", "f", kind("Framework", &spec));
+        self.observe("resourcepools", "p", manifest("ResourcePool", &json!({})));
+        self.observe("frameworks", "f", manifest("Framework", &spec));
         let spec = json!({ "framework": "f", "command": ["true"], "resources": { "cpus": "1" } });
-        let mut task = kind("Task", &spec);
-        if let Some(why) = why {
-            task["status"] = json!({ "waiting": why });
+        let mut task = manifest("Task", &spec);
+        if let Some(explanation) = explanation {
+            task["status"] = json!({ "waiting": explanation });
         }
         for n in 0..count {
-            self.see("tasks", &format!("t-{n}"), task.clone());
+            self.observe("tasks", &format!("t-{n}"), task.clone());
         }
-        let classes = self.queue.waiting();
+        let classes = self.queue.classes();
         let classes = classes.map(|(framework, class, ..)| (framework.clone(), class.clone()));
         for (framework, class) in classes.collect::<Vec<_>>() {
             self.queue.block(&framework, &class, 0, true);
         }
     }
 
-    fn look(&mut self) -> (Vec<QueuedWrite>, Vec<EventRecord>) {
+    fn run_pass(&mut self) -> (Vec<QueuedWrite>, Vec<EventRecord>) {
         self.waits.run_pass(
             &self.cache,
             &self.allocator,
@@ -83,63 +83,67 @@ impl ExplainerFixture {
     }
 
     /// Runs every due pass until no work is left. Returns the number of explanations written.
-    fn settle(&mut self) -> usize {
+    fn run_until_idle(&mut self) -> usize {
         let mut written = 0;
         for _ in 0..10_000 {
             let Some(at_ms) = self.waits.next_ms(&self.queue) else {
                 return written;
             };
             self.now_ms = self.now_ms.max(at_ms);
-            let (writes, _) = self.look();
+            let (writes, _) = self.run_pass();
             written += writes.len();
             for write in writes {
                 let operation = &write.operations[0];
                 let key = ObjectKey::new("default", &operation.target.name);
-                self.waits.settled(&key);
+                self.waits.on_write_result(&key);
                 let spec = json!({ "framework": "f", "resources": { "cpus": "1" } });
-                let mut task = kind("Task", &spec);
+                let mut task = manifest("Task", &spec);
                 task["status"] = operation.body["status"].clone();
-                self.see("tasks", &key.name, task);
+                self.observe("tasks", &key.name, task);
             }
         }
         panic!("there is always something left");
     }
 }
 
-fn kind(kind: &str, spec: &Value) -> Value {
+fn manifest(kind: &str, spec: &Value) -> Value {
     json!({ "apiVersion": "stoa.dev/v1", "kind": kind, "metadata": {}, "spec": spec })
 }
 
 #[test]
-fn a_hundred_thousand_tasks_that_wait_cost_nothing_while_nothing_changes() {
-    let (mut rig, why) = (ExplainerFixture::new(), summarise(Vec::new(), ""));
-    rig.add_pending_tasks(100_000, Some(&why));
-    assert_eq!(rig.settle(), 0, "every task already has the explanation");
-    let steps = rig.waits.steps();
+fn many_pending_tasks_cost_nothing_while_idle() {
+    let (mut fixture, explanation) = (ExplainerFixture::new(), summarise(Vec::new(), ""));
+    fixture.add_pending_tasks(100_000, Some(&explanation));
+    assert_eq!(
+        fixture.run_until_idle(),
+        0,
+        "every task already has the explanation"
+    );
+    let steps = fixture.waits.steps();
     assert!(
         steps < 300_000,
         "each is looked at once, and compared once: {steps}"
     );
-    assert_eq!(rig.waits.next_ms(&rig.queue), None);
-    rig.now_ms += 60_000;
-    let (writes, records) = rig.look();
+    assert_eq!(fixture.waits.next_ms(&fixture.queue), None);
+    fixture.now_ms += 60_000;
+    let (writes, records) = fixture.run_pass();
     assert_eq!((writes.len(), records.len()), (0, 0));
-    assert_eq!(rig.waits.steps(), steps);
+    assert_eq!(fixture.waits.steps(), steps);
     // A change that does not affect the explanation costs one check of the class.
-    rig.see("resourcepools", "q", kind("ResourcePool", &json!({})));
-    assert_eq!(rig.settle(), 0);
-    assert!(rig.waits.steps() < steps + 10);
+    fixture.observe("resourcepools", "q", manifest("ResourcePool", &json!({})));
+    assert_eq!(fixture.run_until_idle(), 0);
+    assert!(fixture.waits.steps() < steps + 10);
 }
 
 #[test]
 fn each_task_is_updated_once_and_again_when_the_reason_changes() {
-    let mut rig = ExplainerFixture::new();
-    rig.add_pending_tasks(300, None);
-    assert_eq!(rig.settle(), 300);
-    assert_eq!(rig.settle(), 0);
-    let mut agent = kind("Agent", &json!({ "unschedulable": true }));
+    let mut fixture = ExplainerFixture::new();
+    fixture.add_pending_tasks(300, None);
+    assert_eq!(fixture.run_until_idle(), 300);
+    assert_eq!(fixture.run_until_idle(), 0);
+    let mut agent = manifest("Agent", &json!({ "unschedulable": true }));
     agent["status"] = json!({ "phase": "Registering", "allocatable": { "cpus": "4" } });
-    rig.see("agents", "n1", agent);
-    assert!(!rig.allocator.ledger.account(&"n1".into()).is_open());
-    assert_eq!(rig.settle(), 300);
+    fixture.observe("agents", "n1", agent);
+    assert!(!fixture.allocator.ledger.account(&"n1".into()).is_open());
+    assert_eq!(fixture.run_until_idle(), 300);
 }

@@ -36,7 +36,7 @@ pub(super) struct PoolNode {
     pub(super) withheld: ExactSum,
     /// The allocation that is covered by guarantees, as last propagated to the parent.
     pub(super) covered: ExactSum,
-    pub(super) below: ChildTotals,
+    pub(super) child_totals: ChildTotals,
 }
 
 /// Totals over a node's child pools.
@@ -75,13 +75,15 @@ impl PoolNode {
             under_guarantee: false,
             withheld: ExactSum::default(),
             covered: ExactSum::default(),
-            below: ChildTotals::default(),
+            child_totals: ChildTotals::default(),
         }
     }
 
     /// Sets or clears the pool object.
     pub(super) fn set_pool(&mut self, pool: Option<Arc<CachedPool>>) {
-        let guarantee = pool.as_ref().map(|pool| ExactSum::of(&pool.guarantees));
+        let guarantee = pool
+            .as_ref()
+            .map(|pool| ExactSum::from_resources(&pool.guarantees));
         self.guarantee = guarantee.unwrap_or_default();
         self.pool = pool;
     }
@@ -96,31 +98,34 @@ impl PoolNode {
     /// Without the first condition, a pool that has all its guaranteed CPUs but unused memory would
     /// stay first forever. Without the second, a pool with an unused guarantee of two GPUs would
     /// stay first until it had every CPU.
-    pub(super) fn is_under_guarantee(&self, scale: &ShareBasis) -> bool {
+    pub(super) fn is_under_guarantee(&self, basis: &ShareBasis) -> bool {
         let mut promised = self.guarantee.iter();
-        let within = |(resource, most): (&ObjectName, u128)| self.subtree.get(resource) < most;
+        let within = |(resource, max): (&ObjectName, u128)| self.subtree.get(resource) < max;
         !self.guarantee.is_empty()
             && promised.all(within)
-            && scale.share(&self.subtree) < scale.share(&self.guarantee)
+            && basis.share(&self.subtree) < basis.share(&self.guarantee)
     }
 
     /// Recomputes the unmet guarantee, the withheld capacity and the claim. Returns the update for
     /// the parent.
-    pub(super) fn report(&mut self, scale: &ShareBasis) -> ChildUpdate {
-        self.missing = self.guarantee.less(&self.subtree);
-        self.under_guarantee = self.is_under_guarantee(scale);
-        let kept = if self.lends() {
-            self.below.withheld.clone()
+    pub(super) fn recompute(&mut self, basis: &ShareBasis) -> ChildUpdate {
+        self.missing = self.guarantee.saturating_sub(&self.subtree);
+        self.under_guarantee = self.is_under_guarantee(basis);
+        let withheld = if self.lends() {
+            self.child_totals.withheld.clone()
         } else {
-            self.missing.clone().max(&self.below.withheld)
+            self.missing.clone().max(&self.child_totals.withheld)
         };
         let covered = self.guarantee.clone().min(&self.subtree);
-        let covered = covered.max(&self.below.covered);
+        let covered = covered.max(&self.child_totals.covered);
         let wants = !self.frameworks.is_empty() || !self.pools.is_empty();
         ChildUpdate {
             name: self.name.clone(),
             claim: wants.then(|| self.claim()),
-            withheld: (std::mem::replace(&mut self.withheld, kept.clone()), kept),
+            withheld: (
+                std::mem::replace(&mut self.withheld, withheld.clone()),
+                withheld,
+            ),
             covered: (
                 std::mem::replace(&mut self.covered, covered.clone()),
                 covered,
@@ -129,20 +134,20 @@ impl PoolNode {
     }
 
     /// Applies a child's update.
-    pub(super) fn apply_child_update(&mut self, report: ChildUpdate, scale: &ShareBasis) {
-        self.pools.set(&report.name, report.claim, scale);
-        self.below
-            .change(&report.name, &report.withheld, &report.covered);
+    pub(super) fn apply_child_update(&mut self, update: ChildUpdate, basis: &ShareBasis) {
+        self.pools.set(&update.name, update.claim, basis);
+        self.child_totals
+            .update(&update.name, &update.withheld, &update.covered);
     }
 
     /// Returns the node's rank among its siblings.
-    pub(super) fn rank(&self, scale: &ShareBasis) -> DrfRank<ObjectName> {
-        self.claim().dominant_rank(&self.name, scale)
+    pub(super) fn rank(&self, basis: &ShareBasis) -> DrfRank<ObjectName> {
+        self.claim().dominant_rank(&self.name, basis)
     }
 
     /// Returns the allocation that exceeds the guarantees of the pool and its descendants.
-    pub(super) fn beyond(&self) -> ExactSum {
-        self.subtree.less(&self.covered)
+    pub(super) fn excess_over_guarantees(&self) -> ExactSum {
+        self.subtree.saturating_sub(&self.covered)
     }
 
     /// Whether the pool withholds the resource for its own guarantee, and not only for its
@@ -153,8 +158,8 @@ impl PoolNode {
 
     /// Returns the share of the pool's own frameworks, which compete with its children as one child
     /// of weight 1 (Mesos's `.` leaf).
-    pub(super) fn direct_share(&self, scale: &ShareBasis) -> Ratio {
-        scale.share(&self.direct).per_weight(1_000)
+    pub(super) fn direct_share(&self, basis: &ShareBasis) -> Ratio {
+        basis.share(&self.direct).per_weight(1_000)
     }
 
     fn lends(&self) -> bool {
@@ -174,42 +179,42 @@ impl PoolNode {
 
 impl ChildTotals {
     /// Returns the first child, by name, that withholds the resource, skipping those for which
-    /// `but` is true.
+    /// `skip` is true.
     pub(super) fn withholder(
         &self,
         resource: &str,
-        but: impl Fn(&str) -> bool,
+        skip: impl Fn(&str) -> bool,
     ) -> Option<&ObjectName> {
-        let mut keepers = self.withholders.get(resource)?.iter();
-        keepers.find(|keeper| !but(keeper))
+        let mut withholders = self.withholders.get(resource)?.iter();
+        withholders.find(|withholder| !skip(withholder))
     }
 
-    fn change(
+    fn update(
         &mut self,
         pool: &ObjectName,
-        kept: &(ExactSum, ExactSum),
+        withheld: &(ExactSum, ExactSum),
         covered: &(ExactSum, ExactSum),
     ) {
         if covered.0 != covered.1 {
-            self.covered.shrink(&covered.0);
-            self.covered.grow(&covered.1);
+            self.covered.sub_sum(&covered.0);
+            self.covered.add_sum(&covered.1);
         }
-        if kept.0 == kept.1 {
+        if withheld.0 == withheld.1 {
             return;
         }
-        self.withheld.shrink(&kept.0);
-        self.withheld.grow(&kept.1);
-        for (resource, _) in kept.0.iter() {
-            if let Some(keepers) = self.withholders.get_mut(resource) {
-                keepers.remove(pool);
-                if keepers.is_empty() {
+        self.withheld.sub_sum(&withheld.0);
+        self.withheld.add_sum(&withheld.1);
+        for (resource, _) in withheld.0.iter() {
+            if let Some(withholders) = self.withholders.get_mut(resource) {
+                withholders.remove(pool);
+                if withholders.is_empty() {
                     self.withholders.remove(resource);
                 }
             }
         }
-        for (resource, _) in kept.1.iter() {
-            let keepers = self.withholders.entry(resource.clone()).or_default();
-            keepers.insert(pool.clone());
+        for (resource, _) in withheld.1.iter() {
+            let withholders = self.withholders.entry(resource.clone()).or_default();
+            withholders.insert(pool.clone());
         }
     }
 }

@@ -29,13 +29,13 @@ pub(super) struct ShareBasis {
 
 impl ShareBasis {
     /// Sets the total. Returns whether it changed.
-    pub(super) fn resize(&mut self, all: &Resources) -> bool {
-        let other = self.all != *all;
-        if other {
+    pub(super) fn set_total(&mut self, all: &Resources) -> bool {
+        let changed = self.all != *all;
+        if changed {
             self.all = all.clone();
             self.recompute();
         }
-        other
+        changed
     }
 
     pub(super) fn exclude(&mut self, resources: BTreeSet<String>) {
@@ -46,26 +46,26 @@ impl ShareBasis {
     fn recompute(&mut self) {
         let shared = self.all.scalars();
         let shared = shared.filter(|(name, _)| !self.unshared.contains(*name));
-        self.total = ExactSum::of(&Resources::new(shared));
+        self.total = ExactSum::from_resources(&Resources::new(shared));
     }
 
     /// Returns the share of one resource. It is zero if the resource is excluded or no agent has
     /// it.
-    fn part(&self, resource: Option<&ObjectName>, has: &ExactSum) -> Ratio {
+    fn resource_share(&self, resource: Option<&ObjectName>, has: &ExactSum) -> Ratio {
         let part = resource.and_then(|name| Ratio::new(has.get(name), self.total.get(name)));
         part.unwrap_or(Ratio::ZERO)
     }
 
     /// Returns the dominant resource and share. Ties go to the first resource by name.
     fn dominant(&self, has: &ExactSum) -> (ResourceBucket, Ratio) {
-        let mut most = (None, Ratio::ZERO);
+        let mut max = (None, Ratio::ZERO);
         for (resource, _) in has.iter() {
-            let part = self.part(Some(resource), has);
-            if part > most.1 {
-                most = (Some(resource.clone()), part);
+            let part = self.resource_share(Some(resource), has);
+            if part > max.1 {
+                max = (Some(resource.clone()), part);
             }
         }
-        most
+        max
     }
 
     /// The dominant share.
@@ -99,8 +99,8 @@ impl DrfClaim {
     }
 
     /// Returns the rank by dominant share.
-    pub(super) fn dominant_rank<K: Clone>(&self, client: &K, scale: &ShareBasis) -> DrfRank<K> {
-        self.rank(client, scale.share(&self.allocated))
+    pub(super) fn dominant_rank<K: Clone>(&self, client: &K, basis: &ShareBasis) -> DrfRank<K> {
+        self.rank(client, basis.share(&self.allocated))
     }
 
     /// Returns the rank within a bucket, by absolute allocation of the bucket's resource.
@@ -157,63 +157,69 @@ impl<K: Ord + Clone> DrfOrder<K> {
     }
 
     /// Sets a client's claim, or removes the client if `claim` is `None`.
-    pub(super) fn set(&mut self, client: &K, claim: Option<DrfClaim>, scale: &ShareBasis) {
+    pub(super) fn set(&mut self, client: &K, claim: Option<DrfClaim>, basis: &ShareBasis) {
         let known = self.claims.get(client).map(|(known, _)| known);
         if known == claim.as_ref() {
             return;
         }
-        self.leave(client);
+        self.remove(client);
         if let Some(claim) = claim {
-            let (bucket, _) = scale.dominant(&claim.allocated);
-            self.join(client, claim, bucket);
+            let (bucket, _) = basis.dominant(&claim.allocated);
+            self.insert(client, claim, bucket);
         }
     }
 
     /// Returns the client to serve next.
-    pub(super) fn first(&mut self, scale: &ShareBasis) -> Option<DrfRank<K>> {
+    pub(super) fn first(&mut self, basis: &ShareBasis) -> Option<DrfRank<K>> {
         loop {
             let heads = self.buckets.iter().filter_map(|(bucket, ranks)| {
                 let client = &ranks.first()?.client;
                 let (claim, _) = self.claims.get(client)?;
-                Some(claim.rank(client, scale.part(bucket.as_ref(), &claim.allocated)))
+                Some(claim.rank(
+                    client,
+                    basis.resource_share(bucket.as_ref(), &claim.allocated),
+                ))
             });
-            let least = heads.min()?;
-            let (claim, _) = self.claims.get(&least.client)?;
-            let (bucket, share) = scale.dominant(&claim.allocated);
-            if share.per_weight(claim.weight_milli) == least.share {
-                return Some(least);
+            let min = heads.min()?;
+            let (claim, _) = self.claims.get(&min.client)?;
+            let (bucket, share) = basis.dominant(&claim.allocated);
+            if share.per_weight(claim.weight_milli) == min.share {
+                return Some(min);
             }
             let claim = claim.clone();
-            self.leave(&least.client);
-            self.join(&least.client, claim, bucket);
+            self.remove(&min.client);
+            self.insert(&min.client, claim, bucket);
         }
     }
 
     /// Returns the clients that are served before `own`, in no particular order.
-    pub(super) fn before<'a>(
+    pub(super) fn ahead_of<'a>(
         &'a self,
         own: &'a DrfRank<K>,
-        scale: &'a ShareBasis,
+        basis: &'a ShareBasis,
     ) -> impl Iterator<Item = DrfRank<K>> + 'a {
         self.buckets.iter().flat_map(move |(bucket, ranks)| {
             let claims = ranks
                 .iter()
                 .filter_map(move |rank| self.claims.get_key_value(&rank.client));
             let near = claims.take_while(move |(client, (claim, _))| {
-                claim.rank(*client, scale.part(bucket.as_ref(), &claim.allocated)) < *own
+                claim.rank(
+                    *client,
+                    basis.resource_share(bucket.as_ref(), &claim.allocated),
+                ) < *own
             });
-            let places = near.map(move |(client, (claim, _))| claim.dominant_rank(client, scale));
+            let places = near.map(move |(client, (claim, _))| claim.dominant_rank(client, basis));
             places.filter(move |place| place < own)
         })
     }
 
-    fn join(&mut self, client: &K, claim: DrfClaim, bucket: ResourceBucket) {
+    fn insert(&mut self, client: &K, claim: DrfClaim, bucket: ResourceBucket) {
         let rank = claim.bucket_rank(client, &bucket);
         self.buckets.entry(bucket.clone()).or_default().insert(rank);
         self.claims.insert(client.clone(), (claim, bucket));
     }
 
-    fn leave(&mut self, client: &K) {
+    fn remove(&mut self, client: &K) {
         let Some((claim, bucket)) = self.claims.remove(client) else {
             return;
         };
@@ -236,9 +242,9 @@ mod tests {
     }
 
     #[test]
-    fn a_new_total_changes_client_is_first() {
-        let (mut order, mut scale) = (DrfOrder::default(), ShareBasis::default());
-        scale.resize(&resources("cpus=100;gpus=10"));
+    fn new_total_changes_which_client_is_first() {
+        let (mut order, mut basis) = (DrfOrder::default(), ShareBasis::default());
+        basis.set_total(&resources("cpus=100;gpus=10"));
         for (client, has) in [
             ("a", "cpus=20;gpus=1"),
             ("b", "cpus=10;gpus=1.0"),
@@ -246,11 +252,11 @@ mod tests {
         ] {
             let claim = DrfClaim {
                 under_guarantee: false,
-                allocated: ExactSum::of(&resources(has)),
+                allocated: ExactSum::from_resources(&resources(has)),
                 weight_milli: 1_000,
                 priority: 0,
             };
-            order.set(&client, Some(claim), &scale);
+            order.set(&client, Some(claim), &basis);
         }
         for (total, unshared, expected) in [
             ("cpus=100;gpus=10", "", "b a c"),
@@ -259,12 +265,12 @@ mod tests {
             ("cpus=1000;gpus=10", "gpus", "c b a"),
             ("gpus=5", "", "a b c"),
         ] {
-            scale.resize(&resources(total));
-            scale.exclude(unshared.split_whitespace().map(str::to_owned).collect());
-            let first = order.first(&scale).unwrap();
+            basis.set_total(&resources(total));
+            basis.exclude(unshared.split_whitespace().map(str::to_owned).collect());
+            let first = order.first(&basis).unwrap();
             let last = expected.split(' ').next_back().unwrap();
-            let last = order.claims[&last].0.dominant_rank(&last, &scale);
-            let mut served: Vec<DrfRank<&str>> = order.before(&last, &scale).collect();
+            let last = order.claims[&last].0.dominant_rank(&last, &basis);
+            let mut served: Vec<DrfRank<&str>> = order.ahead_of(&last, &basis).collect();
             served.sort();
             assert_eq!(served[0], first, "{total}");
             served.push(last);

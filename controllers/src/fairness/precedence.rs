@@ -7,7 +7,7 @@ use manifests::resources::Ratio;
 use super::node::PoolNode;
 use super::order::DrfRank;
 use super::{DrfPosition, Shares, parent_of};
-use crate::ledger::lineage;
+use crate::ledger::self_and_ancestors;
 use crate::model::{ObjectKey, ObjectName};
 
 impl Shares {
@@ -17,9 +17,9 @@ impl Shares {
         let mut at = ObjectName::from("");
         loop {
             let node = self.pools.get_mut(&at)?;
-            let own = node.frameworks.first(&self.scale);
-            let child = node.pools.first(&self.scale);
-            let direct = node.direct_share(&self.scale);
+            let own = node.frameworks.first(&self.basis);
+            let child = node.pools.first(&self.basis);
+            let direct = node.direct_share(&self.basis);
             at = match (own, child) {
                 (Some(own), None) => return Some((own.client, at)),
                 (Some(own), Some(child)) if !child.under_guarantee.0 && direct <= child.share => {
@@ -34,31 +34,31 @@ impl Shares {
     /// Returns the pools that are ahead of `pool`, at the highest tree level where there are any.
     #[must_use]
     pub fn position(&self, pool: &str) -> DrfPosition {
-        let mut turn = DrfPosition {
+        let mut position = DrfPosition {
             pool: (pool.into(), Ratio::ZERO),
             ahead: Vec::new(),
         };
         for (above, node) in self.levels(pool) {
-            let own = node.rank(&self.scale);
+            let own = node.rank(&self.basis);
             let mut ahead: Vec<DrfRank<ObjectName>> =
-                above.pools.before(&own, &self.scale).collect();
+                above.pools.ahead_of(&own, &self.basis).collect();
             ahead.sort();
             let shown = |rank: DrfRank<ObjectName>| (rank.client, rank.share);
-            turn = DrfPosition {
+            position = DrfPosition {
                 ahead: ahead.into_iter().map(shown).collect(),
                 pool: shown(own),
             };
-            if !turn.ahead.is_empty() {
+            if !position.ahead.is_empty() {
                 break;
             }
         }
-        turn
+        position
     }
 
     /// Whether `own` would be served before `other` if only these two had demand. Each is a
     /// framework and one of its pools.
     #[must_use]
-    pub(crate) fn goes_before(
+    pub(crate) fn is_served_before(
         &self,
         own: (&ObjectKey, &ObjectName),
         other: (&ObjectKey, &ObjectName),
@@ -66,22 +66,23 @@ impl Shares {
         let (ours, theirs) = (self.levels(own.1), self.levels(other.1));
         let mut levels = ours.iter().zip(&theirs);
         if let Some(((_, our), (_, their))) = levels.find(|(a, b)| !std::ptr::eq(a.1, b.1)) {
-            return our.rank(&self.scale) < their.rank(&self.scale);
+            return our.rank(&self.basis) < their.rank(&self.basis);
         }
         let direct = |levels: &[(&PoolNode, &PoolNode)]| {
             let last = levels.last();
-            last.map_or(Ratio::ZERO, |(_, node)| node.direct_share(&self.scale))
+            last.map_or(Ratio::ZERO, |(_, node)| node.direct_share(&self.basis))
         };
         let child = |levels: &[(&PoolNode, &PoolNode)], at: usize| {
             let node = levels.get(at);
-            node.map_or(Ratio::ZERO, |(_, node)| node.rank(&self.scale).share)
+            node.map_or(Ratio::ZERO, |(_, node)| node.rank(&self.basis).share)
         };
         match ours.len().cmp(&theirs.len()) {
             Ordering::Less => direct(&ours) <= child(&theirs, ours.len()),
             Ordering::Greater => child(&ours, theirs.len()) < direct(&theirs),
             Ordering::Equal => {
-                let share =
-                    |of: (&ObjectKey, &ObjectName)| self.scale.share(&self.part(of.0, of.1));
+                let share = |of: (&ObjectKey, &ObjectName)| {
+                    self.basis.share(&self.exact_allocation_in(of.0, of.1))
+                };
                 (share(own), own.0) < (share(other), other.0)
             }
         }
@@ -90,7 +91,7 @@ impl Shares {
     /// Returns the (parent, node) pairs on the path from the root to the pool.
     fn levels(&self, pool: &str) -> Vec<(&PoolNode, &PoolNode)> {
         let level = |name| Some((self.pools.get(parent_of(name)?)?, self.pools.get(name)?));
-        let mut levels: Vec<_> = lineage(pool).filter_map(level).collect();
+        let mut levels: Vec<_> = self_and_ancestors(pool).filter_map(level).collect();
         levels.reverse();
         levels
     }

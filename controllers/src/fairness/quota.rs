@@ -4,8 +4,8 @@ use manifests::resources::{Milli, Resources};
 
 use super::Shares;
 use super::node::PoolNode;
-use super::sum::{ExactSum, milli};
-use crate::ledger::{Ledger, is_within, lineage};
+use super::sum::{ExactSum, to_milli};
+use crate::ledger::{Ledger, is_within, self_and_ancestors};
 use crate::model::ObjectName;
 
 /// A limit that a request would exceed.
@@ -18,9 +18,9 @@ pub(crate) struct LimitExceeded {
     /// The limit.
     pub limit: Milli,
     /// The pool's current usage.
-    pub has: Milli,
+    pub used: Milli,
     /// The additional amount requested.
-    pub more: Milli,
+    pub requested: Milli,
 }
 
 impl Shares {
@@ -46,28 +46,29 @@ impl Shares {
         more: &Resources,
     ) -> Result<(), LimitExceeded> {
         self.check_limits(pool, more, |above, resource| {
-            unused(ledger, above, reserved_for, resource)
+            unused_reserved(ledger, above, reserved_for, resource)
         })
     }
 
     fn check_limits(
         &self,
         pool: &str,
-        more: &Resources,
+        requested: &Resources,
         besides: impl Fn(&str, &str) -> u128,
     ) -> Result<(), LimitExceeded> {
-        for node in self.upwards(pool) {
+        for node in self.self_and_ancestors(pool) {
             for (resource, limit) in node.pool.iter().flat_map(|pool| &pool.limits) {
                 let limit = Milli::new(*limit).unwrap_or_default();
                 let has = node.subtree.get(resource) + besides(&node.name, resource);
-                let more = more.get(resource);
-                if !more.is_zero() && has.saturating_add(more.wide()) > limit.wide() {
+                let requested = requested.get(resource);
+                if !requested.is_zero() && has.saturating_add(requested.as_u128()) > limit.as_u128()
+                {
                     return Err(LimitExceeded {
                         pool: node.name.clone(),
                         resource: resource.clone(),
                         limit,
-                        has: milli(has),
-                        more,
+                        used: to_milli(has),
+                        requested,
                     });
                 }
             }
@@ -78,7 +79,7 @@ impl Shares {
     /// Clamps `amount` to the limits of the pool and its ancestors. `reserved_for` is as in
     /// [`Self::within_limits_with_reserved`].
     #[must_use]
-    pub(crate) fn under_limits(
+    pub(crate) fn clamp_to_limits(
         &self,
         ledger: &Ledger,
         pool: &str,
@@ -86,14 +87,14 @@ impl Shares {
         amount: &Resources,
     ) -> Resources {
         let mut clipped = amount.clone();
-        for node in self.upwards(pool) {
+        for node in self.self_and_ancestors(pool) {
             for (resource, limit) in node.pool.iter().flat_map(|pool| &pool.limits) {
                 let limit = Milli::new(*limit).unwrap_or_default();
-                let has =
-                    node.subtree.get(resource) + unused(ledger, &node.name, reserved_for, resource);
-                let capacity = limit.wide().saturating_sub(has);
-                let least = clipped.get(resource).min(milli(capacity));
-                clipped.set(resource, least);
+                let has = node.subtree.get(resource)
+                    + unused_reserved(ledger, &node.name, reserved_for, resource);
+                let capacity = limit.as_u128().saturating_sub(has);
+                let min = clipped.get(resource).min(to_milli(capacity));
+                clipped.set(resource, min);
             }
         }
         clipped
@@ -104,21 +105,22 @@ impl Shares {
     #[must_use]
     pub(crate) fn headroom(&self, pool: &str, resource: &str, free: Milli) -> Milli {
         let spare = free
-            .wide()
+            .as_u128()
             .saturating_sub(self.withheld_from(pool, resource));
-        let remaining = self.upwards(pool).filter_map(|node| {
+        let remaining = self.self_and_ancestors(pool).filter_map(|node| {
             let limit = Milli::new(*node.pool.as_ref()?.limits.get(resource)?);
-            let limit = limit.unwrap_or_default().wide();
+            let limit = limit.unwrap_or_default().as_u128();
             Some(limit.saturating_sub(node.subtree.get(resource)))
         });
-        milli(remaining.fold(spare, u128::min))
+        to_milli(remaining.fold(spare, u128::min))
     }
 
     /// Whether the pool or an ancestor is below its guarantee in every guaranteed resource and in
     /// dominant share, and so is served first.
     #[must_use]
     pub(crate) fn is_under_guarantee(&self, pool: &str) -> bool {
-        self.upwards(pool).any(|node| node.under_guarantee)
+        self.self_and_ancestors(pool)
+            .any(|node| node.under_guarantee)
     }
 
     /// Whether any pool is below its guarantee in any resource. If not, no capacity is withheld.
@@ -129,21 +131,26 @@ impl Shares {
 
     /// Returns the part of the pool's own guarantee that is neither used nor offered.
     #[must_use]
-    pub fn missing(&self, pool: &str) -> Resources {
+    pub fn unmet_guarantee(&self, pool: &str) -> Resources {
         let node = self.pools.get(pool);
-        node.map_or_else(Resources::default, |node| node.missing.resources())
+        node.map_or_else(Resources::default, |node| node.missing.to_resources())
     }
 
     /// Clamps `amount` to what `pool` may take from the cluster's `free` resources without
     /// violating other pools' guarantees.
     #[must_use]
-    pub(crate) fn spare(&self, pool: &str, free: &Resources, amount: &Resources) -> Resources {
+    pub(crate) fn clamp_to_guarantees(
+        &self,
+        pool: &str,
+        free: &Resources,
+        amount: &Resources,
+    ) -> Resources {
         let mut spare = amount.clone();
         for (resource, wanted) in amount.scalars() {
-            let kept = self.withheld_from(pool, resource);
-            if kept > 0 {
-                let left = free.get(resource).wide().saturating_sub(kept);
-                spare.set(resource, milli(left).min(wanted));
+            let withheld = self.withheld_from(pool, resource);
+            if withheld > 0 {
+                let left = free.get(resource).as_u128().saturating_sub(withheld);
+                spare.set(resource, to_milli(left).min(wanted));
             }
         }
         spare
@@ -158,22 +165,25 @@ impl Shares {
         free: &Resources,
         amount: &Resources,
     ) -> Option<ObjectName> {
-        let spare = self.spare(pool, free, amount);
+        let spare = self.clamp_to_guarantees(pool, free, amount);
         let mut wanted = amount.scalars();
         let (short, _) = wanted.find(|(name, wanted)| spare.get(name) < *wanted)?;
-        let mut path: Vec<&PoolNode> = self.upwards(pool).chain(self.pools.get("")).collect();
+        let mut path: Vec<&PoolNode> = self
+            .self_and_ancestors(pool)
+            .chain(self.pools.get(""))
+            .collect();
         path.reverse();
-        let mut keepers = path.into_iter().filter_map(|node| {
-            let is_own = |keeper: &str| is_within(pool, keeper);
-            node.below.withholder(short, is_own)
+        let mut withholders = path.into_iter().filter_map(|node| {
+            let is_own = |withholder: &str| is_within(pool, withholder);
+            node.child_totals.withholder(short, is_own)
         });
-        let mut keeper = keepers.next()?;
-        while let Some(node) = self.pools.get(keeper)
+        let mut withholder = withholders.next()?;
+        while let Some(node) = self.pools.get(withholder)
             && !node.withholds_for_itself(short)
         {
-            keeper = node.below.withholder(short, |_| false)?;
+            withholder = node.child_totals.withholder(short, |_| false)?;
         }
-        Some(keeper.clone())
+        Some(withholder.clone())
     }
 
     /// Returns the pool's allocation beyond the guarantees of itself, its ancestors and its
@@ -183,39 +193,45 @@ impl Shares {
         if !self.pools.contains_key(pool) {
             return Resources::default();
         }
-        let beyond = self.upwards(pool).map(PoolNode::beyond);
-        let least = beyond.reduce(|least, next| least.min(&next));
-        least
-            .as_ref()
-            .map_or_else(Resources::default, ExactSum::resources)
+        let beyond = self
+            .self_and_ancestors(pool)
+            .map(PoolNode::excess_over_guarantees);
+        let min = beyond.reduce(|min, next| min.min(&next));
+        min.as_ref()
+            .map_or_else(Resources::default, ExactSum::to_resources)
     }
 
     /// Returns how much of the resource is withheld from `pool` by its children, its siblings and
     /// its ancestors' siblings.
     fn withheld_from(&self, pool: &str, resource: &str) -> u128 {
         let root = self.pools.get("");
-        let all = root.map_or(0, |root| root.below.withheld.get(resource));
+        let all = root.map_or(0, |root| root.child_totals.withheld.get(resource));
         if all == 0 {
             return 0;
         }
-        let (mut kept, mut own) = (all, 0);
-        for node in self.upwards(pool) {
-            kept += node.below.withheld.get(resource);
+        let (mut withheld, mut own) = (all, 0);
+        for node in self.self_and_ancestors(pool) {
+            withheld += node.child_totals.withheld.get(resource);
             own += node.withheld.get(resource);
         }
-        kept.saturating_sub(own)
+        withheld.saturating_sub(own)
     }
 
     /// Returns the pool and its ancestors, excluding the root.
-    fn upwards(&self, pool: &str) -> impl Iterator<Item = &PoolNode> {
-        lineage(pool).filter_map(|name| self.pools.get(name))
+    fn self_and_ancestors(&self, pool: &str) -> impl Iterator<Item = &PoolNode> {
+        self_and_ancestors(pool).filter_map(|name| self.pools.get(name))
     }
 }
 
 /// Returns the unused reserved amount that counts against the limit of `pool`, or zero if the
 /// request itself draws on it.
-fn unused(ledger: &Ledger, pool: &str, reserved_for: Option<&ObjectName>, resource: &str) -> u128 {
+fn unused_reserved(
+    ledger: &Ledger,
+    pool: &str,
+    reserved_for: Option<&ObjectName>,
+    resource: &str,
+) -> u128 {
     let is_part = reserved_for.is_some_and(|holder| is_within(holder, pool));
     let unused = ledger.unused_reserved(pool).filter(|_| !is_part);
-    unused.map_or(0, |unused| unused.get(resource).wide())
+    unused.map_or(0, |unused| unused.get(resource).as_u128())
 }

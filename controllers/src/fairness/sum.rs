@@ -13,9 +13,13 @@ pub(super) struct ExactSum(Vec<(ObjectName, u128)>);
 impl ExactSum {
     /// Takes the scalars of `resources`. Ports are dropped, since they cannot be summed across
     /// agents.
-    pub(super) fn of(resources: &Resources) -> Self {
+    pub(super) fn from_resources(resources: &Resources) -> Self {
         let scalars = resources.scalars();
-        Self(scalars.map(|(name, n)| (name.into(), n.wide())).collect())
+        Self(
+            scalars
+                .map(|(name, n)| (name.into(), n.as_u128()))
+                .collect(),
+        )
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -32,32 +36,32 @@ impl ExactSum {
     }
 
     /// Adds `other`.
-    pub(super) fn grow(&mut self, other: &Self) {
+    pub(super) fn add_sum(&mut self, other: &Self) {
         for (resource, more) in other.iter() {
             self.set(resource, self.get(resource).saturating_add(more));
         }
     }
 
     /// Subtracts `other`, saturating at zero.
-    pub(super) fn shrink(&mut self, other: &Self) {
+    pub(super) fn sub_sum(&mut self, other: &Self) {
         for (resource, less) in other.iter() {
             self.set(resource, self.get(resource).saturating_sub(less));
         }
     }
 
-    /// Adds `by` if `grows`, otherwise subtracts it.
-    pub(super) fn shift(&mut self, by: &Self, grows: bool) {
-        if grows {
-            self.grow(by);
+    /// Adds `by` if `is_add`, otherwise subtracts it.
+    pub(super) fn add_or_sub(&mut self, by: &Self, is_add: bool) {
+        if is_add {
+            self.add_sum(by);
         } else {
-            self.shrink(by);
+            self.sub_sum(by);
         }
     }
 
     /// Returns `self - other`, saturating at zero.
-    pub(super) fn less(&self, other: &Self) -> Self {
+    pub(super) fn saturating_sub(&self, other: &Self) -> Self {
         let mut left = self.clone();
-        left.shrink(other);
+        left.sub_sum(other);
         left
     }
 
@@ -79,9 +83,9 @@ impl ExactSum {
     }
 
     /// Converts to `Resources`, saturating each amount.
-    pub(super) fn resources(&self) -> Resources {
+    pub(super) fn to_resources(&self) -> Resources {
         let scalars = self.iter();
-        Resources::new(scalars.map(|(name, amount)| (&**name, milli(amount))))
+        Resources::new(scalars.map(|(name, amount)| (&**name, to_milli(amount))))
     }
 
     fn set(&mut self, resource: &ObjectName, amount: u128) {
@@ -103,7 +107,7 @@ impl ExactSum {
 }
 
 /// Converts thousandths to `Milli`, saturating at the maximum.
-pub(super) fn milli(amount: u128) -> Milli {
+pub(super) fn to_milli(amount: u128) -> Milli {
     let amount = i64::try_from(amount).ok();
     amount.and_then(Milli::new).unwrap_or(Milli::MAX)
 }
@@ -113,23 +117,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_added_can_be_taken_back() {
-        let most = ExactSum::of(&Resources::new([("cpus", Milli::MAX)]));
-        let two = ExactSum::of(&Resources::new([("a", milli(2)), ("cpus", milli(5))]));
+    fn subtraction_undoes_addition_exactly() {
+        let max = ExactSum::from_resources(&Resources::new([("cpus", Milli::MAX)]));
+        let two =
+            ExactSum::from_resources(&Resources::new([("a", to_milli(2)), ("cpus", to_milli(5))]));
         let mut sum = ExactSum::default();
-        sum.grow(&most);
-        sum.grow(&two);
-        sum.grow(&most);
-        assert_eq!(sum.resources().get("cpus"), Milli::MAX);
-        sum.shrink(&most);
-        sum.shrink(&most);
+        sum.add_sum(&max);
+        sum.add_sum(&two);
+        sum.add_sum(&max);
+        assert_eq!(sum.to_resources().get("cpus"), Milli::MAX);
+        sum.sub_sum(&max);
+        sum.sub_sum(&max);
         assert_eq!(sum, two);
         assert_eq!(
-            two.clone().min(&most),
-            ExactSum::of(&Resources::new([("cpus", milli(5))]))
+            two.clone().min(&max),
+            ExactSum::from_resources(&Resources::new([("cpus", to_milli(5))]))
         );
-        assert_eq!(two.clone().max(&most).get("cpus"), Milli::MAX.wide());
-        sum.shrink(&two);
+        assert_eq!(two.clone().max(&max).get("cpus"), Milli::MAX.as_u128());
+        sum.sub_sum(&two);
         assert!(sum.is_empty());
     }
 }

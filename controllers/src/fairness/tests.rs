@@ -15,11 +15,11 @@ type CpuAndMem = [u32; 2];
 
 fn resources(amounts: CpuAndMem) -> Resources {
     let scalars = RESOURCES.into_iter().zip(amounts);
-    Resources::new(scalars.map(|(name, n)| (name, sum::milli(n.into()))))
+    Resources::new(scalars.map(|(name, n)| (name, sum::to_milli(n.into()))))
 }
 
-fn amounts(most: u32) -> impl Strategy<Value = CpuAndMem> {
-    [0..=most, 0..=most]
+fn amounts(max: u32) -> impl Strategy<Value = CpuAndMem> {
+    [0..=max, 0..=max]
 }
 
 /// A random change, with pool and framework indexes.
@@ -44,7 +44,7 @@ struct TestQuota {
     lends: bool,
 }
 
-fn act() -> impl Strategy<Value = ShareOp> {
+fn share_op() -> impl Strategy<Value = ShareOp> {
     let (pool, framework) = (0..POOLS.len(), 0..FRAMEWORKS.len());
     let quota = (1..4_u64, 0..2_i32, amounts(6), amounts(12), any::<bool>());
     let quota = quota.prop_map(|(weight, priority, guarantees, limits, lends)| TestQuota {
@@ -80,12 +80,12 @@ fn add(sum: CpuAndMem, more: CpuAndMem) -> CpuAndMem {
     [sum[0] + more[0], sum[1] + more[1]]
 }
 
-fn each(a: CpuAndMem, b: CpuAndMem, pick: impl Fn(u32, u32) -> u32) -> CpuAndMem {
+fn zip_with(a: CpuAndMem, b: CpuAndMem, pick: impl Fn(u32, u32) -> u32) -> CpuAndMem {
     [pick(a[0], b[0]), pick(a[1], b[1])]
 }
 
 impl NaiveShares {
-    fn payer(
+    fn charged_pool(
         &self,
         charge: &(&'static str, Option<&'static str>, CpuAndMem),
     ) -> Option<&'static str> {
@@ -96,7 +96,7 @@ impl NaiveShares {
         let mut sum = [0, 0];
         for charge in &self.charges {
             if self
-                .payer(charge)
+                .charged_pool(charge)
                 .is_some_and(|pool| counts(charge.0, pool))
             {
                 sum = add(sum, charge.2);
@@ -106,7 +106,7 @@ impl NaiveShares {
     }
 
     fn subtree(&self, pool: &str) -> CpuAndMem {
-        self.sum(|_, payer| self.pools.contains_key(payer) && is_within(payer, pool))
+        self.sum(|_, owner| self.pools.contains_key(owner) && is_within(owner, pool))
     }
 
     fn share(&self, has: CpuAndMem) -> Ratio {
@@ -124,7 +124,10 @@ impl NaiveShares {
     fn names(&self) -> BTreeSet<String> {
         let active = self.active.iter().map(|(_, pool)| *pool);
         let named = self.pools.keys().copied().chain(active);
-        named.flat_map(lineage).map(str::to_owned).collect()
+        named
+            .flat_map(self_and_ancestors)
+            .map(str::to_owned)
+            .collect()
     }
 
     fn children(&self, pool: &str) -> Vec<String> {
@@ -133,23 +136,23 @@ impl NaiveShares {
         names
     }
 
-    fn wants(&self, pool: &str) -> bool {
+    fn has_demand(&self, pool: &str) -> bool {
         self.active
             .iter()
             .any(|(_, client)| is_within(client, pool))
     }
 
-    fn is_short(&self, pool: &str) -> bool {
+    fn is_under_guarantee(&self, pool: &str) -> bool {
         let (promised, has) = (self.guarantee(pool), self.subtree(pool));
-        let mut named = promised.into_iter().zip(has).filter(|(most, _)| *most > 0);
+        let mut named = promised.into_iter().zip(has).filter(|(max, _)| *max > 0);
         let less = self.share(has) < self.share(promised);
-        promised != [0, 0] && less && named.all(|(most, has)| has < most)
+        promised != [0, 0] && less && named.all(|(max, has)| has < max)
     }
 
-    fn is_first(&self, pool: &str) -> bool {
+    fn is_served_first(&self, pool: &str) -> bool {
         let below = self.names();
         let mut below = below.iter().filter(|name| is_within(name, pool));
-        below.any(|name| self.wants(name) && self.is_short(name))
+        below.any(|name| self.has_demand(name) && self.is_under_guarantee(name))
     }
 
     fn next(&self, pool: &str) -> Option<(ObjectKey, ObjectName)> {
@@ -157,17 +160,22 @@ impl NaiveShares {
             let quota = self.pools.get(child.as_str());
             let (weight, priority) = quota.map_or((1, 0), |quota| (quota.weight, quota.priority));
             let share = self.share(self.subtree(child)).per_weight(weight * 1_000);
-            (!self.is_first(child), share, -priority, child.clone())
+            (
+                !self.is_served_first(child),
+                share,
+                -priority,
+                child.clone(),
+            )
         };
         let children = self.children(pool);
-        let children = children.iter().filter(|child| self.wants(child));
+        let children = children.iter().filter(|child| self.has_demand(child));
         let child = children.map(rank).min();
         let own = self.active.iter().filter(|(_, client)| *client == pool);
-        let has = |framework: &str| self.sum(|whose, payer| whose == framework && payer == pool);
+        let has = |framework: &str| self.sum(|whose, owner| whose == framework && owner == pool);
         let own = own
             .map(|(framework, _)| (self.share(has(framework)), *framework))
             .min();
-        let direct = self.share(self.sum(|_, payer| payer == pool));
+        let direct = self.share(self.sum(|_, owner| owner == pool));
         match (own, child) {
             (Some((_, own)), child)
                 if child
@@ -181,9 +189,9 @@ impl NaiveShares {
         }
     }
 
-    fn kept(&self, pool: &str) -> CpuAndMem {
+    fn withheld(&self, pool: &str) -> CpuAndMem {
         let lends = self.pools.get(pool).is_some_and(|quota| quota.lends);
-        let missing = each(
+        let missing = zip_with(
             self.guarantee(pool),
             self.subtree(pool),
             u32::saturating_sub,
@@ -191,32 +199,32 @@ impl NaiveShares {
         let below = self
             .children(pool)
             .iter()
-            .fold([0, 0], |sum, child| add(sum, self.kept(child)));
-        each(if lends { [0, 0] } else { missing }, below, u32::max)
+            .fold([0, 0], |sum, child| add(sum, self.withheld(child)));
+        zip_with(if lends { [0, 0] } else { missing }, below, u32::max)
     }
 
     /// Returns the capacity withheld from `pool` by pools that are not its ancestors.
-    fn kept_from(&self, pool: &str) -> CpuAndMem {
-        let levels = lineage(pool).chain([""]);
+    fn withheld_from(&self, pool: &str) -> CpuAndMem {
+        let levels = self_and_ancestors(pool).chain([""]);
         let others = levels.flat_map(|level| self.children(level));
         let others = others.filter(|other| !is_within(pool, other));
-        others.fold([0, 0], |sum, other| add(sum, self.kept(&other)))
+        others.fold([0, 0], |sum, other| add(sum, self.withheld(&other)))
     }
 
     fn covered(&self, pool: &str) -> CpuAndMem {
-        let own = each(self.guarantee(pool), self.subtree(pool), u32::min);
+        let own = zip_with(self.guarantee(pool), self.subtree(pool), u32::min);
         let below = self
             .children(pool)
             .iter()
             .fold([0, 0], |sum, child| add(sum, self.covered(child)));
-        each(own, below, u32::max)
+        zip_with(own, below, u32::max)
     }
 
     fn borrowed(&self, pool: &str) -> CpuAndMem {
-        let beyond = |name| each(self.subtree(name), self.covered(name), u32::saturating_sub);
-        let levels = lineage(pool).map(beyond);
+        let beyond = |name| zip_with(self.subtree(name), self.covered(name), u32::saturating_sub);
+        let levels = self_and_ancestors(pool).map(beyond);
         levels
-            .reduce(|a, b| each(a, b, u32::min))
+            .reduce(|a, b| zip_with(a, b, u32::min))
             .unwrap_or_default()
     }
 }
@@ -231,12 +239,12 @@ fn pool(name: &str, quota: &TestQuota) -> Arc<CachedPool> {
     pool.lends = quota.lends;
     let limits = RESOURCES.into_iter().zip(quota.limits);
     pool.limits = limits
-        .map(|(name, most)| (name.to_owned(), most.into()))
+        .map(|(name, max)| (name.to_owned(), max.into()))
         .collect();
     Arc::new(pool)
 }
 
-fn place(framework: &str, pool: Option<&str>) -> ChargeTarget {
+fn charge_target(framework: &str, pool: Option<&str>) -> ChargeTarget {
     ChargeTarget {
         framework: ObjectKey::new("default", framework),
         pool: pool.map(ObjectName::from),
@@ -245,97 +253,100 @@ fn place(framework: &str, pool: Option<&str>) -> ChargeTarget {
     }
 }
 
-fn apply(act: ShareOp, plain: &mut NaiveShares, shares: &mut Shares) {
-    match act {
+fn apply(op: ShareOp, naive: &mut NaiveShares, shares: &mut Shares) {
+    match op {
         ShareOp::Establish(at, quota) => {
             let name = POOLS[at];
             let made = quota.as_ref().map(|quota| pool(name, quota));
             shares.set_pool(&name.into(), made.as_ref());
             match quota {
-                Some(quota) => _ = plain.pools.insert(name, quota),
-                None => _ = plain.pools.remove(name),
+                Some(quota) => _ = naive.pools.insert(name, quota),
+                None => _ = naive.pools.remove(name),
             }
         }
         ShareOp::Settle(at, home) => {
             let (framework, home) = (FRAMEWORKS[at], home.map(|home| POOLS[home]));
             let key = ObjectKey::new("default", framework);
-            let existed = plain.homes.contains_key(framework);
+            let existed = naive.homes.contains_key(framework);
             shares.set_default_pool(&key, home.map(ObjectName::from).as_ref());
             match home {
-                Some(home) => _ = plain.homes.insert(framework, home),
-                None => _ = plain.homes.remove(framework),
+                Some(home) => _ = naive.homes.insert(framework, home),
+                None => _ = naive.homes.remove(framework),
             }
             if existed && home.is_none() {
-                plain.active.retain(|(whose, _)| *whose != framework);
+                naive.active.retain(|(whose, _)| *whose != framework);
             }
         }
         ShareOp::Charge(framework, named, amount) => {
             let charge = (FRAMEWORKS[framework], named.map(|pool| POOLS[pool]), amount);
-            shares.add(&place(charge.0, charge.1), &resources(amount));
-            plain.charges.push(charge);
+            shares.add(&charge_target(charge.0, charge.1), &resources(amount));
+            naive.charges.push(charge);
         }
-        ShareOp::Release(at) if !plain.charges.is_empty() => {
-            let charge = plain.charges.swap_remove(at % plain.charges.len());
-            shares.sub(&place(charge.0, charge.1), &resources(charge.2));
+        ShareOp::Release(at) if !naive.charges.is_empty() => {
+            let charge = naive.charges.swap_remove(at % naive.charges.len());
+            shares.sub(&charge_target(charge.0, charge.1), &resources(charge.2));
         }
         ShareOp::Release(_) => {}
         ShareOp::Activate(framework, pool) => {
             let (framework, pool) = (FRAMEWORKS[framework], POOLS[pool]);
             shares.activate(&ObjectKey::new("default", framework), &pool.into());
-            plain.active.insert((framework, pool));
+            naive.active.insert((framework, pool));
         }
         ShareOp::Unseat(framework, pool) => {
             let (framework, pool) = (FRAMEWORKS[framework], POOLS[pool]);
             shares.deactivate(&ObjectKey::new("default", framework), &pool.into());
-            plain.active.remove(&(framework, pool));
+            naive.active.remove(&(framework, pool));
         }
         ShareOp::Resize(total) => {
-            shares.resize(&resources(total));
-            plain.total = total;
+            shares.set_total(&resources(total));
+            naive.total = total;
         }
     }
 }
 
-fn compare(plain: &NaiveShares, shares: &Shares) {
+fn compare(naive: &NaiveShares, shares: &Shares) {
     let (free, wanted) = ([9, 9], [6, 7]);
     let mut owes = false;
     for pool in POOLS {
-        let has = plain.subtree(pool);
-        assert_eq!(shares.subtree(pool), resources(has), "{pool}");
-        let kept = plain.kept_from(pool);
-        let spare = each(each(free, kept, u32::saturating_sub), wanted, u32::min);
+        let has = naive.subtree(pool);
+        assert_eq!(shares.subtree_allocation(pool), resources(has), "{pool}");
+        let kept = naive.withheld_from(pool);
+        let spare = zip_with(zip_with(free, kept, u32::saturating_sub), wanted, u32::min);
         let (free, wanted) = (resources(free), resources(wanted));
         assert_eq!(
-            shares.spare(pool, &free, &wanted),
+            shares.clamp_to_guarantees(pool, &free, &wanted),
             resources(spare),
             "{pool}"
         );
-        let keeper = shares.withholder(pool, &free, &wanted);
-        assert_eq!(keeper.is_some(), resources(spare) != wanted, "{pool}");
-        if let Some(keeper) = keeper {
-            assert!(!is_within(pool, &keeper), "{keeper} keeps from {pool}");
-            let missing = each(
-                plain.guarantee(&keeper),
-                plain.subtree(&keeper),
+        let withholder = shares.withholder(pool, &free, &wanted);
+        assert_eq!(withholder.is_some(), resources(spare) != wanted, "{pool}");
+        if let Some(withholder) = withholder {
+            assert!(
+                !is_within(pool, &withholder),
+                "{withholder} keeps from {pool}"
+            );
+            let missing = zip_with(
+                naive.guarantee(&withholder),
+                naive.subtree(&withholder),
                 u32::saturating_sub,
             );
-            assert_ne!(missing, [0, 0], "{keeper}");
-            assert_eq!(shares.missing(&keeper), resources(missing));
+            assert_ne!(missing, [0, 0], "{withholder}");
+            assert_eq!(shares.unmet_guarantee(&withholder), resources(missing));
         }
-        let owed = lineage(pool).any(|name| plain.is_short(name));
+        let owed = self_and_ancestors(pool).any(|name| naive.is_under_guarantee(name));
         assert_eq!(shares.is_under_guarantee(pool), owed, "{pool}");
-        if plain.pools.contains_key(pool) {
+        if naive.pools.contains_key(pool) {
             assert_eq!(
                 shares.borrowed(pool),
-                resources(plain.borrowed(pool)),
+                resources(naive.borrowed(pool)),
                 "{pool}"
             );
         }
-        let promised = plain.guarantee(pool);
+        let promised = naive.guarantee(pool);
         owes |= promised[0] > has[0] || promised[1] > has[1];
-        let within = lineage(pool).all(|name| {
-            let has = add(plain.subtree(name), [1, 0]);
-            plain
+        let within = self_and_ancestors(pool).all(|name| {
+            let has = add(naive.subtree(name), [1, 0]);
+            naive
                 .pools
                 .get(name)
                 .is_none_or(|quota| has[0] <= quota.limits[0])
@@ -345,7 +356,7 @@ fn compare(plain: &NaiveShares, shares: &Shares) {
             within,
             "{pool}"
         );
-        let capacity = shares.under_limits(
+        let capacity = shares.clamp_to_limits(
             &crate::ledger::Ledger::default(),
             pool,
             None,
@@ -360,7 +371,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn shares_are_what_a_computation_from_scratch_finds(acts in proptest::collection::vec(act(), 1..80)) {
+    fn shares_match_the_naive_model(acts in proptest::collection::vec(share_op(), 1..80)) {
         let (mut plain, mut shares) = (NaiveShares::default(), Shares::default());
         for act in acts {
             apply(act, &mut plain, &mut shares);
@@ -384,7 +395,7 @@ proptest! {
 }
 
 #[test]
-fn each_pool_is_charged_for_what_was_taken_for_it_once_both_exist() {
+fn pool_is_charged_once_pool_and_framework_exist() {
     let cpus = |count| resources([count, 0]);
     let quota = TestQuota {
         weight: 1,
@@ -398,33 +409,33 @@ fn each_pool_is_charged_for_what_was_taken_for_it_once_both_exist() {
         ["eng.a", "b"].map(ObjectName::from),
     );
     let mut shares = Shares::default();
-    shares.add(&place("f", None), &cpus(1));
-    shares.add(&place("f", Some("b")), &cpus(2));
-    let has = |shares: &Shares| ["eng", "eng.a", "b"].map(|pool| shares.subtree(pool));
+    shares.add(&charge_target("f", None), &cpus(1));
+    shares.add(&charge_target("f", Some("b")), &cpus(2));
+    let has = |shares: &Shares| ["eng", "eng.a", "b"].map(|pool| shares.subtree_allocation(pool));
     assert_eq!(has(&shares), [cpus(0), cpus(0), cpus(0)]);
     shares.set_default_pool(&framework, Some(&a));
     shares.set_pool(&b, Some(&pool("b", &quota)));
     assert_eq!(has(&shares), [cpus(0), cpus(0), cpus(2)]);
     shares.set_pool(&a, Some(&pool("eng.a", &quota)));
     assert_eq!(has(&shares), [cpus(1), cpus(1), cpus(2)]);
-    assert_eq!(shares.framework(&framework), cpus(3));
+    assert_eq!(shares.framework_allocation(&framework), cpus(3));
     assert_eq!(
-        [&a, &b].map(|pool| shares.within(&framework, pool)),
+        [&a, &b].map(|pool| shares.allocation_in(&framework, pool)),
         [cpus(1), cpus(2)]
     );
-    shares.sub(&place("f", Some("b")), &cpus(2));
+    shares.sub(&charge_target("f", Some("b")), &cpus(2));
     shares.set_pool(&a, None);
     assert_eq!(has(&shares), [cpus(0), cpus(0), cpus(0)]);
     shares.set_pool(&a, Some(&pool("eng.a", &quota)));
-    shares.add(&place("f", Some("b")), &cpus(2));
+    shares.add(&charge_target("f", Some("b")), &cpus(2));
     shares.set_default_pool(&framework, None);
     assert_eq!(has(&shares), [cpus(0), cpus(0), cpus(2)]);
 }
 
 #[test]
-fn new_weights_show_at_once_who_has_too_much() {
+fn weight_change_reorders_pools_immediately() {
     let mut shares = Shares::default();
-    shares.resize(&resources([10, 10]));
+    shares.set_total(&resources([10, 10]));
     let quota = |weight| TestQuota {
         weight,
         priority: 0,
@@ -435,7 +446,7 @@ fn new_weights_show_at_once_who_has_too_much() {
     for (name, framework) in [("a", "f"), ("b", "g")] {
         shares.set_pool(&name.into(), Some(&pool(name, &quota(1))));
         shares.set_default_pool(&ObjectKey::new("default", framework), Some(&name.into()));
-        shares.add(&place(framework, None), &resources([4, 0]));
+        shares.add(&charge_target(framework, None), &resources([4, 0]));
         shares.activate(&ObjectKey::new("default", framework), &name.into());
     }
     shares.set_pool(&"b".into(), Some(&pool("b", &quota(3))));

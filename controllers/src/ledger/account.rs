@@ -10,7 +10,7 @@ use manifests::resources::{Ranges, Ratio, Resources};
 use super::affinity_index::AffinityIndex;
 use super::load_index::AgentLoad;
 use super::{ResourceSource, TopologyCounts, is_within};
-use crate::model::{ObjectKey, ObjectName, ReservationHold, TaskShape, plus};
+use crate::model::{ObjectKey, ObjectName, ReservationHold, TaskShape, saturating_add};
 use crate::object_cache::ObjectCache;
 
 /// The task or offer that a charge belongs to.
@@ -31,7 +31,7 @@ pub struct AgentAccount {
     /// Scalars charged from unreserved resources.
     unreserved: Resources,
     /// Scalars charged from each reservation.
-    drawn: BTreeMap<ObjectKey, Resources>,
+    charged_by_reservation: BTreeMap<ObjectKey, Resources>,
     /// Charged ports, sorted by owner. They are sets and so cannot be tracked as sums.
     ports: Vec<(ChargeOwner, ResourceSource, Ranges)>,
     /// The resources that each reservation holds on this agent.
@@ -59,11 +59,11 @@ impl AgentAccount {
             total: Resources::default(),
             open: false,
             unreserved: Resources::default(),
-            drawn: BTreeMap::new(),
+            charged_by_reservation: BTreeMap::new(),
             ports: Vec::new(),
             holds: BTreeMap::new(),
             free: Resources::default(),
-            load: AgentLoad::NONE,
+            load: AgentLoad::ZERO,
             journal_stamp: 0,
             affinity,
         }
@@ -76,13 +76,15 @@ impl AgentAccount {
         self.open
     }
 
-    pub(super) fn open(&mut self, open: bool) {
+    pub(super) fn set_open(&mut self, open: bool) {
         self.open = open;
     }
 
     /// Whether the account holds no state and can be removed.
-    pub(super) fn is_blank(&self) -> bool {
-        let idle = self.unreserved.is_zero() && self.drawn.is_empty() && self.ports.is_empty();
+    pub(super) fn is_empty(&self) -> bool {
+        let idle = self.unreserved.is_zero()
+            && self.charged_by_reservation.is_empty()
+            && self.ports.is_empty();
         !self.open && self.total.is_zero() && self.holds.is_empty() && idle
     }
 
@@ -92,25 +94,28 @@ impl AgentAccount {
         &self.total
     }
 
-    pub(super) fn resize(&mut self, total: Resources) {
+    pub(super) fn set_capacity(&mut self, total: Resources) {
         self.total = total;
     }
 
-    /// Charges a task or offer. A payer with ports may have only one charge at a time.
+    /// Charges a task or offer. An owner with ports may have only one charge at a time.
     pub(super) fn charge(
         &mut self,
-        payer: &ChargeOwner,
+        owner: &ChargeOwner,
         source: &ResourceSource,
         resources: &Resources,
     ) {
         let sum = match source {
             None => &mut self.unreserved,
-            Some(reservation) => self.drawn.entry(reservation.clone()).or_default(),
+            Some(reservation) => self
+                .charged_by_reservation
+                .entry(reservation.clone())
+                .or_default(),
         };
-        *sum = plus(sum, &resources.without_ports());
+        *sum = saturating_add(sum, &resources.without_ports());
         if !resources.ports().is_empty() {
-            let entry = (payer.clone(), source.clone(), resources.ports().clone());
-            match self.find(payer) {
+            let entry = (owner.clone(), source.clone(), resources.ports().clone());
+            match self.find_ports(owner) {
                 Ok(at) => {
                     if let Some(known) = self.ports.get_mut(at) {
                         *known = entry;
@@ -124,31 +129,31 @@ impl AgentAccount {
     /// Releases a charge.
     pub(super) fn release(
         &mut self,
-        payer: &ChargeOwner,
+        owner: &ChargeOwner,
         source: &ResourceSource,
         resources: &Resources,
     ) {
         match source {
             None => self.unreserved = self.unreserved.saturating_sub(&resources.without_ports()),
             Some(reservation) => {
-                if let Some(sum) = self.drawn.get_mut(reservation) {
+                if let Some(sum) = self.charged_by_reservation.get_mut(reservation) {
                     *sum = sum.saturating_sub(&resources.without_ports());
                     if sum.is_zero() {
-                        self.drawn.remove(reservation);
+                        self.charged_by_reservation.remove(reservation);
                     }
                 }
             }
         }
         if !resources.ports().is_empty()
-            && let Ok(at) = self.find(payer)
+            && let Ok(at) = self.find_ports(owner)
         {
             self.ports.remove(at);
         }
     }
 
-    /// Binary-searches `ports` for the payer.
-    fn find(&self, payer: &ChargeOwner) -> Result<usize, usize> {
-        self.ports.binary_search_by(|(known, ..)| known.cmp(payer))
+    /// Binary-searches `ports` for the owner.
+    fn find_ports(&self, owner: &ChargeOwner) -> Result<usize, usize> {
+        self.ports.binary_search_by(|(known, ..)| known.cmp(owner))
     }
 
     /// Returns what each reservation holds on this agent.
@@ -158,7 +163,7 @@ impl AgentAccount {
     }
 
     /// Sets what a reservation holds on this agent, or clears it.
-    pub(super) fn hold(&mut self, reservation: &ObjectKey, held: Option<ReservationHold>) {
+    pub(super) fn set_hold(&mut self, reservation: &ObjectKey, held: Option<ReservationHold>) {
         match held {
             Some(held) => self.holds.insert(reservation.clone(), held),
             None => self.holds.remove(reservation),
@@ -170,19 +175,25 @@ impl AgentAccount {
     pub fn charged(&self, source: &ResourceSource) -> Resources {
         let mut charged = match source {
             None => self.unreserved.clone(),
-            Some(reservation) => self.drawn.get(reservation).cloned().unwrap_or_default(),
+            Some(reservation) => self
+                .charged_by_reservation
+                .get(reservation)
+                .cloned()
+                .unwrap_or_default(),
         };
         let ports = self.ports.iter().filter(|(_, from, _)| from == source);
-        charged.set_ports(united(ports.map(|(.., some)| some)));
+        charged.set_ports(union_all(ports.map(|(.., some)| some)));
         charged
     }
 
     /// Returns the total charged from all sources.
     #[must_use]
     pub fn total_charged(&self) -> Resources {
-        let drawn = self.drawn.values();
-        let mut charged = drawn.fold(self.unreserved.clone(), |sum, part| plus(&sum, part));
-        charged.set_ports(united(self.ports.iter().map(|(.., some)| some)));
+        let drawn = self.charged_by_reservation.values();
+        let mut charged = drawn.fold(self.unreserved.clone(), |sum, part| {
+            saturating_add(&sum, part)
+        });
+        charged.set_ports(union_all(self.ports.iter().map(|(.., some)| some)));
         charged
     }
 
@@ -190,11 +201,11 @@ impl AgentAccount {
     /// resources.
     pub(super) fn recompute_free(&mut self) -> Resources {
         let free = if self.holds.is_empty() {
-            self.idle()
+            self.uncharged()
         } else {
-            self.idle().saturating_sub(&self.unused_holds(None))
+            self.uncharged().saturating_sub(&self.unused_holds(None))
         };
-        self.load = AgentLoad::of(&self.total, &free);
+        self.load = AgentLoad::new(&self.total, &free);
         std::mem::replace(&mut self.free, free)
     }
 
@@ -207,18 +218,18 @@ impl AgentAccount {
     /// Returns the load after an additional charge of `more` from unreserved resources.
     #[must_use]
     pub(crate) fn load_with(&self, more: &Resources) -> Ratio {
-        AgentLoad::of(&self.total, &self.free.saturating_sub(more)).share
+        AgentLoad::new(&self.total, &self.free.saturating_sub(more)).share
     }
 
-    /// Calls `look` with the shape's topology counts. Returns `None` if no other task affects the
+    /// Calls `read` with the shape's topology counts. Returns `None` if no other task affects the
     /// shape.
     pub(crate) fn with_topology_counts<R>(
         &self,
         cache: &ObjectCache,
         shape: &TaskShape,
-        look: impl FnOnce(&TopologyCounts) -> R,
+        read: impl FnOnce(&TopologyCounts) -> R,
     ) -> Option<R> {
-        self.affinity.with_topology_counts(cache, shape, look)
+        self.affinity.with_topology_counts(cache, shape, read)
     }
 
     /// Returns the free unreserved resources.
@@ -235,7 +246,10 @@ impl AgentAccount {
         };
         let held = self.holds.get(reservation).map(|held| &held.resources);
         Cow::Owned(held.map_or_else(Resources::default, |held| {
-            Resources::min(&held.saturating_sub(&self.charged(source)), &self.idle())
+            Resources::min(
+                &held.saturating_sub(&self.charged(source)),
+                &self.uncharged(),
+            )
         }))
     }
 
@@ -244,7 +258,7 @@ impl AgentAccount {
         if self.holds.is_empty() {
             Cow::Borrowed(&self.free)
         } else {
-            Cow::Owned(self.idle())
+            Cow::Owned(self.uncharged())
         }
     }
 
@@ -267,7 +281,7 @@ impl AgentAccount {
         port_request: &HostPortRequest,
     ) -> Cow<'_, Resources> {
         let mut free = self.free(source);
-        if port_request.any > 0 && source.is_some() {
+        if port_request.dynamic > 0 && source.is_some() {
             let ports = free.ports().union(self.free.ports());
             free.to_mut().set_ports(ports);
         }
@@ -275,24 +289,24 @@ impl AgentAccount {
     }
 
     /// Returns what a task would take from the source: its resources plus concrete port numbers.
-    /// Dynamic ports avoid `kept` if possible.
+    /// Dynamic ports are chosen outside `avoid` if possible.
     #[must_use]
     pub(crate) fn resolve_request(
         &self,
         source: &ResourceSource,
         shape: &TaskShape,
-        kept: &Ranges,
+        avoid: &Ranges,
     ) -> Resources {
         let mut amount = shape.resources.clone();
         let port_request = &shape.ports;
         if !port_request.is_empty() {
             let open = self.available_for(source, port_request);
             let open = open.ports().difference(amount.ports());
-            let ports = port_request.pick(&open.difference(kept));
+            let ports = port_request.pick(&open.difference(avoid));
             // The caller has checked that enough ports are free, though possibly only by using
-            // `kept`.
+            // `avoid`.
             let ports = ports.or_else(|| port_request.pick(&open));
-            let ports = ports.unwrap_or_else(|| port_request.named.clone());
+            let ports = ports.unwrap_or_else(|| port_request.fixed.clone());
             amount.set_ports(amount.ports().union(&ports));
         }
         amount
@@ -300,17 +314,17 @@ impl AgentAccount {
 
     /// Returns the subset of `ports` that is in use.
     #[must_use]
-    pub fn taken(&self, ports: &Ranges) -> Ranges {
+    pub fn ports_in_use(&self, ports: &Ranges) -> Ranges {
         if ports.is_empty() {
             return Ranges::default();
         }
         let charged = self.ports.iter().map(|(.., some)| some);
-        united(charged).intersection(ports)
+        union_all(charged).intersection(ports)
     }
 
     /// Returns all uncharged resources, reserved or not.
     #[must_use]
-    pub fn idle(&self) -> Resources {
+    pub fn uncharged(&self) -> Resources {
         self.total.saturating_sub(&self.total_charged())
     }
 
@@ -320,21 +334,21 @@ impl AgentAccount {
     pub(crate) fn reservable(&self, reservation: &ObjectKey) -> Resources {
         let others = self.unused_holds(Some(reservation));
         let own = self.charged(&Some(reservation.clone()));
-        plus(&self.idle().saturating_sub(&others), &own)
+        saturating_add(&self.uncharged().saturating_sub(&others), &own)
     }
 
-    /// Returns the unused resources of all reservations except `but`.
-    fn unused_holds(&self, but: Option<&ObjectKey>) -> Resources {
-        let others = self.holds.iter().filter(|(key, _)| Some(*key) != but);
+    /// Returns the unused resources of all reservations but `except`.
+    fn unused_holds(&self, except: Option<&ObjectKey>) -> Resources {
+        let others = self.holds.iter().filter(|(key, _)| Some(*key) != except);
         others.fold(Resources::default(), |sum, (key, held)| {
             let used = self.charged(&Some(key.clone()));
-            plus(&sum, &held.resources.saturating_sub(&used))
+            saturating_add(&sum, &held.resources.saturating_sub(&used))
         })
     }
 
     /// Returns the exclusive reservation that excludes `pool` from this agent, if any.
     #[must_use]
-    pub(crate) fn closed_to(&self, pool: &str) -> Option<(&ObjectKey, &ObjectName)> {
+    pub(crate) fn excluding_reservation(&self, pool: &str) -> Option<(&ObjectKey, &ObjectName)> {
         self.holds
             .iter()
             .find(|(_, held)| held.exclusive && !is_within(pool, &held.pool))
@@ -343,8 +357,8 @@ impl AgentAccount {
 }
 
 /// Returns the union of the port ranges.
-fn united<'a>(some: impl Iterator<Item = &'a Ranges>) -> Ranges {
-    Ranges::new(some.flat_map(|some| some.as_slice().iter().copied()))
+fn union_all<'a>(ranges: impl Iterator<Item = &'a Ranges>) -> Ranges {
+    Ranges::new(ranges.flat_map(|ranges| ranges.as_slice().iter().copied()))
 }
 
 #[cfg(test)]
@@ -360,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reservation_keeps_what_it_does_not_use() {
+    fn unused_reserved_resources_are_not_free() {
         let (agent, reservation) = (ObjectName::from("n"), ObjectKey::new("default", "r"));
         let own = Some(reservation.clone());
         let mut ledger = Ledger::default();
@@ -368,13 +382,13 @@ mod tests {
             let account = ledger.get("n").unwrap();
             account.free(source).into_owned()
         };
-        ledger.resize(&agent, resources("cpus=8;ports=[1-10]"));
+        ledger.set_capacity(&agent, resources("cpus=8;ports=[1-10]"));
         let held = ReservationHold {
             pool: "a".into(),
             resources: resources("cpus=3"),
             exclusive: false,
         };
-        ledger.hold(&agent, &reservation, Some(held));
+        ledger.set_hold(&agent, &reservation, Some(held));
         assert_eq!(left(&ledger, &None), resources("cpus=5;ports=[1-10]"));
         let (task, one) = (
             ChargeOwner::Task("t".to_owned()),
@@ -388,7 +402,7 @@ mod tests {
         assert_eq!(left(&ledger, &own), resources("cpus=1"));
         let capacity = ledger.get("n").unwrap().reservable(&reservation);
         assert_eq!(capacity, resources("cpus=7;ports=[1,4-10]"));
-        ledger.hold(&agent, &reservation, None);
+        ledger.set_hold(&agent, &reservation, None);
         assert_eq!(left(&ledger, &None), resources("cpus=5;ports=[1,4-10]"));
         ledger.release(&agent, &task, &None, &one);
         assert_eq!(left(&ledger, &None), resources("cpus=6;ports=[1-10]"));

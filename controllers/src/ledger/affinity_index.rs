@@ -10,7 +10,7 @@ use super::TopologyCounts;
 use super::topology_counts::{AffinityProfile, anti_affinity_terms};
 use crate::model::{CachedAgent, CachedTask, ObjectName, TaskShape};
 use crate::object_cache::ObjectCache;
-use crate::select::{TaskLabels, allows, domain, required};
+use crate::select::{TaskLabels, domain, required_node_terms, shape_allows};
 
 /// Counts with more queued changes than this are rebuilt on their next use.
 const CHANGES_MAX: usize = 8_192;
@@ -41,7 +41,7 @@ struct AffinityIndexState {
     generation: u64,
     /// The domains of each topology key, and the topology version at which they were collected.
     domains: BTreeMap<String, BTreeSet<String>>,
-    topology: u64,
+    topology_version: u64,
     /// Number of lookups, used as the LRU clock.
     lookups: u64,
 }
@@ -50,7 +50,7 @@ struct AffinityIndexState {
 #[derive(Debug)]
 struct ProfileEntry {
     profile: Arc<AffinityProfile>,
-    on: BTreeMap<ObjectName, i32>,
+    by_agent: BTreeMap<ObjectName, i32>,
     /// The shapes whose counts include these tasks, valid for `generation`.
     affected_shapes: Vec<u64>,
     generation: u64,
@@ -62,7 +62,7 @@ struct CachedCounts {
     /// Tasks added (1) or removed (-1) since the last lookup.
     changes: Vec<(Arc<AffinityProfile>, ObjectName, i32)>,
     /// The topology version at which the counts were built.
-    topology: u64,
+    topology_version: u64,
     last_used: u64,
 }
 
@@ -84,146 +84,150 @@ impl AffinityIndex {
         let mut affects_counts = false;
         match known.map(|(_, at)| at.clone()) {
             Some(at) if at == *agent => return false,
-            Some(at) => affects_counts = state.leave(&at, &task.meta.uid),
+            Some(at) => affects_counts = state.remove(&at, &task.meta.uid),
             None => {}
         }
         let namespace = task.key.namespace.clone();
         let shape = if avoids { task.shape.id } else { 0 };
-        let ident = (namespace.clone(), Arc::clone(&task.labels), shape);
-        let kind = state
+        let profile_key = (namespace.clone(), Arc::clone(&task.labels), shape);
+        let entry = state
             .profiles
-            .entry(ident.clone())
+            .entry(profile_key.clone())
             .or_insert_with(|| ProfileEntry {
                 profile: Arc::new(AffinityProfile {
                     anti_affinity_terms: anti_affinity_terms(affinity, &namespace, &task.labels),
                     namespace,
                     labels: Arc::clone(&task.labels),
                 }),
-                on: BTreeMap::new(),
+                by_agent: BTreeMap::new(),
                 affected_shapes: Vec::new(),
                 generation: 0,
             });
-        *kind.on.entry(agent.clone()).or_default() += 1;
-        affects_counts |= state.note(&ident, agent, 1);
-        let member = (ident, agent.clone());
+        *entry.by_agent.entry(agent.clone()).or_default() += 1;
+        affects_counts |= state.queue_change(&profile_key, agent, 1);
+        let member = (profile_key, agent.clone());
         state.tasks.insert(task.meta.uid.clone(), member);
         affects_counts
     }
 
     /// Removes a task. Returns whether that affects any cached counts.
-    pub(super) fn leave(&self, agent: &ObjectName, uid: &str) -> bool {
-        self.state().leave(agent, uid)
+    pub(super) fn remove(&self, agent: &ObjectName, uid: &str) -> bool {
+        self.state().remove(agent, uid)
     }
 
-    /// Calls `look` with the shape's topology counts. Returns `None` if no other task affects the
+    /// Calls `read` with the shape's topology counts. Returns `None` if no other task affects the
     /// shape.
     pub(crate) fn with_topology_counts<R>(
         &self,
         cache: &ObjectCache,
         shape: &TaskShape,
-        look: impl FnOnce(&TopologyCounts) -> R,
+        read: impl FnOnce(&TopologyCounts) -> R,
     ) -> Option<R> {
         TopologyCounts::relevant_rules(shape)?;
-        self.state().counts(cache, shape).map(look)
+        self.state().counts(cache, shape).map(read)
     }
 }
 
 impl AffinityIndexState {
-    fn leave(&mut self, agent: &ObjectName, uid: &str) -> bool {
+    fn remove(&mut self, agent: &ObjectName, uid: &str) -> bool {
         if self.tasks.get(uid).is_none_or(|(_, at)| at != agent) {
             return false;
         }
-        let Some((ident, _)) = self.tasks.remove(uid) else {
+        let Some((profile_key, _)) = self.tasks.remove(uid) else {
             return false;
         };
-        let affects_counts = self.note(&ident, agent, -1);
-        if let Some(kind) = self.profiles.get_mut(&ident) {
-            if let Some(count) = kind.on.get_mut(agent) {
+        let affects_counts = self.queue_change(&profile_key, agent, -1);
+        if let Some(entry) = self.profiles.get_mut(&profile_key) {
+            if let Some(count) = entry.by_agent.get_mut(agent) {
                 *count -= 1;
                 if *count <= 0 {
-                    kind.on.remove(agent);
+                    entry.by_agent.remove(agent);
                 }
             }
-            if kind.on.is_empty() {
-                self.profiles.remove(&ident);
+            if entry.by_agent.is_empty() {
+                self.profiles.remove(&profile_key);
             }
         }
         affects_counts
     }
 
     /// Queues the change for all counts that include this profile. Returns whether there are any.
-    fn note(&mut self, ident: &ProfileKey, agent: &ObjectName, by: i32) -> bool {
-        let Some(kind) = self.profiles.get_mut(ident) else {
+    fn queue_change(&mut self, profile_key: &ProfileKey, agent: &ObjectName, by: i32) -> bool {
+        let Some(entry) = self.profiles.get_mut(profile_key) else {
             return false;
         };
-        if kind.generation != self.generation {
+        if entry.generation != self.generation {
             let all = self.counts_by_shape.iter();
-            let affected_shapes = all.filter(|(_, kept)| kept.counts.is_affected_by(&kind.profile));
-            kind.affected_shapes = affected_shapes.map(|(shape, _)| *shape).collect();
-            kind.generation = self.generation;
+            let affected_shapes =
+                all.filter(|(_, cached)| cached.counts.is_affected_by(&entry.profile));
+            entry.affected_shapes = affected_shapes.map(|(shape, _)| *shape).collect();
+            entry.generation = self.generation;
         }
-        for shape in &kind.affected_shapes {
-            if let Some(kept) = self.counts_by_shape.get_mut(shape)
-                && kept.changes.len() <= CHANGES_MAX
+        for shape in &entry.affected_shapes {
+            if let Some(cached) = self.counts_by_shape.get_mut(shape)
+                && cached.changes.len() <= CHANGES_MAX
             {
-                let change = (Arc::clone(&kind.profile), agent.clone(), by);
-                kept.changes.push(change);
+                let change = (Arc::clone(&entry.profile), agent.clone(), by);
+                cached.changes.push(change);
             }
         }
-        !kind.affected_shapes.is_empty()
+        !entry.affected_shapes.is_empty()
     }
 
     fn counts(&mut self, cache: &ObjectCache, shape: &TaskShape) -> Option<&TopologyCounts> {
         self.lookups += 1;
-        let topology = cache.topology();
+        let topology_version = cache.topology_version();
         let known = self.counts_by_shape.get(&shape.id);
-        let usable =
-            |kept: &CachedCounts| kept.topology == topology && kept.changes.len() <= CHANGES_MAX;
+        let usable = |cached: &CachedCounts| {
+            cached.topology_version == topology_version && cached.changes.len() <= CHANGES_MAX
+        };
         if !known.is_some_and(usable) {
-            let kept = CachedCounts {
+            let cached = CachedCounts {
                 counts: self.build_counts(cache, shape)?,
                 changes: Vec::new(),
-                topology,
+                topology_version,
                 last_used: self.lookups,
             };
-            if self.counts_by_shape.insert(shape.id, kept).is_none() {
+            if self.counts_by_shape.insert(shape.id, cached).is_none() {
                 self.generation += 1;
-                self.trim();
+                self.evict_lru();
             }
         }
-        let kept = self.counts_by_shape.get_mut(&shape.id)?;
-        kept.last_used = self.lookups;
-        for (company, agent, by) in kept.changes.drain(..) {
+        let cached = self.counts_by_shape.get_mut(&shape.id)?;
+        cached.last_used = self.lookups;
+        for (profile, agent, by) in cached.changes.drain(..) {
             if let Some(agent) = cache.agents.get(&agent) {
-                kept.counts.shift(&company, agent, by);
+                cached.counts.adjust(&profile, agent, by);
             }
         }
-        Some(&kept.counts)
+        Some(&cached.counts)
     }
 
     /// Builds the counts for a shape from scratch.
     fn build_counts(&mut self, cache: &ObjectCache, shape: &TaskShape) -> Option<TopologyCounts> {
         let rules = TopologyCounts::relevant_rules(shape)?;
-        if self.topology != cache.topology() {
-            self.topology = cache.topology();
+        if self.topology_version != cache.topology_version() {
+            self.topology_version = cache.topology_version();
             self.domains.clear();
         }
-        let picky = !shape.constraints.is_empty() || required(rules).is_some();
-        let places = &mut self.domains;
+        let is_constrained = !shape.constraints.is_empty() || required_node_terms(rules).is_some();
+        let domain_names = &mut self.domains;
         let mut counts = TopologyCounts::new(rules, |key| {
-            if picky {
-                return find(cache, key, |agent| allows(shape, agent));
+            if is_constrained {
+                return eligible_domains(cache, key, |agent| shape_allows(shape, agent));
             }
-            let known = places.entry(key.to_owned());
-            known.or_insert_with(|| find(cache, key, |_| true)).clone()
+            let known = domain_names.entry(key.to_owned());
+            known
+                .or_insert_with(|| eligible_domains(cache, key, |_| true))
+                .clone()
         });
-        for kind in self.profiles.values() {
-            if !counts.is_affected_by(&kind.profile) {
+        for entry in self.profiles.values() {
+            if !counts.is_affected_by(&entry.profile) {
                 continue;
             }
-            for (agent, count) in &kind.on {
+            for (agent, count) in &entry.by_agent {
                 if let Some(agent) = cache.agents.get(agent) {
-                    counts.shift(&kind.profile, agent, *count);
+                    counts.adjust(&entry.profile, agent, *count);
                 }
             }
         }
@@ -231,34 +235,37 @@ impl AffinityIndexState {
     }
 
     /// Evicts the least recently used counts until within the limits, keeping at least one.
-    fn trim(&mut self) {
-        let sizes = self.counts_by_shape.values().map(|kept| kept.counts.size());
-        let mut places: usize = sizes.sum();
+    fn evict_lru(&mut self) {
+        let sizes = self
+            .counts_by_shape
+            .values()
+            .map(|cached| cached.counts.size());
+        let mut domain_names: usize = sizes.sum();
         while self.counts_by_shape.len() > 1
-            && (places > DOMAINS_MAX || self.counts_by_shape.len() > CACHED_SHAPES_MAX)
+            && (domain_names > DOMAINS_MAX || self.counts_by_shape.len() > CACHED_SHAPES_MAX)
         {
             let oldest = self
                 .counts_by_shape
                 .iter()
-                .min_by_key(|(_, kept)| kept.last_used);
+                .min_by_key(|(_, cached)| cached.last_used);
             let Some(shape) = oldest.map(|(shape, _)| *shape) else {
                 return;
             };
             let gone = self.counts_by_shape.remove(&shape);
-            places -= gone.map_or(0, |kept| kept.counts.size());
+            domain_names -= gone.map_or(0, |cached| cached.counts.size());
             self.generation += 1;
         }
     }
 }
 
-/// Returns the domains of a topology key that have a schedulable agent accepted by `will_do`.
-fn find(
+/// Returns the domains of a topology key that have a schedulable agent accepted by `is_eligible`.
+fn eligible_domains(
     cache: &ObjectCache,
     key: &str,
-    will_do: impl Fn(&CachedAgent) -> bool,
+    is_eligible: impl Fn(&CachedAgent) -> bool,
 ) -> BTreeSet<String> {
     let agents = cache.agents.iter();
-    let agents = agents.filter(|agent| agent.is_schedulable() && will_do(agent));
-    let places: BTreeSet<&str> = agents.filter_map(|agent| domain(agent, key)).collect();
-    places.into_iter().map(str::to_owned).collect()
+    let agents = agents.filter(|agent| agent.is_schedulable() && is_eligible(agent));
+    let domain_names: BTreeSet<&str> = agents.filter_map(|agent| domain(agent, key)).collect();
+    domain_names.into_iter().map(str::to_owned).collect()
 }

@@ -15,7 +15,7 @@ pub(super) struct CapacityJournal {
     /// Stamp of the latest entry. Stamps start at 1.
     stamp: u64,
     /// Entries up to this stamp may have been dropped.
-    forgotten: u64,
+    dropped_up_to: u64,
     entries: BTreeMap<u64, ObjectName>,
 }
 
@@ -26,27 +26,27 @@ impl CapacityJournal {
 
     /// Records that the agent may have gained capacity. `last` is its previous stamp, or 0. Returns
     /// its new stamp.
-    pub(super) fn note(&mut self, agent: &ObjectName, last: u64) -> u64 {
+    pub(super) fn record(&mut self, agent: &ObjectName, last: u64) -> u64 {
         self.entries.remove(&last);
         self.stamp += 1;
         self.entries.insert(self.stamp, agent.clone());
         if self.entries.len() > ENTRIES_MAX
             && let Some((stamp, _)) = self.entries.pop_first()
         {
-            self.forgotten = stamp;
+            self.dropped_up_to = stamp;
         }
         self.stamp
     }
 
     /// Removes the entry of a deleted agent.
-    pub(super) fn forget(&mut self, at: u64) {
+    pub(super) fn remove(&mut self, at: u64) {
         self.entries.remove(&at);
     }
 
     /// Returns the agents recorded after `stamp`, or `None` if some of those entries were dropped.
     pub(super) fn since(&self, stamp: u64) -> Option<impl Iterator<Item = &ObjectName>> {
         let later = (Bound::Excluded(stamp), Bound::Unbounded);
-        (stamp >= self.forgotten).then(|| self.entries.range(later).map(|(_, agent)| agent))
+        (stamp >= self.dropped_up_to).then(|| self.entries.range(later).map(|(_, agent)| agent))
     }
 }
 
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_agent_is_named_once_and_too_many_are_not_named() {
+    fn journal_lists_each_agent_once_and_reports_overflow() {
         let mut journal = CapacityJournal::default();
         let names: Vec<ObjectName> = (0..=ENTRIES_MAX)
             .map(|n| n.to_string().as_str().into())
@@ -64,14 +64,14 @@ mod tests {
             let some = journal.since(since);
             some.map(|some| some.map(ToString::to_string).collect::<Vec<_>>())
         };
-        let first = journal.note(&names[0], 0);
-        let second = journal.note(&names[1], 0);
-        journal.note(&names[0], first);
+        let first = journal.record(&names[0], 0);
+        let second = journal.record(&names[1], 0);
+        journal.record(&names[0], first);
         assert_eq!(named(&journal, 0).unwrap(), ["1", "0"]);
         assert_eq!(named(&journal, second).unwrap(), ["0"]);
         assert_eq!(named(&journal, journal.stamp()).unwrap(), [""; 0]);
         for name in &names[2..] {
-            journal.note(name, 0);
+            journal.record(name, 0);
         }
         assert_eq!(named(&journal, 0), None);
         assert_eq!(named(&journal, second).unwrap().len(), ENTRIES_MAX);

@@ -21,7 +21,7 @@ pub(super) struct AgentLoad {
 pub(super) type LoadRank = (Ratio, ObjectName);
 
 /// A bucket's ceiling is recomputed once its removals exceed twice its size plus this slack.
-const SLACK: usize = 16;
+const CEILING_SLACK: usize = 16;
 
 /// The open agents whose load rounds down to the same percentage.
 #[derive(Debug, Default)]
@@ -30,71 +30,71 @@ pub(crate) struct LoadBucket {
     /// Upper bound on the free scalars of any agent in the bucket.
     ceiling: Resources,
     /// Number of agents removed or changed since the ceiling was computed.
-    shrunk: usize,
+    removals: usize,
 }
 
 /// The open agents by load.
 #[derive(Debug, Default)]
 pub(super) struct LoadIndex {
     /// By percent.
-    levels: BTreeMap<usize, LoadBucket>,
+    buckets: BTreeMap<usize, LoadBucket>,
     /// Agents with unused reservations, by the reservation's pool.
     reserved_agents: BTreeMap<ObjectName, BTreeSet<LoadRank>>,
 }
 
 impl AgentLoad {
-    pub(super) const NONE: Self = Self {
+    pub(super) const ZERO: Self = Self {
         share: Ratio::ZERO,
         percent: 0,
     };
 
     /// Computes the load of an agent from its capacity and free resources.
-    pub(super) fn of(total: &Resources, free: &Resources) -> Self {
-        let mut most = Self::NONE;
+    pub(super) fn new(total: &Resources, free: &Resources) -> Self {
+        let mut max = Self::ZERO;
         for (name, all) in total.scalars() {
-            let taken = all.saturating_sub(free.get(name)).wide();
-            let Some(share) = Ratio::new(taken, all.wide()) else {
+            let taken = all.saturating_sub(free.get(name)).as_u128();
+            let Some(share) = Ratio::new(taken, all.as_u128()) else {
                 continue;
             };
-            if share > most.share {
-                let percent = usize::try_from(taken * 100 / all.wide()).unwrap_or(100);
-                most = Self { share, percent };
+            if share > max.share {
+                let percent = usize::try_from(taken * 100 / all.as_u128()).unwrap_or(100);
+                max = Self { share, percent };
             }
         }
-        most
+        max
     }
 }
 
 impl LoadBucket {
     /// Returns false if no agent in the bucket can fit `amount`.
-    pub(crate) fn may_hold(&self, amount: &Resources) -> bool {
+    pub(crate) fn may_fit(&self, amount: &Resources) -> bool {
         let mut scalars = amount.scalars();
         scalars.all(|(name, amount)| amount <= self.ceiling.get(name))
     }
 
     /// Iterates by ascending load, then by name.
-    pub(crate) fn rising(&self) -> impl DoubleEndedIterator<Item = &LoadRank> {
+    pub(crate) fn ascending(&self) -> impl DoubleEndedIterator<Item = &LoadRank> {
         self.ranks.iter()
     }
 
     /// Iterates by descending load, then by ascending name.
-    pub(crate) fn falling(&self) -> impl Iterator<Item = &LoadRank> {
-        falling(&self.ranks)
+    pub(crate) fn descending(&self) -> impl Iterator<Item = &LoadRank> {
+        descending(&self.ranks)
     }
 
-    fn leave(&mut self, rank: &LoadRank) {
+    fn remove(&mut self, rank: &LoadRank) {
         self.ranks.remove(rank);
-        self.shrunk += 1;
+        self.removals += 1;
     }
 
     /// Whether the ceiling may be far too high and should be recomputed.
-    fn is_loose(&self) -> bool {
-        self.shrunk > 2 * self.ranks.len() + SLACK
+    fn is_ceiling_stale(&self) -> bool {
+        self.removals > 2 * self.ranks.len() + CEILING_SLACK
     }
 }
 
 /// Iterates by descending load, then by ascending name.
-fn falling(ranks: &BTreeSet<LoadRank>) -> impl Iterator<Item = &LoadRank> {
+fn descending(ranks: &BTreeSet<LoadRank>) -> impl Iterator<Item = &LoadRank> {
     // The empty name sorts first, so it marks the start of each load value.
     let none = ObjectName::from("");
     let mut passed: Option<Ratio> = None;
@@ -111,8 +111,8 @@ fn falling(ranks: &BTreeSet<LoadRank>) -> impl Iterator<Item = &LoadRank> {
     loads.flatten()
 }
 
-fn raise(ceiling: &mut Resources, brim: &Resources) {
-    for (name, amount) in brim.scalars() {
+fn raise_ceiling(ceiling: &mut Resources, free_bound: &Resources) {
+    for (name, amount) in free_bound.scalars() {
         if amount > ceiling.get(name) {
             ceiling.set(name, amount);
         }
@@ -120,18 +120,18 @@ fn raise(ceiling: &mut Resources, brim: &Resources) {
 }
 
 impl LoadIndex {
-    /// Inserts an agent that opened or changed. `brim` is its uncharged resources, reserved or not.
-    /// `pools` have unused reservations on it.
-    pub(super) fn enter(
+    /// Inserts an agent that opened or changed. `free_bound` is its uncharged resources, reserved
+    /// or not. `pools` have unused reservations on it.
+    pub(super) fn insert(
         &mut self,
         agent: &ObjectName,
         load: AgentLoad,
-        brim: &Resources,
+        free_bound: &Resources,
         pools: &[ObjectName],
     ) {
-        let level = self.levels.entry(load.percent).or_default();
+        let level = self.buckets.entry(load.percent).or_default();
         level.ranks.insert((load.share, agent.clone()));
-        raise(&mut level.ceiling, brim);
+        raise_ceiling(&mut level.ceiling, free_bound);
         for pool in pools {
             let agents = self.reserved_agents.entry(pool.clone()).or_default();
             agents.insert((load.share, agent.clone()));
@@ -141,7 +141,7 @@ impl LoadIndex {
     /// Removes an agent that closes or is about to change. Returns its bucket if the ceiling must
     /// be recomputed.
     #[must_use = "the bucket's ceiling must be recomputed"]
-    pub(super) fn leave(
+    pub(super) fn remove(
         &mut self,
         agent: &ObjectName,
         load: AgentLoad,
@@ -156,13 +156,13 @@ impl LoadIndex {
                 }
             }
         }
-        let level = self.levels.get_mut(&load.percent)?;
-        level.leave(&rank);
+        let level = self.buckets.get_mut(&load.percent)?;
+        level.remove(&rank);
         if level.ranks.is_empty() {
-            self.levels.remove(&load.percent);
+            self.buckets.remove(&load.percent);
             return None;
         }
-        level.is_loose().then_some(load.percent)
+        level.is_ceiling_stale().then_some(load.percent)
     }
 
     /// Recomputes a bucket's ceiling.
@@ -171,21 +171,21 @@ impl LoadIndex {
         percent: usize,
         accounts: &BTreeMap<ObjectName, AgentAccount>,
     ) {
-        let Some(level) = self.levels.get_mut(&percent) else {
+        let Some(level) = self.buckets.get_mut(&percent) else {
             return;
         };
         let mut ceiling = Resources::default();
         let members = level.ranks.iter();
         for account in members.filter_map(|(_, agent)| accounts.get(agent)) {
-            raise(&mut ceiling, &account.free_upper_bound());
+            raise_ceiling(&mut ceiling, &account.free_upper_bound());
         }
         level.ceiling = ceiling;
-        level.shrunk = 0;
+        level.removals = 0;
     }
 
     /// Returns the buckets, least loaded first.
-    pub(super) fn levels(&self) -> impl DoubleEndedIterator<Item = &LoadBucket> {
-        self.levels.values()
+    pub(super) fn buckets(&self) -> impl DoubleEndedIterator<Item = &LoadBucket> {
+        self.buckets.values()
     }
 
     /// Returns the agents with unused reservations for exactly this pool, least or most loaded
@@ -193,11 +193,11 @@ impl LoadIndex {
     pub(super) fn reserved_agents(
         &self,
         pool: &str,
-        least_first: bool,
+        min_first: bool,
     ) -> impl Iterator<Item = &LoadRank> {
         let agents = self.reserved_agents.get(pool);
-        let rising = agents.filter(|_| least_first).into_iter().flatten();
-        let falling = agents.filter(|_| !least_first).map(falling);
+        let rising = agents.filter(|_| min_first).into_iter().flatten();
+        let falling = agents.filter(|_| !min_first).map(descending);
         rising.chain(falling.into_iter().flatten())
     }
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use manifests::resources::Resources;
 
 use super::sum::ClusterTotal;
-use super::{AgentAccount, Ledger, ResourceSource, is_within, lineage};
-use crate::model::{ObjectName, plus};
+use super::{AgentAccount, Ledger, ResourceSource, is_within, self_and_ancestors};
+use crate::model::{ObjectName, saturating_add};
 
 /// The unused reserved resources of each pool, including its descendants.
 #[derive(Debug, Default)]
@@ -17,20 +17,20 @@ pub(super) struct UnusedReservations(BTreeMap<ObjectName, ClusterTotal>);
 impl UnusedReservations {
     pub(super) fn add(&mut self, account: &AgentAccount) {
         for (pool, amount) in account.unused_by_pool() {
-            self.exchange(pool, &Resources::default(), &amount);
+            self.replace(pool, &Resources::default(), &amount);
         }
     }
 
     pub(super) fn remove(&mut self, account: &AgentAccount) {
         for (pool, amount) in account.unused_by_pool() {
-            self.exchange(pool, &amount, &Resources::default());
+            self.replace(pool, &amount, &Resources::default());
         }
     }
 
-    fn exchange(&mut self, pool: &str, old: &Resources, new: &Resources) {
-        for name in lineage(pool) {
+    fn replace(&mut self, pool: &str, old: &Resources, new: &Resources) {
+        for name in self_and_ancestors(pool) {
             let sum = self.0.entry(name.into()).or_default();
-            sum.exchange(old, new);
+            sum.replace(old, new);
             if sum.saturated().is_zero() {
                 self.0.remove(name);
             }
@@ -53,7 +53,9 @@ impl AgentAccount {
     #[must_use]
     pub(crate) fn unused_reserved(&self, pool: &str) -> Resources {
         let own = self.unused_by_pool().filter(|(of, _)| is_within(of, pool));
-        own.fold(Resources::default(), |sum, (_, part)| plus(&sum, &part))
+        own.fold(Resources::default(), |sum, (_, part)| {
+            saturating_add(&sum, &part)
+        })
     }
 
     /// Returns the pool for which the source counts as reserved. An exclusive Reservation also

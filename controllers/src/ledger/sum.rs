@@ -20,20 +20,20 @@ impl ClusterTotal {
     }
 
     /// Replaces one agent's contribution `old` with `new`.
-    pub(super) fn exchange(&mut self, old: &Resources, new: &Resources) {
+    pub(super) fn replace(&mut self, old: &Resources, new: &Resources) {
         for (name, before) in old.scalars() {
-            self.shift(
+            self.adjust(
                 name,
                 i128::from(new.get(name).get()) - i128::from(before.get()),
             );
         }
         let added = new.scalars().filter(|(name, _)| old.get(name).is_zero());
         for (name, amount) in added {
-            self.shift(name, i128::from(amount.get()));
+            self.adjust(name, i128::from(amount.get()));
         }
     }
 
-    fn shift(&mut self, name: &str, by: i128) {
+    fn adjust(&mut self, name: &str, by: i128) {
         if by == 0 {
             return;
         }
@@ -55,19 +55,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_than_can_be_saturated_is_taken_away_again() {
+    fn subtraction_is_exact_after_saturation() {
         let half = Resources::new([("mem", Milli::new(i64::MAX / 2 + 9).unwrap())]);
         let none = Resources::default();
         let mut sum = ClusterTotal::default();
         for _ in 0..4 {
-            sum.exchange(&none, &half);
+            sum.replace(&none, &half);
         }
         assert_eq!(sum.saturated().get("mem"), Milli::MAX);
         for _ in 0..3 {
-            sum.exchange(&half, &none);
+            sum.replace(&half, &none);
         }
         assert_eq!(*sum.saturated(), half);
-        sum.exchange(&half, &none);
+        sum.replace(&half, &none);
         assert!(sum.saturated().is_zero() && sum.exact.is_empty());
     }
 }

@@ -3,7 +3,7 @@
 use manifests::resources::{ResourceList, Resources};
 
 use super::*;
-use crate::model::plus;
+use crate::model::saturating_add;
 
 fn resources(text: &str) -> Resources {
     text.parse::<ResourceList>().unwrap().exact().unwrap()
@@ -15,21 +15,21 @@ fn order(ledger: &Ledger) -> String {
 }
 
 #[test]
-fn sums_and_order_follow_the_accounts() {
+fn totals_and_load_order_match_the_accounts() {
     let mut ledger = Ledger::default();
     let names: Vec<ObjectName> = ["a", "b", "c"].map(ObjectName::from).to_vec();
     for name in &names {
-        ledger.resize(name, resources("cpus=4;mem=8Gi;ports=[1-9]"));
+        ledger.set_capacity(name, resources("cpus=4;mem=8Gi;ports=[1-9]"));
     }
     assert_eq!(*ledger.total(), resources("cpus=12;mem=24Gi"));
     assert!(ledger.free().is_zero() && order(&ledger).is_empty());
     for name in &names {
-        ledger.open(name, true);
+        ledger.set_open(name, true);
     }
     assert_eq!(order(&ledger), "a b c");
-    let payer = ChargeOwner::Task("t".to_owned());
-    ledger.charge(&names[0], &payer, &None, &resources("cpus=3"));
-    ledger.charge(&names[1], &payer, &None, &resources("mem=2Gi"));
+    let owner = ChargeOwner::Task("t".to_owned());
+    ledger.charge(&names[0], &owner, &None, &resources("cpus=3"));
+    ledger.charge(&names[1], &owner, &None, &resources("mem=2Gi"));
     assert_eq!(order(&ledger), "c b a");
     assert_eq!(*ledger.free(), resources("cpus=9;mem=22Gi"));
     let held = ReservationHold {
@@ -37,15 +37,15 @@ fn sums_and_order_follow_the_accounts() {
         resources: resources("cpus=2"),
         exclusive: false,
     };
-    ledger.hold(&names[2], &ObjectKey::new("", "c/p"), Some(held));
+    ledger.set_hold(&names[2], &ObjectKey::new("", "c/p"), Some(held));
     assert_eq!(order(&ledger), "b c a");
-    ledger.release(&names[0], &payer, &None, &resources("cpus=3"));
-    ledger.open(&names[1], false);
+    ledger.release(&names[0], &owner, &None, &resources("cpus=3"));
+    ledger.set_open(&names[1], false);
     assert_eq!(order(&ledger), "a c");
     let accounts = names.iter().filter_map(|name| ledger.get(name));
     let open = accounts.filter(|account| account.is_open());
     let free = open.fold(Resources::default(), |sum, account| {
-        plus(&sum, &account.free(&None).without_ports())
+        saturating_add(&sum, &account.free(&None).without_ports())
     });
     assert_eq!(*ledger.free(), free);
 }
@@ -54,30 +54,30 @@ fn sums_and_order_follow_the_accounts() {
 fn only_changes_that_may_free_capacity_are_journaled() {
     let mut ledger = Ledger::default();
     let name = ObjectName::from("a");
-    let (payer, one) = (ChargeOwner::Task("t".to_owned()), resources("cpus=1"));
-    ledger.resize(&name, resources("cpus=4"));
+    let (owner, one) = (ChargeOwner::Task("t".to_owned()), resources("cpus=1"));
+    ledger.set_capacity(&name, resources("cpus=4"));
     assert_eq!(ledger.stamp(), 0, "nobody can use a closed agent");
-    ledger.open(&name, true);
+    ledger.set_open(&name, true);
     let opened = ledger.stamp();
-    ledger.charge(&name, &payer, &None, &one);
+    ledger.charge(&name, &owner, &None, &one);
     assert_eq!(ledger.stamp(), opened);
-    ledger.release(&name, &payer, &None, &one);
+    ledger.release(&name, &owner, &None, &one);
     let roomier: Vec<&ObjectName> = ledger.freed_since(opened).unwrap().collect();
     assert_eq!(roomier, [&name]);
 }
 
 #[test]
-fn an_agent_that_is_gone_leaves_nothing() {
+fn removed_agent_leaves_no_state() {
     let (mut ledger, name) = (Ledger::default(), ObjectName::from("a"));
-    let payer = ChargeOwner::Task("t".to_owned());
+    let owner = ChargeOwner::Task("t".to_owned());
     let one = resources("cpus=1;ports=[1-2]");
-    ledger.resize(&name, resources("cpus=4;ports=[1-9]"));
-    ledger.open(&name, true);
-    ledger.charge(&name, &payer, &None, &one);
-    ledger.open(&name, false);
-    ledger.resize(&name, Resources::default());
+    ledger.set_capacity(&name, resources("cpus=4;ports=[1-9]"));
+    ledger.set_open(&name, true);
+    ledger.charge(&name, &owner, &None, &one);
+    ledger.set_open(&name, false);
+    ledger.set_capacity(&name, Resources::default());
     assert!(ledger.get("a").is_some(), "a task is charged yet");
-    ledger.release(&name, &payer, &None, &one);
+    ledger.release(&name, &owner, &None, &one);
     assert!(ledger.get("a").is_none() && ledger.total().is_zero());
     assert!(!ledger.account(&name).is_open());
 }

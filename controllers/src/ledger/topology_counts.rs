@@ -12,7 +12,7 @@ use crate::select::{TaskLabels, TaskSelector, domain};
 
 /// Penalty per task of skew for a `ScheduleAnyway` spread constraint, on the scale of affinity
 /// weights (1 to 100).
-const UNEVEN_WEIGHT: i64 = 10;
+const SKEW_WEIGHT: i64 = 10;
 
 /// The properties of a task that affinity rules can match.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(crate) enum AffinityViolation {
         /// Number of matching tasks in this domain.
         count: u32,
         /// Number of matching tasks in the emptiest domain.
-        fewest: u32,
+        min_count: u32,
         /// The constraint's `maxSkew`.
         skew: u32,
     },
@@ -75,7 +75,7 @@ struct DomainCounts {
     counts: BTreeMap<String, u32>,
     /// For a spread constraint, the number of domains that have each count.
     histogram: BTreeMap<u32, usize>,
-    all: u32,
+    total: u32,
     /// Whether the task matches its own selector.
     matches_self: bool,
 }
@@ -85,7 +85,7 @@ struct DomainCounts {
 pub(crate) struct TopologyCounts {
     rules: Vec<DomainCounts>,
     /// Counts of tasks whose anti-affinity matches this shape, by topology key and domain.
-    avoided: BTreeMap<String, BTreeMap<String, u32>>,
+    anti_affinity_counts: BTreeMap<String, BTreeMap<String, u32>>,
     namespace: ObjectName,
     labels: TaskLabels,
 }
@@ -102,8 +102,8 @@ pub(super) fn anti_affinity_terms(
         terms.as_deref()
     });
     let one = |term: &PodAffinityTerm| {
-        let whom = TaskSelector::of_term(term, namespace, labels);
-        (term.topology_key.clone(), whom)
+        let selector = TaskSelector::from_term(term, namespace, labels);
+        (term.topology_key.clone(), selector)
     };
     terms.into_iter().flatten().map(one).collect()
 }
@@ -111,68 +111,69 @@ pub(super) fn anti_affinity_terms(
 /// Returns every rule that needs counts, with its topology key and selector.
 fn topology_rules(rules: &PlacementRules) -> Vec<(TopologyRule, String, TaskSelector)> {
     let (namespace, labels) = (&rules.namespace, &rules.labels);
-    let of_term = |aim: TopologyRule, term: &PodAffinityTerm| {
-        let whom = TaskSelector::of_term(term, namespace, labels);
-        (aim, term.topology_key.clone(), whom)
+    let of_term = |rule: TopologyRule, term: &PodAffinityTerm| {
+        let selector = TaskSelector::from_term(term, namespace, labels);
+        (rule, term.topology_key.clone(), selector)
     };
     let mut aims = Vec::new();
     let affinity = rules.affinity.as_ref();
-    if let Some(near) = affinity.and_then(|affinity| affinity.pod_affinity.as_ref()) {
-        let required = &near.required_during_scheduling_ignored_during_execution;
-        let preferred = &near.preferred_during_scheduling_ignored_during_execution;
+    if let Some(pod_affinity) = affinity.and_then(|affinity| affinity.pod_affinity.as_ref()) {
+        let required = &pod_affinity.required_during_scheduling_ignored_during_execution;
+        let preferred = &pod_affinity.preferred_during_scheduling_ignored_during_execution;
         let required = required.iter().flatten();
         aims.extend(required.map(|term| of_term(TopologyRule::Affinity, term)));
         let preferred = preferred.iter().flatten();
         aims.extend(preferred.map(|one| {
-            let aim = TopologyRule::Preferred(i64::from(one.weight.max(0)));
-            of_term(aim, &one.pod_affinity_term)
+            let rule = TopologyRule::Preferred(i64::from(one.weight.max(0)));
+            of_term(rule, &one.pod_affinity_term)
         }));
     }
-    let apart = anti_affinity_terms(affinity, namespace, labels).into_iter();
-    aims.extend(apart.map(|(key, whom)| (TopologyRule::AntiAffinity, key, whom)));
-    if let Some(apart) = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref()) {
-        let preferred = &apart.preferred_during_scheduling_ignored_during_execution;
+    let anti_affinity = anti_affinity_terms(affinity, namespace, labels).into_iter();
+    aims.extend(anti_affinity.map(|(key, selector)| (TopologyRule::AntiAffinity, key, selector)));
+    if let Some(anti_affinity) = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref()) {
+        let preferred = &anti_affinity.preferred_during_scheduling_ignored_during_execution;
         let preferred = preferred.iter().flatten();
         aims.extend(preferred.map(|one| {
-            let aim = TopologyRule::Preferred(-i64::from(one.weight.max(0)));
-            of_term(aim, &one.pod_affinity_term)
+            let rule = TopologyRule::Preferred(-i64::from(one.weight.max(0)));
+            of_term(rule, &one.pod_affinity_term)
         }));
     }
     aims.extend(rules.spread.iter().map(|spread| {
-        let aim = if spread.when_unsatisfiable == "ScheduleAnyway" {
+        let rule = if spread.when_unsatisfiable == "ScheduleAnyway" {
             TopologyRule::SoftSpread
         } else {
             TopologyRule::HardSpread {
                 skew: u32::try_from(spread.max_skew).unwrap_or(1).max(1),
                 domains: spread
                     .min_domains
-                    .and_then(|least| usize::try_from(least).ok())
+                    .and_then(|min| usize::try_from(min).ok())
                     .unwrap_or(1),
             }
         };
-        let whom = TaskSelector::of_spread(spread, namespace, labels);
-        (aim, spread.topology_key.clone(), whom)
+        let selector = TaskSelector::from_spread(spread, namespace, labels);
+        (rule, spread.topology_key.clone(), selector)
     }));
     aims
 }
 
 impl TopologyCounts {
-    /// Creates empty counts. `places` returns the eligible domains of a topology key, for spread
-    /// constraints.
+    /// Creates empty counts. `domains_of` returns the eligible domains of a topology key, for
+    /// spread constraints.
     pub(super) fn new(
         rules: &PlacementRules,
-        mut places: impl FnMut(&str) -> BTreeSet<String>,
+        mut domains_of: impl FnMut(&str) -> BTreeSet<String>,
     ) -> Self {
-        let tallies = topology_rules(rules)
+        let counters = topology_rules(rules)
             .into_iter()
             .map(|(rule, key, selector)| {
                 let counts: BTreeMap<String, u32> = match rule {
                     TopologyRule::Affinity
                     | TopologyRule::AntiAffinity
                     | TopologyRule::Preferred(_) => BTreeMap::new(),
-                    TopologyRule::HardSpread { .. } | TopologyRule::SoftSpread => {
-                        places(&key).into_iter().map(|place| (place, 0)).collect()
-                    }
+                    TopologyRule::HardSpread { .. } | TopologyRule::SoftSpread => domains_of(&key)
+                        .into_iter()
+                        .map(|domain_name| (domain_name, 0))
+                        .collect(),
                 };
                 let histogram = match counts.len() {
                     0 => BTreeMap::new(),
@@ -180,17 +181,17 @@ impl TopologyCounts {
                 };
                 DomainCounts {
                     rule,
-                    matches_self: selector.includes(&rules.namespace, &rules.labels),
+                    matches_self: selector.matches(&rules.namespace, &rules.labels),
                     key,
                     selector,
                     counts,
                     histogram,
-                    all: 0,
+                    total: 0,
                 }
             });
         Self {
-            rules: tallies.collect(),
-            avoided: BTreeMap::new(),
+            rules: counters.collect(),
+            anti_affinity_counts: BTreeMap::new(),
             namespace: rules.namespace.clone(),
             labels: rules.labels.clone(),
         }
@@ -208,40 +209,46 @@ impl TopologyCounts {
 
     /// Returns the number of domain entries, as a measure of memory use.
     pub(super) fn size(&self) -> usize {
-        let tallies = self.rules.iter().map(|tally| tally.counts.len());
-        tallies.sum::<usize>() + self.avoided.values().map(BTreeMap::len).sum::<usize>()
+        let counters = self.rules.iter().map(|counts| counts.counts.len());
+        counters.sum::<usize>()
+            + self
+                .anti_affinity_counts
+                .values()
+                .map(BTreeMap::len)
+                .sum::<usize>()
     }
 
     /// Whether tasks with this profile affect the counts.
-    pub(super) fn is_affected_by(&self, of: &AffinityProfile) -> bool {
-        let mut tallies = self.rules.iter();
-        let mut anti_affinity_terms = of.anti_affinity_terms.iter();
-        tallies.any(|tally| tally.selector.includes(&of.namespace, &of.labels))
-            || of.namespace == self.namespace
-                && anti_affinity_terms.any(|(_, whom)| whom.includes(&self.namespace, &self.labels))
+    pub(super) fn is_affected_by(&self, profile: &AffinityProfile) -> bool {
+        let mut counters = self.rules.iter();
+        let mut anti_affinity_terms = profile.anti_affinity_terms.iter();
+        counters.any(|counts| counts.selector.matches(&profile.namespace, &profile.labels))
+            || profile.namespace == self.namespace
+                && anti_affinity_terms
+                    .any(|(_, selector)| selector.matches(&self.namespace, &self.labels))
     }
 
     /// Adjusts the counts for `by` tasks with this profile added to the agent, or removed if
     /// negative.
-    pub(super) fn shift(&mut self, of: &AffinityProfile, agent: &CachedAgent, by: i32) {
-        for tally in &mut self.rules {
-            if tally.selector.includes(&of.namespace, &of.labels)
-                && let Some(place) = domain(agent, &tally.key)
+    pub(super) fn adjust(&mut self, profile: &AffinityProfile, agent: &CachedAgent, by: i32) {
+        for counts in &mut self.rules {
+            if counts.selector.matches(&profile.namespace, &profile.labels)
+                && let Some(domain_name) = domain(agent, &counts.key)
             {
-                tally.shift(place, by);
+                counts.adjust(domain_name, by);
             }
         }
         // Anti-affinity of running tasks applies only within their namespace. Otherwise one tenant
         // could exclude all others from its agents.
-        if of.namespace != self.namespace {
+        if profile.namespace != self.namespace {
             return;
         }
-        for (key, whom) in &of.anti_affinity_terms {
-            if whom.includes(&self.namespace, &self.labels)
-                && let Some(place) = domain(agent, key)
+        for (key, selector) in &profile.anti_affinity_terms {
+            if selector.matches(&self.namespace, &self.labels)
+                && let Some(domain_name) = domain(agent, key)
             {
-                let counts = self.avoided.entry(key.clone()).or_default();
-                let count = counts.entry(place.to_owned()).or_default();
+                let counts = self.anti_affinity_counts.entry(key.clone()).or_default();
+                let count = counts.entry(domain_name.to_owned()).or_default();
                 *count = count.saturating_add_signed(by);
             }
         }
@@ -252,16 +259,17 @@ impl TopologyCounts {
     /// # Errors
     /// Returns the violated rule.
     pub(crate) fn admits(&self, agent: &CachedAgent) -> Result<(), AffinityViolation> {
-        for tally in &self.rules {
-            tally.admits(agent)?;
+        for counts in &self.rules {
+            counts.admits(agent)?;
         }
-        for (key, counts) in &self.avoided {
-            let place = domain(agent, key);
-            let place = place.filter(|place| counts.get(*place).is_some_and(|count| *count > 0));
-            if let Some(place) = place {
+        for (key, counts) in &self.anti_affinity_counts {
+            let domain_name = domain(agent, key);
+            let domain_name = domain_name
+                .filter(|domain_name| counts.get(*domain_name).is_some_and(|count| *count > 0));
+            if let Some(domain_name) = domain_name {
                 return Err(AffinityViolation::ExistingAntiAffinity(
                     key.clone(),
-                    place.to_owned(),
+                    domain_name.to_owned(),
                 ));
             }
         }
@@ -270,96 +278,101 @@ impl TopologyCounts {
 
     /// Returns the agent's penalty from soft rules. A negative value is a preference for the agent.
     pub(crate) fn penalty(&self, agent: &CachedAgent) -> i64 {
-        self.rules.iter().map(|tally| tally.penalty(agent)).sum()
+        self.rules.iter().map(|counts| counts.penalty(agent)).sum()
     }
 
     /// Returns a lower bound on the penalty of any agent.
     pub(crate) fn min_penalty(&self) -> i64 {
-        let least = |tally: &DomainCounts| match tally.rule {
+        let min = |counts: &DomainCounts| match counts.rule {
             TopologyRule::Preferred(weight) => -weight.max(0),
             TopologyRule::Affinity
             | TopologyRule::AntiAffinity
             | TopologyRule::HardSpread { .. }
             | TopologyRule::SoftSpread => 0,
         };
-        self.rules.iter().map(least).sum()
+        self.rules.iter().map(min).sum()
     }
 }
 
 impl DomainCounts {
-    fn shift(&mut self, place: &str, by: i32) {
+    fn adjust(&mut self, domain_name: &str, by: i32) {
         match self.rule {
             TopologyRule::Affinity | TopologyRule::AntiAffinity | TopologyRule::Preferred(_) => {
-                let count = self.counts.entry(place.to_owned()).or_default();
+                let count = self.counts.entry(domain_name.to_owned()).or_default();
                 *count = count.saturating_add_signed(by);
                 if *count == 0 {
-                    self.counts.remove(place);
+                    self.counts.remove(domain_name);
                 }
             }
             TopologyRule::HardSpread { .. } | TopologyRule::SoftSpread => {
                 // Domains that are not eligible for the task are ignored.
-                let Some(count) = self.counts.get_mut(place) else {
+                let Some(count) = self.counts.get_mut(domain_name) else {
                     return;
                 };
                 let before = *count;
                 *count = before.saturating_add_signed(by);
                 let after = *count;
-                if let Some(places) = self.histogram.get_mut(&before) {
-                    *places -= 1;
-                    if *places == 0 {
+                if let Some(domain_names) = self.histogram.get_mut(&before) {
+                    *domain_names -= 1;
+                    if *domain_names == 0 {
                         self.histogram.remove(&before);
                     }
                 }
                 *self.histogram.entry(after).or_default() += 1;
             }
         }
-        self.all = self.all.saturating_add_signed(by);
+        self.total = self.total.saturating_add_signed(by);
     }
 
-    fn count(&self, place: &str) -> u32 {
-        self.counts.get(place).copied().unwrap_or_default()
+    fn count(&self, domain_name: &str) -> u32 {
+        self.counts.get(domain_name).copied().unwrap_or_default()
     }
 
     /// Returns the count of the emptiest domain.
-    fn fewest(&self) -> u32 {
+    fn min_count(&self) -> u32 {
         let fewest = self.histogram.first_key_value();
         fewest.map(|(count, _)| *count).unwrap_or_default()
     }
 
     fn admits(&self, agent: &CachedAgent) -> Result<(), AffinityViolation> {
-        let place = domain(agent, &self.key);
+        let domain_name = domain(agent, &self.key);
         let nowhere = || AffinityViolation::MissingKey(self.key.clone());
         match self.rule {
             TopologyRule::Affinity => {
-                let place = place.ok_or_else(nowhere)?;
+                let domain_name = domain_name.ok_or_else(nowhere)?;
                 // The first task of a set with affinity to itself may go anywhere.
-                if self.count(place) > 0 || self.all == 0 && self.matches_self {
+                if self.count(domain_name) > 0 || self.total == 0 && self.matches_self {
                     return Ok(());
                 }
                 Err(AffinityViolation::AffinityUnmet(
                     self.key.clone(),
-                    place.to_owned(),
+                    domain_name.to_owned(),
                 ))
             }
-            TopologyRule::AntiAffinity => match place.filter(|place| self.count(place) > 0) {
-                Some(place) => Err(AffinityViolation::AntiAffinity(
-                    self.key.clone(),
-                    place.to_owned(),
-                )),
-                None => Ok(()),
-            },
+            TopologyRule::AntiAffinity => {
+                match domain_name.filter(|domain_name| self.count(domain_name) > 0) {
+                    Some(domain_name) => Err(AffinityViolation::AntiAffinity(
+                        self.key.clone(),
+                        domain_name.to_owned(),
+                    )),
+                    None => Ok(()),
+                }
+            }
             TopologyRule::HardSpread { skew, domains } => {
-                let place = place.ok_or_else(nowhere)?;
+                let domain_name = domain_name.ok_or_else(nowhere)?;
                 let few = self.counts.len() < domains;
-                let (count, fewest) = (self.count(place), if few { 0 } else { self.fewest() });
-                if count + u32::from(self.matches_self) <= fewest.saturating_add(skew) {
+                let (count, min_count) = (
+                    self.count(domain_name),
+                    if few { 0 } else { self.min_count() },
+                );
+                if count + u32::from(self.matches_self) <= min_count.saturating_add(skew) {
                     return Ok(());
                 }
                 Err(AffinityViolation::MaxSkewExceeded {
                     key: self.key.clone(),
-                    value: place.to_owned(),
+                    value: domain_name.to_owned(),
                     count,
-                    fewest,
+                    min_count,
                     skew,
                 })
             }
@@ -368,12 +381,12 @@ impl DomainCounts {
     }
 
     fn penalty(&self, agent: &CachedAgent) -> i64 {
-        let count = domain(agent, &self.key).map_or(0, |place| self.count(place));
+        let count = domain(agent, &self.key).map_or(0, |domain_name| self.count(domain_name));
         match self.rule {
             TopologyRule::Preferred(weight) if weight > 0 => -weight * i64::from(count > 0),
             TopologyRule::Preferred(weight) => -weight * i64::from(count),
             TopologyRule::SoftSpread => {
-                UNEVEN_WEIGHT * i64::from(count.saturating_sub(self.fewest()))
+                SKEW_WEIGHT * i64::from(count.saturating_sub(self.min_count()))
             }
             TopologyRule::Affinity
             | TopologyRule::AntiAffinity
@@ -405,12 +418,12 @@ impl fmt::Display for AffinityViolation {
                 key,
                 value,
                 count,
-                fewest,
+                min_count,
                 skew,
             } => write!(
                 f,
                 "{key} {value} has {count} matching tasks; maxSkew allows {skew} more than the \
-                 minimum ({fewest})"
+                 minimum ({min_count})"
             ),
         }
     }

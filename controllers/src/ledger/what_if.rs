@@ -9,11 +9,11 @@ use crate::model::{CachedTask, ObjectKey, ReservationHold};
 impl AgentAccount {
     /// Returns a copy of the account without these tasks.
     #[must_use]
-    pub fn without<'a>(&self, tasks: impl IntoIterator<Item = &'a CachedTask>) -> Self {
+    pub fn without_tasks<'a>(&self, tasks: impl IntoIterator<Item = &'a CachedTask>) -> Self {
         let mut account = self.clone();
         for task in tasks {
-            let payer = ChargeOwner::Task(task.meta.uid.clone());
-            account.release(&payer, &task.reservation, task.charged_resources());
+            let owner = ChargeOwner::Task(task.meta.uid.clone());
+            account.release(&owner, &task.reservation, task.charged_resources());
         }
         account.recompute_free();
         account
@@ -23,19 +23,19 @@ impl AgentAccount {
     #[must_use]
     pub(crate) fn without_charge(
         &self,
-        payer: &ChargeOwner,
+        owner: &ChargeOwner,
         source: &ResourceSource,
         amount: &Resources,
     ) -> Self {
         let mut account = self.clone();
-        account.release(payer, source, amount);
+        account.release(owner, source, amount);
         account.recompute_free();
         account
     }
 
     /// Returns a copy of the account with the task added.
     #[must_use]
-    pub fn with(&self, task: &CachedTask, source: &ResourceSource) -> Self {
+    pub fn with_task(&self, task: &CachedTask, source: &ResourceSource) -> Self {
         let mut account = self.clone();
         let amount = account.resolve_request(source, &task.shape, &Ranges::default());
         account.charge(&ChargeOwner::Task(task.meta.uid.clone()), source, &amount);
@@ -45,9 +45,9 @@ impl AgentAccount {
 
     /// Returns a copy of the account with the reservation's hold set to `held`, or cleared.
     #[must_use]
-    pub(crate) fn holding(&self, reservation: &ObjectKey, held: Option<ReservationHold>) -> Self {
+    pub(crate) fn with_hold(&self, reservation: &ObjectKey, held: Option<ReservationHold>) -> Self {
         let mut account = self.clone();
-        account.hold(reservation, held);
+        account.set_hold(reservation, held);
         account.recompute_free();
         account
     }

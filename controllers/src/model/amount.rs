@@ -6,7 +6,7 @@ use manifests::resources::{Milli, Resources};
 /// Returns the sum: scalars saturate and ports are merged.
 ///
 /// Only totals over many objects can saturate, and those are only used in comparisons.
-pub fn plus(a: &Resources, b: &Resources) -> Resources {
+pub fn saturating_add(a: &Resources, b: &Resources) -> Resources {
     if let Ok(sum) = a.checked_add(b) {
         return sum;
     }

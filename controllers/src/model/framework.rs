@@ -6,11 +6,11 @@ use manifests::kinds::{self, Connection, Constraint, Demand, QueuePolicy, Schedu
 use manifests::resources::Resources;
 use serde_json::Value;
 
-use super::from::{exact, key, meta};
+use super::from::{exact_resources, key, meta};
 use super::{Cacheable, CachedAgent, CachedMeta, HasMeta, ObjectKey, ObjectName};
 
 /// The Mesos capability that a framework needs to receive offers from agents with GPUs.
-const GPUS: &str = "GPU_RESOURCES";
+const GPU_CAPABILITY: &str = "GPU_RESOURCES";
 
 /// A parsed Framework.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,7 +50,7 @@ pub struct OfferDemand {
     /// Incremented whenever the framework revives offers.
     pub revived: i64,
     /// Requirements that each offer must meet.
-    pub terms: OfferRequirements,
+    pub requirements: OfferRequirements,
 }
 
 /// Requirements that offers must meet. A change makes the outstanding offers obsolete.
@@ -76,7 +76,7 @@ impl CachedFramework {
     }
 
     /// Returns the pools for which it currently wants offers.
-    pub(crate) fn open_pools(&self) -> impl Iterator<Item = &ObjectName> {
+    pub(crate) fn unsuppressed_pools(&self) -> impl Iterator<Item = &ObjectName> {
         let listens = self.can_receive_offers() && !self.demand.suppressed;
         let pools = self.all_pools().filter(move |_| listens);
         pools.filter(|pool| !self.demand.suppressed_pools.contains(*pool))
@@ -99,7 +99,7 @@ impl CachedFramework {
 
     /// Returns the id of the stream on which it receives offers.
     #[must_use]
-    pub fn stream(&self) -> Option<&str> {
+    pub fn stream_id(&self) -> Option<&str> {
         let connection = self.status.connection.as_ref();
         connection.map(|connection| &*connection.stream)
     }
@@ -107,8 +107,8 @@ impl CachedFramework {
     /// Whether it accepts offers from this agent for this pool.
     #[must_use]
     pub(crate) fn accepts_agent(&self, agent: &CachedAgent, pool: &ObjectName) -> bool {
-        let terms = &self.demand.terms;
-        let meets = |c: &Constraint| c.holds(&agent.name, &agent.attributes);
+        let terms = &self.demand.requirements;
+        let meets = |c: &Constraint| c.is_satisfied_by(&agent.name, &agent.attributes);
         let groups = terms.constraints.get(pool);
         (terms.gpus || agent.allocatable.get("gpus").is_zero())
             && groups.is_none_or(|groups| groups.iter().any(|group| group.iter().all(meets)))
@@ -124,10 +124,10 @@ impl OfferDemand {
             suppressed: demand.suppressed,
             suppressed_pools: suppressed.map(|pool| pool.as_str().into()).collect(),
             revived: demand.revived,
-            terms: OfferRequirements {
-                minimum: exact(&demand.minimum),
-                total: (!demand.total.is_empty()).then(|| exact(&demand.total)),
-                gpus: mesos.is_none_or(|info| is_capable(info, GPUS)),
+            requirements: OfferRequirements {
+                minimum: exact_resources(&demand.minimum),
+                total: (!demand.total.is_empty()).then(|| exact_resources(&demand.total)),
+                gpus: mesos.is_none_or(|info| has_capability(info, GPU_CAPABILITY)),
                 // The Mesos API cannot express an offer that another framework may accept.
                 shared: demand.shared && mesos.is_none(),
                 constraints: constraints.collect(),
@@ -138,7 +138,7 @@ impl OfferDemand {
     /// Whether this demand may accept offers that `before` did not.
     #[must_use]
     pub(crate) fn is_wider_than(&self, before: &Self) -> bool {
-        self.terms != before.terms
+        self.requirements != before.requirements
             || self.revived != before.revived
             || before.suppressed && !self.suppressed
             || !self.suppressed_pools.is_superset(&before.suppressed_pools)
@@ -146,7 +146,7 @@ impl OfferDemand {
 }
 
 /// Whether a `FrameworkInfo` lists the capability.
-fn is_capable(info: &Value, wanted: &str) -> bool {
+fn has_capability(info: &Value, wanted: &str) -> bool {
     let capabilities = info["capabilities"].as_array().into_iter().flatten();
     let mut types = capabilities.map(|capability| &capability["type"]);
     types.any(|capability| capability == wanted)
@@ -218,7 +218,7 @@ mod tests {
     }
 
     fn open(framework: &CachedFramework) -> String {
-        let pools: Vec<&str> = framework.open_pools().map(|pool| &**pool).collect();
+        let pools: Vec<&str> = framework.unsuppressed_pools().map(|pool| &**pool).collect();
         pools.join(" ")
     }
 
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_has_to_meet_one_group_and_may_have_gpus_only_for_those_who_can_use_them() {
+    fn agent_must_match_a_constraint_group_and_gpu_capability() {
         let agent = |gpus: &str, rack: &str| {
             let object = json!({
                 "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": { "name": "n1" },
@@ -274,7 +274,7 @@ mod tests {
             |value: &str| json!({ "attribute": "rack", "operator": "In", "values": [value] });
         let groups = json!([[rack("r1"), rack("r2")], [rack("r3")]]);
         let picky = json!({ "demand": { "constraints": [{ "pool": "b", "groups": groups }] } });
-        let capable = json!({ "mesos": { "capabilities": [{ "type": GPUS }] } });
+        let capable = json!({ "mesos": { "capabilities": [{ "type": GPU_CAPABILITY }] } });
         for (spec, pool, agent, expected) in [
             (json!({}), "a", agent("1", "r1"), true),
             (json!({ "mesos": {} }), "a", agent("1", "r1"), false),

@@ -17,7 +17,7 @@ use super::{
 };
 
 /// Mesos's default `refuse_seconds`, applied to the unused part of an offer.
-const REFUSE_MS: u64 = 5_000;
+const DEFAULT_REFUSE_MS: u64 = 5_000;
 
 /// Mesos's upper limit for `refuse_seconds`.
 const REFUSE_MS_MAX: u64 = 365 * 86_400_000;
@@ -29,7 +29,7 @@ pub(super) fn meta(from: &ObjectMeta) -> CachedMeta {
         created_ms: from
             .creation_timestamp
             .as_ref()
-            .map_or(0, |t| ms(t.0.as_millisecond())),
+            .map_or(0, |t| unsigned_ms(t.0.as_millisecond())),
         deleting: from.deletion_timestamp.is_some(),
         finalizers: from.finalizers.clone().unwrap_or_default(),
         owners: from.owner_references.clone().unwrap_or_default(),
@@ -43,7 +43,7 @@ fn version(from: &ObjectMeta) -> u64 {
         .unwrap_or(0)
 }
 
-fn ms(since_1970: i64) -> u64 {
+fn unsigned_ms(since_1970: i64) -> u64 {
     u64::try_from(since_1970).unwrap_or(0)
 }
 
@@ -59,7 +59,7 @@ pub(super) fn key(from: &ObjectMeta) -> ObjectKey {
     }
 }
 
-pub(super) fn exact(list: &ResourceList) -> Resources {
+pub(super) fn exact_resources(list: &ResourceList) -> Resources {
     list.exact().unwrap_or_default()
 }
 
@@ -75,7 +75,7 @@ fn refuse_ms(seconds: Option<f64>) -> u64 {
             )]
             ((s * 1_000.0) as u64).min(REFUSE_MS_MAX)
         }
-        Some(_) | None => REFUSE_MS,
+        Some(_) | None => DEFAULT_REFUSE_MS,
     }
 }
 
@@ -94,7 +94,7 @@ impl Cacheable for CachedPool {
 
     fn parse(kind: kinds::ResourcePool, _now_ms: u64) -> Self {
         let quota = kind.spec.quota.unwrap_or_default();
-        let ceilings = exact(&quota.limits);
+        let ceilings = exact_resources(&quota.limits);
         let limits = quota.limits.iter().map(|(resource, _)| {
             (
                 canonical(resource).to_owned(),
@@ -113,7 +113,7 @@ impl Cacheable for CachedPool {
             preemption: kind.spec.preemption,
             defragments: kind.spec.defragment,
             lends: quota.lend,
-            guarantees: exact(&quota.guarantees).without_ports(),
+            guarantees: exact_resources(&quota.guarantees).without_ports(),
             limits: limits.collect(),
             namespaces: kind.spec.namespaces,
             status: kind.status.unwrap_or_default(),
@@ -145,7 +145,7 @@ impl Cacheable for CachedTask {
     fn parse(mut kind: kinds::Task, now_ms: u64) -> Self {
         let (mut spec, status) = (kind.spec, kind.status.unwrap_or_default());
         let key = key(&kind.metadata);
-        let (resources, fault) = match spec.resources.exact() {
+        let (resources, request_error) = match spec.resources.exact() {
             Ok(resources) => (resources, None),
             Err(problems) => (
                 Resources::default(),
@@ -158,24 +158,25 @@ impl Cacheable for CachedTask {
         let bound = status.process.as_ref().filter(changed);
         let retry_at_ms = lifecycle::should_retry(&spec, &status, now_ms);
         let labels = kind.metadata.labels.take().unwrap_or_default();
-        let (needs, rules) = (AbilitySet::needed(&spec), placement_rules(&mut spec));
+        let (required_abilities, rules) =
+            (AbilitySet::required_by(&spec), placement_rules(&mut spec));
         Self {
             retries_now: retry_at_ms.is_some_and(|at| at <= now_ms)
                 && kind.metadata.deletion_timestamp.is_none(),
-            bound: bound.map(|process| exact(&process.resources)),
+            bound_resources: bound.map(|process| exact_resources(&process.resources)),
             outdated: idle && lifecycle::is_outdated(&spec, &status),
             retry_at_ms,
-            lost_timeout: lifecycle::UnreachableTimeout::of(&spec),
-            counts_from: lifecycle::counts_from(&status),
-            overlong_ms: lifecycle::overlong_backoff(&spec, &status, now_ms),
+            unreachable_timeout: lifecycle::UnreachableTimeout::from_spec(&spec),
+            retry_base_attempt: lifecycle::retry_count_start(&status),
+            capped_backoff_end_ms: lifecycle::overlong_backoff(&spec, &status, now_ms),
             meta: meta(&kind.metadata),
             framework: key.sibling(&spec.framework),
             shape: Arc::new(TaskShape {
                 id: 0,
                 resources,
-                ports: HostPortRequest::of(&spec),
+                ports: HostPortRequest::from_spec(&spec),
                 constraints: spec.constraints,
-                needs,
+                required_abilities,
                 rules,
             }),
             priority: spec.priority,
@@ -192,14 +193,18 @@ impl Cacheable for CachedTask {
             pool: spec.pool.map(Into::into),
             mesos: spec.mesos.map(|_| MesosAckState {
                 all_acked: status.updates.is_empty(),
-                finished_ms: status.finished_at.map_or(0, |t| ms(t.0.as_millisecond())),
+                finished_ms: status
+                    .finished_at
+                    .map_or(0, |t| unsigned_ms(t.0.as_millisecond())),
             }),
             state: status.state,
             attempt: status.attempt,
-            not_before_ms: status.not_before.map_or(0, |t| ms(t.0.as_millisecond())),
+            not_before_ms: status
+                .not_before
+                .map_or(0, |t| unsigned_ms(t.0.as_millisecond())),
             killed: spec.killed,
-            waiting: status.waiting.as_ref().map(Explanation::fingerprint),
-            fault,
+            explanation_hash: status.waiting.as_ref().map(Explanation::fingerprint),
+            request_error,
             status_text: status.message.or(status.reason),
             exit_code: status.exit_code,
             key,
@@ -211,7 +216,7 @@ impl Cacheable for CachedTask {
         if let Some(shape) = Arc::get_mut(&mut self.shape) {
             shapes.attach_labels(shape, &self.key.namespace, &self.labels);
         }
-        let same = known.filter(|known| known.shape.is_like(&self.shape));
+        let same = known.filter(|known| known.shape.is_equivalent(&self.shape));
         self.shape = same.map_or_else(
             || shapes.intern(&self.shape),
             |known| Arc::clone(&known.shape),
@@ -250,13 +255,16 @@ impl Cacheable for CachedReservation {
             count: usize::try_from(kind.spec.count).unwrap_or(usize::MAX),
             exclusive: kind.spec.exclusive,
             drain: kind.spec.drain,
-            from: kind.spec.from.map(|from| {
+            parent: kind.spec.from.map(|from| {
                 let sibling = || super::from::key(&kind.metadata).sibling(&from);
                 ObjectKey::parse(&from).unwrap_or_else(sibling)
             }),
-            expires_ms: kind.spec.expires_at.map(|t| ms(t.0.as_millisecond())),
+            expires_ms: kind
+                .spec
+                .expires_at
+                .map(|t| unsigned_ms(t.0.as_millisecond())),
             attributes: kind.spec.agent_selector.match_attributes,
-            resources: exact(&kind.spec.resources),
+            resources: exact_resources(&kind.spec.resources),
             status: kind.status.unwrap_or_default(),
         }
     }
@@ -280,10 +288,10 @@ impl Cacheable for CachedOffer {
             accepted_by: status.accepted_by.as_ref().map(|of| key.sibling(of)),
             pool: spec.pool.as_str().into(),
             agent: spec.agent.as_str().into(),
-            resources: exact(resources),
+            resources: exact_resources(resources),
             accepted_with: status.accepted_with.map(|name| key.sibling(&name)),
             reservation: spec.reservation.as_deref().and_then(ObjectKey::parse),
-            expires_ms: spec.expires_at.map(|t| ms(t.0.as_millisecond())),
+            expires_ms: spec.expires_at.map(|t| unsigned_ms(t.0.as_millisecond())),
             phase: status.phase,
             launched: status.launched,
             refuse_ms: refuse_ms(status.refuse_seconds),
@@ -308,7 +316,7 @@ impl Cacheable for CachedAgent {
             phase: status.phase,
             since_ms: status
                 .since
-                .map_or(now_ms, |t| ms(t.0.as_millisecond()).min(now_ms)),
+                .map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms)),
             boot_id: status.boot_id,
             unschedulable: kind.spec.unschedulable,
             attributes: kind.spec.attributes,
@@ -323,11 +331,11 @@ impl Cacheable for CachedAgent {
                 .map(|one| {
                     (
                         one.pool.as_str().into(),
-                        exact(&one.resources).without_ports(),
+                        exact_resources(&one.resources).without_ports(),
                     )
                 })
                 .collect(),
-            allocatable: exact(usable),
+            allocatable: exact_resources(usable),
             conditions: status.conditions,
             cluster: status.cluster,
         }
@@ -342,7 +350,7 @@ mod tests {
     use crate::object_cache::{KindCache, ListWatchEvent};
 
     #[test]
-    fn only_a_task_that_has_just_ended_keeps_its_place() {
+    fn only_a_just_terminated_task_keeps_its_resources() {
         for (states, keeps) in [
             (vec!["Running", "Killed"], true),
             (vec!["Running", "Killed", "Killed"], true),

@@ -66,7 +66,7 @@ pub trait CacheKey: Ord + Clone + Debug {
     fn of(key: &ObjectKey) -> &Self;
 
     /// Returns the full key. The namespace is empty for a cluster-scoped object.
-    fn full(&self) -> ObjectKey;
+    fn to_object_key(&self) -> ObjectKey;
 }
 
 impl CacheKey for ObjectKey {
@@ -74,7 +74,7 @@ impl CacheKey for ObjectKey {
         key
     }
 
-    fn full(&self) -> ObjectKey {
+    fn to_object_key(&self) -> ObjectKey {
         self.clone()
     }
 }
@@ -84,7 +84,7 @@ impl CacheKey for ObjectName {
         &key.name
     }
 
-    fn full(&self) -> ObjectKey {
+    fn to_object_key(&self) -> ObjectKey {
         ObjectKey::new("", self)
     }
 }

@@ -17,7 +17,7 @@ use manifests::resources::Resources;
 use super::{HasMeta, ObjectKey, ObjectName, TaskShape};
 
 /// Reason on an agent's `Ready` condition when the agent shuts down and stops its tasks.
-const STOPPED: &str = "Stopped";
+const STOPPED_REASON: &str = "Stopped";
 
 /// The metadata that all cached objects have.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -91,7 +91,7 @@ pub struct CachedTask {
     /// The inputs to placement. The cache interns them across tasks.
     pub shape: Arc<TaskShape>,
     /// The resources charged for the current or last run, if the spec has changed since.
-    pub bound: Option<Resources>,
+    pub bound_resources: Option<Resources>,
     /// Higher values go first in a `Priority` queue.
     pub priority: i32,
     /// The price that the task bids for its resources.
@@ -124,7 +124,7 @@ pub struct CachedTask {
     /// Earliest time at which it may be placed.
     pub not_before_ms: u64,
     /// Set if the current backoff is longer than the spec allows: the time at which it should end.
-    pub overlong_ms: Option<u64>,
+    pub capped_backoff_end_ms: Option<u64>,
     /// Whether the last run was started from an older spec.
     pub outdated: bool,
     /// Whether `spec.killed` is set.
@@ -132,16 +132,16 @@ pub struct CachedTask {
     /// When to retry, if the run has ended and another follows.
     pub retry_at_ms: Option<u64>,
     /// How long the task tolerates an unreachable agent.
-    pub lost_timeout: UnreachableTimeout,
+    pub unreachable_timeout: UnreachableTimeout,
     /// Set if the last run was lost with its agent: the attempt from which `retry` starts counting.
-    pub counts_from: Option<u32>,
+    pub retry_base_attempt: Option<u32>,
     /// The run just ended and is retried immediately. Its resources stay charged until the task is
     /// pending again.
     pub retries_now: bool,
     /// Hash of the explanation in `status.waiting`.
-    pub waiting: Option<u64>,
+    pub explanation_hash: Option<u64>,
     /// The error, if its resource request is invalid.
-    pub fault: Option<String>,
+    pub request_error: Option<String>,
     /// The status message of the current or last run, or else its reason.
     pub status_text: Option<String>,
     /// Exit code of the last run.
@@ -170,12 +170,14 @@ impl CachedTask {
     /// run.
     #[must_use]
     pub fn charged_resources(&self) -> &Resources {
-        self.bound.as_ref().unwrap_or(&self.shape.resources)
+        self.bound_resources
+            .as_ref()
+            .unwrap_or(&self.shape.resources)
     }
 
     /// Whether the task is pending and eligible for placement.
     #[must_use]
-    pub fn is_waiting(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         self.state == TaskState::Pending && !self.meta.deleting && !self.killed
     }
 }
@@ -237,7 +239,7 @@ pub struct CachedReservation {
     /// Whether tasks already on these agents are evicted.
     pub drain: bool,
     /// The parent reservation that this one refines.
-    pub from: Option<ObjectKey>,
+    pub parent: Option<ObjectKey>,
     /// Expiry time in Unix milliseconds.
     pub expires_ms: Option<u64>,
     /// Attributes an agent must have.
@@ -354,7 +356,7 @@ impl CachedAgent {
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         let stopped = |c: &Condition| {
-            c.kind == "Ready" && c.status == "False" && c.reason.as_deref() == Some(STOPPED)
+            c.kind == "Ready" && c.status == "False" && c.reason.as_deref() == Some(STOPPED_REASON)
         };
         self.conditions.iter().any(stopped)
     }

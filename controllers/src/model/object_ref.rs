@@ -63,7 +63,7 @@ pub struct PartialObject {
 impl PartialObject {
     /// Builds the value from an object's metadata.
     #[must_use]
-    pub fn of(metadata: &ObjectMeta) -> Self {
+    pub fn from_metadata(metadata: &ObjectMeta) -> Self {
         Self {
             key: from::key(metadata),
             meta: from::meta(metadata),
@@ -73,7 +73,7 @@ impl PartialObject {
     /// Whether the garbage collector must track the object: it has owners, or is terminating with
     /// finalizers.
     #[must_use]
-    pub(crate) fn matters(&self) -> bool {
+    pub(crate) fn is_gc_relevant(&self) -> bool {
         !self.meta.owners.is_empty() || self.meta.deleting && !self.meta.finalizers.is_empty()
     }
 }

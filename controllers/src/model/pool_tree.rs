@@ -1,7 +1,7 @@
 //! Pools form a tree by their dotted names: `eng.batch` is a child of `eng`.
 
 /// Returns the pool and its ancestors: `eng.batch.night`, `eng.batch`, `eng`.
-pub fn lineage(pool: &str) -> impl Iterator<Item = &str> {
+pub fn self_and_ancestors(pool: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(pool), |name| {
         name.rsplit_once('.').map(|(parent, _)| parent)
     })
@@ -24,6 +24,6 @@ mod tests {
         assert!(is_within("eng.batch", "eng"));
         assert!(!is_within("engine", "eng"));
         assert!(!is_within("eng", "eng.batch"));
-        assert!(lineage("a.b.c").eq(["a.b.c", "a.b", "a"]));
+        assert!(self_and_ancestors("a.b.c").eq(["a.b.c", "a.b", "a"]));
     }
 }

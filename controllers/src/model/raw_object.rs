@@ -15,7 +15,7 @@ pub struct RawObject<K> {
     /// Object metadata.
     pub meta: CachedMeta,
     /// The object.
-    pub kind: K,
+    pub object: K,
 }
 
 impl<K: Debug> HasMeta for RawObject<K> {
@@ -41,11 +41,11 @@ where
 {
     type Kind = K;
 
-    fn parse(kind: K, _now_ms: u64) -> Self {
+    fn parse(object: K, _now_ms: u64) -> Self {
         Self {
-            key: from::key(kind.meta()),
-            meta: from::meta(kind.meta()),
-            kind,
+            key: from::key(object.meta()),
+            meta: from::meta(object.meta()),
+            object,
         }
     }
 }

@@ -15,7 +15,7 @@ use super::ObjectName;
 type ShapeLabels = BTreeMap<String, String>;
 
 /// Unused shapes are dropped once this many are interned.
-const KNOWN_MAX: usize = 4_096;
+const INTERNED_MAX: usize = 4_096;
 
 /// Maximum number of anti-affinity label keys to track, so that tasks with ever new keys cannot
 /// exhaust memory.
@@ -33,7 +33,7 @@ pub struct TaskShape {
     /// Constraints on agent attributes.
     pub constraints: Vec<Constraint>,
     /// Features that the agent must support.
-    pub needs: AbilitySet,
+    pub required_abilities: AbilitySet,
     /// Additional placement rules. Most tasks have none.
     pub rules: Option<Box<PlacementRules>>,
 }
@@ -57,27 +57,27 @@ pub struct PlacementRules {
 
 impl PlacementRules {
     /// Returns the label keys that the task's own selectors use.
-    fn keys(&self) -> BTreeSet<String> {
+    fn label_keys(&self) -> BTreeSet<String> {
         let affinity = self.affinity.as_ref();
-        let near = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
-        let apart = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
+        let pod_affinity = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
+        let anti_affinity = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
         let required = [
-            near.and_then(|near| {
-                let terms = &near.required_during_scheduling_ignored_during_execution;
+            pod_affinity.and_then(|pod_affinity| {
+                let terms = &pod_affinity.required_during_scheduling_ignored_during_execution;
                 terms.as_ref()
             }),
-            apart.and_then(|apart| {
-                let terms = &apart.required_during_scheduling_ignored_during_execution;
+            anti_affinity.and_then(|anti_affinity| {
+                let terms = &anti_affinity.required_during_scheduling_ignored_during_execution;
                 terms.as_ref()
             }),
         ];
         let preferred = [
-            near.and_then(|near| {
-                let terms = &near.preferred_during_scheduling_ignored_during_execution;
+            pod_affinity.and_then(|pod_affinity| {
+                let terms = &pod_affinity.preferred_during_scheduling_ignored_during_execution;
                 terms.as_ref()
             }),
-            apart.and_then(|apart| {
-                let terms = &apart.preferred_during_scheduling_ignored_during_execution;
+            anti_affinity.and_then(|anti_affinity| {
+                let terms = &anti_affinity.preferred_during_scheduling_ignored_during_execution;
                 terms.as_ref()
             }),
         ];
@@ -86,12 +86,18 @@ impl PlacementRules {
         let terms = terms.chain(preferred.map(|one| &one.pod_affinity_term));
         let mut all = BTreeSet::new();
         for term in terms {
-            all.extend(term.label_selector.iter().flat_map(keys).cloned());
+            all.extend(term.label_selector.iter().flat_map(selector_keys).cloned());
             all.extend(term.match_label_keys.iter().flatten().cloned());
             all.extend(term.mismatch_label_keys.iter().flatten().cloned());
         }
         for spread in &self.spread {
-            all.extend(spread.label_selector.iter().flat_map(keys).cloned());
+            all.extend(
+                spread
+                    .label_selector
+                    .iter()
+                    .flat_map(selector_keys)
+                    .cloned(),
+            );
             all.extend(spread.match_label_keys.iter().flatten().cloned());
         }
         all
@@ -99,7 +105,7 @@ impl PlacementRules {
 }
 
 /// Returns the label keys that the selector uses.
-fn keys(selector: &LabelSelector) -> impl Iterator<Item = &String> {
+fn selector_keys(selector: &LabelSelector) -> impl Iterator<Item = &String> {
     let equal = selector.match_labels.iter().flatten();
     let more = selector.match_expressions.iter().flatten();
     equal.map(|(key, _)| key).chain(more.map(|one| &one.key))
@@ -108,11 +114,11 @@ fn keys(selector: &LabelSelector) -> impl Iterator<Item = &String> {
 impl TaskShape {
     /// Whether both shapes are equal apart from their ids.
     #[must_use]
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
         self.resources == other.resources
             && self.ports == other.ports
             && self.constraints == other.constraints
-            && self.needs == other.needs
+            && self.required_abilities == other.required_abilities
             && self.rules == other.rules
     }
 }
@@ -120,8 +126,8 @@ impl TaskShape {
 /// Interns the shapes of all tasks.
 #[derive(Debug, Default)]
 pub struct ShapeInterner {
-    known: BTreeMap<String, Arc<TaskShape>>,
-    last: u64,
+    interned: BTreeMap<String, Arc<TaskShape>>,
+    last_id: u64,
     /// Label keys that some task's anti-affinity selects on.
     anti_affinity_keys: BTreeSet<String>,
 }
@@ -138,19 +144,19 @@ impl ShapeInterner {
     ) {
         let rules = shape.rules.as_deref();
         let affinity = rules.and_then(|rules| rules.affinity.as_ref());
-        let apart = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
-        let required = apart.and_then(|apart| {
-            let terms = &apart.required_during_scheduling_ignored_during_execution;
+        let anti_affinity = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
+        let required = anti_affinity.and_then(|anti_affinity| {
+            let terms = &anti_affinity.required_during_scheduling_ignored_during_execution;
             terms.as_deref()
         });
         let required = required.into_iter().flatten();
         let selectors = required.filter_map(|term| term.label_selector.as_ref());
         let capacity = ANTI_AFFINITY_KEYS_MAX.saturating_sub(self.anti_affinity_keys.len());
-        let anti_affinity_keys = selectors.flat_map(keys).cloned();
+        let anti_affinity_keys = selectors.flat_map(selector_keys).cloned();
         self.anti_affinity_keys
             .extend(anti_affinity_keys.take(capacity));
         let chooses = rules.is_some_and(|w| w.affinity.is_some() || !w.spread.is_empty());
-        let own = rules.map(PlacementRules::keys).unwrap_or_default();
+        let own = rules.map(PlacementRules::label_keys).unwrap_or_default();
         let kept = labels.iter();
         let kept =
             kept.filter(|(key, _)| self.anti_affinity_keys.contains(*key) || own.contains(*key));
@@ -168,29 +174,30 @@ impl ShapeInterner {
             resources,
             ports,
             constraints,
-            needs,
+            required_abilities,
             rules,
             ..
         } = shape;
         let mut text = format!(
-            "{resources}|{} {}|{constraints:?}|{needs:?}",
-            ports.named, ports.any
+            "{resources}|{} {}|{constraints:?}|{required_abilities:?}",
+            ports.fixed, ports.dynamic
         );
         if let Some(rules) = rules {
             text.push_str(&format!("|{rules:?}"));
         }
-        if let Some(known) = self.known.get(&text) {
+        if let Some(known) = self.interned.get(&text) {
             return Arc::clone(known);
         }
-        if self.known.len() >= KNOWN_MAX {
-            self.known.retain(|_, known| Arc::strong_count(known) > 1);
+        if self.interned.len() >= INTERNED_MAX {
+            self.interned
+                .retain(|_, known| Arc::strong_count(known) > 1);
         }
-        self.last += 1;
+        self.last_id += 1;
         let shape = Arc::new(TaskShape {
-            id: self.last,
+            id: self.last_id,
             ..shape.clone()
         });
-        self.known.insert(text, Arc::clone(&shape));
+        self.interned.insert(text, Arc::clone(&shape));
         shape
     }
 }

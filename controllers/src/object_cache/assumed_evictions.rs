@@ -15,30 +15,30 @@ use crate::model::{CachedTask, ObjectKey};
 pub(crate) struct AssumedEvictions(Arc<Mutex<BTreeMap<ObjectKey, u64>>>);
 
 impl AssumedEvictions {
-    fn list(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, u64>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, u64>> {
         // No holder of the lock can panic in the middle of an update.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records the decision to evict this task.
-    pub(crate) fn note(&self, task: &CachedTask) {
-        self.list().insert(task.key.clone(), task.meta.version);
+    pub(crate) fn insert(&self, task: &CachedTask) {
+        self.lock().insert(task.key.clone(), task.meta.version);
     }
 
     /// Drops the entry after the eviction was rejected.
-    pub(crate) fn forget(&self, task: &ObjectKey) {
-        self.list().remove(task);
+    pub(crate) fn remove(&self, task: &ObjectKey) {
+        self.lock().remove(task);
     }
 
     /// Whether this version of the task is being evicted.
     #[must_use]
-    pub(crate) fn has(&self, task: &CachedTask) -> bool {
-        self.list().get(&task.key) == Some(&task.meta.version)
+    pub(crate) fn contains(&self, task: &CachedTask) -> bool {
+        self.lock().get(&task.key) == Some(&task.meta.version)
     }
 
     /// Drops the entries whose task has changed or been deleted.
-    pub(crate) fn refresh(&self, cache: &ObjectCache) {
-        self.list().retain(|key, version| {
+    pub(crate) fn prune(&self, cache: &ObjectCache) {
+        self.lock().retain(|key, version| {
             let task = cache.tasks.get(key);
             task.is_some_and(|task| task.meta.version == *version)
         });

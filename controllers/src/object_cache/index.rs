@@ -14,19 +14,19 @@ use crate::model::{
 pub(super) struct CacheIndex {
     active: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
     members: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
-    parts: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
+    nested: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
     topology: u64,
 }
 
 impl ObjectCache {
     /// Returns the tasks that hold resources on the agent.
     pub(crate) fn tasks_on(&self, agent: &str) -> impl Iterator<Item = &Arc<CachedTask>> {
-        self.found(self.index.active.get(agent))
+        self.lookup_tasks(self.index.active.get(agent))
     }
 
     /// Returns the tasks that the group owns.
     pub(crate) fn members_of(&self, group: &ObjectKey) -> impl Iterator<Item = &Arc<CachedTask>> {
-        let named = self.found(self.index.members.get(group));
+        let named = self.lookup_tasks(self.index.members.get(group));
         named.filter(|task| self.group_of(task).is_some())
     }
 
@@ -40,11 +40,11 @@ impl ObjectCache {
     /// Returns a counter that increases when an agent is added or removed, or its attributes or
     /// schedulability change.
     #[must_use]
-    pub(crate) fn topology(&self) -> u64 {
+    pub(crate) fn topology_version(&self) -> u64 {
         self.index.topology
     }
 
-    fn found<'a>(
+    fn lookup_tasks<'a>(
         &'a self,
         keys: Option<&'a BTreeSet<ObjectKey>>,
     ) -> impl Iterator<Item = &'a Arc<CachedTask>> {
@@ -55,30 +55,30 @@ impl ObjectCache {
 
 impl CacheIndex {
     pub(super) fn observe_agent(&mut self, delta: &ObjectDelta<CachedAgent>) {
-        let place = |agent: &Option<Arc<CachedAgent>>| {
+        let topology_of = |agent: &Option<Arc<CachedAgent>>| {
             let agent = agent.as_ref()?;
             Some((agent.attributes.clone(), agent.is_schedulable()))
         };
-        if place(&delta.old) != place(&delta.new) {
+        if topology_of(&delta.old) != topology_of(&delta.new) {
             self.topology += 1;
         }
     }
 
     pub(super) fn observe_reservation(&mut self, delta: &ObjectDelta<CachedReservation>) {
         if let Some(old) = &delta.old {
-            unlink(&mut self.parts, old.from.as_ref(), &old.key);
+            unlink(&mut self.nested, old.parent.as_ref(), &old.key);
         }
         if let Some(new) = &delta.new
-            && let Some(from) = &new.from
+            && let Some(from) = &new.parent
         {
-            let parts = self.parts.entry(from.clone()).or_default();
+            let parts = self.nested.entry(from.clone()).or_default();
             parts.insert(new.key.clone());
         }
     }
 
     /// Returns the reservations nested in this one, on any agent.
-    pub(super) fn parts_of(&self, outer: &ObjectKey) -> impl Iterator<Item = &ObjectKey> {
-        self.parts.get(outer).into_iter().flatten()
+    pub(super) fn nested_in(&self, outer: &ObjectKey) -> impl Iterator<Item = &ObjectKey> {
+        self.nested.get(outer).into_iter().flatten()
     }
 
     pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedTask>) {

@@ -18,7 +18,7 @@ pub enum ListWatchEvent<K> {
     /// The object was listed, added or modified.
     Item(Box<K>),
     /// The object was deleted.
-    Gone(Box<K>),
+    Deleted(Box<K>),
     /// The list is complete as of this resourceVersion.
     Synced(u64),
 }
@@ -33,7 +33,7 @@ impl ListWatchEvent<&Value> {
         Ok(match self {
             Self::Reset => ListWatchEvent::Reset,
             Self::Item(object) => ListWatchEvent::Item(read(*object)?),
-            Self::Gone(object) => ListWatchEvent::Gone(read(*object)?),
+            Self::Deleted(object) => ListWatchEvent::Deleted(read(*object)?),
             Self::Synced(version) => ListWatchEvent::Synced(version),
         })
     }
@@ -60,7 +60,7 @@ impl<T> ObjectDelta<T> {
     }
 
     /// Iterates over the versions that are present, old first.
-    pub fn both(&self) -> impl Iterator<Item = &Arc<T>> {
+    pub fn versions(&self) -> impl Iterator<Item = &Arc<T>> {
         [&self.old, &self.new].into_iter().flatten()
     }
 }
@@ -73,7 +73,7 @@ pub struct KindCache<T: HasMeta> {
     /// completes.
     generation: u64,
     /// The resourceVersion of the last complete list.
-    listed: Option<u64>,
+    list_version: Option<u64>,
 }
 
 impl<T: HasMeta> Default for KindCache<T> {
@@ -81,7 +81,7 @@ impl<T: HasMeta> Default for KindCache<T> {
         Self {
             entries: BTreeMap::new(),
             generation: 0,
-            listed: None,
+            list_version: None,
         }
     }
 }
@@ -90,14 +90,14 @@ impl<T: HasMeta> KindCache<T> {
     /// Whether a list has completed.
     #[must_use]
     pub(crate) fn synced(&self) -> bool {
-        self.listed.is_some()
+        self.list_version.is_some()
     }
 
     /// Returns the resourceVersion of the last complete list. The cache reflects all changes up to
     /// it.
     #[must_use]
-    pub fn listed(&self) -> u64 {
-        self.listed.unwrap_or(0)
+    pub fn list_version(&self) -> u64 {
+        self.list_version.unwrap_or(0)
     }
 
     /// Returns the object with this key.
@@ -114,7 +114,7 @@ impl<T: HasMeta> KindCache<T> {
     }
 
     /// Iterates in key order, starting at `first`.
-    pub fn since(&self, first: &T::Key) -> impl Iterator<Item = &Arc<T>> {
+    pub fn iter_from(&self, first: &T::Key) -> impl Iterator<Item = &Arc<T>> {
         let entries = self.entries.range(first.clone()..);
         entries.map(|(_, (_, value))| value)
     }
@@ -137,7 +137,7 @@ impl<T: HasMeta> KindCache<T> {
     }
 
     /// Inserts or updates an object. Returns `None` if a newer version is already cached.
-    pub fn put(&mut self, value: T) -> Option<ObjectDelta<T>> {
+    pub fn upsert(&mut self, value: T) -> Option<ObjectDelta<T>> {
         let generation = self.generation;
         match self.entries.entry(value.key().clone()) {
             Entry::Occupied(mut known) => {
@@ -172,8 +172,8 @@ impl<T: HasMeta> KindCache<T> {
     }
 
     /// Completes a list, and removes the objects that it did not include.
-    pub fn sync(&mut self, version: u64) -> Vec<ObjectDelta<T>> {
-        self.listed = Some(version);
+    pub fn finish_list(&mut self, version: u64) -> Vec<ObjectDelta<T>> {
+        self.list_version = Some(version);
         let stale = |(_, (seen, _)): &(&T::Key, &(u64, Arc<T>))| *seen < self.generation;
         let gone = self.entries.iter().filter(stale);
         let gone: Vec<T::Key> = gone.map(|(key, _)| key.clone()).collect();
@@ -198,10 +198,10 @@ impl<T: Cacheable> KindCache<T> {
                 let mut object = T::parse(*kind, now_ms);
                 let known = self.get(object.key()).map(|known| &**known);
                 object.intern(known, shapes);
-                self.put(object)
+                self.upsert(object)
             }
-            ListWatchEvent::Gone(kind) => self.remove(T::parse(*kind, now_ms).key()),
-            ListWatchEvent::Synced(version) => return self.sync(version),
+            ListWatchEvent::Deleted(kind) => self.remove(T::parse(*kind, now_ms).key()),
+            ListWatchEvent::Synced(version) => return self.finish_list(version),
         };
         delta.into_iter().collect()
     }

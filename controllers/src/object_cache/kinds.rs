@@ -165,10 +165,10 @@ pub(crate) trait KindVisitor {
 /// Returns a reference to a cached object.
 #[must_use]
 pub(crate) fn object_ref<T: Cacheable>(object: &T) -> ObjectRef {
-    let known = RESOURCE_TYPES.iter().find(|sort| is::<T>(sort));
+    let known = RESOURCE_TYPES.iter().find(|candidate| is::<T>(candidate));
     ObjectRef {
         resource_type: known.map_or_else(|| Arc::new(resource_type::<T>()), Arc::clone),
-        key: object.key().full(),
+        key: object.key().to_object_key(),
     }
 }
 

@@ -7,12 +7,12 @@ use crate::model::{CachedReservation, ReservationHold};
 
 impl ObjectCache {
     /// Returns the reservations nested in this one on the agent.
-    pub(crate) fn parts_of<'a>(
+    pub(crate) fn nested_in<'a>(
         &'a self,
         outer: &'a CachedReservation,
         agent: &'a str,
     ) -> impl Iterator<Item = &'a Arc<CachedReservation>> {
-        let parts = self.index.parts_of(&outer.key);
+        let parts = self.index.nested_in(&outer.key);
         let parts = parts.filter_map(move |key| self.reservations.get(key));
         parts.filter(move |part| part.is_on(agent))
     }
@@ -20,15 +20,15 @@ impl ObjectCache {
     /// Returns what the reservation itself holds on the agent, excluding its nested reservations. A
     /// change of a nested reservation therefore also changes its parent's hold.
     #[must_use]
-    pub fn held(&self, of: &CachedReservation, agent: &str) -> ReservationHold {
-        let parts = self.parts_of(of, agent);
-        let resources = parts.fold(of.resources.clone(), |left, part| {
+    pub fn hold_on(&self, reservation: &CachedReservation, agent: &str) -> ReservationHold {
+        let parts = self.nested_in(reservation, agent);
+        let resources = parts.fold(reservation.resources.clone(), |left, part| {
             left.saturating_sub(&part.resources)
         });
         ReservationHold {
-            pool: of.pool.clone(),
+            pool: reservation.pool.clone(),
             resources,
-            exclusive: of.exclusive,
+            exclusive: reservation.exclusive,
         }
     }
 }

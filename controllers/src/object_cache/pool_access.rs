@@ -12,13 +12,15 @@ use k8s_openapi::api::core::v1::Namespace;
 use manifests::kinds::pool::POOLS_ANNOTATION;
 
 use super::{CacheChange, ObjectCache, ObjectDelta};
-use crate::model::{CachedFramework, CachedPool, ObjectName, RawObject, is_within, lineage};
+use crate::model::{
+    CachedFramework, CachedPool, ObjectName, RawObject, is_within, self_and_ancestors,
+};
 
 /// Why a namespace may not use a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PoolDenied<'a> {
     /// The pool is restricted to other namespaces.
-    Closed(&'a str),
+    Restricted(&'a str),
     /// The namespace is confined to other pools.
     Confined(&'a str),
 }
@@ -26,7 +28,7 @@ pub(crate) enum PoolDenied<'a> {
 impl fmt::Display for PoolDenied<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Closed(pool) => write!(
+            Self::Restricted(pool) => write!(
                 f,
                 "this namespace may not use pool {pool}, which is for other namespaces (`spec.namespaces`)"
             ),
@@ -56,7 +58,7 @@ impl NamespacePoolIndex {
 }
 
 fn annotation(namespace: Option<&RawObject<Namespace>>) -> Option<&String> {
-    let annotations = namespace?.kind.metadata.annotations.as_ref()?;
+    let annotations = namespace?.object.metadata.annotations.as_ref()?;
     annotations.get(POOLS_ANNOTATION)
 }
 
@@ -64,7 +66,7 @@ impl ObjectCache {
     /// Returns the namespace list of the pool or its nearest ancestor that has one.
     #[must_use]
     pub(crate) fn namespaces_of(&self, pool: &str) -> Option<&[String]> {
-        let pools = lineage(pool).filter_map(|name| self.pools.get(name));
+        let pools = self_and_ancestors(pool).filter_map(|name| self.pools.get(name));
         let mut lists = pools.map(|pool| pool.namespaces.as_slice());
         lists.find(|list| !list.is_empty())
     }
@@ -78,7 +80,7 @@ impl ObjectCache {
             return Some(PoolDenied::Confined(pool));
         }
         let named = self.namespaces_of(pool)?;
-        (!named.iter().any(|one| one == namespace)).then_some(PoolDenied::Closed(pool))
+        (!named.iter().any(|one| one == namespace)).then_some(PoolDenied::Restricted(pool))
     }
 
     /// Returns the pool if it exists and the framework's namespace may use it.
@@ -113,11 +115,11 @@ impl CacheChange {
     /// Whether the change may affect which namespaces may use which pools.
     #[must_use]
     pub(crate) fn alters_pool_access(&self) -> bool {
-        fn named(pool: Option<&CachedPool>) -> &[String] {
+        fn namespaces(pool: Option<&CachedPool>) -> &[String] {
             pool.map_or(&[], |pool| &pool.namespaces)
         }
         if let Self::Pool(delta) = self {
-            return named(delta.old.as_deref()) != named(delta.new.as_deref());
+            return namespaces(delta.old.as_deref()) != namespaces(delta.new.as_deref());
         }
         matches!(self, Self::Namespace(delta)
             if annotation(delta.old.as_deref()) != annotation(delta.new.as_deref()))

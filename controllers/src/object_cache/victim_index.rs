@@ -18,7 +18,7 @@ pub(crate) struct VictimRank {
 impl VictimRank {
     /// Returns the rank of a task.
     #[must_use]
-    pub(crate) fn of(task: &CachedTask) -> Self {
+    pub(crate) fn from_task(task: &CachedTask) -> Self {
         let rules = task.shape.rules.as_ref();
         Self {
             non_revocable: !rules.is_some_and(|rules| rules.revocable),
@@ -45,25 +45,25 @@ impl ObjectCache {
     /// Returns a counter that increases whenever a task joins or leaves an agent, or changes its
     /// priority.
     #[must_use]
-    pub(crate) fn turnover(&self) -> u64 {
+    pub(crate) fn task_churn(&self) -> u64 {
         self.ranks.changes
     }
 }
 
 impl VictimIndex {
     pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedTask>) {
-        let place = |task: &CachedTask| {
+        let rank_and_agent = |task: &CachedTask| {
             let agent = task.agent.clone().filter(|_| task.is_active())?;
-            Some((VictimRank::of(task), agent))
+            Some((VictimRank::from_task(task), agent))
         };
-        let old = delta.old.as_deref().and_then(place);
-        let new = delta.new.as_deref().and_then(place);
+        let old = delta.old.as_deref().and_then(rank_and_agent);
+        let new = delta.new.as_deref().and_then(rank_and_agent);
         if old == new {
             return;
         }
         self.changes += 1;
         if let Some((rank, agent)) = old {
-            self.leave(rank, &agent);
+            self.remove(rank, &agent);
         }
         if let Some((rank, agent)) = new {
             let agents = self.agents.entry(rank).or_default();
@@ -71,7 +71,7 @@ impl VictimIndex {
         }
     }
 
-    fn leave(&mut self, rank: VictimRank, agent: &ObjectName) {
+    fn remove(&mut self, rank: VictimRank, agent: &ObjectName) {
         let Some(agents) = self.agents.get_mut(&rank) else {
             return;
         };

@@ -28,28 +28,28 @@ struct BindContext<'a> {
     framework: &'a CachedFramework,
     pool: ObjectName,
     /// The agents to consider. `None` means all.
-    among: Option<BTreeSet<ObjectName>>,
+    candidates: Option<BTreeSet<ObjectName>>,
 }
 
 impl AllocationRound<'_> {
     /// Places the framework's next unit that fits. Returns the number of tasks placed.
-    pub(super) fn place(&mut self, framework: &CachedFramework) -> usize {
-        while let Some(unit) = self.queue.head(self.cache, &framework.key) {
-            let tried = self.queue.tried(&framework.key, &unit.class);
+    pub(super) fn place_next(&mut self, framework: &CachedFramework) -> usize {
+        while let Some(unit) = self.queue.next_unit(self.cache, &framework.key) {
+            let tried = self.queue.failed_at_stamp(&framework.key, &unit.class);
             let ledger = &self.allocator.ledger;
             // A gang that spans agents must recheck all of them, since one agent's freed capacity
             // may complete it.
-            let tried = tried.filter(|_| unit.tasks.len() == 1 || unit.together);
+            let tried = tried.filter(|_| unit.tasks.len() == 1 || unit.colocated);
             let among = tried.and_then(|tried| ledger.freed_since(tried));
             let among = among.map(|agents| agents.cloned().collect());
             match self.place_unit(framework, &unit, among) {
                 Ok(()) => return unit.tasks.len(),
-                Err(lack) => {
+                Err(failure) => {
                     // Read the stamp after the unit's partial placements were rolled back.
                     let stamp = self.allocator.ledger.stamp();
                     let (key, class) = (&framework.key, &unit.class);
                     self.queue
-                        .block(key, class, stamp, lack == BindFailure::Capacity);
+                        .block(key, class, stamp, failure == BindFailure::Capacity);
                 }
             }
         }
@@ -71,37 +71,37 @@ impl AllocationRound<'_> {
         &mut self,
         framework: &CachedFramework,
         unit: &SchedulingUnit,
-        among: Option<BTreeSet<ObjectName>>,
+        candidates: Option<BTreeSet<ObjectName>>,
     ) -> Result<(), BindFailure> {
-        if unit.tasks.iter().any(|task| task.fault.is_some()) {
+        if unit.tasks.iter().any(|task| task.request_error.is_some()) {
             return Err(BindFailure::Quota);
         }
         let (shares, total) = (&self.allocator.shares, self.allocator.ledger.total());
         let candidate_pools =
             SchedulingQueue::candidate_pools(self.cache, shares, total, framework, unit);
-        let mut lack = BindFailure::Quota;
+        let mut failure = BindFailure::Quota;
         let mut context = BindContext {
             framework,
             pool: framework.pool.clone(),
-            among,
+            candidates,
         };
         for pool in candidate_pools {
             context.pool = pool;
-            let placed = if unit.together {
+            let placed = if unit.colocated {
                 self.place_together(&context, unit)
             } else {
                 self.place_each(&context, unit)
             };
             match placed {
                 Ok(()) => {
-                    self.launch(&unit.tasks);
+                    self.queue_bindings(&unit.tasks);
                     return Ok(());
                 }
-                Err(BindFailure::Capacity) => lack = BindFailure::Capacity,
+                Err(BindFailure::Capacity) => failure = BindFailure::Capacity,
                 Err(BindFailure::Quota) => {}
             }
         }
-        Err(lack)
+        Err(failure)
     }
 
     /// Places each task separately. If one does not fit, all are rolled back.
@@ -110,7 +110,7 @@ impl AllocationRound<'_> {
         context: &BindContext<'_>,
         unit: &SchedulingUnit,
     ) -> Result<(), BindFailure> {
-        let kept = static_ports(&unit.tasks);
+        let gang_ports = static_ports(&unit.tasks);
         for (index, task) in unit.tasks.iter().enumerate() {
             let shape = &*task.shape;
             let request = PlacementRequest {
@@ -118,17 +118,17 @@ impl AllocationRound<'_> {
                 resources: &shape.resources,
                 ports: &shape.ports,
                 pool: &context.pool,
-                pin: unit.pin.as_ref(),
+                pinned_agent: unit.pinned_agent.as_ref(),
                 strategy: self.strategy(&context.pool),
                 expected_ms: task.expected_ms,
             };
-            match self.find(context, &request) {
-                Ok(place) => self.assume_task(task, place, &kept),
-                Err(lack) => {
+            match self.find_target(context, &request) {
+                Ok(target) => self.assume_task(task, target, &gang_ports),
+                Err(failure) => {
                     for placed in unit.tasks.iter().take(index) {
                         self.allocator.forget_binding(&placed.key);
                     }
-                    return Err(lack);
+                    return Err(failure);
                 }
             }
         }
@@ -147,31 +147,31 @@ impl AllocationRound<'_> {
             resources = resources
                 .checked_add(&shape.resources)
                 .map_err(|_reason| BindFailure::Quota)?;
-            if !ports.named.intersection(&shape.ports.named).is_empty() {
+            if !ports.fixed.intersection(&shape.ports.fixed).is_empty() {
                 return Err(BindFailure::Quota);
             }
-            ports = ports.and(&shape.ports);
+            ports = ports.combine(&shape.ports);
         }
-        let lasts = unit.tasks.iter().map(|task| task.expected_ms);
+        let durations = unit.tasks.iter().map(|task| task.expected_ms);
         let request = PlacementRequest {
             shapes: unit.tasks.iter().map(|task| &*task.shape).collect(),
             resources: &resources,
             ports: &ports,
             pool: &context.pool,
-            pin: unit.pin.as_ref(),
+            pinned_agent: unit.pinned_agent.as_ref(),
             strategy: self.strategy(&context.pool),
-            expected_ms: lasts.max().flatten(),
+            expected_ms: durations.max().flatten(),
         };
-        let place = self.find(context, &request)?;
-        let kept = static_ports(&unit.tasks);
+        let target = self.find_target(context, &request)?;
+        let gang_ports = static_ports(&unit.tasks);
         for task in &unit.tasks {
-            self.assume_task(task, place.clone(), &kept);
+            self.assume_task(task, target.clone(), &gang_ports);
         }
         Ok(())
     }
 
     /// Returns the best agent and source, subject to limits and other pools' guarantees.
-    fn find(
+    fn find_target(
         &self,
         context: &BindContext<'_>,
         request: &PlacementRequest<'_>,
@@ -182,7 +182,7 @@ impl AllocationRound<'_> {
             .shares
             .within_limits(request.pool, request.resources);
         allowed.map_err(|_reason| BindFailure::Quota)?;
-        let among = context.among.as_ref();
+        let among = context.candidates.as_ref();
         let found = choose(self.cache, &allocator.ledger, request, among, self.now_ms);
         let found = Some(found.ok_or(BindFailure::Capacity)?)
             .filter(|found| self.is_within_limits(request, found));
@@ -236,24 +236,24 @@ impl AllocationRound<'_> {
         found.filter(|found| self.is_within_limits(request, found))
     }
 
-    /// Records the task's pending binding, and charges its resources and assigned ports. `kept` are
-    /// the static ports of its gang.
-    fn assume_task(&mut self, task: &Arc<CachedTask>, place: ChargeTarget, kept: &Ranges) {
-        let account = self.allocator.ledger.account(&place.agent);
-        let amount = account.resolve_request(&place.source, &task.shape, kept);
-        self.allocator.assume_binding(task, place, amount);
+    /// Records the task's pending binding, and charges its resources and assigned ports.
+    /// `gang_ports` are the static ports of its gang.
+    fn assume_task(&mut self, task: &Arc<CachedTask>, target: ChargeTarget, gang_ports: &Ranges) {
+        let account = self.allocator.ledger.account(&target.agent);
+        let amount = account.resolve_request(&target.source, &task.shape, gang_ports);
+        self.allocator.assume_binding(task, target, amount);
     }
 
     /// Queues the writes for the pending bindings. A gang is bound in one transaction.
-    fn launch(&mut self, tasks: &[Arc<CachedTask>]) {
+    fn queue_bindings(&mut self, tasks: &[Arc<CachedTask>]) {
         let mut operations = Vec::with_capacity(tasks.len());
         for task in tasks {
             self.queue.claim(task);
             if let Some(pending_binding) = self.allocator.pending_bindings.get(&task.key) {
                 let binding = ops::BindingSpec {
-                    agent: &pending_binding.place.agent,
-                    pool: pending_binding.place.pool.as_ref(),
-                    reservation: pending_binding.place.source.as_ref(),
+                    agent: &pending_binding.target.agent,
+                    pool: pending_binding.target.pool.as_ref(),
+                    reservation: pending_binding.target.source.as_ref(),
                     ports: pending_binding.amount.ports(),
                 };
                 operations.push(ops::bind(task, binding));
@@ -261,7 +261,7 @@ impl AllocationRound<'_> {
         }
         let keys: Vec<ObjectKey> = tasks.iter().map(|task| task.key.clone()).collect();
         self.writes.push(QueuedWrite {
-            token: WriteTag::Bind(keys),
+            tag: WriteTag::Bind(keys),
             lane: WriteLane::Bind,
             operations,
         });
@@ -278,9 +278,9 @@ fn static_ports<'a>(tasks: impl IntoIterator<Item = &'a Arc<CachedTask>>) -> Ran
     let none = Ranges::default();
     tasks.into_iter().fold(none, |all, task| {
         let shape = &task.shape;
-        if shape.ports.named.is_empty() && shape.resources.ports().is_empty() {
+        if shape.ports.fixed.is_empty() && shape.resources.ports().is_empty() {
             return all;
         }
-        all.union(&shape.ports.named).union(shape.resources.ports())
+        all.union(&shape.ports.fixed).union(shape.resources.ports())
     })
 }

@@ -8,34 +8,38 @@ use super::round::{AllocationRound, OfferRecipient};
 use super::{Allocator, TrackedOffer};
 use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::ChargeTarget;
-use crate::model::{ObjectKey, ObjectName, plus};
+use crate::model::{ObjectKey, ObjectName, saturating_add};
 use crate::object_cache::ObjectCache;
 use crate::ops;
 
 impl AllocationRound<'_> {
     /// Returns the draft offer for this target, creating it if needed.
-    pub(super) fn draft(&mut self, to: &OfferRecipient, place: &ChargeTarget) -> ObjectKey {
-        if let Some(key) = self.drafts.get(place) {
+    pub(super) fn ensure_draft(
+        &mut self,
+        recipient: &OfferRecipient,
+        target: &ChargeTarget,
+    ) -> ObjectKey {
+        if let Some(key) = self.drafts.get(target) {
             return key.clone();
         }
-        let key = self.allocator.next_offer(&place.framework.namespace);
-        let timeout_ms = to.framework.offer_timeout_ms;
+        let key = self.allocator.next_offer_key(&target.framework.namespace);
+        let timeout_ms = recipient.framework.offer_timeout_ms;
         let timeout_ms = timeout_ms.unwrap_or(self.allocator.offer_timeout_ms);
         self.allocator.offers.insert(TrackedOffer {
             expires_ms: self.now_ms.saturating_add(timeout_ms),
-            ..TrackedOffer::new(key.clone(), place.clone(), to.pool.clone())
+            ..TrackedOffer::new(key.clone(), target.clone(), recipient.pool.clone())
         });
-        self.drafts.insert(place.clone(), key.clone());
-        self.order.push(key.clone());
+        self.drafts.insert(target.clone(), key.clone());
+        self.created_offers.push(key.clone());
         key
     }
 
     /// Adds resources to a draft offer and charges them.
-    pub(super) fn extend(&mut self, key: &ObjectKey, more: &Resources) {
+    pub(super) fn extend_draft(&mut self, key: &ObjectKey, more: &Resources) {
         let Some(entry) = self.allocator.offers.get_mut(key) else {
             return;
         };
-        entry.resources = plus(&entry.resources, more);
+        entry.resources = saturating_add(&entry.resources, more);
         let due = entry.resources.clone();
         self.allocator.charge_offer(key, &due);
     }
@@ -43,9 +47,9 @@ impl AllocationRound<'_> {
 
 impl Allocator {
     /// Returns an offer name that is unique across all terms.
-    fn next_offer(&mut self, namespace: &ObjectName) -> ObjectKey {
+    fn next_offer_key(&mut self, namespace: &ObjectName) -> ObjectKey {
         self.sequence += 1;
-        let name = format!("{}{}", self.prefix, self.sequence);
+        let name = format!("{}{}", self.offer_name_prefix, self.sequence);
         ObjectKey {
             namespace: namespace.clone(),
             name: name.as_str().into(),
@@ -62,25 +66,26 @@ impl Allocator {
         let sharers = self.sharers_of(cache, self.offers.get(key)?, now_ms);
         let entry = self.offers.get_mut(key)?;
         entry.shared_with = sharers;
-        let place = &entry.place;
-        let agent = cache.agents.get(&place.agent);
+        let target = &entry.target;
+        let agent = cache.agents.get(&target.agent);
         let mut spec = json!({
-            "framework": &*place.framework.name,
+            "framework": &*target.framework.name,
             "pool": &*entry.pool,
-            "agent": &*place.agent,
+            "agent": &*target.agent,
             "resources": entry.resources.to_list(),
-            "expiresAt": ops::micro_time(entry.expires_ms),
+            "expiresAt": ops::format_micro_time(entry.expires_ms),
         });
         if let Some(agent) = agent {
             spec["attributes"] = json!(agent.attributes);
         }
-        if let Some(reservation) = &place.source {
+        if let Some(reservation) = &target.source {
             spec["reservation"] = reservation.to_string().into();
         }
         if !entry.shared_with.is_empty() {
             spec["sharedWith"] = entry.shared_with.iter().map(|of| &*of.name).collect();
         }
-        if let Some(window) = agent.and_then(|of| Maintenance::next(&of.maintenance, now_ms)) {
+        if let Some(window) = agent.and_then(|of| Maintenance::next_window(&of.maintenance, now_ms))
+        {
             spec["maintenance"] = json!(window);
         }
         let mut body = json!({
@@ -91,7 +96,7 @@ impl Allocator {
         // Assigned separately because `json!` would clone it.
         body["spec"] = spec;
         Some(QueuedWrite {
-            token: WriteTag::Create(key.clone()),
+            tag: WriteTag::CreateOffer(key.clone()),
             lane: WriteLane::Offer,
             operations: vec![ops::create("offers", key, body)],
         })

@@ -8,7 +8,7 @@ use manifests::resources::Resources;
 
 use super::filters::FilterKey;
 use crate::ledger::ChargeTarget;
-use crate::model::{ObjectKey, ObjectName, plus};
+use crate::model::{ObjectKey, ObjectName, saturating_add};
 use crate::object_cache::ObjectCache;
 
 /// The allocator's view of an offer's lifecycle.
@@ -21,10 +21,10 @@ pub enum OfferState {
     /// Accepted, with the tasks that it launched.
     Accepted(Vec<Launched>),
     /// The delete request is in flight. The offer may still turn out to be accepted.
-    Withdrawing,
+    Rescinding,
     /// Can no longer be accepted. The entry is kept until the watch reports the deletion, so that a
     /// stale event is not mistaken for a new offer.
-    Gone,
+    Closed,
 }
 
 /// The allocator's record of one offer.
@@ -37,7 +37,7 @@ pub struct TrackedOffer {
     /// The object's resourceVersion, once known.
     pub version: u64,
     /// The framework, agent and reservation that it is charged to.
-    pub place: ChargeTarget,
+    pub target: ChargeTarget,
     /// Other frameworks that may accept it.
     pub shared_with: Vec<ObjectKey>,
     /// The framework from `shared_with` that accepted it, if any.
@@ -49,7 +49,7 @@ pub struct TrackedOffer {
     /// Lifecycle state.
     pub phase: OfferState,
     /// Whether it was made in the current leadership term.
-    pub ours: bool,
+    pub is_current_term: bool,
     /// Expiry time.
     pub expires_ms: u64,
     /// Whether to rescind it as soon as possible.
@@ -57,7 +57,7 @@ pub struct TrackedOffer {
     /// Whether its deletion has been requested after it settled.
     pub removing: bool,
     /// Tasks that were observed as bound before the acceptance was, by uid.
-    pub early: BTreeMap<String, Resources>,
+    pub early_tasks: BTreeMap<String, Resources>,
     /// Uids of tasks with the same framework and agent that were deleted while the offer was
     /// outstanding.
     pub deleted_tasks: BTreeSet<String>,
@@ -75,22 +75,22 @@ enum LaunchedTaskState {
 
 impl TrackedOffer {
     /// Creates an empty offer in the `Proposed` state.
-    pub(super) fn new(key: ObjectKey, place: ChargeTarget, pool: ObjectName) -> Self {
+    pub(super) fn new(key: ObjectKey, target: ChargeTarget, pool: ObjectName) -> Self {
         Self {
             key,
             uid: String::new(),
             version: 0,
-            place,
+            target,
             shared_with: Vec::new(),
             accepted_by: None,
             pool,
             resources: Resources::default(),
             phase: OfferState::Proposed,
-            ours: true,
+            is_current_term: true,
             expires_ms: 0,
             must_rescind: false,
             removing: false,
-            early: BTreeMap::new(),
+            early_tasks: BTreeMap::new(),
             deleted_tasks: BTreeSet::new(),
             charged: Resources::default(),
         }
@@ -100,52 +100,56 @@ impl TrackedOffer {
     /// was made to.
     #[must_use]
     pub(crate) fn filter_key(&self) -> FilterKey {
-        let framework = self.accepted_by.as_ref().unwrap_or(&self.place.framework);
+        let framework = self.accepted_by.as_ref().unwrap_or(&self.target.framework);
         (
             framework.clone(),
             self.pool.clone(),
-            self.place.agent.clone(),
+            self.target.agent.clone(),
         )
     }
 
     /// Whether the framework may accept the offer.
     #[must_use]
     pub(crate) fn is_for(&self, framework: &ObjectKey) -> bool {
-        self.place.framework == *framework || self.shared_with.contains(framework)
+        self.target.framework == *framework || self.shared_with.contains(framework)
     }
 
     /// Whether the offer can still be accepted.
     #[must_use]
     pub(crate) fn may_be_accepted(&self) -> bool {
         match self.phase {
-            OfferState::Proposed | OfferState::Open | OfferState::Withdrawing => true,
-            OfferState::Accepted(_) | OfferState::Gone => false,
+            OfferState::Proposed | OfferState::Open | OfferState::Rescinding => true,
+            OfferState::Accepted(_) | OfferState::Closed => false,
         }
     }
 
     /// Returns the amount to charge given what has been observed, and whether the offer is fully
     /// settled.
     #[must_use]
-    pub fn due(&self, cache: &ObjectCache) -> (Resources, bool) {
+    pub fn due_charge(&self, cache: &ObjectCache) -> (Resources, bool) {
         match &self.phase {
-            OfferState::Proposed | OfferState::Open | OfferState::Withdrawing => {
-                let early = self.early.values();
-                let early = early.fold(Resources::default(), |a, b| plus(&a, b));
+            OfferState::Proposed | OfferState::Open | OfferState::Rescinding => {
+                let early = self.early_tasks.values();
+                let early = early.fold(Resources::default(), |a, b| saturating_add(&a, b));
                 (self.resources.saturating_sub(&early), false)
             }
-            OfferState::Accepted(launched) => self.due_for(cache, launched),
-            OfferState::Gone => (Resources::default(), false),
+            OfferState::Accepted(launched) => self.due_charge_after_accept(cache, launched),
+            OfferState::Closed => (Resources::default(), false),
         }
     }
 
-    fn due_for(&self, cache: &ObjectCache, launched: &[Launched]) -> (Resources, bool) {
+    fn due_charge_after_accept(
+        &self,
+        cache: &ObjectCache,
+        launched: &[Launched],
+    ) -> (Resources, bool) {
         let (mut seen, mut known) = (Resources::default(), Resources::default());
         let (mut all_seen, mut all_known) = (true, true);
         for task in launched {
             match self.launched_state(cache, task) {
-                LaunchedTaskState::Bound(resources) => seen = plus(&seen, &resources),
+                LaunchedTaskState::Bound(resources) => seen = saturating_add(&seen, &resources),
                 LaunchedTaskState::Pending(resources) => {
-                    known = plus(&known, &resources);
+                    known = saturating_add(&known, &resources);
                     all_seen = false;
                 }
                 LaunchedTaskState::Unknown => (all_seen, all_known) = (false, false),
@@ -178,7 +182,7 @@ impl TrackedOffer {
             None if self.deleted_tasks.contains(&launched.uid) => {
                 LaunchedTaskState::Bound(Resources::default())
             }
-            None if self.version > 0 && cache.tasks.listed() >= self.version => {
+            None if self.version > 0 && cache.tasks.list_version() >= self.version => {
                 LaunchedTaskState::Bound(Resources::default())
             }
             None => LaunchedTaskState::Unknown,
@@ -194,7 +198,7 @@ impl TrackedOffer {
         let taken = launched.iter().fold(Resources::default(), |sum, task| {
             match self.launched_state(cache, task) {
                 LaunchedTaskState::Bound(resources) | LaunchedTaskState::Pending(resources) => {
-                    plus(&sum, &resources)
+                    saturating_add(&sum, &resources)
                 }
                 LaunchedTaskState::Unknown => sum,
             }

@@ -77,7 +77,7 @@ impl ExternalOfferState {
     /// Returns true once when the backoff has expired.
     pub(super) fn take_expired_backoff(&mut self, now_ms: u64) -> bool {
         self.backoff_until_ms
-            .take_if(|rest| *rest <= now_ms)
+            .take_if(|until_ms| *until_ms <= now_ms)
             .is_some()
     }
 
@@ -114,12 +114,12 @@ impl AllocationRound<'_> {
             if framework.meta.deleting || allocator.backoff_until.contains_key(key) {
                 continue;
             }
-            for pool in framework.open_pools() {
-                let looked = external_state
+            for pool in framework.unsuppressed_pools() {
+                let checked_stamp = external_state
                     .exhausted_at
                     .get(&(key.clone(), pool.clone()));
                 if cache.usable_pool(framework, pool).is_some()
-                    && looked.is_none_or(|looked| *looked < stamp)
+                    && checked_stamp.is_none_or(|checked_stamp| *checked_stamp < stamp)
                 {
                     allocator.shares.activate(key, pool);
                     self.has_externals = true;
@@ -167,9 +167,9 @@ impl AllocationRound<'_> {
 
     /// Starts the backoff for external frameworks if the round made no offers.
     pub(super) fn back_off_if_no_offers(&mut self) {
-        let pause_ms = self.allocator.externals.len() / FRAMEWORKS_PER_MS;
-        if self.has_externals && self.order.is_empty() && pause_ms > 0 {
-            let until_ms = u64::try_from(pause_ms).unwrap_or(u64::MAX);
+        let backoff_ms = self.allocator.externals.len() / FRAMEWORKS_PER_MS;
+        if self.has_externals && self.created_offers.is_empty() && backoff_ms > 0 {
+            let until_ms = u64::try_from(backoff_ms).unwrap_or(u64::MAX);
             self.allocator.external_state.backoff_until_ms =
                 Some(self.now_ms.saturating_add(until_ms));
         }

@@ -15,7 +15,7 @@ pub(crate) type FilterKey = (ObjectKey, ObjectName, ObjectName);
 pub struct DeclineFilters {
     entries: BTreeMap<FilterKey, Vec<(u64, Resources)>>,
     /// Number of consecutive declines, by framework and pool.
-    streaks: BTreeMap<(ObjectKey, ObjectName), u32>,
+    decline_counts: BTreeMap<(ObjectKey, ObjectName), u32>,
     /// Filters by expiry time. Indexed because every step checks it, and there may be one per agent
     /// and framework.
     expiries: BTreeSet<(u64, FilterKey)>,
@@ -31,13 +31,13 @@ const BACKOFF_MS_MAX: u64 = 30_000;
 impl DeclineFilters {
     /// Records a decline in this pool. Returns the filter duration, given the requested
     /// `refuse_ms`.
-    pub(super) fn decline(
+    pub(super) fn record_decline(
         &mut self,
         framework: &ObjectKey,
         pool: &ObjectName,
         refuse_ms: u64,
     ) -> u64 {
-        let streak = self.streaks.entry((framework.clone(), pool.clone()));
+        let streak = self.decline_counts.entry((framework.clone(), pool.clone()));
         let streak = streak.or_default();
         *streak = streak.saturating_add(1);
         let doublings = streak.saturating_sub(DECLINES_BEFORE_BACKOFF).min(16);
@@ -46,19 +46,20 @@ impl DeclineFilters {
     }
 
     /// Records an acceptance, which resets the decline count.
-    pub(super) fn accept(&mut self, framework: &ObjectKey, pool: &ObjectName) {
-        self.streaks.remove(&(framework.clone(), pool.clone()));
+    pub(super) fn record_accept(&mut self, framework: &ObjectKey, pool: &ObjectName) {
+        self.decline_counts
+            .remove(&(framework.clone(), pool.clone()));
     }
 
     /// Adds a filter that blocks any subset of `resources` until `until_ms`.
-    pub(super) fn refuse(&mut self, to: FilterKey, resources: Resources, until_ms: u64) {
+    pub(super) fn add(&mut self, key: FilterKey, resources: Resources, until_ms: u64) {
         if resources.is_zero() {
             return;
         }
-        let mut entries = self.take(&to);
-        entries.retain(|(until, old)| *until > until_ms || !holds(&resources, old));
+        let mut entries = self.take(&key);
+        entries.retain(|(until, old)| *until > until_ms || !covers(&resources, old));
         entries.push((until_ms, resources));
-        self.put(to, entries);
+        self.put(key, entries);
     }
 
     fn take(&mut self, to: &FilterKey) -> Vec<(u64, Resources)> {
@@ -80,7 +81,7 @@ impl DeclineFilters {
     /// Whether a filter blocks an offer of these resources.
     #[must_use]
     pub(crate) fn blocks(&self, to: &FilterKey, resources: &Resources, now_ms: u64) -> bool {
-        let declined = |(until, old): &(u64, Resources)| *until > now_ms && holds(old, resources);
+        let declined = |(until, old): &(u64, Resources)| *until > now_ms && covers(old, resources);
         self.entries
             .get(to)
             .is_some_and(|entries| entries.iter().any(declined))
@@ -88,7 +89,7 @@ impl DeclineFilters {
 
     /// Whether the framework has a filter that lasts beyond `then_ms`.
     #[must_use]
-    pub(crate) fn outlast(&self, framework: &ObjectKey, then_ms: u64) -> bool {
+    pub(crate) fn any_lasts_beyond(&self, framework: &ObjectKey, then_ms: u64) -> bool {
         let first = (
             framework.clone(),
             ObjectName::from(""),
@@ -109,11 +110,11 @@ impl DeclineFilters {
         for to in &own {
             self.take(to);
         }
-        let streaks = self.streaks.range((framework.clone(), nobody())..);
+        let streaks = self.decline_counts.range((framework.clone(), nobody())..);
         let own = streaks.take_while(|((of, _), _)| of == framework);
         let own: Vec<(ObjectKey, ObjectName)> = own.map(|(to, _)| to.clone()).collect();
         for to in &own {
-            self.streaks.remove(to);
+            self.decline_counts.remove(to);
         }
     }
 
@@ -142,7 +143,7 @@ impl DeclineFilters {
 
 /// Whether the offer is a subset of what was declined. Ports are compared by count only, since they
 /// differ between offers.
-fn holds(declined: &Resources, offered: &Resources) -> bool {
+fn covers(declined: &Resources, offered: &Resources) -> bool {
     offered.ports().count() <= declined.ports().count()
         && declined.contains(&offered.without_ports())
 }
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_blocks_what_is_no_better_than_the_declined_until_its_time() {
+    fn filter_blocks_subsets_of_declined_resources_until_expiry() {
         let to = |pool: &str| {
             (
                 ObjectKey::new("default", "f"),
@@ -167,7 +168,7 @@ mod tests {
             )
         };
         let mut filters = DeclineFilters::default();
-        filters.refuse(to("p"), resources("cpus=4;ports=[1-3]"), 5_000);
+        filters.add(to("p"), resources("cpus=4;ports=[1-3]"), 5_000);
         for (pool, offered, now_ms, blocked) in [
             ("p", "cpus=4", 0, true),
             ("p", "cpus=3", 4_999, true),
@@ -195,16 +196,16 @@ mod tests {
         let mut filters = DeclineFilters::default();
         let mut times = Vec::new();
         for _ in 0..DECLINES_BEFORE_BACKOFF + 4 {
-            times.push(filters.decline(&framework, &pool, 5_000));
+            times.push(filters.record_decline(&framework, &pool, 5_000));
         }
         let tail: Vec<u64> = times.split_off(usize::try_from(DECLINES_BEFORE_BACKOFF).unwrap() - 1);
         assert_eq!(tail, [5_000, 10_000, 20_000, 30_000, 30_000]);
         assert_eq!(
-            filters.decline(&framework, &pool, 60_000),
+            filters.record_decline(&framework, &pool, 60_000),
             60_000,
             "its own word"
         );
-        filters.accept(&framework, &pool);
-        assert_eq!(filters.decline(&framework, &pool, 5_000), 5_000);
+        filters.record_accept(&framework, &pool);
+        assert_eq!(filters.record_decline(&framework, &pool, 5_000), 5_000);
     }
 }

@@ -7,11 +7,11 @@ use manifests::resources::{Milli, Ranges, Resources};
 
 use super::Allocator;
 use super::round::{AllocationRound, OfferRecipient};
-use crate::ledger::{ChargeTarget, ResourceSource, is_within, lineage};
-use crate::model::{CachedAgent, CachedFramework, ObjectName, OfferRequirements, plus};
+use crate::ledger::{ChargeTarget, ResourceSource, is_within, self_and_ancestors};
+use crate::model::{CachedAgent, CachedFramework, ObjectName, OfferRequirements, saturating_add};
 
 /// Under competition, an offer grows by one of this many slices of an agent at a time.
-const SLICES: u32 = 8;
+const SLICES_PER_AGENT: u32 = 8;
 
 /// Minimum number of ports in a slice: what one Flink worker needs.
 const PORTS_MIN: u32 = 2;
@@ -24,17 +24,17 @@ impl Allocator {
     /// Whether quota leaves the framework nothing usable in this pool on any agent. This check
     /// saves a scan of all agents.
     pub(super) fn is_out_of_quota(&self, framework: &CachedFramework, pool: &str) -> bool {
-        let (free, minimum) = (self.ledger.free(), &framework.demand.terms.minimum);
+        let (free, minimum) = (self.ledger.free(), &framework.demand.requirements.minimum);
         let is_short = |(name, all): (&str, Milli)| {
             // No task can run with only CPU or only memory.
-            let least = minimum
+            let min = minimum
                 .get(name)
                 .get()
                 .max(i64::from(name == "cpus" || name == "mem"));
-            least > 0 && least <= all.get() && self.shares.headroom(pool, name, all).get() < least
+            min > 0 && min <= all.get() && self.shares.headroom(pool, name, all).get() < min
         };
         let has_reserved = |pool| self.ledger.reserved_agents(pool, true).next().is_some();
-        free.scalars().any(is_short) && !lineage(pool).any(has_reserved)
+        free.scalars().any(is_short) && !self_and_ancestors(pool).any(has_reserved)
     }
 }
 
@@ -43,7 +43,7 @@ impl AllocationRound<'_> {
     /// there is none.
     pub(super) fn grant(&mut self, to: &OfferRecipient, slice: bool) -> bool {
         let is_barred = self.allocator.is_out_of_quota(&to.framework, &to.pool);
-        let wanted = self.wanted(&to.framework);
+        let wanted = self.remaining_demand(&to.framework);
         let wants = wanted.as_ref().is_none_or(|wanted| !wanted.is_zero());
         let given = !is_barred && wants && self.grant_next(to, wanted.as_ref(), slice);
         if !given {
@@ -59,10 +59,10 @@ impl AllocationRound<'_> {
     }
 
     fn grant_next(&mut self, to: &OfferRecipient, wanted: Option<&Resources>, slice: bool) -> bool {
-        let OfferRequirements { minimum, total, .. } = &to.framework.demand.terms;
+        let OfferRequirements { minimum, total, .. } = &to.framework.demand.requirements;
         let total = total.as_ref();
         let client = to.client_key();
-        let first = self.reached.get(&client).cloned();
+        let first = self.last_granted.get(&client).cloned();
         let mut next = self.next_candidate_agent(
             &client,
             first.as_ref().map_or(Bound::Unbounded, Bound::Included),
@@ -71,29 +71,29 @@ impl AllocationRound<'_> {
             let agent = self.cache.agents.get(&name).cloned();
             if let Some(agent) = agent.filter(|agent| to.framework.accepts_agent(agent, &to.pool)) {
                 for source in self.sources(&name, &to.pool) {
-                    let place = to.place(&name, source);
-                    let Some(mut amount) = self.allowed(to, &place) else {
+                    let target = to.charge_target(&name, source);
+                    let Some(mut amount) = self.allowed_amount(to, &target) else {
                         continue;
                     };
                     if let Some((total, wanted)) = total.zip(wanted) {
-                        amount = capped(total, wanted, &amount);
+                        amount = cap_to_demand(total, wanted, &amount);
                     }
                     if slice {
-                        amount = part(&agent.allocatable, &amount, minimum);
+                        amount = agent_slice(&agent.allocatable, &amount, minimum);
                     }
                     if amount.is_zero() {
                         continue;
                     }
                     if amount.ports().is_empty() {
                         let free = self.allocator.ledger.account(&name).free(&None);
-                        amount.set_ports(some_ports(&agent.allocatable, &free));
+                        amount.set_ports(slice_ports(&agent.allocatable, &free));
                     }
                     if self.is_declined(to, &agent, &amount) {
                         continue;
                     }
-                    let key = self.draft(to, &place);
-                    self.extend(&key, &amount);
-                    self.reached.insert(client, name);
+                    let key = self.ensure_draft(to, &target);
+                    self.extend_draft(&key, &amount);
+                    self.last_granted.insert(client, name);
                     return true;
                 }
             }
@@ -103,14 +103,14 @@ impl AllocationRound<'_> {
     }
 
     /// Returns the framework's remaining total demand, or `None` if it is unbounded.
-    fn wanted(&self, framework: &CachedFramework) -> Option<Resources> {
-        let total = framework.demand.terms.total.as_ref()?;
-        let entries = self.allocator.offers.of(&framework.key);
-        let standing = entries.filter(|entry| entry.may_be_accepted());
-        let standing = standing.fold(Resources::default(), |sum, entry| {
-            plus(&sum, &entry.resources.without_ports())
+    fn remaining_demand(&self, framework: &CachedFramework) -> Option<Resources> {
+        let total = framework.demand.requirements.total.as_ref()?;
+        let entries = self.allocator.offers.for_framework(&framework.key);
+        let outstanding = entries.filter(|entry| entry.may_be_accepted());
+        let outstanding = outstanding.fold(Resources::default(), |sum, entry| {
+            saturating_add(&sum, &entry.resources.without_ports())
         });
-        Some(total.saturating_sub(&standing).without_ports())
+        Some(total.saturating_sub(&outstanding).without_ports())
     }
 
     /// Returns the sources that the pool may use on the agent: its reservations, then unreserved
@@ -119,11 +119,11 @@ impl AllocationRound<'_> {
         let account = self.allocator.ledger.account(agent);
         let mut sources = Vec::new();
         if account.is_open() {
-            let least = Resources::default();
-            let has = |source: &ResourceSource| is_offerable(&account.free(source), &least);
+            let min = Resources::default();
+            let has = |source: &ResourceSource| is_offerable(&account.free(source), &min);
             let any = has(&None) || account.holds().keys().any(|key| has(&Some(key.clone())));
             if any {
-                if account.closed_to(pool).is_none() {
+                if account.excluding_reservation(pool).is_none() {
                     let holds = account.holds().iter();
                     let own = holds.filter(|(_, held)| is_within(pool, &held.pool));
                     sources.extend(own.map(|(key, _)| Some(key.clone())));
@@ -138,21 +138,21 @@ impl AllocationRound<'_> {
 
     /// Returns the free resources of the target, capped by limits and other pools' guarantees, or
     /// `None` if that is below the framework's minimum.
-    fn allowed(&mut self, to: &OfferRecipient, place: &ChargeTarget) -> Option<Resources> {
-        let minimum = &to.framework.demand.terms.minimum;
+    fn allowed_amount(&mut self, to: &OfferRecipient, target: &ChargeTarget) -> Option<Resources> {
+        let minimum = &to.framework.demand.requirements.minimum;
         let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
         let free = ledger
-            .account(&place.agent)
-            .free(&place.source)
+            .account(&target.agent)
+            .free(&target.source)
             .into_owned();
         // Fast path: most agents are full.
         if !is_offerable(&free, minimum) {
             return None;
         }
-        let reserved_for = ledger.account(&place.agent).reserved_for(&place.source);
-        let mut amount = shares.under_limits(ledger, &to.pool, reserved_for, &free);
-        if place.source.is_none() && shares.has_unmet_guarantees() {
-            let spare = shares.spare(&to.pool, ledger.free(), &amount);
+        let reserved_for = ledger.account(&target.agent).reserved_for(&target.source);
+        let mut amount = shares.clamp_to_limits(ledger, &to.pool, reserved_for, &free);
+        if target.source.is_none() && shares.has_unmet_guarantees() {
+            let spare = shares.clamp_to_guarantees(&to.pool, ledger.free(), &amount);
             // CPU without memory, or the reverse, is unusable, and would strand the withheld part.
             let kept = |name| spare.get(name).is_zero() && !amount.get(name).is_zero();
             if kept("cpus") || kept("mem") {
@@ -175,13 +175,13 @@ impl AllocationRound<'_> {
     }
 
     fn is_declined(&self, to: &OfferRecipient, agent: &CachedAgent, amount: &Resources) -> bool {
-        let addressee = (
+        let filter_key = (
             to.framework.key.clone(),
             to.pool.clone(),
             agent.name.clone(),
         );
         let filters = &self.allocator.filters;
-        filters.blocks(&addressee, amount, self.now_ms)
+        filters.blocks(&filter_key, amount, self.now_ms)
     }
 }
 
@@ -198,7 +198,7 @@ fn is_offerable(amount: &Resources, minimum: &Resources) -> bool {
 /// Caps `amount` at the remaining demand `wanted`. Resources that the demand does not list are not
 /// capped. Returns nothing if the CPU or memory demand is exhausted, since one is unusable without
 /// the other.
-fn capped(demand: &Resources, wanted: &Resources, amount: &Resources) -> Resources {
+fn cap_to_demand(demand: &Resources, wanted: &Resources, amount: &Resources) -> Resources {
     let mut cap = amount.clone();
     for (name, _) in demand.scalars() {
         cap.set(name, wanted.get(name).min(amount.get(name)));
@@ -212,10 +212,10 @@ fn capped(demand: &Resources, wanted: &Resources, amount: &Resources) -> Resourc
 
 /// Returns one slice of an agent's free resources, but at least the framework's minimum. Only CPU
 /// is split fractionally, and a resource that is too small to split is included whole.
-fn part(total: &Resources, free: &Resources, minimum: &Resources) -> Resources {
+fn agent_slice(total: &Resources, free: &Resources, minimum: &Resources) -> Resources {
     let part = |(name, amount): (&str, Milli)| {
         let unit = if name == "cpus" { 1 } else { 1_000 };
-        let slice = Milli::new(total.get(name).get() / i64::from(SLICES) / unit * unit);
+        let slice = Milli::new(total.get(name).get() / i64::from(SLICES_PER_AGENT) / unit * unit);
         let slice = slice.filter(|slice| !slice.is_zero());
         (
             name.to_owned(),
@@ -223,14 +223,14 @@ fn part(total: &Resources, free: &Resources, minimum: &Resources) -> Resources {
         )
     };
     let mut slice = Resources::new(free.scalars().map(part));
-    slice.set_ports(some_ports(total, free));
+    slice.set_ports(slice_ports(total, free));
     slice
 }
 
 /// Returns the lowest free ports for one slice, leaving the rest for other offers.
-fn some_ports(total: &Resources, free: &Resources) -> Ranges {
-    let most = (total.ports().count() / SLICES).max(PORTS_MIN);
-    free.ports().lowest(most)
+fn slice_ports(total: &Resources, free: &Resources) -> Ranges {
+    let max = (total.ports().count() / SLICES_PER_AGENT).max(PORTS_MIN);
+    free.ports().lowest(max)
 }
 
 #[cfg(test)]
@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slice_is_at_least_the_frameworks_minimum() {
+    fn a_slice_is_at_min_the_frameworks_minimum() {
         let resources = |text: &str| text.parse::<ResourceList>().unwrap().exact().unwrap();
         let (total, free) = (resources("cpus=16;gpus=8"), resources("cpus=3;gpus=8"));
         for (minimum, expected) in [
@@ -248,13 +248,13 @@ mod tests {
             ("cpus=2.5", "cpus=2.5;gpus=1"),
             ("cpus=3;gpus=4", "cpus=3;gpus=4"),
         ] {
-            let slice = part(&total, &free, &resources(minimum));
+            let slice = agent_slice(&total, &free, &resources(minimum));
             assert_eq!(slice, resources(expected), "{minimum}");
         }
     }
 
     #[test]
-    fn a_demand_bounds_what_it_names() {
+    fn demand_caps_only_the_resources_it_lists() {
         let resources = |text: &str| text.parse::<ResourceList>().unwrap().exact().unwrap();
         let free = resources("cpus=8;mem=4096;gpus=2");
         for (demand, wanted, expected) in [
@@ -267,7 +267,7 @@ mod tests {
                 "cpus=4;mem=1024;gpus=2",
             ),
         ] {
-            let capped = capped(&resources(demand), &resources(wanted), &free);
+            let capped = cap_to_demand(&resources(demand), &resources(wanted), &free);
             assert_eq!(capped, resources(expected), "{wanted} of {demand}");
         }
     }
@@ -292,7 +292,7 @@ mod tests {
             ("65000-65535", "65530-65535", "65530-65535"),
             ("1-4", "", ""),
         ] {
-            let some = some_ports(&ports(total), &ports(free));
+            let some = slice_ports(&ports(total), &ports(free));
             assert_eq!(some.to_string(), expected, "{free} of {total}");
         }
     }

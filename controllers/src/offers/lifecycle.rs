@@ -14,7 +14,7 @@ use crate::ops;
 
 /// Minimum filter duration for an unused offer, so that other frameworks get a turn and one that
 /// declines everything cannot cause a busy loop. Mesos's filters also last at least one second.
-pub(super) const UNUSED_MS: u64 = 1_000;
+pub(super) const MIN_FILTER_MS: u64 = 1_000;
 
 impl Allocator {
     /// Handles a change of an Offer object.
@@ -25,19 +25,24 @@ impl Allocator {
         now_ms: u64,
     ) -> Vec<QueuedWrite> {
         match (&delta.new, &delta.old) {
-            (Some(offer), _) => self.seen(cache, offer, now_ms),
-            (None, Some(offer)) => self.vanished(cache, &offer.key),
+            (Some(offer), _) => self.on_offer_update(cache, offer, now_ms),
+            (None, Some(offer)) => self.on_offer_deleted(cache, &offer.key),
             (None, None) => Vec::new(),
         }
     }
 
-    fn seen(&mut self, cache: &ObjectCache, offer: &CachedOffer, now_ms: u64) -> Vec<QueuedWrite> {
+    fn on_offer_update(
+        &mut self,
+        cache: &ObjectCache,
+        offer: &CachedOffer,
+        now_ms: u64,
+    ) -> Vec<QueuedWrite> {
         if self.offers.get(&offer.key).is_none() {
-            if offer.key.name.starts_with(&self.prefix) {
+            if offer.key.name.starts_with(&self.offer_name_prefix) {
                 // A stale watch event for one of this run's offers that is already finished.
                 return Vec::new();
             }
-            self.inherit(offer);
+            self.adopt(offer);
         }
         let Some(entry) = self.offers.get_mut(&offer.key) else {
             return Vec::new();
@@ -45,14 +50,14 @@ impl Allocator {
         entry.uid.clone_from(&offer.meta.uid);
         entry.version = entry.version.max(offer.meta.version);
         let mut writes = match (offer.phase, entry.may_be_accepted()) {
-            (OfferPhase::Open, true) => self.opened(&offer.key),
+            (OfferPhase::Open, true) => self.on_opened(&offer.key),
             (OfferPhase::Accepted, true) => match &offer.accepted_with {
-                Some(whole) => self.merged(cache, offer, whole),
+                Some(whole) => self.on_merged(cache, offer, whole),
                 None => {
                     entry.resources.clone_from(&offer.resources);
                     entry.accepted_by.clone_from(&offer.accepted_by);
                     let (launched, version) = (&offer.launched, offer.meta.version);
-                    self.accepted(
+                    self.on_accepted(
                         cache,
                         &offer.key,
                         launched,
@@ -62,19 +67,19 @@ impl Allocator {
                     )
                 }
             },
-            (OfferPhase::Declined, true) => self.declined(offer, now_ms),
+            (OfferPhase::Declined, true) => self.on_declined(offer, now_ms),
             // The offer is already accepted or closed, so the event is stale or repeats a response.
             (OfferPhase::Open | OfferPhase::Accepted | OfferPhase::Declined, false) => Vec::new(),
         };
         writes.extend(self.recharge(cache, &offer.key));
-        self.reopen(cache, &offer.agent);
+        self.update_agent_open(cache, &offer.agent);
         writes
     }
 
     /// Adopts an offer from an earlier term. It is charged in full, and rescinded before its agent
     /// is used.
-    fn inherit(&mut self, offer: &CachedOffer) {
-        let place = ChargeTarget {
+    fn adopt(&mut self, offer: &CachedOffer) {
+        let target = ChargeTarget {
             framework: offer.framework.clone(),
             pool: Some(offer.pool.clone()),
             agent: offer.agent.clone(),
@@ -86,14 +91,14 @@ impl Allocator {
             shared_with: offer.shared_with.clone(),
             resources: offer.resources.clone(),
             phase: OfferState::Open,
-            ours: false,
+            is_current_term: false,
             must_rescind: true,
-            ..TrackedOffer::new(offer.key.clone(), place, offer.pool.clone())
+            ..TrackedOffer::new(offer.key.clone(), target, offer.pool.clone())
         });
     }
 
     /// Proposed → Open. Rescinds the offer if that was requested in the meantime.
-    pub(super) fn opened(&mut self, key: &ObjectKey) -> Vec<QueuedWrite> {
+    pub(super) fn on_opened(&mut self, key: &ObjectKey) -> Vec<QueuedWrite> {
         let Some(entry) = self.offers.get_mut(key) else {
             return Vec::new();
         };
@@ -103,11 +108,11 @@ impl Allocator {
         if !entry.must_rescind {
             return Vec::new();
         }
-        self.withdraw(key).into_iter().collect()
+        self.rescind(key).into_iter().collect()
     }
 
-    /// Open or Withdrawing → Accepted.
-    pub(super) fn accepted(
+    /// Open or Rescinding → Accepted.
+    pub(super) fn on_accepted(
         &mut self,
         cache: &ObjectCache,
         key: &ObjectKey,
@@ -118,13 +123,17 @@ impl Allocator {
     ) -> Vec<QueuedWrite> {
         let touched = self.offers.accept(key, version, launched);
         if let Some(entry) = self.offers.get(key) {
-            let least_ms = if launched.is_empty() { UNUSED_MS } else { 0 };
-            let until = now_ms.saturating_add(refuse_ms.max(least_ms));
-            let taker = entry.filter_key();
+            let min_ms = if launched.is_empty() {
+                MIN_FILTER_MS
+            } else {
+                0
+            };
+            let until = now_ms.saturating_add(refuse_ms.max(min_ms));
+            let filter_key = entry.filter_key();
             if !launched.is_empty() {
-                self.filters.accept(&taker.0, &entry.pool);
+                self.filters.record_accept(&filter_key.0, &entry.pool);
             }
-            self.filters.refuse(taker, entry.remainder(cache), until);
+            self.filters.add(filter_key, entry.remainder(cache), until);
         }
         touched
             .iter()
@@ -132,51 +141,51 @@ impl Allocator {
             .collect()
     }
 
-    /// Open or Withdrawing → Gone. The offer was accepted together with `whole`, which is charged
+    /// Open or Rescinding → Closed. The offer was accepted together with `main`, which is charged
     /// for both until its tasks are observed.
-    fn merged(
+    fn on_merged(
         &mut self,
         cache: &ObjectCache,
         offer: &CachedOffer,
-        whole: &ObjectKey,
+        main: &ObjectKey,
     ) -> Vec<QueuedWrite> {
-        self.offers.merge(&offer.key, whole);
-        let writes = [self.discard(&offer.key), self.recharge(cache, whole)];
+        self.offers.merge(&offer.key, main);
+        let writes = [self.discard(&offer.key), self.recharge(cache, main)];
         writes.into_iter().flatten().collect()
     }
 
-    /// Open or Withdrawing → Gone.
-    fn declined(&mut self, offer: &CachedOffer, now_ms: u64) -> Vec<QueuedWrite> {
+    /// Open or Rescinding → Closed.
+    fn on_declined(&mut self, offer: &CachedOffer, now_ms: u64) -> Vec<QueuedWrite> {
         if let Some(entry) = self.offers.get(&offer.key) {
-            let refuse_ms = offer.refuse_ms.max(UNUSED_MS);
-            let refuse_ms = self
-                .filters
-                .decline(&entry.place.framework, &entry.pool, refuse_ms);
+            let refuse_ms = offer.refuse_ms.max(MIN_FILTER_MS);
+            let refuse_ms =
+                self.filters
+                    .record_decline(&entry.target.framework, &entry.pool, refuse_ms);
             let until = now_ms.saturating_add(refuse_ms);
             self.filters
-                .refuse(entry.filter_key(), offer.resources.clone(), until);
+                .add(entry.filter_key(), offer.resources.clone(), until);
         }
         self.discard(&offer.key).into_iter().collect()
     }
 
     /// Closes a declined or merged offer and deletes its object.
     fn discard(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
-        self.end(key);
-        self.finish(key)
+        self.close_offer(key);
+        self.delete_settled(key)
     }
 
-    /// Any phase → Gone. Releases the charge.
-    pub(super) fn end(&mut self, key: &ObjectKey) {
+    /// Any phase → Closed. Releases the charge.
+    pub(super) fn close_offer(&mut self, key: &ObjectKey) {
         if self.offers.close(key).is_some() {
             self.charge_offer(key, &Resources::default());
         }
     }
 
     /// Returns the write that deletes a settled offer, unless it was already requested.
-    pub(super) fn finish(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
+    pub(super) fn delete_settled(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
         let entry = self.offers.get_mut(key).filter(|entry| !entry.removing)?;
         entry.removing = true;
-        Some(removal(entry))
+        Some(delete_write(entry))
     }
 
     /// Retries the rejected deletions whose backoff has expired.
@@ -185,24 +194,25 @@ impl Allocator {
         let (due, later): (BTreeMap<_, _>, _) = unremoved.partition(|(_, at_ms)| *at_ms <= now_ms);
         self.removal_retries = later;
         let left = due.keys().filter_map(|key| self.offers.get(key));
-        left.map(removal).collect()
+        left.map(delete_write).collect()
     }
 
     /// Handles the deletion of an Offer object.
-    fn vanished(&mut self, cache: &ObjectCache, key: &ObjectKey) -> Vec<QueuedWrite> {
+    fn on_offer_deleted(&mut self, cache: &ObjectCache, key: &ObjectKey) -> Vec<QueuedWrite> {
         let Some(entry) = self.offers.get_mut(key) else {
             return Vec::new();
         };
-        let unsettled = matches!(entry.phase, OfferState::Accepted(_)) && !entry.due(cache).1;
+        let unsettled =
+            matches!(entry.phase, OfferState::Accepted(_)) && !entry.due_charge(cache).1;
         if unsettled {
             // Another client deleted it. It stays charged until its tasks are observed.
             entry.uid = String::new();
             return Vec::new();
         }
-        let agent = entry.place.agent.clone();
-        self.end(key);
+        let agent = entry.target.agent.clone();
+        self.close_offer(key);
         self.drop_offer(key);
-        self.reopen(cache, &agent);
+        self.update_agent_open(cache, &agent);
         Vec::new()
     }
 
@@ -216,23 +226,23 @@ impl Allocator {
         for key in unwanted {
             if let Some(entry) = self.offers.get_mut(&key).filter(|e| e.may_be_accepted()) {
                 entry.must_rescind = true;
-                writes.extend(self.withdraw(&key));
+                writes.extend(self.rescind(&key));
             }
         }
         writes
     }
 
-    /// Open → Withdrawing. Deletes the object on condition that it is unchanged.
-    pub(super) fn withdraw(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
+    /// Open → Rescinding. Deletes the object on condition that it is unchanged.
+    pub(super) fn rescind(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
         let entry = self
             .offers
             .get_mut(key)
             .filter(|entry| entry.phase == OfferState::Open)?;
-        entry.phase = OfferState::Withdrawing;
+        entry.phase = OfferState::Rescinding;
         let version = Some(entry.version).filter(|version| *version > 0);
         let operation = ops::delete("offers", key, &entry.uid, version);
         Some(QueuedWrite::background(
-            WriteTag::Withdraw(key.clone()),
+            WriteTag::Rescind(key.clone()),
             vec![operation],
         ))
     }
@@ -247,16 +257,16 @@ impl Allocator {
             };
             match entry.phase {
                 OfferState::Open => {
-                    if entry.ours && !entry.must_rescind {
-                        let until = now_ms + UNUSED_MS;
+                    if entry.is_current_term && !entry.must_rescind {
+                        let until = now_ms + MIN_FILTER_MS;
                         self.filters
-                            .refuse(entry.filter_key(), entry.resources.clone(), until);
+                            .add(entry.filter_key(), entry.resources.clone(), until);
                     }
                     over.push(key);
                 }
                 // The create request is still in flight.
-                OfferState::Proposed => self.offers.extend(&key, now_ms + UNUSED_MS),
-                OfferState::Accepted(_) | OfferState::Withdrawing | OfferState::Gone => {}
+                OfferState::Proposed => self.offers.set_expiry(&key, now_ms + MIN_FILTER_MS),
+                OfferState::Accepted(_) | OfferState::Rescinding | OfferState::Closed => {}
             }
         }
         // Mark only this agent as changed, so that the others need not be rechecked.
@@ -264,9 +274,9 @@ impl Allocator {
             self.ledger.mark_changed(&agent);
             self.dirty = true;
         }
-        let resting = self.backoff_until.len();
+        let backoff_count = self.backoff_until.len();
         self.backoff_until.retain(|_, until| *until > now_ms);
-        if self.backoff_until.len() < resting {
+        if self.backoff_until.len() < backoff_count {
             self.external_state.revive_all();
             self.dirty = true;
         }
@@ -274,14 +284,14 @@ impl Allocator {
         // the core.
         self.dirty |= self.external_state.take_expired_backoff(now_ms);
         let mut writes = self.retry_removals(now_ms);
-        writes.extend(over.iter().filter_map(|key| self.withdraw(key)));
+        writes.extend(over.iter().filter_map(|key| self.rescind(key)));
         writes
     }
 
     /// After a full list of offers, drops the closed entries whose objects no longer exist.
-    pub(crate) fn offers_listed(&mut self, cache: &ObjectCache) {
+    pub(crate) fn on_offers_listed(&mut self, cache: &ObjectCache) {
         let out =
-            |e: &&TrackedOffer| e.phase == OfferState::Gone && cache.offers.get(&e.key).is_none();
+            |e: &&TrackedOffer| e.phase == OfferState::Closed && cache.offers.get(&e.key).is_none();
         let out: Vec<ObjectKey> = self
             .offers
             .iter()
@@ -294,7 +304,7 @@ impl Allocator {
     }
 }
 
-fn removal(entry: &TrackedOffer) -> QueuedWrite {
+fn delete_write(entry: &TrackedOffer) -> QueuedWrite {
     let operation = ops::delete("offers", &entry.key, &entry.uid, None);
-    QueuedWrite::background(WriteTag::Remove(entry.key.clone()), vec![operation])
+    QueuedWrite::background(WriteTag::DeleteOffer(entry.key.clone()), vec![operation])
 }

@@ -16,7 +16,7 @@ use crate::model::{
 use crate::object_cache::{ObjectCache, ObjectDelta};
 
 /// Returns the charge target of a bound task.
-fn place(task: &CachedTask) -> Option<ChargeTarget> {
+fn charge_target(task: &CachedTask) -> Option<ChargeTarget> {
     Some(ChargeTarget {
         framework: task.framework.clone(),
         pool: task.pool.clone(),
@@ -28,8 +28,8 @@ fn place(task: &CachedTask) -> Option<ChargeTarget> {
 /// Returns a task's charge and its target, or `None` if it holds nothing. A task that restarts
 /// immediately keeps its charge; otherwise it would queue behind later tasks.
 fn task_charge(task: &CachedTask) -> Option<(ChargeTarget, Resources)> {
-    let place = place(task).filter(|_| task.is_active() || task.retries_now)?;
-    Some((place, task.charged_resources().clone()))
+    let target = charge_target(task).filter(|_| task.is_active() || task.retries_now)?;
+    Some((target, task.charged_resources().clone()))
 }
 
 impl Allocator {
@@ -46,28 +46,28 @@ impl Allocator {
         let after = delta.new.as_deref().and_then(task_charge);
         let mut presumed = None;
         if replaced || before != after {
-            if let (Some((place, amount)), Some(old)) = (&before, &delta.old) {
-                self.release(place, &ChargeOwner::Task(old.meta.uid.clone()), amount);
-                self.ledger.remove_task(&place.agent, &old.meta.uid);
+            if let (Some((target, amount)), Some(old)) = (&before, &delta.old) {
+                self.release(target, &ChargeOwner::Task(old.meta.uid.clone()), amount);
+                self.ledger.remove_task(&target.agent, &old.meta.uid);
             }
-            if let (Some((place, amount)), Some(new)) = (&after, &delta.new) {
-                self.charge(place, &ChargeOwner::Task(new.meta.uid.clone()), amount);
-                self.ledger.add_task(&place.agent, new);
-                let unseen = self.offers.launcher(&new.meta.uid).is_none();
+            if let (Some((target, amount)), Some(new)) = (&after, &delta.new) {
+                self.charge(target, &ChargeOwner::Task(new.meta.uid.clone()), amount);
+                self.ledger.add_task(&target.agent, new);
+                let unseen = self.offers.launching_offer(&new.meta.uid).is_none();
                 if cache.is_complete() && (replaced || before.is_none()) && unseen {
                     presumed = self
                         .offers
-                        .attribute_early_task(place, &new.meta.uid, amount);
+                        .attribute_early_task(target, &new.meta.uid, amount);
                 }
             }
         }
         if let Some(old) = delta.old.as_ref().filter(|_| replaced) {
             self.offers
-                .record_deleted_task(place(old).as_ref(), &old.meta.uid);
+                .record_deleted_task(charge_target(old).as_ref(), &old.meta.uid);
         }
-        for task in delta.both() {
-            self.changed
-                .extend(self.offers.launcher(&task.meta.uid).cloned());
+        for task in delta.versions() {
+            self.changed_offers
+                .extend(self.offers.launching_offer(&task.meta.uid).cloned());
         }
         let write = presumed.and_then(|offer| self.recharge(cache, &offer));
         write.into_iter().collect()
@@ -77,7 +77,7 @@ impl Allocator {
     /// because one offer may have launched thousands of tasks. Until then, the offer is charged in
     /// addition to its tasks.
     pub(crate) fn recharge_changed(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
-        let changed = std::mem::take(&mut self.changed);
+        let changed = std::mem::take(&mut self.changed_offers);
         let writes = changed.iter().filter_map(|key| self.recharge(cache, key));
         writes.collect()
     }
@@ -85,9 +85,13 @@ impl Allocator {
     /// Recomputes an offer's charge. Returns the write that deletes it if it has settled.
     #[must_use = "the delete is issued only once"]
     pub(super) fn recharge(&mut self, cache: &ObjectCache, key: &ObjectKey) -> Option<QueuedWrite> {
-        let (due, settled) = self.offers.get(key)?.due(cache);
+        let (due, settled) = self.offers.get(key)?.due_charge(cache);
         self.charge_offer(key, &due);
-        if settled { self.finish(key) } else { None }
+        if settled {
+            self.delete_settled(key)
+        } else {
+            None
+        }
     }
 
     /// Handles a change of an agent.
@@ -116,19 +120,19 @@ impl Allocator {
             !total.contains(&before.allocatable)
                 || advertised != Some((&before.attributes, &before.maintenance))
         });
-        self.ledger.resize(&name, total);
-        self.reserve(delta);
-        self.reopen(cache, &name);
+        self.ledger.set_capacity(&name, total);
+        self.update_static_reservations(delta);
+        self.update_agent_open(cache, &name);
         if self.ledger.account(&name).is_open() && !outdated {
             return Vec::new();
         }
-        let here = self.offers.on(&name).map(|entry| entry.key.clone());
+        let here = self.offers.on_agent(&name).map(|entry| entry.key.clone());
         let here = here.collect();
         self.rescind_all(here)
     }
 
     /// Records the agent's static reservations as holds in the ledger.
-    fn reserve(&mut self, delta: &ObjectDelta<CachedAgent>) {
+    fn update_static_reservations(&mut self, delta: &ObjectDelta<CachedAgent>) {
         let held = |agent: &Option<Arc<CachedAgent>>| -> BTreeMap<ObjectKey, ReservationHold> {
             let own = agent.iter().flat_map(|agent| {
                 let key = |pool: &ObjectName| ObjectKey::new("", &format!("{}/{pool}", agent.name));
@@ -145,26 +149,26 @@ impl Allocator {
         let (before, after) = (held(&delta.old), held(&delta.new));
         let name = &delta.latest().name;
         for key in before.keys().filter(|key| !after.contains_key(*key)) {
-            self.ledger.hold(name, key, None);
+            self.ledger.set_hold(name, key, None);
         }
         for (key, held) in after {
             if before.get(&key) != Some(&held) {
-                self.ledger.hold(name, &key, Some(held));
+                self.ledger.set_hold(name, &key, Some(held));
             }
         }
     }
 
     /// Opens or closes an agent for new offers.
-    pub(super) fn reopen(&mut self, cache: &ObjectCache, agent: &ObjectName) {
+    pub(super) fn update_agent_open(&mut self, cache: &ObjectCache, agent: &ObjectName) {
         let fit = cache.agents.get(agent).is_some_and(|agent| {
             let ready = agent.phase == AgentPhase::Ready && !agent.has_disk_pressure();
             ready && !agent.unschedulable && !agent.meta.deleting
         });
         let inherited = self
             .offers
-            .on(agent)
-            .any(|entry| !entry.ours && entry.may_be_accepted());
-        self.ledger.open(agent, fit && !inherited);
+            .on_agent(agent)
+            .any(|entry| !entry.is_current_term && entry.may_be_accepted());
+        self.ledger.set_open(agent, fit && !inherited);
     }
 
     /// Handles a change of a reservation.
@@ -189,20 +193,20 @@ impl Allocator {
         };
         let (before, after) = (agents(&delta.old), agents(&delta.new));
         for agent in before.difference(&after) {
-            self.ledger.hold(agent, &key, None);
+            self.ledger.set_hold(agent, &key, None);
         }
         if let Some(reservation) = &delta.new {
             for agent in &after {
-                let held = cache.held(reservation, agent);
-                self.ledger.hold(agent, &key, Some(held));
+                let held = cache.hold_on(reservation, agent);
+                self.ledger.set_hold(agent, &key, Some(held));
             }
         }
         // A parent reservation does not hold the part that a nested one takes.
-        let from = delta.both().filter_map(|part| part.from.as_ref());
+        let from = delta.versions().filter_map(|part| part.parent.as_ref());
         for outer in from.filter_map(|from| cache.reservations.get(from)) {
             for agent in before.union(&after).filter(|agent| outer.is_on(agent)) {
-                let held = cache.held(outer, agent);
-                self.ledger.hold(agent, &outer.key, Some(held));
+                let held = cache.hold_on(outer, agent);
+                self.ledger.set_hold(agent, &outer.key, Some(held));
             }
         }
         self.freed = true;
@@ -211,10 +215,10 @@ impl Allocator {
         let exclusive = delta.new.as_ref().filter(|r| r.exclusive);
         let touched = before.union(&after);
         let unwanted = touched
-            .flat_map(|agent| self.offers.on(agent))
+            .flat_map(|agent| self.offers.on_agent(agent))
             .filter(|entry| {
-                let here = after.contains(&entry.place.agent);
-                if entry.place.source.as_ref() == Some(&key) {
+                let here = after.contains(&entry.target.agent);
+                if entry.target.source.as_ref() == Some(&key) {
                     return shrank || !here;
                 }
                 here && exclusive.is_some_and(|r| !is_within(&entry.pool, &r.pool))
@@ -237,7 +241,7 @@ impl Allocator {
         } else {
             self.externals.remove(key);
         }
-        if self.externals.contains(key) && new.is_some_and(|new| new.demand.terms.shared) {
+        if self.externals.contains(key) && new.is_some_and(|new| new.demand.requirements.shared) {
             self.sharers.insert(key.clone());
         } else {
             self.sharers.remove(key);
@@ -250,24 +254,24 @@ impl Allocator {
         let Some(old) = old else {
             return Vec::new();
         };
-        let same = new.is_some_and(|new| terms(new) == terms(old));
-        if same && new.is_some_and(|new| new.open_pools().eq(old.open_pools())) {
+        let same = new.is_some_and(|new| offer_settings(new) == offer_settings(old));
+        if same && new.is_some_and(|new| new.unsuppressed_pools().eq(old.unsuppressed_pools())) {
             return Vec::new();
         }
-        let unwanted = self.offers.of(key).filter(|entry| {
+        let unwanted = self.offers.for_framework(key).filter(|entry| {
             let kept = new.is_some_and(|new| {
-                let open = new.open_pools().any(|pool| *pool == entry.pool);
+                let open = new.unsuppressed_pools().any(|pool| *pool == entry.pool);
                 // A Mesos framework that suppresses offers may still accept the outstanding ones.
                 // Flink does this.
-                let standing = new.is_mesos
+                let outstanding = new.is_mesos
                     && new.can_receive_offers()
                     && new.all_pools().any(|pool| *pool == entry.pool);
-                same && (open || standing)
+                same && (open || outstanding)
             });
             !kept
         });
         let mut unwanted: Vec<ObjectKey> = unwanted.map(|entry| entry.key.clone()).collect();
-        if old.demand.terms.shared {
+        if old.demand.requirements.shared {
             unwanted.extend(self.shared_with(key));
         }
         self.rescind_all(unwanted)
@@ -294,20 +298,22 @@ impl Allocator {
         self.freed = true;
         let limits = |p: &Option<Arc<CachedPool>>| p.as_ref().map(|p| p.limits.clone());
         let limited = limits(&delta.old) != limits(&delta.new);
-        let promised = |p: &Option<Arc<CachedPool>>| {
+        let guarantees_of = |p: &Option<Arc<CachedPool>>| {
             let guarantees = p.as_ref().map(|p| p.guarantees.clone());
             guarantees.unwrap_or_default()
         };
-        let owed = !promised(&delta.old).contains(&promised(&delta.new));
+        let guarantee_raised = !guarantees_of(&delta.old).contains(&guarantees_of(&delta.new));
         let versions = delta.old.as_ref().zip(delta.new.as_ref());
-        let weighed = versions.is_some_and(|(old, new)| old.weight_milli != new.weight_milli);
-        if !limited && !owed && !weighed {
+        let weight_changed =
+            versions.is_some_and(|(old, new)| old.weight_milli != new.weight_milli);
+        if !limited && !guarantee_raised && !weight_changed {
             return Vec::new();
         }
         let unwanted = self.offers.iter().filter(|entry| {
             let own = is_within(&entry.pool, &pool.name);
             // Offers to other pools may block a raised guarantee. A new weight changes every share.
-            entry.phase == OfferState::Open && (limited && own || owed && !own || weighed)
+            entry.phase == OfferState::Open
+                && (limited && own || guarantee_raised && !own || weight_changed)
         });
         let unwanted = unwanted.map(|entry| entry.key.clone()).collect();
         self.rescind_all(unwanted)
@@ -316,8 +322,12 @@ impl Allocator {
 
 /// Returns the settings that an offer depends on. If any changes, the framework's offers are
 /// rescinded.
-fn terms(of: &CachedFramework) -> (Scheduler, Option<u64>, &OfferRequirements) {
-    (of.scheduler, of.offer_timeout_ms, &of.demand.terms)
+fn offer_settings(framework: &CachedFramework) -> (Scheduler, Option<u64>, &OfferRequirements) {
+    (
+        framework.scheduler,
+        framework.offer_timeout_ms,
+        &framework.demand.requirements,
+    )
 }
 
 /// Whether to clear the framework's filters: it widened its demand, or a new scheduler connected
@@ -327,6 +337,6 @@ fn should_revive(old: Option<&CachedFramework>, new: Option<&CachedFramework>) -
         return true;
     };
     (old.scheduler, old.offer_timeout_ms) != (new.scheduler, new.offer_timeout_ms)
-        || old.stream() != new.stream()
+        || old.stream_id() != new.stream_id()
         || new.demand.is_wider_than(&old.demand)
 }

@@ -12,14 +12,14 @@ use manifests::resources::Resources;
 
 use super::entry::{OfferState, TrackedOffer};
 use crate::ledger::ChargeTarget;
-use crate::model::{ObjectKey, ObjectName, plus};
+use crate::model::{ObjectKey, ObjectName, saturating_add};
 
 /// All unsettled offers, indexed by agent, framework and launched task.
 #[derive(Debug, Default)]
 pub struct OfferIndex {
     entries: BTreeMap<ObjectKey, TrackedOffer>,
     launched: BTreeMap<String, ObjectKey>,
-    early: BTreeMap<String, ObjectKey>,
+    early_tasks: BTreeMap<String, ObjectKey>,
     agents: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
     frameworks: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// Expiry times of the outstanding offers.
@@ -50,7 +50,7 @@ impl OfferIndex {
     }
 
     /// Returns the offers of an agent.
-    pub fn on(&self, agent: &str) -> impl Iterator<Item = &TrackedOffer> {
+    pub fn on_agent(&self, agent: &str) -> impl Iterator<Item = &TrackedOffer> {
         let keys = self.agents.get(agent);
         keys.into_iter()
             .flatten()
@@ -58,7 +58,7 @@ impl OfferIndex {
     }
 
     /// Returns the offers made to a framework.
-    pub fn of(&self, framework: &ObjectKey) -> impl Iterator<Item = &TrackedOffer> {
+    pub fn for_framework(&self, framework: &ObjectKey) -> impl Iterator<Item = &TrackedOffer> {
         let keys = self.frameworks.get(framework);
         keys.into_iter()
             .flatten()
@@ -67,16 +67,16 @@ impl OfferIndex {
 
     /// Adds an offer.
     pub fn insert(&mut self, entry: TrackedOffer) {
-        let same_agent = self.agents.entry(entry.place.agent.clone()).or_default();
+        let same_agent = self.agents.entry(entry.target.agent.clone()).or_default();
         same_agent.insert(entry.key.clone());
-        let same_framework = self.frameworks.entry(entry.place.framework.clone());
+        let same_framework = self.frameworks.entry(entry.target.framework.clone());
         same_framework.or_default().insert(entry.key.clone());
         self.expiries.insert((entry.expires_ms, entry.key.clone()));
         self.entries.insert(entry.key.clone(), entry);
     }
 
     /// Sets an offer's expiry time.
-    pub fn extend(&mut self, key: &ObjectKey, until_ms: u64) {
+    pub fn set_expiry(&mut self, key: &ObjectKey, until_ms: u64) {
         if let Some(entry) = self.entries.get_mut(key) {
             self.expiries.remove(&(entry.expires_ms, key.clone()));
             entry.expires_ms = until_ms;
@@ -95,12 +95,12 @@ impl OfferIndex {
         ended
     }
 
-    /// Any phase → Gone. Unlinks the offer from the tasks it launched.
+    /// Any phase → Closed. Unlinks the offer from the tasks it launched.
     pub fn close(&mut self, key: &ObjectKey) -> Option<&mut TrackedOffer> {
         let entry = self.entries.get_mut(key)?;
         self.expiries.remove(&(entry.expires_ms, key.clone()));
         if let OfferState::Accepted(launched) =
-            std::mem::replace(&mut entry.phase, OfferState::Gone)
+            std::mem::replace(&mut entry.phase, OfferState::Closed)
         {
             for task in launched {
                 // The task's next attempt may already belong to another offer.
@@ -116,17 +116,17 @@ impl OfferIndex {
     pub fn remove(&mut self, key: &ObjectKey) -> Option<TrackedOffer> {
         self.close(key)?;
         let entry = self.entries.remove(key)?;
-        unlink(&mut self.agents, &entry.place.agent, key);
-        unlink(&mut self.frameworks, &entry.place.framework, key);
-        for uid in entry.early.keys() {
-            self.early.remove(uid);
+        unlink(&mut self.agents, &entry.target.agent, key);
+        unlink(&mut self.frameworks, &entry.target.framework, key);
+        for uid in entry.early_tasks.keys() {
+            self.early_tasks.remove(uid);
         }
         Some(entry)
     }
 
     /// The accepted offer that launched the task.
     #[must_use]
-    pub fn launcher(&self, uid: &str) -> Option<&ObjectKey> {
+    pub fn launching_offer(&self, uid: &str) -> Option<&ObjectKey> {
         self.launched.get(uid)
     }
 
@@ -140,9 +140,9 @@ impl OfferIndex {
     ) -> BTreeSet<ObjectKey> {
         let mut touched = BTreeSet::from([key.clone()]);
         for task in launched {
-            if let Some(presumed) = self.early.remove(&task.uid) {
+            if let Some(presumed) = self.early_tasks.remove(&task.uid) {
                 if let Some(entry) = self.entries.get_mut(&presumed) {
-                    entry.early.remove(&task.uid);
+                    entry.early_tasks.remove(&task.uid);
                 }
                 touched.insert(presumed);
             }
@@ -155,65 +155,69 @@ impl OfferIndex {
         touched
     }
 
-    /// Merges `part` into `whole` after both were accepted together. Only `whole` lists the tasks,
-    /// so it takes over the resources of `part`, unless its own acceptance was already observed.
-    pub fn merge(&mut self, part: &ObjectKey, whole: &ObjectKey) {
+    /// Merges `part` into `main` after both were accepted together. Only `main` lists the tasks, so
+    /// it takes over the resources of `part`, unless its own acceptance was already observed.
+    pub fn merge(&mut self, part: &ObjectKey, main: &ObjectKey) {
         let Some(entry) = self.entries.get_mut(part) else {
             return;
         };
-        let (early, resources) = (std::mem::take(&mut entry.early), entry.resources.clone());
+        let (early, resources) = (
+            std::mem::take(&mut entry.early_tasks),
+            entry.resources.clone(),
+        );
         for uid in early.keys() {
-            self.early.remove(uid);
+            self.early_tasks.remove(uid);
         }
         let Some(entry) = self
             .entries
-            .get_mut(whole)
-            .filter(|whole| whole.may_be_accepted())
+            .get_mut(main)
+            .filter(|main| main.may_be_accepted())
         else {
             return;
         };
-        entry.resources = plus(&entry.resources, &resources);
+        entry.resources = saturating_add(&entry.resources, &resources);
         for uid in early.keys() {
-            self.early.insert(uid.clone(), whole.clone());
+            self.early_tasks.insert(uid.clone(), main.clone());
         }
-        entry.early.extend(early);
+        entry.early_tasks.extend(early);
     }
 
     /// Attributes a bound task that no known acceptance launched to an outstanding offer with the
     /// same framework, pool, agent and source. Returns that offer.
     pub(crate) fn attribute_early_task(
         &mut self,
-        place: &ChargeTarget,
+        target: &ChargeTarget,
         uid: &str,
         resources: &Resources,
     ) -> Option<ObjectKey> {
         let is_source = |entry: &&TrackedOffer| {
-            let is_shared = entry.shared_with.contains(&place.framework);
-            entry.place == *place || is_shared && entry.place.source == place.source
+            let is_shared = entry.shared_with.contains(&target.framework);
+            entry.target == *target || is_shared && entry.target.source == target.source
         };
         let fits = |entry: &&TrackedOffer| {
-            entry.ours && entry.may_be_accepted() && entry.charged.contains(resources)
+            entry.is_current_term && entry.may_be_accepted() && entry.charged.contains(resources)
         };
-        let offer = self.on(&place.agent).filter(is_source).find(fits)?;
+        let offer = self.on_agent(&target.agent).filter(is_source).find(fits)?;
         let offer = offer.key.clone();
-        self.early.insert(uid.to_owned(), offer.clone());
+        self.early_tasks.insert(uid.to_owned(), offer.clone());
         if let Some(entry) = self.entries.get_mut(&offer) {
-            entry.early.insert(uid.to_owned(), resources.clone());
+            entry.early_tasks.insert(uid.to_owned(), resources.clone());
         }
         Some(offer)
     }
 
     /// Records a task's deletion, since an acceptance that has not been observed yet may list it.
-    /// `place` is where it was bound, if it was. Otherwise only the offer it was attributed to is
+    /// `target` is where it was bound, if it was. Otherwise only the offer it was attributed to is
     /// updated.
-    pub(crate) fn record_deleted_task(&mut self, place: Option<&ChargeTarget>, uid: &str) {
-        let mut standing = place.map_or_else(BTreeSet::new, |place| self.matching_offers(place));
-        standing.extend(self.early.get(uid).cloned());
-        for key in standing {
+    pub(crate) fn record_deleted_task(&mut self, target: Option<&ChargeTarget>, uid: &str) {
+        let mut outstanding =
+            target.map_or_else(BTreeSet::new, |target| self.matching_offers(target));
+        outstanding.extend(self.early_tasks.get(uid).cloned());
+        for key in outstanding {
             if let Some(entry) = self
                 .entries
                 .get_mut(&key)
-                .filter(|e| e.phase != OfferState::Gone)
+                .filter(|e| e.phase != OfferState::Closed)
             {
                 entry.deleted_tasks.insert(uid.to_owned());
             }
@@ -222,11 +226,11 @@ impl OfferIndex {
 
     /// Returns the offers with this framework, agent and source, in any pool: a task bound by a
     /// release up to cc235a3 may have no pool.
-    fn matching_offers(&self, place: &ChargeTarget) -> BTreeSet<ObjectKey> {
+    fn matching_offers(&self, target: &ChargeTarget) -> BTreeSet<ObjectKey> {
         let same = |entry: &&TrackedOffer| {
-            entry.is_for(&place.framework) && entry.place.source == place.source
+            entry.is_for(&target.framework) && entry.target.source == target.source
         };
-        let beside = self.on(&place.agent).filter(same);
+        let beside = self.on_agent(&target.agent).filter(same);
         beside.map(|entry| entry.key.clone()).collect()
     }
 

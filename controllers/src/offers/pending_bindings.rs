@@ -16,7 +16,7 @@ use crate::model::{CachedTask, ObjectKey};
 #[derive(Clone, Debug, PartialEq)]
 pub struct PendingBinding {
     /// The agent, and the framework and pool that are charged.
-    pub place: ChargeTarget,
+    pub target: ChargeTarget,
     /// The charged resources, with concrete port numbers.
     pub amount: Resources,
     /// The task's uid.
@@ -28,9 +28,9 @@ pub struct PendingBinding {
 }
 
 impl PendingBinding {
-    pub(super) fn new(task: &CachedTask, place: ChargeTarget, amount: Resources) -> Self {
+    pub(super) fn new(task: &CachedTask, target: ChargeTarget, amount: Resources) -> Self {
         Self {
-            place,
+            target,
             amount,
             uid: task.meta.uid.clone(),
             attempt: task.attempt,
@@ -80,12 +80,12 @@ impl Allocator {
     pub(super) fn assume_binding(
         &mut self,
         task: &CachedTask,
-        place: ChargeTarget,
+        target: ChargeTarget,
         amount: Resources,
     ) {
-        self.charge(&place, &ChargeOwner::Task(task.meta.uid.clone()), &amount);
-        self.ledger.add_task(&place.agent, task);
-        let pending_binding = PendingBinding::new(task, place, amount);
+        self.charge(&target, &ChargeOwner::Task(task.meta.uid.clone()), &amount);
+        self.ledger.add_task(&target.agent, task);
+        let pending_binding = PendingBinding::new(task, target, amount);
         self.pending_bindings
             .entries
             .insert(task.key.clone(), pending_binding);
@@ -94,10 +94,10 @@ impl Allocator {
     /// Removes a pending binding and releases its charge.
     pub(super) fn forget_binding(&mut self, task: &ObjectKey) -> Option<PendingBinding> {
         let pending_binding = self.pending_bindings.entries.remove(task)?;
-        let payer = ChargeOwner::Task(pending_binding.uid.clone());
-        self.release(&pending_binding.place, &payer, &pending_binding.amount);
+        let owner = ChargeOwner::Task(pending_binding.uid.clone());
+        self.release(&pending_binding.target, &owner, &pending_binding.amount);
         self.ledger
-            .remove_task(&pending_binding.place.agent, &pending_binding.uid);
+            .remove_task(&pending_binding.target.agent, &pending_binding.uid);
         Some(pending_binding)
     }
 
@@ -110,14 +110,14 @@ impl Allocator {
             .is_some_and(|f| f.is_resolved(task));
         if over {
             self.forget_binding(key);
-            if task.is_some_and(CachedTask::is_waiting) {
+            if task.is_some_and(CachedTask::is_pending) {
                 self.to_requeue.push(key.clone());
             }
         }
     }
 
     /// Records the resourceVersion at which the server bound the task.
-    pub(super) fn confirm(&mut self, key: &ObjectKey, version: u64) {
+    pub(super) fn confirm_binding(&mut self, key: &ObjectKey, version: u64) {
         if let Some(pending_binding) = self.pending_bindings.entries.get_mut(key) {
             pending_binding.version = Some(version);
         }
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_pending_binding_lasts_until_the_bound_task_is_seen() {
-        let place = ChargeTarget {
+        let target = ChargeTarget {
             framework: ObjectKey::new("n", "f"),
             pool: None,
             agent: "a".into(),
@@ -151,7 +151,7 @@ mod tests {
         };
         let pending_binding = |version| PendingBinding {
             version,
-            ..PendingBinding::new(&task(None, 1, 5), place.clone(), Resources::default())
+            ..PendingBinding::new(&task(None, 1, 5), target.clone(), Resources::default())
         };
         for (seen, version, over) in [
             (Some(task(None, 1, 6)), None, false),

@@ -8,7 +8,7 @@ use super::round::AllocationRound;
 use super::{Allocator, OfferState, TrackedOffer};
 use crate::effect::QueuedWrite;
 use crate::ledger::{ChargeOwner, ResourceSource};
-use crate::model::{ObjectKey, ObjectName, plus};
+use crate::model::{ObjectKey, ObjectName, saturating_add};
 use crate::object_cache::ObjectCache;
 use crate::placement::{PlacementRequest, check_fit};
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
@@ -32,18 +32,18 @@ impl Allocator {
         }
         let mut writes = Vec::new();
         let last = self.rescind_cursor.take();
-        let resting = queue.waiting().filter(|(_, _, rests, _)| *rests);
-        let resting = resting.map(|(framework, class, ..)| (framework, class));
-        let later = resting.filter(|one| {
+        let blocked = queue.classes().filter(|(_, _, is_blocked, _)| *is_blocked);
+        let blocked = blocked.map(|(framework, class, ..)| (framework, class));
+        let later = blocked.filter(|one| {
             let last = last.as_ref();
             last.is_none_or(|(framework, class)| *one > (framework, class))
         });
         let later = later.map(|(framework, class)| (framework.clone(), class.clone()));
-        let looks: Vec<(ObjectKey, TaskClass)> = later.take(CLASSES_MAX).collect();
-        if looks.len() == CLASSES_MAX {
-            self.rescind_cursor = looks.last().cloned();
+        let batch: Vec<(ObjectKey, TaskClass)> = later.take(CLASSES_MAX).collect();
+        if batch.len() == CLASSES_MAX {
+            self.rescind_cursor = batch.last().cloned();
         }
-        for (framework, class) in looks {
+        for (framework, class) in batch {
             if self
                 .rescinding_for
                 .values()
@@ -51,10 +51,10 @@ impl Allocator {
             {
                 continue;
             }
-            let unit = queue.sample(cache, &framework, &class);
+            let unit = queue.peek_unit(cache, &framework, &class);
             let offer = unit.and_then(|unit| self.blocking_offer(cache, &framework, &unit, now_ms));
             if let Some(offer) = offer {
-                writes.extend(self.withdraw(&offer));
+                writes.extend(self.rescind(&offer));
                 self.rescinding_for.insert(offer, framework);
             }
         }
@@ -73,9 +73,9 @@ impl Allocator {
         let [task] = unit.tasks.as_slice() else {
             return None;
         };
-        let home = cache.scheduling_pool(cache.frameworks.get(framework)?)?;
-        let (pool, strategy) = (&home.name, home.placement);
-        if task.fault.is_some() {
+        let scheduling_pool = cache.scheduling_pool(cache.frameworks.get(framework)?)?;
+        let (pool, strategy) = (&scheduling_pool.name, scheduling_pool.placement);
+        if task.request_error.is_some() {
             return None;
         }
         let request = PlacementRequest {
@@ -83,16 +83,17 @@ impl Allocator {
             resources: &task.shape.resources,
             ports: &task.shape.ports,
             pool,
-            pin: unit.pin.as_ref(),
+            pinned_agent: unit.pinned_agent.as_ref(),
             strategy,
             expected_ms: task.expected_ms,
         };
-        let open =
-            |e: &&TrackedOffer| e.phase == OfferState::Open && e.ours && e.place.source.is_none();
+        let open = |e: &&TrackedOffer| {
+            e.phase == OfferState::Open && e.is_current_term && e.target.source.is_none()
+        };
         let offers = self.offers.iter().filter(open);
         let fitting = offers.filter(|offer| {
             self.shares
-                .goes_before((framework, pool), (&offer.place.framework, &offer.pool))
+                .is_served_before((framework, pool), (&offer.target.framework, &offer.pool))
                 && self.fits_without(cache, offer, &request, now_ms)
         });
         let fitting = fitting.take(CANDIDATES_MAX).map(|offer| offer.key.clone());
@@ -106,9 +107,9 @@ impl Allocator {
         let Some(offer) = self.offers.get(offer) else {
             return false;
         };
-        self.shares.sub(&offer.place, &offer.charged);
-        let free = plus(self.ledger.free(), &offer.charged.without_ports());
-        let reserved_for = self.ledger.account(&offer.place.agent).reserved_for(&None);
+        self.shares.sub(&offer.target, &offer.charged);
+        let free = saturating_add(self.ledger.free(), &offer.charged.without_ports());
+        let reserved_for = self.ledger.account(&offer.target.agent).reserved_for(&None);
         let within = self
             .shares
             .within_limits_with_reserved(
@@ -123,7 +124,7 @@ impl Allocator {
                 .shares
                 .withholder(request.pool, &free, request.resources)
                 .is_some();
-        self.shares.add(&offer.place, &offer.charged);
+        self.shares.add(&offer.target, &offer.charged);
         within && !kept
     }
 
@@ -135,12 +136,12 @@ impl Allocator {
         request: &PlacementRequest<'_>,
         now_ms: u64,
     ) -> bool {
-        let (agent, place) = (&offer.place.agent, &offer.place);
+        let (agent, target) = (&offer.target.agent, &offer.target);
         let found = cache.agents.get(agent).zip(self.ledger.get(agent));
         let Some((agent, account)) = found else {
             return false;
         };
-        let capacity: Resources = plus(&account.free(&None), &offer.charged);
+        let capacity: Resources = saturating_add(&account.free(&None), &offer.charged);
         // Fast path: most offers are on agents that are too small.
         if !capacity
             .without_ports()
@@ -148,8 +149,8 @@ impl Allocator {
         {
             return false;
         }
-        let payer = ChargeOwner::Offer(offer.key.clone());
-        let account = account.without_charge(&payer, &place.source, &offer.charged);
+        let owner = ChargeOwner::Offer(offer.key.clone());
+        let account = account.without_charge(&owner, &target.source, &offer.charged);
         check_fit(cache, agent, &account, request, now_ms).is_ok()
     }
 
@@ -159,13 +160,13 @@ impl Allocator {
         request: &PlacementRequest<'_>,
         source: &ResourceSource,
     ) -> bool {
-        let keeper = |free: &Resources| -> Option<ObjectName> {
+        let withholder = |free: &Resources| -> Option<ObjectName> {
             self.shares
                 .withholder(request.pool, free, request.resources)
         };
         source.is_some()
             || !self.shares.has_unmet_guarantees()
-            || keeper(self.ledger.free()).is_none()
+            || withholder(self.ledger.free()).is_none()
     }
 }
 
@@ -176,10 +177,10 @@ impl AllocationRound<'_> {
         let contested = std::mem::take(&mut self.allocator.rescinding_for);
         for (offer, framework) in contested {
             match self.allocator.offers.get(&offer).map(|entry| &entry.phase) {
-                Some(OfferState::Withdrawing) => {
+                Some(OfferState::Rescinding) => {
                     _ = self.allocator.rescinding_for.insert(offer, framework)
                 }
-                None | Some(OfferState::Gone) => self.serve(&framework),
+                None | Some(OfferState::Closed) => self.serve(&framework),
                 // The offer was accepted before it could be rescinded.
                 Some(OfferState::Proposed | OfferState::Open | OfferState::Accepted(_)) => {}
             }

@@ -36,12 +36,12 @@ pub(super) struct AllocationRound<'a> {
     /// The draft offers: one for each framework, pool, agent and source.
     pub(super) drafts: BTreeMap<ChargeTarget, ObjectKey>,
     /// All offers of the round, in creation order.
-    pub(super) order: Vec<ObjectKey>,
+    pub(super) created_offers: Vec<ObjectKey>,
     /// Bindings of built-in frameworks.
     pub(super) writes: Vec<QueuedWrite>,
     /// The last agent granted to each external framework and pool. Earlier agents can be skipped,
     /// because free capacity only shrinks within a round.
-    pub(super) reached: BTreeMap<(ObjectKey, ObjectName), ObjectName>,
+    pub(super) last_granted: BTreeMap<(ObjectKey, ObjectName), ObjectName>,
     /// Whether any external framework takes part in the round.
     pub(super) has_externals: bool,
     /// Cache of `Ledger::freed_since` by stamp. `None` if the journal overflowed.
@@ -57,7 +57,7 @@ pub(super) struct OfferRecipient {
 
 impl OfferRecipient {
     /// Returns the charge target for resources from this agent and source.
-    pub(super) fn place(&self, agent: &ObjectName, source: ResourceSource) -> ChargeTarget {
+    pub(super) fn charge_target(&self, agent: &ObjectName, source: ResourceSource) -> ChargeTarget {
         ChargeTarget {
             framework: self.framework.key.clone(),
             pool: Some(self.pool.clone()),
@@ -74,14 +74,14 @@ impl OfferRecipient {
 
 impl Allocator {
     /// Runs one round. Returns the writes that bind tasks and create offers.
-    pub fn round(
+    pub fn run_round(
         &mut self,
         cache: &ObjectCache,
         queue: &mut SchedulingQueue,
-        ripe: &[ReadyNomination],
+        ready: &[ReadyNomination],
         now_ms: u64,
     ) -> Vec<QueuedWrite> {
-        self.shares.resize(self.ledger.total());
+        self.shares.set_total(self.ledger.total());
         queue.set_total(self.ledger.total());
         // More free capacity on any agent may satisfy the guarantees that blocked other pools.
         if self.freed
@@ -103,27 +103,29 @@ impl Allocator {
             now_ms,
             budget,
             drafts: BTreeMap::new(),
-            order: Vec::new(),
+            created_offers: Vec::new(),
             writes: Vec::new(),
-            reached: BTreeMap::new(),
+            last_granted: BTreeMap::new(),
             has_externals: false,
             freed_by_stamp: BTreeMap::new(),
         };
-        for nomination in ripe {
+        for nomination in ready {
             round.place_nominated(nomination);
         }
         round.serve_starved();
         round.fill();
         round.back_off_if_no_offers();
         let AllocationRound {
-            order, mut writes, ..
+            created_offers,
+            mut writes,
+            ..
         } = round;
         // Charges that were tried and rolled back during the round free no capacity.
         self.freed = false;
         self.last_stamp = self.ledger.stamp();
         self.free.clone_from(self.ledger.free());
         writes.extend(
-            order
+            created_offers
                 .iter()
                 .filter_map(|key| self.publish(cache, key, now_ms)),
         );
@@ -137,7 +139,7 @@ impl AllocationRound<'_> {
         let waiting: Vec<ObjectKey> = self.queue.active_frameworks().cloned().collect();
         let mut builtin = 0_usize;
         for key in &waiting {
-            if let Some((_, pool)) = self.builtin(key) {
+            if let Some((_, pool)) = self.builtin_framework(key) {
                 self.allocator.shares.activate(key, &pool);
                 builtin += 1;
             } else {
@@ -150,7 +152,8 @@ impl AllocationRound<'_> {
         while let Some((key, pool)) = self.allocator.shares.next() {
             let framework = self.cache.frameworks.get(&key);
             // The framework may have left the pool since it was activated.
-            let framework = framework.filter(|of| of.open_pools().any(|open| *open == pool));
+            let framework =
+                framework.filter(|of| of.unsuppressed_pools().any(|open| *open == pool));
             let framework = framework.filter(|of| self.cache.usable_pool(of, &pool).is_some());
             // It may also still be active from an earlier round, but now be in backoff or
             // terminating.
@@ -166,7 +169,7 @@ impl AllocationRound<'_> {
                     break;
                 }
                 Some(framework) if framework.scheduler == Scheduler::Builtin => {
-                    let given = self.give_tasks(&framework);
+                    let given = self.place_within_budget(&framework);
                     builtin -= usize::from(!given && builtin > 0);
                     given
                 }
@@ -184,14 +187,14 @@ impl AllocationRound<'_> {
             }
         }
         if self.budget == 0 {
-            self.clear(&waiting);
+            self.deactivate_builtins(&waiting);
         }
     }
 
     /// Deactivates the built-in frameworks after a round that ended early.
-    fn clear(&mut self, waiting: &[ObjectKey]) {
+    fn deactivate_builtins(&mut self, waiting: &[ObjectKey]) {
         for key in waiting {
-            if let Some((_, pool)) = self.builtin(key) {
+            if let Some((_, pool)) = self.builtin_framework(key) {
                 self.allocator.shares.deactivate(key, &pool);
             }
         }
@@ -203,7 +206,7 @@ impl AllocationRound<'_> {
     }
 
     /// Returns the framework and its scheduling pool, if the built-in scheduler may serve it now.
-    fn builtin(&self, key: &ObjectKey) -> Option<(Arc<CachedFramework>, ObjectName)> {
+    fn builtin_framework(&self, key: &ObjectKey) -> Option<(Arc<CachedFramework>, ObjectName)> {
         let framework = self.cache.frameworks.get(key)?;
         let pool = self.cache.scheduling_pool(framework)?;
         let serves = framework.scheduler == Scheduler::Builtin && !framework.meta.deleting;
@@ -212,19 +215,19 @@ impl AllocationRound<'_> {
 
     /// Places the next unit of a built-in framework, regardless of DRF order.
     pub(super) fn serve(&mut self, key: &ObjectKey) {
-        if let Some((framework, _)) = self.builtin(key) {
-            self.give_tasks(&framework);
+        if let Some((framework, _)) = self.builtin_framework(key) {
+            self.place_within_budget(&framework);
         }
     }
 
     /// Places the next unit of a built-in framework. Returns false if none fits or the round's
     /// budget is used up.
-    fn give_tasks(&mut self, to: &CachedFramework) -> bool {
+    fn place_within_budget(&mut self, to: &CachedFramework) -> bool {
         if self.budget == 0 {
             self.allocator.dirty = true;
             return false;
         }
-        let placed = self.place(to);
+        let placed = self.place_next(to);
         self.budget = self.budget.saturating_sub(placed);
         placed > 0
     }
@@ -232,7 +235,7 @@ impl AllocationRound<'_> {
     /// Places a unit whose preemption victims have terminated, before anything else can take the
     /// capacity.
     fn place_nominated(&mut self, nomination: &ReadyNomination) {
-        let Some((framework, _)) = self.builtin(&nomination.framework) else {
+        let Some((framework, _)) = self.builtin_framework(&nomination.framework) else {
             return;
         };
         let waits = |task: &Arc<CachedTask>| {
@@ -240,7 +243,7 @@ impl AllocationRound<'_> {
                 .cache
                 .tasks
                 .get(&task.key)
-                .filter(|now| now.is_waiting());
+                .filter(|now| now.is_pending());
             now.filter(|now| self.allocator.pending_bindings.get(&now.key).is_none())
                 .cloned()
         };

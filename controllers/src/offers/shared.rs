@@ -19,18 +19,18 @@ impl Allocator {
         offer: &TrackedOffer,
         now_ms: u64,
     ) -> Vec<ObjectKey> {
-        let own = &offer.place.framework;
-        let agent = cache.agents.get(&offer.place.agent);
+        let own = &offer.target.framework;
+        let agent = cache.agents.get(&offer.target.agent);
         let Some(agent) = agent.filter(|_| self.sharers.contains(own)) else {
             return Vec::new();
         };
         let wants = |other: &CachedFramework| {
-            let addressee = (other.key.clone(), offer.pool.clone(), agent.name.clone());
+            let filter_key = (other.key.clone(), offer.pool.clone(), agent.name.clone());
             !other.meta.deleting
-                && other.open_pools().any(|pool| *pool == offer.pool)
+                && other.unsuppressed_pools().any(|pool| *pool == offer.pool)
                 && other.accepts_agent(agent, &offer.pool)
-                && offer.resources.contains(&other.demand.terms.minimum)
-                && !self.filters.blocks(&addressee, &offer.resources, now_ms)
+                && offer.resources.contains(&other.demand.requirements.minimum)
+                && !self.filters.blocks(&filter_key, &offer.resources, now_ms)
         };
         // Start after the owner's name and wrap around, so that every framework is near the front
         // for some owner.

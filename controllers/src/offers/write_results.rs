@@ -3,7 +3,7 @@
 use manifests::resources::Resources;
 use serde_json::Value;
 
-use super::lifecycle::UNUSED_MS;
+use super::lifecycle::MIN_FILTER_MS;
 use super::{Allocator, OfferState};
 use crate::effect::{QueuedWrite, WriteRejection};
 use crate::model::ObjectKey;
@@ -15,7 +15,7 @@ const BACKOFF_MS: u64 = 250;
 
 impl Allocator {
     /// Handles the result of creating an offer.
-    pub fn created(
+    pub fn on_create_result(
         &mut self,
         key: &ObjectKey,
         result: &Result<Vec<Value>, WriteRejection>,
@@ -29,16 +29,16 @@ impl Allocator {
                     entry.uid = meta["uid"].as_str().unwrap_or_default().to_owned();
                     entry.version = entry.version.max(version(object));
                 }
-                self.opened(key)
+                self.on_opened(key)
             }
-            Err(refusal) => {
-                tracing::debug!(offer = %key, code = refusal.code, message = refusal.message, "offer creation rejected");
+            Err(rejection) => {
+                tracing::debug!(offer = %key, code = rejection.code, message = rejection.message, "offer creation rejected");
                 let Some(entry) = self.offers.get(key) else {
                     return Vec::new();
                 };
                 self.backoff_until
-                    .insert(entry.place.framework.clone(), now_ms + BACKOFF_MS);
-                self.end(key);
+                    .insert(entry.target.framework.clone(), now_ms + BACKOFF_MS);
+                self.close_offer(key);
                 self.drop_offer(key);
                 Vec::new()
             }
@@ -46,7 +46,7 @@ impl Allocator {
     }
 
     /// Handles the result of binding tasks.
-    pub fn bound(
+    pub fn on_bind_result(
         &mut self,
         cache: &ObjectCache,
         keys: &[ObjectKey],
@@ -55,14 +55,14 @@ impl Allocator {
         for (index, key) in keys.iter().enumerate() {
             match result.as_ref().map(|objects| objects.get(index)) {
                 Ok(Some(object)) => {
-                    self.confirm(key, version(object));
+                    self.confirm_binding(key, version(object));
                     // The watch event may have arrived before the response.
                     self.resolve_binding(key, cache.tasks.get(key).map(|task| &**task));
                 }
                 // The watch will report the outcome.
                 Ok(None) => {}
-                Err(refusal) => {
-                    tracing::debug!(task = %key, message = refusal.message, "binding rejected");
+                Err(rejection) => {
+                    tracing::debug!(task = %key, message = rejection.message, "binding rejected");
                     if self.forget_binding(key).is_some() {
                         self.to_requeue.push(key.clone());
                     }
@@ -73,7 +73,7 @@ impl Allocator {
 
     /// Handles the result of rescinding an offer. Ignored if the watch has meanwhile shown it
     /// accepted or declined.
-    pub(crate) fn withdrawn(
+    pub(crate) fn on_rescind_result(
         &mut self,
         cache: &ObjectCache,
         key: &ObjectKey,
@@ -81,26 +81,26 @@ impl Allocator {
         now_ms: u64,
     ) {
         let entry = self.offers.get_mut(key);
-        let Some(entry) = entry.filter(|entry| entry.phase == OfferState::Withdrawing) else {
+        let Some(entry) = entry.filter(|entry| entry.phase == OfferState::Rescinding) else {
             return;
         };
-        let agent = entry.place.agent.clone();
+        let agent = entry.target.agent.clone();
         if is_deleted(result) {
-            self.end(key);
-            self.forget(cache, key);
+            self.close_offer(key);
+            self.drop_if_deleted(cache, key);
         } else {
             // The offer was probably accepted or declined, which the watch will report. If not, the
             // rescind is retried.
             entry.phase = OfferState::Open;
             entry.must_rescind = false;
-            self.offers.extend(key, now_ms + UNUSED_MS);
+            self.offers.set_expiry(key, now_ms + MIN_FILTER_MS);
         }
-        self.reopen(cache, &agent);
+        self.update_agent_open(cache, &agent);
     }
 
     /// Handles the result of deleting a finished offer. A rejection, for example by an unavailable
     /// webhook, is retried, because nothing else deletes the object.
-    pub fn removed(
+    pub fn on_delete_result(
         &mut self,
         cache: &ObjectCache,
         key: &ObjectKey,
@@ -108,16 +108,17 @@ impl Allocator {
         now_ms: u64,
     ) {
         if !is_deleted(result) {
-            self.removal_retries.insert(key.clone(), now_ms + UNUSED_MS);
+            self.removal_retries
+                .insert(key.clone(), now_ms + MIN_FILTER_MS);
         } else if self.offers.close(key).is_some() {
             self.charge_offer(key, &Resources::default());
-            self.forget(cache, key);
+            self.drop_if_deleted(cache, key);
         }
     }
 
     /// Drops the entry of a closed offer if the watch reported its deletion before the response
     /// arrived.
-    fn forget(&mut self, cache: &ObjectCache, key: &ObjectKey) {
+    fn drop_if_deleted(&mut self, cache: &ObjectCache, key: &ObjectKey) {
         if cache.offers.get(key).is_none() {
             self.drop_offer(key);
         }
@@ -128,7 +129,7 @@ impl Allocator {
 fn is_deleted(result: &Result<Vec<Value>, WriteRejection>) -> bool {
     match result {
         Ok(_) => true,
-        Err(refusal) => refusal.code == 404,
+        Err(rejection) => rejection.code == 404,
     }
 }
 

@@ -9,10 +9,10 @@ use manifests::resources::Ratio;
 
 use super::scoring::{min_penalty, penalty};
 use super::{PlacementRequest, check_fit};
-use crate::ledger::{Ledger, ResourceSource, lineage};
+use crate::ledger::{Ledger, ResourceSource, self_and_ancestors};
 use crate::model::ObjectName;
 use crate::object_cache::ObjectCache;
-use crate::select::required;
+use crate::select::required_node_terms;
 
 /// Maximum number of fitting agents to score for a task with preferences, to bound the cost in
 /// large clusters.
@@ -43,7 +43,7 @@ struct AgentSearch<'a> {
     /// Lower bound on the penalty of any agent.
     min_penalty: i64,
     /// Accept only placements inside the pool's reservations, which are tried first.
-    held_only: bool,
+    reserved_only: bool,
     compared: usize,
     /// Number of compared agents that have the minimum penalty.
     best_scored: usize,
@@ -69,15 +69,16 @@ pub(crate) fn choose(
         request,
         now_ms,
         min_penalty: min_penalty(cache, ledger, request),
-        held_only: false,
+        reserved_only: false,
         compared: 0,
         best_scored: 0,
         best: None,
     };
     let mut shapes = request.shapes.iter();
-    let minds = shapes.any(|shape| ledger.with_topology_counts(cache, shape, |_| ()).is_some());
-    let among = among.filter(|_| !minds);
-    if let Some(named) = named(request) {
+    let has_topology_rules =
+        shapes.any(|shape| ledger.with_topology_counts(cache, shape, |_| ()).is_some());
+    let among = among.filter(|_| !has_topology_rules);
+    if let Some(named) = agents_by_name(request) {
         let open = |name: &&ObjectName| among.is_none_or(|among| among.contains(*name));
         named
             .iter()
@@ -86,14 +87,14 @@ pub(crate) fn choose(
     } else if let Some(among) = among {
         among.iter().for_each(|name| _ = search.consider(name));
     } else {
-        search.walk();
+        search.scan_by_load();
     }
     search.best.map(|found| (found.agent, found.source))
 }
 
 /// Returns the agents that the request selects by name, or `None` if it allows any.
-fn named(request: &PlacementRequest<'_>) -> Option<BTreeSet<ObjectName>> {
-    if let Some(pin) = request.pin {
+fn agents_by_name(request: &PlacementRequest<'_>) -> Option<BTreeSet<ObjectName>> {
+    if let Some(pin) = request.pinned_agent {
         return Some(BTreeSet::from([pin.clone()]));
     }
     let mut constraints = request.constraints();
@@ -106,7 +107,7 @@ fn named(request: &PlacementRequest<'_>) -> Option<BTreeSet<ObjectName>> {
         .shapes
         .iter()
         .filter_map(|shape| shape.rules.as_deref());
-    let terms = rules.filter_map(required).next()?;
+    let terms = rules.filter_map(required_node_terms).next()?;
     // DaemonSets select their node this way.
     let mut names = BTreeSet::new();
     for term in terms {
@@ -120,11 +121,11 @@ fn named(request: &PlacementRequest<'_>) -> Option<BTreeSet<ObjectName>> {
 
 impl AgentSearch<'_> {
     /// Visits agents in order of preference until no later one can be better.
-    fn walk(&mut self) {
+    fn scan_by_load(&mut self) {
         let (ledger, request) = (self.ledger, self.request);
         let spread = request.strategy == Strategy::Spread;
-        self.held_only = true;
-        for pool in lineage(request.pool) {
+        self.reserved_only = true;
+        for pool in self_and_ancestors(request.pool) {
             _ = ledger
                 .reserved_agents(pool, spread)
                 .any(|agent| self.consider(agent));
@@ -132,23 +133,23 @@ impl AgentSearch<'_> {
         if self.best.is_some() {
             return;
         }
-        self.held_only = false;
+        self.reserved_only = false;
         if spread {
-            let levels = ledger.levels();
-            let mut levels = levels.filter(|level| level.may_hold(request.resources));
+            let levels = ledger.load_buckets();
+            let mut levels = levels.filter(|level| level.may_fit(request.resources));
             _ = levels.any(|level| {
-                let mut agents = level.rising();
-                agents.any(|(load, agent)| self.is_settled(*load) || self.consider(agent))
+                let mut agents = level.ascending();
+                agents.any(|(load, agent)| self.cannot_improve(*load) || self.consider(agent))
             });
         } else {
-            let levels = ledger.levels().rev();
-            let mut levels = levels.filter(|level| level.may_hold(request.resources));
-            _ = levels.any(|level| level.falling().any(|(_, agent)| self.consider(agent)));
+            let levels = ledger.load_buckets().rev();
+            let mut levels = levels.filter(|level| level.may_fit(request.resources));
+            _ = levels.any(|level| level.descending().any(|(_, agent)| self.consider(agent)));
         }
     }
 
     /// Whether no agent whose current load is `load` or more can beat the best so far.
-    fn is_settled(&self, load: Ratio) -> bool {
+    fn cannot_improve(&self, load: Ratio) -> bool {
         let best = self.best.as_ref();
         best.is_some_and(|best| best.penalty <= self.min_penalty && best.load < load)
     }
@@ -162,7 +163,7 @@ impl AgentSearch<'_> {
         let Ok(source) = check_fit(self.cache, agent, account, self.request, self.now_ms) else {
             return false;
         };
-        if self.held_only && source.is_none() {
+        if self.reserved_only && source.is_none() {
             return false;
         }
         let load = match source {

@@ -10,13 +10,13 @@ use crate::object_cache::ObjectCache;
 use crate::select::{matches_agent, tolerates};
 
 /// The taint effect that only lowers an agent's score.
-pub(super) const PREFER: &str = "PreferNoSchedule";
+pub(super) const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
 
 /// Penalty for such a taint, equal to the maximum affinity weight.
 const TAINT_WEIGHT: i64 = 100;
 
 /// Returns the shape's preferred node affinity terms.
-fn preferred(shape: &TaskShape) -> impl Iterator<Item = &PreferredSchedulingTerm> {
+fn preferred_terms(shape: &TaskShape) -> impl Iterator<Item = &PreferredSchedulingTerm> {
     let affinity = shape.rules.as_deref();
     let affinity = affinity.and_then(|rules| rules.affinity.as_ref()?.node_affinity.as_ref());
     let terms = affinity.into_iter().flat_map(|affinity| {
@@ -36,12 +36,13 @@ pub(super) fn penalty(
 ) -> i64 {
     let one = |shape: &&TaskShape| {
         let taints = agent.taints.iter();
-        let soft = taints.filter(|taint| taint.effect == PREFER);
+        let soft = taints.filter(|taint| taint.effect == PREFER_NO_SCHEDULE);
         let soft = soft.filter(|taint| !tolerates(tolerations(shape), taint));
-        let liked = preferred(shape).filter(|term| matches_agent(&term.preference, agent));
-        let liked: i64 = liked.map(|term| i64::from(term.weight)).sum();
-        let company = account.with_topology_counts(cache, shape, |census| census.penalty(agent));
-        soft.map(|_| TAINT_WEIGHT).sum::<i64>() - liked + company.unwrap_or_default()
+        let preference =
+            preferred_terms(shape).filter(|term| matches_agent(&term.preference, agent));
+        let preference: i64 = preference.map(|term| i64::from(term.weight)).sum();
+        let inter_task = account.with_topology_counts(cache, shape, |counts| counts.penalty(agent));
+        soft.map(|_| TAINT_WEIGHT).sum::<i64>() - preference + inter_task.unwrap_or_default()
     };
     request.shapes.iter().map(one).sum()
 }
@@ -53,9 +54,11 @@ pub(super) fn min_penalty(
     request: &PlacementRequest<'_>,
 ) -> i64 {
     let one = |shape: &&TaskShape| {
-        let liked: i64 = preferred(shape).map(|term| i64::from(term.weight)).sum();
-        let company = ledger.with_topology_counts(cache, shape, |census| census.min_penalty());
-        company.unwrap_or_default() - liked
+        let preference: i64 = preferred_terms(shape)
+            .map(|term| i64::from(term.weight))
+            .sum();
+        let inter_task = ledger.with_topology_counts(cache, shape, |counts| counts.min_penalty());
+        inter_task.unwrap_or_default() - preference
     };
     request.shapes.iter().map(one).sum()
 }

@@ -13,7 +13,7 @@ use crate::object_cache::{ListWatchEvent, WatchedEvent};
 /// One ledger change: operation, agent index, CPU and memory.
 type LedgerOp = (u8, usize, u16, u16);
 
-fn see(cache: &mut ObjectCache, plural: &str, object: &Value) {
+fn observe(cache: &mut ObjectCache, plural: &str, object: &Value) {
     let seen = WatchedEvent::read(plural, ListWatchEvent::Item(Box::new(object)));
     cache.apply(seen.unwrap().unwrap(), 0);
 }
@@ -23,10 +23,10 @@ fn agent(cache: &mut ObjectCache, ledger: &mut Ledger, name: &str, spec: &Value)
         "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": name}, "spec": spec,
         "status": {"phase": "Ready", "allocatable": {"cpus": "8", "mem": "8"}},
     });
-    see(cache, "agents", &object);
+    observe(cache, "agents", &object);
     let name = ObjectName::from(name);
-    ledger.resize(&name, amount(8, 8));
-    ledger.open(&name, true);
+    ledger.set_capacity(&name, amount(8, 8));
+    ledger.set_open(&name, true);
 }
 
 fn amount(cpus: u16, mem: u16) -> Resources {
@@ -40,14 +40,14 @@ fn request<'a>(shape: &'a TaskShape, pool: &'a str, strategy: Strategy) -> Place
         resources: &shape.resources,
         ports: &shape.ports,
         pool,
-        pin: None,
+        pinned_agent: None,
         strategy,
         expected_ms: None,
     }
 }
 
 /// Reference implementation that checks every agent.
-fn search(
+fn exhaustive_search(
     cache: &ObjectCache,
     ledger: &Ledger,
     request: &PlacementRequest<'_>,
@@ -73,7 +73,7 @@ fn search(
     best.map(|(source, _, name)| (name, source))
 }
 
-fn play(
+fn apply_op(
     ledger: &mut Ledger,
     charges: &mut Vec<(ObjectName, ChargeOwner, ResourceSource, Resources)>,
     act: LedgerOp,
@@ -83,16 +83,16 @@ fn play(
     let reservation = ObjectKey::new("default", if cpus % 2 == 0 { "r" } else { "s" });
     let pool = if mem % 2 == 0 { "a" } else { "a.b" };
     match what {
-        0 => ledger.resize(&name, amount(cpus, mem)),
+        0 => ledger.set_capacity(&name, amount(cpus, mem)),
         1 => {
             let held = ReservationHold {
                 pool: pool.into(),
                 resources: amount(cpus / 2, mem / 2),
                 exclusive: false,
             };
-            ledger.hold(&name, &reservation, (cpus > 2).then_some(held));
+            ledger.set_hold(&name, &reservation, (cpus > 2).then_some(held));
         }
-        2 => ledger.open(&name, cpus > 2),
+        2 => ledger.set_open(&name, cpus > 2),
         3 | 4 => {
             if let Some((agent, payer, source, amount)) = charges.pop() {
                 ledger.release(&agent, &payer, &source, &amount);
@@ -112,25 +112,25 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_choice_is_that_of_a_look_at_all(acts in vec((0_u8..12, 0_usize..9, 0_u16..12, 0_u16..12), 1..120)) {
+    fn choice_matches_exhaustive_search(acts in vec((0_u8..12, 0_usize..9, 0_u16..12, 0_u16..12), 1..120)) {
         let (mut cache, mut ledger) = (ObjectCache::default(), Ledger::default());
         for n in 0..9 {
             agent(&mut cache, &mut ledger, &format!("n{n}"), &json!({}));
         }
         let mut charges = Vec::new();
         for act in acts {
-            play(&mut ledger, &mut charges, act);
+            apply_op(&mut ledger, &mut charges, act);
             let shape = TaskShape {
                 id: 0,
                 resources: amount(1 + act.2 / 2, act.3 / 2),
                 ports: HostPortRequest::default(),
                 constraints: Vec::new(),
-                needs: manifests::kinds::AbilitySet::default(),
+                required_abilities: manifests::kinds::AbilitySet::default(),
                 rules: None,
             };
             for (pool, strategy) in [("a.b", Strategy::Spread), ("a", Strategy::Pack), ("c", Strategy::Pack), ("c", Strategy::Spread)] {
                 let query = request(&shape, pool, strategy);
-                let expected = search(&cache, &ledger, &query);
+                let expected = exhaustive_search(&cache, &ledger, &query);
                 prop_assert_eq!(choose(&cache, &ledger, &query, None, 0), expected);
             }
         }
@@ -147,7 +147,7 @@ fn task(cache: &mut ObjectCache, name: &str, app: &str, spec: &Value) {
     for (field, value) in more {
         object["spec"][field] = value.clone();
     }
-    see(cache, "tasks", &object);
+    observe(cache, "tasks", &object);
 }
 
 /// Returns an affinity term that matches this app's tasks in the same rack.
@@ -176,7 +176,7 @@ fn racks() -> (ObjectCache, Ledger) {
 
 #[test]
 fn each_placement_rule_takes_effect() {
-    let apart = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term("db")]}});
+    let anti_affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term("db")]}});
     let near =
         json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term("db")]}});
     let rather = json!({"podAffinity": {"preferredDuringSchedulingIgnoredDuringExecution":
@@ -190,7 +190,7 @@ fn each_placement_rule_takes_effect() {
         ("web", json!({}), Some("n1"), None),
         (
             "web",
-            json!({"affinity": apart}),
+            json!({"affinity": anti_affinity}),
             Some("n3"),
             Some("rack r1 has a task that matches its anti-affinity"),
         ),
@@ -240,7 +240,7 @@ fn each_placement_rule_takes_effect() {
 }
 
 #[test]
-fn who_comes_and_goes_is_counted_once() {
+fn added_and_removed_tasks_are_counted_once() {
     let (mut cache, mut ledger) = (ObjectCache::default(), Ledger::default());
     for name in ["n1", "n2"] {
         agent(&mut cache, &mut ledger, name, &json!({}));

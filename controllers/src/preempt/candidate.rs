@@ -9,7 +9,7 @@ use manifests::resources::{Ratio, Resources};
 use super::victim_search::VictimSearch;
 use crate::evict::{EvictionCause, colocated_tasks};
 use crate::ledger::AgentAccount;
-use crate::model::{CachedAgent, CachedTask, ObjectKey, plus};
+use crate::model::{CachedAgent, CachedTask, ObjectKey, saturating_add};
 use crate::object_cache::VictimRank;
 use crate::placement::{PlacementRequest, check_fit};
 
@@ -28,7 +28,7 @@ pub(super) struct EvictionCost {
 }
 
 impl EvictionCost {
-    fn of<'t>(tasks: impl Iterator<Item = &'t Arc<CachedTask>>) -> Self {
+    fn from_tasks<'t>(tasks: impl Iterator<Item = &'t Arc<CachedTask>>) -> Self {
         let none = Self {
             non_revocable: 0,
             count: 0,
@@ -37,7 +37,8 @@ impl EvictionCost {
             created: Reverse(u64::MAX),
         };
         tasks.fold(none, |sum, task| Self {
-            non_revocable: sum.non_revocable + usize::from(VictimRank::of(task).non_revocable),
+            non_revocable: sum.non_revocable
+                + usize::from(VictimRank::from_task(task).non_revocable),
             count: sum.count + 1,
             priority: sum.priority.max(task.priority),
             non_restarting: sum.non_restarting + usize::from(!task.restarts),
@@ -81,22 +82,22 @@ pub(super) fn search_agent<'a>(
     request: &PlacementRequest<'_>,
 ) -> AgentSearchResult<'a> {
     let here: Vec<&'a Arc<CachedTask>> = search.cache.tasks_on(&agent.name).collect();
-    let leaving = here.iter().filter(|task| search.is_leaving(task));
-    let base = account.without(leaving.map(|task| &***task));
-    let table = VictimSelector {
+    let leaving = here.iter().filter(|task| search.is_terminating(task));
+    let base = account.without_tasks(leaving.map(|task| &***task));
+    let selector = VictimSelector {
         search,
         agent,
         request,
         base,
     };
-    if table.fits(&[]) {
+    if selector.fits(&[]) {
         return AgentSearchResult::FitsSoon;
     }
-    let mut groups = table.groups(&here);
+    let mut groups = selector.groups(&here);
     groups.sort_by_key(|group| group.cost);
     groups.truncate(GROUPS_MAX);
     let all: Vec<&VictimGroup<'a>> = groups.iter().collect();
-    if !table.fits(&all) {
+    if !selector.fits(&all) {
         return AgentSearchResult::NoFit;
     }
     // Try two greedy orders: cheapest first favours low priorities, largest first favours few
@@ -105,7 +106,7 @@ pub(super) fn search_agent<'a>(
     largest.sort_by_key(|group| (group.cost.non_revocable, Reverse(group.size), group.cost));
     let chosen = [all, largest]
         .into_iter()
-        .filter_map(|order| table.choose(order));
+        .filter_map(|order| selector.choose(order));
     let best = chosen.min_by_key(|candidate| candidate.cost);
     best.map_or(AgentSearchResult::NoFit, AgentSearchResult::Candidate)
 }
@@ -123,7 +124,7 @@ impl<'a> VictimSelector<'_, 'a> {
     /// Whether the request would fit without these victim groups.
     fn fits(&self, without: &[&VictimGroup<'a>]) -> bool {
         let tasks = without.iter().flat_map(|group| &group.tasks);
-        let account = self.base.without(tasks.map(|task| &***task));
+        let account = self.base.without_tasks(tasks.map(|task| &***task));
         let search = self.search;
         check_fit(
             search.cache,
@@ -153,10 +154,12 @@ impl<'a> VictimSelector<'_, 'a> {
             let taken = tasks
                 .iter()
                 .map(|task| task.charged_resources().without_ports());
-            let taken = taken.fold(Resources::default(), |sum, part| plus(&sum, &part));
+            let taken = taken.fold(Resources::default(), |sum, part| {
+                saturating_add(&sum, &part)
+            });
             let share = taken.dominant_share(self.request.resources);
             groups.push(VictimGroup {
-                cost: EvictionCost::of(tasks.iter().copied()),
+                cost: EvictionCost::from_tasks(tasks.iter().copied()),
                 size: share.map_or(Ratio::ZERO, |(_, share)| share),
                 tasks,
             });
@@ -198,7 +201,7 @@ impl<'a> VictimSelector<'_, 'a> {
             .filter_map(|task| Some((task, self.search.eviction_cause(task)?)));
         Some(PreemptionCandidate {
             victims: victims.collect(),
-            cost: EvictionCost::of(tasks),
+            cost: EvictionCost::from_tasks(tasks),
         })
     }
 

@@ -10,40 +10,46 @@ use crate::queue::SchedulingUnit;
 const NAMED_MAX: usize = 5;
 
 /// Returns a victim's `status.eviction.message`.
-pub(super) fn reason(unit: &SchedulingUnit, victim: &CachedTask, why: EvictionCause) -> String {
+pub(super) fn eviction_message(
+    unit: &SchedulingUnit,
+    victim: &CachedTask,
+    cause: EvictionCause,
+) -> String {
     let Some(task) = unit.tasks.first() else {
-        return why.as_str().to_owned();
+        return cause.as_str().to_owned();
     };
     let is_foreign = task.key.namespace != victim.key.namespace;
-    let of = if is_foreign {
+    let preemptor = if is_foreign {
         task.key.describe("task", &victim.key.namespace)
     } else if unit.tasks.len() > 1 {
         format!("task {} and its group", task.key)
     } else {
         format!("task {}", task.key)
     };
-    match why {
-        EvictionCause::Reclaimed => format!("stopped for {of}, whose pool reclaims its guarantee"),
+    match cause {
+        EvictionCause::Reclaimed => {
+            format!("stopped for {preemptor}, whose pool reclaims its guarantee")
+        }
         EvictionCause::Preempted | EvictionCause::Drained | EvictionCause::Moved if is_foreign => {
-            format!("stopped for {of}")
+            format!("stopped for {preemptor}")
         }
         EvictionCause::Preempted | EvictionCause::Drained | EvictionCause::Moved => {
-            format!("stopped for {of} (priority {})", task.priority)
+            format!("stopped for {preemptor} (priority {})", task.priority)
         }
     }
 }
 
 /// Returns the Event for a victim.
-pub(super) fn stopped(task: &CachedTask, why: EvictionCause, message: &str) -> EventRecord {
+pub(super) fn victim_event(task: &CachedTask, cause: EvictionCause, message: &str) -> EventRecord {
     record(
         task,
-        why.as_str(),
+        cause.as_str(),
         format!("run {} is {message}", task.attempt + 1),
     )
 }
 
 /// Returns the Event for the preempting task.
-pub(super) fn waits(unit: &SchedulingUnit, plan: &PreemptionPlan) -> Option<EventRecord> {
+pub(super) fn preemptor_event(unit: &SchedulingUnit, plan: &PreemptionPlan) -> Option<EventRecord> {
     let task = unit.tasks.first()?;
     let victims = plan.victims.iter().take(NAMED_MAX);
     let victims = victims.map(|(victim, _)| {

@@ -7,17 +7,17 @@ use manifests::resources::Resources;
 use super::ReadyNomination;
 use super::victim_search::PreemptionPlan;
 use crate::ledger::Ledger;
-use crate::model::{ObjectKey, ObjectName, ReservationHold, plus};
+use crate::model::{ObjectKey, ObjectName, ReservationHold, saturating_add};
 use crate::object_cache::ObjectCache;
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
 
 /// Maximum wait for the victims. A victim may use its full grace period, but beyond this its agent
 /// is probably broken and another should be tried.
-const GRACE_MAX_MS: u64 = 600_000;
+const VICTIM_TIMEOUT_MS: u64 = 600_000;
 
 /// Maximum wait for the ledger to show the freed capacity after the victims are gone. After that,
 /// other tasks have taken it.
-const SETTLE_MS: u64 = 5_000;
+const CAPACITY_TIMEOUT_MS: u64 = 5_000;
 
 /// The state of a nomination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(super) struct Nomination {
     victims: BTreeMap<ObjectKey, (String, u32)>,
     until_ms: u64,
     /// Whether all victims have terminated.
-    cleared: bool,
+    victims_gone: bool,
     /// Whether a victim's eviction was rejected.
     eviction_rejected: bool,
 }
@@ -70,17 +70,17 @@ impl Nomination {
             pool: pool.clone(),
             victims: victims.collect(),
             needed: plan.needed,
-            until_ms: now_ms + GRACE_MAX_MS,
-            cleared: false,
+            until_ms: now_ms + VICTIM_TIMEOUT_MS,
+            victims_gone: false,
             eviction_rejected: false,
         }
     }
 
     pub(super) fn is_for(&self, (framework, class): &(ObjectKey, TaskClass)) -> bool {
-        self.is_of(framework, class)
+        self.is_for_class(framework, class)
     }
 
-    pub(super) fn is_of(&self, framework: &ObjectKey, class: &TaskClass) -> bool {
+    pub(super) fn is_for_class(&self, framework: &ObjectKey, class: &TaskClass) -> bool {
         self.framework == *framework && self.class == *class
     }
 
@@ -92,7 +92,7 @@ impl Nomination {
     pub(super) fn amount(&self) -> Resources {
         let needed = self.needed.values();
         needed.fold(Resources::default(), |sum, amount| {
-            plus(&sum, &amount.without_ports())
+            saturating_add(&sum, &amount.without_ports())
         })
     }
 
@@ -101,27 +101,29 @@ impl Nomination {
     }
 
     /// Whether the class still has a pending task.
-    pub(super) fn waits(&self, cache: &ObjectCache, queue: &SchedulingQueue) -> bool {
-        queue.sample(cache, &self.framework, &self.class).is_some()
+    pub(super) fn has_pending_task(&self, cache: &ObjectCache, queue: &SchedulingQueue) -> bool {
+        queue
+            .peek_unit(cache, &self.framework, &self.class)
+            .is_some()
     }
 
     /// Adds the holds to the ledger. They name no pool, so that no pool can use them as its own
     /// reservation.
-    pub(super) fn hold(&self, hold: &ObjectKey, ledger: &mut Ledger) {
+    pub(super) fn add_holds(&self, hold: &ObjectKey, ledger: &mut Ledger) {
         for (agent, resources) in &self.needed {
             let held = ReservationHold {
                 pool: "".into(),
                 resources: resources.clone(),
                 exclusive: false,
             };
-            ledger.hold(agent, hold, Some(held));
+            ledger.set_hold(agent, hold, Some(held));
         }
     }
 
     /// Removes the holds from the ledger.
     pub(super) fn release(&self, hold: &ObjectKey, ledger: &mut Ledger) {
         for agent in self.needed.keys() {
-            ledger.hold(agent, hold, None);
+            ledger.set_hold(agent, hold, None);
         }
     }
 
@@ -146,15 +148,17 @@ impl Nomination {
                 task.is_active() && task.meta.uid == *uid && task.attempt == *attempt
             })
         };
-        if !self.eviction_rejected && !self.cleared && !self.victims.iter().any(runs) {
-            self.cleared = true;
-            self.until_ms = now_ms + SETTLE_MS;
+        if !self.eviction_rejected && !self.victims_gone && !self.victims.iter().any(runs) {
+            self.victims_gone = true;
+            self.until_ms = now_ms + CAPACITY_TIMEOUT_MS;
         }
         let free = |(agent, capacity): (&ObjectName, &Resources)| {
-            let account = ledger.get(agent).map(|account| account.holding(hold, None));
+            let account = ledger
+                .get(agent)
+                .map(|account| account.with_hold(hold, None));
             account.is_some_and(|account| account.free(&None).contains(capacity))
         };
-        if self.cleared && self.needed.iter().all(free) {
+        if self.victims_gone && self.needed.iter().all(free) {
             NominationState::Ready
         } else if now_ms >= self.until_ms {
             NominationState::Failed

@@ -17,8 +17,8 @@ use manifests::resources::Resources;
 
 use crate::evict::{EvictionCause, is_stopping};
 use crate::fairness::Shares;
-use crate::ledger::{Ledger, is_within, lineage};
-use crate::model::{CachedPool, CachedTask, ObjectName, plus};
+use crate::ledger::{Ledger, is_within, self_and_ancestors};
+use crate::model::{CachedPool, CachedTask, ObjectName, saturating_add};
 use crate::object_cache::{ObjectCache, VictimRank};
 use crate::queue::SchedulingUnit;
 
@@ -45,14 +45,14 @@ pub(super) type NominatedByPool = BTreeMap<ObjectName, Resources>;
 
 impl<'a> VictimPolicy<'a> {
     /// Returns `None` if the unit may not preempt, because it has a revocable task.
-    pub(super) fn of(
+    pub(super) fn new(
         cache: &'a ObjectCache,
         shares: &'a Shares,
         pool: &'a CachedPool,
         unit: &SchedulingUnit,
         nominated: NominatedByPool,
     ) -> Option<Self> {
-        let ranks = unit.tasks.iter().map(|task| VictimRank::of(task));
+        let ranks = unit.tasks.iter().map(|task| VictimRank::from_task(task));
         let lowest = ranks.min()?;
         let namespace = &unit.tasks.first()?.key.namespace;
         let is_open = cache.namespaces_of(&pool.name).is_none();
@@ -85,11 +85,14 @@ impl<'a> VictimPolicy<'a> {
 
     fn with_nominated(&self, amount: &Resources) -> Resources {
         let nominated = self.nominated.get(&self.pool.name);
-        nominated.map_or_else(|| amount.clone(), |nominated| plus(amount, nominated))
+        nominated.map_or_else(
+            || amount.clone(),
+            |nominated| saturating_add(amount, nominated),
+        )
     }
 
     /// Whether tasks of this rank can be victims at all.
-    pub(super) fn concerns(&self, rank: VictimRank) -> bool {
+    pub(super) fn is_eligible_rank(&self, rank: VictimRank) -> bool {
         !rank.non_revocable
             || self.under_guarantee
             || self.by_priority && rank.priority < self.priority
@@ -105,8 +108,8 @@ impl<'a> VictimPolicy<'a> {
         if !runs || is_stopping(task) {
             return None;
         }
-        let rank = VictimRank::of(task);
-        let pool = self.payer(task)?;
+        let rank = VictimRank::from_task(task);
+        let pool = self.charged_pool(task)?;
         let inside = is_within(pool, &self.pool.name);
         let confined_to = self.confined_to.as_ref();
         let comparable = inside && confined_to.is_none_or(|own| *own == task.key.namespace);
@@ -118,15 +121,15 @@ impl<'a> VictimPolicy<'a> {
     }
 
     /// Whether all these tasks may be evicted together without taking any pool below its guarantee.
-    pub(super) fn allow(&self, tasks: &[&CachedTask]) -> bool {
+    pub(super) fn allows_evicting(&self, tasks: &[&CachedTask]) -> bool {
         let mut lost: BTreeMap<&ObjectName, Resources> = BTreeMap::new();
         for task in tasks
             .iter()
-            .filter(|task| VictimRank::of(task).non_revocable)
+            .filter(|task| VictimRank::from_task(task).non_revocable)
         {
-            if let Some(pool) = self.payer(task) {
+            if let Some(pool) = self.charged_pool(task) {
                 let sum = lost.entry(pool).or_default();
-                *sum = plus(sum, &task.charged_resources().without_ports());
+                *sum = saturating_add(sum, &task.charged_resources().without_ports());
             }
         }
         lost.iter().all(|(pool, sum)| {
@@ -140,21 +143,23 @@ impl<'a> VictimPolicy<'a> {
 
     /// Whether this pool, and its ancestors below the unit's pool, keep their guarantees.
     fn keeps_guarantees(&self, pool: &str, lost: &BTreeMap<&ObjectName, Resources>) -> bool {
-        let mut below = lineage(pool).take_while(|above| **above != *self.pool.name);
+        let mut below = self_and_ancestors(pool).take_while(|above| **above != *self.pool.name);
         below.all(|above| {
             let known = self.cache.pools.get(above);
             let guaranteed = known.filter(|known| !known.guarantees.is_zero());
             guaranteed.is_none_or(|known| {
                 let parts = lost.iter().filter(|(pool, _)| is_within(pool, above));
-                let all = parts.fold(Resources::default(), |sum, (_, part)| plus(&sum, part));
-                let left = self.shares.subtree(above).saturating_sub(&all);
+                let all = parts.fold(Resources::default(), |sum, (_, part)| {
+                    saturating_add(&sum, part)
+                });
+                let left = self.shares.subtree_allocation(above).saturating_sub(&all);
                 left.contains(&known.guarantees)
             })
         })
     }
 
     /// Returns the pool that is charged for the task.
-    fn payer<'t>(&'t self, task: &'t CachedTask) -> Option<&'t ObjectName> {
+    fn charged_pool<'t>(&'t self, task: &'t CachedTask) -> Option<&'t ObjectName> {
         let framework = self.cache.frameworks.get(&task.framework);
         task.pool
             .as_ref()
@@ -169,13 +174,15 @@ fn is_under_guarantee(
     pool: &str,
     nominated: &NominatedByPool,
 ) -> bool {
-    let lacks = |above: &str| {
+    let shortages = |above: &str| {
         let known = cache.pools.get(above);
         known.is_some_and(|known| {
             let coming = nominated.iter().filter(|(pool, _)| is_within(pool, above));
-            let has = coming.fold(shares.subtree(above), |sum, (_, part)| plus(&sum, part));
+            let has = coming.fold(shares.subtree_allocation(above), |sum, (_, part)| {
+                saturating_add(&sum, part)
+            });
             !has.contains(&known.guarantees)
         })
     };
-    shares.is_under_guarantee(pool) && lineage(pool).any(lacks)
+    shares.is_under_guarantee(pool) && self_and_ancestors(pool).any(shortages)
 }

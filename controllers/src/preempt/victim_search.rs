@@ -12,7 +12,7 @@ use super::victim_policy::VictimPolicy;
 use crate::budgets::DisruptionBudgets;
 use crate::evict::{EvictionCause, is_stopping};
 use crate::ledger::{AgentAccount, Ledger, ResourceSource};
-use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectName, plus};
+use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectName, saturating_add};
 use crate::object_cache::ObjectCache;
 use crate::placement::{PlacementRequest, check_fit};
 use crate::queue::SchedulingUnit;
@@ -28,7 +28,7 @@ const AGENTS_MAX: usize = 256;
 const CANDIDATES_MAX: usize = 16;
 
 /// Number of least-loaded agents that each task of a gang tries before any victim is chosen for it.
-const IDLE_MAX: usize = 64;
+const LEAST_LOADED_MAX: usize = 64;
 
 /// The victims to evict, and the capacity to nominate.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ pub(super) struct VictimSearch<'a> {
     budgets: &'a DisruptionBudgets,
     policy: VictimPolicy<'a>,
     /// Victims of other nominations.
-    stopped: &'a BTreeSet<ObjectKey>,
+    other_victims: &'a BTreeSet<ObjectKey>,
     /// What-if accounts of the agents already chosen for tasks of the unit.
     accounts: BTreeMap<ObjectName, AgentAccount>,
     needed: BTreeMap<ObjectName, Resources>,
@@ -74,12 +74,12 @@ struct ColocatedRequest<'u> {
 
 impl<'u> ColocatedRequest<'u> {
     /// Returns `None` if the tasks can never share an agent.
-    fn of(tasks: Vec<&'u Arc<CachedTask>>) -> Option<Self> {
+    fn new(tasks: Vec<&'u Arc<CachedTask>>) -> Option<Self> {
         let (mut resources, mut ports) = (Resources::default(), HostPortRequest::default());
         for task in &tasks {
             resources = resources.checked_add(&task.shape.resources).ok()?;
-            let twice = ports.named.intersection(&task.shape.ports.named);
-            ports = twice.is_empty().then(|| ports.and(&task.shape.ports))?;
+            let twice = ports.fixed.intersection(&task.shape.ports.fixed);
+            ports = twice.is_empty().then(|| ports.combine(&task.shape.ports))?;
         }
         Some(Self {
             tasks,
@@ -91,7 +91,7 @@ impl<'u> ColocatedRequest<'u> {
     /// Returns the resources to hold. Static ports are included; dynamic ports are assigned later.
     fn to_hold(&self) -> Resources {
         let mut capacity = self.resources.clone();
-        capacity.set_ports(capacity.ports().union(&self.ports.named));
+        capacity.set_ports(capacity.ports().union(&self.ports.fixed));
         capacity
     }
 }
@@ -102,7 +102,7 @@ impl<'a> VictimSearch<'a> {
         ledger: &'a Ledger,
         budgets: &'a DisruptionBudgets,
         policy: VictimPolicy<'a>,
-        stopped: &'a BTreeSet<ObjectKey>,
+        other_victims: &'a BTreeSet<ObjectKey>,
         now_ms: u64,
     ) -> Self {
         Self {
@@ -111,7 +111,7 @@ impl<'a> VictimSearch<'a> {
             ledger,
             budgets,
             policy,
-            stopped,
+            other_victims,
             accounts: BTreeMap::new(),
             needed: BTreeMap::new(),
             victims: Vec::new(),
@@ -120,24 +120,24 @@ impl<'a> VictimSearch<'a> {
 
     /// Searches for victims for the whole unit.
     pub(super) fn run(mut self, unit: &SchedulingUnit) -> VictimSearchResult {
-        let wants: Vec<Vec<&Arc<CachedTask>>> = if unit.together {
+        let requests: Vec<Vec<&Arc<CachedTask>>> = if unit.colocated {
             vec![unit.tasks.iter().collect()]
         } else {
             unit.tasks.iter().map(|task| vec![task]).collect()
         };
-        let wants: Option<Vec<ColocatedRequest<'_>>> =
-            wants.into_iter().map(ColocatedRequest::of).collect();
-        let Some(wants) = wants else {
+        let requests: Option<Vec<ColocatedRequest<'_>>> =
+            requests.into_iter().map(ColocatedRequest::new).collect();
+        let Some(requests) = requests else {
             return VictimSearchResult::NoVictims;
         };
-        let needs = wants.iter().map(|want| &want.resources);
-        let all = needs.fold(Resources::default(), |sum, part| plus(&sum, part));
+        let needs = requests.iter().map(|colocated| &colocated.resources);
+        let all = needs.fold(Resources::default(), |sum, part| saturating_add(&sum, part));
         let (shares, pool) = (self.policy.shares, &self.policy.pool.name);
         if !self.policy.within_limits(&all) {
             return VictimSearchResult::NoVictims;
         }
-        for want in &wants {
-            if !self.choose_agent(want, unit) {
+        for colocated in &requests {
+            if !self.choose_agent(colocated, unit) {
                 return VictimSearchResult::NoVictims;
             }
         }
@@ -148,7 +148,7 @@ impl<'a> VictimSearch<'a> {
         let common =
             needed.filter(|(agent, _)| self.ledger.account(agent).reserved_for(&None).is_none());
         let common = common.fold(Resources::default(), |sum, (_, amount)| {
-            plus(&sum, &amount.without_ports())
+            saturating_add(&sum, &amount.without_ports())
         });
         if !self
             .policy
@@ -161,61 +161,72 @@ impl<'a> VictimSearch<'a> {
             .victims
             .iter()
             .map(|(task, _)| task.charged_resources().without_ports());
-        let free = freed.fold(self.ledger.free().clone(), |sum, part| plus(&sum, &part));
+        let free = freed.fold(self.ledger.free().clone(), |sum, part| {
+            saturating_add(&sum, &part)
+        });
         if shares.withholder(pool, &free, &all).is_some() {
             return VictimSearchResult::NoVictims;
         }
         let victims = self.victims.into_iter();
         VictimSearchResult::Plan(PreemptionPlan {
             needed: self.needed,
-            victims: victims.map(|(task, why)| (Arc::clone(task), why)).collect(),
+            victims: victims
+                .map(|(task, cause)| (Arc::clone(task), cause))
+                .collect(),
         })
     }
 
     /// Chooses an agent for these tasks, with as few victims as possible. Returns false if there is
     /// none.
-    fn choose_agent(&mut self, want: &ColocatedRequest<'_>, unit: &SchedulingUnit) -> bool {
-        let lasts = want.tasks.iter().map(|task| task.expected_ms);
+    fn choose_agent(&mut self, colocated: &ColocatedRequest<'_>, unit: &SchedulingUnit) -> bool {
+        let durations = colocated.tasks.iter().map(|task| task.expected_ms);
         let pool = self.policy.pool;
         let request = PlacementRequest {
-            shapes: want.tasks.iter().map(|task| &*task.shape).collect(),
-            resources: &want.resources,
-            ports: &want.ports,
+            shapes: colocated.tasks.iter().map(|task| &*task.shape).collect(),
+            resources: &colocated.resources,
+            ports: &colocated.ports,
             pool: &pool.name,
-            pin: unit.pin.as_ref(),
+            pinned_agent: unit.pinned_agent.as_ref(),
             strategy: pool.placement,
-            expected_ms: lasts.max().flatten(),
+            expected_ms: durations.max().flatten(),
         };
         // The unit as a whole did not fit, but some of its tasks may.
         if unit.tasks.len() > 1
-            && let Some((agent, source)) = self.idle(&request)
+            && let Some((agent, source)) = self.find_without_eviction(&request)
         {
-            self.assume(&agent, want, &source, &[]);
+            self.assume(&agent, colocated, &source, &[]);
             return true;
         }
-        let Some((agent, victims)) = self.best(&request) else {
+        let Some((agent, victims)) = self.cheapest_victims(&request) else {
             return false;
         };
         let Some(account) = self.account(&agent.name) else {
             return false;
         };
-        let trial_account = account.without(
-            self.leaving(agent)
+        let trial_account = account.without_tasks(
+            self.terminating_tasks(agent)
                 .chain(victims.iter().map(|(task, _)| &***task)),
         );
         let Ok(source) = check_fit(self.cache, agent, &trial_account, &request, self.now_ms) else {
             return false;
         };
-        self.assume(&agent.name, want, &source, &victims);
+        self.assume(&agent.name, colocated, &source, &victims);
         self.victims.extend(victims);
         true
     }
 
     /// Returns an agent that fits without evictions: one already chosen for the unit, or one of the
     /// least loaded.
-    fn idle(&self, request: &PlacementRequest<'_>) -> Option<(ObjectName, ResourceSource)> {
-        let least = self.ledger.by_load().map(|(_, agent)| agent).take(IDLE_MAX);
-        let mut agents = self.accounts.keys().chain(least);
+    fn find_without_eviction(
+        &self,
+        request: &PlacementRequest<'_>,
+    ) -> Option<(ObjectName, ResourceSource)> {
+        let min = self
+            .ledger
+            .by_load()
+            .map(|(_, agent)| agent)
+            .take(LEAST_LOADED_MAX);
+        let mut agents = self.accounts.keys().chain(min);
         agents.find_map(|name| {
             let (agent, account) = (self.cache.agents.get(name)?, self.account(name)?);
             let source = check_fit(self.cache, agent, account, request, self.now_ms).ok()?;
@@ -225,13 +236,16 @@ impl<'a> VictimSearch<'a> {
 
     /// Returns the agent with the cheapest victims. The list is empty if terminating tasks will
     /// free enough.
-    fn best(&self, request: &PlacementRequest<'_>) -> Option<(&'a CachedAgent, Victims<'a>)> {
+    fn cheapest_victims(
+        &self,
+        request: &PlacementRequest<'_>,
+    ) -> Option<(&'a CachedAgent, Victims<'a>)> {
         let mut seen = BTreeSet::new();
         let mut candidates: Vec<(&'a CachedAgent, PreemptionCandidate<'a>)> = Vec::new();
         let ranked = self.cache.by_rank();
-        let ranked = ranked.take_while(|(rank, _)| self.policy.concerns(*rank));
+        let ranked = ranked.take_while(|(rank, _)| self.policy.is_eligible_rank(*rank));
         let ranked = ranked.map(|(_, agent)| agent);
-        let pinned = ranked.filter(|agent| request.pin.is_none_or(|pin| pin == *agent));
+        let pinned = ranked.filter(|agent| request.pinned_agent.is_none_or(|pin| pin == *agent));
         let fresh = pinned.filter(|agent| seen.insert(*agent));
         for name in fresh.take(AGENTS_MAX) {
             let agent = self.cache.agents.get(name).map(|agent| &**agent);
@@ -257,22 +271,22 @@ impl<'a> VictimSearch<'a> {
     fn assume(
         &mut self,
         agent: &ObjectName,
-        want: &ColocatedRequest<'_>,
+        colocated: &ColocatedRequest<'_>,
         source: &ResourceSource,
         victims: &[(&'a Arc<CachedTask>, EvictionCause)],
     ) {
         let Some(account) = self.account(agent) else {
             return;
         };
-        let mut trial_account = account.without(victims.iter().map(|(task, _)| &***task));
-        for task in &want.tasks {
-            trial_account = trial_account.with(task, source);
+        let mut trial_account = account.without_tasks(victims.iter().map(|(task, _)| &***task));
+        for task in &colocated.tasks {
+            trial_account = trial_account.with_task(task, source);
         }
         self.accounts.insert(agent.clone(), trial_account);
         let capacity = self.needed.entry(agent.clone()).or_default();
         // Resources from the pool's reservation are already held.
         if source.is_none() {
-            *capacity = plus(capacity, &want.to_hold());
+            *capacity = saturating_add(capacity, &colocated.to_hold());
         }
     }
 
@@ -280,19 +294,19 @@ impl<'a> VictimSearch<'a> {
         self.accounts.get(agent).or_else(|| self.ledger.get(agent))
     }
 
-    fn leaving(&self, agent: &CachedAgent) -> impl Iterator<Item = &'a CachedTask> {
+    fn terminating_tasks(&self, agent: &CachedAgent) -> impl Iterator<Item = &'a CachedTask> {
         let here = self.cache.tasks_on(&agent.name).map(|task| &**task);
-        here.filter(move |task| self.is_leaving(task))
+        here.filter(move |task| self.is_terminating(task))
     }
 
     /// Whether the task is already terminating. This search's own victims are excluded, since the
     /// what-if accounts cover them.
-    pub(super) fn is_leaving(&self, task: &CachedTask) -> bool {
+    pub(super) fn is_terminating(&self, task: &CachedTask) -> bool {
         let ours = self
             .victims
             .iter()
             .any(|(victim, _)| victim.key == task.key);
-        !ours && (is_stopping(task) || self.stopped.contains(&task.key))
+        !ours && (is_stopping(task) || self.other_victims.contains(&task.key))
     }
 
     /// Returns the eviction cause if the task is an eligible victim.
@@ -301,7 +315,7 @@ impl<'a> VictimSearch<'a> {
             .victims
             .iter()
             .any(|(victim, _)| victim.key == task.key);
-        let free = !known && !self.stopped.contains(&task.key);
+        let free = !known && !self.other_victims.contains(&task.key);
         self.policy.eviction_cause(task).filter(|_| free)
     }
 
@@ -310,6 +324,6 @@ impl<'a> VictimSearch<'a> {
     pub(super) fn may_stop(&self, more: impl Iterator<Item = &'a Arc<CachedTask>>) -> bool {
         let chosen = self.victims.iter().map(|(task, _)| *task);
         let all: Vec<&CachedTask> = chosen.chain(more).map(|task| &**task).collect();
-        self.policy.allow(&all) && self.budgets.may_stop_all(&all).is_ok()
+        self.policy.allows_evicting(&all) && self.budgets.may_stop_all(&all).is_ok()
     }
 }

@@ -19,14 +19,20 @@ impl SchedulingQueue {
     }
 
     /// Returns the framework's next unit, skipping blocked classes.
-    pub fn head(&mut self, cache: &ObjectCache, framework: &ObjectKey) -> Option<SchedulingUnit> {
-        let line = self.frameworks.get_mut(framework)?;
-        while let Some(spot) = line.first_active() {
-            let unit = line.unit(cache, &spot.class);
-            if let Some(unit) = unit.filter(|unit| !is_early(cache, &self.entries, unit)) {
+    pub fn next_unit(
+        &mut self,
+        cache: &ObjectCache,
+        framework: &ObjectKey,
+    ) -> Option<SchedulingUnit> {
+        let queue = self.frameworks.get_mut(framework)?;
+        while let Some(class_key) = queue.first_active() {
+            let unit = queue.next_unit(cache, &class_key.class);
+            if let Some(unit) =
+                unit.filter(|unit| !awaits_member_binding(cache, &self.entries, unit))
+            {
                 return Some(unit);
             }
-            line.block(&spot.class, None);
+            queue.block(&class_key.class, None);
         }
         self.active.remove(framework);
         None
@@ -41,8 +47,8 @@ impl SchedulingQueue {
         stamp: u64,
         lacked_capacity: bool,
     ) {
-        if let Some(line) = self.frameworks.get_mut(framework) {
-            line.block(class, lacked_capacity.then_some(stamp));
+        if let Some(queue) = self.frameworks.get_mut(framework) {
+            queue.block(class, lacked_capacity.then_some(stamp));
             self.refresh_framework(framework);
         }
     }
@@ -50,15 +56,15 @@ impl SchedulingQueue {
     /// Returns the ledger stamp at which the class last failed for lack of capacity. Only agents
     /// that freed capacity since then need checking.
     #[must_use]
-    pub fn tried(&self, framework: &ObjectKey, class: &TaskClass) -> Option<u64> {
-        self.frameworks.get(framework)?.tried(class)
+    pub fn failed_at_stamp(&self, framework: &ObjectKey, class: &TaskClass) -> Option<u64> {
+        self.frameworks.get(framework)?.failed_at_stamp(class)
     }
 
     /// Unblocks all classes, or with `capacity_only` just those that were blocked by capacity.
     pub(crate) fn unblock(&mut self, capacity_only: bool) {
-        for (framework, line) in &mut self.frameworks {
-            line.unblock(capacity_only);
-            if line.has_active_class() {
+        for (framework, queue) in &mut self.frameworks {
+            queue.unblock(capacity_only);
+            if queue.has_active_class() {
                 self.active.insert(framework.clone());
             }
         }
@@ -66,17 +72,17 @@ impl SchedulingQueue {
 
     /// Unblocks the task's colocated group members, after its pending binding was confirmed or
     /// failed.
-    pub(super) fn wake_colocated(&mut self, task: &CachedTask) {
+    pub(super) fn unblock_colocated(&mut self, task: &CachedTask) {
         let Some(group) = &task.group else { return };
-        if let Some(line) = self.frameworks.get_mut(&task.framework) {
-            line.wake_colocated(group);
+        if let Some(queue) = self.frameworks.get_mut(&task.framework) {
+            queue.unblock_colocated(group);
             self.refresh_framework(&task.framework);
         }
     }
 }
 
 /// Whether a colocated member must wait because another member's binding is pending.
-fn is_early(
+fn awaits_member_binding(
     cache: &ObjectCache,
     entries: &BTreeMap<ObjectKey, QueuedTask>,
     unit: &SchedulingUnit,
@@ -85,5 +91,5 @@ fn is_early(
         return false;
     };
     let mut colocated = cache.members_of(group);
-    unit.pin.is_none() && colocated.any(|mate| is_claimed(entries, &mate.key))
+    unit.pinned_agent.is_none() && colocated.any(|member| is_claimed(entries, &member.key))
 }

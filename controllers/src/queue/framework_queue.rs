@@ -16,7 +16,7 @@ use crate::object_cache::ObjectCache;
 #[derive(Debug)]
 pub(super) struct FrameworkQueue {
     order: QueueOrder,
-    rows: BTreeMap<TaskClass, ClassQueue>,
+    class_queues: BTreeMap<TaskClass, ClassQueue>,
     /// The tasks of all classes, keyed by class number and rank. One tree per class would use more
     /// memory than its tasks.
     tasks: BTreeMap<(u64, TaskRank), ObjectKey>,
@@ -25,7 +25,7 @@ pub(super) struct FrameworkQueue {
     /// Blocked classes, in the same order.
     blocked: BTreeMap<ClassRank, Arc<FrameworkClass>>,
     /// The most recently assigned class number.
-    last: u64,
+    last_number: u64,
 }
 
 /// Identifies one class of a framework. Shared by the tasks of the class.
@@ -39,23 +39,23 @@ pub(super) struct FrameworkClass {
 #[derive(Debug)]
 struct ClassQueue {
     number: u64,
-    spot: Arc<FrameworkClass>,
+    key: Arc<FrameworkClass>,
     /// The shape of its tasks. For a gang, that of the largest task.
     shape: Arc<TaskShape>,
     share: Ratio,
     /// The class's key in `active` or `blocked`. `None` while it is being modified.
-    head: Option<ClassRank>,
+    rank_key: Option<ClassRank>,
     is_blocked: bool,
     /// The ledger stamp at which no agent had enough capacity. Kept after unblocking, so that only
     /// agents that freed capacity since are checked.
-    tried: Option<u64>,
+    failed_at_stamp: Option<u64>,
     /// When the class was created, or a task last left it.
     since_ms: u64,
 }
 
 impl ClassQueue {
-    fn wake(&mut self) {
-        (self.is_blocked, self.tried) = (false, None);
+    fn unblock(&mut self) {
+        (self.is_blocked, self.failed_at_stamp) = (false, None);
     }
 }
 
@@ -63,11 +63,11 @@ impl FrameworkQueue {
     pub(super) fn new(order: QueueOrder) -> Self {
         Self {
             order,
-            rows: BTreeMap::new(),
+            class_queues: BTreeMap::new(),
             tasks: BTreeMap::new(),
             active: BTreeMap::new(),
             blocked: BTreeMap::new(),
-            last: 0,
+            last_number: 0,
         }
     }
 
@@ -103,25 +103,25 @@ impl FrameworkQueue {
     ) -> (Arc<FrameworkClass>, TaskRank) {
         let rank = self.order.rank(task, arrival);
         let share = self.order.share(&task.shape, total);
-        let last = &mut self.last;
-        let row = self.rows.entry(class.clone()).or_insert_with(|| {
+        let last = &mut self.last_number;
+        let class_queue = self.class_queues.entry(class.clone()).or_insert_with(|| {
             *last += 1;
             ClassQueue {
                 number: *last,
-                spot: Arc::new(FrameworkClass {
+                key: Arc::new(FrameworkClass {
                     framework: task.framework.clone(),
                     class: class.clone(),
                 }),
                 shape: Arc::clone(&task.shape),
                 share,
-                head: None,
+                rank_key: None,
                 is_blocked: false,
-                tried: None,
+                failed_at_stamp: None,
                 since_ms: now_ms,
             }
         });
-        let (number, spot) = (row.number, Arc::clone(&row.spot));
-        let first = first(&self.tasks, number);
+        let (number, class_key) = (class_queue.number, Arc::clone(&class_queue.key));
+        let first = first_rank(&self.tasks, number);
         let should_unblock = match class {
             // The gang may now be complete.
             TaskClass::Gang(_) => true,
@@ -131,106 +131,110 @@ impl FrameworkQueue {
             }
         };
         self.tasks.insert((number, rank), task.key.clone());
-        self.alter(class, |row| {
-            if share > row.share {
-                (row.share, row.shape) = (share, Arc::clone(&task.shape));
+        self.update_class(class, |class_queue| {
+            if share > class_queue.share {
+                (class_queue.share, class_queue.shape) = (share, Arc::clone(&task.shape));
             }
             // Otherwise a blocked class stays blocked: the new task would not fit either.
             if should_unblock {
-                row.wake();
+                class_queue.unblock();
             }
         });
-        (spot, rank)
+        (class_key, rank)
     }
 
     /// Removes a task from its class.
     pub(super) fn remove(&mut self, class: &TaskClass, rank: TaskRank, now_ms: u64) {
-        if let Some(row) = self.rows.get(class) {
-            self.tasks.remove(&(row.number, rank));
+        if let Some(class_queue) = self.class_queues.get(class) {
+            self.tasks.remove(&(class_queue.number, rank));
         }
-        self.alter(class, |row| row.since_ms = now_ms);
+        self.update_class(class, |class_queue| class_queue.since_ms = now_ms);
     }
 
     /// Modifies a class and reindexes it. Drops the class if it has no tasks.
-    fn alter(&mut self, class: &TaskClass, change: impl FnOnce(&mut ClassQueue)) {
-        let Some(row) = self.rows.get_mut(class) else {
+    fn update_class(&mut self, class: &TaskClass, change: impl FnOnce(&mut ClassQueue)) {
+        let Some(class_queue) = self.class_queues.get_mut(class) else {
             return;
         };
-        if let Some(head) = row.head.take() {
+        if let Some(head) = class_queue.rank_key.take() {
             self.active.remove(&head);
             self.blocked.remove(&head);
         }
-        change(row);
-        let Some(rank) = first(&self.tasks, row.number) else {
-            self.rows.remove(class);
+        change(class_queue);
+        let Some(rank) = first_rank(&self.tasks, class_queue.number) else {
+            self.class_queues.remove(class);
             return;
         };
-        let head = self.order.head(rank, row.share);
-        row.head = Some(head);
-        let side = if row.is_blocked {
+        let head = self.order.class_rank(rank, class_queue.share);
+        class_queue.rank_key = Some(head);
+        let side = if class_queue.is_blocked {
             &mut self.blocked
         } else {
             &mut self.active
         };
-        side.insert(head, Arc::clone(&row.spot));
+        side.insert(head, Arc::clone(&class_queue.key));
     }
 
     /// Returns the first class that is not blocked.
     pub(super) fn first_active(&self) -> Option<Arc<FrameworkClass>> {
-        let (_, spot) = self.active.first_key_value()?;
-        Some(Arc::clone(spot))
+        let (_, class_key) = self.active.first_key_value()?;
+        Some(Arc::clone(class_key))
     }
 
-    /// Blocks the class. `tried` is the ledger stamp if it lacked only capacity.
-    pub(super) fn block(&mut self, class: &TaskClass, tried: Option<u64>) {
-        self.alter(class, |row| (row.is_blocked, row.tried) = (true, tried));
+    /// Blocks the class. `failed_at_stamp` is the ledger stamp if it lacked only capacity.
+    pub(super) fn block(&mut self, class: &TaskClass, failed_at_stamp: Option<u64>) {
+        self.update_class(class, |class_queue| {
+            (class_queue.is_blocked, class_queue.failed_at_stamp) = (true, failed_at_stamp)
+        });
     }
 
     /// Unblocks the class for all agents.
-    pub(super) fn wake(&mut self, class: &TaskClass) {
-        self.alter(class, ClassQueue::wake);
+    pub(super) fn unblock_class(&mut self, class: &TaskClass) {
+        self.update_class(class, ClassQueue::unblock);
     }
 
     /// Unblocks the group's colocated members.
-    pub(super) fn wake_colocated(&mut self, group: &ObjectKey) {
+    pub(super) fn unblock_colocated(&mut self, group: &ObjectKey) {
         let classes: Vec<TaskClass> = self
-            .rows
-            .range(pinned(group))
+            .class_queues
+            .range(pinned_classes(group))
             .map(|(class, _)| class.clone())
             .collect();
         for class in &classes {
-            self.wake(class);
+            self.unblock_class(class);
         }
     }
 
     /// Unblocks all classes, or only those that were blocked by capacity.
     pub(super) fn unblock(&mut self, capacity_only: bool) {
         if !capacity_only {
-            for row in self.rows.values_mut() {
-                row.tried = None;
+            for class_queue in self.class_queues.values_mut() {
+                class_queue.failed_at_stamp = None;
             }
         }
-        for (head, spot) in std::mem::take(&mut self.blocked) {
-            let Some(row) = self.rows.get_mut(&spot.class) else {
+        for (head, class_key) in std::mem::take(&mut self.blocked) {
+            let Some(class_queue) = self.class_queues.get_mut(&class_key.class) else {
                 continue;
             };
-            row.is_blocked = capacity_only && row.tried.is_none();
-            let side = if row.is_blocked {
+            class_queue.is_blocked = capacity_only && class_queue.failed_at_stamp.is_none();
+            let side = if class_queue.is_blocked {
                 &mut self.blocked
             } else {
                 &mut self.active
             };
-            side.insert(head, spot);
+            side.insert(head, class_key);
         }
     }
 
     pub(super) fn is_blocked(&self, class: &TaskClass) -> bool {
-        self.rows.get(class).is_some_and(|row| row.is_blocked)
+        self.class_queues
+            .get(class)
+            .is_some_and(|class_queue| class_queue.is_blocked)
     }
 
     /// Returns the ledger stamp at which the class last failed for lack of capacity.
-    pub(super) fn tried(&self, class: &TaskClass) -> Option<u64> {
-        self.rows.get(class)?.tried
+    pub(super) fn failed_at_stamp(&self, class: &TaskClass) -> Option<u64> {
+        self.class_queues.get(class)?.failed_at_stamp
     }
 
     /// Recomputes the shares after the cluster total changed.
@@ -238,47 +242,61 @@ impl FrameworkQueue {
         if !self.order.is_priced() {
             return;
         }
-        let (order, classes) = (self.order, self.rows.keys());
+        let (order, classes) = (self.order, self.class_queues.keys());
         for class in classes.cloned().collect::<Vec<_>>() {
-            self.alter(&class, |row| row.share = order.share(&row.shape, total));
+            self.update_class(&class, |class_queue| {
+                class_queue.share = order.share(&class_queue.shape, total)
+            });
         }
     }
 
     /// Returns the classes that are blocked by capacity, in order, each with the time of its last
     /// progress.
-    pub(super) fn starving(&self) -> impl Iterator<Item = (&TaskClass, u64)> {
-        self.blocked.values().filter_map(|spot| {
-            let row = self.rows.get(&spot.class)?;
-            row.tried.map(|_| (&spot.class, row.since_ms))
+    pub(super) fn blocked_by_capacity(&self) -> impl Iterator<Item = (&TaskClass, u64)> {
+        self.blocked.values().filter_map(|class_key| {
+            let class_queue = self.class_queues.get(&class_key.class)?;
+            class_queue
+                .failed_at_stamp
+                .map(|_| (&class_key.class, class_queue.since_ms))
         })
     }
 
-    /// Returns the number of tasks ahead of the class's first task, capped at `most`.
-    pub(super) fn ahead(&self, class: &TaskClass, most: usize) -> usize {
-        let Some(own) = self.rows.get(class).and_then(|row| row.head) else {
+    /// Returns the number of tasks ahead of the class's first task, capped at `max`.
+    pub(super) fn tasks_ahead(&self, class: &TaskClass, max: usize) -> usize {
+        let Some(own) = self
+            .class_queues
+            .get(class)
+            .and_then(|class_queue| class_queue.rank_key)
+        else {
             return 0;
         };
         let sides = [&self.active, &self.blocked];
         let before = sides.into_iter().flat_map(|side| side.range(..own));
-        let rows = before.filter_map(|(_, spot)| self.rows.get(&spot.class));
-        let tasks = rows.flat_map(|row| {
-            let ranks = self.row(row.number).map(|(rank, _)| rank);
-            ranks.take_while(move |rank| self.order.head(*rank, row.share) < own)
+        let class_queues =
+            before.filter_map(|(_, class_key)| self.class_queues.get(&class_key.class));
+        let tasks = class_queues.flat_map(|class_queue| {
+            let ranks = self.class_tasks(class_queue.number).map(|(rank, _)| rank);
+            ranks.take_while(move |rank| self.order.class_rank(*rank, class_queue.share) < own)
         });
-        tasks.take(most).count()
+        tasks.take(max).count()
     }
 
-    fn row(&self, number: u64) -> impl Iterator<Item = (TaskRank, &ObjectKey)> {
+    fn class_tasks(&self, number: u64) -> impl Iterator<Item = (TaskRank, &ObjectKey)> {
         let tasks = self
             .tasks
-            .range((number, TaskRank::LEAST)..(number + 1, TaskRank::LEAST));
+            .range((number, TaskRank::MIN)..(number + 1, TaskRank::MIN));
         tasks.map(|((_, rank), key)| (*rank, key))
     }
 
     /// Returns the tasks of a class, in order.
     pub(super) fn tasks(&self, class: &TaskClass) -> impl Iterator<Item = &ObjectKey> {
-        let number = self.rows.get(class).map(|row| row.number);
-        let tasks = number.into_iter().flat_map(move |number| self.row(number));
+        let number = self
+            .class_queues
+            .get(class)
+            .map(|class_queue| class_queue.number);
+        let tasks = number
+            .into_iter()
+            .flat_map(move |number| self.class_tasks(number));
         tasks.map(|(_, key)| key)
     }
 
@@ -286,9 +304,9 @@ impl FrameworkQueue {
     pub(super) fn classes(
         &self,
     ) -> impl Iterator<Item = (&TaskClass, bool, impl Iterator<Item = &ObjectKey>)> {
-        self.rows.iter().map(move |(class, row)| {
-            let tasks = self.row(row.number).map(|(_, key)| key);
-            (class, row.is_blocked, tasks)
+        self.class_queues.iter().map(move |(class, class_queue)| {
+            let tasks = self.class_tasks(class_queue.number).map(|(_, key)| key);
+            (class, class_queue.is_blocked, tasks)
         })
     }
 
@@ -302,28 +320,33 @@ impl FrameworkQueue {
 
     /// Returns the group's queued members that must share an agent.
     fn colocated(&self, group: &ObjectKey) -> impl Iterator<Item = &ObjectKey> {
-        let rows = self.rows.range(pinned(group));
-        let tasks = rows.flat_map(move |(_, row)| self.row(row.number));
+        let class_queues = self.class_queues.range(pinned_classes(group));
+        let tasks =
+            class_queues.flat_map(move |(_, class_queue)| self.class_tasks(class_queue.number));
         tasks.map(|(_, key)| key)
     }
 
     /// Returns the next unit of a class, or `None` for an incomplete gang.
-    pub(super) fn unit(&self, cache: &ObjectCache, class: &TaskClass) -> Option<SchedulingUnit> {
+    pub(super) fn next_unit(
+        &self,
+        cache: &ObjectCache,
+        class: &TaskClass,
+    ) -> Option<SchedulingUnit> {
         let found = |key: &ObjectKey| cache.tasks.get(key).cloned();
-        let unit = |tasks: Vec<Arc<CachedTask>>, together, pin| {
+        let unit = |tasks: Vec<Arc<CachedTask>>, together, pinned_agent| {
             (!tasks.is_empty()).then(|| SchedulingUnit {
                 class: class.clone(),
                 tasks,
-                together,
-                pin,
+                colocated: together,
+                pinned_agent,
             })
         };
         let one = || self.tasks(class).take(1).filter_map(found).collect();
         match class {
             TaskClass::Shape(_) => unit(one(), false, None),
             TaskClass::Pinned(group, _) => {
-                let mut colocated = cache.members_of(group).filter(|mate| mate.is_active());
-                match colocated.find_map(|mate| mate.agent.clone()) {
+                let mut colocated = cache.members_of(group).filter(|member| member.is_active());
+                match colocated.find_map(|member| member.agent.clone()) {
                     Some(agent) => unit(one(), false, Some(agent)),
                     // No member is running, so place them together.
                     None => unit(
@@ -344,11 +367,11 @@ impl FrameworkQueue {
     }
 }
 
-fn first(tasks: &BTreeMap<(u64, TaskRank), ObjectKey>, row: u64) -> Option<TaskRank> {
-    let ((found, rank), _) = tasks.range((row, TaskRank::LEAST)..).next()?;
-    (*found == row).then_some(*rank)
+fn first_rank(tasks: &BTreeMap<(u64, TaskRank), ObjectKey>, number: u64) -> Option<TaskRank> {
+    let ((found, rank), _) = tasks.range((number, TaskRank::MIN)..).next()?;
+    (*found == number).then_some(*rank)
 }
 
-fn pinned(group: &ObjectKey) -> RangeInclusive<TaskClass> {
+fn pinned_classes(group: &ObjectKey) -> RangeInclusive<TaskClass> {
     TaskClass::Pinned(group.clone(), 0)..=TaskClass::Pinned(group.clone(), u64::MAX)
 }

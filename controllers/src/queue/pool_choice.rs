@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use manifests::kinds::QueuePolicy;
 use manifests::resources::Resources;
 
-use super::rank::millionths;
+use super::rank::to_millionths;
 use super::{SchedulingQueue, SchedulingUnit};
 use crate::fairness::Shares;
-use crate::ledger::lineage;
+use crate::ledger::self_and_ancestors;
 use crate::model::{CachedFramework, ObjectName};
 use crate::object_cache::ObjectCache;
 
@@ -25,19 +25,19 @@ impl SchedulingQueue {
         framework: &CachedFramework,
         unit: &SchedulingUnit,
     ) -> Vec<ObjectName> {
-        let bid = unit.tasks.iter().map(|task| millionths(task.bid)).min();
+        let bid = unit.tasks.iter().map(|task| to_millionths(task.bid)).min();
         let own = framework.policy == Some(QueuePolicy::LimitedPrice);
         let affordable = |pool: &&ObjectName| {
             cache.usable_pool(framework, pool).is_some_and(|pool| {
                 let priced = own || pool.policy == QueuePolicy::LimitedPrice;
-                !priced || bid >= Some(millionths(pool.reserve_price))
+                !priced || bid >= Some(to_millionths(pool.reserve_price))
             })
         };
         let pools = framework.all_pools().filter(affordable);
         let mut pools: Vec<ObjectName> = pools.cloned().collect();
-        let most = unit.tasks.first();
-        let most = most.and_then(|task| task.shape.resources.dominant_share(total));
-        if let Some((resource, _)) = most
+        let dominant = unit.tasks.first();
+        let dominant = dominant.and_then(|task| task.shape.resources.dominant_share(total));
+        if let Some((resource, _)) = dominant
             && pools.len() > 1
         {
             pools
@@ -58,12 +58,12 @@ fn headroom(
 ) -> (i64, i64) {
     let limit = |pool: &str| cache.pools.get(pool)?.limits.get(resource).copied();
     let left = |pool: &str, limit: i64| {
-        let placed = shares.subtree(pool).get(resource).get();
+        let placed = shares.subtree_allocation(pool).get(resource).get();
         limit.saturating_sub(placed)
     };
     let all = total.get(resource).get();
     let own = left(pool, limit(pool).unwrap_or(all));
-    let above = lineage(pool).skip(1);
+    let above = self_and_ancestors(pool).skip(1);
     let above = above.filter_map(|above| Some(left(above, limit(above)?)));
     (above.fold(own, i64::min), own)
 }

@@ -24,9 +24,9 @@ impl SchedulingQueue {
     #[must_use]
     pub fn position(&self, task: &ObjectKey) -> Option<QueuePosition<'_>> {
         match &self.entries.get(task)?.state {
-            QueueEntryState::Queued(spot, _) => Some(QueuePosition::Queued {
-                framework: &spot.framework,
-                class: &spot.class,
+            QueueEntryState::Queued(class_key, _) => Some(QueuePosition::Queued {
+                framework: &class_key.framework,
+                class: &class_key.class,
             }),
             QueueEntryState::Parked(at_ms) => Some(QueuePosition::Parked(*at_ms)),
             QueueEntryState::Claimed | QueueEntryState::Detached => None,
@@ -36,26 +36,26 @@ impl SchedulingQueue {
     /// Whether the class is blocked because its last attempt failed.
     #[must_use]
     pub fn is_blocked(&self, framework: &ObjectKey, class: &TaskClass) -> bool {
-        let line = self.frameworks.get(framework);
-        line.is_some_and(|line| line.is_blocked(class))
+        let queue = self.frameworks.get(framework);
+        queue.is_some_and(|queue| queue.is_blocked(class))
     }
 
     /// Returns the framework's classes that are blocked by capacity, in order, each with its task
-    /// count capped at `most`.
+    /// count capped at `max`.
     pub(crate) fn blocked_by_capacity(
         &self,
         framework: &ObjectKey,
-        most: usize,
+        max: usize,
     ) -> impl Iterator<Item = (&TaskClass, usize)> {
-        let line = self.frameworks.get(framework).into_iter();
-        line.flat_map(move |line| {
-            let classes = line.starving();
-            classes.map(move |(class, _)| (class, line.tasks(class).take(most).count()))
+        let queue = self.frameworks.get(framework).into_iter();
+        queue.flat_map(move |queue| {
+            let classes = queue.blocked_by_capacity();
+            classes.map(move |(class, _)| (class, queue.tasks(class).take(max).count()))
         })
     }
 
     /// Returns every class with its framework, whether it is blocked, and its tasks in order.
-    pub fn waiting(
+    pub fn classes(
         &self,
     ) -> impl Iterator<
         Item = (
@@ -65,28 +65,33 @@ impl SchedulingQueue {
             impl Iterator<Item = &ObjectKey>,
         ),
     > {
-        self.frameworks.iter().flat_map(|(framework, line)| {
-            let classes = line.classes();
-            classes.map(move |(class, rests, tasks)| (framework, class, rests, tasks))
+        self.frameworks.iter().flat_map(|(framework, queue)| {
+            let classes = queue.classes();
+            classes.map(move |(class, is_blocked, tasks)| (framework, class, is_blocked, tasks))
         })
     }
 
-    /// Returns the number of the framework's tasks ahead of the class, capped at `most`, and its
+    /// Returns the number of the framework's tasks ahead of the class, capped at `max`, and its
     /// total number of queued tasks.
     #[must_use]
-    pub fn ahead(&self, framework: &ObjectKey, class: &TaskClass, most: usize) -> (usize, usize) {
-        let line = self.frameworks.get(framework);
-        line.map_or((0, 0), |line| (line.ahead(class, most), line.len()))
+    pub fn tasks_ahead(
+        &self,
+        framework: &ObjectKey,
+        class: &TaskClass,
+        max: usize,
+    ) -> (usize, usize) {
+        let queue = self.frameworks.get(framework);
+        queue.map_or((0, 0), |queue| (queue.tasks_ahead(class, max), queue.len()))
     }
 
     /// Returns the next unit of a class without dequeuing it.
     #[must_use]
-    pub fn sample(
+    pub fn peek_unit(
         &self,
         cache: &ObjectCache,
         framework: &ObjectKey,
         class: &TaskClass,
     ) -> Option<SchedulingUnit> {
-        self.frameworks.get(framework)?.unit(cache, class)
+        self.frameworks.get(framework)?.next_unit(cache, class)
     }
 }

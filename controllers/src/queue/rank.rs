@@ -37,8 +37,8 @@ pub(super) struct QueueOrder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TaskRank {
     /// The policy's primary key. For bidding tasks, the negated bid.
-    first: i64,
-    second: i64,
+    primary: i64,
+    secondary: i64,
     created_ms: u64,
     /// Unique tie-breaker, since creation time has a resolution of one second.
     arrival: u64,
@@ -47,7 +47,7 @@ pub(super) struct TaskRank {
 /// A class's sort key among classes, derived from its first task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClassRank {
-    bids_nothing: bool,
+    is_zero_bid: bool,
     /// R/B, or zero if the policy has no bids.
     price: Ratio,
     rank: TaskRank,
@@ -55,9 +55,9 @@ pub(super) struct ClassRank {
 
 impl TaskRank {
     /// The minimum rank.
-    pub(super) const LEAST: Self = Self {
-        first: i64::MIN,
-        second: i64::MIN,
+    pub(super) const MIN: Self = Self {
+        primary: i64::MIN,
+        secondary: i64::MIN,
         created_ms: 0,
         arrival: 0,
     };
@@ -66,7 +66,7 @@ impl TaskRank {
 impl QueueOrder {
     /// Returns the framework's own policy, or else that of its default pool. Ageing comes from the
     /// pool; zero disables it.
-    pub(super) fn of(cache: &ObjectCache, framework: &ObjectKey) -> Self {
+    pub(super) fn for_framework(cache: &ObjectCache, framework: &ObjectKey) -> Self {
         let framework = cache.frameworks.get(framework);
         let pool = framework.and_then(|framework| cache.pools.get(&framework.pool));
         let own = framework.and_then(|framework| framework.policy);
@@ -93,23 +93,24 @@ impl QueueOrder {
     pub(super) fn rank(self, task: &CachedTask, arrival: u64) -> TaskRank {
         let created = signed(task.meta.created_ms);
         let priority = i64::from(task.priority);
-        let lasts = task.expected_ms.map_or(i64::MAX, signed);
-        let (first, second) = match (self.policy, self.ageing_ms) {
+        let duration_ms = task.expected_ms.map_or(i64::MAX, signed);
+        let (primary, secondary) = match (self.policy, self.ageing_ms) {
             (QueuePolicy::Fifo, _) => (0, 0),
             (QueuePolicy::Priority, None) => (-priority, 0),
             (QueuePolicy::Priority, Some(ageing)) => {
                 let ahead = priority.saturating_mul(signed(ageing));
                 (created.saturating_sub(ahead), -priority)
             }
-            (QueuePolicy::ShortestJobFirst, None) => (lasts, 0),
-            (QueuePolicy::ShortestJobFirst, Some(ageing)) => {
-                (created.saturating_add(lasts.min(signed(ageing))), lasts)
-            }
-            (QueuePolicy::LimitedPrice, _) => (-millionths(task.bid), -priority),
+            (QueuePolicy::ShortestJobFirst, None) => (duration_ms, 0),
+            (QueuePolicy::ShortestJobFirst, Some(ageing)) => (
+                created.saturating_add(duration_ms.min(signed(ageing))),
+                duration_ms,
+            ),
+            (QueuePolicy::LimitedPrice, _) => (-to_millionths(task.bid), -priority),
         };
         TaskRank {
-            first,
-            second,
+            primary,
+            secondary,
             created_ms: task.meta.created_ms,
             arrival,
         }
@@ -124,15 +125,15 @@ impl QueueOrder {
     }
 
     /// Returns a class's rank among classes, given its first task.
-    pub(super) fn head(self, rank: TaskRank, share: Ratio) -> ClassRank {
+    pub(super) fn class_rank(self, rank: TaskRank, share: Ratio) -> ClassRank {
         if !self.is_priced() {
             return ClassRank {
-                bids_nothing: false,
+                is_zero_bid: false,
                 price: Ratio::ZERO,
                 rank,
             };
         }
-        let bid = rank.first.unsigned_abs();
+        let bid = rank.primary.unsigned_abs();
         let price = if bid == 0 {
             Ratio::ZERO
         } else {
@@ -141,21 +142,21 @@ impl QueueOrder {
             share.per_weight(bid)
         };
         ClassRank {
-            bids_nothing: bid == 0,
+            is_zero_bid: bid == 0,
             price,
-            rank: TaskRank { first: 0, ..rank },
+            rank: TaskRank { primary: 0, ..rank },
         }
     }
 }
 
 /// Converts a price to whole millionths, which are totally ordered. NaN becomes zero, large values
 /// saturate, and any positive bid rounds up to at least 1.
-pub(super) fn millionths(money: f64) -> i64 {
+pub(super) fn to_millionths(price: f64) -> i64 {
     #[expect(
         clippy::cast_possible_truncation,
         reason = "a float cast saturates, and converts NaN to zero"
     )]
-    let whole = (money * 1_000_000.0).ceil() as i64;
+    let whole = (price * 1_000_000.0).ceil() as i64;
     whole.max(0)
 }
 
@@ -182,21 +183,21 @@ mod tests {
 
     /// Ranks are unique for any input, and a larger request never ranks earlier.
     #[test]
-    fn extremes_are_put_in_order() {
+    fn extreme_values_rank_consistently() {
         let age = |created_ms| {
             let mut task = task();
             task.meta.created_ms = created_ms;
             task
         };
         let priority = |priority| CachedTask { priority, ..task() };
-        let lasts = |expected_ms| CachedTask {
+        let duration_ms = |expected_ms| CachedTask {
             expected_ms,
             ..task()
         };
         let bid = |bid| CachedTask { bid, ..task() };
         let (minute, ever) = (Some(60_000), Some(u64::MAX));
         let priorities = || [i32::MAX, i32::MAX - 1, 1, 0, -1, i32::MIN].map(priority);
-        let durations = || [Some(0), Some(1), Some(60_000), None].map(lasts);
+        let durations = || [Some(0), Some(1), Some(60_000), None].map(duration_ms);
         let bids = [f64::INFINITY, 1e300, 2.0, 1e-9, 0.0, -1.0, f64::NAN].map(bid);
         for (policy, ageing_ms, tasks) in [
             (QueuePolicy::Fifo, None, [0, 1, u64::MAX].map(age).to_vec()),
@@ -212,7 +213,9 @@ mod tests {
             let half = Ratio::new(1, 2).unwrap();
             let places = tasks.iter().zip(1..);
             let places = places.map(|(task, arrival)| order.rank(task, arrival));
-            let places: Vec<_> = places.map(|rank| (rank, order.head(rank, half))).collect();
+            let places: Vec<_> = places
+                .map(|rank| (rank, order.class_rank(rank, half)))
+                .collect();
             for pair in places.windows(2) {
                 let [(rank, head), (next_rank, next_head)] = pair else {
                     unreachable!("windows of two")
@@ -231,7 +234,7 @@ mod tests {
         };
         let all = |cpus, gpus| {
             let amounts = [("cpus", cpus), ("gpus", gpus)];
-            Resources::new(amounts.map(|(name, amount)| (name, Milli::whole(amount).unwrap())))
+            Resources::new(amounts.map(|(name, amount)| (name, Milli::from_units(amount).unwrap())))
         };
         let shape = |resources| TaskShape {
             resources,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use manifests::resources::Resources;
 
 use super::{SchedulingQueue, TaskClass};
-use crate::model::{ObjectKey, ObjectName, plus};
+use crate::model::{ObjectKey, ObjectName, saturating_add};
 use crate::object_cache::ObjectCache;
 
 /// How long the head of the queue may starve while other tasks take the freed capacity. A pool's
@@ -21,14 +21,14 @@ pub(crate) struct StarvedClass {
     pub pool: ObjectName,
     /// Its framework.
     pub framework: ObjectKey,
-    /// The class. [`SchedulingQueue::sample`] returns its unit.
+    /// The class. [`SchedulingQueue::peek_unit`] returns its unit.
     pub class: TaskClass,
     /// When the class last made progress, in Unix milliseconds.
     pub since_ms: u64,
 }
 
 /// Maximum classes examined per framework. The first ones may be larger than the cluster.
-const PROBES_MAX: usize = 8;
+const CLASSES_MAX: usize = 8;
 
 impl SchedulingQueue {
     /// Returns at most one starved class per pool: the first in a framework's queue that has been
@@ -41,14 +41,14 @@ impl SchedulingQueue {
     #[must_use]
     pub(crate) fn starved_classes(&self, cache: &ObjectCache, now_ms: u64) -> Vec<StarvedClass> {
         let mut chosen: BTreeMap<&ObjectName, StarvedClass> = BTreeMap::new();
-        for (key, line) in &self.frameworks {
+        for (key, queue) in &self.frameworks {
             let Some(framework) = cache.frameworks.get(key) else {
                 continue;
             };
-            let ageing_ms = line.order().ageing_ms().unwrap_or(STARVATION_MS);
+            let ageing_ms = queue.order().ageing_ms().unwrap_or(STARVATION_MS);
             let due =
                 |since_ms: u64| since_ms.saturating_add(ageing_ms.min(STARVATION_MS)) <= now_ms;
-            let mut starving = line.starving().take(PROBES_MAX);
+            let mut starving = queue.blocked_by_capacity().take(CLASSES_MAX);
             let first = starving
                 .find(|(class, since_ms)| due(*since_ms) && self.may_ever_fit(cache, key, class));
             let Some((class, since_ms)) = first else {
@@ -56,23 +56,23 @@ impl SchedulingQueue {
             };
             let known = chosen.get(&framework.pool);
             if known.is_none_or(|known| since_ms < known.since_ms) {
-                let patient = StarvedClass {
+                let starved = StarvedClass {
                     pool: framework.pool.clone(),
                     framework: key.clone(),
                     class: class.clone(),
                     since_ms,
                 };
-                chosen.insert(&framework.pool, patient);
+                chosen.insert(&framework.pool, starved);
             }
         }
         chosen.into_values().collect()
     }
 
     fn may_ever_fit(&self, cache: &ObjectCache, framework: &ObjectKey, class: &TaskClass) -> bool {
-        self.sample(cache, framework, class).is_some_and(|unit| {
+        self.peek_unit(cache, framework, class).is_some_and(|unit| {
             let wanted = unit.tasks.iter().map(|task| &task.shape.resources);
             let sum = wanted.fold(Resources::default(), |sum, more| {
-                plus(&sum, &more.without_ports())
+                saturating_add(&sum, &more.without_ports())
             });
             self.total.contains(&sum)
         })

@@ -19,22 +19,22 @@ fn framework() -> ObjectKey {
 }
 
 fn cpus(amount: i64) -> Resources {
-    Resources::new([("cpus", Milli::whole(amount).unwrap())])
+    Resources::new([("cpus", Milli::from_units(amount).unwrap())])
 }
 
 impl QueueFixture {
     fn new(pool: &Value) -> Self {
-        let mut stage = Self::default();
-        stage.queue.set_total(&cpus(10));
-        stage.put("resourcepools", "ResourcePool", "p", pool);
-        stage.put("frameworks", "Framework", "f", &json!({ "pool": "p" }));
-        stage
+        let mut fixture = Self::default();
+        fixture.queue.set_total(&cpus(10));
+        fixture.put("resourcepools", "ResourcePool", "p", pool);
+        fixture.put("frameworks", "Framework", "f", &json!({ "pool": "p" }));
+        fixture
     }
 
     /// Stores an object, created at the current second.
     fn put(&mut self, plural: &str, kind: &str, name: &str, spec: &Value) {
-        let created = crate::ops::time(self.now_ms);
-        self.see(
+        let created = crate::ops::format_time(self.now_ms);
+        self.observe(
             plural,
             &json!({
                 "apiVersion": "stoa.dev/v1", "kind": kind, "spec": spec,
@@ -43,7 +43,7 @@ impl QueueFixture {
         );
     }
 
-    fn see(&mut self, plural: &str, object: &Value) {
+    fn observe(&mut self, plural: &str, object: &Value) {
         let watched = WatchedEvent::read(plural, ListWatchEvent::Item(Box::new(object))).unwrap();
         for change in self.cache.apply(watched.unwrap(), self.now_ms) {
             if let CacheChange::Task(delta) = &change {
@@ -62,14 +62,14 @@ impl QueueFixture {
         self.put("tasks", "Task", name, &spec);
     }
 
-    fn head(&mut self) -> Option<SchedulingUnit> {
-        self.queue.head(&self.cache, &framework())
+    fn next_unit(&mut self) -> Option<SchedulingUnit> {
+        self.queue.next_unit(&self.cache, &framework())
     }
 
     /// Dequeues all tasks that are not blocked, and returns their names in order.
     fn drain(&mut self) -> String {
         let mut names = Vec::new();
-        while let Some(unit) = self.head() {
+        while let Some(unit) = self.next_unit() {
             for task in &unit.tasks {
                 names.push(task.key.name.to_string());
                 self.queue.claim(task);
@@ -80,7 +80,7 @@ impl QueueFixture {
 
     /// Blocks all classes; `capacity` says whether for lack of capacity.
     fn block_all(&mut self, stamp: u64, capacity: bool) {
-        while let Some(unit) = self.head() {
+        while let Some(unit) = self.next_unit() {
             self.queue.block(&framework(), &unit.class, stamp, capacity);
         }
     }
@@ -115,29 +115,29 @@ fn each_policy_has_its_order() {
         // Share of 10 CPUs divided by bid: 0.2, 0.033, no bid, 0.033.
         (json!({ "policy": "LimitedPrice" }), "d b a c"),
     ] {
-        let mut stage = QueueFixture::new(&pool);
+        let mut fixture = QueueFixture::new(&pool);
         for (name, fields) in ["a", "b", "c", "d"].iter().zip(&fields) {
-            stage.task(name, fields);
-            stage.now_ms += 60_000;
+            fixture.task(name, fields);
+            fixture.now_ms += 60_000;
         }
-        assert_eq!(stage.drain(), expected, "{pool}");
+        assert_eq!(fixture.drain(), expected, "{pool}");
     }
 }
 
 #[test]
-fn a_new_policy_puts_the_queue_in_another_order() {
-    let mut stage = QueueFixture::new(&json!({}));
+fn policy_change_reorders_the_queue() {
+    let mut fixture = QueueFixture::new(&json!({}));
     for (name, priority) in [("a", 1), ("b", 3), ("c", 2)] {
-        stage.task(name, &json!({ "priority": priority }));
+        fixture.task(name, &json!({ "priority": priority }));
     }
     let own = json!({ "pool": "p", "policy": "Priority" });
-    stage.put("frameworks", "Framework", "f", &own);
-    stage.queue.reorder(&stage.cache, &framework(), 0);
-    assert_eq!(stage.drain(), "b c a");
+    fixture.put("frameworks", "Framework", "f", &own);
+    fixture.queue.reorder(&fixture.cache, &framework(), 0);
+    assert_eq!(fixture.drain(), "b c a");
 }
 
 #[test]
-fn a_class_comes_back_when_what_it_lacked_may_be_there() {
+fn class_is_unblocked_when_its_obstacle_may_be_gone() {
     // Columns: what it lacked, what changed, whether it is retried, and on which agents.
     for (capacity, capacity_only, comes, tried) in [
         (true, true, true, Some(7)),
@@ -145,88 +145,91 @@ fn a_class_comes_back_when_what_it_lacked_may_be_there() {
         (false, true, false, None),
         (false, false, true, None),
     ] {
-        let mut stage = QueueFixture::new(&json!({}));
-        stage.task("a", &json!({}));
-        stage.block_all(7, capacity);
-        stage.task("b", &json!({}));
+        let mut fixture = QueueFixture::new(&json!({}));
+        fixture.task("a", &json!({}));
+        fixture.block_all(7, capacity);
+        fixture.task("b", &json!({}));
         assert_eq!(
-            stage.queue.active_frameworks().count(),
+            fixture.queue.active_frameworks().count(),
             0,
             "b fares no better"
         );
-        stage.queue.unblock(capacity_only);
+        fixture.queue.unblock(capacity_only);
         let case = format!("capacity {capacity}, capacity_only {capacity_only}");
         assert_eq!(
-            stage.queue.active_frameworks().count(),
+            fixture.queue.active_frameworks().count(),
             usize::from(comes),
             "{case}"
         );
-        let class = stage.head().map(|unit| unit.class);
+        let class = fixture.next_unit().map(|unit| unit.class);
         assert_eq!(class.is_some(), comes, "{case}");
-        let known = class.and_then(|class| stage.queue.tried(&framework(), &class));
+        let known = class.and_then(|class| fixture.queue.failed_at_stamp(&framework(), &class));
         assert_eq!(known, tried, "{case}");
     }
 }
 
 #[test]
-fn others_know_who_rests_and_where_a_task_stands() {
-    let mut stage = QueueFixture::new(&json!({}));
+fn queries_report_blocked_classes_and_task_positions() {
+    let mut fixture = QueueFixture::new(&json!({}));
     for name in ["a", "b", "c"] {
-        stage.task(name, &json!({}));
+        fixture.task(name, &json!({}));
     }
     let (f, task) = (framework(), ObjectKey::new("n", "a"));
-    let class = stage.head().unwrap().class;
+    let class = fixture.next_unit().unwrap().class;
     let in_line = QueuePosition::Queued {
         framework: &f,
         class: &class,
     };
-    assert_eq!(stage.queue.position(&task), Some(in_line));
+    assert_eq!(fixture.queue.position(&task), Some(in_line));
     for (capacity, short) in [(false, None), (true, Some((&class, 2)))] {
-        stage.queue.unblock(false);
-        assert!(!stage.queue.is_blocked(&f, &class));
-        stage.block_all(1, capacity);
-        assert!(stage.queue.is_blocked(&f, &class));
+        fixture.queue.unblock(false);
+        assert!(!fixture.queue.is_blocked(&f, &class));
+        fixture.block_all(1, capacity);
+        assert!(fixture.queue.is_blocked(&f, &class));
         assert_eq!(
-            stage.queue.blocked_by_capacity(&f, 2).next(),
+            fixture.queue.blocked_by_capacity(&f, 2).next(),
             short,
             "capacity {capacity}"
         );
     }
-    let a = stage.cache.tasks.get(&task).unwrap();
-    stage.queue.claim(a);
-    assert_eq!(stage.queue.position(&task), None);
-    stage.queue.release(&stage.cache, &task, 0, 9);
-    assert_eq!(stage.queue.position(&task), Some(QueuePosition::Parked(9)));
+    let a = fixture.cache.tasks.get(&task).unwrap();
+    fixture.queue.claim(a);
+    assert_eq!(fixture.queue.position(&task), None);
+    fixture.queue.requeue(&fixture.cache, &task, 0, 9);
+    assert_eq!(
+        fixture.queue.position(&task),
+        Some(QueuePosition::Parked(9))
+    );
 }
 
 #[test]
-fn a_higher_bid_is_tried_though_its_class_rests() {
-    let mut stage = QueueFixture::new(&json!({ "policy": "LimitedPrice" }));
-    stage.task("low", &json!({ "bid": 2 }));
-    stage.block_all(1, false);
-    stage.task("lower", &json!({ "bid": 1 }));
-    assert!(stage.head().is_none());
-    stage.task("high", &json!({ "bid": 3 }));
-    assert_eq!(stage.drain(), "high low lower");
+fn higher_bid_unblocks_its_class() {
+    let mut fixture = QueueFixture::new(&json!({ "policy": "LimitedPrice" }));
+    fixture.task("low", &json!({ "bid": 2 }));
+    fixture.block_all(1, false);
+    fixture.task("lower", &json!({ "bid": 1 }));
+    assert!(fixture.next_unit().is_none());
+    fixture.task("high", &json!({ "bid": 3 }));
+    assert_eq!(fixture.drain(), "high low lower");
 }
 
 /// One GPU is a large share in a cluster with few GPUs, and a small share in one with many.
 #[test]
-fn bidders_are_compared_by_what_the_cluster_has() {
-    let mut stage = QueueFixture::new(&json!({ "policy": "LimitedPrice" }));
-    stage.task("cpus", &json!({ "bid": 1, "resources": { "cpus": "5" } }));
-    stage.task("gpus", &json!({ "bid": 1, "resources": { "gpus": "1" } }));
+fn bids_are_compared_by_share_of_the_cluster() {
+    let mut fixture = QueueFixture::new(&json!({ "policy": "LimitedPrice" }));
+    fixture.task("cpus", &json!({ "bid": 1, "resources": { "cpus": "5" } }));
+    fixture.task("gpus", &json!({ "bid": 1, "resources": { "gpus": "1" } }));
     for (gpus, first) in [(1, "cpus"), (10, "gpus")] {
         let mut total = cpus(10);
-        total.set("gpus", Milli::whole(gpus).unwrap());
-        stage.queue.set_total(&total);
-        let head = stage.head().unwrap();
+        total.set("gpus", Milli::from_units(gpus).unwrap());
+        fixture.queue.set_total(&total);
+        let head = fixture.next_unit().unwrap();
         assert_eq!(&*head.tasks[0].key.name, first, "{gpus} gpus");
     }
 }
 
 #[test]
-fn a_task_speaks_only_for_those_that_want_the_same() {
+fn blocked_task_blocks_only_equal_requests() {
     for (first, then) in [
         (json!({ "expectedDuration": "5h" }), json!({})),
         (
@@ -238,52 +241,64 @@ fn a_task_speaks_only_for_those_that_want_the_same() {
             json!({ "resources": {} }),
         ),
     ] {
-        let mut stage = QueueFixture::new(&json!({}));
-        stage.task("first", &first);
-        stage.block_all(1, true);
-        stage.task("then", &then);
-        assert_eq!(stage.drain(), "then", "{first} {then}");
+        let mut fixture = QueueFixture::new(&json!({}));
+        fixture.task("first", &first);
+        fixture.block_all(1, true);
+        fixture.task("then", &then);
+        assert_eq!(fixture.drain(), "then", "{first} {then}");
     }
 }
 
 #[test]
-fn a_task_is_in_one_place() {
-    let mut stage = QueueFixture::new(&json!({}));
-    stage.task("a", &json!({}));
-    let task = stage.head().unwrap().tasks.remove(0);
-    stage.queue.claim(&task);
-    assert_eq!((stage.queue.claimed(), stage.queue.is_empty()), (1, true));
-    stage.task("a", &json!({ "priority": 4 }));
-    assert!(stage.head().is_none(), "it is on its way, whatever changes");
-    stage.queue.release(&stage.cache, &task.key, 0, 50);
-    assert_eq!(stage.queue.claimed(), 0);
-    assert_eq!(stage.queue.next_ms(), Some(50));
-    assert!(stage.head().is_none());
-    stage.queue.wake(&stage.cache, 50);
-    assert_eq!(stage.drain(), "a");
-    stage.queue.release(&stage.cache, &task.key, 50, 100);
-    assert_eq!(stage.queue.next_ms(), Some(150), "twice as long");
-    stage.queue.wake(&stage.cache, 150);
-    assert_eq!(stage.drain(), "a");
+fn task_is_in_one_queue_state_at_a_time() {
+    let mut fixture = QueueFixture::new(&json!({}));
+    fixture.task("a", &json!({}));
+    let task = fixture.next_unit().unwrap().tasks.remove(0);
+    fixture.queue.claim(&task);
+    assert_eq!(
+        (fixture.queue.claimed(), fixture.queue.is_empty()),
+        (1, true)
+    );
+    fixture.task("a", &json!({ "priority": 4 }));
+    assert!(
+        fixture.next_unit().is_none(),
+        "it is on its way, whatever changes"
+    );
+    fixture.queue.requeue(&fixture.cache, &task.key, 0, 50);
+    assert_eq!(fixture.queue.claimed(), 0);
+    assert_eq!(fixture.queue.next_ms(), Some(50));
+    assert!(fixture.next_unit().is_none());
+    fixture.queue.unpark_due(&fixture.cache, 50);
+    assert_eq!(fixture.drain(), "a");
+    fixture.queue.requeue(&fixture.cache, &task.key, 50, 100);
+    assert_eq!(fixture.queue.next_ms(), Some(150), "twice as long");
+    fixture.queue.unpark_due(&fixture.cache, 150);
+    assert_eq!(fixture.drain(), "a");
     let gone = ObjectDelta {
-        old: stage.cache.tasks.get(&task.key).cloned(),
+        old: fixture.cache.tasks.get(&task.key).cloned(),
         new: None,
     };
-    stage.queue.observe(&stage.cache, &gone, 50);
-    assert_eq!((stage.queue.claimed(), stage.queue.entries.len()), (0, 0));
+    fixture.queue.observe(&fixture.cache, &gone, 50);
+    assert_eq!(
+        (fixture.queue.claimed(), fixture.queue.entries.len()),
+        (0, 0)
+    );
 }
 
 #[test]
-fn the_place_in_the_queue_is_known() {
-    let mut stage = QueueFixture::new(&json!({ "policy": "Priority" }));
-    stage.task("mine", &json!({ "priority": 2 }));
-    let class = stage.head().unwrap().class;
+fn counts_the_tasks_ahead_of_a_class() {
+    let mut fixture = QueueFixture::new(&json!({ "policy": "Priority" }));
+    fixture.task("mine", &json!({ "priority": 2 }));
+    let class = fixture.next_unit().unwrap().class;
     for (name, priority) in [("a", 3), ("b", 1), ("c", 4)] {
         let large = json!({ "priority": priority, "resources": { "cpus": "2" } });
-        stage.task(name, &large);
+        fixture.task(name, &large);
     }
-    for (most, expected) in [(9, (2, 4)), (1, (1, 4))] {
-        assert_eq!(stage.queue.ahead(&framework(), &class, most), expected);
+    for (max, expected) in [(9, (2, 4)), (1, (1, 4))] {
+        assert_eq!(
+            fixture.queue.tasks_ahead(&framework(), &class, max),
+            expected
+        );
     }
 }
 
@@ -298,14 +313,14 @@ fn capacity_is_held_for_a_starved_class_that_can_fit() {
         (json!({ "ageing": "1m" }), 60_000, true, Some("large")),
         (json!({ "ageing": "1h" }), 600_000, true, Some("large")),
     ] {
-        let mut stage = QueueFixture::new(&pool);
-        stage.task("vast", &vast);
-        stage.task("large", &large);
-        stage.block_all(1, capacity);
-        let patient = stage.queue.starved_classes(&stage.cache, waited_ms);
+        let mut fixture = QueueFixture::new(&pool);
+        fixture.task("vast", &vast);
+        fixture.task("large", &large);
+        fixture.block_all(1, capacity);
+        let patient = fixture.queue.starved_classes(&fixture.cache, waited_ms);
         let names = patient.iter().map(|patient| {
             let (framework, class) = (&patient.framework, &patient.class);
-            let unit = stage.queue.sample(&stage.cache, framework, class);
+            let unit = fixture.queue.peek_unit(&fixture.cache, framework, class);
             unit.unwrap().tasks[0].key.name.to_string()
         });
         let expected: Vec<&str> = expected.into_iter().collect();
@@ -315,7 +330,7 @@ fn capacity_is_held_for_a_starved_class_that_can_fit() {
 
 /// The nodes of a B-tree that grows by appending are just over half full.
 #[test]
-fn a_waiting_task_is_small() {
+fn queued_task_uses_little_memory() {
     let entry = size_of::<(ObjectKey, QueuedTask)>();
     let place = size_of::<((u64, TaskRank), ObjectKey)>();
     assert!((entry + place) * 11 / 6 <= 500, "{entry} and {place} bytes");

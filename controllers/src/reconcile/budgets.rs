@@ -13,12 +13,12 @@ use crate::ops;
 
 /// Minimum interval between recounts. The status is informational: evictions compute the budgets
 /// themselves.
-const EVERY_MS: u64 = 500;
+const RECOUNT_INTERVAL_MS: u64 = 500;
 
 /// Reconciles the status of disruption budgets.
 #[derive(Debug, Default)]
 pub(super) struct BudgetReconciler {
-    agenda: WorkQueue<ObjectKey>,
+    work_queue: WorkQueue<ObjectKey>,
     /// Whether any budget is marked.
     dirty: bool,
     next_ms: u64,
@@ -26,16 +26,16 @@ pub(super) struct BudgetReconciler {
 
 impl BudgetReconciler {
     fn mark(&mut self, budget: &ObjectKey) {
-        self.agenda.mark(budget.clone());
+        self.work_queue.mark(budget.clone());
         self.dirty = true;
     }
 
     /// Marks the budgets that select the task.
-    fn concern(&mut self, task: &CachedTask, cache: &ObjectCache) {
+    fn mark_selecting(&mut self, task: &CachedTask, cache: &ObjectCache) {
         let first = task.key.sibling("");
-        let budgets = cache.budgets.since(&first);
+        let budgets = cache.budgets.iter_from(&first);
         for budget in budgets.take_while(|b| b.key.namespace == task.key.namespace) {
-            if selects_task(&budget.kind, task) {
+            if selects_task(&budget.object, task) {
                 self.mark(&budget.key);
             }
         }
@@ -50,8 +50,8 @@ impl Reconciler for BudgetReconciler {
         if let CacheChange::Task(delta) = change
             && !cache.budgets.is_empty()
         {
-            for task in delta.both() {
-                self.concern(task, cache);
+            for task in delta.versions() {
+                self.mark_selecting(task, cache);
             }
         }
     }
@@ -62,11 +62,11 @@ impl Reconciler for BudgetReconciler {
             result.wake_ms = Some(self.next_ms);
             return result;
         }
-        let marked = self.agenda.take(now_ms);
+        let marked = self.work_queue.take_due(now_ms);
         self.dirty = false;
         if !marked.is_empty() {
-            self.next_ms = now_ms + EVERY_MS;
-            let budgets = DisruptionBudgets::of(cluster.cache);
+            self.next_ms = now_ms + RECOUNT_INTERVAL_MS;
+            let budgets = DisruptionBudgets::from_cache(cluster.cache);
             for key in marked {
                 let stored = cluster.cache.budgets.get(&key);
                 let counted = stored.zip(budgets.get(&key));
@@ -74,30 +74,36 @@ impl Reconciler for BudgetReconciler {
                     .and_then(|(of, now)| changed_status(of, now, now_ms).map(|new| (of, new)));
                 if let Some((of, status)) = status {
                     result.writes.push(ReconcileWrite::status(&**of, &status));
-                    self.agenda.sent(key);
+                    self.work_queue.write_started(key);
                 }
             }
         }
-        result.wake_ms = self.agenda.next_ms();
+        result.wake_ms = self.work_queue.next_ms();
         result
     }
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
-        self.agenda.settled(&about.key, outcome.is_ok(), now_ms);
+        self.work_queue
+            .write_completed(&about.key, outcome.is_ok(), now_ms);
         self.dirty = true;
     }
 }
 
 /// Returns the status to write, if it differs from the stored one.
 fn changed_status(
-    of: &RawObject<PodDisruptionBudget>,
-    now: &DisruptionBudget,
+    budget: &RawObject<PodDisruptionBudget>,
+    counted: &DisruptionBudget,
     now_ms: u64,
 ) -> Option<Value> {
-    let generation = of.kind.metadata.generation;
+    let generation = budget.object.metadata.generation;
     // As in Kubernetes, a budget that selects no tasks allows no disruptions.
-    let counts = [now.healthy, now.desired(), now.allowed(), now.expected];
-    let stored = of.kind.status.as_ref();
+    let counts = [
+        counted.healthy,
+        counted.desired(),
+        counted.allowed(),
+        counted.expected,
+    ];
+    let stored = budget.object.status.as_ref();
     let same = stored.is_some_and(|status| {
         let known = [
             status.current_healthy,
@@ -127,7 +133,7 @@ fn changed_status(
             "status": holds,
             "reason": reason,
             "message": "",
-            "lastTransitionTime": ops::time(now_ms),
+            "lastTransitionTime": ops::format_time(now_ms),
             "observedGeneration": generation,
         }],
     }))

@@ -15,14 +15,14 @@ use task_counts::{TaskCountIndex, TaskCounts};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::WriteOutcome;
-use crate::explain::offered;
-use crate::ledger::lineage;
+use crate::explain::offered_condition;
+use crate::ledger::self_and_ancestors;
 use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
 use crate::ops;
 
 /// Minimum interval between status writes. The counts are informational.
-const EVERY_MS: u64 = 1_000;
+const WRITE_INTERVAL_MS: u64 = 1_000;
 
 /// Maximum objects per pass. A new agent changes the share of every pool.
 const OBJECTS_MAX: usize = 1_000;
@@ -40,9 +40,9 @@ enum StatusTarget {
 /// Reconciles the task counts and conditions of pools and frameworks.
 #[derive(Debug, Default)]
 pub(super) struct CountsReconciler {
-    tallies: TaskCountIndex,
+    task_counts: TaskCountIndex,
     offers: OfferCheckQueue,
-    agenda: WorkQueue<StatusTarget>,
+    work_queue: WorkQueue<StatusTarget>,
     /// Whether the cluster's total resources changed.
     resized: bool,
     /// Whether the pools that namespaces may use changed.
@@ -63,7 +63,7 @@ impl Reconciler for CountsReconciler {
         }
         match change {
             CacheChange::Task(delta) => {
-                let changed = self.tallies.count(delta);
+                let changed = self.task_counts.observe(delta);
                 if changed.is_empty() {
                     return;
                 }
@@ -94,7 +94,7 @@ impl Reconciler for CountsReconciler {
     /// Writes the statuses that are outdated.
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        let again = self.agenda.next_ms();
+        let again = self.work_queue.next_ms();
         self.dirty |= again.is_some_and(|at| at <= now_ms);
         if !self.dirty {
             result.wake_ms = again;
@@ -104,41 +104,42 @@ impl Reconciler for CountsReconciler {
             result.wake_ms = Some(self.next_ms);
             return result;
         }
-        (self.next_ms, self.dirty) = (now_ms + EVERY_MS, false);
+        (self.next_ms, self.dirty) = (now_ms + WRITE_INTERVAL_MS, false);
         let cache = cluster.cache;
         if std::mem::take(&mut self.resized) {
             for pool in cache.pools.iter() {
-                self.agenda.mark(StatusTarget::Pool(pool.name.clone()));
+                self.work_queue.mark(StatusTarget::Pool(pool.name.clone()));
             }
         }
         if std::mem::take(&mut self.access_changed) {
             for framework in cache.frameworks.iter() {
                 self.offers.mark(&framework.key);
-                self.agenda
+                self.work_queue
                     .mark(StatusTarget::Framework(framework.key.clone()));
             }
         }
         let mut to_check = self.offers.take(cache.agents.len());
         for framework in &to_check {
-            self.agenda.mark(StatusTarget::Framework(framework.clone()));
+            self.work_queue
+                .mark(StatusTarget::Framework(framework.clone()));
         }
-        for (looks, mark) in self.agenda.take(now_ms).into_iter().enumerate() {
-            if looks >= OBJECTS_MAX {
+        for (visited, mark) in self.work_queue.take_due(now_ms).into_iter().enumerate() {
+            if visited >= OBJECTS_MAX {
                 self.mark(mark);
                 continue;
             }
             let write = match &mark {
                 StatusTarget::Framework(key) => cache.frameworks.get(key).and_then(|of| {
                     let offered = to_check.remove(key);
-                    self.framework(&cluster, of, offered, now_ms)
+                    self.framework_status_write(&cluster, of, offered, now_ms)
                 }),
                 StatusTarget::Pool(name) => {
                     let pool = cache.pools.get(name);
-                    pool.and_then(|pool| self.pool(&cluster, pool, now_ms))
+                    pool.and_then(|pool| self.pool_status_write(&cluster, pool, now_ms))
                 }
             };
             if let Some(write) = write {
-                self.agenda.sent(mark);
+                self.work_queue.write_started(mark);
                 result.writes.push(write);
             }
         }
@@ -148,7 +149,7 @@ impl Reconciler for CountsReconciler {
         }
         self.dirty |= self.offers.has_work();
         let next = self.dirty.then_some(self.next_ms);
-        result.wake_ms = next.or(self.agenda.next_ms());
+        result.wake_ms = next.or(self.work_queue.next_ms());
         result
     }
 
@@ -158,7 +159,8 @@ impl Reconciler for CountsReconciler {
         } else {
             StatusTarget::Pool(about.key.name.clone())
         };
-        self.agenda.settled(&mark, outcome.is_ok(), now_ms);
+        self.work_queue
+            .write_completed(&mark, outcome.is_ok(), now_ms);
         // Objects that were marked during the write can now be processed.
         self.dirty = true;
     }
@@ -166,25 +168,25 @@ impl Reconciler for CountsReconciler {
 
 impl CountsReconciler {
     fn mark(&mut self, mark: StatusTarget) {
-        self.agenda.mark(mark);
+        self.work_queue.mark(mark);
         self.dirty = true;
     }
 
     /// Marks the pool and its ancestors.
     fn mark_with_ancestors(&mut self, pool: Option<&str>) {
-        for name in pool.into_iter().flat_map(lineage) {
+        for name in pool.into_iter().flat_map(self_and_ancestors) {
             self.mark(StatusTarget::Pool(name.into()));
         }
     }
 
     fn observe_framework(&mut self, delta: &ObjectDelta<CachedFramework>) {
-        let of = delta.latest();
-        let home = delta.new.as_ref().map(|of| &of.pool);
-        for pool in self.tallies.set_default_pool(&of.key, home) {
+        let latest = delta.latest();
+        let default_pool = delta.new.as_ref().map(|latest| &latest.pool);
+        for pool in self.task_counts.set_default_pool(&latest.key, default_pool) {
             self.mark_with_ancestors(Some(&pool));
         }
         self.offers.observe(delta);
-        self.mark(StatusTarget::Framework(of.key.clone()));
+        self.mark(StatusTarget::Framework(latest.key.clone()));
     }
 
     fn observe_pool(&mut self, delta: &ObjectDelta<CachedPool>) {
@@ -194,91 +196,97 @@ impl CountsReconciler {
             return;
         }
         self.mark_with_ancestors(Some(name));
-        for framework in self.offers.users(name) {
+        for framework in self.offers.frameworks_in(name) {
             self.offers.mark(&framework);
             self.mark(StatusTarget::Framework(framework));
         }
     }
 
-    /// Returns the framework's status write, if needed. With `offered_too`, also recomputes the
+    /// Returns the framework's status write, if needed. With `check_offered`, also recomputes the
     /// `Offered` condition.
-    fn framework(
+    fn framework_status_write(
         &self,
         cluster: &ReconcileContext<'_>,
-        of: &CachedFramework,
-        offered_too: bool,
+        framework: &CachedFramework,
+        check_offered: bool,
         now_ms: u64,
     ) -> Option<ReconcileWrite> {
-        let tally = self.tallies.framework(&of.key);
+        let counts = self.task_counts.framework(&framework.key);
         let cache = cluster.cache;
-        let mut conditions = of.status.conditions.clone();
-        let mut turned = condition::set(&mut conditions, ready(cache, of, now_ms));
-        let offered =
-            offered_too.then(|| offered(cache, cluster.ledger, cluster.filters, of, now_ms));
+        let mut conditions = framework.status.conditions.clone();
+        let mut changed =
+            condition::set(&mut conditions, ready_condition(cache, framework, now_ms));
+        let offered = check_offered
+            .then(|| offered_condition(cache, cluster.ledger, cluster.filters, framework, now_ms));
         if let Some(offered) = offered.flatten() {
-            turned |= condition::set(&mut conditions, offered);
+            changed |= condition::set(&mut conditions, offered);
         }
-        let since = self.tallies.since_ms(&of.key).map(ops::moment);
-        let used = self.tallies.used(&of.key).to_list();
+        let since = self
+            .task_counts
+            .pending_since_ms(&framework.key)
+            .map(ops::condition_time);
+        let used = self.task_counts.used(&framework.key).to_list();
         let mut status = json!({
-            "running": tally.running,
-            "waiting": tally.waiting,
+            "running": counts.running,
+            "waiting": counts.waiting,
             "waitingSince": since,
-            "used": in_place_of(&of.status.used, &used),
+            "used": merge_patch(&framework.status.used, &used),
         });
-        if turned {
+        if changed {
             // A merge patch replaces the whole list, so guard against overwriting another writer's
             // condition.
             status["conditions"] = json!(conditions);
-            return Some(ReconcileWrite::status_if_unchanged(of, &status));
+            return Some(ReconcileWrite::status_if_unchanged(framework, &status));
         }
         let counted = TaskCounts {
-            running: of.status.running,
-            waiting: of.status.waiting,
+            running: framework.status.running,
+            waiting: framework.status.waiting,
         };
-        let same = tally == counted && since == of.status.waiting_since && used == of.status.used;
-        (!same).then(|| ReconcileWrite::status(of, &status))
+        let same = counts == counted
+            && since == framework.status.waiting_since
+            && used == framework.status.used;
+        (!same).then(|| ReconcileWrite::status(framework, &status))
     }
 
-    fn pool(
+    fn pool_status_write(
         &self,
         cluster: &ReconcileContext<'_>,
-        of: &CachedPool,
+        pool: &CachedPool,
         now_ms: u64,
     ) -> Option<ReconcileWrite> {
-        let allocated = cluster.usage.subtree(&of.name);
-        let share = cluster.usage.share(&of.name).to_string();
-        let tally = self.tallies.pool(&of.name);
-        let mut conditions = of.status.conditions.clone();
-        let guaranteed = guaranteed(of, &allocated, tally.waiting, now_ms);
-        let turned = guaranteed.is_some_and(|it| condition::set(&mut conditions, it));
+        let allocated = cluster.shares.subtree_allocation(&pool.name);
+        let share = cluster.shares.share(&pool.name).to_string();
+        let counts = self.task_counts.pool(&pool.name);
+        let mut conditions = pool.status.conditions.clone();
+        let guaranteed = guaranteed_condition(pool, &allocated, counts.waiting, now_ms);
+        let changed = guaranteed.is_some_and(|it| condition::set(&mut conditions, it));
         let status = ResourcePoolStatus {
             allocated: allocated.to_list(),
             dominant_share: Some(share),
-            running: tally.running,
-            waiting: tally.waiting,
+            running: counts.running,
+            waiting: counts.waiting,
             conditions,
         };
-        if status == of.status {
+        if status == pool.status {
             return None;
         }
         let mut patch = json!({
-            "allocated": in_place_of(&of.status.allocated, &status.allocated),
+            "allocated": merge_patch(&pool.status.allocated, &status.allocated),
             "dominantShare": status.dominant_share,
             "running": status.running,
             "waiting": status.waiting,
         });
-        if turned {
+        if changed {
             patch["conditions"] = json!(status.conditions);
-            return Some(ReconcileWrite::status_if_unchanged(of, &patch));
+            return Some(ReconcileWrite::status_if_unchanged(pool, &patch));
         }
-        Some(ReconcileWrite::status(of, &patch))
+        Some(ReconcileWrite::status(pool, &patch))
     }
 }
 
 /// Returns the merge patch from `before` to `after`. Removed resources are set to null, since
 /// omitted keys would be kept.
-fn in_place_of(before: &ResourceList, after: &ResourceList) -> Value {
+fn merge_patch(before: &ResourceList, after: &ResourceList) -> Value {
     let mut list = json!(after);
     for (gone, _) in before.iter() {
         if after.get(gone).is_none() {
@@ -294,10 +302,12 @@ fn is_resized(delta: &ObjectDelta<CachedAgent>) -> bool {
     size(delta.old.as_deref()) != size(delta.new.as_deref())
 }
 
-fn ready(cache: &ObjectCache, of: &CachedFramework, now_ms: u64) -> Condition {
-    let missing = of.all_pools().find(|pool| cache.pools.get(*pool).is_none());
-    let mut pools = of.all_pools();
-    let denied = pools.find_map(|pool| cache.pool_denied(&of.key.namespace, pool));
+fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now_ms: u64) -> Condition {
+    let missing = framework
+        .all_pools()
+        .find(|pool| cache.pools.get(*pool).is_none());
+    let mut pools = framework.all_pools();
+    let denied = pools.find_map(|pool| cache.pool_denied(&framework.key.namespace, pool));
     let (status, reason, message) = match (denied, missing) {
         (Some(denied), _) => ("False", "PoolForbidden", Some(denied.to_string())),
         (None, Some(pool)) => (
@@ -312,29 +322,34 @@ fn ready(cache: &ObjectCache, of: &CachedFramework, now_ms: u64) -> Condition {
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message,
-        last_transition_time: serde_json::from_value(Value::String(ops::time(now_ms))).ok(),
+        last_transition_time: serde_json::from_value(Value::String(ops::format_time(now_ms))).ok(),
     }
 }
 
 /// Returns the pool's `Guaranteed` condition, or `None` if it has no guarantee and never had one.
-fn guaranteed(of: &CachedPool, has: &Resources, waiting: i64, now_ms: u64) -> Option<Condition> {
-    let mut known = of.status.conditions.iter();
-    if of.guarantees.is_zero() && !known.any(|condition| condition.kind == GUARANTEED) {
+fn guaranteed_condition(
+    pool: &CachedPool,
+    has: &Resources,
+    waiting: i64,
+    now_ms: u64,
+) -> Option<Condition> {
+    let mut known = pool.status.conditions.iter();
+    if pool.guarantees.is_zero() && !known.any(|condition| condition.kind == GUARANTEED) {
         return None;
     }
-    let missing = of.guarantees.saturating_sub(has);
+    let missing = pool.guarantees.saturating_sub(has);
     // A pool that has all of one guaranteed resource, such as CPU, is waiting for more than its
     // guarantee, however much memory is left.
-    let mut promised = of.guarantees.scalars();
-    let lacks_all = promised.all(|(name, _)| !missing.get(name).is_zero());
-    let is_short = waiting > 0 && !missing.is_zero() && lacks_all;
+    let mut promised = pool.guarantees.scalars();
+    let shortages_all = promised.all(|(name, _)| !missing.get(name).is_zero());
+    let is_short = waiting > 0 && !missing.is_zero() && shortages_all;
     let (status, reason) = if is_short {
         ("False", "Unmet")
     } else {
         ("True", "Met")
     };
     let message = is_short.then(|| {
-        let promised = &of.guarantees;
+        let promised = &pool.guarantees;
         format!("it is guaranteed {promised}, and lacks {missing} of that while {waiting} of its tasks wait")
     });
     Some(Condition {
@@ -342,7 +357,7 @@ fn guaranteed(of: &CachedPool, has: &Resources, waiting: i64, now_ms: u64) -> Op
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message,
-        last_transition_time: serde_json::from_value(Value::String(ops::time(now_ms))).ok(),
+        last_transition_time: serde_json::from_value(Value::String(ops::format_time(now_ms))).ok(),
     })
 }
 
@@ -354,7 +369,7 @@ mod tests {
     use crate::model::Cacheable;
 
     #[test]
-    fn a_guarantee_is_unmet_only_while_it_would_help_those_who_wait() {
+    fn guarantee_is_unmet_only_if_it_would_help_pending_tasks() {
         let pool = json!({
             "apiVersion": "stoa.dev/v1", "kind": "ResourcePool", "metadata": { "name": "p" },
             "spec": { "quota": { "guarantees": { "cpus": "2", "mem": "8Gi" } } },
@@ -366,7 +381,7 @@ mod tests {
             ("cpus=2;mem=1Gi", 1, "Met"),
         ] {
             let list: ResourceList = has.parse().unwrap();
-            let reported = guaranteed(&pool, &list.exact().unwrap(), waiting, 0).unwrap();
+            let reported = guaranteed_condition(&pool, &list.exact().unwrap(), waiting, 0).unwrap();
             assert_eq!(
                 reported.reason.as_deref(),
                 Some(expected),

@@ -18,10 +18,10 @@ use crate::model::{CachedTask, ObjectKey, ObjectName, ObjectRef, ReservationHold
 use crate::object_cache::{CacheChange, ObjectCache};
 
 /// Interval between searches, long enough for a new task to be placed if it fits anywhere.
-const EVERY_MS: u64 = 10_000;
+const SEARCH_INTERVAL_MS: u64 = 10_000;
 
 /// The hold is released after this, even if moved tasks are still running there.
-const GRACE_MS: u64 = 120_000;
+const PLAN_TIMEOUT_MS: u64 = 120_000;
 
 /// Cooldown before another plan for a task that is still pending after one.
 const COOLDOWN_MS: u64 = 600_000;
@@ -52,12 +52,12 @@ struct ActiveDefragPlan {
 
 impl ActiveDefragPlan {
     /// Whether all moved tasks are placed again or finished, or the plan timed out.
-    fn is_over(&self, cache: &ObjectCache, now_ms: u64) -> bool {
+    fn is_finished(&self, cache: &ObjectCache, now_ms: u64) -> bool {
         let moves = |(key, attempt): &(ObjectKey, u32)| {
             let task = cache.tasks.get(key);
             task.is_some_and(|task| {
-                let stays = task.is_active() && task.attempt == *attempt;
-                stays || task.is_waiting() || task.retry_at_ms.is_some()
+                let blockers = task.is_active() && task.attempt == *attempt;
+                blockers || task.is_pending() || task.retry_at_ms.is_some()
             })
         };
         now_ms >= self.until_ms || !self.moved.iter().any(moves)
@@ -82,12 +82,12 @@ impl Reconciler for DefragReconciler {
         let mut result = ReconcileResult::default();
         let cache = cluster.cache;
         if let Some(plan) = self.active_plan.take() {
-            if !plan.is_over(cache, now_ms) {
+            if !plan.is_finished(cache, now_ms) {
                 result.wake_ms = Some(plan.until_ms);
                 self.active_plan = Some(plan);
                 return result;
             }
-            cluster.ledger.hold(&plan.agent, &plan.hold, None);
+            cluster.ledger.set_hold(&plan.agent, &plan.hold, None);
             // Wake immediately, so that the scheduler sees the released capacity.
             result.wake_ms = Some(now_ms);
             return result;
@@ -95,20 +95,20 @@ impl Reconciler for DefragReconciler {
         if !self.dirty || !cache.pools.iter().any(|pool| pool.defragments) {
             return result;
         }
-        let next_ms = *self.next_ms.get_or_insert(now_ms + EVERY_MS);
+        let next_ms = *self.next_ms.get_or_insert(now_ms + SEARCH_INTERVAL_MS);
         if now_ms < next_ms {
             result.wake_ms = Some(next_ms);
             return result;
         }
-        self.next_ms = Some(now_ms + EVERY_MS);
+        self.next_ms = Some(now_ms + SEARCH_INTERVAL_MS);
         self.dirty = false;
         self.cooldowns.retain(|_, until_ms| *until_ms > now_ms);
-        let search = DefragSearch::new(cache, cluster.ledger, cluster.usage, false, now_ms);
+        let search = DefragSearch::new(cache, cluster.ledger, cluster.shares, false, now_ms);
         let plan = search
             .plans()
-            .find(|plan| !self.cooldowns.contains_key(&plan.waiting.key));
+            .find(|plan| !self.cooldowns.contains_key(&plan.pending.key));
         if let Some(plan) = plan {
-            self.begin(&plan, cluster.ledger, &mut result, now_ms);
+            self.start_plan(&plan, cluster.ledger, &mut result, now_ms);
         }
         result
     }
@@ -125,7 +125,7 @@ impl Reconciler for DefragReconciler {
 }
 
 impl DefragReconciler {
-    fn begin(
+    fn start_plan(
         &mut self,
         plan: &DefragPlan,
         ledger: &mut Ledger,
@@ -133,7 +133,7 @@ impl DefragReconciler {
         now_ms: u64,
     ) {
         self.sequence += 1;
-        let waiting = &plan.waiting;
+        let waiting = &plan.pending;
         // Use a nomination's prefix, so that explanations report the capacity as held for a task.
         let hold = ObjectKey::new("", &format!("promise-move-{}", self.sequence));
         let held = ReservationHold {
@@ -141,7 +141,7 @@ impl DefragReconciler {
             resources: resources_to_hold(waiting),
             exclusive: false,
         };
-        ledger.hold(&plan.agent, &hold, Some(held));
+        ledger.set_hold(&plan.agent, &hold, Some(held));
         for one in &plan.moves {
             let task = waiting.key.describe("task", &one.task.key.namespace);
             let message = format!("it moves so that {task} fits on agent {}", plan.agent);
@@ -152,16 +152,16 @@ impl DefragReconciler {
             result.records.push(eviction.1);
         }
         let moved = plan.moves.iter();
-        let under_way = ActiveDefragPlan {
+        let active = ActiveDefragPlan {
             hold,
             agent: plan.agent.clone(),
             moved: moved
                 .map(|one| (one.task.key.clone(), one.task.attempt))
                 .collect(),
-            until_ms: now_ms + GRACE_MS,
+            until_ms: now_ms + PLAN_TIMEOUT_MS,
         };
-        result.wake_ms = Some(under_way.until_ms);
-        self.active_plan = Some(under_way);
+        result.wake_ms = Some(active.until_ms);
+        self.active_plan = Some(active);
         self.cooldowns
             .insert(waiting.key.clone(), now_ms + COOLDOWN_MS);
     }
@@ -170,6 +170,6 @@ impl DefragReconciler {
 /// Returns the resources to hold. Static ports are included; dynamic ports are assigned later.
 fn resources_to_hold(task: &CachedTask) -> Resources {
     let mut capacity = task.shape.resources.clone();
-    capacity.set_ports(capacity.ports().union(&task.shape.ports.named));
+    capacity.set_ports(capacity.ports().union(&task.shape.ports.fixed));
     capacity
 }

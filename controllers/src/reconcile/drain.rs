@@ -43,7 +43,7 @@ const RETRY_MS: u64 = 2_000;
 /// Drains agents.
 #[derive(Debug, Default)]
 pub(super) struct DrainReconciler {
-    agenda: WorkQueue<ObjectName>,
+    work_queue: WorkQueue<ObjectName>,
     timers: DrainTimers,
     evictions: PendingEvictions,
 }
@@ -51,14 +51,18 @@ pub(super) struct DrainReconciler {
 impl Reconciler for DrainReconciler {
     fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
         if let CacheChange::Agent(delta) = change {
-            if delta.both().any(|agent| is_concerned(agent)) {
-                self.agenda.mark(delta.latest().name.clone());
+            if delta.versions().any(|agent| needs_reconcile(agent)) {
+                self.work_queue.mark(delta.latest().name.clone());
             }
         } else if let CacheChange::Task(delta) = change {
             self.evictions.observe(delta);
-            for agent in delta.both().filter_map(|task| task.agent.as_ref()) {
-                if cache.agents.get(agent).is_some_and(|it| is_concerned(it)) {
-                    self.agenda.mark(agent.clone());
+            for agent in delta.versions().filter_map(|task| task.agent.as_ref()) {
+                if cache
+                    .agents
+                    .get(agent)
+                    .is_some_and(|it| needs_reconcile(it))
+                {
+                    self.work_queue.mark(agent.clone());
                 }
             }
         }
@@ -66,13 +70,13 @@ impl Reconciler for DrainReconciler {
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        for agent in self.timers.due(now_ms) {
-            self.agenda.mark(agent);
+        for agent in self.timers.pop_expired(now_ms) {
+            self.work_queue.mark(agent);
         }
         let mut budgets = None;
-        for name in self.agenda.take(now_ms) {
+        for name in self.work_queue.take_due(now_ms) {
             let next_ms = cluster.cache.agents.get(&name).and_then(|agent| {
-                let Some(order) = transitions::next_transition(agent, now_ms) else {
+                let Some(transition) = transitions::next_transition(agent, now_ms) else {
                     return self.evict_tasks(
                         cluster.cache,
                         agent,
@@ -81,26 +85,26 @@ impl Reconciler for DrainReconciler {
                         now_ms,
                     );
                 };
-                result.writes.push(order.write(agent, now_ms));
-                result.records.extend(order.record(agent));
-                self.agenda.sent(name.clone());
+                result.writes.push(transition.write(agent, now_ms));
+                result.records.extend(transition.event(agent));
+                self.work_queue.write_started(name.clone());
                 None
             });
             self.timers.set(&name, next_ms);
         }
-        let times = [self.agenda.next_ms(), self.timers.next_ms()];
+        let times = [self.work_queue.next_ms(), self.timers.next_ms()];
         result.wake_ms = times.into_iter().flatten().min();
         result
     }
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
         if about.resource_type.plural == "agents" {
-            self.agenda
-                .settled(&about.key.name, outcome.is_ok(), now_ms);
+            self.work_queue
+                .write_completed(&about.key.name, outcome.is_ok(), now_ms);
         } else if outcome.is_err()
             && let Some(agent) = self.evictions.forget(&about.key)
         {
-            self.agenda.postpone(agent, now_ms);
+            self.work_queue.postpone(agent, now_ms);
         }
     }
 }
@@ -119,21 +123,21 @@ impl DrainReconciler {
         let mut next_ms = vec![transitions::next_ms(agent, now_ms)];
         let mut left: Vec<(DrainBlocker, &ObjectKey)> = Vec::new();
         for task in cache.tasks_on(&agent.name) {
-            let may_stop = |task: &CachedTask| count(budgets, cache).may_stop(task);
+            let may_stop = |task: &CachedTask| ensure_budgets(budgets, cache).may_stop(task);
             let decision = if self.evictions.contains(&task.key) {
                 DrainDecision::Blocked(DrainBlocker::Stopping(None))
             } else {
                 decide(task, agent, may_stop, now_ms)
             };
-            let stay = match decision {
+            let blocker = match decision {
                 DrainDecision::Keep(until_ms) => {
                     next_ms.push(until_ms);
                     continue;
                 }
-                DrainDecision::Blocked(stay) => stay,
+                DrainDecision::Blocked(blocker) => blocker,
                 DrainDecision::Evict(_) if self.evictions.is_full() => DrainBlocker::Throttled,
                 DrainDecision::Evict(why) => {
-                    count(budgets, cache).record_eviction(task);
+                    ensure_budgets(budgets, cache).record_eviction(task);
                     let (write, record) =
                         self.evictions
                             .request_eviction(task, EvictionCause::Drained, why, now_ms);
@@ -142,33 +146,35 @@ impl DrainReconciler {
                     DrainBlocker::Stopping(None)
                 }
             };
-            next_ms.push(stay.next_ms(now_ms, RETRY_MS));
-            left.push((stay, &task.key));
+            next_ms.push(blocker.next_ms(now_ms, RETRY_MS));
+            left.push((blocker, &task.key));
         }
-        let changed = progress::condition(agent, left, now_ms);
+        let changed = progress::updated_conditions(agent, left, now_ms);
         if let Some(conditions) = changed {
             let status = json!({ "conditions": conditions });
             result
                 .writes
                 .push(ReconcileWrite::status_if_unchanged(agent, &status));
-            result.records.extend(progress::record(agent, &conditions));
-            self.agenda.sent(agent.name.clone());
+            result
+                .records
+                .extend(progress::drained_event(agent, &conditions));
+            self.work_queue.write_started(agent.name.clone());
         }
         next_ms.into_iter().flatten().min()
     }
 }
 
 /// Returns the disruption budgets, computing them on first use.
-fn count<'a>(
+fn ensure_budgets<'a>(
     budgets: &'a mut Option<DisruptionBudgets>,
     cache: &ObjectCache,
 ) -> &'a mut DisruptionBudgets {
-    budgets.get_or_insert_with(|| DisruptionBudgets::of(cache))
+    budgets.get_or_insert_with(|| DisruptionBudgets::from_cache(cache))
 }
 
 /// Whether the agent has a drain, a maintenance window, a `NoExecute` taint or a `Drained`
 /// condition.
-fn is_concerned(agent: &CachedAgent) -> bool {
+fn needs_reconcile(agent: &CachedAgent) -> bool {
     agent.drain.is_some()
         || !agent.maintenance.is_empty()
         || agent.taints.iter().any(taints::evicts)

@@ -20,7 +20,7 @@ use manifests::bundle::TransactionOperation;
 use serde_json::json;
 
 use failover::{ConnectionObservation, ENDED, FailoverAction, decide};
-use history::{CompletedHistory, forgotten};
+use history::{CompletedHistory, displaced_frameworks};
 use servers::ServerLeases;
 use timers::FrameworkTimers;
 
@@ -31,7 +31,7 @@ use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
 use crate::ops;
 
 /// A timer that fires later than this means that the leader's process or host was suspended.
-const LATE_MS: u64 = 2_000;
+const SUSPEND_THRESHOLD_MS: u64 = 2_000;
 
 /// Terminates frameworks and cleans up their tasks.
 #[derive(Debug, Default)]
@@ -40,14 +40,14 @@ pub(super) struct FrameworkReconciler {
     timers: FrameworkTimers,
     servers: ServerLeases,
     /// When each framework's current connection state was first observed.
-    seen: BTreeMap<ObjectKey, ConnectionObservation>,
+    observations: BTreeMap<ObjectKey, ConnectionObservation>,
     /// Tasks to kill or delete.
     tasks: WorkQueue<ObjectKey>,
     history: CompletedHistory,
     /// Terminated or deleted frameworks whose tasks have yet to be found.
     ended: BTreeSet<ObjectKey>,
     /// Terminated frameworks that have dropped out of the history.
-    forgotten: BTreeSet<ObjectKey>,
+    displaced: BTreeSet<ObjectKey>,
     records: Vec<EventRecord>,
 }
 
@@ -58,8 +58,8 @@ impl Reconciler for FrameworkReconciler {
     )]
     fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
         match change {
-            CacheChange::Framework(delta) => self.framework(delta, cache, now_ms),
-            CacheChange::Task(delta) => self.task(delta, cache),
+            CacheChange::Framework(delta) => self.observe_framework(delta, cache, now_ms),
+            CacheChange::Task(delta) => self.observe_task(delta, cache),
             CacheChange::Lease(delta) => self.servers.observe(delta, now_ms),
             _ => {}
         }
@@ -67,12 +67,12 @@ impl Reconciler for FrameworkReconciler {
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let cache = cluster.cache;
-        self.search(cache);
+        self.sweep_terminated(cache);
         let due_ms = self.timers.next_ms().unwrap_or(now_ms);
-        if now_ms.saturating_sub(due_ms) > LATE_MS {
+        if now_ms.saturating_sub(due_ms) > SUSPEND_THRESHOLD_MS {
             // The leader missed events while suspended, so restart the timeouts as a new leader
             // would.
-            for seen in self.seen.values_mut() {
+            for seen in self.observations.values_mut() {
                 (seen.at_ms, seen.changed) = (now_ms, false);
             }
         }
@@ -83,20 +83,20 @@ impl Reconciler for FrameworkReconciler {
             records: std::mem::take(&mut self.records),
             ..ReconcileResult::default()
         };
-        for key in self.frameworks.take(now_ms) {
+        for key in self.frameworks.take_due(now_ms) {
             if let Some(write) = self.reconcile_framework(cache, &key, now_ms) {
                 result.writes.push(write);
-                self.frameworks.sent(key);
+                self.frameworks.write_started(key);
             }
         }
-        for key in self.tasks.take(now_ms) {
+        for key in self.tasks.take_due(now_ms) {
             let Some(task) = cache.tasks.get(&key) else {
                 continue;
             };
             if let Some(operation) = self.cleanup_task(cache, task) {
-                let (about, operations) = (object_ref(&**task), vec![operation]);
-                result.writes.push(ReconcileWrite { about, operations });
-                self.tasks.sent(key);
+                let (object, operations) = (object_ref(&**task), vec![operation]);
+                result.writes.push(ReconcileWrite { object, operations });
+                self.tasks.write_started(key);
             }
         }
         let times = [
@@ -113,17 +113,17 @@ impl Reconciler for FrameworkReconciler {
         let succeeded = outcome
             .as_ref()
             .err()
-            .is_none_or(|refusal| refusal.code == 404);
-        let agenda = match about.resource_type.kind.as_str() {
+            .is_none_or(|rejection| rejection.code == 404);
+        let work_queue = match about.resource_type.kind.as_str() {
             "Task" => &mut self.tasks,
             _framework => &mut self.frameworks,
         };
-        agenda.settled(&about.key, succeeded, now_ms);
+        work_queue.write_completed(&about.key, succeeded, now_ms);
     }
 }
 
 impl FrameworkReconciler {
-    fn framework(
+    fn observe_framework(
         &mut self,
         delta: &ObjectDelta<CachedFramework>,
         cache: &ObjectCache,
@@ -132,19 +132,19 @@ impl FrameworkReconciler {
         let key = &delta.latest().key;
         let Some(new) = &delta.new else {
             self.timers.set(key, None);
-            self.seen.remove(key);
-            self.forgotten.remove(key);
+            self.observations.remove(key);
+            self.displaced.remove(key);
             self.ended.insert(key.clone());
             return;
         };
         let old = delta.old.as_ref();
         if old.is_some_and(|old| old.meta.uid != new.meta.uid) {
-            self.forgotten.remove(key);
+            self.displaced.remove(key);
         }
         if old.is_none_or(|old| old.status.connection != new.status.connection) {
             let changed = old.is_some();
             let at_ms = now_ms;
-            self.seen
+            self.observations
                 .insert(key.clone(), ConnectionObservation { at_ms, changed });
         }
         if new.is_mesos || new.has_ended() {
@@ -159,45 +159,45 @@ impl FrameworkReconciler {
         }
     }
 
-    fn task(&mut self, delta: &ObjectDelta<CachedTask>, cache: &ObjectCache) {
+    fn observe_task(&mut self, delta: &ObjectDelta<CachedTask>, cache: &ObjectCache) {
         let (old, new) = (delta.old.as_ref(), delta.new.as_ref());
         if let Some(old) = old {
-            self.history.forget(old);
+            self.history.remove(old);
             // The name may already belong to another task.
             if new.is_none_or(|new| new.meta.uid != old.meta.uid) {
-                self.history.gone(&old.key);
+                self.history.on_deleted(&old.key);
             }
         }
         if let Some(task) = new {
-            self.note(cache, task);
+            self.mark_task(cache, task);
         }
     }
 
     /// Marks the task if it must be killed, and any older task that it displaces from the history.
-    fn note(&mut self, cache: &ObjectCache, task: &CachedTask) {
-        let is_over = is_over(cache, task);
-        if let Some(oldest) = self.history.note(task, is_over) {
+    fn mark_task(&mut self, cache: &ObjectCache, task: &CachedTask) {
+        let is_over = framework_has_ended(cache, task);
+        if let Some(oldest) = self.history.insert(task, is_over) {
             self.tasks.mark(oldest);
         }
-        if is_over && !task.killed && !task.state.is_terminal() || is_stray(cache, task) {
+        if is_over && !task.killed && !task.state.is_terminal() || is_orphaned(cache, task) {
             self.tasks.mark(task.key.clone());
         }
     }
 
     /// Marks the tasks of newly terminated frameworks, and the frameworks that they displace from
     /// the history.
-    fn search(&mut self, cache: &ObjectCache) {
+    fn sweep_terminated(&mut self, cache: &ObjectCache) {
         let ended = std::mem::take(&mut self.ended);
         if ended.is_empty() {
             return;
         }
         let left = cache.tasks.iter();
         let left = left.filter(|task| ended.contains(&task.framework));
-        left.for_each(|task| self.note(cache, task));
+        left.for_each(|task| self.mark_task(cache, task));
         let namespaces: BTreeSet<&ObjectName> = ended.iter().map(|key| &key.namespace).collect();
         for namespace in namespaces {
-            for key in forgotten(cache, namespace) {
-                if self.forgotten.insert(key.clone()) {
+            for key in displaced_frameworks(cache, namespace) {
+                if self.displaced.insert(key.clone()) {
                     self.frameworks.mark(key);
                 }
             }
@@ -211,12 +211,17 @@ impl FrameworkReconciler {
         now_ms: u64,
     ) -> Option<ReconcileWrite> {
         let framework = cache.frameworks.get(key).filter(|f| !f.meta.deleting)?;
-        if self.forgotten.contains(key) {
-            let about = object_ref(&**framework);
+        if self.displaced.contains(key) {
+            let object = object_ref(&**framework);
             let operations = vec![ops::delete("frameworks", key, &framework.meta.uid, None)];
-            return Some(ReconcileWrite { about, operations });
+            return Some(ReconcileWrite { object, operations });
         }
-        let decision = decide(framework, &self.servers, *self.seen.get(key)?, now_ms);
+        let decision = decide(
+            framework,
+            &self.servers,
+            *self.observations.get(key)?,
+            now_ms,
+        );
         let at_ms = match decision {
             FailoverAction::Wait(at_ms) => at_ms,
             FailoverAction::Disconnect
@@ -224,7 +229,7 @@ impl FrameworkReconciler {
             | FailoverAction::RecordTeardown => None,
         };
         self.timers.set(key, at_ms);
-        failover::write(framework, decision, now_ms)
+        failover::status_write(framework, decision, now_ms)
     }
 
     /// Returns the operation that kills or deletes a task of a terminated framework.
@@ -232,37 +237,37 @@ impl FrameworkReconciler {
         if task.meta.deleting {
             return None;
         }
-        if self.history.drops(&task.key) || is_stray(cache, task) {
+        if self.history.is_displaced(&task.key) || is_orphaned(cache, task) {
             return Some(ops::delete("tasks", &task.key, &task.meta.uid, None));
         }
-        let runs = is_over(cache, task) && !task.killed && !task.state.is_terminal();
+        let runs = framework_has_ended(cache, task) && !task.killed && !task.state.is_terminal();
         let body = json!({ "metadata": { "uid": task.meta.uid }, "spec": { "killed": true } });
         runs.then(|| ops::patch("tasks", &task.key, body))
     }
 }
 
 /// Whether the task's framework has terminated.
-fn is_over(cache: &ObjectCache, task: &CachedTask) -> bool {
+fn framework_has_ended(cache: &ObjectCache, task: &CachedTask) -> bool {
     let framework = cache.frameworks.get(&task.framework);
     framework.is_some_and(|framework| framework.has_ended())
 }
 
 /// Whether the task was launched just after its Mesos framework was deleted, and so has no owner to
 /// be collected with.
-fn is_stray(cache: &ObjectCache, task: &CachedTask) -> bool {
+fn is_orphaned(cache: &ObjectCache, task: &CachedTask) -> bool {
     let is_free = task.mesos.is_some() && task.meta.owners.is_empty();
     is_free && cache.frameworks.get(&task.framework).is_none()
 }
 
 /// Returns the Event that says why a framework terminated, or `None` if it has not.
-fn ended_event(of: &CachedFramework) -> Option<EventRecord> {
-    let mut conditions = of.status.conditions.iter();
+fn ended_event(framework: &CachedFramework) -> Option<EventRecord> {
+    let mut conditions = framework.status.conditions.iter();
     let ended = conditions.find(|condition| condition.kind == ENDED)?;
     Some(EventRecord {
         kind: "Framework",
-        namespace: of.key.namespace.to_string(),
-        name: of.key.name.to_string(),
-        uid: of.meta.uid.clone(),
+        namespace: framework.key.namespace.to_string(),
+        name: framework.key.name.to_string(),
+        uid: framework.meta.uid.clone(),
         framework: None,
         warning: false,
         reason: ENDED,
@@ -281,29 +286,29 @@ mod tests {
     use crate::reconcile::tests::ReconcilerFixture;
 
     #[test]
-    fn a_task_that_has_the_name_of_a_forgotten_one_stays() {
+    fn new_task_with_the_name_of_a_displaced_one_is_kept() {
         let task = |n: u64, uid: &str, state: &str| {
             json!({
                 "metadata": { "uid": uid },
                 "spec": { "framework": "f", "mesos": {} },
-                "status": { "state": state, "finishedAt": ops::micro_time(1_000 + n) },
+                "status": { "state": state, "finishedAt": ops::format_micro_time(1_000 + n) },
             })
         };
         for (is_new, expected) in [(false, 1), (true, 0)] {
-            let mut rig = ReconcilerFixture::new(FrameworkReconciler::default());
-            rig.see("frameworks", "f", json!({ "spec": { "pool": "p" } }));
+            let mut fixture = ReconcilerFixture::new(FrameworkReconciler::default());
+            fixture.observe("frameworks", "f", json!({ "spec": { "pool": "p" } }));
             for n in 0..=1_000 {
-                rig.see("tasks", &format!("t{n}"), task(n, "old", "Finished"));
+                fixture.observe("tasks", &format!("t{n}"), task(n, "old", "Finished"));
             }
             if is_new {
-                rig.see("tasks", "t0", task(0, "new", "Running"));
+                fixture.observe("tasks", "t0", task(0, "new", "Running"));
             }
-            assert_eq!(rig.reconcile().writes.len(), expected);
+            assert_eq!(fixture.reconcile().writes.len(), expected);
         }
     }
 
     #[test]
-    fn a_task_that_was_launched_for_a_deleted_framework_goes() {
+    fn task_launched_for_a_deleted_framework_is_deleted() {
         let owner = json!([{
             "apiVersion": "stoa.dev/v1", "kind": "Framework", "name": "f", "uid": "uid-f",
         }]);
@@ -314,18 +319,18 @@ mod tests {
             // It is garbage-collected with its owner.
             (owner, json!({}), false, 0),
         ] {
-            let mut rig = ReconcilerFixture::new(FrameworkReconciler::default());
+            let mut fixture = ReconcilerFixture::new(FrameworkReconciler::default());
             let task = json!({
                 "metadata": { "uid": "uid-t", "ownerReferences": owners },
                 "spec": { "framework": "f", "mesos": mesos },
                 "status": { "state": "Running" },
             });
             let text = task.to_string();
-            rig.see("tasks", "t", task);
+            fixture.observe("tasks", "t", task);
             if is_there {
-                rig.see("frameworks", "f", json!({ "spec": { "pool": "p" } }));
+                fixture.observe("frameworks", "f", json!({ "spec": { "pool": "p" } }));
             }
-            assert_eq!(rig.reconcile().writes.len(), expected, "{text}");
+            assert_eq!(fixture.reconcile().writes.len(), expected, "{text}");
         }
     }
 }

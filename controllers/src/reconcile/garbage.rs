@@ -35,24 +35,24 @@ const LOOKUPS_MAX: usize = 256;
 /// The ownership graph and the garbage collector's state.
 #[derive(Debug, Default)]
 pub(super) struct GarbageCollector {
-    agenda: WorkQueue<ObjectRef>,
+    work_queue: WorkQueue<ObjectRef>,
     /// Dependents by owner uid.
     dependents: BTreeMap<String, BTreeSet<ObjectRef>>,
     /// The resource types from API discovery. Empty until the first result.
     resource_types: Vec<Arc<ResourceType>>,
     partial_objects: BTreeMap<Arc<ResourceType>, KindCache<PartialObject>>,
     /// Uids of owners that are known to be deleted. Uids are never reused.
-    gone: BTreeSet<String>,
+    deleted_owners: BTreeSet<String>,
     /// By uid, the references under which the server did not find the owner. This proves nothing
     /// about other references: any object may cite a uid from another namespace.
-    absent: BTreeMap<String, BTreeSet<ObjectRef>>,
+    not_found: BTreeMap<String, BTreeSet<ObjectRef>>,
     /// Uids of uncached owners that a lookup confirmed to exist.
-    alive: BTreeMap<String, Arc<ResourceType>>,
+    live_owners: BTreeMap<String, Arc<ResourceType>>,
     /// Uids with a lookup in flight.
     lookups_in_flight: BTreeSet<String>,
     lookups: Vec<OwnerRef>,
     /// Deletions that are deferred until all kinds have been listed.
-    held: BTreeSet<ObjectRef>,
+    deferred: BTreeSet<ObjectRef>,
     reports: BlockedDeletionReports,
 }
 
@@ -70,7 +70,7 @@ impl Reconciler for GarbageCollector {
     /// Marks the object, its owners and its dependents.
     fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
         let (old, new) = change.metas();
-        self.note(|| change.object_ref(), old, new);
+        self.update_graph(|| change.object_ref(), old, new);
     }
 
     fn handle_event(&mut self, event: &Event, _cache: &ObjectCache, now_ms: u64) {
@@ -78,8 +78,8 @@ impl Reconciler for GarbageCollector {
             self.apply_metadata_event(resource_type, seen);
         } else if let Event::ResourceTypes(resource_types) = event {
             self.set_resource_types(resource_types.clone());
-        } else if let Event::Verified(results) = event {
-            self.verified(results, now_ms);
+        } else if let Event::OwnersVerified(results) = event {
+            self.apply_lookups(results, now_ms);
         }
     }
 
@@ -87,44 +87,44 @@ impl Reconciler for GarbageCollector {
         let mut result = ReconcileResult::default();
         self.report_unlisted(now_ms);
         // Reconciling an object may mark its owners, so loop.
-        let mut objects = self.agenda.take(now_ms);
+        let mut objects = self.work_queue.take_due(now_ms);
         while !objects.is_empty() {
             for object in objects {
                 let writes = self.reconcile_object(cluster.cache, &object, now_ms);
                 self.send(writes, &mut result);
             }
-            objects = self.agenda.take(now_ms);
+            objects = self.work_queue.take_due(now_ms);
         }
         let events = self.flush_reports(cluster.cache, now_ms);
         self.send(events, &mut result);
         while !self.lookups.is_empty() {
             let count = self.lookups.len().min(LOOKUPS_MAX);
             let some = self.lookups.drain(..count).collect();
-            result.effects.push(Effect::Verify(some));
+            result.effects.push(Effect::VerifyOwners(some));
         }
-        let times = [self.agenda.next_ms(), self.reports.next_ms()];
+        let times = [self.work_queue.next_ms(), self.reports.next_ms()];
         result.wake_ms = times.into_iter().flatten().min();
         result
     }
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
-        self.reports.settled(about, outcome);
+        self.reports.on_write_result(about, outcome);
         // An object that is already deleted needs no retry.
-        let gone = |refusal: &WriteRejection| refusal.code == 404;
+        let gone = |rejection: &WriteRejection| rejection.code == 404;
         let succeeded = outcome.as_ref().err().is_none_or(gone);
-        self.agenda.settled(about, succeeded, now_ms);
+        self.work_queue.write_completed(about, succeeded, now_ms);
     }
 }
 
 impl GarbageCollector {
     fn send(&mut self, writes: Vec<ReconcileWrite>, result: &mut ReconcileResult) {
         for write in &writes {
-            self.agenda.sent(write.about.clone());
+            self.work_queue.write_started(write.object.clone());
         }
         result.writes.extend(writes);
     }
 
-    fn note(
+    fn update_graph(
         &mut self,
         this: impl Fn() -> ObjectRef,
         old: Option<&CachedMeta>,
@@ -135,10 +135,10 @@ impl GarbageCollector {
             .is_some_and(|(old, new)| old.uid == new.uid && old.owners == new.owners);
         if let Some(old) = old.filter(|_| !same) {
             for owner in &old.owners {
-                self.forget(owner, &this());
+                self.unlink_dependent(owner, &this());
             }
             if new.is_none_or(|new| new.uid != old.uid) {
-                self.departed(&old.uid);
+                self.on_deleted(&old.uid);
             }
         }
         let Some(new) = new else { return };
@@ -148,40 +148,42 @@ impl GarbageCollector {
         }
         let held = new.deleting && !new.finalizers.is_empty();
         if held || (!same && !new.owners.is_empty()) {
-            self.agenda.mark(this());
+            self.work_queue.mark(this());
         }
         // Its owners' deletion may depend on it, and the reverse.
         if held {
             let owners = new.owners.iter();
             let owners: Vec<_> = owners.filter_map(|o| self.resolve(o, &this())).collect();
-            owners.into_iter().for_each(|owner| self.agenda.mark(owner));
+            owners
+                .into_iter()
+                .for_each(|owner| self.work_queue.mark(owner));
         }
     }
 
-    fn departed(&mut self, uid: &str) {
+    fn on_deleted(&mut self, uid: &str) {
         if let Some(dependents) = self.dependents.get(uid) {
             for dependent in dependents {
-                self.agenda.mark(dependent.clone());
+                self.work_queue.mark(dependent.clone());
             }
-            self.gone.insert(uid.to_owned());
+            self.deleted_owners.insert(uid.to_owned());
         }
-        self.alive.remove(uid);
+        self.live_owners.remove(uid);
         self.reports.forget(uid);
     }
 
-    fn forget(&mut self, owner: &OwnerReference, dependent: &ObjectRef) {
+    fn unlink_dependent(&mut self, owner: &OwnerReference, dependent: &ObjectRef) {
         if let Some(set) = self.dependents.get_mut(&owner.uid) {
             set.remove(dependent);
             if set.is_empty() {
                 self.dependents.remove(&owner.uid);
-                self.gone.remove(&owner.uid);
-                self.absent.remove(&owner.uid);
-                self.alive.remove(&owner.uid);
+                self.deleted_owners.remove(&owner.uid);
+                self.not_found.remove(&owner.uid);
+                self.live_owners.remove(&owner.uid);
             }
         }
         // A foreground deletion may have been waiting for this dependent.
         if let Some(owner) = self.resolve(owner, dependent) {
-            self.agenda.mark(owner);
+            self.work_queue.mark(owner);
         }
     }
 
@@ -203,22 +205,22 @@ impl GarbageCollector {
     }
 
     /// Applies the results of owner lookups.
-    fn verified(&mut self, results: &[(OwnerRef, Option<bool>)], now_ms: u64) {
-        for (OwnerRef { uid, object }, there) in results {
+    fn apply_lookups(&mut self, results: &[(OwnerRef, Option<bool>)], now_ms: u64) {
+        for (OwnerRef { uid, object }, exists) in results {
             self.lookups_in_flight.remove(uid);
             let Some(dependents) = self.dependents.get(uid) else {
                 continue;
             };
-            let usable = match there {
+            let usable = match exists {
                 Some(false) => {
-                    self.absent
+                    self.not_found
                         .entry(uid.clone())
                         .or_default()
                         .insert(object.clone());
                     true
                 }
                 Some(true) if !RESOURCE_TYPES.contains(&object.resource_type) => {
-                    self.alive
+                    self.live_owners
                         .insert(uid.clone(), Arc::clone(&object.resource_type));
                     true
                 }
@@ -228,9 +230,9 @@ impl GarbageCollector {
             };
             for dependent in dependents {
                 if usable {
-                    self.agenda.mark(dependent.clone());
+                    self.work_queue.mark(dependent.clone());
                 } else {
-                    self.agenda.postpone(dependent.clone(), now_ms);
+                    self.work_queue.postpone(dependent.clone(), now_ms);
                 }
             }
         }
@@ -247,7 +249,7 @@ impl GarbageCollector {
             return Vec::new();
         };
         if meta.deleting {
-            return self.release(cache, object, &meta, now_ms);
+            return self.advance_deletion(cache, object, &meta, now_ms);
         }
         let waiting = |owner: &&OwnerReference| {
             matches!(
@@ -259,12 +261,15 @@ impl GarbageCollector {
         let waiting: Vec<_> = waiting.filter_map(|o| self.resolve(o, object)).collect();
         if waiting.is_empty() {
             let operation = self.check_owners(cache, object, &meta);
-            return operation.map(|o| write(object, o)).into_iter().collect();
+            return operation
+                .map(|o| reconcile_write(object, o))
+                .into_iter()
+                .collect();
         }
         // An owner in foreground deletion deletes all its dependents in one batch.
         waiting
             .into_iter()
-            .for_each(|owner| self.agenda.mark(owner));
+            .for_each(|owner| self.work_queue.mark(owner));
         Vec::new()
     }
 
@@ -289,8 +294,8 @@ impl GarbageCollector {
             return (!waiting.is_empty()).then(|| writes::remove_owners(object, meta, &waiting));
         }
         if unknown.is_empty() && !meta.owners.is_empty() {
-            let first = !waiting.is_empty() && self.dependents.contains_key(&meta.uid);
-            return Some(writes::remove(object, meta, first));
+            let foreground = !waiting.is_empty() && self.dependents.contains_key(&meta.uid);
+            return Some(writes::delete(object, meta, foreground));
         }
         for owner in unknown {
             if self.lookups_in_flight.insert(owner.uid.clone()) {
@@ -306,14 +311,14 @@ impl GarbageCollector {
         dependent: &ObjectRef,
         owner: &OwnerReference,
     ) -> OwnerState {
-        if self.gone.contains(&owner.uid) {
+        if self.deleted_owners.contains(&owner.uid) {
             return OwnerState::Gone;
         }
         let Some(object) = self.resolve(owner, dependent) else {
             return OwnerState::Alive;
         };
         if self
-            .absent
+            .not_found
             .get(&owner.uid)
             .is_some_and(|places| places.contains(&object))
         {
@@ -321,9 +326,9 @@ impl GarbageCollector {
         }
         let seen = self.meta(cache, &object);
         match seen.filter(|meta| meta.uid == owner.uid) {
-            Some(meta) if waits(meta) => OwnerState::DeletingDependents,
+            Some(meta) if is_foreground_deleting(meta) => OwnerState::DeletingDependents,
             Some(_) => OwnerState::Alive,
-            None if self.alive.contains_key(&owner.uid) => OwnerState::Alive,
+            None if self.live_owners.contains_key(&owner.uid) => OwnerState::Alive,
             None => OwnerState::Unknown(OwnerRef {
                 uid: owner.uid.clone(),
                 object,
@@ -335,24 +340,24 @@ impl GarbageCollector {
         if RESOURCE_TYPES.contains(&object.resource_type) {
             return cache.meta(object);
         }
-        let head = self
+        let partial = self
             .partial_objects
             .get(&object.resource_type)?
             .get(&object.key)?;
-        Some(&head.meta)
+        Some(&partial.meta)
     }
 }
 
 /// Whether the object is in foreground deletion.
-fn waits(meta: &CachedMeta) -> bool {
+fn is_foreground_deleting(meta: &CachedMeta) -> bool {
     meta.deleting && meta.finalizers.iter().any(|f| f == FOREGROUND_FINALIZER)
 }
 
 /// `about` is the object to retry after a rejection. It may be the owner of the object that is
 /// written.
-fn write(about: &ObjectRef, operation: TransactionOperation) -> ReconcileWrite {
+fn reconcile_write(about: &ObjectRef, operation: TransactionOperation) -> ReconcileWrite {
     ReconcileWrite {
-        about: about.clone(),
+        object: about.clone(),
         operations: vec![operation],
     }
 }

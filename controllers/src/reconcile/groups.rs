@@ -27,18 +27,18 @@ const RETRY_DELAY_MS: u64 = 10_000;
 /// Reconciles task groups.
 #[derive(Debug)]
 pub(super) struct GroupReconciler {
-    agenda: WorkQueue<ObjectKey>,
+    work_queue: WorkQueue<ObjectKey>,
     /// Groups whose members could not be created as specified.
-    stuck: WorkQueue<ObjectKey>,
-    notes: BTreeMap<ObjectKey, GroupExpectations>,
+    retries: WorkQueue<ObjectKey>,
+    expectations: BTreeMap<ObjectKey, GroupExpectations>,
 }
 
 impl Default for GroupReconciler {
     fn default() -> Self {
         Self {
-            agenda: WorkQueue::default(),
-            stuck: WorkQueue::with_retry_delay(RETRY_DELAY_MS),
-            notes: BTreeMap::new(),
+            work_queue: WorkQueue::default(),
+            retries: WorkQueue::with_retry_delay(RETRY_DELAY_MS),
+            expectations: BTreeMap::new(),
         }
     }
 }
@@ -46,76 +46,77 @@ impl Default for GroupReconciler {
 impl Reconciler for GroupReconciler {
     fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
         if let CacheChange::Group(delta) = change {
-            self.group(delta);
+            self.observe_group(delta);
         } else if let CacheChange::Task(delta) = change {
-            self.task(delta, cache);
+            self.observe_task(delta, cache);
         }
     }
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        for key in self.stuck.take(now_ms) {
-            if let Some(notes) = self.notes.get_mut(&key) {
-                (notes.refused, notes.retry_scheduled) = (None, false);
+        for key in self.retries.take_due(now_ms) {
+            if let Some(expectations) = self.expectations.get_mut(&key) {
+                (expectations.rejection, expectations.retry_scheduled) = (None, false);
             }
-            self.agenda.mark(key);
+            self.work_queue.mark(key);
         }
-        for key in self.agenda.take(now_ms) {
+        for key in self.work_queue.take_due(now_ms) {
             if self.reconcile_group(cluster.cache, &key, now_ms, &mut result) {
-                self.agenda.sent(key);
+                self.work_queue.write_started(key);
             }
         }
-        let times = [self.agenda.next_ms(), self.stuck.next_ms()];
+        let times = [self.work_queue.next_ms(), self.retries.next_ms()];
         result.wake_ms = times.into_iter().flatten().min();
         result
     }
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
         let key = &about.key;
-        let notes = self.notes.get_mut(key);
-        let newly_rejected = notes.is_some_and(|notes| notes.settled(outcome));
+        let expectations = self.expectations.get_mut(key);
+        let newly_rejected =
+            expectations.is_some_and(|expectations| expectations.on_write_result(outcome));
         if newly_rejected {
             // Report the rejection in the status immediately.
-            self.agenda.mark(key.clone());
+            self.work_queue.mark(key.clone());
         }
-        self.agenda
-            .settled(key, newly_rejected || outcome.is_ok(), now_ms);
+        self.work_queue
+            .write_completed(key, newly_rejected || outcome.is_ok(), now_ms);
     }
 }
 
 impl GroupReconciler {
-    fn group(&mut self, delta: &ObjectDelta<CachedGroup>) {
+    fn observe_group(&mut self, delta: &ObjectDelta<CachedGroup>) {
         let key = &delta.latest().key;
         let both = delta.old.as_ref().zip(delta.new.as_ref());
         if both.is_none_or(|(old, new)| old.meta.uid != new.meta.uid) {
-            self.notes.remove(key);
+            self.expectations.remove(key);
         } else if both.is_some_and(|(old, new)| old.spec != new.spec)
-            && let Some(notes) = self.notes.get_mut(key)
+            && let Some(expectations) = self.expectations.get_mut(key)
         {
-            notes.refused = None;
+            expectations.rejection = None;
         }
-        self.agenda.mark(key.clone());
+        self.work_queue.mark(key.clone());
     }
 
-    fn task(&mut self, delta: &ObjectDelta<CachedTask>, cache: &ObjectCache) {
-        for task in delta.both() {
+    fn observe_task(&mut self, delta: &ObjectDelta<CachedTask>, cache: &ObjectCache) {
+        for task in delta.versions() {
             let Some(group) = &task.group else { continue };
-            if let Some(notes) = self.notes.get_mut(group) {
-                notes.observe(delta);
+            if let Some(expectations) = self.expectations.get_mut(group) {
+                expectations.observe(delta);
             }
-            self.agenda.mark(group.clone());
+            self.work_queue.mark(group.clone());
         }
         if delta.new.is_none() && !cache.groups.is_empty() {
-            self.freed(&delta.latest().key, cache);
+            self.on_name_freed(&delta.latest().key, cache);
         }
     }
 
     /// Marks the groups that may have been waiting for this task name to become free.
-    fn freed(&mut self, task: &ObjectKey, cache: &ObjectCache) {
+    fn on_name_freed(&mut self, task: &ObjectKey, cache: &ObjectCache) {
         for (end, _) in task.name.match_indices('-') {
             let group = task.sibling(&task.name[..end]);
             if cache.groups.get(&group).is_some() {
-                self.agenda.mark(group);
+                self.work_queue.mark(group);
             }
         }
     }
@@ -132,28 +133,29 @@ impl GroupReconciler {
         let Some(group) = cache.groups.get(key).filter(|group| !group.meta.deleting) else {
             return false;
         };
-        let notes = self.notes.entry(key.clone()).or_default();
-        let late = !notes.has_seen_all(cache, group);
-        if (late || notes.refused.is_some()) && !std::mem::replace(&mut notes.retry_scheduled, true)
+        let expectations = self.expectations.entry(key.clone()).or_default();
+        let late = !expectations.is_satisfied(cache, group);
+        if (late || expectations.rejection.is_some())
+            && !std::mem::replace(&mut expectations.retry_scheduled, true)
         {
-            self.stuck.postpone(key.clone(), now_ms);
+            self.retries.postpone(key.clone(), now_ms);
         }
         if late {
             return false;
         }
-        let members = members::of(cache, group, notes);
-        if notes.refused.is_none() {
+        let members = members::diff_all(cache, group, expectations);
+        if expectations.rejection.is_none() {
             let plan = writes::plan(cache, group, &members);
             if !plan.operations.is_empty() {
-                notes.sent(plan.awaited);
+                expectations.expect_versions(plan.awaited);
                 result.writes.push(ReconcileWrite {
-                    about: object_ref(&**group),
+                    object: object_ref(&**group),
                     operations: plan.operations,
                 });
                 return true;
             }
         }
-        let status = status::status(group, &members, notes.refused.as_deref(), now_ms);
+        let status = status::compute(group, &members, expectations.rejection.as_deref(), now_ms);
         if status == group.status {
             return false;
         }

@@ -24,13 +24,13 @@ use crate::object_cache::{CacheChange, ObjectCache};
 use crate::ops;
 
 /// Heartbeat polling interval, well below any sensible agent timeout.
-const POLL_MS: u64 = 1_000;
+const POLL_INTERVAL_MS: u64 = 1_000;
 
 /// Polling interval while a newly registered agent's first heartbeat is expected.
-const POLL_SOON_MS: u64 = 50;
+const FAST_POLL_INTERVAL_MS: u64 = 50;
 
 /// How long to poll at the faster rate for a new agent.
-const AWAITED_MS: u64 = 10_000;
+const FAST_POLL_DURATION_MS: u64 = 10_000;
 
 /// A stopping agent may send one more heartbeat within this time. A later heartbeat is from a new
 /// process.
@@ -60,25 +60,29 @@ impl AgentLivenessReconciler {
             in_flight: BTreeSet::new(),
             registering: BTreeMap::new(),
             stopped: BTreeMap::new(),
-            poll_ms: POLL_MS,
+            poll_ms: POLL_INTERVAL_MS,
         }
     }
 
     /// Queues the phase transitions that this heartbeat report requires.
-    fn apply_heartbeats(&mut self, cache: &ObjectCache, beats: &HeartbeatAges, now_ms: u64) {
-        let heard = beats.items.iter();
-        let heard: BTreeMap<&str, &HeartbeatAge> = heard.map(|beat| (&*beat.agent, beat)).collect();
+    fn apply_heartbeats(&mut self, cache: &ObjectCache, heartbeats: &HeartbeatAges, now_ms: u64) {
+        let by_agent = heartbeats.items.iter();
+        let by_agent: BTreeMap<&str, &HeartbeatAge> = by_agent
+            .map(|heartbeat| (&*heartbeat.agent, heartbeat))
+            .collect();
         for agent in cache.agents.iter() {
-            let beat = heard.get(&*agent.name).copied();
-            let age_ms = beat.map(|beat| beat.age_ms);
-            let silence_ms = age_ms.unwrap_or_else(|| unheard_ms(agent, beats, now_ms));
+            let heartbeat = by_agent.get(&*agent.name).copied();
+            let age_ms = heartbeat.map(|heartbeat| heartbeat.age_ms);
+            let silence_ms =
+                age_ms.unwrap_or_else(|| first_heartbeat_wait_ms(agent, heartbeats, now_ms));
             let silent = silence_ms > self.timeout_ms;
             let next = if agent.is_stopped() {
-                let returned = beat.is_some_and(|beat| self.has_returned(agent, beat, now_ms));
-                after_stop(agent.phase, returned && !silent)
+                let returned =
+                    heartbeat.is_some_and(|heartbeat| self.has_returned(agent, heartbeat, now_ms));
+                transition_after_stop(agent.phase, returned && !silent)
             } else {
                 let used = cache.tasks_on(&agent.name).next().is_some();
-                transition(agent.phase, beat.is_some(), silent, used)
+                transition(agent.phase, heartbeat.is_some(), silent, used)
             };
             if let Some(next) = next {
                 self.queue_transition(agent, next, silence_ms, now_ms);
@@ -100,25 +104,25 @@ impl AgentLivenessReconciler {
                 .push(phase_write(agent, next, now_ms));
             self.transitions
                 .records
-                .push(record(agent, next, silence_ms));
+                .push(phase_event(agent, next, silence_ms));
         }
     }
 
     /// Whether this heartbeat is from a different process than the one that shut down. A new leader
     /// does not know that boot id, and decides by time. Current agents clear the `Stopped`
     /// condition on startup, but those of release 59ace76 do not.
-    fn has_returned(&self, agent: &CachedAgent, beat: &HeartbeatAge, now_ms: u64) -> bool {
+    fn has_returned(&self, agent: &CachedAgent, heartbeat: &HeartbeatAge, now_ms: u64) -> bool {
         let last = self.stopped.get(&agent.name);
-        let heard_ms = now_ms.saturating_sub(beat.age_ms);
-        last.is_some_and(|last| *last != beat.boot_id)
-            || heard_ms > agent.since_ms.saturating_add(FINAL_HEARTBEAT_MS)
+        let heartbeat_ms = now_ms.saturating_sub(heartbeat.age_ms);
+        last.is_some_and(|last| *last != heartbeat.boot_id)
+            || heartbeat_ms > agent.since_ms.saturating_add(FINAL_HEARTBEAT_MS)
     }
 
     /// Marks an agent that reports its shutdown as Unreachable, so that it gets no more tasks.
     fn handle_shutdown(&mut self, agent: &CachedAgent, now_ms: u64) {
         if !agent.is_stopped() {
             self.stopped.remove(&agent.name);
-        } else if let Some(next) = after_stop(agent.phase, false) {
+        } else if let Some(next) = transition_after_stop(agent.phase, false) {
             let last = agent.boot_id.clone().unwrap_or_default();
             self.stopped.insert(agent.name.clone(), last);
             self.queue_transition(agent, next, 0, now_ms);
@@ -129,14 +133,14 @@ impl AgentLivenessReconciler {
     /// registers, so that it becomes Ready promptly.
     fn poll_interval(&self, cache: &ObjectCache, now_ms: u64) -> (u64, Option<u64>) {
         let ends = self.registering.values();
-        let ends = ends.map(|since_ms| since_ms.saturating_add(AWAITED_MS));
+        let ends = ends.map(|since_ms| since_ms.saturating_add(FAST_POLL_DURATION_MS));
         let Some(end_ms) = ends.filter(|end_ms| now_ms < *end_ms).max() else {
-            return (POLL_MS, None);
+            return (POLL_INTERVAL_MS, None);
         };
         // Each response lists all agents, so poll less often in large clusters.
         let agents = u64::try_from(cache.agents.len()).unwrap_or(u64::MAX);
-        let pace_ms = POLL_SOON_MS.saturating_add(agents / 20);
-        (pace_ms.min(POLL_MS), Some(end_ms))
+        let interval_ms = FAST_POLL_INTERVAL_MS.saturating_add(agents / 20);
+        (interval_ms.min(POLL_INTERVAL_MS), Some(end_ms))
     }
 }
 
@@ -160,10 +164,10 @@ impl Reconciler for AgentLivenessReconciler {
     }
 
     fn handle_event(&mut self, event: &Event, cache: &ObjectCache, now_ms: u64) {
-        if let Event::Heartbeats(beats) = event
+        if let Event::Heartbeats(heartbeats) = event
             && cache.is_complete()
         {
-            self.apply_heartbeats(cache, beats, now_ms);
+            self.apply_heartbeats(cache, heartbeats, now_ms);
         }
     }
 
@@ -184,34 +188,39 @@ impl Reconciler for AgentLivenessReconciler {
 }
 
 /// Returns how long this leader has waited for an agent's first heartbeat.
-fn unheard_ms(agent: &CachedAgent, beats: &HeartbeatAges, now_ms: u64) -> u64 {
+fn first_heartbeat_wait_ms(agent: &CachedAgent, heartbeats: &HeartbeatAges, now_ms: u64) -> u64 {
     match agent.phase {
         AgentPhase::Registering => {
             let age_ms = now_ms.saturating_sub(agent.meta.created_ms);
-            beats.leading_ms.min(age_ms)
+            heartbeats.leading_ms.min(age_ms)
         }
-        AgentPhase::Ready | AgentPhase::Unreachable => beats.leading_ms,
+        AgentPhase::Ready | AgentPhase::Unreachable => heartbeats.leading_ms,
     }
 }
 
 /// Returns the next phase, if it changes. `used` says whether tasks are bound to the agent.
-fn transition(phase: AgentPhase, heard: bool, silent: bool, used: bool) -> Option<AgentPhase> {
+fn transition(
+    phase: AgentPhase,
+    has_heartbeat: bool,
+    silent: bool,
+    used: bool,
+) -> Option<AgentPhase> {
     match phase {
         // Registering → Ready: first heartbeat.
-        AgentPhase::Registering if heard && !silent => Some(AgentPhase::Ready),
+        AgentPhase::Registering if has_heartbeat && !silent => Some(AgentPhase::Ready),
         // Registering → Unreachable: the object replaced an earlier one whose tasks now have no
         // agent. Without tasks, an agent that never sends a heartbeat stays Registering.
         AgentPhase::Registering => (silent && used).then_some(AgentPhase::Unreachable),
         // Ready → Unreachable: heartbeat timeout.
         AgentPhase::Ready => silent.then_some(AgentPhase::Unreachable),
         // Unreachable → Ready: heartbeats resumed.
-        AgentPhase::Unreachable => (heard && !silent).then_some(AgentPhase::Ready),
+        AgentPhase::Unreachable => (has_heartbeat && !silent).then_some(AgentPhase::Ready),
     }
 }
 
 /// Like `transition`, for an agent that reported its shutdown. `returned` says whether a new
 /// process sent a heartbeat.
-fn after_stop(phase: AgentPhase, returned: bool) -> Option<AgentPhase> {
+fn transition_after_stop(phase: AgentPhase, returned: bool) -> Option<AgentPhase> {
     match phase {
         // Registering, Ready → Unreachable: it accepts no more tasks.
         AgentPhase::Registering | AgentPhase::Ready => Some(AgentPhase::Unreachable),
@@ -233,17 +242,18 @@ fn phase_write(agent: &CachedAgent, phase: AgentPhase, now_ms: u64) -> Reconcile
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: None,
-        last_transition_time: serde_json::from_value(Value::String(ops::time(now_ms))).ok(),
+        last_transition_time: serde_json::from_value(Value::String(ops::format_time(now_ms))).ok(),
     };
     // Keep the agent's own `Stopped` condition until it is back.
     if phase == AgentPhase::Ready || !agent.is_stopped() {
         condition::set(&mut conditions, ready);
     }
-    let status = json!({ "phase": phase, "since": ops::time(now_ms), "conditions": conditions });
+    let status =
+        json!({ "phase": phase, "since": ops::format_time(now_ms), "conditions": conditions });
     ReconcileWrite::status_if_unchanged(agent, &status)
 }
 
-fn record(agent: &CachedAgent, phase: AgentPhase, silence_ms: u64) -> EventRecord {
+fn phase_event(agent: &CachedAgent, phase: AgentPhase, silence_ms: u64) -> EventRecord {
     let (warning, reason, message) = match phase {
         AgentPhase::Ready => (
             false,
@@ -287,7 +297,7 @@ mod tests {
     use crate::object_cache::{ListWatchEvent, WatchedEvent};
 
     #[test]
-    fn a_new_leader_gives_every_agent_the_whole_timeout_to_be_heard() {
+    fn new_leader_gives_every_agent_the_full_heartbeat_timeout() {
         let mut agent = kinds::Agent::new("n1", AgentSpec::default());
         agent.status = Some(AgentStatus {
             phase: AgentPhase::Ready,
@@ -299,12 +309,12 @@ mod tests {
             0,
         );
         for (leading_ms, lost) in [(0, 0), (5_000, 0), (5_001, 1)] {
-            let beats = HeartbeatAges {
+            let heartbeats = HeartbeatAges {
                 leading_ms,
                 ..HeartbeatAges::default()
             };
             let mut liveness = AgentLivenessReconciler::new(5_000);
-            liveness.apply_heartbeats(&cache, &beats, 9_000);
+            liveness.apply_heartbeats(&cache, &heartbeats, 9_000);
             assert_eq!(liveness.transitions.writes.len(), lost, "{leading_ms}");
         }
     }
@@ -330,8 +340,8 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_stops_is_unreachable_at_once_until_its_next_process_beats() {
-        let beat = |boot: &str, age_ms| HeartbeatAges {
+    fn stopped_agent_is_unreachable_until_a_new_process_heartbeats() {
+        let heartbeat = |boot: &str, age_ms| HeartbeatAges {
             leading_ms: 60_000,
             items: vec![HeartbeatAge {
                 agent: "n1".to_owned(),
@@ -357,7 +367,7 @@ mod tests {
         // Its own last heartbeat changes nothing; the first from a new process does.
         let cache = stopped(AgentPhase::Unreachable, 20_000);
         for (boot, phase) in [("b1", None), ("b2", Some("Ready"))] {
-            liveness.apply_heartbeats(&cache, &beat(boot, 100), 20_500);
+            liveness.apply_heartbeats(&cache, &heartbeat(boot, 100), 20_500);
             let next = reported(&mut liveness);
             let next = next.as_ref().and_then(|status| status["phase"].as_str());
             assert_eq!(next, phase, "{boot}");
@@ -365,13 +375,13 @@ mod tests {
         // A new leader does not know about b1, and decides by time.
         for (age_ms, turns) in [(9_000, 0), (100, 1)] {
             let mut successor = AgentLivenessReconciler::new(50_000);
-            successor.apply_heartbeats(&cache, &beat("b2", age_ms), 29_000);
+            successor.apply_heartbeats(&cache, &heartbeat("b2", age_ms), 29_000);
             assert_eq!(successor.transitions.writes.len(), turns, "{age_ms}");
         }
     }
 
     #[test]
-    fn phases_turn_as_heartbeats_say() {
+    fn phase_follows_heartbeats() {
         use AgentPhase::{Ready, Registering, Unreachable};
         let table = [
             (Registering, false, false, None),
@@ -387,16 +397,16 @@ mod tests {
             (Unreachable, false, false, None),
             (Unreachable, true, false, Some(Ready)),
         ];
-        for (phase, heard, silent, next) in table {
+        for (phase, heartbeat, silent, next) in table {
             for used in [false, true] {
                 let next = match phase {
                     Registering if silent && used => Some(Unreachable),
                     Registering | Ready | Unreachable => next,
                 };
                 assert_eq!(
-                    transition(phase, heard, silent, used),
+                    transition(phase, heartbeat, silent, used),
                     next,
-                    "{phase:?} {heard} {silent} {used}"
+                    "{phase:?} {heartbeat} {silent} {used}"
                 );
             }
         }

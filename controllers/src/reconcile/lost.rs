@@ -23,11 +23,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use manifests::kinds::AgentPhase;
-use manifests::lifecycle::{AGENT_LOST, TaskState, outcome};
+use manifests::lifecycle::{AGENT_LOST, TaskState, terminal_conditions};
 use serde_json::{Value, json};
 
 pub(super) use due::unreachable_message;
-use due::{ReplacementUnit, units};
+use due::{ReplacementUnit, replacement_units};
 use hold::ReplacementDelay;
 use partition::PartitionDetector;
 use rate_limit::ReplacementRateLimiter;
@@ -55,13 +55,13 @@ pub(super) struct LostTaskReconciler {
     /// For each rate-limited agent, when its tasks may be replaced.
     slots: BTreeMap<ObjectName, u64>,
     /// When this leader's term started. `None` until the first heartbeat report.
-    led_since_ms: Option<u64>,
+    leader_since_ms: Option<u64>,
     window_ms: u64,
     /// Agents with a recent heartbeat whose phase is still Unreachable.
-    back: BTreeSet<ObjectName>,
+    returning: BTreeSet<ObjectName>,
     /// Agents with no recent heartbeat whose phase is still Ready. In a partition, agents time out
     /// one after another.
-    quiet: BTreeSet<ObjectName>,
+    missing_heartbeats: BTreeSet<ObjectName>,
     /// In-flight writes, each with the agent it concerns.
     in_flight: BTreeMap<ObjectRef, ObjectName>,
 }
@@ -72,10 +72,10 @@ impl LostTaskReconciler {
             timers: LostAgentTimers::default(),
             rate_limiter: ReplacementRateLimiter::default(),
             slots: BTreeMap::new(),
-            led_since_ms: None,
+            leader_since_ms: None,
             window_ms: HEARTBEAT_WINDOW_MS.min(agent_timeout_ms),
-            back: BTreeSet::new(),
-            quiet: BTreeSet::new(),
+            returning: BTreeSet::new(),
+            missing_heartbeats: BTreeSet::new(),
             in_flight: BTreeMap::new(),
         }
     }
@@ -88,19 +88,19 @@ impl LostTaskReconciler {
         detector: &mut Option<PartitionDetector>,
         now_ms: u64,
     ) -> Vec<ReconcileWrite> {
-        let units = units(cache, agent).into_iter();
-        let units = units.filter(|unit| !self.in_flight.contains_key(&unit.about()));
+        let units = replacement_units(cache, agent).into_iter();
+        let units = units.filter(|unit| !self.in_flight.contains_key(&unit.object_ref()));
         let (due, later): (Vec<ReplacementUnit<'_>>, Vec<ReplacementUnit<'_>>) =
             units.partition(|unit| unit.at_ms <= now_ms);
         let count: usize = due.iter().map(|unit| unit.tasks.len()).sum();
         let hold = match count {
             0 => None,
-            count => self.hold(cache, agent, count, detector, now_ms),
+            count => self.replacement_delay(cache, agent, count, detector, now_ms),
         };
         let times = later.iter().map(|unit| unit.at_ms);
         let times = times.chain(hold.map(|hold| hold.until_ms(now_ms)));
         if let Some(at_ms) = times.min() {
-            self.timers.note(&agent.name, at_ms.max(now_ms + 1));
+            self.timers.schedule(&agent.name, at_ms.max(now_ms + 1));
         }
         let mut writes = Vec::new();
         if hold.is_none() {
@@ -110,14 +110,14 @@ impl LostTaskReconciler {
         if !self.in_flight.contains_key(&agent_ref) {
             writes.extend(hold::condition_write(agent, hold, now_ms));
         }
-        let in_flight = writes.iter().map(|write| write.about.clone());
+        let in_flight = writes.iter().map(|write| write.object.clone());
         self.in_flight
             .extend(in_flight.map(|about| (about, agent.name.clone())));
         writes
     }
 
     /// Returns why the replacement of this many due tasks is deferred, if it is.
-    fn hold(
+    fn replacement_delay(
         &mut self,
         cache: &ObjectCache,
         agent: &CachedAgent,
@@ -125,20 +125,23 @@ impl LostTaskReconciler {
         detector: &mut Option<PartitionDetector>,
         now_ms: u64,
     ) -> Option<ReplacementDelay> {
-        let led_ms = self.led_since_ms.map(|since| now_ms.saturating_sub(since));
+        let led_ms = self
+            .leader_since_ms
+            .map(|since| now_ms.saturating_sub(since));
         let has_listened = led_ms.is_some_and(|led_ms| led_ms >= self.window_ms);
-        if !has_listened || self.back.contains(&agent.name) {
+        if !has_listened || self.returning.contains(&agent.name) {
             return Some(ReplacementDelay::AwaitingHeartbeats);
         }
-        let turn_ms = self.slots.remove(&agent.name);
-        let detector = detector.get_or_insert_with(|| PartitionDetector::of(cache, &self.quiet));
+        let slot_ms = self.slots.remove(&agent.name);
+        let detector =
+            detector.get_or_insert_with(|| PartitionDetector::new(cache, &self.missing_heartbeats));
         if detector.is_partitioned(agent) {
             return Some(ReplacementDelay::Partition);
         }
-        let turn_ms = turn_ms.unwrap_or_else(|| self.rate_limiter.reserve(tasks, now_ms));
-        (turn_ms > now_ms).then(|| {
-            self.slots.insert(agent.name.clone(), turn_ms);
-            ReplacementDelay::RateLimited(turn_ms)
+        let slot_ms = slot_ms.unwrap_or_else(|| self.rate_limiter.reserve(tasks, now_ms));
+        (slot_ms > now_ms).then(|| {
+            self.slots.insert(agent.name.clone(), slot_ms);
+            ReplacementDelay::RateLimited(slot_ms)
         })
     }
 }
@@ -149,9 +152,9 @@ impl Reconciler for LostTaskReconciler {
             let name = &delta.latest().name;
             let silent = |agent: &&Arc<CachedAgent>| agent.phase == AgentPhase::Unreachable;
             if delta.new.as_ref().filter(silent).is_some() {
-                self.timers.note(name, 0);
+                self.timers.schedule(name, 0);
             } else {
-                self.timers.forget(name);
+                self.timers.cancel(name);
                 self.slots.remove(name);
             }
         } else if let CacheChange::Task(delta) = change {
@@ -160,28 +163,30 @@ impl Reconciler for LostTaskReconciler {
             if task.state == TaskState::Unreachable
                 && let Some(agent) = &task.agent
             {
-                self.timers.note(agent, 0);
+                self.timers.schedule(agent, 0);
             }
         }
     }
 
     fn handle_event(&mut self, event: &Event, cache: &ObjectCache, now_ms: u64) {
-        let Event::Heartbeats(beats) = event else {
+        let Event::Heartbeats(heartbeats) = event else {
             return;
         };
-        self.led_since_ms = Some(now_ms.saturating_sub(beats.leading_ms));
-        let recent = beats.items.iter();
-        let recent = recent.filter(|beat| beat.age_ms <= self.window_ms);
+        self.leader_since_ms = Some(now_ms.saturating_sub(heartbeats.leading_ms));
+        let recent = heartbeats.items.iter();
+        let recent = recent.filter(|heartbeat| heartbeat.age_ms <= self.window_ms);
         let recent: BTreeMap<&str, u64> = recent
-            .map(|beat| (&*beat.agent, now_ms.saturating_sub(beat.age_ms)))
+            .map(|heartbeat| (&*heartbeat.agent, now_ms.saturating_sub(heartbeat.age_ms)))
             .collect();
-        self.back.clear();
-        self.quiet.clear();
+        self.returning.clear();
+        self.missing_heartbeats.clear();
         for agent in cache.agents.iter() {
-            let heard_ms = recent.get(&*agent.name).copied();
+            let heartbeat_ms = recent.get(&*agent.name).copied();
             let noted = match agent.phase {
-                AgentPhase::Unreachable if heard_ms > Some(agent.since_ms) => &mut self.back,
-                AgentPhase::Ready if heard_ms.is_none() => &mut self.quiet,
+                AgentPhase::Unreachable if heartbeat_ms > Some(agent.since_ms) => {
+                    &mut self.returning
+                }
+                AgentPhase::Ready if heartbeat_ms.is_none() => &mut self.missing_heartbeats,
                 AgentPhase::Registering | AgentPhase::Ready | AgentPhase::Unreachable => continue,
             };
             noted.insert(agent.name.clone());
@@ -191,7 +196,7 @@ impl Reconciler for LostTaskReconciler {
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         let mut detector = None;
-        while let Some(name) = self.timers.take(now_ms) {
+        while let Some(name) = self.timers.pop_expired(now_ms) {
             let agent = cluster.cache.agents.get(&name);
             if let Some(agent) = agent.filter(|agent| agent.phase == AgentPhase::Unreachable) {
                 let writes = self.reconcile_agent(cluster.cache, agent, &mut detector, now_ms);
@@ -206,7 +211,7 @@ impl Reconciler for LostTaskReconciler {
     /// write. The delay lets the cache catch up.
     fn on_write_result(&mut self, about: &ObjectRef, _outcome: &WriteOutcome, now_ms: u64) {
         if let Some(agent) = self.in_flight.remove(about) {
-            self.timers.note(&agent, now_ms + RETRY_DELAY_MS);
+            self.timers.schedule(&agent, now_ms + RETRY_DELAY_MS);
         }
     }
 }
@@ -215,21 +220,21 @@ impl Reconciler for LostTaskReconciler {
 /// agent may be back.
 fn mark_lost(agent: &CachedAgent, unit: &ReplacementUnit<'_>, now_ms: u64) -> ReconcileWrite {
     let operations = unit.tasks.iter().map(|task| {
-        let body = json!({ "metadata": ops::guarded(task), "status": end(agent, task, now_ms) });
+        let body = json!({ "metadata": ops::task_preconditions(task), "status": lost_status(agent, task, now_ms) });
         ops::patch_status("tasks", &task.key, body)
     });
     ReconcileWrite {
-        about: unit.about(),
+        object: unit.object_ref(),
         operations: operations.collect(),
     }
 }
 
-fn end(agent: &CachedAgent, task: &CachedTask, now_ms: u64) -> Value {
+fn lost_status(agent: &CachedAgent, task: &CachedTask, now_ms: u64) -> Value {
     let state = TaskState::Lost;
     let message = format!(
         "agent {} has been unreachable since {}; it will stop run {} if it returns",
         agent.name,
-        ops::time(agent.since_ms),
+        ops::format_time(agent.since_ms),
         task.attempt.saturating_add(1)
     );
     json!({
@@ -237,7 +242,7 @@ fn end(agent: &CachedAgent, task: &CachedTask, now_ms: u64) -> Value {
         "source": "Controller",
         "reason": AGENT_LOST,
         "message": message,
-        "finishedAt": ops::micro_time(now_ms),
-        "conditions": outcome(state, Some(AGENT_LOST), Some(&message), Some(&ops::moment(now_ms))),
+        "finishedAt": ops::format_micro_time(now_ms),
+        "conditions": terminal_conditions(state, Some(AGENT_LOST), Some(&message), Some(&ops::condition_time(now_ms))),
     })
 }

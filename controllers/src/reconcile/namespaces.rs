@@ -16,16 +16,16 @@ const RETRY_DELAY_MS: u64 = 500;
 /// Reconciles terminating namespaces.
 #[derive(Debug)]
 pub(super) struct NamespaceReconciler {
-    agenda: WorkQueue<ObjectKey>,
+    work_queue: WorkQueue<ObjectKey>,
     /// Purge results that have yet to be written to the conditions.
-    found: BTreeMap<ObjectKey, NamespaceContents>,
+    purge_results: BTreeMap<ObjectKey, NamespaceContents>,
 }
 
 impl Default for NamespaceReconciler {
     fn default() -> Self {
         Self {
-            agenda: WorkQueue::with_retry_delay(RETRY_DELAY_MS),
-            found: BTreeMap::new(),
+            work_queue: WorkQueue::with_retry_delay(RETRY_DELAY_MS),
+            purge_results: BTreeMap::new(),
         }
     }
 }
@@ -37,42 +37,44 @@ impl Reconciler for NamespaceReconciler {
             && namespace.meta.deleting
             && delta.old.as_ref().is_none_or(|old| !old.meta.deleting)
         {
-            self.agenda.mark(namespace.key.clone());
+            self.work_queue.mark(namespace.key.clone());
         }
     }
 
     fn handle_event(&mut self, event: &Event, _cache: &ObjectCache, now_ms: u64) {
-        if let Event::NamespacePurged(namespace, left) = event {
+        if let Event::NamespacePurged(namespace, contents) = event {
             let key = ObjectKey::new("", namespace);
-            self.agenda.settled(&key, left.is_empty(), now_ms);
-            self.found.insert(key, left.clone());
+            self.work_queue
+                .write_completed(&key, contents.is_empty(), now_ms);
+            self.purge_results.insert(key, contents.clone());
         }
     }
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         let namespaces = &cluster.cache.namespaces;
-        for (key, left) in std::mem::take(&mut self.found) {
+        for (key, contents) in std::mem::take(&mut self.purge_results) {
             let namespace = namespaces.get(&key).filter(|n| n.meta.deleting);
-            let write = namespace.and_then(|n| conditions::write(cluster.cache, n, &left, now_ms));
+            let write =
+                namespace.and_then(|n| conditions::write(cluster.cache, n, &contents, now_ms));
             result.writes.extend(write);
         }
-        for key in self.agenda.take(now_ms) {
+        for key in self.work_queue.take_due(now_ms) {
             if namespaces.get(&key).is_some_and(|n| n.meta.deleting) {
                 result
                     .effects
                     .push(Effect::PurgeNamespace(key.name.to_string()));
-                self.agenda.sent(key);
+                self.work_queue.write_started(key);
             }
         }
-        result.wake_ms = self.agenda.next_ms();
+        result.wake_ms = self.work_queue.next_ms();
         result
     }
 
     /// A rejected condition write is retried after the next purge.
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
         if outcome.is_err() {
-            self.agenda.postpone(about.key.clone(), now_ms);
+            self.work_queue.postpone(about.key.clone(), now_ms);
         }
     }
 }

@@ -21,10 +21,10 @@ impl PendingEvictions {
         let key = &delta.latest().key;
         let Some(agent) = self.0.get(key) else { return };
         let new = delta.new.as_deref();
-        let unheard = |new: &CachedTask| {
+        let not_yet_visible = |new: &CachedTask| {
             new.agent.as_ref() == Some(agent) && new.is_active() && !is_stopping(new)
         };
-        if !new.is_some_and(unheard) {
+        if !new.is_some_and(not_yet_visible) {
             self.0.remove(key);
         }
     }
@@ -48,13 +48,13 @@ impl PendingEvictions {
     pub(super) fn request_eviction(
         &mut self,
         task: &CachedTask,
-        why: EvictionCause,
+        reason: EvictionCause,
         message: String,
         now_ms: u64,
     ) -> (ReconcileWrite, EventRecord) {
         let write = ReconcileWrite {
-            about: object_ref(task),
-            operations: evict(task, why, &message, now_ms),
+            object: object_ref(task),
+            operations: evict(task, reason, &message, now_ms),
         };
         self.0
             .extend(task.agent.clone().map(|agent| (task.key.clone(), agent)));
@@ -65,7 +65,7 @@ impl PendingEvictions {
             uid: task.meta.uid.clone(),
             framework: Some(task.framework.clone()),
             warning: false,
-            reason: why.as_str(),
+            reason: reason.as_str(),
             message,
         };
         (write, record)
@@ -73,6 +73,6 @@ impl PendingEvictions {
 }
 
 /// Whether an evicted task restarts elsewhere, through its restart policy or its Mesos framework.
-pub(super) fn moves(task: &CachedTask) -> bool {
+pub(super) fn restarts_elsewhere(task: &CachedTask) -> bool {
     task.restarts || task.mesos.is_some()
 }

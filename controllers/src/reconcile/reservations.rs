@@ -21,7 +21,7 @@ mod report;
 
 mod agent_fit;
 
-use super::pending_evictions::{PendingEvictions, moves};
+use super::pending_evictions::{PendingEvictions, restarts_elsewhere};
 use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
 use crate::budgets::DisruptionBudgets;
 use crate::effect::WriteOutcome;
@@ -43,7 +43,7 @@ const RETRY_MS: u64 = 2_000;
 /// while a write is in flight, since the ledger learns of a choice only from the watch.
 #[derive(Debug, Default)]
 pub(super) struct ReservationReconciler {
-    agenda: WorkQueue<()>,
+    work_queue: WorkQueue<()>,
     /// The current second, and the number of passes in it.
     passes: (u64, usize),
     /// The ledger stamp at the last pass. While it is unchanged, no capacity has been freed.
@@ -65,7 +65,7 @@ impl Reconciler for ReservationReconciler {
             || change.alters_pool_access()
             || matches!(change, CacheChange::Reservation(_) | CacheChange::Agent(_))
         {
-            self.agenda.mark(());
+            self.work_queue.mark(());
         }
     }
 
@@ -80,16 +80,16 @@ impl Reconciler for ReservationReconciler {
                 .iter()
                 .all(|reservation| bound(reservation));
         // After a rejection, wait for the retry delay.
-        let rest_ms = self
-            .agenda
+        let resume_ms = self
+            .work_queue
             .next_ms()
             .or_else(|| self.throttled_until_ms(waiting, cache.agents.len(), now_ms));
         // The next pass sets the timer again, but may first have to wait for a response.
         let due = self.next_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
-        if due || waiting && rest_ms.is_none() {
-            self.agenda.mark(());
+        if due || waiting && resume_ms.is_none() {
+            self.work_queue.mark(());
         }
-        if !self.agenda.take(now_ms).is_empty() {
+        if !self.work_queue.take_due(now_ms).is_empty() {
             self.stamp = Some(stamp);
             self.next_ms = cache
                 .reservations
@@ -97,10 +97,13 @@ impl Reconciler for ReservationReconciler {
                 .filter_map(|reservation| expiry::next_ms(reservation, now_ms))
                 .min();
             reconcile_all(&cluster, &mut result, now_ms);
-            result.writes.iter().for_each(|_| self.agenda.sent(()));
+            result
+                .writes
+                .iter()
+                .for_each(|_| self.work_queue.write_started(()));
             self.evict_foreign_tasks(cache, &mut result, now_ms);
         }
-        let times = [self.agenda.next_ms().or(rest_ms), self.next_ms];
+        let times = [self.work_queue.next_ms().or(resume_ms), self.next_ms];
         result.wake_ms = times.into_iter().flatten().min();
         result
     }
@@ -112,9 +115,10 @@ impl Reconciler for ReservationReconciler {
             }
             return;
         }
-        self.agenda.settled(&(), outcome.is_ok(), now_ms);
+        self.work_queue
+            .write_completed(&(), outcome.is_ok(), now_ms);
         if outcome.is_ok() {
-            self.agenda.mark(());
+            self.work_queue.mark(());
         }
     }
 }
@@ -127,8 +131,8 @@ impl ReservationReconciler {
             self.passes = (second, 0);
         }
         self.passes.1 += usize::from(waiting);
-        let most = (AGENT_CHECKS_MAX / agents.max(1)).clamp(1, PASSES_MAX);
-        (self.passes.1 > most).then_some((second + 1) * 1_000)
+        let max = (AGENT_CHECKS_MAX / agents.max(1)).clamp(1, PASSES_MAX);
+        (self.passes.1 > max).then_some((second + 1) * 1_000)
     }
 
     /// Evicts other pools' tasks from exclusively reserved agents.
@@ -139,37 +143,40 @@ impl ReservationReconciler {
         now_ms: u64,
     ) {
         let mut budgets: Option<DisruptionBudgets> = None;
-        let (mut is_held_up, reservations) = (false, cache.reservations.iter());
-        for of in reservations.filter(|of| of.exclusive && of.drain && !of.meta.deleting) {
-            let agents = of.status.agents.iter();
-            let there = agents.flat_map(|agent| agent_fit::foreign_tasks(cache, of, agent));
-            for task in there.filter(|task| moves(task) && !is_stopping(task)) {
+        let (mut is_blocked, reservations) = (false, cache.reservations.iter());
+        for reservation in reservations.filter(|reservation| {
+            reservation.exclusive && reservation.drain && !reservation.meta.deleting
+        }) {
+            let agents = reservation.status.agents.iter();
+            let there =
+                agents.flat_map(|agent| agent_fit::foreign_tasks(cache, reservation, agent));
+            for task in there.filter(|task| restarts_elsewhere(task) && !is_stopping(task)) {
                 if self.evictions.contains(&task.key) {
                     continue;
                 }
-                let budgets = budgets.get_or_insert_with(|| DisruptionBudgets::of(cache));
+                let budgets = budgets.get_or_insert_with(|| DisruptionBudgets::from_cache(cache));
                 if self.evictions.is_full() || budgets.may_stop(task).is_err() {
-                    is_held_up = true;
+                    is_blocked = true;
                     continue;
                 }
                 budgets.record_eviction(task);
                 let agent = task.agent.as_deref().unwrap_or_default();
-                let why = if of.key.namespace == task.key.namespace {
+                let reason = if reservation.key.namespace == task.key.namespace {
                     format!(
                         "agent {agent} is reserved for pool {} by {}",
-                        of.pool, of.key
+                        reservation.pool, reservation.key
                     )
                 } else {
                     format!("agent {agent} is held by a reservation of another namespace")
                 };
                 let (write, record) =
                     self.evictions
-                        .request_eviction(task, EvictionCause::Moved, why, now_ms);
+                        .request_eviction(task, EvictionCause::Moved, reason, now_ms);
                 result.writes.push(write);
                 result.records.push(record);
             }
         }
-        if is_held_up {
+        if is_blocked {
             let retry_ms = now_ms.saturating_add(RETRY_MS);
             self.next_ms = Some(self.next_ms.map_or(retry_ms, |at_ms| at_ms.min(retry_ms)));
         }
@@ -184,30 +191,30 @@ fn reconcile_all(cluster: &ReconcileContext<'_>, result: &mut ReconcileResult, n
     let excessive = cache
         .reservations
         .iter()
-        .filter(|of| choice::holds_too_much(cluster, of));
-    if let Some(of) = excessive.max_by_key(|of| of.meta.version) {
-        let status = choice::bind(cluster, of, now_ms);
-        if status.agents != of.status.agents {
-            result.records.extend(report::records(of, &status));
-            result.writes.push(report::write(of, &status));
+        .filter(|reservation| choice::holds_too_much(cluster, reservation));
+    if let Some(reservation) = excessive.max_by_key(|reservation| reservation.meta.version) {
+        let status = choice::compute_status(cluster, reservation, now_ms);
+        if status.agents != reservation.status.agents {
+            result.records.extend(report::events(reservation, &status));
+            result.writes.push(report::write(reservation, &status));
             return;
         }
     }
-    for of in cache.reservations.iter().filter(|r| !r.meta.deleting) {
-        if let Some((write, record)) = expiry::end(of, now_ms) {
+    for reservation in cache.reservations.iter().filter(|r| !r.meta.deleting) {
+        if let Some((write, record)) = expiry::delete_if_expired(reservation, now_ms) {
             result.writes.push(write);
             result.records.push(record);
             continue;
         }
-        let status = choice::bind(cluster, of, now_ms);
-        if status == of.status {
+        let status = choice::compute_status(cluster, reservation, now_ms);
+        if status == reservation.status {
             continue;
         }
-        result.records.extend(report::records(of, &status));
-        result.writes.push(report::write(of, &status));
+        result.records.extend(report::events(reservation, &status));
+        result.writes.push(report::write(reservation, &status));
         // The ledger does not have this choice yet, so the next reservation must wait for a later
         // pass.
-        if status.agents != of.status.agents {
+        if status.agents != reservation.status.agents {
             break;
         }
     }

@@ -24,7 +24,7 @@ pub(crate) struct RestoreGate {
     /// The agents that placement waits for.
     awaited: Vec<ObjectName>,
     /// Whether placement has resumed. This leader never suspends it again.
-    is_over: bool,
+    has_resumed: bool,
 }
 
 impl RestoreGate {
@@ -36,25 +36,26 @@ impl RestoreGate {
             cluster: None,
             until_ms: None,
             awaited: Vec::new(),
-            is_over: false,
+            has_resumed: false,
         }
     }
 
     /// Records the cluster id from a heartbeat report.
-    pub(crate) fn observe_heartbeats(&mut self, beats: &HeartbeatAges) {
-        self.cluster.get_or_insert_with(|| beats.cluster.clone());
+    pub(crate) fn observe_heartbeats(&mut self, heartbeats: &HeartbeatAges) {
+        self.cluster
+            .get_or_insert_with(|| heartbeats.cluster.clone());
     }
 
     /// Updates the set of awaited agents. Every kind must have been listed.
     pub(crate) fn update(&mut self, cache: &ObjectCache, now_ms: u64) {
-        if self.is_over {
+        if self.has_resumed {
             return;
         }
         let until_ms = now_ms.saturating_add(self.timeout_ms);
         let until_ms = *self.until_ms.get_or_insert(until_ms);
         let awaited = cache.agents.iter().filter(|agent| self.awaits(agent));
         self.awaited = awaited.map(|agent| agent.name.clone()).collect();
-        self.is_over = self.awaited.is_empty() || now_ms >= until_ms;
+        self.has_resumed = self.awaited.is_empty() || now_ms >= until_ms;
     }
 
     /// Whether the agent last reported its runs to a different cluster. Assumed so while this
@@ -72,7 +73,7 @@ impl RestoreGate {
     /// Returns the deadline while placement is suspended.
     #[must_use]
     pub(crate) fn until_ms(&self) -> Option<u64> {
-        self.until_ms.filter(|_| !self.is_over)
+        self.until_ms.filter(|_| !self.has_resumed)
     }
 
     /// Returns why placement is suspended, or `None` if it is not.
@@ -105,7 +106,7 @@ impl RestoreGate {
             summary: detail,
             waits_for: Some(format!(
                 "their reports, until {} at the latest",
-                ops::time(until_ms)
+                ops::format_time(until_ms)
             )),
             refusals: vec![refused],
         })
@@ -139,7 +140,7 @@ mod tests {
         cache
     }
 
-    fn named(cluster: &str) -> HeartbeatAges {
+    fn heartbeats(cluster: &str) -> HeartbeatAges {
         HeartbeatAges {
             cluster: cluster.to_owned(),
             ..HeartbeatAges::default()
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn only_agents_of_another_cluster_that_are_heard_from_are_awaited() {
+    fn only_ready_agents_of_another_cluster_are_awaited() {
         use AgentPhase::{Ready, Registering, Unreachable};
         let table: [(&[Known], Option<&str>, bool); 9] = [
             (&[], None, false),
@@ -163,7 +164,7 @@ mod tests {
         for (agents, cluster, waits) in table {
             let mut restored = RestoreGate::new(5_000);
             if let Some(cluster) = cluster {
-                restored.observe_heartbeats(&named(cluster));
+                restored.observe_heartbeats(&heartbeats(cluster));
             }
             restored.update(&cache(agents), 1_000);
             assert_eq!(
@@ -175,13 +176,13 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_has_an_end_and_does_not_begin_again() {
+    fn gate_times_out_and_never_suspends_again() {
         let strange = cache(&[(AgentPhase::Ready, Some("1"))]);
         let mut restored = RestoreGate::new(5_000);
-        restored.observe_heartbeats(&named("2"));
+        restored.observe_heartbeats(&heartbeats("2"));
         restored.update(&strange, 1_000);
-        let why = restored.obstacle().unwrap();
-        assert!(why.summary.contains("n0"), "{why:?}");
+        let reason = restored.obstacle().unwrap();
+        assert!(reason.summary.contains("n0"), "{reason:?}");
         restored.update(&strange, 5_999);
         assert_eq!(restored.until_ms(), Some(6_000));
         restored.update(&strange, 6_000);

@@ -17,7 +17,7 @@
 use std::sync::Arc;
 
 use manifests::kinds::AgentPhase;
-use manifests::lifecycle::{TaskState, outcome};
+use manifests::lifecycle::{TaskState, terminal_conditions};
 use serde_json::{Value, json};
 
 use super::lost::unreachable_message;
@@ -30,12 +30,12 @@ use crate::ops;
 
 /// A returning agent may report its tasks before its heartbeat is observed. The report is kept
 /// unless the agent is still unreachable after this delay of several heartbeats.
-const RETURN_MS: u64 = 20_000;
+const RETURN_GRACE_MS: u64 = 20_000;
 
 /// Reconciles tasks whose agent is unreachable or deleted.
 #[derive(Debug)]
 pub(super) struct StrandedTaskReconciler {
-    agenda: WorkQueue<ObjectKey>,
+    work_queue: WorkQueue<ObjectKey>,
     /// Tasks that an agent reported while it was marked Unreachable.
     reported: WorkQueue<ObjectKey>,
 }
@@ -43,8 +43,8 @@ pub(super) struct StrandedTaskReconciler {
 impl Default for StrandedTaskReconciler {
     fn default() -> Self {
         Self {
-            agenda: WorkQueue::default(),
-            reported: WorkQueue::with_retry_delay(RETURN_MS),
+            work_queue: WorkQueue::default(),
+            reported: WorkQueue::with_retry_delay(RETURN_GRACE_MS),
         }
     }
 }
@@ -56,10 +56,10 @@ impl Reconciler for StrandedTaskReconciler {
             // A returning agent may register before its heartbeat is observed. Its tasks were
             // already marked when it became unreachable.
             let known = delta.old.as_deref().is_some_and(lost);
-            let turned = |agent: &CachedAgent| lost(agent) && !known;
-            if delta.new.as_deref().is_none_or(turned) {
+            let changed = |agent: &CachedAgent| lost(agent) && !known;
+            if delta.new.as_deref().is_none_or(changed) {
                 let tasks = cache.tasks_on(&delta.latest().name);
-                tasks.for_each(|task| self.agenda.mark(task.key.clone()));
+                tasks.for_each(|task| self.work_queue.mark(task.key.clone()));
             }
         } else if let CacheChange::Task(delta) = change
             && let Some(task) = &delta.new
@@ -69,9 +69,10 @@ impl Reconciler for StrandedTaskReconciler {
             match agent_state(cache, task) {
                 TaskAgentState::Reachable => {}
                 TaskAgentState::Unreachable(_) if task.state == TaskState::Unreachable => {
-                    let other = |old: &Arc<CachedTask>| old.lost_timeout != task.lost_timeout;
-                    if is_held(task) || delta.old.as_ref().is_some_and(other) {
-                        self.agenda.mark(task.key.clone());
+                    let other =
+                        |old: &Arc<CachedTask>| old.unreachable_timeout != task.unreachable_timeout;
+                    if awaits_agent_finalizer(task) || delta.old.as_ref().is_some_and(other) {
+                        self.work_queue.mark(task.key.clone());
                     }
                 }
                 // The task was already marked when its agent became unreachable, so this change is
@@ -81,7 +82,7 @@ impl Reconciler for StrandedTaskReconciler {
                 }
                 // The agent may just not be listed yet; `reconcile` looks it up again.
                 TaskAgentState::Unreachable(_) | TaskAgentState::Gone => {
-                    self.agenda.mark(task.key.clone())
+                    self.work_queue.mark(task.key.clone())
                 }
             }
         }
@@ -89,26 +90,29 @@ impl Reconciler for StrandedTaskReconciler {
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        for key in self.reported.take(now_ms) {
-            self.agenda.mark(key);
+        for key in self.reported.take_due(now_ms) {
+            self.work_queue.mark(key);
         }
-        for key in self.agenda.take(now_ms) {
+        for key in self.work_queue.take_due(now_ms) {
             let Some(task) = cluster.cache.tasks.get(&key) else {
                 continue;
             };
-            if let Some(write) = write(cluster.cache, task, now_ms) {
-                result.records.extend(records(cluster.cache, task));
+            if let Some(write) = task_write(cluster.cache, task, now_ms) {
+                result
+                    .records
+                    .extend(deletion_warnings(cluster.cache, task));
                 result.writes.push(write);
-                self.agenda.sent(key);
+                self.work_queue.write_started(key);
             }
         }
-        let times = [self.agenda.next_ms(), self.reported.next_ms()];
+        let times = [self.work_queue.next_ms(), self.reported.next_ms()];
         result.wake_ms = times.into_iter().flatten().min();
         result
     }
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
-        self.agenda.settled(&about.key, outcome.is_ok(), now_ms);
+        self.work_queue
+            .write_completed(&about.key, outcome.is_ok(), now_ms);
     }
 }
 
@@ -134,24 +138,26 @@ fn agent_state<'a>(cache: &'a ObjectCache, task: &CachedTask) -> TaskAgentState<
 }
 
 /// Whether the task's deletion is waiting for its agent's finalizer.
-fn is_held(task: &CachedTask) -> bool {
+fn awaits_agent_finalizer(task: &CachedTask) -> bool {
     task.meta.deleting && task.meta.finalizers.iter().any(|f| f == AGENT_FINALIZER)
 }
 
-fn write(cache: &ObjectCache, task: &Arc<CachedTask>, now_ms: u64) -> Option<ReconcileWrite> {
+fn task_write(cache: &ObjectCache, task: &Arc<CachedTask>, now_ms: u64) -> Option<ReconcileWrite> {
     if !task.is_active() {
         return None;
     }
     let status = match agent_state(cache, task) {
         TaskAgentState::Reachable => return None,
-        TaskAgentState::Unreachable(_) if task.state == TaskState::Unreachable && is_held(task) => {
+        TaskAgentState::Unreachable(_)
+            if task.state == TaskState::Unreachable && awaits_agent_finalizer(task) =>
+        {
             return Some(ReconcileWrite {
-                about: object_ref(&**task),
+                object: object_ref(&**task),
                 operations: vec![remove_agent_finalizer(task)],
             });
         }
         TaskAgentState::Unreachable(agent) => unreachable_status(cache, agent, task)?,
-        TaskAgentState::Gone => gone(task.agent.as_deref().unwrap_or_default(), now_ms),
+        TaskAgentState::Gone => gone_status(task.agent.as_deref().unwrap_or_default(), now_ms),
     };
     Some(ReconcileWrite::status_if_unchanged(&**task, &status))
 }
@@ -177,7 +183,7 @@ fn unreachable_status(
 
 /// Returns the final status for a task whose agent an operator deleted. It does not count as
 /// success.
-fn gone(agent: &str, now_ms: u64) -> Value {
+fn gone_status(agent: &str, now_ms: u64) -> Value {
     const REASON: &str = "AgentRemoved";
     let state = TaskState::GoneByOperator;
     let message = format!("agent {agent} was removed by an operator");
@@ -186,20 +192,20 @@ fn gone(agent: &str, now_ms: u64) -> Value {
         "source": "Controller",
         "reason": REASON,
         "message": message,
-        "finishedAt": ops::micro_time(now_ms),
-        "conditions": outcome(state, Some(REASON), Some(&message), Some(&ops::moment(now_ms))),
+        "finishedAt": ops::format_micro_time(now_ms),
+        "conditions": terminal_conditions(state, Some(REASON), Some(&message), Some(&ops::condition_time(now_ms))),
     })
 }
 
 /// Returns warnings that a deleted task may still be running: one on the task, and one on its
 /// agent, which outlives it.
-fn records(cache: &ObjectCache, task: &CachedTask) -> Vec<EventRecord> {
+fn deletion_warnings(cache: &ObjectCache, task: &CachedTask) -> Vec<EventRecord> {
     let agent = task.agent.as_ref().and_then(|name| cache.agents.get(name));
     let lost = |agent: &&Arc<CachedAgent>| agent.phase == AgentPhase::Unreachable;
     let Some(agent) = agent.filter(lost) else {
         return Vec::new();
     };
-    if !is_held(task) || task.state != TaskState::Unreachable {
+    if !awaits_agent_finalizer(task) || task.state != TaskState::Unreachable {
         return Vec::new();
     }
     let (name, key) = (&agent.name, &task.key);

@@ -17,7 +17,7 @@ use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 /// Reconciles tasks that are terminated, killed, terminating, or in an overlong backoff.
 #[derive(Debug, Default)]
 pub(super) struct TaskReconciler {
-    agenda: WorkQueue<ObjectKey>,
+    work_queue: WorkQueue<ObjectKey>,
 }
 
 impl Reconciler for TaskReconciler {
@@ -27,15 +27,15 @@ impl Reconciler for TaskReconciler {
             && (task.state.is_terminal()
                 || task.killed
                 || task.meta.deleting
-                || task.overlong_ms.is_some())
+                || task.capped_backoff_end_ms.is_some())
         {
-            self.agenda.mark(task.key.clone());
+            self.work_queue.mark(task.key.clone());
         }
     }
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        for key in self.agenda.take(now_ms) {
+        for key in self.work_queue.take_due(now_ms) {
             let Some(task) = cluster.cache.tasks.get(&key) else {
                 continue;
             };
@@ -44,16 +44,17 @@ impl Reconciler for TaskReconciler {
                 .or_else(|| evicted::report_eviction(task))
                 .or_else(|| backoff::shorten(task, now_ms));
             if let Some(operations) = needs {
-                let about = object_ref(&**task);
-                result.writes.push(ReconcileWrite { about, operations });
-                self.agenda.sent(key);
+                let object = object_ref(&**task);
+                result.writes.push(ReconcileWrite { object, operations });
+                self.work_queue.write_started(key);
             }
         }
-        result.wake_ms = self.agenda.next_ms();
+        result.wake_ms = self.work_queue.next_ms();
         result
     }
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
-        self.agenda.settled(&about.key, outcome.is_ok(), now_ms);
+        self.work_queue
+            .write_completed(&about.key, outcome.is_ok(), now_ms);
     }
 }

@@ -26,7 +26,7 @@ impl<R: Reconciler> ReconcilerFixture<R> {
     }
 
     /// Delivers a watch event for an object of this resource, in `default` if it is namespaced.
-    pub(super) fn see(&mut self, plural: &str, name: &str, mut object: Value) {
+    pub(super) fn observe(&mut self, plural: &str, name: &str, mut object: Value) {
         object["metadata"]["name"] = name.into();
         let resource_type = RESOURCE_TYPES
             .iter()
@@ -46,23 +46,23 @@ impl<R: Reconciler> ReconcilerFixture<R> {
         let cluster = ReconcileContext {
             cache: &self.cache,
             ledger: &mut Ledger::default(),
-            usage: &Shares::default(),
+            shares: &Shares::default(),
             filters: &DeclineFilters::default(),
         };
         self.reconciler.reconcile(cluster, self.now_ms)
     }
 
     /// Runs the reconciler and rejects its writes. Returns how many there were.
-    pub(super) fn refused(&mut self, code: u16, message: &str) -> usize {
+    pub(super) fn reject_writes(&mut self, code: u16, message: &str) -> usize {
         let writes = self.reconcile().writes;
         for write in &writes {
-            let refusal = WriteRejection {
+            let rejection = WriteRejection {
                 code,
                 message: message.to_owned(),
-                at: None,
+                operation_index: None,
             };
             self.reconciler
-                .on_write_result(&write.about, &Err(refusal), self.now_ms);
+                .on_write_result(&write.object, &Err(rejection), self.now_ms);
         }
         writes.len()
     }
@@ -73,7 +73,7 @@ impl<R: Reconciler> ReconcilerFixture<R> {
         for write in &writes {
             let outcome = Ok(Vec::new());
             self.reconciler
-                .on_write_result(&write.about, &outcome, self.now_ms);
+                .on_write_result(&write.object, &outcome, self.now_ms);
         }
         let operations = writes.into_iter().flat_map(|write| write.operations);
         operations.map(|operation| operation.body).collect()
@@ -82,12 +82,12 @@ impl<R: Reconciler> ReconcilerFixture<R> {
 
 #[test]
 fn a_change_during_a_write_is_reconciled_after_the_response() {
-    let mut rig = ReconcilerFixture::new(groups::GroupReconciler::default());
+    let mut fixture = ReconcilerFixture::new(groups::GroupReconciler::default());
     let member = json!({ "name": "a", "spec": { "framework": "f", "command": ["true"] } });
     let meta = json!({ "uid": "uid-g" });
     let group = json!({ "metadata": meta, "spec": { "framework": "f", "tasks": [member] } });
-    rig.see("taskgroups", "g", group);
-    let made = rig.reconcile().writes;
+    fixture.observe("taskgroups", "g", group);
+    let made = fixture.reconcile().writes;
     assert_eq!(made.len(), 1);
     let task = |state: &str| {
         let spec = json!({ "framework": "f", "group": "g", "agent": "n1", "command": ["true"] });
@@ -97,15 +97,16 @@ fn a_change_during_a_write_is_reconciled_after_the_response() {
         let meta = json!({ "ownerReferences": [owner] });
         json!({ "metadata": meta, "spec": spec, "status": { "state": state } })
     };
-    rig.see("tasks", "g-a", task("Running"));
+    fixture.observe("tasks", "g-a", task("Running"));
     assert_eq!(
-        rig.reconcile().writes,
+        fixture.reconcile().writes,
         [],
         "the members are still being made"
     );
-    rig.reconciler
-        .on_write_result(&made[0].about, &Ok(Vec::new()), 0);
-    let status = &rig.writes()[0]["status"];
+    fixture
+        .reconciler
+        .on_write_result(&made[0].object, &Ok(Vec::new()), 0);
+    let status = &fixture.writes()[0]["status"];
     assert_eq!(
         (&status["phase"], &status["running"]),
         (&json!("Running"), &json!(1))
@@ -113,32 +114,34 @@ fn a_change_during_a_write_is_reconciled_after_the_response() {
 }
 
 #[test]
-fn a_namespace_that_still_holds_something_is_emptied_again() {
-    let mut rig = ReconcilerFixture::new(namespaces::NamespaceReconciler::default());
+fn non_empty_namespace_is_purged_again() {
+    let mut fixture = ReconcilerFixture::new(namespaces::NamespaceReconciler::default());
     let going = json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } });
-    rig.see("namespaces", "n", going);
+    fixture.observe("namespaces", "n", going);
     assert_eq!(
-        rig.reconcile().effects,
+        fixture.reconcile().effects,
         [Effect::PurgeNamespace("n".to_owned())]
     );
-    assert_eq!(rig.reconcile().effects, []);
+    assert_eq!(fixture.reconcile().effects, []);
     let left = NamespaceContents {
         failures: vec!["configmaps: not today".to_owned()],
         ..NamespaceContents::default()
     };
     let left = Event::NamespacePurged("n".to_owned(), left);
-    rig.reconciler.handle_event(&left, &rig.cache, rig.now_ms);
-    let reported = rig.reconcile();
+    fixture
+        .reconciler
+        .handle_event(&left, &fixture.cache, fixture.now_ms);
+    let reported = fixture.reconcile();
     assert_eq!(
         reported.writes.len(),
         1,
         "the conditions say what is in the way"
     );
     let wake_ms = reported.wake_ms.unwrap();
-    assert_eq!(rig.reconcile().effects, []);
-    rig.now_ms = wake_ms;
+    assert_eq!(fixture.reconcile().effects, []);
+    fixture.now_ms = wake_ms;
     assert_eq!(
-        rig.reconcile().effects,
+        fixture.reconcile().effects,
         [Effect::PurgeNamespace("n".to_owned())]
     );
 }

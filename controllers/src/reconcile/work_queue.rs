@@ -15,7 +15,7 @@ pub(crate) struct WorkQueue<T> {
     marked: BTreeSet<T>,
     /// Number of in-flight writes per object.
     in_flight: BTreeMap<T, usize>,
-    later: BTreeSet<(u64, T)>,
+    delayed: BTreeSet<(u64, T)>,
     retry_delay_ms: u64,
 }
 
@@ -32,25 +32,26 @@ impl<T: Ord + Clone> WorkQueue<T> {
         Self {
             marked: BTreeSet::new(),
             in_flight: BTreeMap::new(),
-            later: BTreeSet::new(),
+            delayed: BTreeSet::new(),
             retry_delay_ms,
         }
     }
 
     /// Marks an object for reconciliation.
-    pub(crate) fn mark(&mut self, it: T) {
-        self.marked.insert(it);
+    pub(crate) fn mark(&mut self, key: T) {
+        self.marked.insert(key);
     }
 
     /// Marks an object for reconciliation after the retry delay.
-    pub(crate) fn postpone(&mut self, it: T, now_ms: u64) {
-        self.later.insert((now_ms + self.retry_delay_ms, it));
+    pub(crate) fn postpone(&mut self, key: T, now_ms: u64) {
+        self.delayed.insert((now_ms + self.retry_delay_ms, key));
     }
 
     /// Removes and returns the objects that are due.
-    pub(crate) fn take(&mut self, now_ms: u64) -> BTreeSet<T> {
-        while self.later.first().is_some_and(|(at, _)| *at <= now_ms) {
-            self.marked.extend(self.later.pop_first().map(|(_, it)| it));
+    pub(crate) fn take_due(&mut self, now_ms: u64) -> BTreeSet<T> {
+        while self.delayed.first().is_some_and(|(at, _)| *at <= now_ms) {
+            self.marked
+                .extend(self.delayed.pop_first().map(|(_, key)| key));
         }
         let marked = std::mem::take(&mut self.marked);
         if self.in_flight.is_empty() {
@@ -58,33 +59,33 @@ impl<T: Ord + Clone> WorkQueue<T> {
         }
         let (held, free) = marked
             .into_iter()
-            .partition(|it| self.in_flight.contains_key(it));
+            .partition(|key| self.in_flight.contains_key(key));
         self.marked = held;
         free
     }
 
     /// Records that a write for the object is in flight.
-    pub(crate) fn sent(&mut self, it: T) {
-        *self.in_flight.entry(it).or_default() += 1;
+    pub(crate) fn write_started(&mut self, key: T) {
+        *self.in_flight.entry(key).or_default() += 1;
     }
 
     /// Records that a write for the object completed. Schedules a retry unless it `succeeded`.
-    pub(crate) fn settled(&mut self, it: &T, succeeded: bool, now_ms: u64) {
-        if let Some(count) = self.in_flight.get_mut(it) {
+    pub(crate) fn write_completed(&mut self, key: &T, succeeded: bool, now_ms: u64) {
+        if let Some(count) = self.in_flight.get_mut(key) {
             *count -= 1;
             if *count == 0 {
-                self.in_flight.remove(it);
+                self.in_flight.remove(key);
             }
         }
         if !succeeded {
-            self.postpone(it.clone(), now_ms);
+            self.postpone(key.clone(), now_ms);
         }
     }
 
     /// Returns when the next delayed object is due.
     #[must_use]
     pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.later.first().map(|(at, _)| *at)
+        self.delayed.first().map(|(at, _)| *at)
     }
 }
 
@@ -94,27 +95,27 @@ mod tests {
 
     #[test]
     fn an_object_marked_during_a_write_waits_for_the_response() {
-        let mut agenda = WorkQueue::default();
-        agenda.mark("a");
-        agenda.mark("b");
-        assert_eq!(agenda.take(0).len(), 2);
-        agenda.sent("a");
-        agenda.mark("a");
-        agenda.mark("b");
-        assert_eq!(agenda.take(0), ["b"].into());
-        assert_eq!(agenda.take(0), [].into());
-        agenda.settled(&"a", true, 0);
-        assert_eq!(agenda.take(0), ["a"].into());
+        let mut work_queue = WorkQueue::default();
+        work_queue.mark("a");
+        work_queue.mark("b");
+        assert_eq!(work_queue.take_due(0).len(), 2);
+        work_queue.write_started("a");
+        work_queue.mark("a");
+        work_queue.mark("b");
+        assert_eq!(work_queue.take_due(0), ["b"].into());
+        assert_eq!(work_queue.take_due(0), [].into());
+        work_queue.write_completed(&"a", true, 0);
+        assert_eq!(work_queue.take_due(0), ["a"].into());
     }
 
     #[test]
-    fn what_was_refused_is_looked_at_again_after_a_retry_delay() {
-        let mut agenda = WorkQueue::default();
-        agenda.sent("a");
-        agenda.settled(&"a", false, 5);
-        assert_eq!(agenda.next_ms(), Some(5 + RETRY_DELAY_MS));
-        assert_eq!(agenda.take(4 + RETRY_DELAY_MS), [].into());
-        assert_eq!(agenda.take(5 + RETRY_DELAY_MS), ["a"].into());
-        assert_eq!(agenda.next_ms(), None);
+    fn rejected_write_is_retried_after_the_delay() {
+        let mut work_queue = WorkQueue::default();
+        work_queue.write_started("a");
+        work_queue.write_completed(&"a", false, 5);
+        assert_eq!(work_queue.next_ms(), Some(5 + RETRY_DELAY_MS));
+        assert_eq!(work_queue.take_due(4 + RETRY_DELAY_MS), [].into());
+        assert_eq!(work_queue.take_due(5 + RETRY_DELAY_MS), ["a"].into());
+        assert_eq!(work_queue.next_ms(), None);
     }
 }

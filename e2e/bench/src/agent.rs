@@ -6,7 +6,7 @@ mod supervisor;
 
 use std::path::{Path, PathBuf};
 
-use harness::measurement::{Measurement, PerfTarget, milliseconds, number, percentile};
+use harness::measurement::{Measurement, PerfTarget, milliseconds, percentile, to_f64};
 use harness::{
     ClusterConfig, TestCluster, TestResult, command, error, host, objects, process, wait,
 };
@@ -55,7 +55,7 @@ struct BenchImage {
 /// Fails if a measured operation fails.
 pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
     let dir = tempfile::tempdir()?;
-    let image = make_image(dir.path()).await?;
+    let image = build_image(dir.path()).await?;
     let mut measurements = Vec::new();
     let mut crun = None;
     for runtime in runtime::ALL
@@ -67,16 +67,16 @@ pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
         let name = format!("{runtime}: containers per second, four at a time");
         measurements.push(Measurement::new(name, rate, "/s", PerfTarget::None));
     }
-    let bar = crun.map_or(PerfTarget::None, |rate| {
+    let target = crun.map_or(PerfTarget::None, |rate| {
         PerfTarget::AtLeast((2.0 * rate).ceil())
     });
     // Ample capacity, so that only the agent limits the rate.
-    let plan = ClusterConfig::new(options.replicas, 1)
+    let config = ClusterConfig::new(options.replicas, 1)
         .resources("cpus=100000;mem=100Ti;disk=100Ti;ports=[31000-32000]");
-    let cluster = TestCluster::start(plan).await?;
-    tokio::time::sleep(super::memory::SETTLE).await;
+    let cluster = TestCluster::start(config).await?;
+    tokio::time::sleep(super::memory::SETTLE_TIME).await;
     let kib = process::memory_kib(cluster.pid("a1")?, "VmRSS")?;
-    let idle = number(usize::try_from(kib)?) * 1_024.0 / 1_000_000.0;
+    let idle = to_f64(usize::try_from(kib)?) * 1_024.0 / 1_000_000.0;
     measurements.push(Measurement::new(
         "idle agent, resident",
         idle,
@@ -85,10 +85,10 @@ pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
     ));
     let client = cluster.client(&cluster.leader().await?).await?;
     objects::create_tenant(&client, "bench", 1.0).await?;
-    let own = supervisor::private_mb(&client).await?;
+    let supervisor_mb = supervisor::private_mb(&client).await?;
     measurements.push(Measurement::new(
         "supervisor, private memory",
-        own,
+        supervisor_mb,
         "MB",
         PerfTarget::AtMost(1.0),
     ));
@@ -97,20 +97,20 @@ pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
         image: None,
         running_ms: 15.0,
     };
-    let packed = TaskWorkload {
+    let with_image = TaskWorkload {
         name: "image",
         image: Some(image.name),
         running_ms: 40.0,
     };
-    for kind in [plain, packed] {
-        measurements.extend(kind.measure(&client, options, bar).await?);
+    for kind in [plain, with_image] {
+        measurements.extend(kind.measure(&client, options, target).await?);
     }
     cluster.finish();
     Ok(measurements)
 }
 
-async fn make_image(dir: &Path) -> TestResult<BenchImage> {
-    let script = host::repository().join("e2e/image.sh");
+async fn build_image(dir: &Path) -> TestResult<BenchImage> {
+    let script = host::repository_root().join("e2e/image.sh");
     let (layout, root) = (dir.join("layout"), dir.join("root"));
     let (layout, unpacked) = (layout.display().to_string(), root.display().to_string());
     let made = command::run(&script, &[&layout, &unpacked], &[], dir, "").await?;
@@ -128,10 +128,10 @@ struct TaskWorkload {
 }
 
 impl TaskWorkload {
-    fn task(&self, what: &str, number: usize, words: &[&str]) -> Task {
-        let name = format!("{}-{what}-{number:05}", self.name);
+    fn task(&self, phase: &str, number: usize, args: &[&str]) -> Task {
+        let name = format!("{}-{phase}-{number:05}", self.name);
         let mut task = objects::task(&name, "bench", "", "1");
-        task.spec.command = words.iter().map(|word| (*word).to_owned()).collect();
+        task.spec.command = args.iter().map(|word| (*word).to_owned()).collect();
         task.spec.image.clone_from(&self.image);
         // A node that starts many containers from one image has the image cached.
         task.spec.image_pull_policy = self.image.as_ref().map(|_| "IfNotPresent".to_owned());
@@ -142,16 +142,16 @@ impl TaskWorkload {
         &self,
         client: &Client,
         options: &Options,
-        bar: PerfTarget,
+        target: PerfTarget,
     ) -> TestResult<Vec<Measurement>> {
         let name = self.name;
         // Warm-up: the first task unpacks the image.
         objects::create(client, &self.task("first", 0, &["/bin/true"])).await?;
-        self.all_finished(client, "first", 1).await?;
+        self.wait_all_finished(client, "first", 1).await?;
         let single = |number| self.task("single", number, &["/bin/sleep", "1"]);
         let samples = latency::sample(client, (0..options.singles).map(single)).await?;
         let ms = |percent| milliseconds(percentile(&samples, percent));
-        let rate = self.launches(client, options.launches).await?;
+        let rate = self.launch_rate(client, options.launches).await?;
         let median = PerfTarget::AtMost(self.running_ms);
         Ok(vec![
             Measurement::new(
@@ -166,13 +166,13 @@ impl TaskWorkload {
                 "ms",
                 PerfTarget::None,
             ),
-            Measurement::new(format!("{name}: tasks run per second"), rate, "/s", bar),
+            Measurement::new(format!("{name}: tasks run per second"), rate, "/s", target),
         ])
     }
 
     /// Returns how many tasks per second are bound, started, finished and reported after the agent
     /// is uncordoned.
-    async fn launches(&self, client: &Client, count: usize) -> TestResult<f64> {
+    async fn launch_rate(&self, client: &Client, count: usize) -> TestResult<f64> {
         binding::cordon(client, true).await?;
         for first in (0..count).step_by(binding::BATCH) {
             let numbers = first..count.min(first + binding::BATCH);
@@ -181,21 +181,21 @@ impl TaskWorkload {
         }
         let opened = Timestamp::now();
         binding::cordon(client, false).await?;
-        let last = self.all_finished(client, "many", count).await?;
+        let last = self.wait_all_finished(client, "many", count).await?;
         // The 1 ms floor guards against a clock step.
-        Ok(number(count) / last.duration_since(opened).as_secs_f64().max(0.001))
+        Ok(to_f64(count) / last.duration_since(opened).as_secs_f64().max(0.001))
     }
 
     /// Waits until the tasks have finished and returns the latest finish time.
-    async fn all_finished(
+    async fn wait_all_finished(
         &self,
         client: &Client,
-        what: &str,
+        phase: &str,
         count: usize,
     ) -> TestResult<Timestamp> {
-        let prefix = format!("{}-{what}-", self.name);
+        let prefix = format!("{}-{phase}-", self.name);
         let waited = format!("{count} tasks {prefix}* to finish");
-        let ends = wait::until(&waited, binding::DONE_MAX, async || {
+        let ends = wait::until(&waited, binding::BACKLOG_TIMEOUT, async || {
             let mut tasks = objects::list_tasks(client).await?;
             tasks.retain(|task| task.name_any().starts_with(&prefix));
             let is_over = |task: &&Task| objects::state(task).is_terminal();

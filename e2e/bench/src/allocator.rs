@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rounds_are_read_as_they_are_written() {
+    fn round_parse_and_display_round_trip() {
         for (text, round) in [
             ("1000x5000", Some(BindingRound::new(1_000, 5_000))),
             ("0x5", None),

@@ -34,7 +34,7 @@ pub type ApiResults = BTreeMap<&'static str, f64>;
 pub type BenchProgress<'a> = &'a mut dyn FnMut(&str);
 
 /// The replica counts to compare, one table column each.
-pub const SIZES: [usize; 2] = [1, 3];
+pub const REPLICA_COUNTS: [usize; 2] = [1, 3];
 
 /// A part of the benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -76,7 +76,7 @@ pub struct Options {
     /// Number of full lists. The median is reported.
     pub lists: usize,
     /// Numbers of watchers and events for each fan-out measurement.
-    pub fans: [(usize, usize); 2],
+    pub fan_outs: [(usize, usize); 2],
     /// Number of agents, each watching its own tasks.
     pub agents: usize,
     /// Numbers of connections that those watches share, one run each. Real agents use one
@@ -103,7 +103,7 @@ impl Default for Options {
             objects: 22_000,
             requests: 30_000,
             lists: 7,
-            fans: [(100, 1_000), (1_000, 300)],
+            fan_outs: [(100, 1_000), (1_000, 300)],
             agents: 10_000,
             agent_connections: vec![10_000, 32],
             updates_per_s: 2_000,
@@ -114,7 +114,7 @@ impl Default for Options {
 }
 
 impl Options {
-    fn has(&self, part: ApiBenchPart) -> bool {
+    fn has_part(&self, part: ApiBenchPart) -> bool {
         self.parts.contains(&part)
     }
 }
@@ -123,8 +123,8 @@ impl Options {
 ///
 /// # Errors
 /// Fails on a disk or network error.
-pub async fn limits(options: &Options) -> TestResult<ApiResults> {
-    if options.has(ApiBenchPart::Limits) {
+pub async fn measure_limits(options: &Options) -> TestResult<ApiResults> {
+    if options.has_part(ApiBenchPart::Limits) {
         limits::measure(options).await
     } else {
         Ok(ApiResults::new())
@@ -141,23 +141,23 @@ pub async fn measure(
     progress: BenchProgress<'_>,
 ) -> TestResult<ApiResults> {
     let mut measurements = ApiResults::new();
-    if options.has(ApiBenchPart::Objects) || options.has(ApiBenchPart::Fan) {
-        let (cluster, bench) = ApiUnderTest::of_cluster(options, replicas).await?;
-        if options.has(ApiBenchPart::Objects) {
-            measurements.extend(objects::measure(&bench, options, progress).await?);
+    if options.has_part(ApiBenchPart::Objects) || options.has_part(ApiBenchPart::Fan) {
+        let (cluster, api) = ApiUnderTest::start_cluster(options, replicas).await?;
+        if options.has_part(ApiBenchPart::Objects) {
+            measurements.extend(objects::measure(&api, options, progress).await?);
         }
-        if options.has(ApiBenchPart::Fan) {
-            fan_out::measure(&bench, options, &mut measurements, progress).await?;
+        if options.has_part(ApiBenchPart::Fan) {
+            fan_out::measure(&api, options, &mut measurements, progress).await?;
         }
         cluster.finish();
     }
-    if options.has(ApiBenchPart::Agents) {
+    if options.has_part(ApiBenchPart::Agents) {
         for &connections in &options.agent_connections {
             // Use a new cluster each time: reuse of freed memory would hide the growth.
-            let (cluster, bench) = ApiUnderTest::of_cluster(options, replicas).await?;
+            let (cluster, api) = ApiUnderTest::start_cluster(options, replicas).await?;
             let endpoints = all_endpoints(&cluster);
             let measured =
-                agents::measure(&bench, &endpoints, options, connections, progress).await?;
+                agents::measure(&api, &endpoints, options, connections, progress).await?;
             cluster.finish();
             measurements.extend(measured);
         }
@@ -170,17 +170,17 @@ pub async fn measure(
 /// # Errors
 /// Fails if a measured operation fails.
 pub async fn measure_kube(
-    programs: &KubeBinaries,
+    binaries: &KubeBinaries,
     options: &Options,
     members: usize,
     progress: BenchProgress<'_>,
 ) -> TestResult<ApiResults> {
-    if !options.has(ApiBenchPart::Objects) && !options.has(ApiBenchPart::Fan) {
+    if !options.has_part(ApiBenchPart::Objects) && !options.has_part(ApiBenchPart::Fan) {
         return Ok(ApiResults::new());
     }
     host::raise_open_file_limit();
-    let (mut kube, admin) = KubeApiServer::start(programs, members, &options.root).await?;
-    let bench = ApiUnderTest {
+    let (mut kube, admin) = KubeApiServer::start(binaries, members, &options.root).await?;
+    let api = ApiUnderTest {
         dialer: admin.clone(),
         admin,
         endpoints: vec![kube.address().to_owned()],
@@ -188,17 +188,17 @@ pub async fn measure_kube(
         memory_scope: MemoryScope::Sum,
     };
     let mut measurements = ApiResults::new();
-    if options.has(ApiBenchPart::Objects) {
-        measurements.extend(objects::measure(&bench, options, progress).await?);
+    if options.has_part(ApiBenchPart::Objects) {
+        measurements.extend(objects::measure(&api, options, progress).await?);
     }
-    if options.has(ApiBenchPart::Fan) {
-        let fanned = fan_out::measure(&bench, options, &mut measurements, progress).await;
+    if options.has_part(ApiBenchPart::Fan) {
+        let fanned = fan_out::measure(&api, options, &mut measurements, progress).await;
         kube.ensure_alive()?;
-        if let Err(fault) = fanned {
+        if let Err(error) = fanned {
             // kube-apiserver drops slow watchers, which can happen when client and server share
             // this host.
             progress(&format!(
-                "  skipping the remaining fan-out runs of kube-apiserver: {fault}"
+                "  skipping the remaining fan-out runs of kube-apiserver: {error}"
             ));
         }
     }
@@ -237,11 +237,11 @@ enum MemoryScope {
 }
 
 impl ApiUnderTest {
-    async fn of_cluster(options: &Options, replicas: usize) -> TestResult<(TestCluster, Self)> {
+    async fn start_cluster(options: &Options, replicas: usize) -> TestResult<(TestCluster, Self)> {
         host::raise_open_file_limit();
         let cluster = TestCluster::start(ClusterConfig::new(replicas, 0)).await?;
         if replicas > 1 {
-            cluster.all_voters_ready().await?;
+            cluster.wait_all_voters().await?;
         }
         let names = cluster.server_names();
         let targets = match options.endpoints {
@@ -254,7 +254,7 @@ impl ApiUnderTest {
             }
         };
         let pids = names.iter().map(|name| cluster.pid(name));
-        let bench = Self {
+        let api = Self {
             // Use a server certificate: only servers may bind a task to an agent directly.
             dialer: BenchDialer::new(&cluster.pki_dir(), &CertSubject::Server("bench".to_owned()))?,
             admin: BenchDialer::new(&cluster.pki_dir(), &CertSubject::Admin)?,
@@ -265,7 +265,7 @@ impl ApiUnderTest {
             pids: pids.collect::<TestResult<_>>()?,
             memory_scope: MemoryScope::Largest,
         };
-        Ok((cluster, bench))
+        Ok((cluster, api))
     }
 
     async fn create_namespace(&self, name: &str) -> TestResult<()> {
@@ -276,8 +276,8 @@ impl ApiUnderTest {
         let body = format!("{{\"metadata\":{{\"name\":\"{name}\"}}}}");
         let path = "/api/v1/namespaces".to_owned();
         let create = BenchRequest::new(Method::POST, path, JSON, body.into());
-        let lane = self.admin.dial(endpoint).await?;
-        lane.call(create, StatusCode::CREATED).await?;
+        let connection = self.admin.dial(endpoint).await?;
+        connection.call(create, StatusCode::CREATED).await?;
         Ok(())
     }
 
@@ -289,7 +289,7 @@ impl ApiUnderTest {
             MemoryScope::Largest => each.into_iter().max().unwrap_or(0),
             MemoryScope::Sum => each.into_iter().sum(),
         };
-        Ok(harness::measurement::number(kib) * 1_024.0 / 1_000_000.0)
+        Ok(harness::measurement::to_f64(kib) * 1_024.0 / 1_000_000.0)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use harness::measurement::{Measurement, PerfTarget, number};
+use harness::measurement::{Measurement, PerfTarget, to_f64};
 use harness::{TestCluster, TestResult, connect, error, objects, wait};
 use jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
@@ -15,7 +15,7 @@ use serde_json::json;
 pub(super) const BATCH: usize = 250;
 
 /// Timeout for the backlog to be bound, and again for it to finish.
-pub(super) const DONE_MAX: Duration = Duration::from_secs(600);
+pub(super) const BACKLOG_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Cordons all agents, creates `count` pending tasks, uncordons, and reads each task's
 /// `status.boundAt`.
@@ -30,12 +30,12 @@ pub(crate) async fn measure(cluster: &TestCluster, count: usize) -> TestResult<V
         let numbers = first..count.min(first + BATCH);
         create(&client, numbers.map(task)).await?;
     }
-    let created = number(count) / creating.elapsed().as_secs_f64();
+    let created = to_f64(count) / creating.elapsed().as_secs_f64();
     let (opened, opened_at) = (Instant::now(), Timestamp::now());
     cordon(&client, false).await?;
-    let stamps = all_bound(&client, count).await?;
+    let stamps = wait_all_bound(&client, count).await?;
     let wall = opened.elapsed().as_secs_f64();
-    let finished = all_ended(&client, count)
+    let finished = wait_all_terminal(&client, count)
         .await
         .map(|()| opened.elapsed().as_secs_f64())?;
     Ok(vec![
@@ -47,13 +47,13 @@ pub(crate) async fn measure(cluster: &TestCluster, count: usize) -> TestResult<V
         ),
         Measurement::new(
             "tasks bound per second, uncordon to last seen bound",
-            number(count) / wall,
+            to_f64(count) / wall,
             "/s",
             PerfTarget::None,
         ),
         Measurement::new(
             "tasks completed per second",
-            number(count) / finished,
+            to_f64(count) / finished,
             "/s",
             PerfTarget::None,
         ),
@@ -112,15 +112,15 @@ pub(super) async fn create(client: &Client, tasks: impl Iterator<Item = Task>) -
     };
     let body = serde_json::to_vec(&transaction)?;
     let path = "/apis/stoa.dev/v1/transactions";
-    let response = connect::write(client, "POST", path, "application/json", body).await?;
+    let response = connect::send_body(client, "POST", path, "application/json", body).await?;
     error::ensure(response.status.is_success(), || {
         format!("{} {}", response.status, response.text())
     })
 }
 
 /// Waits until the whole backlog is bound and returns the `boundAt` timestamps.
-async fn all_bound(client: &Client, count: usize) -> TestResult<Vec<Timestamp>> {
-    wait::until("the backlog to be bound", DONE_MAX, async || {
+async fn wait_all_bound(client: &Client, count: usize) -> TestResult<Vec<Timestamp>> {
+    wait::until("the backlog to be bound", BACKLOG_TIMEOUT, async || {
         let tasks = objects::list_tasks(client).await?;
         let stamps: Vec<_> = backlog(&tasks).filter_map(bound_at).collect();
         error::ensure(stamps.len() == count, || {
@@ -131,8 +131,8 @@ async fn all_bound(client: &Client, count: usize) -> TestResult<Vec<Timestamp>> 
     .await
 }
 
-async fn all_ended(client: &Client, count: usize) -> TestResult<()> {
-    wait::until("the backlog to be run", DONE_MAX, async || {
+async fn wait_all_terminal(client: &Client, count: usize) -> TestResult<()> {
+    wait::until("the backlog to be run", BACKLOG_TIMEOUT, async || {
         let tasks = objects::list_tasks(client).await?;
         let ended = backlog(&tasks)
             .filter(|t| objects::state(t).is_terminal())
@@ -160,5 +160,5 @@ fn rate(start: Timestamp, stamps: &[Timestamp]) -> f64 {
         .max()
         .map_or(0.0, |last| last.duration_since(start).as_secs_f64());
     // All timestamps come from one host. The 1 ms floor guards against a clock step.
-    number(stamps.len()) / last.max(0.001)
+    to_f64(stamps.len()) / last.max(0.001)
 }

@@ -11,7 +11,7 @@ use harness::process::{ProcessSpec, TestProcess};
 use harness::{TestResult, command, host, wait};
 
 /// Timeout for the members to elect a leader and serve reads.
-const READY_MAX: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Name of the etcd binary.
 pub const PROGRAM: &str = "etcd";
@@ -33,26 +33,27 @@ impl EtcdCluster {
     /// # Errors
     /// Fails on timeout, with the log tail of any member that exited.
     pub async fn start(program: &Path, members: usize, root: &Path) -> TestResult<Self> {
-        let plans = plans(members, root)?;
-        let cluster: Vec<_> = plans
+        let configs = member_configs(members, root)?;
+        let cluster: Vec<_> = configs
             .iter()
-            .map(|plan| format!("{}={}", plan.name, plan.peer()))
+            .map(|config| format!("{}={}", config.name, config.peer_url()))
             .collect();
         let mut etcd = Self {
             members: Vec::new(),
-            addrs: plans.iter().map(|plan| plan.client).collect(),
+            addrs: configs.iter().map(|config| config.client).collect(),
         };
-        for plan in &plans {
-            etcd.members
-                .push(TestProcess::start(plan.spec(program, &cluster.join(",")))?);
+        for config in &configs {
+            etcd.members.push(TestProcess::start(
+                config.spec(program, &cluster.join(",")),
+            )?);
         }
-        etcd.ready().await?;
+        etcd.wait_ready().await?;
         Ok(etcd)
     }
 
-    async fn ready(&mut self) -> TestResult<()> {
+    async fn wait_ready(&mut self) -> TestResult<()> {
         for addr in self.addrs.clone() {
-            wait::until("an etcd member to serve reads", READY_MAX, async || {
+            wait::until("an etcd member to serve reads", READY_TIMEOUT, async || {
                 for member in &mut self.members {
                     member.ensure_alive()?;
                 }
@@ -108,8 +109,8 @@ struct EtcdMemberConfig {
     peer: SocketAddr,
 }
 
-fn plans(members: usize, root: &Path) -> TestResult<Vec<EtcdMemberConfig>> {
-    let plan = |number: usize| {
+fn member_configs(members: usize, root: &Path) -> TestResult<Vec<EtcdMemberConfig>> {
+    let config = |number: usize| {
         let name = format!("e{number}");
         Ok(EtcdMemberConfig {
             dir: root.join(&name),
@@ -118,17 +119,17 @@ fn plans(members: usize, root: &Path) -> TestResult<Vec<EtcdMemberConfig>> {
             peer: SocketAddr::from(([127, 0, 0, 1], host::free_port()?)),
         })
     };
-    (1..=members).map(plan).collect()
+    (1..=members).map(config).collect()
 }
 
 impl EtcdMemberConfig {
-    fn peer(&self) -> String {
+    fn peer_url(&self) -> String {
         format!("http://{}", self.peer)
     }
 
     fn spec(&self, program: &Path, cluster: &str) -> ProcessSpec {
         let client = format!("http://{}", self.client);
-        let peer = self.peer();
+        let peer = self.peer_url();
         let flags = [
             ("--name", self.name.as_str()),
             ("--listen-client-urls", &client),

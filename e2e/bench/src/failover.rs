@@ -13,10 +13,10 @@ use kube::{Api, Client};
 use serde_json::json;
 
 /// Timeout of one write attempt before it is retried.
-const ATTEMPT_MAX: Duration = Duration::from_millis(300);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Overall timeout for the first acknowledged write.
-const ACK_MAX: Duration = Duration::from_secs(30);
+const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Kills the leader `kills` times and waits for full recovery after each.
 ///
@@ -36,8 +36,8 @@ pub(crate) async fn measure(
         first_ack(&survivors, trial).await?;
         samples.push(killed.elapsed());
         cluster.restart(&leader)?;
-        cluster.servers_ready().await?;
-        cluster.all_voters_ready().await?;
+        cluster.wait_servers_ready().await?;
+        cluster.wait_all_voters().await?;
     }
     let measurement = |name, percent, target| {
         Measurement::new(
@@ -87,11 +87,11 @@ async fn first_ack(survivors: &[Api<ConfigMap>], trial: usize) -> TestResult<()>
         .map(|api| Box::pin(write_until_acked(api, trial)))
         .collect();
     let mut writers = writers;
-    match tokio::time::timeout(ACK_MAX, writers.next()).await {
+    match tokio::time::timeout(ACK_TIMEOUT, writers.next()).await {
         Ok(Some(())) => Ok(()),
         Ok(None) => Err(TestError::new("there is no survivor")),
         Err(_) => Err(TestError::new(format!(
-            "no write was acknowledged for {ACK_MAX:?}"
+            "no write was acknowledged for {ACK_TIMEOUT:?}"
         ))),
     }
 }
@@ -102,7 +102,7 @@ async fn write_until_acked(api: &Api<ConfigMap>, trial: usize) {
         let patch = Patch::Merge(json!({"data": {"value": format!("{trial}.{attempt}")}}));
         let params = PatchParams::default();
         let write = api.patch("failover", &params, &patch);
-        match tokio::time::timeout(ATTEMPT_MAX, write).await {
+        match tokio::time::timeout(ATTEMPT_TIMEOUT, write).await {
             Ok(Ok(_)) => return,
             Ok(Err(_)) => tokio::time::sleep(Duration::from_millis(5)).await,
             Err(_) => {}

@@ -13,10 +13,10 @@ use manifests::lifecycle::TaskState;
 use tokio::sync::mpsc;
 
 /// Interval between creates, long enough that tasks do not queue behind each other.
-const PACE: Duration = Duration::from_millis(50);
+const CREATE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Timeout for a single task to start.
-const SEEN_MAX: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates `count` tasks sequentially and reports latency percentiles.
 ///
@@ -51,19 +51,19 @@ pub(crate) async fn sample(
     let mut seen = watch(client).await?;
     let mut created = HashMap::new();
     let mut samples = Vec::new();
-    let mut ticks = tokio::time::interval(PACE);
+    let mut ticks = tokio::time::interval(CREATE_INTERVAL);
     for task in tasks {
         ticks.tick().await;
         created.insert(task.name_any(), Instant::now());
         objects::create(client, &task).await?;
         while let Ok(event) = seen.try_recv() {
-            samples.extend(settle(&mut created, event));
+            samples.extend(take_latency(&mut created, event));
         }
     }
     while !created.is_empty() {
-        let event = wait::at_most("a task to be seen to run", SEEN_MAX, seen.recv()).await?;
+        let event = wait::timeout("a task to be seen to run", START_TIMEOUT, seen.recv()).await?;
         let event = event.ok_or_else(|| TestError::new("the watch ended"))?;
-        samples.extend(settle(&mut created, event));
+        samples.extend(take_latency(&mut created, event));
     }
     Ok(samples)
 }
@@ -71,7 +71,10 @@ pub(crate) async fn sample(
 /// A task's name and the time at which the watch showed it started.
 type ObservedStart = (String, Instant);
 
-fn settle(created: &mut HashMap<String, Instant>, (name, at): ObservedStart) -> Option<Duration> {
+fn take_latency(
+    created: &mut HashMap<String, Instant>,
+    (name, at): ObservedStart,
+) -> Option<Duration> {
     created.remove(&name).map(|start| at.duration_since(start))
 }
 

@@ -54,10 +54,10 @@ impl Default for Options {
 /// Fails if a measured operation fails.
 pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
     // Ample capacity, so that only the scheduler limits the rate.
-    let plan = ClusterConfig::new(options.replicas, options.agents)
+    let config = ClusterConfig::new(options.replicas, options.agents)
         .resources("cpus=100000;mem=100Ti;disk=100Ti;ports=[31000-32000]");
-    let mut cluster = TestCluster::start(plan).await?;
-    let mut measurements = memory::idle(&cluster).await?;
+    let mut cluster = TestCluster::start(config).await?;
+    let mut measurements = memory::measure_idle(&cluster).await?;
     objects::create_tenant(&cluster.client("s1").await?, "bench", 1.0).await?;
     measurements.extend(latency::measure(&cluster, options.singles).await?);
     measurements.extend(binding::measure(&cluster, options.backlog).await?);

@@ -6,16 +6,16 @@ use harness::measurement::{Measurement, PerfTarget};
 use harness::{TestCluster, TestResult, process};
 
 /// Memory allocators release start-up memory only after a delay.
-pub(super) const SETTLE: Duration = Duration::from_secs(5);
+pub(super) const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Returns the memory of the largest server and agent in MB, before they get any work.
 ///
 /// # Errors
 /// Fails if a process has exited.
-pub(crate) async fn idle(cluster: &TestCluster) -> TestResult<Vec<Measurement>> {
-    tokio::time::sleep(SETTLE).await;
-    let server = |what| largest(cluster, 's', what);
-    let agent = |what| largest(cluster, 'a', what);
+pub(crate) async fn measure_idle(cluster: &TestCluster) -> TestResult<Vec<Measurement>> {
+    tokio::time::sleep(SETTLE_TIME).await;
+    let server = |what| largest_mb(cluster, 's', what);
+    let agent = |what| largest_mb(cluster, 'a', what);
     let measurement = |name, value, target| Measurement::new(name, value, "MB", target);
     Ok(vec![
         measurement(
@@ -41,10 +41,10 @@ pub(crate) async fn idle(cluster: &TestCluster) -> TestResult<Vec<Measurement>> 
     ])
 }
 
-fn largest(cluster: &TestCluster, initial: char, what: &str) -> TestResult<f64> {
+fn largest_mb(cluster: &TestCluster, initial: char, field: &str) -> TestResult<f64> {
     let mut largest = 0;
     for name in cluster.names().filter(|name| name.starts_with(initial)) {
-        largest = largest.max(process::memory_kib(cluster.pid(name)?, what)?);
+        largest = largest.max(process::memory_kib(cluster.pid(name)?, field)?);
     }
     Ok(f64::from(u32::try_from(largest).unwrap_or(u32::MAX)) * 1_024.0 / 1_000_000.0)
 }

@@ -53,23 +53,23 @@ impl Default for Options {
 /// # Errors
 /// Fails if a measured operation fails.
 pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
-    let cluster = cluster(options).await?;
+    let cluster = start_cluster(options).await?;
     let client = cluster.client(&cluster.leader().await?).await?;
     let agents = InstantAgents::start(&client, options.launch_agents).await?;
     let mut measurements = launches::measure(&cluster, &agents, options).await?;
     drop(agents);
     cluster.finish();
 
-    let other = self::cluster(options).await?;
+    let other = self::start_cluster(options).await?;
     measurements.extend(state::measure(&other, options).await?);
     other.finish();
     Ok(measurements)
 }
 
 /// Starts servers with a long agent timeout, since the simulated agents send only one heartbeat.
-async fn cluster(options: &Options) -> TestResult<TestCluster> {
-    let plan = ClusterConfig::new(options.replicas, 0).mesos();
-    TestCluster::start(plan.server_flags(&["--agent-timeout", "24h"])).await
+async fn start_cluster(options: &Options) -> TestResult<TestCluster> {
+    let config = ClusterConfig::new(options.replicas, 0).with_mesos();
+    TestCluster::start(config.server_flags(&["--agent-timeout", "24h"])).await
 }
 
 /// Builds a transaction operation: a create, or a patch of a subresource.
@@ -103,7 +103,7 @@ pub(crate) async fn commit(
 ) -> TestResult<()> {
     let body = serde_json::to_vec(&Transaction::new(Vec::new(), operations))?;
     let path = "/apis/stoa.dev/v1/transactions";
-    let response = connect::write(client, "POST", path, "application/json", body).await?;
+    let response = connect::send_body(client, "POST", path, "application/json", body).await?;
     error::ensure(response.status.is_success(), || {
         format!("{} {}", response.status, response.text())
     })

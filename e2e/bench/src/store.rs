@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use harness::TestResult;
 use harness::grpc::Consistency;
-use harness::measurement::{PerfTarget, number};
+use harness::measurement::{PerfTarget, to_f64};
 
 pub use protocol::StoreProtocol;
 pub use row::ComparisonRow;
@@ -40,7 +40,7 @@ const READERS: [usize; 3] = [1, 64, 1_000];
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The protocol used to reach Stoa's store.
-    pub wire: StoreProtocol,
+    pub protocol: StoreProtocol,
     /// Data directory of both systems, on the disk under test.
     pub root: PathBuf,
     /// Number of rounds, each of which measures both systems.
@@ -52,7 +52,7 @@ pub struct Options {
     /// Number of keys for the memory measurement.
     pub keys: usize,
     /// Number of writes per raw disk measurement.
-    pub floor_rounds: usize,
+    pub raw_write_rounds: usize,
 }
 
 /// Progress callback, since a full benchmark takes minutes.
@@ -66,32 +66,33 @@ pub async fn compare(
     options: &Options,
     progress: StoreBenchProgress<'_>,
 ) -> TestResult<Vec<ComparisonRow>> {
-    let shapes = shapes(options);
+    let workloads = default_workloads(options);
     let mut sides = PerSystem::<Vec<Vec<StoreLoadResult>>>::default();
     for round in 1..=options.rounds {
         for system in StoreSystem::BOTH {
             progress(&format!("round {round}, {system}"));
-            let loads = measure_system(options, system, &shapes, progress).await?;
-            sides.of(system).push(loads);
+            let loads = measure_system(options, system, &workloads, progress).await?;
+            sides.get_mut(system).push(loads);
         }
     }
     let at = |index: usize| sides.map(|rounds| rounds.iter().map(|loads| &loads[index]).collect());
-    Ok(shapes
+    Ok(workloads
         .iter()
         .enumerate()
-        .flat_map(|(index, shape)| rows(shape, &at(index)))
+        .flat_map(|(index, workload)| rows(workload, &at(index)))
         .collect())
 }
 
-fn shapes(options: &Options) -> Vec<StoreWorkload> {
-    let shape = |work, clients| StoreWorkload {
-        work,
+fn default_workloads(options: &Options) -> Vec<StoreWorkload> {
+    let workload = |op, clients| StoreWorkload {
+        op,
         clients,
         warm_up: options.warm_up,
         window: options.window,
     };
-    let puts = WRITERS.map(|clients| shape(StoreBenchOp::Put, clients));
-    let gets = READERS.map(|clients| shape(StoreBenchOp::Get(Consistency::Linearizable), clients));
+    let puts = WRITERS.map(|clients| workload(StoreBenchOp::Put, clients));
+    let gets =
+        READERS.map(|clients| workload(StoreBenchOp::Get(Consistency::Linearizable), clients));
     puts.into_iter().chain(gets).collect()
 }
 
@@ -99,17 +100,17 @@ fn shapes(options: &Options) -> Vec<StoreWorkload> {
 async fn measure_system(
     options: &Options,
     system: StoreSystem,
-    shapes: &[StoreWorkload],
+    workloads: &[StoreWorkload],
     progress: StoreBenchProgress<'_>,
 ) -> TestResult<Vec<StoreLoadResult>> {
-    let dir = options.dir(system)?;
+    let dir = options.temp_dir(system)?;
     let running = RunningSystem::start(system, dir.path()).await?;
     let mut loads = Vec::new();
-    for shape in shapes {
+    for workload in workloads {
         let mut clients =
-            LoadClients::connect(&running.endpoints(options.wire)?, shape.clients).await?;
-        let load = clients.drive(shape, &running.pids()).await?;
-        progress(&format!("  {shape}: {load}"));
+            LoadClients::connect(&running.endpoints(options.protocol)?, workload.clients).await?;
+        let load = clients.run(workload, &running.pids()).await?;
+        progress(&format!("  {workload}: {load}"));
         loads.push(load);
     }
     running.stop().await?;
@@ -118,7 +119,7 @@ async fn measure_system(
 
 impl Options {
     /// Creates a temporary directory on the disk under test.
-    fn dir(&self, system: StoreSystem) -> TestResult<tempfile::TempDir> {
+    fn temp_dir(&self, system: StoreSystem) -> TestResult<tempfile::TempDir> {
         let prefix = format!("stoa-bench-{system}-");
         let mut builder = tempfile::Builder::new();
         Ok(builder.prefix(&prefix).tempdir_in(&self.root)?)
@@ -126,8 +127,8 @@ impl Options {
 }
 
 /// Returns the throughput and p99 targets, as ratios of Stoa's result to etcd's.
-fn targets(shape: &StoreWorkload) -> (PerfTarget, PerfTarget) {
-    match (shape.work, shape.clients) {
+fn targets(workload: &StoreWorkload) -> (PerfTarget, PerfTarget) {
+    match (workload.op, workload.clients) {
         (StoreBenchOp::Put, 1) => (PerfTarget::AtLeast(2.0), PerfTarget::None),
         (StoreBenchOp::Put, 1_000) => (PerfTarget::AtLeast(3.0), PerfTarget::AtMost(0.5)),
         (StoreBenchOp::Put, _) => (PerfTarget::None, PerfTarget::None),
@@ -135,16 +136,19 @@ fn targets(shape: &StoreWorkload) -> (PerfTarget, PerfTarget) {
     }
 }
 
-fn rows(shape: &StoreWorkload, rounds: &PerSystem<Vec<&StoreLoadResult>>) -> Vec<ComparisonRow> {
-    let (rate, p99) = targets(shape);
-    let row = |what: &str, unit, target, of: &dyn Fn(&StoreLoadResult) -> f64| {
-        let values = rounds.map(|loads| row::median(loads.iter().map(|load| of(load)).collect()));
-        ComparisonRow::new(format!("{shape}: {what}"), unit, values, target)
+fn rows(workload: &StoreWorkload, rounds: &PerSystem<Vec<&StoreLoadResult>>) -> Vec<ComparisonRow> {
+    let (rate, p99) = targets(workload);
+    let row = |what: &str, unit, target, metric: &dyn Fn(&StoreLoadResult) -> f64| {
+        let values =
+            rounds.map(|loads| row::median(loads.iter().map(|load| metric(load)).collect()));
+        ComparisonRow::new(format!("{workload}: {what}"), unit, values, target)
     };
     let mut rows = vec![
         row("throughput", "/s", rate, &StoreLoadResult::rate),
-        row("p50", "ms", PerfTarget::None, &|load| load.milliseconds(50)),
-        row("p99", "ms", p99, &|load| load.milliseconds(99)),
+        row("p50", "ms", PerfTarget::None, &|load| {
+            load.percentile_ms(50)
+        }),
+        row("p99", "ms", p99, &|load| load.percentile_ms(99)),
         row(
             "CPU time of the servers",
             "µs/op",
@@ -161,9 +165,9 @@ fn rows(shape: &StoreWorkload, rounds: &PerSystem<Vec<&StoreLoadResult>>) -> Vec
             &StoreLoadResult::resident_mb,
         ),
     ];
-    let failed = rounds.map(|loads| number(loads.iter().map(|load| load.errors).sum()));
+    let failed = rounds.map(|loads| to_f64(loads.iter().map(|load| load.errors).sum()));
     if failed.etcd + failed.stoa > 0.0 {
-        rows.push(ComparisonRow::failed(format!("{shape}: ERRORS"), failed));
+        rows.push(ComparisonRow::failed(format!("{workload}: ERRORS"), failed));
     }
     rows
 }

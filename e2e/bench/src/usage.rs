@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use harness::measurement::number;
+use harness::measurement::to_f64;
 use harness::{TestError, TestResult, process};
 
 /// `/proc` reports CPU time in units of 10 ms (`USER_HZ`), whatever the kernel's tick rate.
@@ -22,8 +22,8 @@ pub(super) struct ProcessUsage {
 
 impl ProcessUsage {
     /// Formats the CPU time of servers and client per operation, in microseconds.
-    pub(super) fn each(&self, count: usize) -> String {
-        let us = |time: Duration| time.as_secs_f64() * 1e6 / number(count.max(1));
+    pub(super) fn format_per_op(&self, count: usize) -> String {
+        let us = |time: Duration| time.as_secs_f64() * 1e6 / to_f64(count.max(1));
         let (servers, client) = (us(self.servers), us(self.client));
         format!("CPU time per operation: servers {servers:.2} us, client {client:.2} us")
     }
@@ -37,19 +37,19 @@ pub(super) struct CpuTimes {
 }
 
 /// Returns the CPU time of the servers and of this process.
-pub(super) fn times(servers: &[u32]) -> TestResult<CpuTimes> {
+pub(super) fn cpu_times(servers: &[u32]) -> TestResult<CpuTimes> {
     Ok(CpuTimes {
         servers: servers
             .iter()
-            .map(|pid| time(*pid))
+            .map(|pid| cpu_time(*pid))
             .sum::<TestResult<_>>()?,
-        client: time(std::process::id())?,
+        client: cpu_time(std::process::id())?,
     })
 }
 
 /// Returns the CPU time used since `before`, and the current resident memory.
 pub(super) fn since(before: &CpuTimes, servers: &[u32]) -> TestResult<ProcessUsage> {
-    let now = times(servers)?;
+    let now = cpu_times(servers)?;
     Ok(ProcessUsage {
         servers: now.servers.saturating_sub(before.servers),
         client: now.client.saturating_sub(before.client),
@@ -58,16 +58,16 @@ pub(super) fn since(before: &CpuTimes, servers: &[u32]) -> TestResult<ProcessUsa
 }
 
 /// Returns a process's user plus system CPU time.
-fn time(pid: u32) -> TestResult<Duration> {
+fn cpu_time(pid: u32) -> TestResult<Duration> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let ticks = ticks(&text);
+    let ticks = parse_ticks(&text);
     ticks
         .map(|ticks| TICK * ticks)
         .ok_or_else(|| TestError::new(format!("cannot parse /proc/{pid}/stat")))
 }
 
 /// Sums fields 14 and 15 (utime, stime). Field 2 is in parentheses and may contain any character.
-fn ticks(stat: &str) -> Option<u32> {
+fn parse_ticks(stat: &str) -> Option<u32> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_whitespace().skip(11);
     let user: u32 = fields.next()?.parse().ok()?;
@@ -79,7 +79,7 @@ fn ticks(stat: &str) -> Option<u32> {
 pub(super) fn memory_mb(pids: &[u32], name: &str) -> TestResult<Vec<f64>> {
     let one = |pid: &u32| {
         let kib = process::memory_kib(*pid, name)?;
-        Ok(number(usize::try_from(kib)?) * 1_024.0 / 1_000_000.0)
+        Ok(to_f64(usize::try_from(kib)?) * 1_024.0 / 1_000_000.0)
     };
     pids.iter().map(one).collect()
 }
@@ -94,9 +94,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_stand_behind_any_name() {
+    fn ticks_are_parsed_whatever_the_process_name() {
         let stat = "7 (a b) c) S 1 7 7 0 -1 4194560 10 0 0 0 31 11 0 0 20 0 1 0";
-        assert_eq!(ticks(stat), Some(42));
-        assert_eq!(ticks("7 (x) S 1"), None);
+        assert_eq!(parse_ticks(stat), Some(42));
+        assert_eq!(parse_ticks("7 (x) S 1"), None);
     }
 }

@@ -18,7 +18,7 @@ use rand::{Rng, SeedableRng};
 use crate::{ClusterConfig, TestCluster, TestError, TestResult, error, members, objects, wait};
 
 /// Timeout for all tasks to finish after the last fault.
-const HEAL_MAX: Duration = Duration::from_secs(180);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Concurrent writers.
 const WRITERS: usize = 6;
@@ -72,10 +72,10 @@ struct Campaign {
 /// Fails with the details if a guarantee is violated.
 pub async fn run(options: Options) -> TestResult<CampaignReport> {
     // Capacity for twelve tasks at once, so that launches continue through all the faults.
-    let plan = ClusterConfig::new(3, 3)
+    let config = ClusterConfig::new(3, 3)
         .resources("cpus=4;mem=8Gi;disk=8Gi")
         .server_flags(&["--agent-timeout", "60s"]);
-    let cluster = TestCluster::start(plan).await?;
+    let cluster = TestCluster::start(config).await?;
     objects::create_tenant(&cluster.client("s1").await?, "campaign", 1.0).await?;
     let mut campaign = Campaign {
         file: cluster.root().join("ran.txt"),
@@ -115,11 +115,11 @@ impl Campaign {
     async fn inject_faults(&mut self) -> TestResult<()> {
         let steps = self.options.rounds * 3;
         for round in 0..self.options.rounds {
-            self.progress(round * 3, steps).await?;
+            self.wait_for_progress(round * 3, steps).await?;
             self.kill_the_leader().await?;
-            self.progress(round * 3 + 1, steps).await?;
+            self.wait_for_progress(round * 3 + 1, steps).await?;
             self.kill_an_agent().await?;
-            self.progress(round * 3 + 2, steps).await?;
+            self.wait_for_progress(round * 3 + 2, steps).await?;
             self.wipe_a_follower().await?;
         }
         Ok(())
@@ -127,58 +127,62 @@ impl Campaign {
 
     /// Waits until enough tasks have run for fault `step` of `steps` to be due. The last fault
     /// comes at two thirds, which leaves work for the recovered cluster.
-    async fn progress(&mut self, step: usize, steps: usize) -> TestResult<()> {
+    async fn wait_for_progress(&mut self, step: usize, steps: usize) -> TestResult<()> {
         let due = self.options.tasks * (step + 1) / (steps * 3 / 2 + 1);
         let due = due + self.random.random_range(0..=self.options.tasks / 30);
         let file = self.file.clone();
-        wait::until(&format!("{due} tasks to have run"), HEAL_MAX, async || {
-            let ran = lines(&file).len();
-            error::ensure(ran >= due, || format!("{ran} have"))
-        })
+        wait::until(
+            &format!("{due} tasks to have run"),
+            RECOVERY_TIMEOUT,
+            async || {
+                let ran = read_lines(&file).len();
+                error::ensure(ran >= due, || format!("{ran} have"))
+            },
+        )
         .await
     }
 
-    fn note(&mut self, what: &str) {
-        let line = format!("after {} runs: {what}", lines(&self.file).len());
+    fn record_fault(&mut self, what: &str) {
+        let line = format!("after {} runs: {what}", read_lines(&self.file).len());
         eprintln!("{line}");
         self.faults.push(line);
     }
 
     async fn kill_the_leader(&mut self) -> TestResult<()> {
-        self.cluster.all_voters_ready().await?;
+        self.cluster.wait_all_voters().await?;
         let leader = self.cluster.leader().await?;
         self.cluster.kill(&leader).await?;
-        self.note(&format!("SIGKILL of the leader {leader}"));
+        self.record_fault(&format!("SIGKILL of the leader {leader}"));
         let next = self.cluster.leader().await?;
-        self.note(&format!("{next} is the leader; restarting {leader}"));
+        self.record_fault(&format!("{next} is the leader; restarting {leader}"));
         self.cluster.restart(&leader)?;
-        self.cluster.servers_ready().await
+        self.cluster.wait_servers_ready().await
     }
 
     async fn kill_an_agent(&mut self) -> TestResult<()> {
         let agent = format!("a{}", self.random.random_range(1..=3));
         self.cluster.kill(&agent).await?;
-        self.note(&format!("SIGKILL of the agent {agent}"));
+        self.record_fault(&format!("SIGKILL of the agent {agent}"));
         self.cluster.restart(&agent)?;
-        self.cluster.agents_ready().await?;
-        self.note(&format!("{agent} is back"));
+        self.cluster.wait_agents_ready().await?;
+        self.record_fault(&format!("{agent} is back"));
         Ok(())
     }
 
     async fn wipe_a_follower(&mut self) -> TestResult<()> {
-        self.cluster.all_voters_ready().await?;
+        self.cluster.wait_all_voters().await?;
         let leader = self.cluster.leader().await?;
         let mut followers = self.cluster.server_names();
         followers.retain(|name| *name != leader);
         let follower = followers.swap_remove(self.random.random_range(0..followers.len()));
         self.cluster.kill(&follower).await?;
-        self.note(&format!(
+        self.record_fault(&format!(
             "SIGKILL of the follower {follower}, its disk is lost"
         ));
         self.cluster.rejoin_wiped(&follower)?;
-        self.cluster.servers_ready().await?;
-        self.cluster.all_voters_ready().await?;
-        self.note(&format!("{follower} has rejoined"));
+        self.cluster.wait_servers_ready().await?;
+        self.cluster.wait_all_voters().await?;
+        self.record_fault(&format!("{follower} has rejoined"));
         Ok(())
     }
 
@@ -186,19 +190,20 @@ impl Campaign {
         mut self,
         acknowledged: &BTreeMap<String, String>,
     ) -> TestResult<CampaignReport> {
-        self.cluster.servers_ready().await?;
-        let mut held = None;
+        self.cluster.wait_servers_ready().await?;
+        let mut agreed_state = None;
         for client in self.cluster.clients().await? {
-            let tasks = self.all_finished(&client).await?;
-            exactly_once(&lines(&self.file), acknowledged)?;
-            all_exist(&tasks, acknowledged)?;
+            let tasks = self.wait_all_finished(&client).await?;
+            check_exactly_once(&read_lines(&self.file), acknowledged)?;
+            check_all_exist(&tasks, acknowledged)?;
             let replicas = self.cluster.server_names().len();
-            let agreed = wait::until("replicas to agree", HEAL_MAX, async || {
-                members::agreed(&client, replicas).await
+            let agreed = wait::until("replicas to agree", RECOVERY_TIMEOUT, async || {
+                members::agreed_state(&client, replicas).await
             });
-            held = Some(agreed.await?);
+            agreed_state = Some(agreed.await?);
         }
-        let (revision, digest) = held.ok_or_else(|| TestError::new("there is no server"))?;
+        let (revision, digest) =
+            agreed_state.ok_or_else(|| TestError::new("there is no server"))?;
         self.cluster.finish();
         Ok(CampaignReport {
             tasks: acknowledged.len(),
@@ -208,8 +213,8 @@ impl Campaign {
         })
     }
 
-    async fn all_finished(&self, client: &Client) -> TestResult<Vec<Task>> {
-        wait::until("every task to be Finished", HEAL_MAX, async || {
+    async fn wait_all_finished(&self, client: &Client) -> TestResult<Vec<Task>> {
+        wait::until("every task to be Finished", RECOVERY_TIMEOUT, async || {
             let tasks = objects::list_tasks(client).await?;
             let mut others = tasks
                 .iter()
@@ -229,13 +234,13 @@ impl Campaign {
 }
 
 /// Returns the lines that tasks have appended, or none if the file does not exist yet.
-fn lines(file: &Path) -> Vec<String> {
+fn read_lines(file: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
 /// Checks that every acknowledged task ran exactly once and that nothing else ran.
-fn exactly_once(ran: &[String], acknowledged: &BTreeMap<String, String>) -> TestResult<()> {
+fn check_exactly_once(ran: &[String], acknowledged: &BTreeMap<String, String>) -> TestResult<()> {
     let mut runs: BTreeMap<&str, usize> = BTreeMap::new();
     for name in ran {
         *runs.entry(name).or_default() += 1;
@@ -245,21 +250,25 @@ fn exactly_once(ran: &[String], acknowledged: &BTreeMap<String, String>) -> Test
         .keys()
         .filter(|n| !runs.contains_key(n.as_str()))
         .collect();
-    let strange: Vec<_> = runs
+    let unexpected: Vec<_> = runs
         .keys()
         .filter(|n| !acknowledged.contains_key(**n))
         .collect();
     error::ensure(
-        twice.is_empty() && never.is_empty() && strange.is_empty(),
-        || format!("ran more than once: {twice:?}; never: {never:?}; never created: {strange:?}"),
+        twice.is_empty() && never.is_empty() && unexpected.is_empty(),
+        || {
+            format!(
+                "ran more than once: {twice:?}; never: {never:?}; never created: {unexpected:?}"
+            )
+        },
     )
 }
 
 /// Checks that every acknowledged task exists, has the same UID and is in its first attempt.
-fn all_exist(tasks: &[Task], acknowledged: &BTreeMap<String, String>) -> TestResult<()> {
-    let there: BTreeMap<_, _> = tasks.iter().map(|t| (t.name_any(), t)).collect();
+fn check_all_exist(tasks: &[Task], acknowledged: &BTreeMap<String, String>) -> TestResult<()> {
+    let by_name: BTreeMap<_, _> = tasks.iter().map(|t| (t.name_any(), t)).collect();
     for (name, uid) in acknowledged {
-        let task = there
+        let task = by_name
             .get(name)
             .ok_or_else(|| TestError::new(format!("{name} is lost")))?;
         error::ensure(task.uid().as_ref() == Some(uid), || {
@@ -278,14 +287,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_too_many_or_too_few_is_noticed() {
+    fn duplicate_or_missing_run_is_detected() {
         let acknowledged: BTreeMap<_, _> = ["a", "b"]
             .map(|n| (n.to_owned(), "uid".to_owned()))
             .into_iter()
             .collect();
         let check = |ran: &str| {
             let ran: Vec<_> = ran.split_whitespace().map(str::to_owned).collect();
-            exactly_once(&ran, &acknowledged).map_err(|f| f.to_string())
+            check_exactly_once(&ran, &acknowledged).map_err(|f| f.to_string())
         };
         assert_eq!(check("a b"), Ok(()));
         assert!(check("a").unwrap_err().contains("never: [\"b\"]"));

@@ -24,7 +24,7 @@ pub fn shared_ca(dir: &Path) -> TestResult<ClusterCa> {
 ///
 /// # Errors
 /// Fails if the certificate cannot be issued.
-pub fn agent(ca: &ClusterCa, name: &str) -> TestResult<CertAndKey> {
+pub fn issue_agent_cert(ca: &ClusterCa, name: &str) -> TestResult<CertAndKey> {
     Ok(ca.issue(&CertSubject::Agent(name.to_owned()), &[], now_s()?)?)
 }
 
@@ -37,7 +37,7 @@ fn now_s() -> TestResult<u64> {
 ///
 /// # Errors
 /// Fails if the directory cannot be written.
-pub fn foreign_ca(dir: &Path) -> TestResult<()> {
+pub fn create_foreign_ca(dir: &Path) -> TestResult<()> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![
@@ -61,7 +61,11 @@ pub fn foreign_ca(dir: &Path) -> TestResult<()> {
 ///
 /// # Errors
 /// Fails if the files cannot be read or written.
-pub fn administrator(ca: &Path, into: &Path, years: (i32, i32)) -> TestResult<(PathBuf, PathBuf)> {
+pub fn write_admin_cert(
+    ca: &Path,
+    into: &Path,
+    years: (i32, i32),
+) -> TestResult<(PathBuf, PathBuf)> {
     let ca_key = KeyPair::from_pem(&fs::read_to_string(ca.join("ca.key"))?)?;
     let issuer = Issuer::from_ca_cert_pem(&fs::read_to_string(ca.join("ca.crt"))?, ca_key)?;
     let mut params = CertificateParams::new(Vec::new())?;

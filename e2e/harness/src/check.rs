@@ -41,7 +41,7 @@ pub(crate) struct HistorySummary {
     /// Requests reported as refused.
     pub refused: usize,
     /// Requests of unknown outcome whose changes were found.
-    pub found: usize,
+    pub unknown_applied: usize,
     /// Requests that failed, or of unknown outcome whose changes were not found or cannot be
     /// attributed.
     pub without_effect: usize,
@@ -59,9 +59,9 @@ pub(crate) struct HistorySummary {
 pub(crate) fn verify(history: &RecordedHistory) -> Result<HistorySummary, Vec<Violation>> {
     let mut violations = Violations::default();
     let requests = requests::group(&history.calls, &mut violations);
-    let floor = real_time::RevisionWatermark::of(history);
-    let replayed = replay::replay(history, &requests, &floor, &mut violations);
-    floor.check(history, &requests, &replayed.places, &mut violations);
+    let watermark = real_time::RevisionWatermark::from_history(history);
+    let replayed = replay::replay(history, &requests, &watermark, &mut violations);
+    watermark.check(history, &requests, &replayed.spans, &mut violations);
     real_time::check_replicas(history, &mut violations);
     watch::check(history, &replayed, &mut violations);
     let violations = violations.into_vec();
@@ -81,18 +81,20 @@ fn summarize(
         reads: history
             .calls
             .iter()
-            .filter(|call| is_seen(&call.operation))
+            .filter(|call| is_completed_read(&call.operation))
             .count(),
-        events: events(history),
+        events: count_events(history),
         changes: replayed.changes.len(),
-        revision: history.end.snapshot.revision,
+        revision: history.final_state.snapshot.revision,
         ..HistorySummary::default()
     };
-    for (request, place) in requests.iter().zip(&replayed.places) {
-        let count = match (request.verdict, place) {
+    for (request, span) in requests.iter().zip(&replayed.spans) {
+        let count = match (request.outcome, span) {
             (RequestOutcome::Applied { .. }, _) => &mut summary.applied,
             (RequestOutcome::Refused { .. }, _) => &mut summary.refused,
-            (RequestOutcome::Failed | RequestOutcome::Unknown, Some(_)) => &mut summary.found,
+            (RequestOutcome::Failed | RequestOutcome::Unknown, Some(_)) => {
+                &mut summary.unknown_applied
+            }
             (RequestOutcome::Failed | RequestOutcome::Unknown, None) => &mut summary.without_effect,
         };
         *count += 1;
@@ -100,9 +102,9 @@ fn summarize(
     summary
 }
 
-fn is_seen(deed: &CallOperation) -> bool {
+fn is_completed_read(operation: &CallOperation) -> bool {
     matches!(
-        deed,
+        operation,
         CallOperation::Read {
             response: CallResult::Known(_),
             ..
@@ -110,11 +112,11 @@ fn is_seen(deed: &CallOperation) -> bool {
     )
 }
 
-fn events(history: &RecordedHistory) -> usize {
-    let parts = history.watches.iter().flat_map(|watch| &watch.parts);
-    parts
-        .flat_map(|part| &part.notes)
-        .filter(|note| matches!(note, WatchNotification::Event(_)))
+fn count_events(history: &RecordedHistory) -> usize {
+    let segments = history.watches.iter().flat_map(|watch| &watch.segments);
+    segments
+        .flat_map(|segment| &segment.notifications)
+        .filter(|notification| matches!(notification, WatchNotification::Event(_)))
         .count()
 }
 

@@ -22,7 +22,7 @@ use node::{AgentNode, ServerNode};
 
 /// Timeout for a cluster to become ready. It allows for debug binaries on a host that is also
 /// compiling.
-pub const READY_MAX: Duration = Duration::from_secs(60);
+pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running test cluster. If dropped without [`TestCluster::finish`], it keeps its files and
 /// prints the tails of its logs.
@@ -30,7 +30,7 @@ pub const READY_MAX: Duration = Duration::from_secs(60);
 pub struct TestCluster {
     root: PathBuf,
     binary: PathBuf,
-    plan: ClusterConfig,
+    config: ClusterConfig,
     servers: BTreeMap<String, ServerNode>,
     agents: BTreeMap<String, AgentNode>,
     processes: BTreeMap<String, TestProcess>,
@@ -42,7 +42,7 @@ impl TestCluster {
     ///
     /// # Errors
     /// Fails if one of them is not ready in time.
-    pub async fn start(plan: ClusterConfig) -> TestResult<Self> {
+    pub async fn start(config: ClusterConfig) -> TestResult<Self> {
         let root = tempfile::Builder::new()
             .prefix("stoa-e2e-")
             .tempdir()?
@@ -51,44 +51,45 @@ impl TestCluster {
         certificates::shared_ca(&root.join("pki"))?;
         let mut cluster = Self {
             root,
-            binary: plan.stoa.clone().map_or_else(host::stoa_binary, Ok)?,
-            servers: node::servers(plan.replicas, plan.mesos)?,
-            plan,
+            binary: config.stoa.clone().map_or_else(host::stoa_binary, Ok)?,
+            servers: node::servers(config.replicas, config.mesos)?,
+            config,
             agents: BTreeMap::new(),
             processes: BTreeMap::new(),
             passed: false,
         };
         for name in cluster.server_names() {
-            let args = cluster.servers[&name].founding_args(&cluster.root, &cluster.servers);
+            let args = cluster.servers[&name].initial_member_args(&cluster.root, &cluster.servers);
             cluster.launch(&name, args)?;
         }
-        cluster.servers_ready().await?;
-        for number in 1..=cluster.plan.agents {
+        cluster.wait_servers_ready().await?;
+        for number in 1..=cluster.config.agents {
             cluster.add_agent(&format!("a{number}"), &[])?;
         }
-        cluster.agents_ready().await?;
+        cluster.wait_agents_ready().await?;
         Ok(cluster)
     }
 
     fn launch(&mut self, name: &str, mut args: Vec<std::ffi::OsString>) -> TestResult<()> {
         let extra = if self.servers.contains_key(name) {
-            &self.plan.server_flags
+            &self.config.server_flags
         } else {
-            &self.plan.agent_flags
+            &self.config.agent_flags
         };
         args.extend(extra.iter().map(Into::into));
         let log = self.root.join("logs").join(format!("{name}.log"));
-        let recipe = process::ProcessSpec {
+        let spec = process::ProcessSpec {
             program: self.binary.clone(),
             args,
             log,
         };
         self.processes
-            .insert(name.to_owned(), TestProcess::start(recipe)?);
+            .insert(name.to_owned(), TestProcess::start(spec)?);
         Ok(())
     }
 
-    /// Starts another agent with extra flags. Use [`TestCluster::agents_ready`] to wait for it.
+    /// Starts another agent with extra flags. Use [`TestCluster::wait_agents_ready`] to wait for
+    /// it.
     ///
     /// # Errors
     /// Fails if the process cannot be started.
@@ -232,8 +233,8 @@ impl TestCluster {
         let node = &self.servers[server];
         let other = self.servers.values().find(|other| other.name != server);
         let other = other.ok_or_else(|| TestError::new("there is no other server to join"))?;
-        let mut args = node.joining_args(&self.root, &other.url(), &self.token("server")?);
-        args.extend(self.plan.server_flags.iter().map(Into::into));
+        let mut args = node.join_args(&self.root, &other.url(), &self.token("server")?);
+        args.extend(self.config.server_flags.iter().map(Into::into));
         self.process(server)?.restart(Some(args))
     }
 
@@ -272,9 +273,9 @@ impl TestCluster {
 impl Drop for TestCluster {
     fn drop(&mut self) {
         for process in self.processes.values_mut() {
-            process.abandon();
+            process.start_kill();
         }
-        process::sweep(&self.root);
+        process::kill_leftovers(&self.root);
         if self.passed {
             // An exiting supervisor may still be writing. Any leftovers stay in the temporary
             // directory.

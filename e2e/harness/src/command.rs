@@ -10,13 +10,13 @@ use tokio::process::Command;
 use crate::{TestError, TestResult, wait};
 
 /// Timeout for a command.
-const RUN_MAX: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The output and exit code of a command.
 #[derive(Clone, Debug)]
 pub struct CommandOutput {
     /// The command line, for messages.
-    pub line: String,
+    pub command_line: String,
     /// Exit code, or `None` if the command was killed by a signal.
     pub code: Option<i32>,
     /// Standard output.
@@ -34,7 +34,7 @@ impl CommandOutput {
         if self.code == Some(0) {
             Ok(self.stdout)
         } else {
-            Err(self.fault("succeed"))
+            Err(self.unexpected_exit("succeed"))
         }
     }
 
@@ -42,17 +42,17 @@ impl CommandOutput {
     ///
     /// # Errors
     /// Fails if it succeeded or was killed by a signal.
-    pub fn refused(self) -> TestResult<String> {
+    pub fn expect_failure(self) -> TestResult<String> {
         match self.code {
             Some(code) if code != 0 => Ok(self.stdout + &self.stderr),
-            Some(_) | None => Err(self.fault("fail with a message")),
+            Some(_) | None => Err(self.unexpected_exit("fail with a message")),
         }
     }
 
-    fn fault(&self, expected: &str) -> TestError {
+    fn unexpected_exit(&self, expected: &str) -> TestError {
         TestError::new(format!(
             "`{}` was expected to {expected}, but exited with {:?}\nstdout: {}\nstderr: {}",
-            self.line, self.code, self.stdout, self.stderr
+            self.command_line, self.code, self.stdout, self.stderr
         ))
     }
 }
@@ -68,7 +68,7 @@ pub async fn run(
     dir: &Path,
     input: &str,
 ) -> TestResult<CommandOutput> {
-    let line = format!("{} {}", program.display(), args.join(" "));
+    let command_line = format!("{} {}", program.display(), args.join(" "));
     let mut child = Command::new(program)
         .args(args)
         .envs(env.iter().map(|(k, v)| (k, v)))
@@ -78,15 +78,15 @@ pub async fn run(
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .map_err(|e| TestError::new(format!("`{line}`: {e}")))?;
+        .map_err(|e| TestError::new(format!("`{command_line}`: {e}")))?;
     if let Some(mut stdin) = child.stdin.take() {
         let input = input.to_owned();
         // The write fails if the command closes stdin. Its output shows whether that matters.
         tokio::spawn(async move { stdin.write_all(input.as_bytes()).await });
     }
-    let output = wait::at_most(&line, RUN_MAX, child.wait_with_output()).await??;
+    let output = wait::timeout(&command_line, COMMAND_TIMEOUT, child.wait_with_output()).await??;
     Ok(CommandOutput {
-        line,
+        command_line,
         code: output.status.code(),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::{TestError, TestResult};
 
 /// A loopback connection succeeds immediately or not at all.
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Creates a client from a kubeconfig. Retries are disabled, so that tests see every failure.
 ///
@@ -62,7 +62,7 @@ pub async fn anonymous(kubeconfig: &Path) -> TestResult<Client> {
 async fn from_parsed(kubeconfig: Kubeconfig) -> TestResult<Client> {
     let options = KubeConfigOptions::default();
     let mut config = Config::from_custom_kubeconfig(kubeconfig, &options).await?;
-    config.connect_timeout = Some(CONNECT_MAX);
+    config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.default_retry = false;
     Ok(Client::try_from(config)?)
 }
@@ -113,18 +113,18 @@ pub async fn send(client: &Client, request: Request<Vec<u8>>) -> TestResult<RawR
 ///
 /// # Errors
 /// Fails if there is no response.
-pub async fn write(
+pub async fn send_body(
     client: &Client,
     method: &str,
     path: &str,
-    media: &str,
+    content_type: &str,
     body: impl Into<Vec<u8>>,
 ) -> TestResult<RawResponse> {
     let request = Request::builder().method(method).uri(path);
     send(
         client,
         request
-            .header(http::header::CONTENT_TYPE, media)
+            .header(http::header::CONTENT_TYPE, content_type)
             .body(body.into())?,
     )
     .await

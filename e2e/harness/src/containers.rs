@@ -57,10 +57,10 @@ impl ContainerScenario {
     pub fn skip_reason(self) -> Option<String> {
         match self {
             Self::Smoke => None,
-            Self::Image => lacks("script").or_else(lacks_busybox),
-            Self::Runc => lacks("runc"),
+            Self::Image => missing_program("script").or_else(missing_busybox),
+            Self::Runc => missing_program("runc"),
             Self::Crashes | Self::Hogs | Self::Errors => {
-                nemesis::unavailable_reason().or_else(lacks_busybox)
+                nemesis::unavailable_reason().or_else(missing_busybox)
             }
         }
     }
@@ -91,8 +91,8 @@ impl ContainerScenario {
 ///
 /// # Errors
 /// Fails if the script fails.
-pub fn make_debian() -> TestResult<()> {
-    let mut script = Command::new(host::repository().join("e2e/debian.sh"));
+pub fn build_debian_image() -> TestResult<()> {
+    let mut script = Command::new(host::repository_root().join("e2e/debian.sh"));
     let made = script
         .arg(debian_layout()?)
         .arg("busybox-static")
@@ -101,16 +101,16 @@ pub fn make_debian() -> TestResult<()> {
 }
 
 fn debian_layout() -> TestResult<PathBuf> {
-    Ok(host::own_binary()?.with_file_name("debian-image"))
+    Ok(host::e2e_binary()?.with_file_name("debian-image"))
 }
 
-fn lacks(program: &str) -> Option<String> {
+fn missing_program(program: &str) -> Option<String> {
     let is_there = command::is_installed(program);
     (!is_there).then(|| format!("{program} is not installed"))
 }
 
 /// `e2e/image.sh` includes busybox only if it is statically linked.
-fn lacks_busybox() -> Option<String> {
+fn missing_busybox() -> Option<String> {
     let shell = "busybox true && ! ldd \"$(command -v busybox)\"";
     let tried = Command::new("sh").args(["-c", shell]).output();
     let is_there = tried.is_ok_and(|output| output.status.success());

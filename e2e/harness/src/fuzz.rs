@@ -127,7 +127,7 @@ pub(crate) fn mutate(input: &[u8], other: &[u8], seed: u64) -> Vec<u8> {
 }
 
 /// Splits an input at `0xff`, which never occurs in UTF-8.
-fn parts<const N: usize>(data: &[u8]) -> Option<[&[u8]; N]> {
+fn split_input<const N: usize>(data: &[u8]) -> Option<[&[u8]; N]> {
     let parts: Vec<&[u8]> = data.split(|byte| *byte == 0xff).collect();
     parts.try_into().ok()
 }

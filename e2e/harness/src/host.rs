@@ -56,7 +56,7 @@ pub fn stoa_binary() -> TestResult<PathBuf> {
             )))
         };
     }
-    beside("stoa")?.ok_or_else(|| {
+    find_sibling_binary("stoa")?.ok_or_else(|| {
         TestError::new(
             "cannot find the `stoa` binary: run `cargo build -p stoa` first (or set STOA_BIN)",
         )
@@ -68,18 +68,18 @@ pub fn stoa_binary() -> TestResult<PathBuf> {
 ///
 /// # Errors
 /// Fails if there is none. The message says how to build it.
-pub fn own_binary() -> TestResult<PathBuf> {
+pub fn e2e_binary() -> TestResult<PathBuf> {
     let here = std::env::current_exe()?;
     if here.file_name().is_some_and(|name| name == "stoa-e2e") {
         return Ok(here);
     }
-    beside("stoa-e2e")?.ok_or_else(|| {
+    find_sibling_binary("stoa-e2e")?.ok_or_else(|| {
         TestError::new("cannot find the `stoa-e2e` binary: run `cargo build -p stoa-e2e` first")
     })
 }
 
 /// Looks for a program in the running executable's directory and its parent.
-fn beside(name: &str) -> TestResult<Option<PathBuf>> {
+fn find_sibling_binary(name: &str) -> TestResult<Option<PathBuf>> {
     let here = std::env::current_exe()?;
     let dirs = here.ancestors().skip(1).take(2);
     let mut candidates = dirs.map(|dir| dir.join(name));
@@ -108,7 +108,7 @@ pub fn raise_open_file_limit() {
 
 /// Returns the repository root, which has the examples and client scripts.
 #[must_use]
-pub fn repository() -> PathBuf {
+pub fn repository_root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.ancestors().nth(2).unwrap_or(here).to_path_buf()
 }
@@ -153,7 +153,7 @@ pub fn run_test(test: impl AsyncFnOnce() -> TestResult<()>) {
     run_with(HostLock::shared(), test);
 }
 
-/// Runs a test alone, because it measures time or needs fixed ports.
+/// Runs a test alone, because it measures time, or needs fixed ports or other host-wide state.
 ///
 /// # Panics
 /// Panics with the error message if the test fails.

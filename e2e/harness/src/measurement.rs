@@ -94,7 +94,7 @@ pub fn milliseconds(duration: Duration) -> f64 {
 
 /// Converts a count to `f64`. Counts here are far below 2^52.
 #[must_use]
-pub fn number(count: usize) -> f64 {
+pub fn to_f64(count: usize) -> f64 {
     u32::try_from(count).map_or(f64::MAX, f64::from)
 }
 
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_of_the_nearest_rank() {
+    fn percentile_uses_nearest_rank() {
         let samples: Vec<_> = (1..=200).rev().map(Duration::from_millis).collect();
         assert_eq!(percentile(&samples, 50), Duration::from_millis(100));
         assert_eq!(percentile(&samples, 99), Duration::from_millis(198));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn targets_hold_both_ways() {
+    fn lower_and_upper_targets_are_checked() {
         assert!(Measurement::new("x", 1000.0, "/s", PerfTarget::AtLeast(1000.0)).meets_target());
         assert!(!Measurement::new("x", 51.0, "ms", PerfTarget::AtMost(50.0)).meets_target());
         assert!(

@@ -60,7 +60,7 @@ pub async fn leader(client: &Client) -> TestResult<String> {
 ///
 /// # Errors
 /// Fails if one is missing, unreachable or still a learner.
-pub async fn all_voters(client: &Client, count: usize) -> TestResult<Vec<ListedMember>> {
+pub async fn check_all_voters(client: &Client, count: usize) -> TestResult<Vec<ListedMember>> {
     let members = list(client).await?;
     let full = members
         .iter()
@@ -76,8 +76,8 @@ pub async fn all_voters(client: &Client, count: usize) -> TestResult<Vec<ListedM
 ///
 /// # Errors
 /// Fails if one is missing, unreachable or currently different.
-pub async fn agreed(client: &Client, count: usize) -> TestResult<(u64, String)> {
-    let members = all_voters(client, count).await?;
+pub async fn agreed_state(client: &Client, count: usize) -> TestResult<(u64, String)> {
+    let members = check_all_voters(client, count).await?;
     let states: Vec<_> = members
         .iter()
         .map(|m| (m.revision, m.digest.clone()))

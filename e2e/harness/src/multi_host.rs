@@ -92,8 +92,8 @@ impl MultiHostScenario {
             Self::BringUp => Box::pin(bring_up(options)).await,
             Self::Rolling => Box::pin(rolling::restart(options)).await,
             Self::Upgrade => Box::pin(rolling::upgrade(options)).await,
-            Self::LostServer => Box::pin(lost_leader::lost(options)).await,
-            Self::FrozenServer => Box::pin(lost_leader::frozen(options)).await,
+            Self::LostServer => Box::pin(lost_leader::run_lost(options)).await,
+            Self::FrozenServer => Box::pin(lost_leader::run_frozen(options)).await,
             Self::LostMajority => Box::pin(lost_majority::run(options)).await,
             Self::Cut => Box::pin(partition::run(options)).await,
             Self::LostAgent => Box::pin(lost_agent::run(options)).await,
@@ -105,14 +105,14 @@ impl MultiHostScenario {
 async fn bring_up(options: &Options) -> TestResult<TestReport> {
     let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
     let load = BackgroundLoad::start(&cluster, "first").await?;
-    load.reaches(100, 5).await?;
+    load.wait_for_acks(100, 5).await?;
     let taken = Measurement::new(
         "until servers and agents were ready",
-        milliseconds(cluster.started_in()),
+        milliseconds(cluster.startup_time()),
         "ms",
         PerfTarget::None,
     );
-    let summary = verify::all(&mut cluster, &load.stop().await).await?;
+    let summary = verify::final_state(&mut cluster, &load.stop().await).await?;
     cluster.finish();
     let measurements = vec![taken];
     Ok(TestReport {

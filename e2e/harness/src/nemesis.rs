@@ -28,7 +28,7 @@ pub fn unavailable_reason() -> Option<String> {
 }
 
 /// Runs a system tool and returns its stdout.
-fn tool(line: &str) -> TestResult<String> {
+fn run_tool(line: &str) -> TestResult<String> {
     let mut words = line.split(' ');
     let output = Command::new(words.next().unwrap_or_default())
         .args(words)
@@ -37,6 +37,6 @@ fn tool(line: &str) -> TestResult<String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(TestError::new(format!("`{line}`: {}", said.trim())))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(TestError::new(format!("`{line}`: {}", stderr.trim())))
 }

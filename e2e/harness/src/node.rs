@@ -39,12 +39,12 @@ pub fn run(options: &Options) -> TestResult<()> {
         .worker_threads(THREADS)
         .enable_all()
         .build()?;
-    runtime.block_on(Box::pin(replica(options)))
+    runtime.block_on(Box::pin(run_replica(options)))
 }
 
-async fn replica(options: &Options) -> TestResult<()> {
+async fn run_replica(options: &Options) -> TestResult<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let for_store = options.for_store().await?;
+    let for_store = options.store_options().await?;
     let faults = for_store.faults.clone();
     let (store, service) = tokio::select! {
         started = Box::pin(ReplicatedStore::start(for_store)) => started?,

@@ -21,10 +21,10 @@ use crate::{TestError, TestResult, wait};
 pub const NAMESPACE: &str = "default";
 
 /// Overall timeout for a write, including retries and elections.
-const WRITE_MAX: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout of one write attempt, after which its outcome is unknown.
-const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Parses resources such as `cpus=1;mem=32Mi`.
 ///
@@ -154,12 +154,12 @@ pub(crate) async fn create_with_retry(
     let mut unknown = false;
     wait::until(
         &format!("{} to be created", task.name_any()),
-        WRITE_MAX,
+        WRITE_TIMEOUT,
         async || {
             let api = tasks(&clients[turn % clients.len()]);
             turn += 1;
             let params = PostParams::default();
-            let attempt = tokio::time::timeout(ATTEMPT_MAX, api.create(&params, task)).await;
+            let attempt = tokio::time::timeout(ATTEMPT_TIMEOUT, api.create(&params, task)).await;
             match attempt {
                 Ok(Ok(created)) => Ok(created),
                 Ok(Err(kube::Error::Api(status))) if status.code == 409 && unknown => {
@@ -172,7 +172,7 @@ pub(crate) async fn create_with_retry(
                 Err(_) => {
                     unknown = true;
                     Err(TestError::new(format!(
-                        "no response within {ATTEMPT_MAX:?}"
+                        "no response within {ATTEMPT_TIMEOUT:?}"
                     )))
                 }
             }
@@ -211,7 +211,7 @@ pub fn count(tasks: &[Task], framework: &str, wanted: TaskState) -> usize {
 ///
 /// # Errors
 /// Fails on timeout, with the task's status.
-pub async fn reaches(
+pub async fn wait_for_state(
     client: &Client,
     name: &str,
     wanted: TaskState,

@@ -22,7 +22,7 @@ pub enum Prerequisite {
 impl Prerequisite {
     /// No prerequisite.
     #[must_use]
-    pub const fn nothing() -> Self {
+    pub const fn none() -> Self {
         Self::Met(PathBuf::new())
     }
 
@@ -30,7 +30,7 @@ impl Prerequisite {
     #[must_use]
     pub fn program(name: &str) -> Self {
         if command::is_installed(name) {
-            Self::nothing()
+            Self::none()
         } else {
             Self::Missing(format!("{name} is not installed"))
         }
@@ -39,22 +39,22 @@ impl Prerequisite {
     /// Requires the clients from `PyPI`. Creates their virtual environment once, if possible.
     #[must_use]
     pub fn pypi() -> Self {
-        match venv() {
+        match ensure_venv() {
             Ok(dir) => Self::Met(dir),
-            Err(fault) => Self::missing(&fault.to_string()),
+            Err(error) => Self::missing(&error.to_string()),
         }
     }
 
     /// Requires support for network partitions, full disks and simulated power loss.
     #[must_use]
     pub fn nemesis() -> Self {
-        nemesis::unavailable_reason().map_or(Self::nothing(), Self::Missing)
+        nemesis::unavailable_reason().map_or(Self::none(), Self::Missing)
     }
 
     /// Returns the name of a test that always runs, but skips `part` if the prerequisite is not
     /// met.
     #[must_use]
-    pub fn name(&self, name: &str, part: &str) -> String {
+    pub fn test_name(&self, name: &str, part: &str) -> String {
         match self {
             Self::Met(_) => name.to_owned(),
             Self::Missing(why) => format!("{name} WITHOUT {part}: {why}"),
@@ -85,8 +85,8 @@ impl Prerequisite {
     }
 }
 
-fn venv() -> TestResult<PathBuf> {
-    let root = host::repository();
+fn ensure_venv() -> TestResult<PathBuf> {
+    let root = host::repository_root();
     let script = root.join("e2e/clients/venv.sh").display().to_string();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_need_that_is_not_met_is_in_the_name() {
+    fn unmet_prerequisite_appears_in_the_test_name() {
         let trial = Prerequisite::program("no-such-client").trial("a::b", |_| ());
         assert!(trial.has_ignored_flag());
         assert_eq!(
@@ -112,13 +112,9 @@ mod tests {
         );
         let trial = Prerequisite::missing("pip:\n no network \n\n").trial("c", |_| ());
         assert_eq!(trial.name(), "c SKIPPED: no network");
-        assert!(
-            !Prerequisite::nothing()
-                .trial("d", |_| ())
-                .has_ignored_flag()
-        );
-        assert_eq!(Prerequisite::nothing().name("e", "f"), "e");
-        let name = Prerequisite::missing("no root").name("e", "f");
+        assert!(!Prerequisite::none().trial("d", |_| ()).has_ignored_flag());
+        assert_eq!(Prerequisite::none().test_name("e", "f"), "e");
+        let name = Prerequisite::missing("no root").test_name("e", "f");
         assert_eq!(name, "e WITHOUT f: no root");
     }
 }

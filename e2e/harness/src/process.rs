@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 use crate::{TestError, TestResult, wait};
 
 /// Timeout for a process to exit after SIGTERM.
-const STOP_MAX: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A program, its arguments and its log file.
 #[derive(Clone, Debug)]
@@ -100,7 +100,7 @@ impl TestProcess {
         if let Some(pid) = pid {
             kill_process(pid, Signal::TERM)?;
         }
-        let status = wait::at_most("exiting after SIGTERM", STOP_MAX, child.wait()).await?;
+        let status = wait::timeout("exiting after SIGTERM", STOP_TIMEOUT, child.wait()).await?;
         Ok(status?.code())
     }
 
@@ -138,7 +138,7 @@ impl TestProcess {
     }
 
     /// Sends SIGKILL without waiting, for use in `drop`.
-    pub fn abandon(&mut self) {
+    pub fn start_kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             // It may have exited already.
             drop(child.start_kill());
@@ -159,7 +159,7 @@ pub fn tail(path: &Path, lines: usize) -> String {
 
 /// Kills every process whose command line or environment contains `root`. These are supervisors and
 /// tasks, which outlive their agents by design.
-pub fn sweep(root: &Path) {
+pub fn kill_leftovers(root: &Path) {
     let needle = root.as_os_str().as_encoded_bytes();
     let Ok(entries) = fs::read_dir("/proc") else {
         return;

@@ -22,9 +22,9 @@ use crate::{TestError, TestResult, error, wait};
 pub use plan::StoreClusterConfig;
 
 /// Timeout for a node to serve, including a restart with a large state.
-const READY_MAX: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for connected nodes to converge.
-const AGREE_MAX: Duration = Duration::from_secs(60);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster of store nodes; dropping it kills them.
 #[derive(Debug)]
@@ -38,21 +38,21 @@ impl StoreCluster {
     ///
     /// # Errors
     /// Fails with the log tail of a node that does not start.
-    pub async fn start(plan: StoreClusterConfig) -> TestResult<Self> {
-        pki::create(&plan.pki())?;
-        let net = if plan.partitions {
-            Some(TestNetwork::create(&plan.names)?)
+    pub async fn start(config: StoreClusterConfig) -> TestResult<Self> {
+        pki::create(&config.pki_dir())?;
+        let net = if config.partitions {
+            Some(TestNetwork::create(&config.names)?)
         } else {
             None
         };
-        let sites = plan.locations(net.as_ref())?;
+        let locations = config.locations(net.as_ref())?;
         let mut nodes = BTreeMap::new();
-        for site in &sites {
-            let replica = StoreNodeProcess::start(&plan, site.clone(), &sites)?;
-            nodes.insert(site.name.clone(), replica);
+        for location in &locations {
+            let replica = StoreNodeProcess::start(&config, location.clone(), &locations)?;
+            nodes.insert(location.name.clone(), replica);
         }
         let mut stores = Self { nodes, net };
-        stores.ready().await?;
+        stores.wait_ready().await?;
         Ok(stores)
     }
 
@@ -64,7 +64,7 @@ impl StoreCluster {
 
     /// Returns the names of the running nodes, including frozen ones.
     #[must_use]
-    pub fn live(&self) -> Vec<String> {
+    pub fn running_names(&self) -> Vec<String> {
         let live = self.nodes.iter().filter(|(_, node)| node.is_running());
         live.map(|(name, _)| name.clone()).collect()
     }
@@ -144,10 +144,10 @@ impl StoreCluster {
     /// # Errors
     /// Fails if one cannot be killed.
     pub async fn kill_all(&mut self) -> TestResult<()> {
-        for name in self.live() {
+        for name in self.running_names() {
             self.node(&name)?.signal(Signal::KILL)?;
         }
-        for name in self.live() {
+        for name in self.running_names() {
             self.kill(&name).await?;
         }
         Ok(())
@@ -205,17 +205,17 @@ impl StoreCluster {
         let (id, report) = self.add_member(name).await?;
         let peers: Vec<_> = self.peers_of(name);
         let node = self.node_mut(name)?;
-        let args = node.joining(id, report.cluster_id, &peers);
+        let args = node.join_args(id, report.cluster_id, &peers);
         node.process.restart(Some(args))?;
         Ok(id)
     }
 
     async fn add_member(&self, name: &str) -> TestResult<(NodeId, NodeStatusReport)> {
-        let site = &self.node(name)?.location;
+        let location = &self.node(name)?.location;
         let member = NewMember {
             name: name.to_owned(),
-            peer_addr: site.peer_addr.clone(),
-            api_addr: site.client_addr.clone(),
+            peer_addr: location.peer_addr.clone(),
+            api_addr: location.client_addr.clone(),
         };
         let through = self.client(&self.leader().await?)?;
         let id = through.add_member(member).await?;
@@ -233,9 +233,9 @@ impl StoreCluster {
     ///
     /// # Errors
     /// Fails if the node rejects them or does not respond.
-    pub(crate) async fn arm(&self, name: &str, faults: &str) -> TestResult<()> {
-        let order = NodeRequest::Arm(faults.to_owned());
-        Ok(self.client(name)?.command(order).await?)
+    pub(crate) async fn arm_failpoints(&self, name: &str, failpoints: &str) -> TestResult<()> {
+        let request = NodeRequest::Arm(failpoints.to_owned());
+        Ok(self.client(name)?.command(request).await?)
     }
 
     /// Returns the status of each running node that responds.
@@ -253,13 +253,18 @@ impl StoreCluster {
     /// # Errors
     /// Fails if there is no leader in time.
     pub async fn leader(&self) -> TestResult<String> {
-        wait::until("a leader", AGREE_MAX, async || {
+        wait::until("a leader", CONVERGE_TIMEOUT, async || {
             let all = self.statuses().await;
             let leading = all
                 .iter()
                 .filter(|(_, report)| report.status.role == RaftRole::Leader);
             let latest = leading.max_by_key(|(_, report)| report.status.epoch);
-            let none = || TestError::new(format!("there is no leader among {:?}", roles(&all)));
+            let none = || {
+                TestError::new(format!(
+                    "there is no leader among {:?}",
+                    describe_statuses(&all)
+                ))
+            };
             latest.map(|(name, _)| name.clone()).ok_or_else(none)
         })
         .await
@@ -269,17 +274,17 @@ impl StoreCluster {
     ///
     /// # Errors
     /// Fails on timeout or if the node has exited.
-    pub async fn serving(&mut self, name: &str) -> TestResult<()> {
+    pub async fn wait_serving(&mut self, name: &str) -> TestResult<()> {
         let client = self.client(name)?;
         let what = format!("`{name}` to serve");
-        wait::until(&what, READY_MAX, async || {
+        wait::until(&what, READY_TIMEOUT, async || {
             Ok(client
                 .get(Vec::new(), NodeReadMode::Linearizable)
                 .await
                 .map(drop)?)
         })
         .await
-        .map_err(|fault| self.with_exit_status(name, fault))
+        .map_err(|error| self.with_exit_status(name, error))
     }
 
     /// Waits until a rejoined node is a voter and the member that it replaces is removed. Until
@@ -287,11 +292,11 @@ impl StoreCluster {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub async fn voting(&self, name: &str) -> TestResult<()> {
+    pub async fn wait_voter(&self, name: &str) -> TestResult<()> {
         let client = self.client(name)?;
         wait::until(
             &format!("`{name}` to become a voter"),
-            AGREE_MAX,
+            CONVERGE_TIMEOUT,
             async || {
                 let members = client.members().await?;
                 let votes = |role| {
@@ -313,9 +318,9 @@ impl StoreCluster {
     ///
     /// # Errors
     /// Fails on timeout or if a node has exited.
-    pub async fn ready(&mut self) -> TestResult<()> {
-        for name in self.live() {
-            self.serving(&name).await?;
+    pub async fn wait_ready(&mut self) -> TestResult<()> {
+        for name in self.running_names() {
+            self.wait_serving(&name).await?;
         }
         Ok(())
     }
@@ -325,9 +330,9 @@ impl StoreCluster {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub async fn converged(&self) -> TestResult<ReplicaStatus> {
-        let live = self.live();
-        wait::until("all nodes to agree", AGREE_MAX, async || {
+    pub async fn wait_converged(&self) -> TestResult<ReplicaStatus> {
+        let live = self.running_names();
+        wait::until("all nodes to agree", CONVERGE_TIMEOUT, async || {
             let all = self.statuses().await;
             let first = all.values().next().map(|report| report.status.clone());
             let first = first.ok_or_else(|| TestError::new("no node responds"))?;
@@ -335,7 +340,7 @@ impl StoreCluster {
                 |status: &ReplicaStatus| (status.applied_index, status.revision, status.digest);
             let equal = all.values().all(|one| key(&one.status) == key(&first));
             error::ensure(equal && all.len() == live.len(), || {
-                format!("they differ: {:?}", roles(&all))
+                format!("they differ: {:?}", describe_statuses(&all))
             })?;
             Ok(first)
         })
@@ -352,10 +357,10 @@ impl StoreCluster {
     }
 
     /// Adds the node's exit status to the error if it has exited.
-    fn with_exit_status(&mut self, name: &str, fault: TestError) -> TestError {
+    fn with_exit_status(&mut self, name: &str, error: TestError) -> TestError {
         match self.node_mut(name).map(|node| node.process.ensure_alive()) {
-            Ok(Err(ended)) => TestError::new(format!("{fault}\n{ended}")),
-            Ok(Ok(())) | Err(_) => fault,
+            Ok(Err(ended)) => TestError::new(format!("{error}\n{ended}")),
+            Ok(Ok(())) | Err(_) => error,
         }
     }
 
@@ -370,7 +375,7 @@ impl StoreCluster {
     }
 }
 
-fn roles(all: &BTreeMap<String, NodeStatusReport>) -> Vec<String> {
+fn describe_statuses(all: &BTreeMap<String, NodeStatusReport>) -> Vec<String> {
     let line = |(name, report): (&String, &NodeStatusReport)| {
         let status = &report.status;
         let index = status.applied_index.unwrap_or(0);

@@ -14,7 +14,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Fails after `limit`, naming `what`.
-pub async fn at_most<T>(
+pub async fn timeout<T>(
     what: &str,
     limit: Duration,
     future: impl Future<Output = T>,
@@ -38,7 +38,7 @@ pub async fn until<T>(
     loop {
         let reason = match tokio::time::timeout(CHECK_TIMEOUT, check()).await {
             Ok(Ok(found)) => return Ok(found),
-            Ok(Err(fault)) => fault.to_string(),
+            Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no response within {CHECK_TIMEOUT:?}"),
         };
         if start.elapsed() > limit {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use harness::{TestError, TestResult};
-use simulator::random::{play, script, shrink};
+use simulator::random::{run_script, script, shrink};
 
 /// Flags of `stoa-e2e allocation`.
 #[derive(Clone, Debug, clap::Args)]
@@ -35,14 +35,14 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     if args.mutants {
         return mutants::run();
     }
-    let (from, to) = range(&args.seeds)?;
+    let (from, to) = parse_range(&args.seeds)?;
     match first_failure(from, to, args.threads.max(1)) {
         None => {
             println!("{} scenarios passed every audit", to - from);
             Ok(ExitCode::SUCCESS)
         }
-        Some((seed, words)) => {
-            println!("seed {seed} FAILED: {words}");
+        Some((seed, message)) => {
+            println!("seed {seed} FAILED: {message}");
             println!(
                 "to reproduce: stoa-e2e allocation --seeds {seed}..{}",
                 seed + 1
@@ -52,7 +52,7 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     }
 }
 
-fn range(text: &str) -> TestResult<(u64, u64)> {
+fn parse_range(text: &str) -> TestResult<(u64, u64)> {
     let pair = text.split_once("..");
     let pair = pair.and_then(|(from, to)| Some((from.parse().ok()?, to.parse().ok()?)));
     let wrong = || TestError::new(format!("--seeds {text}: expected a range such as 0..1000"));
@@ -71,10 +71,10 @@ fn first_failure(from: u64, to: u64, threads: usize) -> Option<(u64, String)> {
                     if seed >= to {
                         break;
                     }
-                    if let Some(words) = failure(seed) {
+                    if let Some(message) = run_seed(seed) {
                         stop.store(true, Ordering::Relaxed);
                         if let Ok(mut found) = found.lock() {
-                            found.push((seed, words));
+                            found.push((seed, message));
                         }
                     }
                 }
@@ -86,13 +86,13 @@ fn first_failure(from: u64, to: u64, threads: usize) -> Option<(u64, String)> {
 }
 
 /// Runs one seed. On failure, returns the error and the minimised script.
-fn failure(seed: u64) -> Option<String> {
+fn run_seed(seed: u64) -> Option<String> {
     let script = script(seed);
-    match catch_unwind(|| play(&script)) {
+    match catch_unwind(|| run_script(&script)) {
         Ok(Ok(())) => None,
         Ok(Err(error)) => {
             let short = shrink(&script);
-            let again = play(&short).err().unwrap_or(error);
+            let again = run_script(&short).err().unwrap_or(error);
             Some(format!("{again}\n{short}"))
         }
         Err(_) => Some(format!("it panicked\n{script}")),

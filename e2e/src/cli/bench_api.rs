@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use benchmarks::api::{
-    self, ApiBenchPart, ApiBenchRow, ApiResults, KubeBinaries, Options, SIZES, TargetReplicas,
+    self, ApiBenchPart, ApiBenchRow, ApiResults, KubeBinaries, Options, REPLICA_COUNTS,
+    TargetReplicas,
 };
 use benchmarks::etcd;
 use harness::{TestError, TestResult, host};
@@ -17,7 +18,7 @@ pub(crate) struct Args {
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [ApiBenchPart::Limits, ApiBenchPart::Objects, ApiBenchPart::Fan])]
     parts: Vec<ApiBenchPart>,
     /// Replica counts to measure: 1, 3 or both.
-    #[arg(long, value_delimiter = ',', default_values_t = SIZES)]
+    #[arg(long, value_delimiter = ',', default_values_t = REPLICA_COUNTS)]
     replicas: Vec<usize>,
     /// Which of three replicas the client connects to.
     #[arg(long, value_enum, default_value_t = TargetReplicas::Leader)]
@@ -69,7 +70,7 @@ impl Args {
         }
     }
 
-    fn programs(&self) -> TestResult<Option<KubeBinaries>> {
+    fn kube_binaries(&self) -> TestResult<Option<KubeBinaries>> {
         let Some(apiserver) = &self.kube_apiserver else {
             return Ok(None);
         };
@@ -93,7 +94,11 @@ fn resolve_program(program: &Path) -> TestResult<PathBuf> {
 /// # Errors
 /// Fails if a measured operation fails.
 pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
-    if let Some(other) = args.replicas.iter().find(|size| !SIZES.contains(size)) {
+    if let Some(other) = args
+        .replicas
+        .iter()
+        .find(|size| !REPLICA_COUNTS.contains(size))
+    {
         return Err(TestError::new(format!(
             "--replicas {other}: must be 1 or 3, the sizes for which kube-apiserver was measured"
         )));
@@ -118,34 +123,35 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
 
 async fn measure(args: &Args) -> TestResult<Vec<ApiBenchRow>> {
     let options = args.options();
-    let programs = args.programs()?;
-    print_setup(args, programs.as_ref()).await?;
-    let mut ours: [Vec<ApiResults>; 2] = Default::default();
-    let mut beside: [Vec<ApiResults>; 2] = Default::default();
+    let binaries = args.kube_binaries()?;
+    print_setup(args, binaries.as_ref()).await?;
+    let mut stoa: [Vec<ApiResults>; 2] = Default::default();
+    let mut live_baseline: [Vec<ApiResults>; 2] = Default::default();
     for round in 1..=args.rounds.max(1) {
-        for (at, size) in SIZES.into_iter().enumerate() {
+        for (at, size) in REPLICA_COUNTS.into_iter().enumerate() {
             if !args.replicas.contains(&size) {
                 continue;
             }
             print_progress(&format!("round {round}, replicas: {size}"));
-            let mut measurements = api::limits(&options).await?;
+            let mut measurements = api::measure_limits(&options).await?;
             measurements.extend(api::measure(&options, size, &mut print_progress).await?);
-            ours[at].push(measurements);
-            if let Some(programs) = &programs {
+            stoa[at].push(measurements);
+            if let Some(binaries) = &binaries {
                 print_progress(&format!(
                     "round {round}, kube-apiserver, etcd members: {size}"
                 ));
-                let peer = api::measure_kube(programs, &options, size, &mut print_progress).await?;
-                beside[at].push(peer);
+                let peer = api::measure_kube(binaries, &options, size, &mut print_progress).await?;
+                live_baseline[at].push(peer);
             }
         }
     }
-    let [ours, beside] = [ours, beside].map(|runs| runs.map(|runs| api::medians(&runs)));
-    Ok(api::rows(&ours, &beside))
+    let [stoa, live_baseline] =
+        [stoa, live_baseline].map(|runs| runs.map(|runs| api::medians(&runs)));
+    Ok(api::rows(&stoa, &live_baseline))
 }
 
 /// Prints the setup, which is needed to interpret the results.
-async fn print_setup(args: &Args, programs: Option<&KubeBinaries>) -> TestResult<()> {
+async fn print_setup(args: &Args, binaries: Option<&KubeBinaries>) -> TestResult<()> {
     let cores = std::thread::available_parallelism()?;
     print(&host::stoa_binary()?.display());
     print(&format!(
@@ -156,10 +162,10 @@ async fn print_setup(args: &Args, programs: Option<&KubeBinaries>) -> TestResult
         &"kube+1, kube+3: kube-apiserver 1.36 with one and three etcd 3.6 members, recorded \
              earlier on a two-core host; the targets are based on these",
     );
-    match programs {
-        Some(programs) => print(&format!(
+    match binaries {
+        Some(binaries) => print(&format!(
             "beside+1, beside+3: {} in this run, alternating with stoa",
-            programs.versions().await?
+            binaries.versions().await?
         )),
         None => print(
             &"kube-apiserver is not measured in this run; pass --kube-apiserver to measure it",

@@ -52,16 +52,16 @@ enum StoreBenchPart {
 }
 
 impl Args {
-    fn options(&self, wire: StoreProtocol) -> TestResult<Options> {
+    fn options(&self, protocol: StoreProtocol) -> TestResult<Options> {
         let seconds = |seconds| Ok::<_, TestError>(Duration::try_from_secs_f64(seconds)?);
         Ok(Options {
-            wire,
+            protocol,
             root: self.dir.clone(),
             rounds: self.rounds.max(1),
             warm_up: seconds(self.warm_up)?,
             window: seconds(self.window)?,
             keys: self.keys,
-            floor_rounds: self.floor_rounds,
+            raw_write_rounds: self.floor_rounds,
         })
     }
 }
@@ -80,8 +80,8 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let good = runtime.block_on(Box::pin(measure(args)))?;
-    Ok(if args.check && !good {
+    let targets_met = runtime.block_on(Box::pin(measure(args)))?;
+    Ok(if args.check && !targets_met {
         ExitCode::FAILURE
     } else {
         ExitCode::SUCCESS
@@ -92,43 +92,43 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
 async fn measure(args: &Args) -> TestResult<bool> {
     let first = args.wires.first().copied().unwrap_or(StoreProtocol::Grpc);
     let options = args.options(first)?;
-    print(&environment::lines(&options).await?);
-    let mut good = true;
-    for wire in &args.wires {
-        good &= measure_protocol(args, *wire).await?;
+    print(&environment::describe(&options).await?);
+    let mut targets_met = true;
+    for protocol in &args.wires {
+        targets_met &= measure_protocol(args, *protocol).await?;
     }
     if args.parts.contains(&StoreBenchPart::Memory) {
-        good &= table(&memory::measure(&options, &mut print_progress).await?);
+        targets_met &= print_table(&memory::measure(&options, &mut print_progress).await?);
     }
-    Ok(good)
+    Ok(targets_met)
 }
 
 /// Runs the parts that depend on the protocol.
-async fn measure_protocol(args: &Args, wire: StoreProtocol) -> TestResult<bool> {
-    let options = args.options(wire)?;
-    let mut good = true;
+async fn measure_protocol(args: &Args, protocol: StoreProtocol) -> TestResult<bool> {
+    let options = args.options(protocol)?;
+    let mut targets_met = true;
     if args.parts.contains(&StoreBenchPart::Clients) {
         let rows = store::compare(&options, &mut print_progress).await?;
-        print(&[String::new(), format!("== {wire}")]);
-        good &= table(&rows);
+        print(&[String::new(), format!("== {protocol}")]);
+        targets_met &= print_table(&rows);
     }
     if args.parts.contains(&StoreBenchPart::Cost) {
         let rows = cost::measure(&options).await?;
-        good &= rows.iter().all(cost::WriteCostRow::is_good);
+        targets_met &= rows.iter().all(cost::WriteCostRow::has_no_errors);
         print(&[
             String::new(),
-            format!("== {wire}"),
+            format!("== {protocol}"),
             cost::WriteCostRow::heading(),
         ]);
         print(&rows);
     }
-    Ok(good)
+    Ok(targets_met)
 }
 
-fn table(rows: &[ComparisonRow]) -> bool {
+fn print_table(rows: &[ComparisonRow]) -> bool {
     print(&[String::new(), ComparisonRow::heading()]);
     print(rows);
-    rows.iter().all(ComparisonRow::is_good)
+    rows.iter().all(ComparisonRow::meets_target)
 }
 
 #[expect(clippy::print_stdout, reason = "this command prints its results")]

@@ -33,7 +33,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     for seed in args.seed..args.seed + args.repeat {
         if args.contended {
-            contended(args.rounds, seed).await?;
+            run_contended(args.rounds, seed).await?;
             continue;
         }
         let options = campaign::Options {
@@ -41,9 +41,9 @@ pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
             rounds: args.rounds,
             seed,
         };
-        let report = campaign::run(options).await.map_err(|fault| {
+        let report = campaign::run(options).await.map_err(|error| {
             TestError::new(format!(
-                "{fault}\nto reproduce: stoa-e2e campaign --seed {seed} --tasks {} --rounds {}",
+                "{error}\nto reproduce: stoa-e2e campaign --seed {seed} --tasks {} --rounds {}",
                 args.tasks, args.rounds
             ))
         })?;
@@ -55,12 +55,12 @@ pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn contended(rounds: usize, seed: u64) -> TestResult<()> {
+async fn run_contended(rounds: usize, seed: u64) -> TestResult<()> {
     let runs = campaign::contention::run(rounds, seed)
         .await
-        .map_err(|fault| {
+        .map_err(|error| {
             let again = format!("stoa-e2e campaign --contended --seed {seed} --rounds {rounds}");
-            TestError::new(format!("{fault}\nto reproduce: {again}"))
+            TestError::new(format!("{error}\nto reproduce: {again}"))
         })?;
     println!("seed {seed}: {runs} runs; none lost, none duplicated, no agent overcommitted");
     Ok(())

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use harness::containers::{ContainerScenario, Options, make_debian};
+use harness::containers::{ContainerScenario, Options, build_debian_image};
 use harness::{TestResult, host};
 
 use super::scenarios;
@@ -34,14 +34,18 @@ pub(crate) struct Args {
 ///
 /// # Errors
 /// Fails if the process cannot be re-executed.
-pub(crate) fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
+pub(crate) fn reexec_in_namespaces(args: &Args) -> TestResult<Option<ExitCode>> {
     if args.list {
         scenarios::list::<ContainerScenario>();
         return Ok(Some(ExitCode::SUCCESS));
     }
-    scenarios::outside(&args.scenarios, || {
+    scenarios::reexec_in_namespaces(&args.scenarios, || {
         args.options()?;
-        if args.debian { make_debian() } else { Ok(()) }
+        if args.debian {
+            build_debian_image()
+        } else {
+            Ok(())
+        }
     })
 }
 
@@ -51,20 +55,20 @@ pub(crate) fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
 /// Fails if the path of a binary is invalid.
 pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = args.options()?;
-    let chosen = scenarios::chosen(&args.scenarios);
-    let held = async |scenario: ContainerScenario| {
+    let chosen = scenarios::selected(&args.scenarios);
+    let run_one = async |scenario: ContainerScenario| {
         let outcome = Box::pin(scenario.run(&options)).await;
-        scenarios::report(outcome, true)
+        scenarios::print_outcome(outcome, true)
     };
     let command = format!("containers --seed {}", args.seed);
-    Ok(scenarios::run(&command, &chosen, ContainerScenario::skip_reason, held).await)
+    Ok(scenarios::run(&command, &chosen, ContainerScenario::skip_reason, run_one).await)
 }
 
 impl Args {
     fn options(&self) -> TestResult<Options> {
         Ok(Options {
             stoa: match &self.stoa {
-                Some(path) => scenarios::program(path)?,
+                Some(path) => scenarios::resolve_binary(path)?,
                 None => host::stoa_binary()?,
             },
             debian: self.debian,

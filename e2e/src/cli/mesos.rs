@@ -48,21 +48,21 @@ pub(crate) struct KeepArgs {
 pub(crate) async fn run(command: &MesosCommand) -> TestResult<ExitCode> {
     let report = match command {
         MesosCommand::Pymesos(batch) => {
-            pymesos::run(&pythons().await?, batch.tasks, batch.keep.keep).await?
+            pymesos::run(&install_pythons().await?, batch.tasks, batch.keep.keep).await?
         }
         MesosCommand::Spark(keep) => spark::run(&Spark::install().await?, keep.keep).await?,
         MesosCommand::Flink(keep) => flink::run(&Flink::install().await?, keep.keep).await?,
     };
-    Ok(report.code())
+    Ok(report.exit_code())
 }
 
 /// Returns the usable Python versions and prints why the others are skipped.
-async fn pythons() -> TestResult<Vec<Python>> {
+async fn install_pythons() -> TestResult<Vec<Python>> {
     let mut found = Vec::new();
     for version in PYTHONS {
         match Python::install(version).await {
             Ok(python) => found.push(python),
-            Err(fault) => eprintln!("skipping Python {version}: {fault}"),
+            Err(error) => eprintln!("skipping Python {version}: {error}"),
         }
     }
     if found.is_empty() {
@@ -86,7 +86,7 @@ pub(crate) struct ExecutorArgs {
 ///
 /// # Errors
 /// Fails if it was not started by an agent, or the agent rejects a call.
-pub(crate) fn execute(args: &ExecutorArgs) -> TestResult<ExitCode> {
+pub(crate) fn run_executor(args: &ExecutorArgs) -> TestResult<ExitCode> {
     let format = if args.protobuf {
         MesosWireFormat::Protobuf
     } else {

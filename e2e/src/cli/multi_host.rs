@@ -37,12 +37,12 @@ pub(crate) struct Args {
 ///
 /// # Errors
 /// Fails if the process cannot be re-executed.
-pub(crate) fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
+pub(crate) fn reexec_in_namespaces(args: &Args) -> TestResult<Option<ExitCode>> {
     if args.list {
         scenarios::list::<MultiHostScenario>();
         return Ok(Some(ExitCode::SUCCESS));
     }
-    scenarios::outside(&args.scenarios, || args.options().map(drop))
+    scenarios::reexec_in_namespaces(&args.scenarios, || args.options().map(drop))
 }
 
 /// Runs the scenarios sequentially. A failure is printed and does not stop the others.
@@ -51,23 +51,28 @@ pub(crate) fn outside(args: &Args) -> TestResult<Option<ExitCode>> {
 /// Fails if the path of a binary is invalid.
 pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     let options = args.options()?;
-    let chosen = scenarios::chosen(&args.scenarios);
-    let lacks = |scenario: MultiHostScenario| scenario.skip_reason(&options).map(str::to_owned);
-    let held = async |scenario: MultiHostScenario| {
+    let chosen = scenarios::selected(&args.scenarios);
+    let skip_reason =
+        |scenario: MultiHostScenario| scenario.skip_reason(&options).map(str::to_owned);
+    let run_one = async |scenario: MultiHostScenario| {
         let outcome = Box::pin(scenario.run(&options)).await;
-        scenarios::report(outcome, !args.untimed)
+        scenarios::print_outcome(outcome, !args.untimed)
     };
-    Ok(scenarios::run("machines", &chosen, lacks, held).await)
+    Ok(scenarios::run("machines", &chosen, skip_reason, run_one).await)
 }
 
 impl Args {
     fn options(&self) -> TestResult<Options> {
         Ok(Options {
             stoa: match &self.stoa {
-                Some(path) => scenarios::program(path)?,
+                Some(path) => scenarios::resolve_binary(path)?,
                 None => host::stoa_binary()?,
             },
-            old: self.old.as_deref().map(scenarios::program).transpose()?,
+            old: self
+                .old
+                .as_deref()
+                .map(scenarios::resolve_binary)
+                .transpose()?,
             keep: self.keep,
         })
     }

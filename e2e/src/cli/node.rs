@@ -55,8 +55,10 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> TestResult<ExitCode> {
     tracing_subscriber::fmt().with_ansi(false).init();
     let bootstrap = match (args.join, args.initial) {
-        (Some(id), _) => options::joining(id, &args.cluster_id.unwrap_or_default(), &args.peers)?,
-        (None, list) => options::founding(&list.unwrap_or_default())?,
+        (Some(id), _) => {
+            options::join_bootstrap(id, &args.cluster_id.unwrap_or_default(), &args.peers)?
+        }
+        (None, list) => options::static_bootstrap(&list.unwrap_or_default())?,
     };
     node::run(&node::Options {
         name: args.name,
@@ -66,7 +68,7 @@ pub(crate) fn run(args: Args) -> TestResult<ExitCode> {
         grpc_addr: args.grpc_addr,
         bootstrap,
         pki: args.pki,
-        faults: args.faults,
+        failpoints: args.faults,
         limits: args.limit,
     })?;
     Ok(ExitCode::SUCCESS)

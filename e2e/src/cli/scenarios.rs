@@ -11,7 +11,7 @@ use harness::multi_host::namespaces;
 use harness::{TestError, TestResult};
 
 /// Returns the requested scenarios, or all of them if none was named.
-pub(super) fn chosen<S: ValueEnum + Copy>(requested: &[S]) -> Vec<S> {
+pub(super) fn selected<S: ValueEnum + Copy>(requested: &[S]) -> Vec<S> {
     if requested.is_empty() {
         S::value_variants().to_vec()
     } else {
@@ -20,42 +20,42 @@ pub(super) fn chosen<S: ValueEnum + Copy>(requested: &[S]) -> Vec<S> {
 }
 
 /// Re-executes this program in new namespaces and returns its exit code. Returns `None` in the
-/// re-executed process. `checked` validates the flags before anything is set up.
+/// re-executed process. `validate` checks the flags before anything is set up.
 ///
 /// # Errors
 /// Fails if this host cannot run the scenarios or the process cannot be re-executed.
-pub(super) fn outside<S: ValueEnum + Copy>(
+pub(super) fn reexec_in_namespaces<S: ValueEnum + Copy>(
     requested: &[S],
-    checked: impl FnOnce() -> TestResult<()>,
+    validate: impl FnOnce() -> TestResult<()>,
 ) -> TestResult<Option<ExitCode>> {
     if namespaces::is_inside() {
         return Ok(None);
     }
-    if let Some(why) = namespaces::unavailable_reason() {
-        for scenario in chosen(requested) {
-            println!("{} SKIPPED: {why}", name(scenario));
+    if let Some(reason) = namespaces::unavailable_reason() {
+        for scenario in selected(requested) {
+            println!("{} SKIPPED: {reason}", name(scenario));
         }
         return Err(TestError::new("no scenario could run here"));
     }
-    checked()?;
-    let words: Vec<_> = std::env::args_os().skip(1).collect();
-    let is_good = namespaces::enter(&words)? == Some(0);
-    Ok(Some(code(is_good)))
+    validate()?;
+    let args: Vec<_> = std::env::args_os().skip(1).collect();
+    let is_good = namespaces::enter(&args)? == Some(0);
+    Ok(Some(exit_code(is_good)))
 }
 
-/// Runs the scenarios sequentially. A failure is printed and does not stop the others. `lacks`
-/// returns a reason to skip a scenario; `passed` runs it and prints its results.
+/// Runs the scenarios sequentially. A failure is printed and does not stop the others.
+/// `skip_reason` returns a reason to skip a scenario; `passed` runs it and prints its results.
 pub(super) async fn run<S: ValueEnum + Copy>(
     command: &str,
     scenarios: &[S],
-    lacks: impl Fn(S) -> Option<String>,
+    skip_reason: impl Fn(S) -> Option<String>,
     passed: impl AsyncFn(S) -> bool,
 ) -> ExitCode {
     let mut failed = Vec::new();
     for &scenario in scenarios {
         let name = name(scenario);
-        if let Some(why) = lacks(scenario) {
-            println!("{name} SKIPPED: {why}");
+        if let Some(reason) = skip_reason(scenario) {
+            println!("{name} SKIPPED: {reason}");
             continue;
         }
         println!("{name}: {}", description(scenario));
@@ -70,31 +70,31 @@ pub(super) async fn run<S: ValueEnum + Copy>(
     if !failed.is_empty() {
         println!("to reproduce: stoa-e2e {command} {}", failed.join(" "));
     }
-    code(failed.is_empty())
+    exit_code(failed.is_empty())
 }
 
 /// Prints a scenario's results and returns whether it passed. Missed targets fail it only if
 /// `timed` is set.
-pub(super) fn report(outcome: TestResult<TestReport>, timed: bool) -> bool {
+pub(super) fn print_outcome(outcome: TestResult<TestReport>, timed: bool) -> bool {
     match outcome {
-        Ok(verdict) => {
-            for measurement in &verdict.measurements {
+        Ok(report) => {
+            for measurement in &report.measurements {
                 println!("  {measurement}");
             }
-            for line in verdict.summary.lines() {
+            for line in report.summary.lines() {
                 println!("  {line}");
             }
-            !timed || verdict.meets_targets()
+            !timed || report.meets_targets()
         }
-        Err(fault) => {
-            println!("  {fault}");
+        Err(error) => {
+            println!("  {error}");
             false
         }
     }
 }
 
-const fn code(is_good: bool) -> ExitCode {
-    if is_good {
+const fn exit_code(passed: bool) -> ExitCode {
+    if passed {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -102,7 +102,7 @@ const fn code(is_good: bool) -> ExitCode {
 }
 
 /// Returns the absolute path of a binary.
-pub(super) fn program(path: &Path) -> TestResult<PathBuf> {
+pub(super) fn resolve_binary(path: &Path) -> TestResult<PathBuf> {
     let found = std::fs::canonicalize(path);
     found.map_err(|e| TestError::from(e).context(&path.display().to_string()))
 }

@@ -47,7 +47,7 @@ pub(crate) enum StoreCommand {
 /// # Errors
 /// Fails if the test fails. The error includes the command to reproduce it.
 pub(crate) async fn run(command: &StoreCommand) -> TestResult<ExitCode> {
-    let again = match command {
+    let command_line = match command {
         StoreCommand::Kills(args) => args.to_string(),
         StoreCommand::Rolling(args) => args.to_string(),
         StoreCommand::Power(args) => args.to_string(),
@@ -58,7 +58,7 @@ pub(crate) async fn run(command: &StoreCommand) -> TestResult<ExitCode> {
         StoreCommand::Linear(args) => args.to_string(),
         StoreCommand::Mutants(args) => args.to_string(),
     };
-    println!("stoa-e2e store {again}");
+    println!("stoa-e2e store {command_line}");
     let result = match command {
         StoreCommand::Kills(args) => args.run().await,
         StoreCommand::Rolling(args) => args.run().await,
@@ -70,20 +70,20 @@ pub(crate) async fn run(command: &StoreCommand) -> TestResult<ExitCode> {
         StoreCommand::Linear(args) => args.run().await,
         StoreCommand::Mutants(args) => args.run().await,
     };
-    let repeat = |fault: TestError| {
+    let repeat = |error: TestError| {
         TestError::new(format!(
-            "FAILED: {fault}\nto reproduce: stoa-e2e store {again}"
+            "FAILED: {error}\nto reproduce: stoa-e2e store {command_line}"
         ))
     };
     Ok(print_report(&result.map_err(repeat)?))
 }
 
-fn print_report(verdict: &TestReport) -> ExitCode {
-    for measurement in &verdict.measurements {
+fn print_report(report: &TestReport) -> ExitCode {
+    for measurement in &report.measurements {
         println!("{measurement}");
     }
-    println!("{}", verdict.summary);
-    if verdict.meets_targets() {
+    println!("{}", report.summary);
+    if report.meets_targets() {
         ExitCode::SUCCESS
     } else {
         println!("a target was MISSED");

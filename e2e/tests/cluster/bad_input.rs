@@ -45,7 +45,7 @@ async fn contents(client: &Client) -> TestResult<Contents> {
 }
 
 /// Waits until the controllers have stopped writing.
-async fn at_rest(client: &Client) -> TestResult<Contents> {
+async fn wait_until_idle(client: &Client) -> TestResult<Contents> {
     let mut before = contents(client).await?;
     let mut same = 0;
     wait::until(
@@ -71,12 +71,12 @@ fn bad_input_is_refused_and_changes_nothing() {
         objects::create_tenant(&client, "honest", 1.0).await?;
         let task = objects::task("waits", "honest", "true", "1");
         objects::create(&client, &task).await?;
-        let before = at_rest(&client).await?;
+        let before = wait_until_idle(&client).await?;
 
-        wire::refused(&client).await?;
-        typed::refused(&cluster).await?;
-        identity::refused(&cluster).await?;
-        garbage::survived(&cluster).await?;
+        wire::check_rejected(&client).await?;
+        typed::check_rejected(&cluster).await?;
+        identity::check_rejected(&cluster).await?;
+        garbage::check_server_survives(&cluster).await?;
 
         assert_eq!(before, contents(&client).await?);
         // A valid write still succeeds.

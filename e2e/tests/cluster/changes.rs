@@ -8,10 +8,10 @@ use kube::api::{Patch, PatchParams};
 use manifests::lifecycle::TaskState::{Finished, Running};
 use serde_json::json;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_changed_task_does_what_its_object_says() {
+fn task_follows_its_updated_spec() {
     host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=2;mem=1Gi")).await?;
@@ -21,7 +21,7 @@ fn a_changed_task_does_what_its_object_says() {
         let say = format!("echo $STOA_TASK $WORD >> {}", file.display());
         let output = async |line: &str| {
             let what = format!("a run that says {line:?}");
-            let seen = wait::until(&what, LIMIT, async || {
+            let seen = wait::until(&what, TIMEOUT, async || {
                 let lines = std::fs::read_to_string(&file).unwrap_or_default();
                 error::ensure(lines.lines().any(|other| other == line), || lines.clone())
             });
@@ -35,8 +35,8 @@ fn a_changed_task_does_what_its_object_says() {
             task.spec.env.insert("WORD".to_owned(), "one".to_owned());
             objects::create(&client, &task).await?;
         }
-        objects::reaches(&client, "report", Finished, LIMIT).await?;
-        objects::reaches(&client, "web", Running, LIMIT).await?;
+        objects::wait_for_state(&client, "report", Finished, TIMEOUT).await?;
+        objects::wait_for_state(&client, "web", Running, TIMEOUT).await?;
         let tasks = objects::tasks(&client);
         let change = async |name: &str, spec: serde_json::Value| {
             let patch = Patch::Merge(json!({ "spec": spec }));
@@ -54,9 +54,9 @@ fn a_changed_task_does_what_its_object_says() {
             change(name, json!({ "env": { "WORD": "two" } })).await?;
             output(&format!("{name} two")).await?;
         }
-        let report = objects::reaches(&client, "report", Finished, LIMIT).await?;
+        let report = objects::wait_for_state(&client, "report", Finished, TIMEOUT).await?;
         assert_eq!(report.status.unwrap_or_default().attempt, 1);
-        let web = objects::reaches(&client, "web", Running, LIMIT).await?;
+        let web = objects::wait_for_state(&client, "web", Running, TIMEOUT).await?;
         assert_eq!(web.status.unwrap_or_default().attempt, 1);
         cluster.finish();
         Ok(())

@@ -9,7 +9,7 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use manifests::lifecycle::TaskState::{Running, Unreachable};
 use serde_json::json;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_task_deleted_on_a_lost_agent_is_gone_and_stops_when_the_agent_returns() {
@@ -25,18 +25,18 @@ fn a_task_deleted_on_a_lost_agent_is_gone_and_stops_when_the_agent_returns() {
         let script = format!("echo $$ > {}; exec sleep 600", note.display());
         let task = objects::task("deleted", "tenants", &script, "1");
         objects::create(&client, &task).await?;
-        objects::reaches(&client, "deleted", Running, LIMIT).await?;
-        let process = wait::until("the number of the process", LIMIT, async || {
+        objects::wait_for_state(&client, "deleted", Running, TIMEOUT).await?;
+        let process = wait::until("the number of the process", TIMEOUT, async || {
             let pid: u32 = std::fs::read_to_string(&note)?.trim().parse()?;
             Ok(Path::new("/proc").join(pid.to_string()))
         })
         .await?;
 
         cluster.kill("a1").await?;
-        objects::reaches(&client, "deleted", Unreachable, LIMIT).await?;
+        objects::wait_for_state(&client, "deleted", Unreachable, TIMEOUT).await?;
         let tasks = objects::tasks(&client);
         tasks.delete("deleted", &DeleteParams::default()).await?;
-        wait::until("the task to be gone", LIMIT, async || {
+        wait::until("the task to be gone", TIMEOUT, async || {
             let left = tasks.get_opt("deleted").await?;
             error::ensure(left.is_none(), || format!("{left:?}"))
         })
@@ -44,7 +44,7 @@ fn a_task_deleted_on_a_lost_agent_is_gone_and_stops_when_the_agent_returns() {
         assert!(process.exists(), "nobody was there to stop it");
 
         cluster.restart("a1")?;
-        wait::until("its process to be stopped", LIMIT, async || {
+        wait::until("its process to be stopped", TIMEOUT, async || {
             error::ensure(!process.exists(), || format!("{} runs", process.display()))
         })
         .await?;
@@ -54,7 +54,7 @@ fn a_task_deleted_on_a_lost_agent_is_gone_and_stops_when_the_agent_returns() {
 }
 
 #[test]
-fn a_namespace_that_cannot_end_names_what_holds_it() {
+fn terminating_namespace_reports_remaining_finalizers() {
     host::run_test(async || {
         let cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
         let client = cluster.client("s1").await?;
@@ -70,7 +70,7 @@ fn a_namespace_that_cannot_end_names_what_holds_it() {
         namespaces
             .delete("doomed", &DeleteParams::default())
             .await?;
-        wait::until("the conditions to name it", LIMIT, async || {
+        wait::until("the conditions to name it", TIMEOUT, async || {
             let message = finalizers_remaining(&namespaces).await?;
             let named = message.contains("example.com/hold") && message.contains("configmaps held");
             error::ensure(named, || format!("the condition says: {message}"))
@@ -80,7 +80,7 @@ fn a_namespace_that_cannot_end_names_what_holds_it() {
 
         let free = Patch::Merge(json!({ "metadata": { "finalizers": null } }));
         maps.patch("held", &PatchParams::default(), &free).await?;
-        wait::until("the namespace to be gone", LIMIT, async || {
+        wait::until("the namespace to be gone", TIMEOUT, async || {
             let left = namespaces.get_opt("doomed").await?;
             error::ensure(left.is_none(), || format!("{left:?}"))
         })

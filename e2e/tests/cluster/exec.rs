@@ -13,10 +13,10 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Flags for an agent that servers cannot dial, so that all traffic uses its reverse tunnels.
-const UNREACHABLE: &[&str] = &[
+const UNREACHABLE_FLAGS: &[&str] = &[
     "--resources",
     "cpus=4;mem=4Gi",
     "--advertise",
@@ -24,28 +24,28 @@ const UNREACHABLE: &[&str] = &[
 ];
 
 #[test]
-fn a_task_is_looked_into_from_outside() {
+fn exec_cp_and_port_forward_work() {
     host::run_test(async || {
         let mut cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
-        cluster.add_agent("a1", UNREACHABLE)?;
-        cluster.agents_ready().await?;
+        cluster.add_agent("a1", UNREACHABLE_FLAGS)?;
+        cluster.wait_agents_ready().await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "hosts", 1.0).await?;
         let script = "echo here > mark; echo begun; exec sleep 1000";
         objects::create(&client, &objects::task("host", "hosts", script, "1")).await?;
-        objects::reaches(&client, "host", Running, LIMIT).await?;
-        wait::until("the task's own file", LIMIT, async || {
+        objects::wait_for_state(&client, "host", Running, TIMEOUT).await?;
+        wait::until("the task's own file", TIMEOUT, async || {
             let text = exec(&cluster, "cat mark").await?;
             error::ensure(text == "here\n", || text)
         })
         .await?;
-        commands(&cluster).await?;
-        copies(&cluster).await?;
-        terminal(&client).await?;
-        typed_to(&cluster).await?;
-        gone_clients(&cluster, &client).await?;
-        ports(&cluster).await?;
-        tunnel(&client).await?;
+        check_exec(&cluster).await?;
+        check_cp(&cluster).await?;
+        check_terminal(&client).await?;
+        check_stdin(&cluster).await?;
+        check_client_disconnect(&cluster, &client).await?;
+        check_port_forward(&cluster).await?;
+        check_spdy_port_forward(&client).await?;
         for (of, name) in [("tasks", "host"), ("agents", "a1")] {
             let text = cluster.stoa(&["top", of]).await?.ok()?;
             assert!(text.contains(name) && text.contains("MEMORY"), "{text}");
@@ -68,13 +68,13 @@ async fn exec(cluster: &TestCluster, script: &str) -> TestResult<String> {
 }
 
 /// Checks the task's environment, exit codes and bidirectional streaming.
-async fn commands(cluster: &TestCluster) -> TestResult<()> {
+async fn check_exec(cluster: &TestCluster) -> TestResult<()> {
     assert_eq!(exec(cluster, "echo $STOA_TASK").await?, "host\n");
     let failed = cluster.stoa(&["exec", "host", "--", "sh", "-c", "echo aside >&2; exit 7"]);
     let failed = failed.await?;
     assert_eq!((failed.code, failed.stderr.trim()), (Some(7), "aside"));
     let text = "0123456789\n".repeat(100_000);
-    let echoed = cluster.stoa_with(&["exec", "-i", "host", "--", "cat"], &text);
+    let echoed = cluster.stoa_with_stdin(&["exec", "-i", "host", "--", "cat"], &text);
     assert!(echoed.await?.ok()? == text, "a megabyte comes back whole");
     // A background process left by a command does not block its exit.
     exec(cluster, "sleep 300 & echo left").await?;
@@ -92,13 +92,13 @@ async fn commands(cluster: &TestCluster) -> TestResult<()> {
         (&["exec", "-t", "host", "--", "sh"], "not a terminal"),
         (&["attach", "-i", "host"], "has no stdin"),
     ] {
-        let refused = cluster.stoa(args).await?.refused()?;
+        let refused = cluster.stoa(args).await?.expect_failure()?;
         assert!(refused.contains(words), "{args:?}: {refused}");
     }
     Ok(())
 }
 
-async fn copies(cluster: &TestCluster) -> TestResult<()> {
+async fn check_cp(cluster: &TestCluster) -> TestResult<()> {
     let at = |path: &str| cluster.root().join(path).display().to_string();
     fs::create_dir_all(at("sent/inner"))?;
     fs::write(at("sent/inner/file"), "content")?;
@@ -114,18 +114,18 @@ async fn copies(cluster: &TestCluster) -> TestResult<()> {
     let back = fs::read_to_string(at("back/inner/file"))?;
     assert_eq!(back, "content");
     let missing = cluster.stoa(&["cp", "host:nothing", &at("none")]).await?;
-    let missing = missing.refused()?;
+    let missing = missing.expect_failure()?;
     assert!(missing.contains("nothing"), "{missing}");
     assert!(!Path::new(&at("none")).exists());
     Ok(())
 }
 
 /// Runs a one-off task that reads the client's stdin.
-async fn typed_to(cluster: &TestCluster) -> TestResult<()> {
+async fn check_stdin(cluster: &TestCluster) -> TestResult<()> {
     let script = "read word; echo $word $STOA_TASK; exit 7";
     let own = ["--", "sh", "-c", script];
     let kept = [&["run", "typed", "-i", "--framework", "hosts"][..], &own].concat();
-    let output = cluster.stoa_with(&kept, "hello\n").await?;
+    let output = cluster.stoa_with_stdin(&kept, "hello\n").await?;
     assert_eq!(
         (output.code, output.stdout.trim()),
         (Some(7), "hello typed")
@@ -138,7 +138,10 @@ async fn typed_to(cluster: &TestCluster) -> TestResult<()> {
         &own,
     ]
     .concat();
-    assert_eq!(cluster.stoa_with(&gone, "hello\n").await?.code, Some(7));
+    assert_eq!(
+        cluster.stoa_with_stdin(&gone, "hello\n").await?.code,
+        Some(7)
+    );
     cluster
         .stoa(&["wait", "task/typed", "--for=delete"])
         .await?
@@ -153,7 +156,7 @@ fn path(command: &str, more: &str) -> String {
 }
 
 /// Checks that the command gets a terminal of the right size.
-async fn terminal(client: &kube::Client) -> TestResult<()> {
+async fn check_terminal(client: &kube::Client) -> TestResult<()> {
     let path = path("read+x;tty+-s+%26%26+stty+size", "&stdin=true&tty=true");
     let (mut mouth, mut ear) = socket::dial(client, &path).await?;
     let typed = ChannelFrame::Data(STDIN, "go\n".into());
@@ -164,9 +167,9 @@ async fn terminal(client: &kube::Client) -> TestResult<()> {
     }
     let mut shown = String::new();
     let ending = loop {
-        match wait::at_most("the terminal's output", LIMIT, ear.recv_frame()).await? {
+        match wait::timeout("the terminal's output", TIMEOUT, ear.recv_frame()).await? {
             Some(ChannelFrame::Data(STDOUT, data)) => shown += &String::from_utf8_lossy(&data),
-            Some(ChannelFrame::Data(channel::ERROR, data)) => break ExecResult::read(&data),
+            Some(ChannelFrame::Data(channel::ERROR, data)) => break ExecResult::parse(&data),
             other => panic!("{other:?} after {shown:?}"),
         }
     };
@@ -176,14 +179,14 @@ async fn terminal(client: &kube::Client) -> TestResult<()> {
 }
 
 /// Checks that a command is killed when its client disconnects.
-async fn gone_clients(cluster: &TestCluster, client: &kube::Client) -> TestResult<()> {
+async fn check_client_disconnect(cluster: &TestCluster, client: &kube::Client) -> TestResult<()> {
     let path = path("echo+$$+%3E+pid;exec+sleep+1000", "");
     let (mouth, ear) = socket::dial(client, &path).await?;
     let listens = tokio::spawn(async move {
         let mut ear = ear;
         while ear.recv_frame().await.is_some() {}
     });
-    let pid = wait::until("the command", LIMIT, async || {
+    let pid = wait::until("the command", TIMEOUT, async || {
         let pid = exec(cluster, "cat pid").await?;
         error::ensure(!pid.trim().is_empty(), || "no number yet".to_owned())?;
         Ok(pid)
@@ -192,7 +195,7 @@ async fn gone_clients(cluster: &TestCluster, client: &kube::Client) -> TestResul
     listens.abort();
     drop(mouth);
     let process = Path::new("/proc").join(pid.trim());
-    wait::until("the command's end", LIMIT, async || {
+    wait::until("the command's end", TIMEOUT, async || {
         error::ensure(!process.exists(), || format!("{} is there", pid.trim()))
     })
     .await
@@ -200,7 +203,7 @@ async fn gone_clients(cluster: &TestCluster, client: &kube::Client) -> TestResul
 
 /// A task without an image uses the host network, so a listener in this test serves as the task's
 /// port.
-async fn ports(cluster: &TestCluster) -> TestResult<()> {
+async fn check_port_forward(cluster: &TestCluster) -> TestResult<()> {
     let server = TcpListener::bind("127.0.0.1:0").await?;
     let port = server.local_addr()?.port();
     let mut forward = Command::new(host::stoa_binary()?)
@@ -215,20 +218,20 @@ async fn ports(cluster: &TestCluster) -> TestResult<()> {
         .ok_or_else(|| TestError::new("no output"))?;
     let mut line = String::new();
     let mut output = BufReader::new(output);
-    wait::at_most("the address", LIMIT, output.read_line(&mut line)).await??;
+    wait::timeout("the address", TIMEOUT, output.read_line(&mut line)).await??;
     let address = line.split(' ').next().unwrap_or_default();
     let mut visitor = TcpStream::connect(address).await?;
-    let (mut served, _) = wait::at_most("the connection", LIMIT, server.accept()).await??;
+    let (mut served, _) = wait::timeout("the connection", TIMEOUT, server.accept()).await??;
     visitor.write_all(b"question").await?;
     visitor.shutdown().await?;
     let mut text = String::new();
-    wait::at_most("the question", LIMIT, served.read_to_string(&mut text)).await??;
+    wait::timeout("the question", TIMEOUT, served.read_to_string(&mut text)).await??;
     assert_eq!(text, "question");
     // The other direction is still open.
     served.write_all(b"output").await?;
     drop(served);
     text.clear();
-    wait::at_most("the response", LIMIT, visitor.read_to_string(&mut text)).await??;
+    wait::timeout("the response", TIMEOUT, visitor.read_to_string(&mut text)).await??;
     assert_eq!(text, "output");
     forward.kill().await?;
     Ok(())
@@ -259,7 +262,7 @@ fn headers(port: u16, kind: &str, is_first: bool) -> TestResult<Vec<u8>> {
 }
 
 /// Builds a SYN_STREAM frame.
-fn opening(stream: u8, headers: &[u8]) -> TestResult<Vec<u8>> {
+fn syn_stream(stream: u8, headers: &[u8]) -> TestResult<Vec<u8>> {
     let length = u8::try_from(headers.len() + 10)?;
     let head = [
         0x80, 3, 0, 1, 0, 0, 0, length, 0, 0, 0, stream, 0, 0, 0, 0, 0, 0,
@@ -269,24 +272,24 @@ fn opening(stream: u8, headers: &[u8]) -> TestResult<Vec<u8>> {
 
 /// Port-forwards as kubectl does, with an error stream and a data stream, and frames split at
 /// arbitrary points.
-async fn tunnel(client: &kube::Client) -> TestResult<()> {
+async fn check_spdy_port_forward(client: &kube::Client) -> TestResult<()> {
     let server = TcpListener::bind("127.0.0.1:0").await?;
     let port = server.local_addr()?.port();
     let path = "/apis/stoa.dev/v1/namespaces/default/tasks/host/portforward";
     let protocol = "SPDY/3.1+portforward.k8s.io";
-    let (mut mouth, mut ear) = socket::dial_as(client, path, protocol).await?;
+    let (mut mouth, mut ear) = socket::dial_with_protocols(client, path, protocol).await?;
     let output = [
-        opening(1, &headers(port, "error", true)?)?,
-        opening(3, &headers(port, "data", false)?)?,
+        syn_stream(1, &headers(port, "error", true)?)?,
+        syn_stream(3, &headers(port, "data", false)?)?,
         b"\0\0\0\x03\0\0\0\x08question".to_vec(),
     ];
     for piece in output.concat().chunks(50) {
         let sent = mouth.send(piece.to_vec().into()).await;
         error::ensure(sent.is_some(), || "it ended".to_owned())?;
     }
-    let (mut served, _) = wait::at_most("the connection", LIMIT, server.accept()).await??;
+    let (mut served, _) = wait::timeout("the connection", TIMEOUT, server.accept()).await??;
     let mut question = [0; 8];
-    wait::at_most("the question", LIMIT, served.read_exact(&mut question)).await??;
+    wait::timeout("the question", TIMEOUT, served.read_exact(&mut question)).await??;
     assert_eq!(&question, b"question");
     served.write_all(b"output").await?;
     drop(served);
@@ -294,7 +297,7 @@ async fn tunnel(client: &kube::Client) -> TestResult<()> {
     let end = b"\0\0\0\x03\0\0\0\x06output\0\0\0\x01\x01\0\0\0\0\0\0\x03\x01\0\0\0";
     let mut heard = Vec::new();
     while !heard.ends_with(end) {
-        let more = wait::at_most("the response", LIMIT, ear.bytes()).await?;
+        let more = wait::timeout("the response", TIMEOUT, ear.recv_bytes()).await?;
         heard.extend(more.ok_or_else(|| TestError::new(format!("it ended after {heard:?}")))?);
     }
     Ok(())

@@ -11,10 +11,10 @@ use manifests::kinds::{Demand, Offer, OfferPhase};
 use manifests::lifecycle::TaskState::Running;
 use serde_json::{Value, json};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn an_offer_accepted_twice_is_won_once() {
+fn only_one_concurrent_accept_of_an_offer_succeeds() {
     host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=2;mem=4Gi")).await?;
@@ -39,7 +39,7 @@ fn an_offer_accepted_twice_is_won_once() {
         assert!(matches!(codes, [200, 404 | 409]), "{codes:?}");
         let tasks = objects::list_tasks(&clients[0]).await?;
         assert_eq!(tasks.len(), 1, "{tasks:?}");
-        objects::reaches(&clients[0], &tasks[0].name_any(), Running, LIMIT).await?;
+        objects::wait_for_state(&clients[0], &tasks[0].name_any(), Running, TIMEOUT).await?;
 
         // Accepting more than was offered, or an unknown offer, is rejected and changes nothing.
         let (code, response) = accept(&clients[1], "offer-that-never-was", "ghost", "1").await?;
@@ -50,7 +50,7 @@ fn an_offer_accepted_twice_is_won_once() {
 }
 
 #[test]
-fn more_than_is_offered_is_refused() {
+fn accepting_more_than_offered_is_rejected() {
     host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=2;mem=4Gi")).await?;
@@ -70,14 +70,14 @@ fn more_than_is_offered_is_refused() {
         assert!(objects::list_tasks(&client).await?.is_empty());
         let (code, response) = accept(&client, &offer, "fits", "2").await?;
         assert_eq!(code, 200, "{response}");
-        objects::reaches(&client, "fits", Running, LIMIT).await?;
+        objects::wait_for_state(&client, "fits", Running, TIMEOUT).await?;
         cluster.finish();
         Ok(())
     });
 }
 
 #[test]
-fn a_shared_offer_is_won_by_one_of_its_frameworks() {
+fn only_one_framework_can_accept_a_shared_offer() {
     host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=2;mem=4Gi")).await?;
@@ -107,7 +107,7 @@ fn a_shared_offer_is_won_by_one_of_its_frameworks() {
         let (code, response) = accept_as(&client, &offer, Some("first"), "late", "2").await?;
         assert!(matches!(code, 404 | 409), "{code} {response}");
 
-        let task = objects::reaches(&client, "won", Running, LIMIT).await?;
+        let task = objects::wait_for_state(&client, "won", Running, TIMEOUT).await?;
         assert_eq!(task.spec.framework, "second");
         assert_eq!(objects::list_tasks(&client).await?.len(), 1);
         cluster.finish();
@@ -117,7 +117,7 @@ fn a_shared_offer_is_won_by_one_of_its_frameworks() {
 
 async fn open_offer(client: &Client) -> TestResult<String> {
     let offers: Api<Offer> = Api::namespaced(client.clone(), objects::NAMESPACE);
-    wait::until("an open offer", LIMIT, async || {
+    wait::until("an open offer", TIMEOUT, async || {
         let list = offers.list(&ListParams::default()).await?.items;
         let phase = |o: &Offer| o.status.clone().unwrap_or_default().phase;
         let offer = list.iter().find(|o| phase(o) == OfferPhase::Open);
@@ -146,6 +146,6 @@ async fn accept_as(
     let spec = json!({"command": ["/bin/sleep", "600"], "resources": resources});
     let tasks = json!([{"metadata": {"name": task}, "spec": spec}]);
     let body = json!({"framework": framework, "tasks": tasks}).to_string();
-    let response = connect::write(client, "POST", &path, "application/json", body).await?;
+    let response = connect::send_body(client, "POST", &path, "application/json", body).await?;
     Ok((response.status.as_u16(), response.json()))
 }

@@ -19,27 +19,27 @@ use manifests::lifecycle::TaskState::Finished;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maps a line of the list without its last field to that field, the fingerprint.
 type Fingerprints = BTreeMap<String, String>;
 
 #[test]
-fn what_the_first_format_holds_is_all_there() {
-    opens("1", "hello", "hello from Stoa\n");
+fn format_1_opens_with_all_objects() {
+    check_opens("1", "hello", "hello from Stoa\n");
 }
 
 /// Format 1 as commit cc235a3 wrote it, with container tasks, groups, a reservation, a disruption
 /// budget, a Mesos framework and Services.
 #[test]
-fn the_data_directory_of_cc235a3_opens_whole() {
-    opens("1-cc235a3", "hello", "hello from Stoa\n");
+fn data_directory_of_cc235a3_opens_with_all_objects() {
+    check_opens("1-cc235a3", "hello", "hello from Stoa\n");
 }
 
 /// Opens a stored format, checks every object and a finished task's log, writes, and reopens it.
-fn opens(format: &str, task: &str, output: &str) {
+fn check_opens(format: &str, task: &str, output: &str) {
     host::run_exclusive(async || {
-        let files = host::repository().join("e2e/tests/cluster/formats");
+        let files = host::repository_root().join("e2e/tests/cluster/formats");
         let list = std::fs::read_to_string(files.join(format!("{format}.tsv")))?;
         let expected: Fingerprints = list.lines().filter_map(split).collect();
         let root = tempfile::tempdir()?;
@@ -47,14 +47,14 @@ fn opens(format: &str, task: &str, output: &str) {
 
         let up = UnpackedCluster::start(root.path(), "first.log").await?;
         let client = up.client().await?;
-        assert_holds(&client, &expected).await?;
+        assert_objects_unchanged(&client, &expected).await?;
         assert_eq!(log(&client, task).await?, output);
         write(&client).await?;
         up.stop().await?;
 
         let up = UnpackedCluster::start(root.path(), "second.log").await?;
         let client = up.client().await?;
-        assert_holds(&client, &expected).await?;
+        assert_objects_unchanged(&client, &expected).await?;
         assert_eq!(log(&client, "later").await?, "written later\n");
         let maps: Api<ConfigMap> = Api::default_namespaced(client);
         let data = maps.get("later").await?.data.unwrap_or_default();
@@ -76,7 +76,7 @@ async fn write(client: &Client) -> TestResult<()> {
     objects::create_tenant(client, "later", 1.0).await?;
     let task = objects::task("later", "later", "echo written later", "100m");
     objects::create(client, &task).await?;
-    objects::reaches(client, "later", Finished, LIMIT)
+    objects::wait_for_state(client, "later", Finished, TIMEOUT)
         .await
         .map(drop)
 }
@@ -87,7 +87,7 @@ async fn log(client: &Client, task: &str) -> TestResult<String> {
 }
 
 /// Asserts that every listed object is unchanged. Objects that the server added since are ignored.
-async fn assert_holds(client: &Client, expected: &Fingerprints) -> TestResult<()> {
+async fn assert_objects_unchanged(client: &Client, expected: &Fingerprints) -> TestResult<()> {
     let discovery = Discovery::new(client.clone()).run().await?;
     let resources = discovery
         .groups()
@@ -98,7 +98,10 @@ async fn assert_holds(client: &Client, expected: &Fingerprints) -> TestResult<()
         if expected.keys().any(is_listed) {
             let all: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
             let all = all.list(&ListParams::default()).await?.items;
-            held.extend(all.iter().map(|object| line(&resource.kind, object)));
+            held.extend(
+                all.iter()
+                    .map(|object| fingerprint_entry(&resource.kind, object)),
+            );
         }
     }
     let differs =
@@ -108,7 +111,7 @@ async fn assert_holds(client: &Client, expected: &Fingerprints) -> TestResult<()
     Ok(())
 }
 
-fn line(kind: &str, object: &DynamicObject) -> (String, String) {
+fn fingerprint_entry(kind: &str, object: &DynamicObject) -> (String, String) {
     let namespace = object.namespace().unwrap_or_default();
     let (name, uid) = (object.name_any(), object.uid().unwrap_or_default());
     let object = fingerprint(object);
@@ -129,18 +132,22 @@ fn fingerprint(object: &DynamicObject) -> String {
         field("subjects"),
         object.metadata.labels
     ]);
-    let hash = Sha256::digest(python(&parts));
+    let hash = Sha256::digest(python_json(&parts));
     hash[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Formats JSON as Python does: a space after each comma and colon, and ASCII only.
-fn python(value: &Value) -> String {
+fn python_json(value: &Value) -> String {
     let joined = |parts: Vec<String>| parts.join(", ");
     match value {
-        Value::Array(items) => format!("[{}]", joined(items.iter().map(python).collect())),
+        Value::Array(items) => format!("[{}]", joined(items.iter().map(python_json).collect())),
         Value::Object(fields) => {
             let field = |(name, value): (&String, &Value)| {
-                format!("{}: {}", python(&name.as_str().into()), python(value))
+                format!(
+                    "{}: {}",
+                    python_json(&name.as_str().into()),
+                    python_json(value)
+                )
             };
             format!("{{{}}}", joined(fields.iter().map(field).collect()))
         }
@@ -177,7 +184,7 @@ impl UnpackedCluster {
             root: root.to_path_buf(),
             process: TestProcess::start(spec)?,
         };
-        wait::until("the cluster", LIMIT, async || {
+        wait::until("the cluster", TIMEOUT, async || {
             up.process.ensure_alive()?;
             let output = std::fs::read_to_string(up.process.log())?;
             error::ensure(output.contains("until Ctrl-C"), || output)
@@ -198,8 +205,8 @@ impl UnpackedCluster {
 
 impl Drop for UnpackedCluster {
     fn drop(&mut self) {
-        self.process.abandon();
+        self.process.start_kill();
         // Its child processes have the directory in their command lines.
-        process::sweep(&self.root);
+        process::kill_leftovers(&self.root);
     }
 }

@@ -22,20 +22,22 @@ const B: &str = "team-b";
 const MARKER: &str = "marker-of-a";
 
 /// A string in B's objects, which shows that B's requests work.
-const OWN: &str = "marker-of-b";
+const MARKER_OF_B: &str = "marker-of-b";
 
 #[test]
-fn a_tenant_neither_reads_nor_changes_another() {
+fn tenant_cannot_read_or_change_another_tenant() {
     host::run_test(async || {
-        let plan = ClusterConfig::new(3, 1).mesos().resources("cpus=4;mem=4Gi");
+        let plan = ClusterConfig::new(3, 1)
+            .with_mesos()
+            .resources("cpus=4;mem=4Gi");
         let cluster = TestCluster::start(plan).await?;
         let leader = cluster.leader().await?;
         let mut followers = cluster.server_names().into_iter();
         let follower = followers.find(|name| *name != leader).unwrap();
         let admin = cluster.client(&leader).await?;
         let resources = api::discover(&admin).await?;
-        let a = IsolationTenant::fill(&admin, &resources, A, MARKER).await?;
-        let b = IsolationTenant::fill(&admin, &resources, B, OWN).await?;
+        let a = IsolationTenant::populate(&admin, &resources, A, MARKER).await?;
+        let b = IsolationTenant::populate(&admin, &resources, B, MARKER_OF_B).await?;
         let framework = mesos::subscribe(&cluster.mesos_address(&leader)?, &a).await?;
         let requests = api::requests(&admin, &resources).await?;
         let before = a.snapshot(&admin, &resources).await?;
@@ -47,7 +49,7 @@ fn a_tenant_neither_reads_nor_changes_another() {
             }
             Ok(())
         };
-        let changes = futures::future::try_join(a.change(&admin), b.change(&admin));
+        let changes = futures::future::try_join(a.update_forever(&admin), b.update_forever(&admin));
         tokio::select! {
             outcome = attempts => outcome,
             outcome = changes => outcome.map(drop),
@@ -69,7 +71,7 @@ fn a_tenant_neither_reads_nor_changes_another() {
 }
 
 /// Fails if a response holds A's marker.
-fn check(request: &impl std::fmt::Debug, response: &str) -> TestResult<()> {
+fn check_no_marker(request: &impl std::fmt::Debug, response: &str) -> TestResult<()> {
     error::ensure(!response.contains(MARKER), || {
         format!("{request:?} discloses A: {response}")
     })

@@ -5,7 +5,7 @@ use std::time::Duration;
 use harness::{ClusterConfig, TestCluster, command, error, host, objects, wait};
 use manifests::lifecycle::TaskState::{Finished, Running};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn logs_are_followed_through_any_replica() {
@@ -20,7 +20,7 @@ fn logs_are_followed_through_any_replica() {
             gate.display()
         );
         objects::create(&client, &objects::task("writer", "writers", &script, "1")).await?;
-        objects::reaches(&client, "writer", Running, LIMIT).await?;
+        objects::wait_for_state(&client, "writer", Running, TIMEOUT).await?;
 
         // Follow through a replica that is not the leader.
         let leader = cluster.leader().await?;
@@ -32,7 +32,7 @@ fn logs_are_followed_through_any_replica() {
         let gatekeeper = async {
             let api = cluster.client(follower).await?;
             let path = "/apis/stoa.dev/v1/namespaces/default/tasks/writer/log";
-            wait::until("the first lines", LIMIT, async || {
+            wait::until("the first lines", TIMEOUT, async || {
                 let text = harness::connect::get_text(&api, path).await?;
                 let both = text.contains("first") && text.contains("aside");
                 error::ensure(both && !text.contains("last"), || text)
@@ -46,14 +46,14 @@ fn logs_are_followed_through_any_replica() {
         for word in ["first", "aside", "last"] {
             assert!(text.contains(word), "{word:?} is not in {text:?}");
         }
-        objects::reaches(&client, "writer", Finished, LIMIT).await?;
+        objects::wait_for_state(&client, "writer", Finished, TIMEOUT).await?;
 
         let tail = cluster
             .stoa(&["logs", "writer", "--tail", "1", "--stream", "stdout"])
             .await?
             .ok()?;
         assert_eq!(tail.trim(), "last");
-        let missing = cluster.stoa(&["logs", "nobody"]).await?.refused()?;
+        let missing = cluster.stoa(&["logs", "nobody"]).await?.expect_failure()?;
         assert!(missing.contains("nobody"), "{missing}");
         cluster.finish();
         Ok(())

@@ -8,7 +8,7 @@ use kube::Api;
 use manifests::kinds::{Agent, AgentPhase};
 use manifests::lifecycle::TaskState::{Finished, Running, Unreachable};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_lost_agent_returns_with_its_tasks() {
@@ -28,12 +28,12 @@ fn a_lost_agent_returns_with_its_tasks() {
             &objects::task("stays", "tenants", "sleep 600", "1"),
         )
         .await?;
-        let before = objects::reaches(&client, "ends", Running, LIMIT).await?;
-        objects::reaches(&client, "stays", Running, LIMIT).await?;
+        let before = objects::wait_for_state(&client, "ends", Running, TIMEOUT).await?;
+        objects::wait_for_state(&client, "stays", Running, TIMEOUT).await?;
 
         cluster.kill("a1").await?;
         let agents: Api<Agent> = Api::all(client.clone());
-        wait::until("the agent to be Unreachable", LIMIT, async || {
+        wait::until("the agent to be Unreachable", TIMEOUT, async || {
             let phase = agents.get("a1").await?.status.unwrap_or_default().phase;
             error::ensure(phase == AgentPhase::Unreachable, || {
                 format!("it is {phase:?}")
@@ -41,7 +41,7 @@ fn a_lost_agent_returns_with_its_tasks() {
         })
         .await?;
         for name in ["ends", "stays"] {
-            let task = objects::reaches(&client, name, Unreachable, LIMIT).await?;
+            let task = objects::wait_for_state(&client, name, Unreachable, TIMEOUT).await?;
             let status = task.status.unwrap_or_default();
             assert!(
                 status.reason.is_some() && status.message.is_some(),
@@ -52,9 +52,9 @@ fn a_lost_agent_returns_with_its_tasks() {
         // One of the two tasks exits while the agent is away. Both must be reported correctly.
         harness::process::touch(&gate)?;
         cluster.restart("a1")?;
-        cluster.agents_ready().await?;
-        let after = objects::reaches(&client, "ends", Finished, LIMIT).await?;
-        objects::reaches(&client, "stays", Running, LIMIT).await?;
+        cluster.wait_agents_ready().await?;
+        let after = objects::wait_for_state(&client, "ends", Finished, TIMEOUT).await?;
+        objects::wait_for_state(&client, "stays", Running, TIMEOUT).await?;
         let started =
             |task: &manifests::kinds::Task| task.status.as_ref().and_then(|s| s.started_at.clone());
         assert_eq!(started(&before), started(&after), "it was started again");

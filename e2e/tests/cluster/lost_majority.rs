@@ -8,12 +8,12 @@ use harness::{ClusterConfig, TestCluster, TestResult, error, host, members, obje
 use kube::Api;
 use manifests::kinds::ResourcePool;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit code of a server that has been removed from its cluster.
-const LEFT: i32 = 4;
+const REMOVED_EXIT_CODE: i32 = 4;
 
 #[test]
-fn one_server_of_three_is_made_a_cluster() {
+fn cluster_is_recovered_from_one_surviving_server() {
     host::run_test(async || {
         let mut cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
         let client = cluster.client("s1").await?;
@@ -26,7 +26,7 @@ fn one_server_of_three_is_made_a_cluster() {
 
         let data = cluster.data_dir("s1").display().to_string();
         let recover = ["member", "recover", "--data-dir", &data];
-        let requested = stoa(&cluster, &recover).await?.refused()?;
+        let requested = stoa(&cluster, &recover).await?.expect_failure()?;
         assert!(
             requested.contains("--yes") && requested.contains("s2"),
             "{requested}"
@@ -34,7 +34,7 @@ fn one_server_of_three_is_made_a_cluster() {
         let sure = [&recover[..], &["--yes"]].concat();
         stoa(&cluster, &sure).await?.ok()?;
         cluster.restart("s1")?;
-        cluster.servers_ready().await?;
+        cluster.wait_servers_ready().await?;
         let client = cluster.client("s1").await?;
         let pools: Api<ResourcePool> = Api::all(client.clone());
         for n in 0..20 {
@@ -47,22 +47,22 @@ fn one_server_of_three_is_made_a_cluster() {
             cluster.restart(name)?;
         }
         for name in ["s2", "s3"] {
-            exits_as_removed(&cluster, name).await?;
-            assert_eq!(cluster.stop(name).await?, Some(LEFT), "{name}");
+            check_exits_as_removed(&cluster, name).await?;
+            assert_eq!(cluster.stop(name).await?, Some(REMOVED_EXIT_CODE), "{name}");
         }
         // A join token is single-use. The next one is written shortly after.
         let token = cluster.data_dir("s1").join("tokens/server");
         for name in ["s2", "s3"] {
             let used = std::fs::read_to_string(&token)?;
             cluster.rejoin_wiped(name)?;
-            wait::until("another token for servers", LIMIT, async || {
+            wait::until("another token for servers", TIMEOUT, async || {
                 let next = std::fs::read_to_string(&token)?;
                 error::ensure(next != used, || format!("{name} has not joined"))
             })
             .await?;
         }
-        wait::until("three servers with a vote", LIMIT, async || {
-            members::all_voters(&client, 3).await
+        wait::until("three servers with a vote", TIMEOUT, async || {
+            members::check_all_voters(&client, 3).await
         })
         .await?;
         cluster.finish();
@@ -76,9 +76,9 @@ async fn stoa(cluster: &TestCluster, args: &[&str]) -> TestResult<CommandOutput>
     command::run(&host::stoa_binary()?, args, &env, cluster.root(), "").await
 }
 
-async fn exits_as_removed(cluster: &TestCluster, name: &str) -> TestResult<()> {
+async fn check_exits_as_removed(cluster: &TestCluster, name: &str) -> TestResult<()> {
     let log = cluster.root().join("logs").join(format!("{name}.log"));
-    wait::until("the reason in its log", LIMIT, async || {
+    wait::until("the reason in its log", TIMEOUT, async || {
         let text = std::fs::read_to_string(&log)?;
         error::ensure(text.contains("cannot run"), || text.clone())
     })

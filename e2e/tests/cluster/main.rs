@@ -1,5 +1,4 @@
-//! End-to-end tests of the cluster's guarantees, each on its own cluster of real processes. They
-//! run one at a time, because concurrent clusters would disturb each other's timing.
+//! End-to-end tests of the cluster's guarantees, each on its own cluster of real processes.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,

@@ -7,7 +7,9 @@ use harness::{TestResult, host, process};
 
 async fn up(example: &str) -> TestResult<CommandOutput> {
     let dir = tempfile::Builder::new().prefix("stoa-e2e-up-").tempdir()?;
-    let file = host::repository().join("manifests/examples").join(example);
+    let file = host::repository_root()
+        .join("manifests/examples")
+        .join(example);
     let args = [
         "up",
         "-f",
@@ -23,7 +25,7 @@ async fn up(example: &str) -> TestResult<CommandOutput> {
     ];
     let output = command::run(&host::stoa_binary()?, &args, &env, dir.path(), "").await;
     let strays = leftovers(dir.path());
-    process::sweep(dir.path());
+    process::kill_leftovers(dir.path());
     let output = output?;
     assert!(strays.is_empty(), "left running: {strays:?}\n{output:?}");
     Ok(output)
@@ -54,10 +56,10 @@ fn the_quickstart_succeeds_and_prints_its_paths() {
 }
 
 #[test]
-fn a_task_that_fails_permanently_is_named_with_the_reason() {
+fn permanently_failed_task_is_reported_with_its_reason() {
     host::run_test(async || {
-        let said = up("fails.yaml").await?.refused()?;
-        let file = host::repository().join("manifests/examples/fails.yaml");
+        let said = up("fails.yaml").await?.expect_failure()?;
+        let file = host::repository_root().join("manifests/examples/fails.yaml");
         let name = first_task(&std::fs::read_to_string(file)?);
         assert!(
             said.contains(&name) && said.contains("Failed"),

@@ -9,7 +9,7 @@ use manifests::explain::Cause;
 use manifests::kinds::Reservation;
 use manifests::lifecycle::TaskState::Running;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_reservation_keeps_its_resources_for_its_pool() {
@@ -18,7 +18,7 @@ fn a_reservation_keeps_its_resources_for_its_pool() {
             TestCluster::start(ClusterConfig::new(1, 0).resources("cpus=4;mem=8Gi")).await?;
         cluster.add_agent("a1", &["--attribute", "rack=r1"])?;
         cluster.add_agent("a2", &["--attribute", "rack=r2"])?;
-        cluster.agents_ready().await?;
+        cluster.wait_agents_ready().await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "kept", 1.0).await?;
         objects::create_tenant(&client, "others", 1.0).await?;
@@ -31,7 +31,7 @@ fn a_reservation_keeps_its_resources_for_its_pool() {
             .insert("rack".into(), "r1".into());
         objects::create(&client, &wanted).await?;
         let reservations: Api<Reservation> = Api::namespaced(client.clone(), objects::NAMESPACE);
-        let bound = wait::until("the reservation to be bound", LIMIT, async || {
+        let bound = wait::until("the reservation to be bound", TIMEOUT, async || {
             let status = reservations.get("held").await?.status.unwrap_or_default();
             error::ensure(status.phase.as_deref() == Some("Bound"), || {
                 format!("{status:?}")
@@ -48,11 +48,11 @@ fn a_reservation_keeps_its_resources_for_its_pool() {
         }
         let waiting = wait::until(
             "three tasks to wait for the reservation",
-            LIMIT,
+            TIMEOUT,
             async || {
                 let tasks = objects::list_tasks(&client).await?;
                 let running = objects::count(&tasks, "others", Running);
-                let blocked: Vec<_> = tasks.iter().filter(|t| names_the_reservation(t)).collect();
+                let blocked: Vec<_> = tasks.iter().filter(|t| mentions_reservation(t)).collect();
                 error::ensure(running == 5 && blocked.len() == 3, || {
                     let states: Vec<_> = tasks.iter().map(|t| &t.status).collect();
                     format!("{running} run, {} are blocked: {states:?}", blocked.len())
@@ -77,7 +77,7 @@ fn a_reservation_keeps_its_resources_for_its_pool() {
         }
         for number in 0..3 {
             let name = format!("kept-{number}");
-            let task = objects::reaches(&client, &name, Running, LIMIT).await?;
+            let task = objects::wait_for_state(&client, &name, Running, TIMEOUT).await?;
             assert_eq!(task.spec.agent.as_deref(), Some("a1"));
             let from = task.spec.reservation.unwrap_or_default();
             assert!(from.ends_with("held"), "reservation {from:?}");
@@ -89,7 +89,7 @@ fn a_reservation_keeps_its_resources_for_its_pool() {
     });
 }
 
-fn names_the_reservation(task: &manifests::kinds::Task) -> bool {
+fn mentions_reservation(task: &manifests::kinds::Task) -> bool {
     let waiting = task
         .status
         .as_ref()

@@ -10,16 +10,16 @@ use kube::Client;
 use manifests::kinds::{RestartPolicy, Task, TaskStatus};
 use manifests::lifecycle::TaskState::{Killed, Running};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn what_should_run_runs_again_after_a_night() {
+fn tasks_resume_after_a_cluster_restart() {
     host::run_test(async || {
         let dir = tempfile::Builder::new()
             .prefix("stoa-e2e-night-")
             .tempdir()?;
         let outcome = stop_and_restart(dir.path()).await;
-        process::sweep(dir.path());
+        process::kill_leftovers(dir.path());
         outcome
     });
 }
@@ -37,7 +37,7 @@ async fn stop_and_restart(dir: &Path) -> TestResult<()> {
             .collect(),
         log: dir.join("up.log"),
     })?;
-    let client = ready(&mut up, &data).await?;
+    let client = wait_ready(&mut up, &data).await?;
     objects::create_tenant(&client, "tenant", 1.0).await?;
     let policies = [
         ("service", RestartPolicy::Always),
@@ -52,7 +52,7 @@ async fn stop_and_restart(dir: &Path) -> TestResult<()> {
         task.spec.restart_policy = policy;
         task.spec.killed = false;
         objects::create(&client, &task).await?;
-        objects::reaches(&client, name, Running, LIMIT).await?;
+        objects::wait_for_state(&client, name, Running, TIMEOUT).await?;
     }
     let request = serde_json::json!({ "spec": { "killed": true } });
     let patch = kube::api::Patch::Merge(&request);
@@ -60,16 +60,16 @@ async fn stop_and_restart(dir: &Path) -> TestResult<()> {
     tasks
         .patch("unwanted", &kube::api::PatchParams::default(), &patch)
         .await?;
-    let over = ends(&client, "unwanted").await?;
+    let over = wait_terminal(&client, "unwanted").await?;
 
     assert_eq!(up.stop().await?, Some(0), "{}", process::tail(up.log(), 20));
     up.restart(None)?;
-    let client = ready(&mut up, &data).await?;
+    let client = wait_ready(&mut up, &data).await?;
     for name in ["service", "job"] {
-        let task = objects::reaches(&client, name, Running, LIMIT).await?;
+        let task = objects::wait_for_state(&client, name, Running, TIMEOUT).await?;
         assert_eq!(status(&task).attempt, 1, "{name}");
     }
-    let once = status(&objects::reaches(&client, "once", Killed, LIMIT).await?);
+    let once = status(&objects::wait_for_state(&client, "once", Killed, TIMEOUT).await?);
     assert_eq!(once.reason.as_deref(), Some("AgentStopped"), "{once:?}");
     let complete = once.conditions.iter().find(|c| c.kind == "Complete");
     assert_eq!(complete.map(|c| &*c.status), Some("False"), "{once:?}");
@@ -82,8 +82,8 @@ async fn stop_and_restart(dir: &Path) -> TestResult<()> {
     Ok(())
 }
 
-async fn ready(up: &mut TestProcess, data: &Path) -> TestResult<Client> {
-    wait::until("the cluster to be ready", LIMIT, async || {
+async fn wait_ready(up: &mut TestProcess, data: &Path) -> TestResult<Client> {
+    wait::until("the cluster to be ready", TIMEOUT, async || {
         up.ensure_alive()?;
         let client = connect::from_kubeconfig(&data.join("kubeconfig")).await?;
         let agents: kube::Api<manifests::kinds::Agent> = kube::Api::all(client.clone());
@@ -96,8 +96,8 @@ async fn ready(up: &mut TestProcess, data: &Path) -> TestResult<Client> {
     .await
 }
 
-async fn ends(client: &Client, name: &str) -> TestResult<TaskStatus> {
-    wait::until(&format!("the end of {name}"), LIMIT, async || {
+async fn wait_terminal(client: &Client, name: &str) -> TestResult<TaskStatus> {
+    wait::until(&format!("the end of {name}"), TIMEOUT, async || {
         let status = status(&objects::tasks(client).get(name).await?);
         error::ensure(status.state.is_terminal(), || format!("{status:?}"))?;
         Ok(status)

@@ -9,10 +9,10 @@ use kube::api::DeleteParams;
 use manifests::kinds::{Agent, Task};
 use manifests::lifecycle::TaskState::{Finished, Pending, Running};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn after_a_restore_the_agents_report_what_the_snapshot_lacks() {
+fn agents_report_changes_since_the_snapshot_after_a_restore() {
     host::run_test(async || {
         let plan = ClusterConfig::new(1, 1)
             .resources("cpus=4;mem=4Gi")
@@ -31,30 +31,30 @@ fn after_a_restore_the_agents_report_what_the_snapshot_lacks() {
         };
         for (name, then) in [("stays", "sleep 600"), ("ends", until_open.as_str())] {
             objects::create(&client, &task(name, then, "1")).await?;
-            objects::reaches(&client, name, Running, LIMIT).await?;
+            objects::wait_for_state(&client, name, Running, TIMEOUT).await?;
         }
         // These two stay pending until the first task finishes.
         objects::create(&client, &task("begins", "sleep 600", "2.5")).await?;
-        objects::reaches(&client, "begins", Pending, LIMIT).await?;
+        objects::wait_for_state(&client, "begins", Pending, TIMEOUT).await?;
         let snapshot = cluster.root().join("backup.stoa");
         let file = snapshot.display().to_string();
         cluster.stoa(&["snapshot", "save", &file]).await?.ok()?;
 
         // Changes that are not in the snapshot.
         process::touch(&gate)?;
-        objects::reaches(&client, "ends", Finished, LIMIT).await?;
-        objects::reaches(&client, "begins", Running, LIMIT).await?;
+        objects::wait_for_state(&client, "ends", Finished, TIMEOUT).await?;
+        objects::wait_for_state(&client, "begins", Running, TIMEOUT).await?;
         objects::create(&client, &task("newer", "sleep 600", "0.1")).await?;
-        objects::reaches(&client, "newer", Running, LIMIT).await?;
+        objects::wait_for_state(&client, "newer", Running, TIMEOUT).await?;
 
         cluster.kill("s1").await?;
         cluster.restore("s1", &snapshot).await?;
-        cluster.servers_ready().await?;
+        cluster.wait_servers_ready().await?;
         let client = cluster.client("s1").await?;
-        objects::reaches(&client, "ends", Finished, LIMIT).await?;
-        objects::reaches(&client, "begins", Running, LIMIT).await?;
-        objects::reaches(&client, "stays", Running, LIMIT).await?;
-        wait::until("an event about the unknown task", LIMIT, async || {
+        objects::wait_for_state(&client, "ends", Finished, TIMEOUT).await?;
+        objects::wait_for_state(&client, "begins", Running, TIMEOUT).await?;
+        objects::wait_for_state(&client, "stays", Running, TIMEOUT).await?;
+        wait::until("an event about the unknown task", TIMEOUT, async || {
             let events = cluster.stoa(&["events"]).await?.ok()?;
             harness::error::ensure(events.contains("default/newer"), || events)
         })
@@ -69,12 +69,12 @@ fn after_a_restore_the_agents_report_what_the_snapshot_lacks() {
         // Tasks unknown to the cluster have been stopped, so capacity is free again. A deletion
         // does not hang.
         objects::create(&client, &task("after", "true", "0.5")).await?;
-        objects::reaches(&client, "after", Finished, LIMIT).await?;
+        objects::wait_for_state(&client, "after", Finished, TIMEOUT).await?;
         let tasks: Api<Task> = objects::tasks(&client);
         for name in ["stays", "ends", "begins"] {
             tasks.delete(name, &DeleteParams::default()).await?;
         }
-        wait::until("all deleted tasks to be gone", LIMIT, async || {
+        wait::until("all deleted tasks to be gone", TIMEOUT, async || {
             let left = objects::list_tasks(&client).await?.len();
             harness::error::ensure(left == 1, || format!("{left} are left"))
         })

@@ -7,10 +7,10 @@ use manifests::duration::Span;
 use manifests::kinds::{RestartPolicy, Retry};
 use manifests::lifecycle::TaskState::{Failed, Finished};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_failing_task_is_retried_within_its_bounds() {
+fn failing_task_is_retried_up_to_its_limit() {
     host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi")).await?;
@@ -38,11 +38,11 @@ fn a_failing_task_is_retried_within_its_bounds() {
         once.spec.restart_policy = RestartPolicy::Never;
         objects::create(&client, &once).await?;
 
-        let third = objects::reaches(&client, "third-time", Finished, LIMIT).await?;
+        let third = objects::wait_for_state(&client, "third-time", Finished, TIMEOUT).await?;
         assert_eq!(third.status.unwrap_or_default().attempt, 2);
         // `stoa wait` waits for the last attempt, not for one that will be retried.
         let lines = || std::fs::read_to_string(&file).unwrap_or_default();
-        let all_ran = harness::wait::until("three runs of `never`", LIMIT, async || {
+        let all_ran = harness::wait::until("three runs of `never`", TIMEOUT, async || {
             let runs = lines()
                 .lines()
                 .filter(|line| line.starts_with("never "))
@@ -50,10 +50,10 @@ fn a_failing_task_is_retried_within_its_bounds() {
             harness::error::ensure(runs >= 3, lines)
         });
         all_ran.await?;
-        let never = objects::reaches(&client, "never", Failed, LIMIT).await?;
+        let never = objects::wait_for_state(&client, "never", Failed, TIMEOUT).await?;
         let status = never.status.unwrap_or_default();
         assert_eq!((status.attempt, status.exit_code), (2, Some(1)));
-        objects::reaches(&client, "once", Failed, LIMIT).await?;
+        objects::wait_for_state(&client, "once", Failed, TIMEOUT).await?;
 
         let mut ran: Vec<_> = lines().lines().map(str::to_owned).collect();
         ran.sort();
@@ -73,11 +73,11 @@ fn a_failing_task_is_retried_within_its_bounds() {
 }
 
 #[test]
-fn the_retry_example_succeeds_in_the_end() {
+fn retry_example_eventually_succeeds() {
     host::run_test(async || {
         let cluster =
             TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi")).await?;
-        let example = host::repository().join("manifests/examples/retry.yaml");
+        let example = host::repository_root().join("manifests/examples/retry.yaml");
         let example = example.display().to_string();
         cluster
             .stoa(&["apply", "-f", &example, "--wait", "--timeout", "60s"])

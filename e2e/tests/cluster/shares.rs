@@ -7,10 +7,10 @@ use kube::api::DeleteParams;
 use kube::{Client, ResourceExt};
 use manifests::lifecycle::TaskState::Running;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn shares_settle_at_one_to_three() {
+fn shares_converge_to_the_pool_weights() {
     host::run_test(async || {
         // Of sixteen slots, one pool gets four and the other twelve.
         let mut cluster =
@@ -26,8 +26,8 @@ fn shares_settle_at_one_to_three() {
         for agent in ["a1", "a2"] {
             cluster.add_agent(agent, &[])?;
         }
-        cluster.agents_ready().await?;
-        settled(&client).await?;
+        cluster.wait_agents_ready().await?;
+        wait_converged(&client).await?;
 
         // Free slots in the larger share only. They must be refilled so that the ratio holds again.
         let tasks = objects::list_tasks(&client).await?;
@@ -37,14 +37,14 @@ fn shares_settle_at_one_to_three() {
                 .delete(&task.name_any(), &DeleteParams::default())
                 .await?;
         }
-        settled(&client).await?;
+        wait_converged(&client).await?;
         cluster.finish();
         Ok(())
     });
 }
 
-async fn settled(client: &Client) -> TestResult<()> {
-    wait::until("shares of 4 and 12", LIMIT, async || {
+async fn wait_converged(client: &Client) -> TestResult<()> {
+    wait::until("shares of 4 and 12", TIMEOUT, async || {
         let tasks = objects::list_tasks(client).await?;
         let doomed = tasks
             .iter()

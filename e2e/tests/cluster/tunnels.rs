@@ -19,10 +19,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Flags for an agent that advertises an address with no listener.
-const UNREACHABLE: &[&str] = &[
+const UNREACHABLE_FLAGS: &[&str] = &[
     "--resources",
     "cpus=4;mem=4Gi",
     "--advertise",
@@ -32,8 +32,8 @@ const UNREACHABLE: &[&str] = &[
 const LOG: &str = "/apis/stoa.dev/v1/namespaces/default/tasks/writer/log";
 
 /// Waits until the log can be read through this server.
-async fn reads(cluster: &TestCluster, server: &str) -> TestResult<()> {
-    wait::until(&format!("the log through {server}"), LIMIT, async || {
+async fn wait_log_readable(cluster: &TestCluster, server: &str) -> TestResult<()> {
+    wait::until(&format!("the log through {server}"), TIMEOUT, async || {
         let client = cluster.client(server).await?;
         let text = connect::get_text(&client, LOG).await?;
         error::ensure(text.contains("first"), || text)
@@ -57,7 +57,7 @@ impl LogFollowClient {
         let (body, text) = (response.into_body(), String::new());
         let mut follower = Self { body, text };
         while !follower.text.contains("first") {
-            let more = wait::at_most("the beginning", LIMIT, follower.read()).await??;
+            let more = wait::timeout("the beginning", TIMEOUT, follower.read()).await??;
             error::ensure(more, || "the log ended".to_owned())?;
         }
         Ok(follower)
@@ -74,18 +74,18 @@ impl LogFollowClient {
         Ok(true)
     }
 
-    async fn rest(mut self) -> TestResult<String> {
-        while wait::at_most("the end", LIMIT, self.read()).await?? {}
+    async fn read_to_end(mut self) -> TestResult<String> {
+        while wait::timeout("the end", TIMEOUT, self.read()).await?? {}
         Ok(self.text)
     }
 }
 
 #[test]
-fn an_unreachable_agent_gives_logs_through_every_server() {
+fn logs_of_an_unreachable_agent_are_served_by_every_server() {
     host::run_test(async || {
         let mut cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
-        cluster.add_agent("a1", UNREACHABLE)?;
-        cluster.agents_ready().await?;
+        cluster.add_agent("a1", UNREACHABLE_FLAGS)?;
+        cluster.wait_agents_ready().await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "writers", 1.0).await?;
         let gate = cluster.root().join("gate");
@@ -94,26 +94,26 @@ fn an_unreachable_agent_gives_logs_through_every_server() {
             gate.display()
         );
         objects::create(&client, &objects::task("writer", "writers", &script, "1")).await?;
-        objects::reaches(&client, "writer", Running, LIMIT).await?;
+        objects::wait_for_state(&client, "writer", Running, TIMEOUT).await?;
         let names = cluster.server_names();
         for name in &names {
-            reads(&cluster, name).await?;
+            wait_log_readable(&cluster, name).await?;
         }
 
         // When an agent dies, its tunnels close and log streams fail. It reopens them after a
         // restart.
         let follower = LogFollowClient::start(&cluster, "s2").await?;
         cluster.kill("a1").await?;
-        let broken = follower.rest().await;
+        let broken = follower.read_to_end().await;
         assert!(broken.is_err(), "{broken:?}");
         cluster.restart("a1")?;
 
         // The same holds when a server restarts.
         cluster.kill("s3").await?;
-        reads(&cluster, "s2").await?;
+        wait_log_readable(&cluster, "s2").await?;
         cluster.restart("s3")?;
         for name in &names {
-            reads(&cluster, name).await?;
+            wait_log_readable(&cluster, name).await?;
         }
         let followers = names
             .iter()
@@ -121,9 +121,9 @@ fn an_unreachable_agent_gives_logs_through_every_server() {
         let followers = try_join_all(followers).await?;
         process::touch(&gate)?;
         for follower in followers {
-            assert_eq!(follower.rest().await?, "first\nlast\n");
+            assert_eq!(follower.read_to_end().await?, "first\nlast\n");
         }
-        objects::reaches(&client, "writer", Finished, LIMIT).await?;
+        objects::wait_for_state(&client, "writer", Finished, TIMEOUT).await?;
         cluster.finish();
         Ok(())
     });
@@ -135,7 +135,7 @@ async fn open_tunnel(
     ca: &ClusterCa,
     agent: &str,
 ) -> TestResult<TlsStream<TcpStream>> {
-    let pair = certificates::agent(ca, agent)?;
+    let pair = certificates::issue_agent_cert(ca, agent)?;
     let mut roots = RootCertStore::empty();
     roots.add(ca.certificate().clone())?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -164,7 +164,7 @@ async fn open_tunnel(
 }
 
 #[test]
-fn a_thousand_lines_cost_a_server_little() {
+fn a_thousand_tunnels_use_little_server_memory() {
     const TUNNELS: u64 = 1_000;
     host::run_test(async || {
         host::raise_open_file_limit();

@@ -7,11 +7,11 @@ use harness::{ClusterConfig, TestCluster, host};
 
 use crate::session::{self, SessionTools};
 
-pub(crate) fn sees_the_protocol_as_kubernetes_speaks_it(_: &Path) {
+pub(crate) fn wire_protocol_matches_kubernetes(_: &Path) {
     host::run_test(async || {
         let sessions = session::load("curl")?;
         let cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
-        session::play(&cluster, &SessionTools::default(), sessions).await?;
+        session::run_all(&cluster, &SessionTools::default(), sessions).await?;
         cluster.finish();
         Ok(())
     });

@@ -13,16 +13,16 @@ use serde_json::Value;
 
 use crate::session::{self, SessionTools};
 
-pub(crate) fn the_installed_one_works_unmodified(_: &Path) {
-    host::run_test(async || drive(None).await);
+pub(crate) fn installed_version_works_unmodified(_: &Path) {
+    host::run_test(async || run_sessions(None).await);
 }
 
-pub(crate) fn a_later_one_works_unmodified(dir: &Path) {
-    host::run_test(async || drive(Some(&dir.join("kubectl"))).await);
+pub(crate) fn newer_version_works_unmodified(dir: &Path) {
+    host::run_test(async || run_sessions(Some(&dir.join("kubectl"))).await);
 }
 
 /// Runs all sessions with the installed kubectl, or with `program`.
-async fn drive(program: Option<&Path>) -> TestResult<()> {
+async fn run_sessions(program: Option<&Path>) -> TestResult<()> {
     let sessions = session::load("kubectl")?;
     let cluster = TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi")).await?;
     let dir = cluster.root().join("tools");
@@ -32,8 +32,8 @@ async fn drive(program: Option<&Path>) -> TestResult<()> {
         .into_iter()
         .collect();
     let named = program.unwrap_or(Path::new("kubectl"));
-    let minor = minor(&cluster, named).await?;
-    session::play(&cluster, &SessionTools { dirs, minor }, sessions).await?;
+    let minor = minor_version(&cluster, named).await?;
+    session::run_all(&cluster, &SessionTools { dirs, minor }, sessions).await?;
     cluster.finish();
     Ok(())
 }
@@ -47,9 +47,9 @@ fn path_dir(dir: &Path, program: &Path) -> TestResult<PathBuf> {
 
 /// Returns kubectl's minor version when talking to this server. Some installations choose a client
 /// version by server.
-async fn minor(cluster: &TestCluster, program: &Path) -> TestResult<u32> {
+async fn minor_version(cluster: &TestCluster, program: &Path) -> TestResult<u32> {
     let args = ["version", "--output=json"];
-    let said: Value = serde_json::from_str(&cluster.tool(program, &args, "").await?.ok()?)?;
+    let said: Value = serde_json::from_str(&cluster.run_tool(program, &args, "").await?.ok()?)?;
     let minor = &said["clientVersion"]["minor"];
     // Vendor builds append `+`.
     let digits = minor.as_str().unwrap_or_default().trim_end_matches('+');

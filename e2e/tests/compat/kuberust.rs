@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 /// Timeout for every wait.
-const LIMIT: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(CustomResource, Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[kube(
@@ -43,11 +43,11 @@ pub(crate) fn a_controller_works_unmodified(_: &Path) {
         let cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
         let client = cluster.client("s1").await?;
         install(&client).await?;
-        discovered(&client).await?;
-        calls(&client).await?;
-        owners::are_kept_apart(&client, &cluster.client("s3").await?).await?;
+        check_discovery(&client).await?;
+        check_verbs(&client).await?;
+        owners::check_field_managers(&client, &cluster.client("s3").await?).await?;
         controller::lifecycle(&client, &cluster.client("s2").await?).await?;
-        lease::is_held_by_one(&cluster.clients().await?).await?;
+        lease::check_single_holder(&cluster.clients().await?).await?;
         cluster.finish();
         Ok(())
     });
@@ -61,12 +61,12 @@ async fn install(client: &Client) -> TestResult<()> {
         .await?;
     let name = made.name_any();
     let established = await_condition(definitions, &name, conditions::is_crd_established());
-    wait::at_most("the definition", LIMIT, established).await??;
+    wait::timeout("the definition", TIMEOUT, established).await??;
     Ok(())
 }
 
 /// Checks that both forms of discovery list the resource.
-async fn discovered(client: &Client) -> TestResult<()> {
+async fn check_discovery(client: &Client) -> TestResult<()> {
     let legacy = Discovery::new(client.clone()).run().await?;
     let aggregated = Discovery::new(client.clone()).run_aggregated().await?;
     for discovery in [legacy, aggregated] {
@@ -81,14 +81,14 @@ async fn discovered(client: &Client) -> TestResult<()> {
 }
 
 /// Checks the verbs of `Api` and the types of their responses.
-async fn calls(client: &Client) -> TestResult<()> {
+async fn check_verbs(client: &Client) -> TestResult<()> {
     let ships: Api<Ship> = Api::default_namespaced(client.clone());
     let params = PostParams::default();
     let made = ships
         .create(&params, &Ship::new("argo", ShipSpec { size: 1 }))
         .await?;
     assert_eq!(made.metadata.generation, Some(1));
-    let conflict = ships.create(&params, &made_again()).await.unwrap_err();
+    let conflict = ships.create(&params, &new_ship()).await.unwrap_err();
     assert!(
         matches!(&conflict, kube::Error::Api(status) if status.is_already_exists()),
         "{conflict}"
@@ -132,6 +132,6 @@ async fn calls(client: &Client) -> TestResult<()> {
     Ok(())
 }
 
-fn made_again() -> Ship {
+fn new_ship() -> Ship {
     Ship::new("argo", ShipSpec { size: 1 })
 }

@@ -25,7 +25,7 @@ fn main() -> ExitCode {
 
 /// Returns all tests. The list depends on what is installed, so it is built at run time.
 fn trials() -> Vec<Trial> {
-    let own = Prerequisite::nothing();
+    let own = Prerequisite::none();
     let kubectl = Prerequisite::program("kubectl");
     let curl = Prerequisite::program("curl");
     let pypi = Prerequisite::pypi();
@@ -39,40 +39,40 @@ fn trials() -> Vec<Trial> {
             session::json_matches_by_subset,
         ),
         own.trial(
-            "session::files_are_read_as_their_notation_says",
-            session::files_are_read_as_their_notation_says,
+            "session::session_syntax_is_parsed",
+            session::session_syntax_is_parsed,
         ),
         kubectl.trial(
-            "kubectl::the_installed_one_works_unmodified",
-            kubectl::the_installed_one_works_unmodified,
+            "kubectl::installed_version_works_unmodified",
+            kubectl::installed_version_works_unmodified,
         ),
         kubectl.trial(
-            "kubectl::tenant::is_served_by_three_replicas",
-            kubectl::tenant::is_served_by_three_replicas,
+            "kubectl::tenant::works_with_three_replicas",
+            kubectl::tenant::works_with_three_replicas,
         ),
         kubectl.trial(
-            "kubectl::everyday::does_its_everyday_work",
-            kubectl::everyday::does_its_everyday_work,
+            "kubectl::everyday::common_commands_work",
+            kubectl::everyday::common_commands_work,
         ),
         kubectl.trial(
-            "kubectl::everyday::applies_from_the_servers_side",
-            kubectl::everyday::applies_from_the_servers_side,
+            "kubectl::everyday::server_side_apply_works",
+            kubectl::everyday::server_side_apply_works,
         ),
         kubectl.trial(
             "kubectl::definition::behaves_as_in_kubernetes",
             kubectl::definition::behaves_as_in_kubernetes,
         ),
         kubectl.trial(
-            "kubectl::limits::are_met_as_in_kubernetes",
-            kubectl::limits::are_met_as_in_kubernetes,
+            "kubectl::limits::are_enforced_as_in_kubernetes",
+            kubectl::limits::are_enforced_as_in_kubernetes,
         ),
         pypi.trial(
-            "kubectl::a_later_one_works_unmodified",
-            kubectl::a_later_one_works_unmodified,
+            "kubectl::newer_version_works_unmodified",
+            kubectl::newer_version_works_unmodified,
         ),
         curl.trial(
-            "curl::sees_the_protocol_as_kubernetes_speaks_it",
-            curl::sees_the_protocol_as_kubernetes_speaks_it,
+            "curl::wire_protocol_matches_kubernetes",
+            curl::wire_protocol_matches_kubernetes,
         ),
         own.trial(
             "kuberust::a_controller_works_unmodified",
@@ -83,16 +83,16 @@ fn trials() -> Vec<Trial> {
             python::the_client_works_unmodified,
         ),
         pypi.trial(
-            "python::an_operator_of_kopf_works_unmodified",
-            python::an_operator_of_kopf_works_unmodified,
+            "python::kopf_operator_works_unmodified",
+            python::kopf_operator_works_unmodified,
         ),
         pypi.trial(
             "python::a_framework_runs_two_tasks",
             python::a_framework_runs_two_tasks,
         ),
         own.trial(
-            "stoa::says_what_it_did_and_ends_accordingly",
-            stoa::says_what_it_did_and_ends_accordingly,
+            "stoa::output_and_exit_codes_match",
+            stoa::output_and_exit_codes_match,
         ),
     ]
 }

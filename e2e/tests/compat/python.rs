@@ -8,17 +8,17 @@ use manifests::lifecycle::TaskState::Finished;
 
 pub(crate) fn the_client_works_unmodified(dir: &Path) {
     host::run_test(async || {
-        script(dir, "python.py", ClusterConfig::new(3, 0))
+        run_script(dir, "python.py", ClusterConfig::new(3, 0))
             .await?
             .finish();
         Ok(())
     });
 }
 
-pub(crate) fn an_operator_of_kopf_works_unmodified(dir: &Path) {
+pub(crate) fn kopf_operator_works_unmodified(dir: &Path) {
     host::run_test(async || {
         let plan = ClusterConfig::new(3, 0);
-        script(dir, "kopf_drive.py", plan).await?.finish();
+        run_script(dir, "kopf_drive.py", plan).await?.finish();
         Ok(())
     });
 }
@@ -26,7 +26,7 @@ pub(crate) fn an_operator_of_kopf_works_unmodified(dir: &Path) {
 pub(crate) fn a_framework_runs_two_tasks(dir: &Path) {
     host::run_test(async || {
         let plan = ClusterConfig::new(3, 1).resources("cpus=2;mem=4Gi");
-        let cluster = script(dir, "framework.py", plan).await?;
+        let cluster = run_script(dir, "framework.py", plan).await?;
         let tasks = objects::list_tasks(&cluster.client("s1").await?).await?;
         assert_eq!(objects::count(&tasks, "python", Finished), 2);
         cluster.finish();
@@ -35,12 +35,12 @@ pub(crate) fn a_framework_runs_two_tasks(dir: &Path) {
 }
 
 /// Runs a self-checking script from `e2e/clients` on a new cluster.
-async fn script(dir: &Path, name: &str, plan: ClusterConfig) -> TestResult<TestCluster> {
-    let cluster = TestCluster::start(plan).await?;
-    let script = host::repository().join("e2e/clients").join(name);
+async fn run_script(dir: &Path, name: &str, config: ClusterConfig) -> TestResult<TestCluster> {
+    let cluster = TestCluster::start(config).await?;
+    let script = host::repository_root().join("e2e/clients").join(name);
     let script = script.display().to_string();
     cluster
-        .tool(&dir.join("python"), &[&script], "")
+        .run_tool(&dir.join("python"), &[&script], "")
         .await?
         .ok()?;
     Ok(cluster)

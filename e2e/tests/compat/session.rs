@@ -13,10 +13,10 @@ use futures::StreamExt;
 use harness::{TestCluster, TestError, TestResult, host};
 
 pub(crate) use lines::{json_matches_by_subset, lines_match_with_wildcards};
-pub(crate) use parse::{SessionFile, files_are_read_as_their_notation_says};
+pub(crate) use parse::{SessionFile, session_syntax_is_parsed};
 
 /// Concurrent sessions. Most of the time goes to client start-up, and there are two cores.
-const AT_ONCE: usize = 3;
+const CONCURRENCY: usize = 3;
 
 /// The programs under test.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,7 @@ pub(crate) struct SessionTools {
 /// # Errors
 /// Fails if one cannot be read.
 pub(crate) fn load(dir: &str) -> TestResult<Vec<SessionFile>> {
-    let dir = host::repository().join("e2e/tests/compat").join(dir);
+    let dir = host::repository_root().join("e2e/tests/compat").join(dir);
     let mut paths: Vec<_> = std::fs::read_dir(&dir)?
         .map(|entry| entry.map(|e| e.path()))
         .collect::<Result<_, _>>()?;
@@ -47,16 +47,16 @@ pub(crate) fn load(dir: &str) -> TestResult<Vec<SessionFile>> {
 ///
 /// # Errors
 /// Fails with every difference from the expected output.
-pub(crate) async fn play(
+pub(crate) async fn run_all(
     cluster: &TestCluster,
     tools: &SessionTools,
     sessions: Vec<SessionFile>,
 ) -> TestResult<()> {
     let played = sessions
         .iter()
-        .map(|session| run::play(cluster, tools, session));
+        .map(|session| run::run_session(cluster, tools, session));
     let faults: Vec<_> = futures::stream::iter(played)
-        .buffer_unordered(AT_ONCE)
+        .buffer_unordered(CONCURRENCY)
         .filter_map(async |outcome| outcome.err().map(|fault| fault.to_string()))
         .collect()
         .await;

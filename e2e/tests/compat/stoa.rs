@@ -6,7 +6,7 @@ use harness::{ClusterConfig, TestCluster, host};
 
 use crate::session::{self, SessionTools};
 
-pub(crate) fn says_what_it_did_and_ends_accordingly(_: &Path) {
+pub(crate) fn output_and_exit_codes_match(_: &Path) {
     host::run_test(async || {
         let sessions = session::load("stoa")?;
         let cluster =
@@ -17,7 +17,7 @@ pub(crate) fn says_what_it_did_and_ends_accordingly(_: &Path) {
             dirs: vec![dir],
             ..SessionTools::default()
         };
-        session::play(&cluster, &tools, sessions).await?;
+        session::run_all(&cluster, &tools, sessions).await?;
         cluster.finish();
         Ok(())
     });

@@ -1,48 +1,48 @@
 //! Tests tasks on a custom executor: `harness::mesos::executor`, started by an agent.
 
 use ::mesos::wire::MesosWireFormat;
-use harness::mesos::executor::{base64, text};
+use harness::mesos::executor::{base64, decode_text};
 use harness::mesos::scheduler::{self, TestScheduler};
 use harness::{TestResult, host};
 use serde_json::{Value, json};
 
-use crate::lifecycle::small;
+use crate::lifecycle::start_small_cluster;
 
 /// Id of the executor.
 const ID: &str = "own";
 
-pub(crate) fn runs_tasks_and_talks() {
+pub(crate) fn runs_tasks_and_exchanges_messages() {
     host::run_test(async || {
-        let (mut cluster, address) = small().await?;
+        let (mut cluster, address) = start_small_cluster().await?;
         for format in [MesosWireFormat::Json, MesosWireFormat::Protobuf] {
-            works(&address, format).await?;
+            check_executor(&address, format).await?;
         }
         // The agent restarts while a task runs. Updates from that time must still be delivered.
-        let info = scheduler::framework("restart", 600.0);
+        let info = scheduler::framework_info("restart", 600.0);
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
         launch(&mut framework, MesosWireFormat::Json, &[("stays", "stay")]).await?;
-        framework.until("stays", "TASK_RUNNING").await?;
+        framework.wait_for_state("stays", "TASK_RUNNING").await?;
         cluster.kill("a1").await?;
         cluster.restart("a1")?;
-        cluster.agents_ready().await?;
+        cluster.wait_agents_ready().await?;
         framework
             .call("KILL", json!({"task_id": {"value": "stays"}}))
             .await?;
-        framework.until("stays", "TASK_KILLED").await?;
+        framework.wait_for_state("stays", "TASK_KILLED").await?;
         framework.call("TEARDOWN", Value::Null).await?;
         cluster.finish();
         Ok(())
     });
 }
 
-async fn works(address: &str, format: MesosWireFormat) -> TestResult<()> {
-    let info = scheduler::framework("executor", 600.0);
+async fn check_executor(address: &str, format: MesosWireFormat) -> TestResult<()> {
+    let info = scheduler::framework_info("executor", 600.0);
     let mut framework = TestScheduler::start(address, format, info).await?;
     let tasks = [("ends", "end"), ("fails", "fail"), ("stays", "stay")];
     let agent = launch(&mut framework, format, &tasks).await?;
-    framework.until("ends", "TASK_FINISHED").await?;
-    framework.until("fails", "TASK_FAILED").await?;
-    let running = framework.until("stays", "TASK_RUNNING").await?;
+    framework.wait_for_state("ends", "TASK_FINISHED").await?;
+    framework.wait_for_state("fails", "TASK_FAILED").await?;
+    let running = framework.wait_for_state("stays", "TASK_RUNNING").await?;
     assert_eq!(running["executor_id"]["value"], ID);
     assert_eq!(running["source"], "SOURCE_EXECUTOR");
 
@@ -54,14 +54,14 @@ async fn works(address: &str, format: MesosWireFormat) -> TestResult<()> {
     framework
         .call("KILL", json!({"task_id": {"value": "stays"}}))
         .await?;
-    framework.until("stays", "TASK_KILLED").await?;
+    framework.wait_for_state("stays", "TASK_KILLED").await?;
     framework.call("TEARDOWN", Value::Null).await
 }
 
 /// Returns the executor's next framework message.
 async fn next_message(framework: &mut TestScheduler) -> TestResult<String> {
-    let message = framework.event("a message", |event| event["type"] == "MESSAGE");
-    Ok(text(&message.await?["message"]["data"]))
+    let message = framework.wait_for_event("a message", |event| event["type"] == "MESSAGE");
+    Ok(decode_text(&message.await?["message"]["data"]))
 }
 
 /// An offer of at least half a CPU. While the previous framework ends, its resources are offered in pieces.
@@ -69,7 +69,7 @@ async fn large_offer(framework: &mut TestScheduler) -> TestResult<Value> {
     let is_large =
         |one: &Value| one["name"] == "cpus" && one["scalar"]["value"].as_f64() >= Some(0.5);
     loop {
-        let offer = framework.offer().await?;
+        let offer = framework.next_offer().await?;
         if offer["resources"].as_array().unwrap().iter().any(is_large) {
             return Ok(offer);
         }
@@ -84,7 +84,7 @@ async fn launch(
     format: MesosWireFormat,
     tasks: &[(&str, &str)],
 ) -> TestResult<Value> {
-    let program = host::own_binary()?.display().to_string();
+    let program = host::e2e_binary()?.display().to_string();
     let flag = match format {
         MesosWireFormat::Json => "",
         MesosWireFormat::Protobuf => " --protobuf",
@@ -98,7 +98,7 @@ async fn launch(
     let tasks: Vec<_> = tasks
         .iter()
         .map(|(id, data)| {
-            let mut task = scheduler::bare(id, &offer);
+            let mut task = scheduler::base_task(id, &offer);
             task["executor"] = executor.clone();
             task["data"] = base64(data.as_bytes()).into();
             task
@@ -111,13 +111,13 @@ async fn launch(
 /// Checks the agent's responses to invalid executor calls.
 pub(crate) fn gets_the_same_responses_as_from_mesos() {
     host::run_test(async || {
-        let (cluster, address) = small().await?;
-        let info = scheduler::framework("table", 600.0);
+        let (cluster, address) = start_small_cluster().await?;
+        let info = scheduler::framework_info("table", 600.0);
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
-        let table = host::repository().join("e2e/tests/mesos/executor.txt");
+        let table = host::repository_root().join("e2e/tests/mesos/executor.txt");
         let data = format!("table {}", table.display());
         launch(&mut framework, MesosWireFormat::Json, &[("table", &data)]).await?;
-        framework.until("table", "TASK_FINISHED").await?;
+        framework.wait_for_state("table", "TASK_FINISHED").await?;
         // The table's valid MESSAGE call arrives first.
         let mut said = next_message(&mut framework).await?;
         while said == "hello" {

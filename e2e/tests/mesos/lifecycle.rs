@@ -10,8 +10,8 @@ use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects};
 use serde_json::{Value, json};
 
 /// Starts one server and one agent with ample capacity.
-pub(crate) async fn small() -> TestResult<(TestCluster, String)> {
-    let plan = ClusterConfig::new(1, 1).mesos();
+pub(crate) async fn start_small_cluster() -> TestResult<(TestCluster, String)> {
+    let plan = ClusterConfig::new(1, 1).with_mesos();
     let plan = plan.resources("cpus=4;mem=4Gi;disk=4Gi;ports=[31000-31999]");
     let cluster = TestCluster::start(plan).await?;
     let address = cluster.mesos_address("s1")?;
@@ -27,30 +27,30 @@ pub(crate) fn in_protobuf() {
 }
 
 async fn run_lifecycle(format: MesosWireFormat) -> TestResult<()> {
-    let (cluster, address) = small().await?;
-    greets(&address, format).await?;
-    let info = scheduler::framework("life", 600.0);
+    let (cluster, address) = start_small_cluster().await?;
+    check_first_heartbeat(&address, format).await?;
+    let info = scheduler::framework_info("life", 600.0);
     let mut framework = TestScheduler::start(&address, format, info).await?;
-    let offer = framework.offer().await?;
-    is_plain(&offer)?;
+    let offer = framework.next_offer().await?;
+    check_legacy_offer(&offer)?;
     let tasks = [
         ("ends", "exit 0"),
         ("fails", "exit 3"),
         ("stays", "sleep 600"),
     ];
-    let tasks = tasks.map(|(id, command)| scheduler::command(id, &offer, command));
+    let tasks = tasks.map(|(id, command)| scheduler::command_task(id, &offer, command));
     framework.launch(&offer, &tasks).await?;
-    in_order(&mut framework).await?;
-    framework.until("fails", "TASK_FAILED").await?;
+    check_update_order(&mut framework).await?;
+    framework.wait_for_state("fails", "TASK_FAILED").await?;
 
-    let mut framework = resends_updates(framework, &address).await?;
-    reconciles(&mut framework).await?;
+    let mut framework = check_updates_resent(framework, &address).await?;
+    check_reconciliation(&mut framework).await?;
     framework
         .call("KILL", json!({"task_id": {"value": "stays"}}))
         .await?;
-    framework.until("stays", "TASK_KILLED").await?;
+    framework.wait_for_state("stays", "TASK_KILLED").await?;
 
-    is_left_alone(&mut framework).await?;
+    check_suppress(&mut framework).await?;
 
     // They are ordinary Task objects.
     let tasks = objects::list_tasks(&cluster.client("s1").await?).await?;
@@ -61,14 +61,14 @@ async fn run_lifecycle(format: MesosWireFormat) -> TestResult<()> {
 
     framework.call("TEARDOWN", Value::Null).await?;
     let after = framework.send_call("REVIVE", Value::Null).await?;
-    after.expect(400)?;
+    after.expect_status(400)?;
     cluster.finish();
     Ok(())
 }
 
 /// Checks that a heartbeat immediately follows SUBSCRIBED. Some clients handle an event only when
 /// the next one starts.
-async fn greets(address: &str, format: MesosWireFormat) -> TestResult<()> {
+async fn check_first_heartbeat(address: &str, format: MesosWireFormat) -> TestResult<()> {
     let endpoint = MesosEndpoint::scheduler(address, format);
     let info = json!({"user": "root", "name": "greeted"});
     let call = json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": info}});
@@ -81,7 +81,9 @@ async fn greets(address: &str, format: MesosWireFormat) -> TestResult<()> {
     assert!(stream.id.is_some());
     assert_eq!(stream.next().await?["type"], "HEARTBEAT");
     let version = http::RawHttpRequest::new("GET", "/version", Vec::new());
-    let version = http::round_trip(address, &version).await?.expect(200)?;
+    let version = http::round_trip(address, &version)
+        .await?
+        .expect_status(200)?;
     assert!(
         version.text().contains(r#""version":"1.11.0""#),
         "{}",
@@ -92,7 +94,7 @@ async fn greets(address: &str, format: MesosWireFormat) -> TestResult<()> {
 
 /// Checks the offer format for frameworks without newer capabilities: cpus, mem and ports, each
 /// with a role.
-fn is_plain(offer: &Value) -> TestResult<()> {
+fn check_legacy_offer(offer: &Value) -> TestResult<()> {
     let resources = offer["resources"].as_array().cloned().unwrap_or_default();
     for name in ["cpus", "mem", "ports"] {
         let found = resources.iter().find(|resource| resource["name"] == name);
@@ -103,53 +105,59 @@ fn is_plain(offer: &Value) -> TestResult<()> {
 }
 
 /// A task's next update is sent only after the previous one is acknowledged.
-async fn in_order(framework: &mut TestScheduler) -> TestResult<()> {
-    let first = framework.update("ends").await?;
+async fn check_update_order(framework: &mut TestScheduler) -> TestResult<()> {
+    let first = framework.next_update("ends").await?;
     assert!(!scheduler::is_terminal(&first), "{first}");
-    let early = tokio::time::timeout(Duration::from_secs(2), framework.update("ends"));
+    let early = tokio::time::timeout(Duration::from_secs(2), framework.next_update("ends"));
     if let Ok(update) = early.await {
         // The same update may be resent, but no later one may arrive.
         assert_eq!(update?["uuid"], first["uuid"]);
     }
     framework.acknowledge(&first).await?;
-    let last = framework.until("ends", "TASK_FINISHED").await?;
+    let last = framework.wait_for_state("ends", "TASK_FINISHED").await?;
     assert_eq!(last["agent_id"]["value"], first["agent_id"]["value"]);
     Ok(())
 }
 
 /// A resubscribed scheduler gets its unacknowledged updates again, and its old stream is closed.
-async fn resends_updates(mut before: TestScheduler, address: &str) -> TestResult<TestScheduler> {
-    let missed = before.update("stays").await?;
+async fn check_updates_resent(
+    mut before: TestScheduler,
+    address: &str,
+) -> TestResult<TestScheduler> {
+    let missed = before.next_update("stays").await?;
     let mut now = before.resubscribe(address).await?;
     assert_eq!(now.id(), before.id());
-    let error = before.event("the end of the old stream", |event| {
+    let error = before.wait_for_event("the end of the old stream", |event| {
         event["type"] == "ERROR"
     });
     assert_eq!(error.await?["error"]["message"], "Framework failed over");
-    let again = now.update("stays").await?;
+    let again = now.next_update("stays").await?;
     assert_eq!(again["uuid"], missed["uuid"]);
     now.acknowledge(&again).await?;
     if again["state"] != "TASK_RUNNING" {
-        now.until("stays", "TASK_RUNNING").await?;
+        now.wait_for_state("stays", "TASK_RUNNING").await?;
     }
     Ok(now)
 }
 
-async fn reconciles(framework: &mut TestScheduler) -> TestResult<()> {
+async fn check_reconciliation(framework: &mut TestScheduler) -> TestResult<()> {
     framework.call("RECONCILE", json!({"tasks": []})).await?;
-    let known = framework.update("stays").await?;
+    let known = framework.next_update("stays").await?;
     assert_eq!(known["state"], "TASK_RUNNING");
     assert_eq!(known["reason"], "REASON_RECONCILIATION");
     assert!(known["uuid"].is_null(), "{known}");
     let stranger = json!({"tasks": [{"task_id": {"value": "stranger"}}]});
     framework.call("RECONCILE", stranger).await?;
     // Without PARTITION_AWARE, every loss is reported as TASK_LOST.
-    assert_eq!(framework.update("stranger").await?["state"], "TASK_LOST");
+    assert_eq!(
+        framework.next_update("stranger").await?["state"],
+        "TASK_LOST"
+    );
     Ok(())
 }
 
 /// A suppressed framework gets no offers, not even of resources that it declined.
-async fn is_left_alone(framework: &mut TestScheduler) -> TestResult<()> {
+async fn check_suppress(framework: &mut TestScheduler) -> TestResult<()> {
     framework.call("SUPPRESS", Value::Null).await?;
     let mut before = 0;
     while let Some(offer) = framework.offer_within(Duration::from_secs(3)).await? {
@@ -160,14 +168,14 @@ async fn is_left_alone(framework: &mut TestScheduler) -> TestResult<()> {
         framework.call("DECLINE", decline).await?;
     }
     framework.call("REVIVE", Value::Null).await?;
-    framework.offer().await.map(drop)
+    framework.next_offer().await.map(drop)
 }
 
 /// A task group starts and stops atomically.
-pub(crate) fn of_a_group() {
+pub(crate) fn task_group_is_atomic() {
     host::run_test(async || {
-        let (cluster, address) = small().await?;
-        let info = scheduler::framework("group", 600.0);
+        let (cluster, address) = start_small_cluster().await?;
+        let info = scheduler::framework_info("group", 600.0);
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
         let group = |framework: &TestScheduler, tasks: &[Value]| {
             let executor = json!({
@@ -180,38 +188,38 @@ pub(crate) fn of_a_group() {
             json!({"type": "LAUNCH_GROUP", "launch_group": group})
         };
 
-        let offer = framework.offer().await?;
-        let mut large = scheduler::command("large", &offer, "true");
+        let offer = framework.next_offer().await?;
+        let mut large = scheduler::command_task("large", &offer, "true");
         large["resources"] = scheduler::resources(1_000.0, 32.0);
-        let small = scheduler::command("small", &offer, "true");
+        let small = scheduler::command_task("small", &offer, "true");
         let operation = group(&framework, &[small, large]);
         framework.accept(&offer, &[operation]).await?;
         for task in ["small", "large"] {
-            assert_eq!(framework.update(task).await?["state"], "TASK_ERROR");
+            assert_eq!(framework.next_update(task).await?["state"], "TASK_ERROR");
         }
 
-        let offer = framework.offer().await?;
-        let stays = scheduler::command("stays", &offer, "sleep 600");
-        let fails = scheduler::command("fails", &offer, "sleep 1; exit 1");
+        let offer = framework.next_offer().await?;
+        let stays = scheduler::command_task("stays", &offer, "sleep 600");
+        let fails = scheduler::command_task("fails", &offer, "sleep 1; exit 1");
         let operation = group(&framework, &[stays, fails]);
         framework.accept(&offer, &[operation]).await?;
-        framework.until("fails", "TASK_FAILED").await?;
-        framework.until("stays", "TASK_KILLED").await?;
+        framework.wait_for_state("fails", "TASK_FAILED").await?;
+        framework.wait_for_state("stays", "TASK_KILLED").await?;
         cluster.finish();
         Ok(())
     });
 }
 
 /// Maintenance appears in offers, and as an inverse offer to a framework with a task on the agent.
-pub(crate) fn with_maintenance() {
+pub(crate) fn maintenance_is_announced() {
     host::run_test(async || {
-        let (cluster, address) = small().await?;
-        let info = scheduler::framework("warned", 600.0);
+        let (cluster, address) = start_small_cluster().await?;
+        let info = scheduler::framework_info("warned", 600.0);
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Protobuf, info).await?;
-        let offer = framework.offer().await?;
-        let task = scheduler::command("stays", &offer, "sleep 600");
+        let offer = framework.next_offer().await?;
+        let task = scheduler::command_task("stays", &offer, "sleep 600");
         framework.launch(&offer, &[task]).await?;
-        framework.until("stays", "TASK_RUNNING").await?;
+        framework.wait_for_state("stays", "TASK_RUNNING").await?;
 
         let plan = async |windows: Value| {
             let patch = json!({"spec": {"maintenance": windows}}).to_string();
@@ -223,22 +231,26 @@ pub(crate) fn with_maintenance() {
         plan(json!([{"from": "2100-01-01T00:00:00Z"}])).await?;
         let away = json!({"start": {"nanoseconds": 4_102_444_800_000_000_000_i64}});
         let is_warning = |event: &Value| event["type"] == "INVERSE_OFFERS";
-        let first = framework.event("an inverse offer", is_warning).await?;
+        let first = framework
+            .wait_for_event("an inverse offer", is_warning)
+            .await?;
         let first = &first["inverse_offers"]["inverse_offers"][0];
         assert_eq!(first["agent_id"]["value"], "a1");
         assert_eq!(first["unavailability"], away);
         let has_unavailability = |event: &Value| event["offer"]["unavailability"] == away;
         framework
-            .event("an offer with the unavailability", has_unavailability)
+            .wait_for_event("an offer with the unavailability", has_unavailability)
             .await?;
 
         let response =
             json!({"inverse_offer_ids": [first["id"]], "filters": {"refuse_seconds": 0}});
         framework.call("DECLINE_INVERSE_OFFERS", response).await?;
-        let second = framework.event("another inverse offer", is_warning).await?;
+        let second = framework
+            .wait_for_event("another inverse offer", is_warning)
+            .await?;
         plan(json!([])).await?;
         let is_end = |event: &Value| event["type"] == "RESCIND_INVERSE_OFFER";
-        let end = framework.event("its end", is_end).await?;
+        let end = framework.wait_for_event("its end", is_end).await?;
         assert_eq!(
             end["rescind_inverse_offer"]["inverse_offer_id"],
             second["inverse_offers"]["inverse_offers"][0]["id"]

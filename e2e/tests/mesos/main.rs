@@ -27,26 +27,41 @@ fn trials() -> Vec<Trial> {
     let own: [(&str, fn()); 11] = [
         ("lifecycle::in_json", lifecycle::in_json),
         ("lifecycle::in_protobuf", lifecycle::in_protobuf),
-        ("lifecycle::of_a_group", lifecycle::of_a_group),
-        ("lifecycle::with_maintenance", lifecycle::with_maintenance),
         (
-            "executor::runs_tasks_and_talks",
-            executor::runs_tasks_and_talks,
+            "lifecycle::task_group_is_atomic",
+            lifecycle::task_group_is_atomic,
+        ),
+        (
+            "lifecycle::maintenance_is_announced",
+            lifecycle::maintenance_is_announced,
+        ),
+        (
+            "executor::runs_tasks_and_exchanges_messages",
+            executor::runs_tasks_and_exchanges_messages,
         ),
         (
             "executor::gets_the_same_responses_as_from_mesos",
             executor::gets_the_same_responses_as_from_mesos,
         ),
-        ("failover::forgets_nothing", failover::forgets_nothing),
-        ("table::of_schedulers", table::of_schedulers),
-        ("table::of_launches", table::of_launches),
+        ("failover::loses_no_updates", failover::loses_no_updates),
         (
-            "strangers::a_task_is_no_local_client",
-            strangers::a_task_is_no_local_client,
+            "table::scheduler_responses_match_mesos",
+            table::scheduler_responses_match_mesos,
         ),
-        ("strangers::harm_nobody", strangers::harm_nobody),
+        (
+            "table::invalid_launches_are_reported",
+            table::invalid_launches_are_reported,
+        ),
+        (
+            "strangers::task_is_not_trusted_as_a_local_client",
+            strangers::task_is_not_trusted_as_a_local_client,
+        ),
+        (
+            "strangers::do_not_affect_other_clients",
+            strangers::do_not_affect_other_clients,
+        ),
     ];
-    let need = Prerequisite::nothing();
+    let need = Prerequisite::none();
     let own = own.into_iter();
     let own = own.map(|(name, proof)| need.trial(name, move |_| proof()));
     own.chain(others::trials()).collect()

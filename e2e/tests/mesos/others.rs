@@ -13,9 +13,9 @@ const TASKS: usize = 40;
 
 /// Returns the tests that have prerequisites.
 pub(crate) fn trials() -> Vec<Trial> {
-    let mut trials: Vec<_> = PYTHONS.into_iter().map(of_pymesos).collect();
+    let mut trials: Vec<_> = PYTHONS.into_iter().map(pymesos_trial).collect();
     let large = match has_spark_and_flink() {
-        Ok(()) => Prerequisite::nothing(),
+        Ok(()) => Prerequisite::none(),
         Err(fault) => Prerequisite::missing(&fault.to_string()),
     };
     trials.push(large.trial("others::spark_gets_right_results", |_| {
@@ -27,13 +27,13 @@ pub(crate) fn trials() -> Vec<Trial> {
     trials
 }
 
-fn of_pymesos(version: &'static str) -> Trial {
+fn pymesos_trial(version: &'static str) -> Trial {
     let name = format!(
         "others::pymesos_works_on_python_{}",
         version.replace('.', "_")
     );
-    let (need, python) = match installed(version) {
-        Ok(python) => (Prerequisite::nothing(), Some(python)),
+    let (need, python) = match install_python(version) {
+        Ok(python) => (Prerequisite::none(), Some(python)),
         Err(fault) => (Prerequisite::missing(&fault.to_string()), None),
     };
     need.trial(&name, move |_| {
@@ -45,7 +45,7 @@ fn of_pymesos(version: &'static str) -> Trial {
     })
 }
 
-fn installed(version: &'static str) -> TestResult<Python> {
+fn install_python(version: &'static str) -> TestResult<Python> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -54,7 +54,7 @@ fn installed(version: &'static str) -> TestResult<Python> {
 
 /// Spark and Flink are 500 MB and take minutes to run, so tests never download them.
 fn has_spark_and_flink() -> TestResult<()> {
-    spark::library()?;
+    spark::libmesos_path()?;
     if InstallCache::open()?.has_spark_and_flink() {
         return Ok(());
     }

@@ -11,11 +11,11 @@ use kube::Api;
 use manifests::kinds::Framework;
 use serde_json::{Value, json};
 
-use crate::lifecycle::small;
+use crate::lifecycle::start_small_cluster;
 
 /// Invalid launches: a change to a valid task (or, with the prefix `accept`, to the call), and the
 /// expected state and reason.
-const LAUNCHES: [(&str, &str, &str); 12] = [
+const INVALID_LAUNCHES: [(&str, &str, &str); 12] = [
     (
         "accept .offer_ids.0.value=nothing",
         "TASK_LOST",
@@ -59,14 +59,14 @@ const LAUNCHES: [(&str, &str, &str); 12] = [
 ];
 
 fn file(name: &str) -> PathBuf {
-    host::repository().join("e2e/tests/mesos").join(name)
+    host::repository_root().join("e2e/tests/mesos").join(name)
 }
 
-pub(crate) fn of_schedulers() {
+pub(crate) fn scheduler_responses_match_mesos() {
     host::run_test(async || {
-        let (cluster, address) = small().await?;
+        let (cluster, address) = start_small_cluster().await?;
         let start = async |name: &str| {
-            let info = scheduler::framework(name, 600.0);
+            let info = scheduler::framework_info(name, 600.0);
             TestScheduler::start(&address, MesosWireFormat::Json, info).await
         };
         let (own, other, away) = (
@@ -78,22 +78,22 @@ pub(crate) fn of_schedulers() {
         ended.call("TEARDOWN", Value::Null).await?;
         let left = away.id().to_owned();
         drop(away);
-        is_away(&cluster, &left).await?;
+        wait_disconnected(&cluster, &left).await?;
         let fixture = TableContext::new(&address, "/api/v1/scheduler")
-            .with("framework", own.id())
-            .with("stream", own.stream_id())
-            .with("other", other.id())
-            .with("away", &left)
-            .with("ended", ended.id());
-        holds("scheduler.txt", &fixture).await?;
+            .with_variable("framework", own.id())
+            .with_variable("stream", own.stream_id())
+            .with_variable("other", other.id())
+            .with_variable("away", &left)
+            .with_variable("ended", ended.id());
+        check_table("scheduler.txt", &fixture).await?;
         let fixture = TableContext::new(&address, "/api/v1/operator");
-        holds("operator.txt", &fixture).await?;
+        check_table("operator.txt", &fixture).await?;
         cluster.finish();
         Ok(())
     });
 }
 
-async fn holds(name: &str, context: &TableContext) -> TestResult<()> {
+async fn check_table(name: &str, context: &TableContext) -> TestResult<()> {
     let faults = CallTable::read(&file(name))?.run(context).await?;
     error::ensure(faults.is_empty(), || {
         format!(
@@ -105,7 +105,7 @@ async fn holds(name: &str, context: &TableContext) -> TestResult<()> {
 }
 
 /// Waits until the server has noticed that the stream is closed.
-async fn is_away(cluster: &TestCluster, framework: &str) -> TestResult<()> {
+async fn wait_disconnected(cluster: &TestCluster, framework: &str) -> TestResult<()> {
     let frameworks: Api<Framework> = Api::default_namespaced(cluster.client("s1").await?);
     wait::until(
         "the server to notice",
@@ -124,19 +124,20 @@ async fn is_away(cluster: &TestCluster, framework: &str) -> TestResult<()> {
 }
 
 /// An invalid launch is accepted, and a status update reports the problem.
-pub(crate) fn of_launches() {
+pub(crate) fn invalid_launches_are_reported() {
     host::run_test(async || {
-        let (cluster, address) = small().await?;
-        let info = scheduler::framework("launches", 600.0);
+        let (cluster, address) = start_small_cluster().await?;
+        let info = scheduler::framework_info("launches", 600.0);
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
-        let offer = framework.offer().await?;
-        let task = scheduler::command("runs", &offer, "sleep 600");
+        let offer = framework.next_offer().await?;
+        let task = scheduler::command_task("runs", &offer, "sleep 600");
         framework.launch(&offer, &[task]).await?;
-        framework.until("runs", "TASK_RUNNING").await?;
+        framework.wait_for_state("runs", "TASK_RUNNING").await?;
 
         let mut faults = Vec::new();
-        for (number, (change, state, reason)) in LAUNCHES.into_iter().enumerate() {
-            let found = launched(&mut framework, &format!("task-{number}"), change).await?;
+        for (number, (change, state, reason)) in INVALID_LAUNCHES.into_iter().enumerate() {
+            let found =
+                launch_with_change(&mut framework, &format!("task-{number}"), change).await?;
             if found["state"] != state || found["reason"] != reason {
                 faults.push(format!("{change}: not {state} {reason}, but {found}"));
             }
@@ -146,16 +147,20 @@ pub(crate) fn of_launches() {
         framework
             .call("KILL", json!({"task_id": {"value": "runs"}}))
             .await?;
-        framework.until("runs", "TASK_KILLED").await?;
+        framework.wait_for_state("runs", "TASK_KILLED").await?;
         cluster.finish();
         Ok(())
     });
 }
 
 /// Launches a task with one change and returns its first status update.
-async fn launched(framework: &mut TestScheduler, id: &str, change: &str) -> TestResult<Value> {
-    let offer = framework.offer().await?;
-    let mut task = scheduler::command(id, &offer, "true");
+async fn launch_with_change(
+    framework: &mut TestScheduler,
+    id: &str,
+    change: &str,
+) -> TestResult<Value> {
+    let offer = framework.next_offer().await?;
+    let mut task = scheduler::command_task(id, &offer, "true");
     if !change.starts_with("accept") {
         change_field(&mut task, change)?;
     }
@@ -173,7 +178,7 @@ async fn launched(framework: &mut TestScheduler, id: &str, change: &str) -> Test
     } else {
         framework.call("ACCEPT", accept).await?;
     }
-    let status = framework.update(&id).await?;
+    let status = framework.next_update(&id).await?;
     framework.acknowledge(&status).await?;
     Ok(status)
 }

@@ -8,7 +8,7 @@ use libtest_mimic::Trial;
 
 pub(crate) fn trial() -> Trial {
     let need = namespaces::unavailable_reason()
-        .map_or(Prerequisite::nothing(), |why| Prerequisite::missing(&why));
+        .map_or(Prerequisite::none(), |why| Prerequisite::missing(&why));
     need.trial(
         "containers::a_task_runs_in_an_image_and_leaves_nothing",
         |_| {

@@ -1,5 +1,8 @@
 //! Runs a short version of every fault test. Guarantees are enforced but timing targets are not,
 //! since tests run on busy hosts.
+//!
+//! Tests that inject disk or network faults run alone, because they remove every test mount and
+//! network namespace on the host.
 
 use std::time::Duration;
 
@@ -7,9 +10,9 @@ use harness::error;
 use harness::fault_test::linearizability::{self, FaultMode};
 use harness::fault_test::mutants::{StoreMutant, test_mutant};
 use harness::fault_test::{bit_rot, catchup, disk_full, kills, power, rolling, votes};
-use harness::host::run_test;
+use harness::host::{run_exclusive, run_test};
 
-pub(crate) fn kills_of_the_leader_lose_nothing() {
+pub(crate) fn leader_kills_lose_no_writes() {
     run_test(async || {
         let options = kills::Options {
             kills: 4,
@@ -20,7 +23,7 @@ pub(crate) fn kills_of_the_leader_lose_nothing() {
     });
 }
 
-pub(crate) fn a_rolling_restart_fails_nobody() {
+pub(crate) fn rolling_restart_fails_no_request() {
     run_test(async || {
         let options = rolling::Options {
             rounds: 1,
@@ -30,20 +33,20 @@ pub(crate) fn a_rolling_restart_fails_nobody() {
     });
 }
 
-pub(crate) fn flipped_bits_are_found_or_harmless() {
+pub(crate) fn flipped_bits_are_detected_or_harmless() {
     run_test(async || {
         let options = bit_rot::Options { flips: 60, seed: 1 };
         bit_rot::run(&options).await.map(drop)
     });
 }
 
-pub(crate) fn acknowledged_writes_outlive_the_power() {
-    run_test(async || {
+pub(crate) fn acknowledged_writes_survive_power_loss() {
+    run_exclusive(async || {
         let options = power::Options {
             trials: 4,
             nodes: power::PowerLossScope::Both,
             rate: 200,
-            faults: String::new(),
+            failpoints: String::new(),
             seed: 1,
         };
         power::run(&options).await.map(drop)
@@ -51,7 +54,7 @@ pub(crate) fn acknowledged_writes_outlive_the_power() {
 }
 
 pub(crate) fn full_disks_lose_nothing_and_recover() {
-    run_test(async || {
+    run_exclusive(async || {
         let options = disk_full::Options {
             rounds: 2,
             rate: 500,
@@ -64,38 +67,38 @@ pub(crate) fn a_wiped_replica_catches_up_under_load() {
     run_test(async || {
         let options = catchup::Options {
             items: 5_000,
-            value: 256,
+            value_bytes: 256,
             rate: 200,
-            quiet: Duration::from_secs(1),
+            baseline_duration: Duration::from_secs(1),
         };
         catchup::run(&options).await.map(drop)
     });
 }
 
-pub(crate) fn votes_are_not_forgotten() {
+pub(crate) fn votes_survive_a_crash() {
     run_test(async || {
         let options = votes::Options {
             elections: 2,
-            faults: String::new(),
+            failpoints: String::new(),
         };
         votes::run(&options).await.map(drop)
     });
 }
 
 pub(crate) fn a_random_history_is_linearizable() {
-    run_test(async || {
+    run_exclusive(async || {
         let options = linearizability::Options {
             seed: 1,
             seconds: 10,
-            fault_mode: FaultMode::Everything,
-            faults: String::new(),
+            fault_mode: FaultMode::All,
+            failpoints: String::new(),
         };
         linearizability::run(&options).await.map(drop)
     });
 }
 
-pub(crate) fn bugs_that_are_put_in_are_caught() {
-    run_test(async || {
+pub(crate) fn injected_bugs_are_caught() {
+    run_exclusive(async || {
         for mutant in StoreMutant::ALL {
             let outcome = test_mutant(mutant, 1, 3).await?;
             println!("{outcome}");

@@ -22,36 +22,36 @@ fn main() -> ExitCode {
 
 /// Returns all tests with their prerequisites.
 fn trials() -> Vec<Trial> {
-    let (nothing, nemesis) = (&Prerequisite::nothing(), &Prerequisite::nemesis());
-    let linearizable = nemesis.name(
+    let (nothing, nemesis) = (&Prerequisite::none(), &Prerequisite::nemesis());
+    let linearizable = nemesis.test_name(
         "fault_tests::a_random_history_is_linearizable",
         "partitions",
     );
     let all: [(&Prerequisite, &str, fn()); 10] = [
         (
             nothing,
-            "rig::nodes_serve_and_come_back",
-            store_cluster::nodes_serve_and_come_back,
+            "store_cluster::nodes_serve_and_recover",
+            store_cluster::nodes_serve_and_recover,
         ),
         (
             nothing,
-            "fault_tests::kills_of_the_leader_lose_nothing",
-            fault_tests::kills_of_the_leader_lose_nothing,
+            "fault_tests::leader_kills_lose_no_writes",
+            fault_tests::leader_kills_lose_no_writes,
         ),
         (
             nothing,
-            "fault_tests::a_rolling_restart_fails_nobody",
-            fault_tests::a_rolling_restart_fails_nobody,
+            "fault_tests::rolling_restart_fails_no_request",
+            fault_tests::rolling_restart_fails_no_request,
         ),
         (
             nothing,
-            "fault_tests::flipped_bits_are_found_or_harmless",
-            fault_tests::flipped_bits_are_found_or_harmless,
+            "fault_tests::flipped_bits_are_detected_or_harmless",
+            fault_tests::flipped_bits_are_detected_or_harmless,
         ),
         (
             nemesis,
-            "fault_tests::acknowledged_writes_outlive_the_power",
-            fault_tests::acknowledged_writes_outlive_the_power,
+            "fault_tests::acknowledged_writes_survive_power_loss",
+            fault_tests::acknowledged_writes_survive_power_loss,
         ),
         (
             nemesis,
@@ -65,8 +65,8 @@ fn trials() -> Vec<Trial> {
         ),
         (
             nothing,
-            "fault_tests::votes_are_not_forgotten",
-            fault_tests::votes_are_not_forgotten,
+            "fault_tests::votes_survive_a_crash",
+            fault_tests::votes_survive_a_crash,
         ),
         (
             nothing,
@@ -75,8 +75,8 @@ fn trials() -> Vec<Trial> {
         ),
         (
             nemesis,
-            "fault_tests::bugs_that_are_put_in_are_caught",
-            fault_tests::bugs_that_are_put_in_are_caught,
+            "fault_tests::injected_bugs_are_caught",
+            fault_tests::injected_bugs_are_caught,
         ),
     ];
     let trials = all.into_iter();

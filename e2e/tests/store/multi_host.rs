@@ -9,7 +9,7 @@ use libtest_mimic::Trial;
 
 pub(crate) fn trial() -> Trial {
     let need = namespaces::unavailable_reason()
-        .map_or(Prerequisite::nothing(), |why| Prerequisite::missing(&why));
+        .map_or(Prerequisite::none(), |why| Prerequisite::missing(&why));
     need.trial(
         "multi_host::five_hosts_come_up_and_lose_their_leader",
         |_| {

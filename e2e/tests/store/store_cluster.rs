@@ -30,7 +30,7 @@ async fn value(stores: &StoreCluster, name: &str, key: &'static str) -> TestResu
     Ok(read.items.into_iter().next().map(|item| item.value))
 }
 
-pub(crate) fn nodes_serve_and_come_back() {
+pub(crate) fn nodes_serve_and_recover() {
     run_test(async || {
         let root = tempfile::tempdir()?;
         let mut stores = StoreCluster::start(StoreClusterConfig::new(3, root.path())).await?;
@@ -54,25 +54,25 @@ pub(crate) fn nodes_serve_and_come_back() {
         // It must not be a response.
         let unacknowledged = matches!(error, CallError::NotSent(_) | CallError::Unknown(_));
         assert!(unacknowledged, "{error}");
-        let other = stores.live()[0].clone();
+        let other = stores.running_names()[0].clone();
         stores.client(&other)?.txn(put("k", "2")).await?;
         stores.restart(&leader)?;
-        stores.serving(&leader).await?;
+        stores.wait_serving(&leader).await?;
         assert_eq!(value(&stores, &leader, "k").await?.unwrap(), "2");
 
         stores.stop(&other).await?;
         stores.wipe(&other)?;
         stores.rejoin(&other).await?;
-        stores.serving(&other).await?;
+        stores.wait_serving(&other).await?;
         assert_eq!(value(&stores, &other, "k").await?.unwrap(), "2");
-        let status = stores.converged().await?;
+        let status = stores.wait_converged().await?;
         assert_eq!(status.revision, 2);
-        stores.voting(&other).await?;
+        stores.wait_voter(&other).await?;
 
         let leader = stores.leader().await?;
         stores.freeze(&leader)?;
         let other = stores
-            .live()
+            .running_names()
             .into_iter()
             .find(|name| *name != leader)
             .unwrap();

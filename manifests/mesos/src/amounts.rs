@@ -21,7 +21,7 @@ pub fn from_mesos(resources: &Value) -> Result<ResourceList, String> {
             return Err("a resource has no name".to_owned());
         }
         if name == PORTS {
-            let more = ranges(resource)?;
+            let more = parse_port_ranges(resource)?;
             if !ports.intersection(&more).is_empty() {
                 return Err("a port is requested twice".to_owned());
             }
@@ -78,7 +78,7 @@ fn is_in_megabytes(name: &str) -> bool {
     matches!(name, MEM | DISK)
 }
 
-fn ranges(resource: &Value) -> Result<Ranges, String> {
+fn parse_port_ranges(resource: &Value) -> Result<Ranges, String> {
     let list = resource.pointer("/ranges/range").and_then(Value::as_array);
     let port = |range: &Value, end: &str| {
         let port = range[end]
@@ -119,7 +119,7 @@ pub fn to_mesos(list: &ResourceList, role: &str, reserved: bool) -> Vec<Value> {
         .collect();
     scalars.sort_by_key(|(name, _)| rank(name));
     for (name, amount) in scalars {
-        let value = number(name, amount);
+        let value = to_scalar(name, amount);
         resources.push(
             json!({"name": name, "type": "SCALAR", "scalar": {"value": value}, "role": role}),
         );
@@ -143,7 +143,7 @@ pub fn to_mesos(list: &ResourceList, role: &str, reserved: bool) -> Vec<Value> {
 
 /// Converts an amount to a Mesos scalar.
 #[must_use]
-pub fn number(name: &str, amount: Milli) -> f64 {
+pub fn to_scalar(name: &str, amount: Milli) -> f64 {
     // Mesos has three decimals. Any remainder is not offered.
     let thousandths = if is_in_megabytes(name) {
         amount.get() / MEGABYTE
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_go_there_and_back() {
+    fn amounts_round_trip() {
         let ports = json!({"name": "ports", "type": "RANGES", "ranges": {"range": [{"begin": 31000, "end": 31001}]}});
         let list = from_mesos(&json!([scalar("cpus", 0.1), scalar("mem", 896.0), ports])).unwrap();
         let exact = list.exact().unwrap();

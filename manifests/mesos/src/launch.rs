@@ -49,7 +49,7 @@ pub type TaskInfoError = String;
 
 /// Returns the task id of a `TaskInfo`.
 #[must_use]
-pub fn id(info: &Value) -> &str {
+pub fn task_id(info: &Value) -> &str {
     info.pointer("/task_id/value")
         .and_then(Value::as_str)
         .unwrap_or_default()
@@ -65,8 +65,8 @@ pub fn task(
     agent: &str,
     executor: Option<String>,
 ) -> Result<TaskSpec, TaskInfoError> {
-    if let Some(why) = names::id_problem(id(info)) {
-        return Err(format!("Task ID '{}' {why}", id(info)));
+    if let Some(reason) = names::id_problem(task_id(info)) {
+        return Err(format!("Task ID '{}' {reason}", task_id(info)));
     }
     let requested = info
         .pointer("/agent_id/value")
@@ -113,8 +113,8 @@ pub fn executor(info: &Value) -> Result<TaskSpec, TaskInfoError> {
         .pointer("/executor_id/value")
         .and_then(Value::as_str)
         .unwrap_or_default();
-    if let Some(why) = names::id_problem(id) {
-        return Err(format!("Executor ID '{id}' {why}"));
+    if let Some(reason) = names::id_problem(id) {
+        return Err(format!("Executor ID '{id}' {reason}"));
     }
     reject_unsupported(info)?;
     let command = info
@@ -132,10 +132,10 @@ pub fn executor(info: &Value) -> Result<TaskSpec, TaskInfoError> {
 }
 
 fn reject_unsupported(info: &Value) -> Result<(), TaskInfoError> {
-    for (path, why) in UNSUPPORTED {
+    for (path, reason) in UNSUPPORTED {
         if info.pointer(path).is_some_and(|value| !value.is_null()) {
             let field = path.trim_start_matches('/').replace('/', ".");
-            return Err(format!("{field}: {why}"));
+            return Err(format!("{field}: {reason}"));
         }
     }
     Ok(())
@@ -230,9 +230,9 @@ fn limits(from: &Value, requested: &ResourceList) -> Result<ResourceList, TaskIn
     }
     let limits = amounts::from_mesos(&list.into())?;
     let exact = |list: &ResourceList| list.exact().unwrap_or_default();
-    let (most, least): (Resources, Resources) = (exact(&limits), exact(requested));
-    for (name, limit) in most.scalars() {
-        if limit < least.get(name) {
+    let (exact_limits, exact_requests): (Resources, Resources) = (exact(&limits), exact(requested));
+    for (name, limit) in exact_limits.scalars() {
+        if limit < exact_requests.get(name) {
             return Err(format!("Task's limit of '{name}' is below its request"));
         }
     }
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_run_by_a_shell_unless_it_says_otherwise() {
+    fn commands_run_in_a_shell_by_default() {
         for (command, words) in [
             (
                 json!({"value": "sleep 100"}),
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_shapes_the_task_is_taken_over() {
+    fn all_supported_task_info_fields_are_converted() {
         let spec = task(
             &info(&json!({
                 "command": {
@@ -298,7 +298,7 @@ mod tests {
         assert_eq!(spec.kill_policy.unwrap().grace_period.unwrap().ms(), 5_000);
         assert_eq!(
             spec.limits.exact().unwrap(),
-            Resources::new([("cpus", Milli::whole(1).unwrap())])
+            Resources::new([("cpus", Milli::from_units(1).unwrap())])
         );
         assert!(spec.mesos.unwrap().task.is_some());
     }
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_with_a_reason() {
+    fn invalid_tasks_are_rejected_with_a_reason() {
         let command = json!({"value": "x"});
         for (more, words) in [
             (json!({}), "at least one"),
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_of_mesos_with_nothing_in_it_is_a_process() {
+    fn an_empty_mesos_container_runs_as_a_plain_process() {
         let more = json!({"command": {"value": "x"}, "container": {"type": "MESOS"}});
         assert!(task(&info(&more), "a1", None).is_ok());
     }

@@ -12,7 +12,7 @@ const NAME_MAX: usize = 253;
 const ID_MAX: usize = 255;
 
 /// Maximum length of the readable part of a name that has a hash suffix.
-const WORDS_MAX: usize = 40;
+const SLUG_MAX: usize = 40;
 
 /// Returns the Task name for a framework's task id.
 #[must_use]
@@ -24,10 +24,10 @@ pub fn task(framework: &str, task_id: &str) -> String {
 /// earlier executors with the same id on that agent.
 #[must_use]
 pub fn executor(framework: &str, agent: &str, executor_id: &str, run: u32) -> String {
-    let place = format!("{executor_id}.on-{agent}");
+    let id = format!("{executor_id}.on-{agent}");
     match run {
-        0 => qualified_name(framework, &place),
-        again => qualified_name(framework, &format!("{place}.run-{again}")),
+        0 => qualified_name(framework, &id),
+        again => qualified_name(framework, &format!("{id}.run-{again}")),
     }
 }
 
@@ -64,7 +64,7 @@ fn qualified_name(framework: &str, id: &str) -> String {
         return plain;
     }
     let digest = digest(id);
-    match slug(id, WORDS_MAX) {
+    match slug(id, SLUG_MAX) {
         words if words.is_empty() => format!("{framework}.x-{digest}"),
         words => format!("{framework}.{words}-{digest}"),
     }
@@ -88,10 +88,10 @@ fn digest(text: &str) -> String {
 
 /// Returns the text in lower case, with each run of non-alphanumeric characters replaced by one
 /// dash.
-fn slug(text: &str, most: usize) -> String {
+fn slug(text: &str, length_max: usize) -> String {
     let mut words = String::new();
     for c in text.chars() {
-        if words.len() >= most {
+        if words.len() >= length_max {
             break;
         }
         if c.is_ascii_alphanumeric() {
@@ -111,8 +111,8 @@ pub fn pool(role: &str) -> Result<String, String> {
     if role == "*" {
         return Ok(DEFAULT_POOL.to_owned());
     }
-    if let Some(why) = role_problem(role) {
-        return Err(format!("role '{role}' {why}"));
+    if let Some(reason) = role_problem(role) {
+        return Err(format!("role '{role}' {reason}"));
     }
     let parts: Vec<String> = role
         .split('/')
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn new_frameworks_are_named_after_themselves() {
+    fn new_framework_ids_start_with_the_framework_name() {
         assert_eq!(framework("Spark Pi!", 1), "spark-pi-0000000001");
         assert_eq!(framework("", 0xabc), "framework-0000000abc");
     }

@@ -10,16 +10,16 @@ use crate::status::FrameworkCapabilities;
 /// Returns the Mesos `Offer`. `role` is the offer's role as the framework spells it. `address` is
 /// the agent's `host:port`, or empty if unknown.
 #[must_use]
-pub fn of(
+pub fn to_mesos(
     name: &str,
     offer: &OfferSpec,
     role: &str,
     address: &str,
-    can: FrameworkCapabilities,
+    capabilities: FrameworkCapabilities,
 ) -> Value {
     let reserved = offer.reservation.is_some() && role != "*";
     let mut resources = amounts::to_mesos(&offer.resources, role, reserved);
-    if reserved && can.refinement {
+    if reserved && capabilities.reservation_refinement {
         for resource in resources.iter_mut().filter_map(Value::as_object_mut) {
             resource.remove("role");
             resource.remove("reservation");
@@ -27,43 +27,43 @@ pub fn of(
             resource.insert("reservations".to_owned(), stack);
         }
     }
-    let (host, port) = split(address, &offer.agent);
+    let (host, port) = split_address(address, &offer.agent);
     let attributes = offer
         .attributes
         .iter()
         .map(|(name, value)| json!({"name": name, "type": "TEXT", "text": {"value": value}}));
     let attributes: Vec<Value> = attributes.collect();
-    let mut shown = json!({
+    let mut message = json!({
         "id": {"value": name}, "framework_id": {"value": offer.framework},
         "agent_id": {"value": offer.agent}, "hostname": host,
         "url": {"scheme": "http", "address": {"hostname": host, "ip": host, "port": port}, "path": "/slave(1)"},
         "attributes": attributes,
     });
     if host.parse::<std::net::IpAddr>().is_err()
-        && let Some(address) = shown
+        && let Some(address) = message
             .pointer_mut("/url/address")
             .and_then(Value::as_object_mut)
     {
         address.remove("ip");
     }
-    if can.multi_role {
+    if capabilities.multi_role {
         let info = json!({"role": role});
         for resource in &mut resources {
             resource["allocation_info"] = info.clone();
         }
-        shown["allocation_info"] = info;
+        message["allocation_info"] = info;
     }
     if let (Some(region), Some(zone)) =
         (offer.attributes.get("region"), offer.attributes.get("zone"))
     {
-        shown["domain"] =
+        message["domain"] =
             json!({"fault_domain": {"region": {"name": region}, "zone": {"name": zone}}});
     }
     if let Some(window) = &offer.maintenance {
-        shown["unavailability"] = unavailability(window);
+        message["unavailability"] = unavailability(window);
     }
-    shown["resources"] = resources.into();
-    shown
+    message["resources"] = resources.into();
+    message
 }
 
 /// Converts a maintenance window to `Unavailability`.
@@ -71,18 +71,18 @@ pub fn of(
 pub fn unavailability(window: &Maintenance) -> Value {
     let nanoseconds = |at: &Time| i64::try_from(at.0.as_nanosecond()).unwrap_or(i64::MAX);
     let from = window.from.as_ref().map_or(0, nanoseconds);
-    let mut shown = json!({"start": {"nanoseconds": from}});
+    let mut message = json!({"start": {"nanoseconds": from}});
     if let Some(until) = &window.until {
         let duration = nanoseconds(until).saturating_sub(from);
-        shown["duration"] = json!({"nanoseconds": duration});
+        message["duration"] = json!({"nanoseconds": duration});
     }
-    shown
+    message
 }
 
 /// Splits an agent's address into host and port. Defaults to the agent's name and Mesos's agent
 /// port, 5051.
 #[must_use]
-pub fn split<'a>(address: &'a str, agent: &'a str) -> (&'a str, u16) {
+pub fn split_address<'a>(address: &'a str, agent: &'a str) -> (&'a str, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let host = if host.is_empty() { agent } else { host };
@@ -102,48 +102,48 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_names_its_agent_and_what_there_is() {
-        let shown = of(
+    fn an_offer_has_its_agent_and_resources() {
+        let message = to_mesos(
             "o1",
             &offer(),
             "*",
             "10.0.0.5:7000",
             FrameworkCapabilities::default(),
         );
-        assert_eq!(shown["hostname"], "10.0.0.5");
+        assert_eq!(message["hostname"], "10.0.0.5");
         assert_eq!(
-            shown["url"]["address"],
+            message["url"]["address"],
             json!({"hostname": "10.0.0.5", "ip": "10.0.0.5", "port": 7000})
         );
         assert_eq!(
-            shown["resources"][1],
+            message["resources"][1],
             json!({"name": "mem", "type": "SCALAR", "scalar": {"value": 1024.0}, "role": "*"})
         );
-        assert_eq!(shown["attributes"][0]["text"]["value"], "r1");
-        assert!(shown.get("allocation_info").is_none());
-        let shown = of("o1", &offer(), "*", "", FrameworkCapabilities::default());
-        assert_eq!(shown["hostname"], "a1");
-        assert!(shown.pointer("/url/address/ip").is_none());
+        assert_eq!(message["attributes"][0]["text"]["value"], "r1");
+        assert!(message.get("allocation_info").is_none());
+        let message = to_mesos("o1", &offer(), "*", "", FrameworkCapabilities::default());
+        assert_eq!(message["hostname"], "a1");
+        assert!(message.pointer("/url/address/ip").is_none());
     }
 
     #[test]
-    fn roles_are_shown_to_those_who_have_several() {
-        let can = FrameworkCapabilities {
+    fn multi_role_frameworks_get_allocation_info() {
+        let capabilities = FrameworkCapabilities {
             multi_role: true,
-            refinement: true,
+            reservation_refinement: true,
             ..FrameworkCapabilities::default()
         };
         let mut reserved = offer();
         reserved.reservation = Some("default/r".to_owned());
-        let shown = of("o1", &reserved, "eng", "a1:1", can);
-        assert_eq!(shown["allocation_info"]["role"], "eng");
-        let cpus = &shown["resources"][0];
+        let message = to_mesos("o1", &reserved, "eng", "a1:1", capabilities);
+        assert_eq!(message["allocation_info"]["role"], "eng");
+        let cpus = &message["resources"][0];
         assert_eq!(cpus["allocation_info"]["role"], "eng");
         assert_eq!(
             cpus["reservations"],
             json!([{"type": "DYNAMIC", "role": "eng"}])
         );
-        let old = of(
+        let old = to_mesos(
             "o1",
             &reserved,
             "eng",

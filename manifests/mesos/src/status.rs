@@ -22,13 +22,13 @@ pub struct FrameworkCapabilities {
     /// `MULTI_ROLE`.
     pub multi_role: bool,
     /// `RESERVATION_REFINEMENT`.
-    pub refinement: bool,
+    pub reservation_refinement: bool,
 }
 
 impl FrameworkCapabilities {
     /// Reads the capabilities of a `FrameworkInfo`.
     #[must_use]
-    pub fn of(info: &Value) -> Self {
+    pub fn from_info(info: &Value) -> Self {
         let list = info["capabilities"].as_array();
         let has = |name: &str| {
             let mut types = list.into_iter().flatten().map(|one| &one["type"]);
@@ -38,7 +38,7 @@ impl FrameworkCapabilities {
             partition_aware: has("PARTITION_AWARE"),
             killing_state: has("TASK_KILLING_STATE"),
             multi_role: has("MULTI_ROLE"),
-            refinement: has("RESERVATION_REFINEMENT"),
+            reservation_refinement: has("RESERVATION_REFINEMENT"),
         }
     }
 }
@@ -66,7 +66,7 @@ pub const fn state(state: TaskState) -> &'static str {
 
 /// Parses a state reported by an executor. Returns `None` for states that executors may not report.
 #[must_use]
-pub fn reported(state: &str) -> Option<TaskState> {
+pub fn parse_executor_state(state: &str) -> Option<TaskState> {
     Some(match state {
         "TASK_STARTING" => TaskState::Starting,
         "TASK_RUNNING" => TaskState::Running,
@@ -84,7 +84,7 @@ pub fn reported(state: &str) -> Option<TaskState> {
 
 /// Returns true for a terminal state.
 #[must_use]
-pub fn is_final(state: &str) -> bool {
+pub fn is_terminal(state: &str) -> bool {
     matches!(
         state,
         "TASK_FINISHED"
@@ -100,14 +100,14 @@ pub fn is_final(state: &str) -> bool {
 
 /// Returns a task's current status, without a uuid. `id` is its Mesos task id.
 #[must_use]
-pub fn of(task: &Task, id: &str) -> Value {
+pub fn from_task(task: &Task, id: &str) -> Value {
     let none = TaskStatus::default();
     let uid = task.metadata.uid.as_deref().unwrap_or_default();
     let info = task.spec.mesos.as_ref().and_then(|own| own.task.as_ref());
     from_status(task.status.as_ref().unwrap_or(&none), id, uid, info)
 }
 
-/// Like [`of`], given the status, the object's uid and its `TaskInfo`, if any.
+/// Like [`from_task`], given the status, the object's uid and its `TaskInfo`, if any.
 #[must_use]
 pub fn from_status(from: &TaskStatus, id: &str, uid: &str, info: Option<&Value>) -> Value {
     let mut status = json!({"task_id": {"value": id}, "state": state(from.state)});
@@ -125,14 +125,16 @@ pub fn from_status(from: &TaskStatus, id: &str, uid: &str, info: Option<&Value>)
     let executor = executor.and_then(Value::as_str).unwrap_or(id);
     status["executor_id"] = json!({"value": executor});
     status["source"] = source(from).into();
-    if let Some(reason) = evicted(from).or_else(|| from.reason.as_deref().and_then(reason)) {
+    if let Some(reason) =
+        eviction_reason(from).or_else(|| from.reason.as_deref().and_then(mesos_reason))
+    {
         status["reason"] = reason.into();
     }
     if let Some(message) = &from.message {
         status["message"] = message.as_str().into();
     }
-    if let Some(at) = time(from) {
-        status["timestamp"] = seconds(at).into();
+    if let Some(at) = last_change_time(from) {
+        status["timestamp"] = unix_seconds(at).into();
     }
     // Additional fields from the executor's last update.
     if let Some(report) = &from.report {
@@ -160,7 +162,7 @@ fn source(from: &TaskStatus) -> &'static str {
 }
 
 /// Returns the Mesos reason for an eviction.
-fn evicted(from: &TaskStatus) -> Option<&'static str> {
+fn eviction_reason(from: &TaskStatus) -> Option<&'static str> {
     let eviction = from.eviction.as_ref()?;
     let stopped = matches!(from.state, TaskState::Killing | TaskState::Killed);
     if !stopped || eviction.attempt != from.attempt {
@@ -174,8 +176,8 @@ fn evicted(from: &TaskStatus) -> Option<&'static str> {
 }
 
 /// Maps a Stoa reason to a Mesos reason, if there is one.
-fn reason(ours: &str) -> Option<&'static str> {
-    Some(match ours {
+fn mesos_reason(stoa_reason: &str) -> Option<&'static str> {
+    Some(match stoa_reason {
         "CommandFailed" | "CommandSignaled" => "REASON_COMMAND_EXECUTOR_FAILED",
         "LaunchFailed" | "FetchFailed" => "REASON_CONTAINER_LAUNCH_FAILED",
         "MemoryLimit" => "REASON_CONTAINER_LIMITATION_MEMORY",
@@ -194,7 +196,7 @@ fn reason(ours: &str) -> Option<&'static str> {
     })
 }
 
-fn time(from: &TaskStatus) -> Option<&MicroTime> {
+fn last_change_time(from: &TaskStatus) -> Option<&MicroTime> {
     let finished = from.finished_at.as_ref();
     finished
         .or(from.started_at.as_ref())
@@ -203,7 +205,7 @@ fn time(from: &TaskStatus) -> Option<&MicroTime> {
 
 /// Converts a time to Unix seconds, the format of Mesos timestamps.
 #[must_use]
-pub fn seconds(at: &MicroTime) -> f64 {
+pub fn unix_seconds(at: &MicroTime) -> f64 {
     #[expect(
         clippy::cast_precision_loss,
         reason = "an f64 represents current Unix times in microseconds exactly"
@@ -215,16 +217,16 @@ pub fn seconds(at: &MicroTime) -> f64 {
 /// Adapts a status to a framework's capabilities. Returns `None` if it must not be sent; the caller
 /// then acknowledges it on the framework's behalf.
 #[must_use]
-pub fn for_framework(status: &Value, can: FrameworkCapabilities) -> Option<Value> {
+pub fn for_framework(status: &Value, capabilities: FrameworkCapabilities) -> Option<Value> {
     let state = status["state"].as_str().unwrap_or_default();
     let known = match state {
-        "TASK_KILLING" if !can.killing_state => return None,
+        "TASK_KILLING" if !capabilities.killing_state => return None,
         "TASK_DROPPED"
         | "TASK_UNREACHABLE"
         | "TASK_GONE"
         | "TASK_GONE_BY_OPERATOR"
         | "TASK_UNKNOWN"
-            if !can.partition_aware =>
+            if !capabilities.partition_aware =>
         {
             "TASK_LOST"
         }
@@ -239,8 +241,8 @@ pub fn for_framework(status: &Value, can: FrameworkCapabilities) -> Option<Value
 
 /// Returns the RECONCILE response for an unknown task.
 #[must_use]
-pub fn unknown(id: &str, agent: Option<&str>, agent_is_there: bool, now_s: f64) -> Value {
-    let (state, message) = match (agent, agent_is_there) {
+pub fn unknown(id: &str, agent: Option<&str>, agent_exists: bool, now_s: f64) -> Value {
+    let (state, message) = match (agent, agent_exists) {
         (Some(_), true) => ("TASK_GONE", "Reconciliation: Task is unknown to its agent"),
         (Some(_) | None, _) => ("TASK_UNKNOWN", "Reconciliation: Task is unknown"),
     };
@@ -273,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_says_where_why_and_what() {
+    fn a_status_has_agent_reason_and_state() {
         let task: Task = serde_json::from_value(json!({
             "apiVersion": "stoa.dev/v1", "kind": "Task",
             "metadata": {"name": "f.0", "uid": "u"},
@@ -282,7 +284,7 @@ mod tests {
                 "message": "used too much", "finishedAt": "2026-01-01T00:00:00.500000Z"},
         }))
         .unwrap();
-        let status = of(&task, "0");
+        let status = from_task(&task, "0");
         for (field, wanted) in [
             ("task_id", json!({"value": "0"})),
             ("agent_id", json!({"value": "a1"})),
@@ -325,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn frameworks_hear_only_states_that_they_know() {
+    fn frameworks_get_only_states_that_they_support() {
         let all = FrameworkCapabilities {
             partition_aware: true,
             killing_state: true,
@@ -341,8 +343,9 @@ mod tests {
                 Some("TASK_UNREACHABLE"),
             ),
         ] {
-            let reported =
-                |can| for_framework(&json!({"state": state}), can).map(|s| s["state"].clone());
+            let reported = |capabilities| {
+                for_framework(&json!({"state": state}), capabilities).map(|s| s["state"].clone())
+            };
             assert_eq!(
                 reported(FrameworkCapabilities::default()),
                 plain.map(Value::from),
@@ -353,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_knows_is_gone_or_unknown() {
+    fn an_unknown_task_is_reported_as_gone_or_unknown() {
         assert_eq!(unknown("1", Some("a"), true, 1.0)["state"], "TASK_GONE");
         assert_eq!(unknown("1", Some("a"), false, 1.0)["state"], "TASK_UNKNOWN");
         assert_eq!(unknown("1", None, true, 1.0)["state"], "TASK_UNKNOWN");

@@ -34,28 +34,28 @@ pub enum MesosWireFormat {
 impl MesosWireFormat {
     /// Returns the format for a `Content-Type`, ignoring parameters.
     #[must_use]
-    pub fn of(content_type: &str) -> Option<Self> {
-        let (media, _parameters) = parameters(content_type);
+    pub fn from_content_type(content_type: &str) -> Option<Self> {
+        let (media, _parameters) = split_parameters(content_type);
         [Self::Json, Self::Protobuf]
             .into_iter()
-            .find(|format| media.eq_ignore_ascii_case(format.media()))
+            .find(|format| media.eq_ignore_ascii_case(format.media_type()))
     }
 
     /// Returns the format that an `Accept` header allows. Prefers JSON if both are allowed or the
     /// header is missing.
     #[must_use]
-    pub fn accepted(accept: Option<&str>) -> Option<Self> {
+    pub fn from_accept(accept: Option<&str>) -> Option<Self> {
         let Some(accept) = accept.filter(|accept| !accept.trim().is_empty()) else {
             return Some(Self::Json);
         };
         [Self::Json, Self::Protobuf]
             .into_iter()
-            .find(|format| accepts(accept, format.media()))
+            .find(|format| accepts(accept, format.media_type()))
     }
 
     /// Returns its media type.
     #[must_use]
-    pub const fn media(self) -> &'static str {
+    pub const fn media_type(self) -> &'static str {
         match self {
             Self::Json => "application/json",
             Self::Protobuf => "application/x-protobuf",
@@ -64,7 +64,7 @@ impl MesosWireFormat {
 }
 
 /// Splits a media type or range from its parameters.
-fn parameters(media: &str) -> (&str, &str) {
+fn split_parameters(media: &str) -> (&str, &str) {
     let (media, parameters) = media.split_once(';').unwrap_or((media, ""));
     (media.trim(), parameters)
 }
@@ -73,20 +73,20 @@ fn parameters(media: &str) -> (&str, &str) {
 /// decides.
 fn accepts(accept: &str, media: &str) -> bool {
     let covering = accept.split(',').filter_map(|range| {
-        let (range, parameters) = parameters(range);
-        let narrowness = match range {
+        let (range, parameters) = split_parameters(range);
+        let specificity = match range {
             "*/*" | "*" => 1,
             "application/*" => 2,
             _ if range.eq_ignore_ascii_case(media) => 3,
             _ => return None,
         };
-        Some((narrowness, !refuses(parameters)))
+        Some((specificity, !has_zero_quality(parameters)))
     });
     covering.max().is_some_and(|(_narrowness, allowed)| allowed)
 }
 
 /// Returns true if a range's parameters contain `q=0`, which excludes it.
-fn refuses(parameters: &str) -> bool {
+fn has_zero_quality(parameters: &str) -> bool {
     parameters
         .split(';')
         .filter_map(|parameter| parameter.trim().split_once('='))
@@ -177,7 +177,7 @@ pub fn decode(
     format: MesosWireFormat,
     body: &[u8],
 ) -> Result<Value, MalformedMesosMessage> {
-    let layout = table::table().root(message.name());
+    let layout = table::table().layout_by_name(message.name());
     let read = match format {
         MesosWireFormat::Json => json::read(layout, body, message.values_max()),
         MesosWireFormat::Protobuf => read::read(layout, body, message.values_max()),
@@ -195,7 +195,9 @@ pub fn encode(message: MesosMessageType, format: MesosWireFormat, value: &Value)
     match format {
         // Serializing a `Value` cannot fail, because its keys are strings.
         MesosWireFormat::Json => serde_json::to_vec(value).unwrap_or_default(),
-        MesosWireFormat::Protobuf => write::write(table::table().root(message.name()), value),
+        MesosWireFormat::Protobuf => {
+            write::write(table::table().layout_by_name(message.name()), value)
+        }
     }
 }
 
@@ -210,7 +212,7 @@ struct DecodedMessage {
 
 /// Converts a double to JSON. Infinities are clamped to the largest finite values, and NaN gives
 /// `None`.
-fn double(number: f64) -> Option<Value> {
+fn double_to_json(number: f64) -> Option<Value> {
     let number = number.clamp(f64::MIN, f64::MAX);
     serde_json::Number::from_f64(number).map(Value::Number)
 }

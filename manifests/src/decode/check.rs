@@ -21,8 +21,8 @@ static SCHEMAS: LazyLock<Vec<(String, Value)>> = LazyLock::new(|| {
 /// must be strings, and leaves the rest to the server.
 #[must_use]
 pub fn check(document: &ManifestDocument) -> Vec<ManifestProblem> {
-    let version = document.text(&["apiVersion"]);
-    let kind = document.text(&["kind"]);
+    let version = document.str_at(&["apiVersion"]);
+    let kind = document.str_at(&["kind"]);
     let mut problems = string_maps::problems(document);
     if version.split('/').next() != Some(GROUP) {
         return problems;
@@ -33,18 +33,18 @@ pub fn check(document: &ManifestDocument) -> Vec<ManifestProblem> {
         return problems;
     }
     let Some((_, schema)) = SCHEMAS.iter().find(|(name, _)| name == kind) else {
-        problems.push(document.problem("kind", unknown_kind(kind)));
+        problems.push(document.problem("kind", unknown_kind_message(kind)));
         return problems;
     };
     let unknown_fields = schema::unknown_fields(schema, &document.object);
     problems.extend(
         unknown_fields
             .iter()
-            .map(|path| document.problem(path, unknown(schema, path))),
+            .map(|path| document.problem(path, unknown_field_message(schema, path))),
     );
     let mut object = document.object.clone();
     schema::apply_defaults(schema, &mut object);
-    let errors = validate::complete(schema, kind, &object);
+    let errors = validate::validate_with_schema(schema, kind, &object);
     problems.extend(
         errors
             .into_iter()
@@ -54,10 +54,10 @@ pub fn check(document: &ManifestDocument) -> Vec<ManifestProblem> {
     problems
 }
 
-fn unknown_kind(kind: &str) -> String {
+fn unknown_kind_message(kind: &str) -> String {
     let kinds: Vec<_> = SCHEMAS.iter().map(|(name, _)| name.as_str()).collect();
     let message = format!("unknown kind {kind:?}");
-    match nearest(kinds.iter().copied(), kind) {
+    match closest_name(kinds.iter().copied(), kind) {
         Some(meant) => format!("{message}; did you mean {meant:?}?"),
         None => format!(
             "{message}; the kinds of {API_VERSION} are {}",
@@ -67,7 +67,7 @@ fn unknown_kind(kind: &str) -> String {
 }
 
 /// Formats `unknown field "spec.comand"` with a suggestion, if there is one.
-fn unknown(schema: &Value, path: &str) -> String {
+fn unknown_field_message(schema: &Value, path: &str) -> String {
     let message = format!("unknown field {path:?}");
     let (parent, name) = path.rsplit_once('.').unwrap_or(("", path));
     let mut steps = parent.split(['.', '[']).filter(|step| !step.is_empty());
@@ -85,20 +85,22 @@ fn unknown(schema: &Value, path: &str) -> String {
         .into_iter()
         .flatten()
         .map(|(field, _)| field.as_str());
-    match nearest(names, name) {
+    match closest_name(names, name) {
         Some(field) => format!("{message}; did you mean {field:?}?"),
         None => message,
     }
 }
 
 /// Returns the name closest to a misspelled one, within an edit distance of 2.
-fn nearest<'a>(names: impl Iterator<Item = &'a str>, written: &str) -> Option<&'a str> {
-    let closest = names.map(|name| (distance(name, written), name)).min()?;
+fn closest_name<'a>(names: impl Iterator<Item = &'a str>, written: &str) -> Option<&'a str> {
+    let closest = names
+        .map(|name| (edit_distance(name, written), name))
+        .min()?;
     (closest.0 <= 2).then_some(closest.1)
 }
 
 /// Returns the case-insensitive Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let (a, b) = (a.to_ascii_lowercase(), b.to_ascii_lowercase());
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {

@@ -9,8 +9,8 @@ use super::scalar;
 pub fn to_yaml(value: &Value) -> String {
     let mut out = String::new();
     match value {
-        Value::Object(fields) if !fields.is_empty() => mapping(fields, 0, &mut out),
-        Value::Array(items) if !items.is_empty() => sequence(items, 0, &mut out),
+        Value::Object(fields) if !fields.is_empty() => write_mapping(fields, 0, &mut out),
+        Value::Array(items) if !items.is_empty() => write_sequence(items, 0, &mut out),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
             out.push_str(&format!("{value}\n"));
         }
@@ -24,7 +24,7 @@ fn pad(indent: usize, out: &mut String) {
     out.extend(std::iter::repeat_n(' ', indent));
 }
 
-fn mapping(fields: &Map<String, Value>, indent: usize, out: &mut String) {
+fn write_mapping(fields: &Map<String, Value>, indent: usize, out: &mut String) {
     let mut sorted: Vec<_> = fields.iter().collect();
     sorted.sort_by_key(|(key, _)| *key);
     for (index, (key, value)) in sorted.into_iter().enumerate() {
@@ -41,11 +41,11 @@ fn mapping(fields: &Map<String, Value>, indent: usize, out: &mut String) {
         match value {
             Value::Object(inner) if !inner.is_empty() => {
                 out.push('\n');
-                mapping(inner, indent + 2, out);
+                write_mapping(inner, indent + 2, out);
             }
             Value::Array(items) if !items.is_empty() => {
                 out.push('\n');
-                sequence(items, indent, out);
+                write_sequence(items, indent, out);
             }
             Value::Null
             | Value::Bool(_)
@@ -56,21 +56,21 @@ fn mapping(fields: &Map<String, Value>, indent: usize, out: &mut String) {
             }
             Value::String(text) => {
                 out.push(' ');
-                string(text, indent + 2, out);
+                write_string(text, indent + 2, out);
             }
         }
     }
 }
 
-fn sequence(items: &[Value], indent: usize, out: &mut String) {
+fn write_sequence(items: &[Value], indent: usize, out: &mut String) {
     for (index, value) in items.iter().enumerate() {
         if index > 0 || out.is_empty() || out.ends_with('\n') {
             pad(indent, out);
         }
         out.push_str("- ");
         match value {
-            Value::Object(inner) if !inner.is_empty() => mapping(inner, indent + 2, out),
-            Value::Array(inner) if !inner.is_empty() => sequence(inner, indent + 2, out),
+            Value::Object(inner) if !inner.is_empty() => write_mapping(inner, indent + 2, out),
+            Value::Array(inner) if !inner.is_empty() => write_sequence(inner, indent + 2, out),
             Value::Null
             | Value::Bool(_)
             | Value::Number(_)
@@ -78,17 +78,17 @@ fn sequence(items: &[Value], indent: usize, out: &mut String) {
             | Value::Object(_) => {
                 out.push_str(&format!("{value}\n"));
             }
-            Value::String(text) => string(text, indent + 2, out),
+            Value::String(text) => write_string(text, indent + 2, out),
         }
     }
 }
 
-fn string(text: &str, indent: usize, out: &mut String) {
+fn write_string(text: &str, indent: usize, out: &mut String) {
     if is_plain(text) {
         out.push_str(text);
         out.push('\n');
     } else if is_block(text) {
-        block(text, indent, out);
+        write_block_scalar(text, indent, out);
     } else {
         out.push_str(&quoted(text));
         out.push('\n');
@@ -128,7 +128,7 @@ fn looks_like_non_string(text: &str) -> bool {
     let number = unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.')
         && unsigned.chars().all(numeric);
     let word = WORDS.contains(&text.to_ascii_lowercase().as_str());
-    number || word || !matches!(scalar::plain(text), Ok(Value::String(_)))
+    number || word || !matches!(scalar::resolve_plain(text), Ok(Value::String(_)))
 }
 
 /// Returns true if the string is multi-line and a literal block represents it exactly.
@@ -154,7 +154,7 @@ fn is_invisible(c: char) -> bool {
         )
 }
 
-fn block(text: &str, indent: usize, out: &mut String) {
+fn write_block_scalar(text: &str, indent: usize, out: &mut String) {
     let body = text.trim_end_matches('\n');
     let newlines = text.len() - body.len();
     out.push_str(match newlines {

@@ -24,9 +24,9 @@ enum UnicodeByteOrder {
 /// Converts input to UTF-8 without a BOM. UTF-8 input is not validated. Invalid UTF-16 or UTF-32
 /// becomes invalid UTF-8, so that the parser can report its position.
 #[must_use]
-pub fn utf8(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let (encoding, mark) = sniff(bytes);
-    let text = &bytes[mark..];
+pub fn to_utf8(bytes: &[u8]) -> Cow<'_, [u8]> {
+    let (encoding, bom_len) = detect_encoding(bytes);
+    let text = &bytes[bom_len..];
     match encoding {
         UnicodeEncoding::Utf8 => Cow::Borrowed(text),
         UnicodeEncoding::Utf16(order) => Cow::Owned(from_utf16(text, order)),
@@ -34,10 +34,10 @@ pub fn utf8(bytes: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// Like [`utf8`], but also converts `\r
-/// ` and `\r` to `\n`. YAML treats all three as one line break, even inside scalars.
-pub(super) fn lines(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let text = utf8(bytes);
+/// Like [`to_utf8`], but also converts CRLF and CR to LF. YAML treats all three as one line break,
+/// even inside scalars.
+pub(super) fn normalize(bytes: &[u8]) -> Cow<'_, [u8]> {
+    let text = to_utf8(bytes);
     if !text.contains(&b'\r') {
         return text;
     }
@@ -55,7 +55,7 @@ pub(super) fn lines(bytes: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// Returns the encoding and the length of the BOM.
-fn sniff(bytes: &[u8]) -> (UnicodeEncoding, usize) {
+fn detect_encoding(bytes: &[u8]) -> (UnicodeEncoding, usize) {
     use UnicodeByteOrder::{Big, Little};
     use UnicodeEncoding::{Utf8, Utf16, Utf32};
     match bytes {
@@ -125,7 +125,7 @@ mod tests {
     use proptest::prelude::*;
 
     /// Returns the text in every encoding, with and without a BOM.
-    fn forms(text: &str) -> Vec<Vec<u8>> {
+    fn all_encodings(text: &str) -> Vec<Vec<u8>> {
         let utf16 = |text: &str, to: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to).collect();
         let utf32 = |text: &str, to: fn(u32) -> [u8; 4]| {
             text.chars().flat_map(|c| to(u32::from(c))).collect()
@@ -148,20 +148,20 @@ mod tests {
     proptest! {
         #[test]
         fn every_encoding_gives_the_same_text(text in "[ -~][^\\x00]{1,20}") {
-            for form in forms(&text) {
-                let read = utf8(&form);
+            for form in all_encodings(&text) {
+                let read = to_utf8(&form);
                 prop_assert_eq!(std::str::from_utf8(&read), Ok(text.as_str()), "{:?}", form);
             }
         }
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
-            let _ = lines(&bytes);
+            let _ = normalize(&bytes);
         }
     }
 
     #[test]
-    fn line_ends_are_one() {
+    fn line_endings_are_normalized() {
         let table = [
             ("a\nb", "a\nb"),
             ("a\r\nb\r\n", "a\nb\n"),
@@ -170,22 +170,26 @@ mod tests {
             ("", ""),
         ];
         for (text, expected) in table {
-            assert_eq!(*lines(text.as_bytes()), *expected.as_bytes(), "{text:?}");
+            assert_eq!(
+                *normalize(text.as_bytes()),
+                *expected.as_bytes(),
+                "{text:?}"
+            );
         }
     }
 
     #[test]
-    fn half_a_character_stays_an_error() {
+    fn unpaired_surrogate_stays_invalid() {
         let table: [&[u8]; 3] = [
             b"\xff\xfea\0\x3d\xd8b\0",
             b"a\0\0\0\0\0\x11\0",
             b"\0a\xdc\x00",
         ];
         for bytes in table {
-            let text = utf8(bytes);
+            let text = to_utf8(bytes);
             let error = std::str::from_utf8(&text).unwrap_err();
             assert_eq!(error.valid_up_to(), 1, "{text:?}");
         }
-        assert_eq!(*utf8(b"\xff\xfea\0\n\0\n"), *b"a\n\n", "echo >> FILE");
+        assert_eq!(*to_utf8(b"\xff\xfea\0\n\0\n"), *b"a\n\n", "echo >> FILE");
     }
 }

@@ -31,7 +31,7 @@ pub(super) enum YamlKey {
     Name(String),
     Merge,
     /// An invalid key that was already reported. Its value is parsed and dropped.
-    Bad,
+    Invalid,
 }
 
 impl Mapping {

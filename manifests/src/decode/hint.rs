@@ -18,7 +18,7 @@ const LINES_BEFORE: usize = 2;
 ///
 /// # Errors
 /// They are not valid UTF-8 or contain a NUL character.
-pub(super) fn text(bytes: &[u8]) -> Result<&str, ParseHint> {
+pub(super) fn validate_text(bytes: &[u8]) -> Result<&str, ParseHint> {
     let text = std::str::from_utf8(bytes).map_err(|error| {
         let at = error.valid_up_to();
         undecodable(&bytes[..at], &bytes[at..], error.error_len().is_none())
@@ -34,10 +34,10 @@ pub(super) fn text(bytes: &[u8]) -> Result<&str, ParseHint> {
     Err(ParseHint { line, message })
 }
 
-fn undecodable(before: &[u8], rest: &[u8], ends: bool) -> ParseHint {
+fn undecodable(before: &[u8], rest: &[u8], truncated: bool) -> ParseHint {
     let (line, column) = position(before);
-    let why = match rest {
-        _ if ends => format!("it ends in the middle of a character, at column {column}"),
+    let reason = match rest {
+        _ if truncated => format!("it ends in the middle of a character, at column {column}"),
         // `encoding` encodes an unpaired surrogate this way.
         [0xed, 0xa0..=0xbf, ..] => {
             format!("there is an unpaired UTF-16 surrogate at column {column}")
@@ -47,7 +47,7 @@ fn undecodable(before: &[u8], rest: &[u8], ends: bool) -> ParseHint {
         ),
         [] => "it is truncated".to_owned(),
     };
-    let message = format!("is not UTF-8 text: {why}; save it as UTF-8");
+    let message = format!("is not UTF-8 text: {reason}; save it as UTF-8");
     ParseHint { line, message }
 }
 
@@ -64,12 +64,12 @@ fn position(before: &[u8]) -> (usize, usize) {
 pub(super) fn explain_syntax_error(text: &str, error: &ScanError, redact: bool) -> ParseHint {
     let (line, column) = (error.marker().line(), error.marker().col() + 1);
     if is_about_tabs(error.kind()) {
-        return tab(text, line);
+        return tab_hint(text, line);
     }
     let nearby = (line.saturating_sub(LINES_BEFORE).max(1)..=line).rev();
     let lines: Vec<&str> = text.lines().take(line).collect();
     let found = nearby.into_iter().find_map(|line| {
-        let (column, what) = suspect(lines.get(line - 1)?)?;
+        let (column, what) = find_paste_mistake(lines.get(line - 1)?)?;
         let message = format!("is not YAML: column {column} has {what}");
         Some(ParseHint { line, message })
     });
@@ -97,7 +97,7 @@ fn is_about_tabs(kind: &ErrorKind) -> bool {
 }
 
 /// The parser may report a tab at an earlier line, where the preceding scalar starts.
-fn tab(text: &str, line: usize) -> ParseHint {
+fn tab_hint(text: &str, line: usize) -> ParseHint {
     let begins = |text: &str| text.trim_start_matches(' ').starts_with('\t');
     let after = text.lines().enumerate().skip(line - 1);
     let line = after
@@ -109,7 +109,7 @@ fn tab(text: &str, line: usize) -> ParseHint {
 }
 
 /// Finds a common copy-and-paste mistake in a line. Returns its column and description.
-fn suspect(line: &str) -> Option<(usize, &'static str)> {
+fn find_paste_mistake(line: &str) -> Option<(usize, &'static str)> {
     if line.trim_start().starts_with("```") {
         return Some((1, "a Markdown code fence; remove such lines"));
     }
@@ -162,7 +162,7 @@ fn help(kind: &ErrorKind) -> &'static str {
 }
 
 /// Returns a warning for a key or unquoted string that is valid YAML but probably a mistake.
-pub(super) fn oddity(text: &str) -> Option<&'static str> {
+pub(super) fn suspicious_text_warning(text: &str) -> Option<&'static str> {
     if text.is_ascii() {
         return None;
     }

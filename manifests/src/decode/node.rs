@@ -59,27 +59,27 @@ impl YamlNode {
         }
     }
 
-    pub(super) fn value(&self) -> Value {
+    pub(super) fn to_value(&self) -> Value {
         match &self.kind {
             YamlNodeKind::Scalar(value) => value.clone(),
-            YamlNodeKind::Seq(items) => Value::Array(items.iter().map(Self::value).collect()),
+            YamlNodeKind::Seq(items) => Value::Array(items.iter().map(Self::to_value).collect()),
             YamlNodeKind::Map(entries) => Value::Object(
                 entries
                     .iter()
-                    .map(|e| (e.key.clone(), e.node.value()))
+                    .map(|e| (e.key.clone(), e.node.to_value()))
                     .collect(),
             ),
         }
     }
 
     /// Records the line of every field and list item by its path.
-    pub(super) fn lines(&self, path: &str, into: &mut BTreeMap<String, usize>) {
+    pub(super) fn record_lines(&self, path: &str, into: &mut BTreeMap<String, usize>) {
         match &self.kind {
             YamlNodeKind::Scalar(_) => {}
             YamlNodeKind::Seq(items) => {
                 for (index, item) in items.iter().enumerate() {
                     let path = format!("{path}[{index}]");
-                    item.lines(&path, into);
+                    item.record_lines(&path, into);
                     into.insert(path, item.line);
                 }
             }
@@ -90,7 +90,7 @@ impl YamlNode {
                     } else {
                         format!("{path}.{key}")
                     };
-                    node.lines(&path, into);
+                    node.record_lines(&path, into);
                     into.insert(path, *line);
                 }
             }

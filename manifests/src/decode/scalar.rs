@@ -4,14 +4,14 @@ use granit_parser::Tag;
 use serde_json::{Number, Value};
 
 /// The error message for an unsupported tag.
-pub(super) const TAG: &str = "is an unsupported tag; quote it if it is a string";
+pub(super) const UNSUPPORTED_TAG: &str = "is an unsupported tag; quote it if it is a string";
 
 /// An invalid scalar. The text is kept separate from the reason, because it may have to be
 /// redacted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct InvalidYamlScalar {
     pub(super) text: String,
-    pub(super) why: &'static str,
+    pub(super) reason: &'static str,
 }
 
 /// Resolves a scalar by its tag, or else by its text if it is plain. Quoted scalars are strings.
@@ -25,15 +25,19 @@ pub(super) fn resolve(
 ) -> Result<Value, InvalidYamlScalar> {
     let text_as_is = || Ok(Value::String(text.to_owned()));
     let Some(tag) = tag else {
-        return if is_plain { plain(text) } else { text_as_is() };
+        return if is_plain {
+            resolve_plain(text)
+        } else {
+            text_as_is()
+        };
     };
     match tag.core_suffix() {
         Some("str" | "binary") => text_as_is(),
-        Some("int" | "float" | "bool" | "null") => plain(text),
+        Some("int" | "float" | "bool" | "null") => resolve_plain(text),
         None if tag.original() == "!" => text_as_is(),
         Some(_) | None => Err(InvalidYamlScalar {
             text: tag.original().to_string(),
-            why: TAG,
+            reason: UNSUPPORTED_TAG,
         }),
     }
 }
@@ -44,21 +48,21 @@ const TOO_LARGE: &str = "is too large for a number; quote it if it is a string";
 ///
 /// # Errors
 /// JSON cannot represent the number exactly.
-pub(super) fn plain(text: &str) -> Result<Value, InvalidYamlScalar> {
+pub(super) fn resolve_plain(text: &str) -> Result<Value, InvalidYamlScalar> {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Ok(Value::Null),
         "true" | "True" | "TRUE" => return Ok(Value::Bool(true)),
         "false" | "False" | "FALSE" => return Ok(Value::Bool(false)),
         _ => {}
     }
-    let wrong = |why| InvalidYamlScalar {
+    let wrong = |reason| InvalidYamlScalar {
         text: text.to_owned(),
-        why,
+        reason,
     };
     if is_special_float(text) {
         return Err(wrong("is not a finite number; quote it if it is a string"));
     }
-    if let Some(integer) = integer(text) {
+    if let Some(integer) = parse_integer(text) {
         return integer.map(Value::Number).ok_or_else(|| wrong(TOO_LARGE));
     }
     if is_float(text) {
@@ -69,7 +73,7 @@ pub(super) fn plain(text: &str) -> Result<Value, InvalidYamlScalar> {
 }
 
 /// Returns a warning for a number that a YAML 1.1 parser would read as octal.
-pub(super) fn ambiguity(text: &str) -> Option<String> {
+pub(super) fn octal_warning(text: &str) -> Option<String> {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     let octal =
         digits.len() > 1 && digits.starts_with('0') && digits.bytes().all(|b| b.is_ascii_digit());
@@ -82,7 +86,7 @@ pub(super) fn ambiguity(text: &str) -> Option<String> {
 }
 
 /// Returns `None` if the text is not an integer, and `Some(None)` if it is out of range.
-fn integer(text: &str) -> Option<Option<Number>> {
+fn parse_integer(text: &str) -> Option<Option<Number>> {
     for (prefix, radix) in [("0x", 16), ("0o", 8)] {
         if let Some(digits) = text.strip_prefix(prefix)
             && !digits.is_empty()
@@ -157,7 +161,7 @@ mod tests {
             ("64Mi", json!("64Mi")),
         ];
         for (text, expected) in table {
-            assert_eq!(plain(text), Ok(expected), "{text}");
+            assert_eq!(resolve_plain(text), Ok(expected), "{text}");
         }
         for text in [
             "-.inf",
@@ -166,7 +170,7 @@ mod tests {
             "18446744073709551616",
             "0xfffffffffffffffff",
         ] {
-            assert!(plain(text).is_err(), "{text}");
+            assert!(resolve_plain(text).is_err(), "{text}");
         }
     }
 }

@@ -18,8 +18,8 @@ pub(super) struct RawYamlDocument<'a> {
 
 /// Splits a file with `\n` line endings into documents, skipping empty ones.
 pub(super) fn split(text: &[u8]) -> Vec<RawYamlDocument<'_>> {
-    let mut parts = objects(text).unwrap_or_else(|| documents(text));
-    parts.retain(|part| holds_anything(part.text));
+    let mut parts = split_json(text).unwrap_or_else(|| split_yaml(text));
+    parts.retain(|part| has_content(part.text));
     for (index, part) in parts.iter_mut().enumerate() {
         part.index = index + 1;
     }
@@ -27,13 +27,13 @@ pub(super) fn split(text: &[u8]) -> Vec<RawYamlDocument<'_>> {
 }
 
 /// Splits before each `---` line, after each `...` line, and at the BOM of a concatenated file.
-fn documents(text: &[u8]) -> Vec<RawYamlDocument<'_>> {
+fn split_yaml(text: &[u8]) -> Vec<RawYamlDocument<'_>> {
     let mut parts = Vec::new();
     let (mut start, mut start_line, mut at) = (0, 1, 0);
     for (number, line) in text.split_inclusive(|b| *b == b'\n').enumerate() {
         let here = number + 1;
         let after = at + line.len();
-        let cut = match appended(line) {
+        let cut = match find_concatenated_bom(line) {
             Some(mark) => Some((at + mark, at + mark + BOM.len(), here)),
             // What follows, directives included, belongs to the next document.
             None if is_marker(line, b"...") => Some((after, after, here + 1)),
@@ -41,16 +41,16 @@ fn documents(text: &[u8]) -> Vec<RawYamlDocument<'_>> {
                 .then_some((at, at, here)),
         };
         if let Some((end, next, next_line)) = cut {
-            parts.push(part(start_line, &text[start..end]));
+            parts.push(raw_document(start_line, &text[start..end]));
             (start, start_line) = (next, next_line);
         }
         at = after;
     }
-    parts.push(part(start_line, &text[start..]));
+    parts.push(raw_document(start_line, &text[start..]));
     parts
 }
 
-fn part(line: usize, text: &[u8]) -> RawYamlDocument<'_> {
+fn raw_document(line: usize, text: &[u8]) -> RawYamlDocument<'_> {
     RawYamlDocument {
         index: 0,
         line,
@@ -65,33 +65,33 @@ fn is_marker(line: &[u8], marker: &[u8]) -> bool {
 
 /// Prefixes that a manifest can start with. A mid-line BOM before anything else is part of a
 /// string.
-const BEGINNINGS: [&[u8]; 6] = [b"---", b"apiVersion:", b"kind:", b"{", b"#", b"%"];
+const MANIFEST_PREFIXES: [&[u8]; 6] = [b"---", b"apiVersion:", b"kind:", b"{", b"#", b"%"];
 
 /// Finds the BOM of a concatenated file, as after `cat a.yaml b.yaml`: at the start of a line, or
 /// after a last line that had no newline.
-fn appended(line: &[u8]) -> Option<usize> {
+fn find_concatenated_bom(line: &[u8]) -> Option<usize> {
     let mark = BOM.as_bytes();
     let first = line.iter().position(|byte| *byte == mark[0])?;
     let rest = &line[first..];
-    let place = first + rest.windows(mark.len()).position(|three| three == mark)?;
-    let after = &line[place + mark.len()..];
-    let begins = place == 0 || BEGINNINGS.iter().any(|word| after.starts_with(word));
-    begins.then_some(place)
+    let offset = first + rest.windows(mark.len()).position(|three| three == mark)?;
+    let after = &line[offset + mark.len()..];
+    let begins = offset == 0 || MANIFEST_PREFIXES.iter().any(|word| after.starts_with(word));
+    begins.then_some(offset)
 }
 
 /// `%YAML 1.2` belongs to the document that the next `---` starts.
 fn only_directives(text: &[u8]) -> bool {
-    let mut lines = lines(text).peekable();
+    let mut lines = content_lines(text).peekable();
     lines.peek().is_some() && lines.all(|line| line.starts_with(b"%"))
 }
 
 /// Returns false if there are only blank lines, comments and markers.
-fn holds_anything(text: &[u8]) -> bool {
-    lines(text).any(|line| line != b"---" && line != b"...")
+fn has_content(text: &[u8]) -> bool {
+    content_lines(text).any(|line| line != b"---" && line != b"...")
 }
 
 /// Returns the trimmed lines, without blank lines and comment lines.
-fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn content_lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let bare = text.split(|b| *b == b'\n').map(<[u8]>::trim_ascii);
     bare.filter(|line| !line.is_empty() && !line.starts_with(b"#"))
 }
@@ -99,7 +99,7 @@ fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// Splits concatenated JSON objects, as produced by several `kubectl get -o json` calls. Returns
 /// `None` for anything else, including a single object, which the YAML parser handles with line
 /// numbers.
-fn objects(text: &[u8]) -> Option<Vec<RawYamlDocument<'_>>> {
+fn split_json(text: &[u8]) -> Option<Vec<RawYamlDocument<'_>>> {
     if !text.trim_ascii_start().starts_with(b"{") {
         return None;
     }
@@ -108,7 +108,7 @@ fn objects(text: &[u8]) -> Option<Vec<RawYamlDocument<'_>>> {
     while let Some(Ok(_)) = stream.next() {
         let end = stream.byte_offset();
         let object = &text[start..end];
-        parts.push(part(line, object));
+        parts.push(raw_document(line, object));
         line += object.iter().filter(|byte| **byte == b'\n').count();
         start = end;
     }
@@ -116,7 +116,7 @@ fn objects(text: &[u8]) -> Option<Vec<RawYamlDocument<'_>>> {
     match rest.trim_ascii_start().first() {
         None => {}
         // A malformed object. The parser reports the error later.
-        Some(b'{') => parts.push(part(line, rest)),
+        Some(b'{') => parts.push(raw_document(line, rest)),
         Some(_) => return None,
     }
     (parts.len() > 1).then_some(parts)

@@ -32,7 +32,7 @@ fn names(decoded: &DecodedManifests) -> Vec<&str> {
 }
 
 #[test]
-fn a_bad_document_hides_no_good_one() {
+fn invalid_document_does_not_hide_valid_ones() {
     let bad = [
         "---\na: [1, 2\nb: 3\n",
         "---\na:\n\tx: 1\n",
@@ -70,7 +70,7 @@ fn a_bad_document_hides_no_good_one() {
 }
 
 #[test]
-fn each_problem_has_its_place_and_text() {
+fn problems_have_a_location_and_message() {
     let head = "apiVersion: stoa.dev/v1\nkind: Task\nmetadata: {name: a}\n";
     let table = [
         (
@@ -151,7 +151,7 @@ fn a_warning_keeps_the_document() {
 }
 
 #[test]
-fn an_object_written_twice_is_refused_the_second_time() {
+fn duplicate_object_is_rejected() {
     let text = format!("{}{}{}", pool("a"), pool("b"), pool("a"));
     let decoded = decode(text.as_bytes());
     assert_eq!(names(&decoded), ["a", "b"]);
@@ -182,7 +182,7 @@ fn empty_documents_and_comments_do_not_count() {
 }
 
 #[test]
-fn a_marker_within_a_text_is_no_marker() {
+fn document_marker_inside_a_string_does_not_split() {
     let text = format!("{}note: |\n  ---\n  still text\n", pool("a"));
     let decoded = decode(text.as_bytes());
     assert_eq!(decoded.problems, []);
@@ -192,7 +192,7 @@ fn a_marker_within_a_text_is_no_marker() {
 }
 
 #[test]
-fn lines_are_those_of_the_file() {
+fn line_numbers_are_relative_to_the_file() {
     let text = "# intro\n---\napiVersion: stoa.dev/v1\nkind: TaskGroup\nmetadata:\n  name: g\nspec:\n  tasks:\n  - name: a\n    spec:\n      command: [x,\n        y]\n";
     let decoded = decode(text.as_bytes());
     let document = &decoded.documents[0];
@@ -211,7 +211,7 @@ fn lines_are_those_of_the_file() {
 }
 
 #[test]
-fn anchors_and_merge_keys_do_what_people_expect() {
+fn anchors_and_merge_keys_are_resolved() {
     let text = "apiVersion: v1\nkind: X\nmetadata: {name: a}\nbase: &base {a: 1, b: 2}\nmore: &more {b: 3, c: 4}\n\
                 one: {<<: *base, b: 5}\ntwo: {<<: [*base, *more]}\nthree: *base\nfour: {b: 6, \"<<\": 1}\n";
     let decoded = decode(text.as_bytes());
@@ -224,7 +224,7 @@ fn anchors_and_merge_keys_do_what_people_expect() {
 }
 
 #[test]
-fn lists_are_their_items() {
+fn lists_expand_to_their_items() {
     let text = "apiVersion: v1\nkind: List\nitems:\n- apiVersion: v1\n  kind: ConfigMap\n  metadata: {name: a}\n\
                 - apiVersion: v1\n  kind: ConfigMap\n  metadata: {name: b}\n- kind: ConfigMap\n";
     let decoded = decode(text.as_bytes());
@@ -239,7 +239,7 @@ fn lists_are_their_items() {
 }
 
 #[test]
-fn json_is_read_alone_and_in_a_row() {
+fn single_and_concatenated_json_is_decoded() {
     let one = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"},"data":{"k":"\ud83d\ude00 \/ \t"}}"#;
     let decoded = decode(one.as_bytes());
     assert_eq!(decoded.problems, []);
@@ -262,7 +262,7 @@ fn json_is_read_alone_and_in_a_row() {
 }
 
 #[test]
-fn bombs_are_refused() {
+fn yaml_bombs_are_rejected() {
     let mut laughs =
         "apiVersion: v1\nkind: X\nmetadata: {name: a}\nl0: &l0 [x,x,x,x,x,x,x,x,x,x]\n".to_owned();
     for level in 1..9 {
@@ -303,7 +303,7 @@ fn bombs_are_refused() {
 }
 
 #[test]
-fn our_kinds_are_judged_before_any_server_sees_them() {
+fn stoa_kinds_are_validated_client_side() {
     let text = "apiVersion: stoa.dev/v1\nkind: Task\nmetadata:\n  name: a\nspec:\n  framework: f\n  comand: [x]\n  command: [x]\n  \
                 resources:\n    cpus: -1\n  restartPolicy: Sometimes\n  priority: high\n  killPolicy:\n    gracePeriod: soon\n";
     let decoded = decode(text.as_bytes());
@@ -379,7 +379,7 @@ spec:
 }
 
 #[test]
-fn every_example_is_good() {
+fn every_example_is_valid() {
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
     let mut count = 0;
     for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
@@ -444,7 +444,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_written_is_read_back(value in values()) {
+    fn emitted_yaml_round_trips(value in values()) {
         let object = json!({"apiVersion": "v1", "kind": "X", "metadata": {"name": "a"}, "spec": value});
         let text = to_yaml(&object);
         let decoded = decode(text.as_bytes());

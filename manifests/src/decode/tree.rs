@@ -32,27 +32,27 @@ pub(super) struct ParsedYaml {
     pub(super) diagnostics: Vec<YamlDiagnostic>,
 }
 
-/// Parses one document that starts at line `first` of its file. With `redact`, messages quote no
-/// values.
-pub(super) fn read(text: &[u8], first: usize, redact: bool) -> ParsedYaml {
+/// Parses one document that starts at line `first_line` of its file. With `redact`, messages quote
+/// no values.
+pub(super) fn parse(text: &[u8], first_line: usize, redact: bool) -> ParsedYaml {
     let mut builder = YamlTreeBuilder {
-        first,
+        first_line,
         redact,
         ..YamlTreeBuilder::default()
     };
     if text.len() > DOCUMENT_BYTES_MAX {
-        let most = DOCUMENT_BYTES_MAX >> 20;
-        builder.fault(first, format!("is larger than the limit of {most} MiB"));
-        return builder.read;
+        let max = DOCUMENT_BYTES_MAX >> 20;
+        builder.error(first_line, format!("is larger than the limit of {max} MiB"));
+        return builder.parsed;
     }
-    match hint::text(text) {
+    match hint::validate_text(text) {
         Ok(text) => {
             builder.text = text;
             builder.run();
         }
-        Err(cause) => builder.caused(cause),
+        Err(cause) => builder.report_hint(cause),
     }
-    builder.read
+    builder.parsed
 }
 
 fn options() -> Options {
@@ -71,21 +71,21 @@ struct StopParsing;
 struct YamlTreeBuilder<'a> {
     text: &'a str,
     /// Line of the file at which the text starts.
-    first: usize,
+    first_line: usize,
     redact: bool,
     stack: Vec<OpenYamlCollection>,
     anchors: BTreeMap<usize, YamlNode>,
     expanded: usize,
-    read: ParsedYaml,
+    parsed: ParsedYaml,
 }
 
 impl YamlTreeBuilder<'_> {
     fn run(&mut self) {
         for event in Parser::new_from_str_with_options(self.text, options()) {
             let stop = match event {
-                Ok((event, span)) => self.event(event, &span).is_err(),
+                Ok((event, span)) => self.on_event(event, &span).is_err(),
                 Err(error) => {
-                    self.caused(hint::explain_syntax_error(self.text, &error, self.redact));
+                    self.report_hint(hint::explain_syntax_error(self.text, &error, self.redact));
                     true
                 }
             };
@@ -95,40 +95,40 @@ impl YamlTreeBuilder<'_> {
         }
     }
 
-    fn caused(&mut self, cause: ParseHint) {
-        self.fault_at("", self.line(cause.line), cause.message);
+    fn report_hint(&mut self, cause: ParseHint) {
+        self.error_at("", self.file_line(cause.line), cause.message);
     }
 
     /// Returns the value for use in a message, or a placeholder if it is redacted.
-    fn shown<'t>(&self, text: &'t str) -> &'t str {
+    fn redacted<'t>(&self, text: &'t str) -> &'t str {
         if self.redact { "the value" } else { text }
     }
 
     /// Converts a parser line number to a file line number.
-    fn line(&self, line: usize) -> usize {
-        self.first + line.saturating_sub(1)
+    fn file_line(&self, line: usize) -> usize {
+        self.first_line + line.saturating_sub(1)
     }
 
-    fn event(&mut self, event: Event<'_>, span: &Span) -> Result<(), StopParsing> {
-        let line = self.line(span.start.line());
+    fn on_event(&mut self, event: Event<'_>, span: &Span) -> Result<(), StopParsing> {
+        let line = self.file_line(span.start.line());
         match event {
             Event::Scalar(text, style, anchor, tag) => {
-                self.scalar(&text, style, anchor, tag.as_deref(), line);
+                self.on_scalar(&text, style, anchor, tag.as_deref(), line);
             }
             Event::SequenceStart(_, anchor, tag) => {
-                self.refuse_tag(tag.as_deref(), "seq", line);
+                self.reject_tag(tag.as_deref(), "seq", line);
                 self.open(line, anchor, YamlCollectionContent::Seq(Vec::new()))?;
             }
             Event::MappingStart(_, anchor, tag) => {
-                self.refuse_tag(tag.as_deref(), "map", line);
+                self.reject_tag(tag.as_deref(), "map", line);
                 self.open(line, anchor, YamlCollectionContent::Map(Mapping::default()))?;
             }
             Event::SequenceEnd | Event::MappingEnd => self.close(),
-            Event::Alias(id) => self.alias(id, line)?,
+            Event::Alias(id) => self.on_alias(id, line)?,
             Event::UnresolvedAlias(name) => {
                 let alias = format!("*{name}");
-                let alias = self.shown(&alias);
-                self.fault(
+                let alias = self.redacted(&alias);
+                self.error(
                     line,
                     format!("{alias} refers to an undefined anchor; quote it if it is a string"),
                 );
@@ -164,14 +164,14 @@ impl YamlTreeBuilder<'_> {
         path
     }
 
-    fn fault(&mut self, line: usize, message: String) {
+    fn error(&mut self, line: usize, message: String) {
         let path = self.path();
-        self.fault_at(&path, line, message);
+        self.error_at(&path, line, message);
     }
 
-    fn fault_at(&mut self, path: &str, line: usize, message: String) {
+    fn error_at(&mut self, path: &str, line: usize, message: String) {
         let path = path.to_owned();
-        self.read.diagnostics.push(YamlDiagnostic {
+        self.parsed.diagnostics.push(YamlDiagnostic {
             line,
             path,
             message,
@@ -179,10 +179,13 @@ impl YamlTreeBuilder<'_> {
         });
     }
 
-    fn refuse_tag(&mut self, tag: Option<&Tag>, own: &str, line: usize) {
-        if let Some(tag) = tag.filter(|tag| tag.core_suffix() != Some(own)) {
+    fn reject_tag(&mut self, tag: Option<&Tag>, expected: &str, line: usize) {
+        if let Some(tag) = tag.filter(|tag| tag.core_suffix() != Some(expected)) {
             let tag = tag.original();
-            self.fault(line, format!("{} {}", self.shown(&tag), scalar::TAG));
+            self.error(
+                line,
+                format!("{} {}", self.redacted(&tag), scalar::UNSUPPORTED_TAG),
+            );
         }
     }
 
@@ -195,7 +198,7 @@ impl YamlTreeBuilder<'_> {
         })
     }
 
-    fn scalar(
+    fn on_scalar(
         &mut self,
         text: &str,
         style: ScalarStyle,
@@ -211,7 +214,7 @@ impl YamlTreeBuilder<'_> {
                 );
             }
             let merge = text == "<<" && style == ScalarStyle::Plain && tag.is_none();
-            self.key(
+            self.set_key(
                 if merge {
                     YamlKey::Merge
                 } else {
@@ -226,8 +229,8 @@ impl YamlTreeBuilder<'_> {
             self.warn_if_suspicious(text, line);
         }
         let value = scalar::resolve(text, plain, tag).unwrap_or_else(|wrong| {
-            let message = format!("{} {}", self.shown(&wrong.text), wrong.why);
-            self.fault(line, message);
+            let message = format!("{} {}", self.redacted(&wrong.text), wrong.reason);
+            self.error(line, message);
             Value::Null
         });
         let node = YamlNode::scalar(line, value);
@@ -237,13 +240,16 @@ impl YamlTreeBuilder<'_> {
 
     /// Warns about an unquoted scalar that is probably a mistake.
     fn warn_if_suspicious(&mut self, text: &str, line: usize) {
-        let octal = scalar::ambiguity(text).map(|octal| match self.redact {
+        let octal = scalar::octal_warning(text).map(|octal| match self.redact {
             true => {
                 "a number that starts with 0 is read as decimal; quote it if it is a string".into()
             }
             false => octal,
         });
-        let odd = || hint::oddity(text).map(|why| format!("{} {why}", self.shown(text)));
+        let odd = || {
+            hint::suspicious_text_warning(text)
+                .map(|reason| format!("{} {reason}", self.redacted(text)))
+        };
         if let Some(message) = octal.or_else(odd) {
             self.warn(line, message);
         }
@@ -251,7 +257,7 @@ impl YamlTreeBuilder<'_> {
 
     fn warn(&mut self, line: usize, message: String) {
         let path = self.path();
-        self.read.diagnostics.push(YamlDiagnostic {
+        self.parsed.diagnostics.push(YamlDiagnostic {
             line,
             path,
             message,
@@ -266,7 +272,7 @@ impl YamlTreeBuilder<'_> {
     }
 
     /// Sets the key for the next value.
-    fn key(&mut self, key: YamlKey, line: usize) {
+    fn set_key(&mut self, key: YamlKey, line: usize) {
         let Some(OpenYamlCollection {
             content: YamlCollectionContent::Map(mapping),
             ..
@@ -275,8 +281,9 @@ impl YamlTreeBuilder<'_> {
             return;
         };
         let odd = match &key {
-            YamlKey::Name(name) => hint::oddity(name).map(|why| format!("the key {name:?} {why}")),
-            YamlKey::Merge | YamlKey::Bad => None,
+            YamlKey::Name(name) => hint::suspicious_text_warning(name)
+                .map(|reason| format!("the key {name:?} {reason}")),
+            YamlKey::Merge | YamlKey::Invalid => None,
         };
         let mut twice = None;
         if let YamlKey::Name(name) = &key {
@@ -288,21 +295,21 @@ impl YamlTreeBuilder<'_> {
             self.warn(line, message);
         }
         if let Some((first, name)) = twice {
-            self.fault(
+            self.error(
                 line,
                 format!("the key {name:?} is given twice, first on line {first}"),
             );
-            self.forget_key(line);
+            self.invalidate_key(line);
         }
     }
 
-    fn forget_key(&mut self, line: usize) {
+    fn invalidate_key(&mut self, line: usize) {
         if let Some(OpenYamlCollection {
             content: YamlCollectionContent::Map(mapping),
             ..
         }) = self.stack.last_mut()
         {
-            mapping.key = Some((YamlKey::Bad, line));
+            mapping.key = Some((YamlKey::Invalid, line));
         }
     }
 
@@ -313,7 +320,7 @@ impl YamlTreeBuilder<'_> {
         content: YamlCollectionContent,
     ) -> Result<(), StopParsing> {
         if self.stack.len() >= DEPTH_MAX {
-            self.fault_at(
+            self.error_at(
                 "",
                 line,
                 format!("is nested deeper than {DEPTH_MAX} levels"),
@@ -346,9 +353,9 @@ impl YamlTreeBuilder<'_> {
         self.add(node);
     }
 
-    fn alias(&mut self, id: usize, line: usize) -> Result<(), StopParsing> {
+    fn on_alias(&mut self, id: usize, line: usize) -> Result<(), StopParsing> {
         let Some(node) = self.anchors.get(&id) else {
-            self.fault(line, "an alias refers to its own ancestor".to_owned());
+            self.error(line, "an alias refers to its own ancestor".to_owned());
             self.add(YamlNode::scalar(line, Value::Null));
             return Ok(());
         };
@@ -358,7 +365,7 @@ impl YamlTreeBuilder<'_> {
             let message = format!(
                 "aliases add more than {EXPANSION_MAX} values or nest deeper than {DEPTH_MAX} levels"
             );
-            self.fault(line, message);
+            self.error(line, message);
             return Err(StopParsing);
         }
         // Keep the anchor's line numbers, because that is where a wrong value must be fixed.
@@ -370,14 +377,14 @@ impl YamlTreeBuilder<'_> {
     /// Adds a finished value to its parent.
     fn add(&mut self, node: YamlNode) {
         match self.stack.last_mut().map(|frame| &mut frame.content) {
-            None => self.read.roots.push(node),
+            None => self.parsed.roots.push(node),
             Some(YamlCollectionContent::Seq(items)) => items.push(node),
             Some(YamlCollectionContent::Map(mapping)) => match mapping.key.take() {
                 Some((YamlKey::Name(key), line)) => {
                     mapping.entries.push(YamlMapEntry { key, line, node })
                 }
                 Some((YamlKey::Merge, line)) => self.merge(node, line),
-                Some((YamlKey::Bad, _)) => {}
+                Some((YamlKey::Invalid, _)) => {}
                 None => self.value_as_key(&node),
             },
         }
@@ -386,18 +393,18 @@ impl YamlTreeBuilder<'_> {
     /// An alias of a string can be a key; a collection cannot.
     fn value_as_key(&mut self, node: &YamlNode) {
         if let YamlNodeKind::Scalar(Value::String(name)) = &node.kind {
-            self.key(YamlKey::Name(name.clone()), node.line);
+            self.set_key(YamlKey::Name(name.clone()), node.line);
             return;
         }
         let template = match self.text.contains("{{") {
             true => "; render templates, {{...}}, first",
             false => "",
         };
-        self.fault(
+        self.error(
             node.line,
             format!("a key must be a string, not a list or a mapping{template}"),
         );
-        self.forget_key(node.line);
+        self.invalidate_key(node.line);
     }
 
     fn merge(&mut self, node: YamlNode, line: usize) {
@@ -411,7 +418,7 @@ impl YamlTreeBuilder<'_> {
                 .iter()
                 .all(|s| matches!(s.kind, YamlNodeKind::Map(_)));
         if !good {
-            self.fault(
+            self.error(
                 line,
                 "<< takes a mapping, or a list of mappings, usually as an alias".to_owned(),
             );

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::{JsonPathExpr, outside, plain, unquote};
+use super::{JsonPathExpr, find_top_level, unquote, unquoted_text};
 
 /// A parsed template.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl JsonPathTemplate {
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('{') {
             push_text(&mut parts, before);
-            let end = outside(after, |rest| rest.starts_with('}'));
+            let end = find_top_level(after, |rest| rest.starts_with('}'));
             let end = end.ok_or_else(|| format!("{text:?} lacks a closing brace"))?;
             let inside = after[..end].trim();
             if let Some(literal) = unquote(inside) {
@@ -43,7 +43,7 @@ impl JsonPathTemplate {
                 open.push((JsonPathExpr::parse(path)?, std::mem::take(&mut parts)));
             } else if inside == "end" {
                 let (path, outer) = open.pop().ok_or("`end` without a `range`")?;
-                close(&mut parts, path, outer);
+                close_range(&mut parts, path, outer);
             } else {
                 parts.push(JsonPathTemplatePart::Path(JsonPathExpr::parse(inside)?));
             }
@@ -52,7 +52,7 @@ impl JsonPathTemplate {
         push_text(&mut parts, rest);
         // As in kubectl, a range without `end` extends to the end of the template.
         while let Some((path, outer)) = open.pop() {
-            close(&mut parts, path, outer);
+            close_range(&mut parts, path, outer);
         }
         Ok(Self(parts))
     }
@@ -67,7 +67,7 @@ impl JsonPathTemplate {
 }
 
 /// Closes a range: `parts` becomes the preceding parts followed by the range.
-fn close(
+fn close_range(
     parts: &mut Vec<JsonPathTemplatePart>,
     path: JsonPathExpr,
     outer: Vec<JsonPathTemplatePart>,
@@ -81,7 +81,7 @@ fn render(parts: &[JsonPathTemplatePart], value: &Value, out: &mut String) {
         match part {
             JsonPathTemplatePart::Text(text) => out.push_str(text),
             JsonPathTemplatePart::Path(path) => {
-                let found: Vec<_> = path.all(value).into_iter().map(plain).collect();
+                let found: Vec<_> = path.all(value).into_iter().map(unquoted_text).collect();
                 out.push_str(&found.join(" "));
             }
             JsonPathTemplatePart::Range(path, repeated) => {

@@ -19,7 +19,7 @@ fn object() -> Value {
 }
 
 /// Paths and their matches, as a template prints them.
-const FOUND: &[(&str, &str)] = &[
+const MATCH_CASES: &[(&str, &str)] = &[
     // Fields.
     (".metadata.name", "x"),
     ("metadata.name", "x"),
@@ -82,9 +82,9 @@ const FOUND: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn paths_find_what_they_name() {
+fn paths_select_the_expected_values() {
     let object = object();
-    for (text, expected) in FOUND {
+    for (text, expected) in MATCH_CASES {
         let template = JsonPathTemplate::parse(text).unwrap();
         assert_eq!(template.render(&object), *expected, "{text}");
         let path = JsonPathExpr::parse(text).unwrap();
@@ -119,7 +119,7 @@ fn templates_mix_text_and_paths() {
 }
 
 #[test]
-fn what_is_not_understood_is_refused() {
+fn invalid_paths_are_rejected() {
     for path in [
         ".a[",
         ".a[x]",

@@ -86,21 +86,22 @@ impl AbilitySet {
 
     /// Returns the abilities that a task needs.
     #[must_use]
-    pub fn needed(spec: &TaskSpec) -> Self {
-        let whole = spec.security_context.as_deref();
+    pub fn required_by(spec: &TaskSpec) -> Self {
+        let task_context = spec.security_context.as_deref();
         let network = spec.network.as_ref();
-        let own = needs([
+        let own = from_flags([
             spec.image.is_some(),
             !spec.volume_mounts.is_empty()
-                || whole.is_some_and(|of| of.read_only_root_filesystem == Some(true))
+                || task_context.is_some_and(|of| of.read_only_root_filesystem == Some(true))
                 || network.is_some_and(|own| !matches!(own.mode.as_str(), "" | "Host")),
-            spec.user.is_some() || whole.is_some_and(|of| of.run_as_user.is_some()),
-            is_filter(whole.and_then(|of| of.seccomp_profile.as_ref())),
+            spec.user.is_some() || task_context.is_some_and(|of| of.run_as_user.is_some()),
+            has_seccomp_filter(task_context.and_then(|of| of.seccomp_profile.as_ref())),
             spec.host_users == Some(false),
             spec.runs_as_namespace_user(),
         ]);
         let containers = spec.init_containers.iter().chain(&spec.containers);
-        own.chain(containers.flat_map(of_container)).collect()
+        own.chain(containers.flat_map(required_by_container))
+            .collect()
     }
 
     /// Returns the first ability in this set that `can` lacks.
@@ -112,26 +113,26 @@ impl AbilitySet {
     }
 }
 
-fn of_container(container: &Container) -> impl Iterator<Item = Ability> + use<> {
-    let own = container.security_context.as_ref();
-    needs([
+fn required_by_container(container: &Container) -> impl Iterator<Item = Ability> + use<> {
+    let context = container.security_context.as_ref();
+    from_flags([
         container.image.is_some(),
         container.volume_mounts.iter().flatten().next().is_some()
-            || own.is_some_and(|of| of.read_only_root_filesystem == Some(true)),
-        own.is_some_and(|of| of.run_as_user.is_some()),
-        is_filter(own.and_then(|of| of.seccomp_profile.as_ref())),
+            || context.is_some_and(|of| of.read_only_root_filesystem == Some(true)),
+        context.is_some_and(|of| of.run_as_user.is_some()),
+        has_seccomp_filter(context.and_then(|of| of.seccomp_profile.as_ref())),
         false,
         false,
     ])
 }
 
 /// `wanted` is in the order of [`Ability::ALL`].
-fn needs(wanted: [bool; 6]) -> impl Iterator<Item = Ability> {
+fn from_flags(wanted: [bool; 6]) -> impl Iterator<Item = Ability> {
     let all = Ability::ALL.into_iter().zip(wanted);
     all.filter_map(|(one, is_wanted)| is_wanted.then_some(one))
 }
 
-fn is_filter(profile: Option<&SeccompProfile>) -> bool {
+fn has_seccomp_filter(profile: Option<&SeccompProfile>) -> bool {
     profile.is_some_and(|profile| profile.type_ != "Unconfined")
 }
 
@@ -161,7 +162,7 @@ mod tests {
             (json!({"user": "web"}), Some(Ability::Users)),
             (json!({"securityContext": filtered}), Some(Ability::Seccomp)),
         ] {
-            let needed = AbilitySet::needed(&serde_json::from_value(spec.clone()).unwrap());
+            let needed = AbilitySet::required_by(&serde_json::from_value(spec.clone()).unwrap());
             assert_eq!(
                 needed.first_missing_from(AbilitySet::from_reported(Some(&[]))),
                 expected,
@@ -176,9 +177,9 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_does_not_know_user_namespaces_is_given_none() {
+    fn agent_without_reported_abilities_lacks_user_namespaces() {
         let spec = serde_json::from_value(json!({"image": "app", "hostUsers": false}));
-        let needed = AbilitySet::needed(&spec.unwrap());
+        let needed = AbilitySet::required_by(&spec.unwrap());
         let lacking = needed.first_missing_from(AbilitySet::from_reported(None));
         assert_eq!(lacking, Some(Ability::UserNamespaces));
         let names = ["Images", "UserNamespaces", "Later"].map(str::to_owned);

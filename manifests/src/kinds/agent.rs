@@ -136,7 +136,7 @@ pub struct Maintenance {
 impl Maintenance {
     /// Returns the earliest window that has not ended.
     #[must_use]
-    pub fn next(windows: &[Self], now_ms: u64) -> Option<&Self> {
+    pub fn next_window(windows: &[Self], now_ms: u64) -> Option<&Self> {
         let is_ahead = |until: &Time| i128::from(until.0.as_millisecond()) > i128::from(now_ms);
         let left = windows.iter();
         let left = left.filter(|window| window.until.as_ref().is_none_or(is_ahead));

@@ -25,7 +25,7 @@ pub struct Constraint {
 impl Constraint {
     /// Returns true if an agent with this name and these attributes satisfies the constraint.
     #[must_use]
-    pub fn holds(&self, agent: &str, attributes: &BTreeMap<String, String>) -> bool {
+    pub fn is_satisfied_by(&self, agent: &str, attributes: &BTreeMap<String, String>) -> bool {
         let value = match self.attribute.as_str() {
             "agent" => Some(agent),
             attribute => attributes.get(attribute).map(String::as_str),
@@ -48,10 +48,11 @@ impl Constraint {
     /// Returns true if the attribute and the first value are numbers that compare as `order`.
     fn compares(&self, value: Option<&str>, order: Ordering) -> bool {
         let number = |text: &str| text.trim().parse::<f64>().ok();
-        let (own, bound) = (value.and_then(number), self.values.first());
+        let (actual, bound) = (value.and_then(number), self.values.first());
         let bound = bound.and_then(|text| number(text));
-        own.zip(bound)
-            .is_some_and(|(own, bound)| own.partial_cmp(&bound) == Some(order))
+        actual
+            .zip(bound)
+            .is_some_and(|(actual, bound)| actual.partial_cmp(&bound) == Some(order))
     }
 }
 

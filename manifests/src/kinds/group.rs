@@ -110,11 +110,11 @@ impl GroupMember {
     /// in a new release does not change it.
     #[must_use]
     pub fn digest(&self) -> String {
-        let usual = json!(TaskSpec::default());
+        let defaults = json!(TaskSpec::default());
         let fields = self.fields();
         let fields = fields
             .iter()
-            .filter(|(name, value)| usual[name.as_str()] != **value);
+            .filter(|(name, value)| defaults[name.as_str()] != **value);
         let text = json!(fields.collect::<BTreeMap<_, _>>()).to_string();
         // FNV-1a is stable across releases, and an accidental collision between two versions of one
         // entry is negligible.

@@ -1,8 +1,8 @@
 //! Embeds the schemas of Kubernetes types in Stoa's CRDs.
 //!
 //! `kube` converts a schema again at each nesting level, so a deep one takes seconds in a debug
-//! build. Stoa's types therefore use placeholders for Kubernetes types, and [`fill`] substitutes
-//! the real schemas afterwards. Those need no conversion.
+//! build. Stoa's types therefore use placeholders for Kubernetes types, and [`fill_placeholders`]
+//! substitutes the real schemas afterwards. Those need no conversion.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -53,7 +53,7 @@ fn schema<T: JsonSchema>() -> Option<(String, JSONSchemaProps)> {
     });
     let schema = settings.into_generator().into_root_schema_for::<T>();
     let mut schema = schema.to_value();
-    shorten(&mut schema);
+    shorten_descriptions(&mut schema);
     let mut schema: JSONSchemaProps = serde_json::from_value(schema).ok()?;
     schema.title = None;
     Some((T::schema_name().into_owned(), schema))
@@ -61,16 +61,16 @@ fn schema<T: JsonSchema>() -> Option<(String, JSONSchemaProps)> {
 
 /// Truncates each description to its first sentence. Full descriptions would make up two thirds of
 /// the CRD, which every schema client downloads.
-fn shorten(value: &mut Value) {
+fn shorten_descriptions(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             if let Some(Value::String(text)) = fields.get_mut("description") {
                 let end = text.find(". ").or_else(|| text.find(".\n"));
                 text.truncate(end.map_or(text.len(), |end| end + 1));
             }
-            fields.values_mut().for_each(shorten);
+            fields.values_mut().for_each(shorten_descriptions);
         }
-        Value::Array(items) => items.iter_mut().for_each(shorten),
+        Value::Array(items) => items.iter_mut().for_each(shorten_descriptions),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
@@ -86,18 +86,20 @@ pub(super) fn list<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
 }
 
 /// Replaces placeholders with the real schemas.
-pub(super) fn fill(schema: &mut JSONSchemaProps) {
+pub(super) fn fill_placeholders(schema: &mut JSONSchemaProps) {
     if let Some(found) = schema.title.as_ref().and_then(|name| ALL.get(name)) {
-        let own = schema.description.take();
+        let description = schema.description.take();
         schema.clone_from(found);
-        schema.description = own.or_else(|| schema.description.take());
+        schema.description = description.or_else(|| schema.description.take());
         return;
     }
     let properties = schema.properties.iter_mut().flatten();
-    properties.for_each(|(_, property)| fill(property));
+    properties.for_each(|(_, property)| fill_placeholders(property));
     match &mut schema.items {
-        Some(JSONSchemaPropsOrArray::Schema(item)) => fill(item),
-        Some(JSONSchemaPropsOrArray::Schemas(items)) => items.iter_mut().for_each(fill),
+        Some(JSONSchemaPropsOrArray::Schema(item)) => fill_placeholders(item),
+        Some(JSONSchemaPropsOrArray::Schemas(items)) => {
+            items.iter_mut().for_each(fill_placeholders)
+        }
         None => {}
     }
 }

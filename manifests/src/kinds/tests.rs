@@ -76,7 +76,7 @@ fn defaults_are_in_the_schema() {
 
 #[test]
 fn every_kind_has_its_names_status_and_columns() {
-    let shorts: Vec<String> = definitions()
+    let shortfalls: Vec<String> = definitions()
         .iter()
         .map(|definition| {
             let version = &definition.spec.versions[0];
@@ -127,16 +127,16 @@ fn every_kind_has_its_names_status_and_columns() {
     ];
     for line in expected {
         assert!(
-            shorts.contains(&line.to_owned()),
-            "{line} is not in {shorts:?}"
+            shortfalls.contains(&line.to_owned()),
+            "{line} is not in {shortfalls:?}"
         );
     }
 }
 
 #[test]
-fn the_table_names_each_kind_as_its_definition_does() {
+fn kind_table_matches_the_crds() {
     let mut names = std::collections::BTreeSet::new();
-    for row in TABLE {
+    for row in KINDS {
         let own = (row.definition)().spec.names;
         assert_eq!(row.kind, own.kind);
         assert!(row.stage <= STAGE_LAST, "{}", row.kind);
@@ -151,7 +151,7 @@ fn the_table_names_each_kind_as_its_definition_does() {
 }
 
 #[test]
-fn a_member_of_a_group_may_leave_its_framework_out() {
+fn group_member_may_omit_its_framework() {
     let group = serde_json::json!({"metadata": {"name": "g"}, "spec": {"framework": "f", "tasks": [
         {"name": "a", "spec": {"command": ["true"]}}]}});
     let (_, schema) = schemas()

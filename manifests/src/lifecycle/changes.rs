@@ -24,13 +24,13 @@ pub struct SpecChangeRule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     /// The server rejects the change.
-    Refused,
+    Rejected,
     /// The change applies immediately.
     Applies,
     /// The current process is replaced.
     Replaced,
     /// The task is rescheduled if its agent no longer satisfies the constraints.
-    Moves,
+    Rescheduled,
     /// The task runs again.
     RunsAgain,
     /// The restart policy is evaluated again.
@@ -38,9 +38,9 @@ pub enum Effect {
     /// The change applies from the next run.
     NextRun,
     /// Existing tasks are not affected.
-    Stays,
+    Unaffected,
     /// The field has no effect yet.
-    Nothing,
+    NoEffect,
 }
 
 impl Effect {
@@ -48,28 +48,28 @@ impl Effect {
     pub const ALL: [Self; 9] = [
         Self::Applies,
         Self::Replaced,
-        Self::Moves,
+        Self::Rescheduled,
         Self::RunsAgain,
         Self::Reevaluated,
         Self::NextRun,
-        Self::Stays,
-        Self::Refused,
-        Self::Nothing,
+        Self::Unaffected,
+        Self::Rejected,
+        Self::NoEffect,
     ];
 
     /// Returns the label used in the table.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
-            Self::Refused => "refused",
+            Self::Rejected => "refused",
             Self::Applies => "holds",
             Self::Replaced => "replaced",
-            Self::Moves => "moves",
+            Self::Rescheduled => "moves",
             Self::RunsAgain => "runs again",
             Self::Reevaluated => "judged again",
             Self::NextRun => "next run",
-            Self::Stays => "stays",
-            Self::Nothing => "nothing",
+            Self::Unaffected => "stays",
+            Self::NoEffect => "nothing",
         }
     }
 
@@ -78,21 +78,21 @@ impl Effect {
     #[cfg(test)]
     pub(crate) const fn meaning(self) -> &'static str {
         match self {
-            Self::Refused => "The server rejects the change and says what to do instead.",
+            Self::Rejected => "The server rejects the change and says what to do instead.",
             Self::Applies => "The change applies immediately. Nothing is stopped.",
             Self::Replaced => {
                 "The agent stops the process according to its `killPolicy`. The task then starts \
                  as a new attempt on an agent with free capacity."
             }
-            Self::Moves => {
+            Self::Rescheduled => {
                 "If the task's agent no longer satisfies the constraints, the task is replaced as \
                  above. Otherwise it keeps running."
             }
             Self::RunsAgain => "The task starts immediately as a new attempt.",
             Self::Reevaluated => "The task runs again if the new restart policy allows it.",
             Self::NextRun => "The change applies from the next run, if there is one.",
-            Self::Stays => "Existing tasks are not affected.",
-            Self::Nothing => "The field has no effect yet.",
+            Self::Unaffected => "Existing tasks are not affected.",
+            Self::NoEffect => "The field has no effect yet.",
         }
     }
 }
@@ -128,71 +128,71 @@ pub const CHANGES: &[SpecChangeRule] = &[
         note: "If `resources` is the sum of the containers' requests, it is updated too.",
         ..restarts("containers")
     },
-    next("imagePullPolicy"),
-    next("imagePullSecrets"),
-    next("maxRunTime"),
+    next_run("imagePullPolicy"),
+    next_run("imagePullSecrets"),
+    next_run("maxRunTime"),
     SpecChangeRule {
-        running: Effect::Moves,
+        running: Effect::Rescheduled,
         ended: Effect::NextRun,
         note: "For a running task, constraints that no agent satisfies are rejected.",
-        ..task("constraints")
+        ..task_field("constraints")
     },
     SpecChangeRule {
-        running: Effect::Stays,
+        running: Effect::Unaffected,
         ended: Effect::NextRun,
         note: "Agent affinity behaves like `constraints`. Affinity to other tasks is evaluated when \
              the task is placed.",
-        ..task("affinity")
+        ..task_field("affinity")
     },
-    next("topologySpreadConstraints"),
-    next("tolerations"),
-    next("priority"),
-    next("bid"),
-    next("expectedDuration"),
-    next("revocable"),
+    next_run("topologySpreadConstraints"),
+    next_run("tolerations"),
+    next_run("priority"),
+    next_run("bid"),
+    next_run("expectedDuration"),
+    next_run("revocable"),
     SpecChangeRule {
         ended: Effect::Reevaluated,
-        ..task("restartPolicy")
+        ..task_field("restartPolicy")
     },
     SpecChangeRule {
         ended: Effect::Reevaluated,
         note: "A shorter backoff also shortens one that is in progress.",
-        ..task("retry")
+        ..task_field("retry")
     },
     SpecChangeRule {
         ended: Effect::NextRun,
-        ..task("killPolicy")
+        ..task_field("killPolicy")
     },
     SpecChangeRule {
         ended: Effect::NextRun,
         note: "The time counts from when the agent became unreachable, even if that was before the \
              change.",
-        ..task("unreachable")
+        ..task_field("unreachable")
     },
     SpecChangeRule {
         ended: Effect::RunsAgain,
         note: "`true` ends the task, whatever its restart policy. `false` lets a task that was killed \
                run again.",
-        ..task("killed")
+        ..task_field("killed")
     },
     SpecChangeRule {
         note: "Create another task.",
-        ..refused("Task", "framework")
+        ..immutable("Task", "framework")
     },
     SpecChangeRule {
         note: "A TaskGroup sets it when it creates the task.",
-        ..refused("Task", "group")
+        ..immutable("Task", "group")
     },
-    bound("agent"),
-    bound("reservation"),
-    bound("pool"),
+    set_by_binding("agent"),
+    set_by_binding("reservation"),
+    set_by_binding("pool"),
     SpecChangeRule {
         note: "Create another task.",
-        ..refused("Task", "executor")
+        ..immutable("Task", "executor")
     },
     SpecChangeRule {
         note: "Only the Mesos API sets it, when it creates the task.",
-        ..refused("Task", "mesos")
+        ..immutable("Task", "mesos")
     },
     SpecChangeRule {
         kind: "TaskGroup",
@@ -200,18 +200,18 @@ pub const CHANGES: &[SpecChangeRule] = &[
         ended: Effect::RunsAgain,
         note: "Each member is updated like a standalone task. New members are created, and removed \
              ones are deleted.",
-        ..task("tasks")
+        ..task_field("tasks")
     },
     SpecChangeRule {
         kind: "TaskGroup",
-        running: Effect::Refused,
-        ended: Effect::Refused,
+        running: Effect::Rejected,
+        ended: Effect::Rejected,
         note: "Once members have run: create another group.",
-        ..task("placement")
+        ..task_field("placement")
     },
     SpecChangeRule {
         note: "Create another group.",
-        ..refused("TaskGroup", "framework")
+        ..immutable("TaskGroup", "framework")
     },
     future_only("ResourcePool", "weight", ""),
     future_only("ResourcePool", "priority", ""),
@@ -240,24 +240,24 @@ pub const CHANGES: &[SpecChangeRule] = &[
     future_only("ResourcePool", "quota.force", ""),
     SpecChangeRule {
         note: "Create another framework.",
-        ..refused("Framework", "pool")
+        ..immutable("Framework", "pool")
     },
-    future_only("Framework", "scheduler", WITHDRAWN),
+    future_only("Framework", "scheduler", OFFERS_WITHDRAWN_NOTE),
     future_only("Framework", "policy", "The queue is reordered."),
-    future_only("Framework", "offerTimeout", WITHDRAWN),
-    future_only("Framework", "demand", WITHDRAWN),
-    future_only("Framework", "pools", WITHDRAWN),
-    future_only("Framework", "mesos", WITHDRAWN),
+    future_only("Framework", "offerTimeout", OFFERS_WITHDRAWN_NOTE),
+    future_only("Framework", "demand", OFFERS_WITHDRAWN_NOTE),
+    future_only("Framework", "pools", OFFERS_WITHDRAWN_NOTE),
+    future_only("Framework", "mesos", OFFERS_WITHDRAWN_NOTE),
     SpecChangeRule {
         waiting: Effect::Applies,
         running: Effect::Applies,
         ended: Effect::Applies,
         note: "The time counts from when the scheduler disconnected. It applies only to Mesos frameworks.",
-        ..refused("Framework", "failoverTimeout")
+        ..immutable("Framework", "failoverTimeout")
     },
     SpecChangeRule {
         note: "Create another reservation.",
-        ..refused("Reservation", "pool")
+        ..immutable("Reservation", "pool")
     },
     future_only(
         "Reservation",
@@ -312,11 +312,11 @@ pub const CHANGES: &[SpecChangeRule] = &[
     ),
     SpecChangeRule {
         note: "Only the allocator creates offers. Accept or decline them.",
-        ..refused("Offer", "")
+        ..immutable("Offer", "")
     },
     SpecChangeRule {
         note: "Delete the revocation, and create another.",
-        ..refused("Revocation", "")
+        ..immutable("Revocation", "")
     },
 ];
 
@@ -329,10 +329,11 @@ pub fn restarting_fields() -> impl Iterator<Item = &'static str> {
 }
 
 /// The note for fields that affect offers.
-const WITHDRAWN: &str = "Outstanding offers are withdrawn and made again with the new settings.";
+const OFFERS_WITHDRAWN_NOTE: &str =
+    "Outstanding offers are withdrawn and made again with the new settings.";
 
 /// A task field that applies immediately in every state.
-const fn task(field: &'static str) -> SpecChangeRule {
+const fn task_field(field: &'static str) -> SpecChangeRule {
     SpecChangeRule {
         kind: "Task",
         field,
@@ -348,34 +349,34 @@ const fn restarts(field: &'static str) -> SpecChangeRule {
     SpecChangeRule {
         running: Effect::Replaced,
         ended: Effect::RunsAgain,
-        ..task(field)
+        ..task_field(field)
     }
 }
 
 /// A task field that is read when a run starts.
-const fn next(field: &'static str) -> SpecChangeRule {
+const fn next_run(field: &'static str) -> SpecChangeRule {
     SpecChangeRule {
         running: Effect::NextRun,
         ended: Effect::NextRun,
-        ..task(field)
+        ..task_field(field)
     }
 }
 
 /// A task field that only binding sets.
-const fn bound(field: &'static str) -> SpecChangeRule {
+const fn set_by_binding(field: &'static str) -> SpecChangeRule {
     SpecChangeRule {
         note: "Set when the task is bound, by the scheduler or by accepting an offer.",
-        ..refused("Task", field)
+        ..immutable("Task", field)
     }
 }
 
-const fn refused(kind: &'static str, field: &'static str) -> SpecChangeRule {
+const fn immutable(kind: &'static str, field: &'static str) -> SpecChangeRule {
     SpecChangeRule {
         kind,
-        waiting: Effect::Refused,
-        running: Effect::Refused,
-        ended: Effect::Refused,
-        ..task(field)
+        waiting: Effect::Rejected,
+        running: Effect::Rejected,
+        ended: Effect::Rejected,
+        ..task_field(field)
     }
 }
 
@@ -387,10 +388,10 @@ const fn future_only(
 ) -> SpecChangeRule {
     SpecChangeRule {
         kind,
-        running: Effect::Stays,
-        ended: Effect::Stays,
+        running: Effect::Unaffected,
+        ended: Effect::Unaffected,
         note,
-        ..task(field)
+        ..task_field(field)
     }
 }
 

@@ -25,7 +25,7 @@ pub const SPEC_CHANGED: &str = "SpecChanged";
 
 /// Returns true if the task succeeded.
 #[must_use]
-pub fn is_done(state: TaskState) -> bool {
+pub fn is_success(state: TaskState) -> bool {
     state == TaskState::Finished
 }
 
@@ -33,7 +33,7 @@ pub fn is_done(state: TaskState) -> bool {
 ///
 /// `at` is when the run ended.
 #[must_use]
-pub fn outcome(
+pub fn terminal_conditions(
     state: TaskState,
     reason: Option<&str>,
     message: Option<&str>,
@@ -49,8 +49,8 @@ pub fn outcome(
     if !state.is_terminal() {
         return Vec::new();
     }
-    let mut conditions = vec![condition("Complete", is_done(state))];
-    if !is_done(state) && state != TaskState::Killed {
+    let mut conditions = vec![condition("Complete", is_success(state))];
+    if !is_success(state) && state != TaskState::Killed {
         conditions.push(condition("Failed", true));
     }
     conditions
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn only_a_finished_task_is_complete() {
         for state in TaskState::ALL {
-            let reported = outcome(state, None, None, None);
+            let reported = terminal_conditions(state, None, None, None);
             let reported: Vec<_> = reported.iter().map(|c| (&*c.kind, &*c.status)).collect();
             let expected: &[_] = match state.as_str() {
                 "Finished" => &[("Complete", "True")],

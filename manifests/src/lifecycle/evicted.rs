@@ -19,13 +19,13 @@ pub fn is_evicted(status: &TaskStatus) -> bool {
 
 /// Returns true if the run ended because of an eviction, and not on its own or on a user's request.
 pub(super) fn ended_by_eviction(status: &TaskStatus) -> bool {
-    let by_person = status.reason.as_deref() == Some(KILL_REQUESTED);
-    status.state == TaskState::Killed && is_evicted(status) && !by_person
+    let by_user = status.reason.as_deref() == Some(KILL_REQUESTED);
+    status.state == TaskState::Killed && is_evicted(status) && !by_user
 }
 
 /// Returns true if an evicted task runs again. A run that never started is safe to start elsewhere
 /// regardless of the restart policy.
-pub(super) fn resumes(spec: &TaskSpec, status: &TaskStatus) -> bool {
+pub(super) fn restarts_after_eviction(spec: &TaskSpec, status: &TaskStatus) -> bool {
     status.started_at.is_none() || spec.restart_policy != RestartPolicy::Never
 }
 
@@ -34,7 +34,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::lifecycle::{bound, counts_from, is_outdated, should_retry};
+    use crate::lifecycle::{is_outdated, process_at_bind, retry_count_start, should_retry};
 
     fn read(spec: &Value, status: &Value) -> (TaskSpec, TaskStatus) {
         let mut all = json!({ "framework": "f", "command": ["true"] });
@@ -42,7 +42,7 @@ mod tests {
         all.as_object_mut().unwrap().extend(fields);
         let mut status: TaskStatus = serde_json::from_value(status.clone()).unwrap();
         let spec: TaskSpec = serde_json::from_value(all).unwrap();
-        let mut process = bound(&spec, &status);
+        let mut process = process_at_bind(&spec, &status);
         process.digest = EVICTED.to_owned();
         process.since = 1;
         status.process = Some(process);
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_sees_that_the_run_is_to_stop_until_it_has() {
+    fn evicted_run_is_outdated_until_it_ends() {
         for (state, outdated) in [
             ("Staging", true),
             ("Running", true),
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_evicted_runs_again_unless_it_may_run_only_once_or_a_person_killed_it() {
+    fn evicted_task_restarts_unless_run_once_or_killed() {
         let begun = "2026-01-01T00:00:00.000000Z";
         let table = [
             ("Never", "SpecChanged", None, false, true),
@@ -86,17 +86,17 @@ mod tests {
     }
 
     #[test]
-    fn the_run_is_left_out_of_the_count_and_those_before_are_not() {
+    fn only_the_evicted_run_is_excluded_from_the_attempt_count() {
         let (spec, mut status) = read(&json!({}), &json!({ "state": "Killed", "attempt": 3 }));
-        let since = counts_from(&status).unwrap();
+        let since = retry_count_start(&status).unwrap();
         assert_eq!(since, 2);
         status.process.as_mut().unwrap().since = since;
         status.attempt = 4;
-        assert_eq!(bound(&spec, &status).since, 2);
+        assert_eq!(process_at_bind(&spec, &status).since, 2);
     }
 
     #[test]
-    fn a_run_that_ended_by_itself_meanwhile_is_judged_as_ever() {
+    fn run_that_exits_during_eviction_follows_its_restart_policy() {
         let table = [
             ("Finished", "OnFailure", false),
             ("Finished", "Always", true),
@@ -113,7 +113,7 @@ mod tests {
                 again,
                 "{state} {policy}"
             );
-            assert_eq!(counts_from(&status), None);
+            assert_eq!(retry_count_start(&status), None);
         }
     }
 }

@@ -28,7 +28,7 @@ impl UnreachableTimeout {
     /// Reads the timeout from a spec. By default, only tasks that may restart after a failure are
     /// replaced, because a replacement can run at the same time as the original.
     #[must_use]
-    pub fn of(spec: &TaskSpec) -> Self {
+    pub fn from_spec(spec: &TaskSpec) -> Self {
         let policy = spec.unreachable.as_ref();
         if spec.killed || policy.is_some_and(|policy| policy.wait) {
             return Self::Indefinite;
@@ -36,12 +36,12 @@ impl UnreachableTimeout {
         if let Some(span) = policy.and_then(|policy| policy.replace_after) {
             return Self::Explicit(span);
         }
-        let most = spec.retry.as_ref().and_then(|retry| retry.max_attempts);
-        let runs_once = spec.restart_policy == RestartPolicy::Never || most == Some(1);
+        let max = spec.retry.as_ref().and_then(|retry| retry.max_attempts);
+        let runs_once = spec.restart_policy == RestartPolicy::Never || max == Some(1);
         // A Mesos framework is notified that the task is unreachable, and launches a replacement
         // itself.
-        let is_theirs = spec.mesos.is_some() || spec.executor.is_some();
-        if runs_once || is_theirs {
+        let is_mesos_task = spec.mesos.is_some() || spec.executor.is_some();
+        if runs_once || is_mesos_task {
             Self::Indefinite
         } else {
             Self::Standard
@@ -51,7 +51,7 @@ impl UnreachableTimeout {
     /// Returns how long to wait before replacing the run, or `None` to wait indefinitely.
     /// `external` is true if the task's framework has its own scheduler.
     #[must_use]
-    pub fn span(self, external: bool) -> Option<Span> {
+    pub fn duration(self, external: bool) -> Option<Span> {
         match self {
             Self::Indefinite => None,
             Self::Standard => (!external).then_some(DEFAULT_REPLACE_AFTER),
@@ -61,16 +61,17 @@ impl UnreachableTimeout {
 }
 
 /// Returns true if the run was replaced because its agent was unreachable.
-pub(super) fn was_given_up(status: &TaskStatus) -> bool {
+pub(super) fn was_lost_with_agent(status: &TaskStatus) -> bool {
     status.state == TaskState::Lost && status.reason.as_deref() == Some(AGENT_LOST)
 }
 
 /// Returns the attempt from which `retry` counts after a replaced or evicted run, or `None` after
 /// any other run. Such a run is not a task failure, so it is not counted.
 #[must_use]
-pub fn counts_from(status: &TaskStatus) -> Option<u32> {
+pub fn retry_count_start(status: &TaskStatus) -> Option<u32> {
     let process = status.process.as_ref()?;
-    (was_given_up(status) || ended_by_eviction(status)).then(|| process.since.saturating_add(1))
+    (was_lost_with_agent(status) || ended_by_eviction(status))
+        .then(|| process.since.saturating_add(1))
 }
 
 #[cfg(test)]
@@ -80,11 +81,11 @@ mod tests {
     use super::*;
 
     fn timeout_of(spec: &Value) -> UnreachableTimeout {
-        UnreachableTimeout::of(&serde_json::from_value(spec.clone()).unwrap())
+        UnreachableTimeout::from_spec(&serde_json::from_value(spec.clone()).unwrap())
     }
 
     #[test]
-    fn only_a_task_that_may_run_again_is_replaced_unasked() {
+    fn only_restartable_tasks_are_replaced_by_default() {
         let minute = UnreachableTimeout::Explicit(Span::from_secs(60));
         let table = [
             (json!({}), UnreachableTimeout::Indefinite),
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scheduler_of_its_own_decides_unless_the_task_says_a_time() {
+    fn external_framework_tasks_wait_unless_replace_after_is_set() {
         let second = Span::from_secs(1);
         let table = [
             (UnreachableTimeout::Indefinite, None, None),
@@ -145,7 +146,10 @@ mod tests {
             ),
         ];
         for (timeout, ours, theirs) in table {
-            assert_eq!((timeout.span(false), timeout.span(true)), (ours, theirs));
+            assert_eq!(
+                (timeout.duration(false), timeout.duration(true)),
+                (ours, theirs)
+            );
         }
     }
 }

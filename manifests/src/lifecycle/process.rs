@@ -10,7 +10,7 @@ use crate::resources::ResourceList;
 
 /// Returns `status.process` for a run that is being bound. `before` is the task's previous status.
 #[must_use]
-pub fn bound(spec: &TaskSpec, before: &TaskStatus) -> Process {
+pub fn process_at_bind(spec: &TaskSpec, before: &TaskStatus) -> Process {
     let digest = digest(spec);
     let since = match &before.process {
         Some(process) if process.digest == digest || process.digest == EVICTED => process.since,
@@ -27,11 +27,11 @@ pub fn bound(spec: &TaskSpec, before: &TaskStatus) -> Process {
 /// example because the agent may no longer run the task or a kill was undone. The charged resources
 /// stay the same.
 #[must_use]
-pub fn outdated(spec: &TaskSpec, status: &TaskStatus) -> Process {
+pub fn outdated_process(spec: &TaskSpec, status: &TaskStatus) -> Process {
     let process = status.process.clone();
     Process {
         digest: String::new(),
-        ..process.unwrap_or_else(|| bound(spec, status))
+        ..process.unwrap_or_else(|| process_at_bind(spec, status))
     }
 }
 
@@ -52,18 +52,18 @@ pub fn is_outdated(spec: &TaskSpec, status: &TaskStatus) -> bool {
 /// all.
 fn digest(spec: &TaskSpec) -> String {
     let mut hash = Fnv::default();
-    spec.command.iter().for_each(|word| hash.text(word));
-    hash.end();
+    spec.command.iter().for_each(|word| hash.write_str(word));
+    hash.end_list();
     for (name, value) in &spec.env {
-        hash.text(name);
-        hash.text(value);
+        hash.write_str(name);
+        hash.write_str(value);
     }
-    hash.end();
-    amounts(&spec.resources, &mut hash);
-    amounts(&spec.limits, &mut hash);
+    hash.end_list();
+    hash_resources(&spec.resources, &mut hash);
+    hash_resources(&spec.limits, &mut hash);
     if !spec.uris.is_empty() {
-        spec.uris.iter().for_each(|uri| file(uri, &mut hash));
-        hash.end();
+        spec.uris.iter().for_each(|uri| hash_uri(uri, &mut hash));
+        hash.end_list();
     }
     hash_container_fields(spec, &mut hash);
     format!("{:016x}", hash.0)
@@ -77,8 +77,8 @@ fn hash_container_fields(spec: &TaskSpec, hash: &mut Fnv) {
         // These values were parsed from JSON, so serializing them cannot fail.
         let value = value.unwrap_or_default();
         if !matches!(value.as_str(), "" | "null" | "[]" | "{}") {
-            hash.text(name);
-            hash.text(&value);
+            hash.write_str(name);
+            hash.write_str(&value);
         }
     };
     field("image", to_string(&spec.image));
@@ -102,18 +102,18 @@ fn hash_container_fields(spec: &TaskSpec, hash: &mut Fnv) {
 }
 
 /// Hashes the URI fields that affect the sandbox's content. `cache` does not.
-fn file(uri: &Uri, hash: &mut Fnv) {
-    hash.text(&uri.value);
-    hash.text(uri.output.as_deref().unwrap_or_default());
-    hash.text(match (uri.executable, uri.extract) {
+fn hash_uri(uri: &Uri, hash: &mut Fnv) {
+    hash.write_str(&uri.value);
+    hash.write_str(uri.output.as_deref().unwrap_or_default());
+    hash.write_str(match (uri.executable, uri.extract) {
         (true, _) => "executable",
         (false, Some(false)) => "as it is",
         (false, Some(true) | None) => "unpacked",
     });
-    hash.text(uri.digest.as_deref().unwrap_or_default());
+    hash.write_str(uri.digest.as_deref().unwrap_or_default());
 }
 
-fn amounts(list: &ResourceList, hash: &mut Fnv) {
+fn hash_resources(list: &ResourceList, hash: &mut Fnv) {
     let written: BTreeMap<String, String> = match list.exact() {
         Ok(exact) => {
             let scalars = exact.scalars();
@@ -131,10 +131,10 @@ fn amounts(list: &ResourceList, hash: &mut Fnv) {
             .collect(),
     };
     for (name, amount) in &written {
-        hash.text(name);
-        hash.text(amount);
+        hash.write_str(name);
+        hash.write_str(amount);
     }
-    hash.end();
+    hash.end_list();
 }
 
 /// 64-bit FNV-1a. It is stable across releases, and an accidental collision between two specs of
@@ -150,15 +150,17 @@ impl Default for Fnv {
 impl Fnv {
     /// Hashes a string followed by 0xff, which never occurs in UTF-8, so that different lists hash
     /// differently.
-    fn text(&mut self, text: &str) {
-        text.bytes().chain([0xff]).for_each(|byte| self.byte(byte));
+    fn write_str(&mut self, text: &str) {
+        text.bytes()
+            .chain([0xff])
+            .for_each(|byte| self.write_byte(byte));
     }
 
-    fn end(&mut self) {
-        self.byte(0xfe);
+    fn end_list(&mut self) {
+        self.write_byte(0xfe);
     }
 
-    fn byte(&mut self, byte: u8) {
+    fn write_byte(&mut self, byte: u8) {
         self.0 = (self.0 ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     }
 }
@@ -180,10 +182,10 @@ mod tests {
     }
 
     #[test]
-    fn another_process_is_needed_for_what_shapes_it_alone() {
+    fn only_process_defining_fields_require_a_restart() {
         let before = spec(&json!({}));
         let status = TaskStatus {
-            process: Some(bound(&before, &TaskStatus::default())),
+            process: Some(process_at_bind(&before, &TaskStatus::default())),
             ..TaskStatus::default()
         };
         for (change, outdated) in [
@@ -236,21 +238,21 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_is_to_make_way_is_charged_as_before() {
+    fn outdated_run_keeps_its_charged_resources() {
         let spec = spec(&json!({}));
         let mut status = TaskStatus::default();
         for _noted_before in [false, true] {
-            let process = outdated(&spec, &status);
+            let process = outdated_process(&spec, &status);
             assert_eq!(process.resources, spec.resources);
             status.process = Some(process);
             assert!(is_outdated(&spec, &status));
         }
-        status.process = Some(bound(&spec, &status));
+        status.process = Some(process_at_bind(&spec, &status));
         assert!(!is_outdated(&spec, &status));
     }
 
     #[test]
-    fn files_that_end_up_the_same_need_no_other_process() {
+    fn equivalent_uris_do_not_require_a_restart() {
         let with = |more: &Value| {
             let mut uri = json!({"value": "http://h/a.tgz"});
             let fields = more.as_object().unwrap().clone();
@@ -272,7 +274,7 @@ mod tests {
 
     /// If the digest changed between releases, an upgrade would restart every task.
     #[test]
-    fn the_digest_is_the_one_that_is_stored() {
+    fn digest_is_stable_across_releases() {
         assert_eq!(digest(&spec(&json!({}))), "b269b0ac9ee410e0");
     }
 
@@ -282,11 +284,11 @@ mod tests {
             attempt: 4,
             ..TaskStatus::default()
         };
-        status.process = Some(bound(&spec(&json!({})), &status));
+        status.process = Some(process_at_bind(&spec(&json!({})), &status));
         status.attempt = 6;
-        let again = bound(&spec(&json!({"priority": 1})), &status);
+        let again = process_at_bind(&spec(&json!({"priority": 1})), &status);
         assert_eq!(again.since, 4);
-        let other = bound(&spec(&json!({"command": ["true"]})), &status);
+        let other = process_at_bind(&spec(&json!({"command": ["true"]})), &status);
         assert_eq!(other.since, 6);
     }
 }

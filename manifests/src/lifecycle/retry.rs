@@ -2,8 +2,8 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
-use super::evicted::{ended_by_eviction, resumes};
-use super::lost::was_given_up;
+use super::evicted::{ended_by_eviction, restarts_after_eviction};
+use super::lost::was_lost_with_agent;
 use super::{AGENT_REBOOTED, AGENT_STOPPED, SPEC_CHANGED, TaskState, is_outdated};
 use crate::duration::Span;
 use crate::kinds::{RestartPolicy, TaskSpec, TaskStatus};
@@ -29,11 +29,11 @@ pub fn should_retry(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option
         return None;
     }
     if ended_by_eviction(status) {
-        return resumes(spec, status).then(|| ended_ms(status, now_ms));
+        return restarts_after_eviction(spec, status).then(|| ended_ms(status, now_ms));
     }
     // The task's `unreachable` setting or restart policy was already applied when the run was given
     // up.
-    if is_outdated(spec, status) || was_replaced(status) || was_given_up(status) {
+    if is_outdated(spec, status) || was_replaced(status) || was_lost_with_agent(status) {
         return Some(ended_ms(status, now_ms));
     }
     if was_interrupted(status) {
@@ -44,14 +44,14 @@ pub fn should_retry(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option
     if !wants_retry(spec.restart_policy, status.state) {
         return None;
     }
-    let earlier = status.attempt.saturating_sub(since(status));
+    let earlier = status.attempt.saturating_sub(first_attempt(status));
     let runs = u64::from(earlier) + 1;
-    let most = spec.retry.as_ref().and_then(|retry| retry.max_attempts);
-    if most.is_some_and(|most| runs >= u64::from(most)) {
+    let max = spec.retry.as_ref().and_then(|retry| retry.max_attempts);
+    if max.is_some_and(|max| runs >= u64::from(max)) {
         return None;
     }
-    let pause_ms = backoff_ms(spec, earlier);
-    Some(ended_ms(status, now_ms).saturating_add(pause_ms))
+    let delay_ms = backoff_ms(spec, earlier);
+    Some(ended_ms(status, now_ms).saturating_add(delay_ms))
 }
 
 /// Returns `notBefore` for a run that is due at `at_ms`, rounded up to whole seconds. Returns
@@ -69,7 +69,9 @@ pub fn not_before(at_ms: u64, now_ms: u64) -> Option<u64> {
 pub fn overlong_backoff(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option<u64> {
     let until_ms = status.not_before.as_ref()?.0.as_millisecond();
     let until_ms = u64::try_from(until_ms).ok()?;
-    let earlier = status.attempt.checked_sub(since(status).saturating_add(1));
+    let earlier = status
+        .attempt
+        .checked_sub(first_attempt(status).saturating_add(1));
     let due_ms = match earlier {
         Some(earlier) if !is_outdated(spec, status) => {
             now_ms.saturating_add(backoff_ms(spec, earlier))
@@ -81,7 +83,7 @@ pub fn overlong_backoff(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Op
 }
 
 /// Returns the first attempt with the current digest.
-fn since(status: &TaskStatus) -> u32 {
+fn first_attempt(status: &TaskStatus) -> u32 {
     status.process.as_ref().map_or(0, |process| process.since)
 }
 
@@ -149,7 +151,7 @@ mod tests {
 
     use super::*;
     use crate::kinds::{MesosTask, Retry};
-    use crate::lifecycle::{AGENT_LOST, bound, counts_from};
+    use crate::lifecycle::{AGENT_LOST, process_at_bind, retry_count_start};
 
     fn ended(state: TaskState, attempt: u32, at_ms: i64) -> TaskStatus {
         let finished_at = jiff::Timestamp::from_millisecond(at_ms).unwrap();
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_decides_which_ends_are_final() {
+    fn restart_policy_decides_which_states_are_final() {
         use RestartPolicy::{Always, Never, OnFailure};
         for state in TaskState::ALL {
             let runs_again: Vec<_> = [Never, OnFailure, Always]
@@ -255,21 +257,25 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_was_given_up_with_its_agent_is_no_failure() {
+    fn run_lost_with_its_agent_does_not_count_as_a_failure() {
         let mut spec = spec(RestartPolicy::OnFailure);
         spec.retry = Some(Retry {
             max_attempts: Some(2),
             ..Default::default()
         });
         let mut status = ended(TaskState::Lost, 0, 10_000);
-        status.process = Some(bound(&spec, &status));
-        assert_eq!(counts_from(&status), None, "lost by an agent that is there");
+        status.process = Some(process_at_bind(&spec, &status));
+        assert_eq!(
+            retry_count_start(&status),
+            None,
+            "lost by an agent that is there"
+        );
         // The next run starts immediately, however often this happens.
         for attempt in 0..5 {
             (status.state, status.attempt) = (TaskState::Lost, attempt);
             status.reason = Some(AGENT_LOST.to_owned());
             assert_eq!(should_retry(&spec, &status, 20_000), Some(10_000));
-            let since = counts_from(&status).unwrap();
+            let since = retry_count_start(&status).unwrap();
             assert_eq!(since, attempt + 1);
             status.process.as_mut().unwrap().since = since;
         }
@@ -282,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_ran_or_made_way_for_a_change_runs_again_whatever_its_policy() {
+    fn unstarted_or_replaced_runs_retry_regardless_of_policy() {
         let table = [
             (TaskState::Killed, "SpecChanged", true),
             (TaskState::Killed, "KillRequested", false),
@@ -312,13 +318,13 @@ mod tests {
             ..Default::default()
         });
         let mut status = ended(TaskState::Finished, 5, 10_000);
-        status.process = Some(bound(&spec, &status));
+        status.process = Some(process_at_bind(&spec, &status));
         assert_eq!(should_retry(&spec, &status, 20_000), None);
         spec.command = vec!["true".to_owned()];
         assert_eq!(should_retry(&spec, &status, 20_000), Some(10_000));
         // The new run, attempt 6, fails. It was the first of two allowed.
         status.attempt = 6;
-        status.process = Some(bound(&spec, &status));
+        status.process = Some(process_at_bind(&spec, &status));
         status.state = TaskState::Failed;
         assert_eq!(should_retry(&spec, &status, 20_000), Some(11_000));
         spec.killed = true;
@@ -326,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_runs_ahead_delays_nothing() {
+    fn fast_agent_clock_does_not_extend_the_backoff() {
         let status = ended(TaskState::Failed, 0, 9_999_999);
         assert_eq!(
             should_retry(&spec(RestartPolicy::Always), &status, 500),
@@ -335,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_behind_makes_no_backoff_void() {
+    fn slow_agent_clock_does_not_cancel_the_backoff() {
         let mut status = ended(TaskState::Failed, 0, 10);
         let bound_at = jiff::Timestamp::from_millisecond(8_000).unwrap();
         status.bound_at = Some(MicroTime(bound_at));
@@ -346,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backoff_is_written_in_whole_seconds_unless_none_is_due() {
+    fn not_before_is_rounded_up_and_omitted_when_due() {
         let table = [
             (1_000, 1_000, None),
             (900, 1_000, None),
@@ -366,7 +372,7 @@ mod tests {
             attempt: 3,
             ..TaskStatus::default()
         };
-        status.process = Some(bound(&spec, &TaskStatus::default()));
+        status.process = Some(process_at_bind(&spec, &TaskStatus::default()));
         let mut end = |spec: &TaskSpec, until_s: i64| {
             let until = jiff::Timestamp::from_second(until_s).unwrap();
             status.not_before = Some(Time(until));

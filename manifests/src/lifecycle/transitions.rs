@@ -66,11 +66,11 @@ pub struct IllegalTaskTransition {
 ///
 /// # Errors
 /// The event is not allowed in this state.
-pub fn next(state: TaskState, event: &TaskEvent) -> Result<TaskState, IllegalTaskTransition> {
+pub fn next_state(state: TaskState, event: &TaskEvent) -> Result<TaskState, IllegalTaskTransition> {
     let to = if state.is_terminal() {
-        reopened(event)
+        from_terminal(event)
     } else {
-        moved(state, event)
+        from_non_terminal(state, event)
     };
     to.ok_or(IllegalTaskTransition {
         state,
@@ -79,11 +79,11 @@ pub fn next(state: TaskState, event: &TaskEvent) -> Result<TaskState, IllegalTas
 }
 
 /// Finished, Failed, Killed, Error, Lost, Dropped, Gone, GoneByOperator → Pending, by Retry.
-fn reopened(event: &TaskEvent) -> Option<TaskState> {
+fn from_terminal(event: &TaskEvent) -> Option<TaskState> {
     (*event == TaskEvent::Retry).then_some(TaskState::Pending)
 }
 
-fn moved(state: TaskState, event: &TaskEvent) -> Option<TaskState> {
+fn from_non_terminal(state: TaskState, event: &TaskEvent) -> Option<TaskState> {
     use TaskEvent as E;
     use TaskState as S;
     // The agent's earlier reports may have been missed.
@@ -189,7 +189,7 @@ mod tests {
         for (name, event) in events() {
             writeln!(table, "{name}").unwrap();
             for state in TaskState::ALL {
-                if let Ok(to) = next(state, &event) {
+                if let Ok(to) = next_state(state, &event) {
                     writeln!(table, "  {state:<14} -> {to}").unwrap();
                 }
             }
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_the_one_written_down() {
+    fn transitions_match_the_checked_in_table() {
         let written: Vec<&str> = include_str!("table.txt")
             .lines()
             .filter(|line| !line.starts_with('#'))
@@ -209,14 +209,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_retry_leaves_the_end_of_a_run() {
+    fn only_retry_leaves_a_terminal_state() {
         for (name, event) in events() {
             for state in TaskState::ALL
                 .into_iter()
                 .filter(|state| state.is_terminal())
             {
                 let expected = (name == "Retry").then_some(TaskState::Pending);
-                assert_eq!(next(state, &event).ok(), expected, "{state} {name}");
+                assert_eq!(next_state(state, &event).ok(), expected, "{state} {name}");
             }
         }
     }

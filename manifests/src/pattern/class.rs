@@ -6,13 +6,13 @@ use regex::Regex;
 
 use super::{Error, between};
 
-const RANGE: &str = "invalid character class range";
-const ESCAPE: &str = "invalid escape sequence";
+const INVALID_RANGE: &str = "invalid character class range";
+const INVALID_ESCAPE: &str = "invalid escape sequence";
 const MISSING_BRACKET: &str = "missing closing ]";
 const TRAILING_BACKSLASH: &str = "trailing backslash at end of expression";
 
 /// Names of the POSIX classes, such as `[[:alpha:]]`.
-const NAMED: [&str; 14] = [
+const POSIX_CLASSES: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct",
     "space", "upper", "word", "xdigit",
 ];
@@ -30,7 +30,7 @@ const CATEGORIES: &str = "any ascii assigned \
     other control cntrl format privateuse unassigned";
 
 /// Consumes the next character.
-pub(super) fn next(rest: &mut &str) -> Option<char> {
+pub(super) fn next_char(rest: &mut &str) -> Option<char> {
     let mut chars = rest.chars();
     let c = chars.next();
     *rest = chars.as_str();
@@ -38,7 +38,7 @@ pub(super) fn next(rest: &mut &str) -> Option<char> {
 }
 
 /// Writes a character as a literal that is valid both inside and outside classes.
-pub(super) fn push(out: &mut String, c: char) {
+pub(super) fn push_literal(out: &mut String, c: char) {
     if c.is_ascii_alphanumeric() || c == '_' {
         out.push(c);
     } else {
@@ -48,9 +48,9 @@ pub(super) fn push(out: &mut String, c: char) {
 }
 
 /// Reads a class in brackets.
-pub(super) fn bracket(rest: &mut &str, out: &mut String) -> Result<(), Error> {
+pub(super) fn read_bracket_class(rest: &mut &str, out: &mut String) -> Result<(), Error> {
     let whole = *rest;
-    next(rest);
+    next_char(rest);
     out.push('[');
     if let Some(after) = rest.strip_prefix('^') {
         out.push('^');
@@ -60,25 +60,25 @@ pub(super) fn bracket(rest: &mut &str, out: &mut String) -> Result<(), Error> {
     let mut first = true;
     while first || !rest.starts_with(']') {
         first = false;
-        if !named(rest, out)? && !group(rest, out)? {
+        if !read_posix_class(rest, out)? && !read_class_escape(rest, out)? {
             range(rest, whole, out)?;
         }
     }
-    next(rest);
+    next_char(rest);
     out.push(']');
     Ok(())
 }
 
 /// Reads `[:alpha:]` or `[:^alpha:]` inside a class. Returns false if there is none.
-fn named(rest: &mut &str, out: &mut String) -> Result<bool, Error> {
+fn read_posix_class(rest: &mut &str, out: &mut String) -> Result<bool, Error> {
     let start = *rest;
     let found = start.strip_prefix("[:").and_then(|s| s.split_once(":]"));
     let Some((name, after)) = found else {
         return Ok(false);
     };
     let place = between(start, after);
-    if !NAMED.contains(&name.strip_prefix('^').unwrap_or(name)) {
-        return Err(Error::new(RANGE, place));
+    if !POSIX_CLASSES.contains(&name.strip_prefix('^').unwrap_or(name)) {
+        return Err(Error::new(INVALID_RANGE, place));
     }
     *out += place;
     *rest = after;
@@ -86,12 +86,12 @@ fn named(rest: &mut &str, out: &mut String) -> Result<bool, Error> {
 }
 
 /// Reads a class escape: `\d`, `\pL`, `\p{Greek}`. Returns false if there is none.
-pub(super) fn group(rest: &mut &str, out: &mut String) -> Result<bool, Error> {
+pub(super) fn read_class_escape(rest: &mut &str, out: &mut String) -> Result<bool, Error> {
     let start = *rest;
     let Some(mut after) = start.strip_prefix('\\') else {
         return Ok(false);
     };
-    let set = match next(&mut after) {
+    let set = match next_char(&mut after) {
         Some('d') => "[0-9]",
         Some('D') => "[^0-9]",
         Some('s') => r"[\t\n\x0C\r\x20]",
@@ -104,7 +104,8 @@ pub(super) fn group(rest: &mut &str, out: &mut String) -> Result<bool, Error> {
                 Some(name) => (letter == 'p', name),
                 None => (letter == 'P', name),
             };
-            let written = written(name).ok_or_else(|| Error::new(RANGE, between(start, after)))?;
+            let written = qualified_property(name)
+                .ok_or_else(|| Error::new(INVALID_RANGE, between(start, after)))?;
             *out += if negated { r"\P" } else { r"\p" };
             *out += &written;
             *rest = after;
@@ -122,18 +123,18 @@ fn property<'a>(start: &str, after: &'a str) -> Result<(&'a str, &'a str), Error
     if let Some(inner) = after.strip_prefix('{') {
         return inner
             .split_once('}')
-            .ok_or_else(|| Error::new(RANGE, start));
+            .ok_or_else(|| Error::new(INVALID_RANGE, start));
     }
     let mut rest = after;
-    match next(&mut rest) {
+    match next_char(&mut rest) {
         Some(_) => Ok((between(after, rest), rest)),
-        None => Err(Error::new(RANGE, start)),
+        None => Err(Error::new(INVALID_RANGE, start)),
     }
 }
 
 /// Returns `{gc=L}` or `{sc=Greek}`. Without the prefix, the crate would accept properties that Go
 /// rejects.
-fn written(name: &str) -> Option<String> {
+fn qualified_property(name: &str) -> Option<String> {
     let plain: String = name
         .chars()
         .filter(|c| !matches!(c, ' ' | '-' | '_'))
@@ -148,47 +149,47 @@ fn written(name: &str) -> Option<String> {
 }
 
 /// Finds an unknown Unicode property in an otherwise valid pattern.
-pub(super) fn unknown(pattern: &str) -> Option<Error> {
+pub(super) fn find_unknown_property(pattern: &str) -> Option<Error> {
     let mut places = pattern.match_indices('\\').map(|(at, _)| &pattern[at..]);
     places.find_map(|start| {
         let (mut rest, mut out) = (start, String::new());
-        let read = group(&mut rest, &mut out);
+        let read = read_class_escape(&mut rest, &mut out);
         let wrong = read == Ok(true) && Regex::new(&out).is_err();
-        wrong.then(|| Error::new(RANGE, between(start, rest)))
+        wrong.then(|| Error::new(INVALID_RANGE, between(start, rest)))
     })
 }
 
 /// Reads a character, or a range such as `a-z`.
 fn range(rest: &mut &str, whole: &str, out: &mut String) -> Result<(), Error> {
     let start = *rest;
-    let low = one(rest, whole)?;
-    push(out, low);
+    let low = read_class_char(rest, whole)?;
+    push_literal(out, low);
     // A trailing dash is a literal.
     let dash = rest.strip_prefix('-');
     if let Some(after) = dash.filter(|after| !after.is_empty() && !after.starts_with(']')) {
         *rest = after;
-        let high = one(rest, whole)?;
+        let high = read_class_char(rest, whole)?;
         if high < low {
-            return Err(Error::new(RANGE, between(start, rest)));
+            return Err(Error::new(INVALID_RANGE, between(start, rest)));
         }
         out.push('-');
-        push(out, high);
+        push_literal(out, high);
     }
     Ok(())
 }
 
-fn one(rest: &mut &str, whole: &str) -> Result<char, Error> {
+fn read_class_char(rest: &mut &str, whole: &str) -> Result<char, Error> {
     if rest.starts_with('\\') {
         return escape(rest);
     }
-    next(rest).ok_or_else(|| Error::new(MISSING_BRACKET, whole))
+    next_char(rest).ok_or_else(|| Error::new(MISSING_BRACKET, whole))
 }
 
 /// Reads a single-character escape.
 pub(super) fn escape(rest: &mut &str) -> Result<char, Error> {
     let start = *rest;
-    next(rest);
-    let Some(c) = next(rest) else {
+    next_char(rest);
+    let Some(c) = next_char(rest) else {
         return Err(Error::new(TRAILING_BACKSLASH, ""));
     };
     let found = match c {
@@ -204,7 +205,7 @@ pub(super) fn escape(rest: &mut &str) -> Result<char, Error> {
         '1'..='7' if rest.starts_with(|c: char| c.is_digit(8)) => octal(c, rest),
         other => (other.is_ascii() && !other.is_ascii_alphanumeric()).then_some(other),
     };
-    found.ok_or_else(|| Error::new(ESCAPE, between(start, rest)))
+    found.ok_or_else(|| Error::new(INVALID_ESCAPE, between(start, rest)))
 }
 
 /// Reads up to two more octal digits.
@@ -215,21 +216,21 @@ fn octal(first: char, rest: &mut &str) -> Option<char> {
             break;
         };
         value = value * 8 + digit;
-        next(rest);
+        next_char(rest);
     }
     char::from_u32(value)
 }
 
 /// `41` or `{1F600}`.
 fn hexadecimal(rest: &mut &str) -> Option<char> {
-    let first = next(rest)?;
+    let first = next_char(rest)?;
     if first != '{' {
-        let second = next(rest)?;
+        let second = next_char(rest)?;
         return char::from_u32(first.to_digit(16)? * 16 + second.to_digit(16)?);
     }
     let mut value = None;
     loop {
-        match next(rest)? {
+        match next_char(rest)? {
             '}' => return value.and_then(char::from_u32),
             digit => {
                 let larger = value.unwrap_or(0) * 16 + digit.to_digit(16)?;

@@ -122,7 +122,7 @@ fn greed_can_be_swapped() {
 }
 
 #[test]
-fn refusals_have_gos_words() {
+fn errors_use_go_wording() {
     let deep = format!("{}a{}", "(".repeat(2_000), ")".repeat(2_000));
     for (pattern, expected) in [
         ("(a", "missing closing ): `(a`"),

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use super::{CPUS, DISK, GPUS, MEM, Milli, PORTS, Ranges, Ratio, ResourceList, in_bytes};
+use super::{CPUS, DISK, GPUS, MEM, Milli, PORTS, Ranges, Ratio, ResourceList, is_byte_resource};
 
 /// The name of a scalar resource. Well-known names are not allocated.
 type ScalarName = Cow<'static, str>;
@@ -19,10 +19,13 @@ pub struct Resources {
 }
 
 /// Converts a name, without allocating for well-known ones.
-fn scalar(name: impl AsRef<str> + Into<String>) -> ScalarName {
-    let usual = [CPUS, MEM, DISK, GPUS];
-    match usual.into_iter().find(|usual| *usual == name.as_ref()) {
-        Some(usual) => Cow::Borrowed(usual),
+fn scalar_name(name: impl AsRef<str> + Into<String>) -> ScalarName {
+    let well_known = [CPUS, MEM, DISK, GPUS];
+    match well_known
+        .into_iter()
+        .find(|well_known| *well_known == name.as_ref())
+    {
+        Some(well_known) => Cow::Borrowed(well_known),
         None => Cow::Owned(name.into()),
     }
 }
@@ -89,7 +92,7 @@ impl Resources {
 
     /// Sets a scalar.
     pub fn set(&mut self, name: impl AsRef<str> + Into<String>, amount: Milli) {
-        self.put(scalar(name), amount);
+        self.put(scalar_name(name), amount);
     }
 
     /// Returns the index of a scalar, or its insertion index.
@@ -116,7 +119,7 @@ impl Resources {
     }
 
     /// Maps each scalar's amount, dropping those that become zero.
-    fn each(&self, amount: impl Fn(&str, Milli) -> Milli) -> Vec<(ScalarName, Milli)> {
+    fn map_scalars(&self, amount: impl Fn(&str, Milli) -> Milli) -> Vec<(ScalarName, Milli)> {
         let all = self.scalars.iter();
         let all = all.map(|(name, before)| (name.clone(), amount(name, *before)));
         all.filter(|(_, amount)| !amount.is_zero()).collect()
@@ -175,9 +178,9 @@ impl Resources {
     /// # Errors
     /// `other` has more of some resource.
     pub fn checked_sub(&self, other: &Self) -> Result<Self, ResourceArithmeticError> {
-        other
-            .fits_in(self)
-            .map_err(|mut shorts| ResourceArithmeticError::Insufficient(shorts.swap_remove(0)))?;
+        other.fits_in(self).map_err(|mut shortfalls| {
+            ResourceArithmeticError::Insufficient(shortfalls.swap_remove(0))
+        })?;
         Ok(self.saturating_sub(other))
     }
 
@@ -185,7 +188,7 @@ impl Resources {
     #[must_use]
     pub fn saturating_sub(&self, other: &Self) -> Self {
         Self {
-            scalars: self.each(|name, amount| amount.saturating_sub(other.get(name))),
+            scalars: self.map_scalars(|name, amount| amount.saturating_sub(other.get(name))),
             ports: self.ports.difference(&other.ports),
         }
     }
@@ -194,7 +197,7 @@ impl Resources {
     #[must_use]
     pub fn min(&self, other: &Self) -> Self {
         Self {
-            scalars: self.each(|name, amount| amount.min(other.get(name))),
+            scalars: self.map_scalars(|name, amount| amount.min(other.get(name))),
             ports: self.ports.intersection(&other.ports),
         }
     }
@@ -202,12 +205,12 @@ impl Resources {
     /// Returns the maximum of each scalar and the union of the ports.
     #[must_use]
     pub fn max(&self, other: &Self) -> Self {
-        let mut most = self.clone();
+        let mut max = self.clone();
         for (name, amount) in other.scalars() {
-            most.set(name, amount.max(self.get(name)));
+            max.set(name, amount.max(self.get(name)));
         }
-        most.ports = self.ports.union(&other.ports);
-        most
+        max.ports = self.ports.union(&other.ports);
+        max
     }
 
     /// Multiplies the scalars by `count`. Ports cannot be multiplied and are dropped.
@@ -245,7 +248,7 @@ impl Resources {
     /// # Errors
     /// Returns every insufficient resource, sorted by name with ports last.
     pub fn fits_in(&self, available: &Self) -> Result<(), Vec<ResourceShortfall>> {
-        let mut shorts: Vec<ResourceShortfall> = self
+        let mut shortfalls: Vec<ResourceShortfall> = self
             .scalars()
             .filter(|(name, need)| *need > available.get(name))
             .map(|(name, need)| ResourceShortfall {
@@ -262,16 +265,16 @@ impl Resources {
             } else {
                 have
             };
-            shorts.push(ResourceShortfall {
+            shortfalls.push(ResourceShortfall {
                 resource: PORTS.to_owned(),
                 need: self.ports.to_string(),
                 have,
             });
         }
-        if shorts.is_empty() {
+        if shortfalls.is_empty() {
             Ok(())
         } else {
-            Err(shorts)
+            Err(shortfalls)
         }
     }
 
@@ -281,7 +284,7 @@ impl Resources {
     pub fn dominant_share(&self, total: &Self) -> Option<(&str, Ratio)> {
         let mut dominant: Option<(&str, Ratio)> = None;
         for (name, amount) in self.scalars() {
-            let Some(share) = Ratio::new(amount.wide(), total.get(name).wide()) else {
+            let Some(share) = Ratio::new(amount.as_u128(), total.get(name).as_u128()) else {
                 continue;
             };
             if dominant.is_none_or(|(_, largest)| share > largest) {
@@ -308,7 +311,7 @@ impl Resources {
 /// Formats an amount: bytes with a binary suffix, anything else as a decimal.
 #[must_use]
 pub fn amount_text(name: &str, amount: Milli) -> String {
-    if in_bytes(name) {
+    if is_byte_resource(name) {
         amount.bytes_text()
     } else {
         amount.to_string()

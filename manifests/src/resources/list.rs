@@ -9,7 +9,9 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{GPUS, Milli, PORTS, QuantityError, Ranges, Resources, bytes, canonical, in_bytes};
+use super::{
+    GPUS, Milli, PORTS, QuantityError, Ranges, Resources, bytes, canonical, is_byte_resource,
+};
 
 /// Resources as written: `{cpus: "0.5", mem: 64Mi, ports: 31000-31005}`.
 ///
@@ -64,7 +66,7 @@ impl ResourceList {
     pub fn exact(&self) -> Result<Resources, Vec<ResourceEntryError>> {
         let (mut resources, mut problems) = (Resources::default(), Vec::new());
         for (key, amount) in &self.0 {
-            if let Err(message) = self.enter(key, amount, &mut resources) {
+            if let Err(message) = self.parse_entry(key, amount, &mut resources) {
                 problems.push(ResourceEntryError {
                     key: key.clone(),
                     message,
@@ -78,8 +80,8 @@ impl ResourceList {
         }
     }
 
-    fn enter(&self, key: &str, amount: &Amount, into: &mut Resources) -> Result<(), String> {
-        name_is_valid(key)?;
+    fn parse_entry(&self, key: &str, amount: &Amount, into: &mut Resources) -> Result<(), String> {
+        validate_name(key)?;
         let name = canonical(key);
         if name != key && self.0.contains_key(name) {
             return Err(format!("is an alias of {name:?}; set only one of them"));
@@ -95,7 +97,7 @@ impl ResourceList {
 
 /// Accepts the resource names that Kubernetes allows, including custom ones such as
 /// `example.com/fpga`.
-fn name_is_valid(name: &str) -> Result<(), String> {
+fn validate_name(name: &str) -> Result<(), String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/');
     let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
     if name.len() <= 253
@@ -123,7 +125,7 @@ impl Amount {
         }
         let whole = match name {
             GPUS => Err(QuantityError::NotWhole(text.into_owned())),
-            _ if in_bytes(name) => bytes::whole(&text, milli),
+            _ if is_byte_resource(name) => bytes::round_up_bytes(&text, milli),
             _ => Ok(milli),
         };
         whole.map_err(|error| error.to_string())

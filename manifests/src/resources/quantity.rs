@@ -21,7 +21,7 @@ pub enum QuantityError {
     Malformed(String),
     /// More than three decimals of the base unit.
     #[error("{0:?} is finer than 0.001, the smallest supported amount")]
-    TooFine(String),
+    TooPrecise(String),
     /// The quantity overflows.
     #[error("{0:?} is too large; the maximum is {max}", max = Milli::MAX)]
     TooLarge(String),
@@ -29,15 +29,15 @@ pub enum QuantityError {
     #[error("{0:?} is not a whole number")]
     NotWhole(String),
     /// A byte amount with the suffix `m`, which users mistake for megabytes.
-    #[error("{0:?} is thousandths of a byte; for megabytes write {mega:?}", mega = mega(.0))]
+    #[error("{0:?} is thousandths of a byte; for megabytes write {mega:?}", mega = with_mi_suffix(.0))]
     Thousandths(String),
     /// A fractional byte amount without a unit.
     #[error("{0:?} is a fraction of a byte; write for example \"{0}Gi\"")]
-    PartOfByte(String),
+    FractionalBytes(String),
 }
 
 /// Replaces a quantity's suffix with `Mi`, which is what most users mean by `m`.
-pub(super) fn mega(text: &str) -> String {
+pub(super) fn with_mi_suffix(text: &str) -> String {
     format!(
         "{}Mi",
         text.trim_end_matches(|c: char| c.is_ascii_alphabetic())
@@ -45,14 +45,14 @@ pub(super) fn mega(text: &str) -> String {
 }
 
 fn advice(text: &str) -> String {
-    match meant(text) {
+    match suggest_quantity(text) {
         Some(meant) => format!("did you mean {meant:?}?"),
         None => r#"write for example "2", "0.5", "500m" or "64Mi""#.to_owned(),
     }
 }
 
 /// Suggests a correction for quantities such as `1 GB`, `64mib` or `1K`.
-fn meant(text: &str) -> Option<String> {
+fn suggest_quantity(text: &str) -> Option<String> {
     let text = text.trim();
     let end = text.find(|c: char| !(c.is_ascii_digit() || c == '.'));
     let (number, unit) = text.split_at(end.unwrap_or(text.len()));
@@ -90,7 +90,7 @@ impl Milli {
 
     /// Creates an amount from whole units. Returns `None` if it is negative or overflows.
     #[must_use]
-    pub const fn whole(units: i64) -> Option<Self> {
+    pub const fn from_units(units: i64) -> Option<Self> {
         match units.checked_mul(1_000) {
             Some(thousandths) => Self::new(thousandths),
             None => None,
@@ -105,7 +105,7 @@ impl Milli {
 
     /// Returns the number of thousandths as `u128`, for ratio arithmetic.
     #[must_use]
-    pub const fn wide(self) -> u128 {
+    pub const fn as_u128(self) -> u128 {
         self.0.unsigned_abs() as u128
     }
 
@@ -206,11 +206,11 @@ impl FromStr for Milli {
         let scale = QuantitySuffix::parse(suffix).ok_or_else(malformed)?;
         let value = match scale {
             QuantitySuffix::Decimal(exponent) => number.thousandths(exponent),
-            QuantitySuffix::Binary(power) => number.whole(1 << power),
+            QuantitySuffix::Binary(power) => number.scale_rounding_up(1 << power),
         };
         value.map_err(|inexact| match inexact {
-            Inexact::TooFine => QuantityError::TooFine(text.to_owned()),
-            Inexact::TooLarge => QuantityError::TooLarge(text.to_owned()),
+            DecimalRangeError::TooPrecise => QuantityError::TooPrecise(text.to_owned()),
+            DecimalRangeError::TooLarge => QuantityError::TooLarge(text.to_owned()),
         })
     }
 }
@@ -221,8 +221,8 @@ struct Decimal {
     decimals: i64,
 }
 
-enum Inexact {
-    TooFine,
+enum DecimalRangeError {
+    TooPrecise,
     TooLarge,
 }
 
@@ -242,7 +242,7 @@ impl Decimal {
         })
     }
 
-    fn number(&self) -> Result<u128, Inexact> {
+    fn number(&self) -> Result<u128, DecimalRangeError> {
         if self.digits.is_empty() {
             return Ok(0);
         }
@@ -250,41 +250,41 @@ impl Decimal {
         self.digits
             .parse()
             .map_err(|_too_many| match self.decimals {
-                ..=3 => Inexact::TooLarge,
-                4.. => Inexact::TooFine,
+                ..=3 => DecimalRangeError::TooLarge,
+                4.. => DecimalRangeError::TooPrecise,
             })
     }
 
     /// Digits × 10^(exponent - decimals), in thousandths.
-    fn thousandths(&self, exponent: i64) -> Result<Milli, Inexact> {
+    fn thousandths(&self, exponent: i64) -> Result<Milli, DecimalRangeError> {
         let digits = self.number()?;
         if digits == 0 {
             return Ok(Milli::ZERO);
         }
         let power = exponent + 3 - self.decimals;
-        let thousandths = match (power >= 0, ten_to(power.unsigned_abs())) {
-            (true, Some(ten)) => digits.checked_mul(ten).ok_or(Inexact::TooLarge)?,
-            (true, None) => return Err(Inexact::TooLarge),
+        let thousandths = match (power >= 0, pow10(power.unsigned_abs())) {
+            (true, Some(ten)) => digits.checked_mul(ten).ok_or(DecimalRangeError::TooLarge)?,
+            (true, None) => return Err(DecimalRangeError::TooLarge),
             (false, Some(ten)) if digits.is_multiple_of(ten) => digits / ten,
-            (false, _) => return Err(Inexact::TooFine),
+            (false, _) => return Err(DecimalRangeError::TooPrecise),
         };
         i64::try_from(thousandths)
             .map(Milli)
-            .map_err(|_large| Inexact::TooLarge)
+            .map_err(|_large| DecimalRangeError::TooLarge)
     }
 
     /// Digits × factor / 10^decimals, rounded up to whole units.
-    fn whole(&self, factor: u128) -> Result<Milli, Inexact> {
+    fn scale_rounding_up(&self, factor: u128) -> Result<Milli, DecimalRangeError> {
         let product = self.number()?.checked_mul(factor);
-        let ten = ten_to(self.decimals.unsigned_abs()).ok_or(Inexact::TooFine)?;
+        let ten = pow10(self.decimals.unsigned_abs()).ok_or(DecimalRangeError::TooPrecise)?;
         let units = product.map(|product| product.div_ceil(ten));
         units
-            .and_then(|units| Milli::whole(i64::try_from(units).ok()?))
-            .ok_or(Inexact::TooLarge)
+            .and_then(|units| Milli::from_units(i64::try_from(units).ok()?))
+            .ok_or(DecimalRangeError::TooLarge)
     }
 }
 
-fn ten_to(power: u64) -> Option<u128> {
+fn pow10(power: u64) -> Option<u128> {
     10_u128.checked_pow(u32::try_from(power).ok()?)
 }
 

@@ -9,10 +9,10 @@ pub struct Ranges(Vec<(u16, u16)>);
 
 /// The error for an invalid port list.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a list of ports: {why}; write for example \"31000-31005,32000\"")]
+#[error("{text:?} is not a list of ports: {reason}; write for example \"31000-31005,32000\"")]
 pub struct RangeError {
     text: String,
-    why: &'static str,
+    reason: &'static str,
 }
 
 impl Ranges {
@@ -102,7 +102,7 @@ impl Ranges {
         for (first, last) in &other.0 {
             left = left
                 .into_iter()
-                .flat_map(|range| cut(range, (*first, *last)))
+                .flat_map(|range| subtract_range(range, (*first, *last)))
                 .collect();
         }
         Self(left)
@@ -117,7 +117,7 @@ impl Ranges {
 }
 
 /// Returns the parts of `range` below and above `hole`.
-fn cut(range: (u16, u16), hole: (u16, u16)) -> impl Iterator<Item = (u16, u16)> {
+fn subtract_range(range: (u16, u16), hole: (u16, u16)) -> impl Iterator<Item = (u16, u16)> {
     let below = hole.0.checked_sub(1).map(|end| (range.0, range.1.min(end)));
     let above = hole
         .1
@@ -134,9 +134,9 @@ impl FromStr for Ranges {
 
     /// Parses `31000-31005,32000`, with optional brackets.
     fn from_str(text: &str) -> Result<Self, RangeError> {
-        let wrong = |why| RangeError {
+        let wrong = |reason| RangeError {
             text: text.to_owned(),
-            why,
+            reason,
         };
         let trimmed = text.trim();
         let inner = match (trimmed.strip_prefix('['), trimmed.strip_suffix(']')) {
@@ -149,23 +149,23 @@ impl FromStr for Ranges {
         }
         inner
             .split(',')
-            .map(range)
+            .map(parse_range)
             .collect::<Result<Vec<_>, _>>()
             .map(Self::new)
             .map_err(wrong)
     }
 }
 
-fn range(text: &str) -> Result<(u16, u16), &'static str> {
+fn parse_range(text: &str) -> Result<(u16, u16), &'static str> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (port(first)?, port(last)?);
+    let (first, last) = (parse_port(first)?, parse_port(last)?);
     if first > last {
         return Err("a range must go from the lower port to the higher");
     }
     Ok((first, last))
 }
 
-fn port(text: &str) -> Result<u16, &'static str> {
+fn parse_port(text: &str) -> Result<u16, &'static str> {
     let text = text.trim();
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
         return Err("a port must be a number");

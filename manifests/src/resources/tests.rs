@@ -50,7 +50,7 @@ fn quantities_are_exact_thousandths() {
 }
 
 #[test]
-fn everything_else_is_refused_with_its_reason() {
+fn invalid_quantities_report_the_reason() {
     use QuantityError as E;
     let malformed: fn(String) -> E = E::Malformed;
     type Error = fn(String) -> E;
@@ -58,12 +58,12 @@ fn everything_else_is_refused_with_its_reason() {
         ("-1", E::Negative),
         ("-0.001", E::Negative),
         ("-.5Gi", E::Negative),
-        ("0.0001", E::TooFine),
-        ("1n", E::TooFine),
-        ("1e-4", E::TooFine),
+        ("0.0001", E::TooPrecise),
+        ("1n", E::TooPrecise),
+        ("1e-4", E::TooPrecise),
         (
             "0.00000000000000000000000000000000000000000000000000001",
-            E::TooFine,
+            E::TooPrecise,
         ),
         ("9223372036854775.808", E::TooLarge),
         ("9Pi", E::TooLarge),
@@ -92,7 +92,7 @@ fn everything_else_is_refused_with_its_reason() {
 }
 
 #[test]
-fn amounts_print_as_they_are_best_read() {
+fn amounts_print_in_canonical_form() {
     let list = |text: &str| {
         let list: ResourceList = text.parse().unwrap();
         serde_json::to_value(list.exact().unwrap().to_list()).unwrap()
@@ -185,7 +185,7 @@ fn bytes_are_whole_and_m_is_not_mega() {
 }
 
 #[test]
-fn the_text_that_was_typed_is_kept() {
+fn original_text_is_preserved() {
     let typed = json!({"cpus": 0.5, "mem": "65536Ki", "gpus": 1, "ports": "[31000-31005, 32000]"});
     let list: ResourceList = serde_json::from_value(typed.clone()).unwrap();
     assert_eq!(serde_json::to_value(&list).unwrap(), typed);
@@ -223,12 +223,12 @@ fn ports_are_sets() {
 }
 
 #[test]
-fn what_is_short_is_said() {
+fn shortfalls_are_reported() {
     let of = |text: &str| text.parse::<ResourceList>().unwrap().exact().unwrap();
-    let shorts = of("cpus=4;mem=1Gi;gpus=1;ports=1-3")
+    let shortfalls = of("cpus=4;mem=1Gi;gpus=1;ports=1-3")
         .fits_in(&of("cpus=1.5;mem=2Gi;ports=2"))
         .unwrap_err();
-    let reported: Vec<_> = shorts.iter().map(ToString::to_string).collect();
+    let reported: Vec<_> = shortfalls.iter().map(ToString::to_string).collect();
     assert_eq!(
         reported,
         [
@@ -304,7 +304,7 @@ fn resources(amounts: &BTreeMap<String, i64>, ports: &Ranges) -> Resources {
 
 proptest! {
     #[test]
-    fn sums_are_those_of_wide_integers(a in amounts(), b in amounts(), p in ports(), q in ports()) {
+    fn sums_match_a_wide_integer_model(a in amounts(), b in amounts(), p in ports(), q in ports()) {
         let (left, right) = (resources(&a, &p), resources(&b, &q));
         let wide = |name: &str| {
             let of = |map: &BTreeMap<String, i64>| i128::from(map.get(name).copied().unwrap_or(0));
@@ -336,7 +336,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_printed_is_read_back(a in amounts(), p in ports()) {
+    fn printed_resources_round_trip(a in amounts(), p in ports()) {
         let whole = a.into_iter().map(|(name, n)| if name == "mem" { (name, n / 1_000 * 1_000) } else { (name, n) });
         let resources = resources(&whole.collect(), &p);
         prop_assert_eq!(resources.to_list().exact(), Ok(resources.clone()));

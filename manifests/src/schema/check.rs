@@ -2,13 +2,13 @@
 
 use serde_json::{Map, Value};
 
-use super::{FieldError, child, format, is_true};
+use super::{FieldError, child_path, format, is_true};
 
 /// Returns all violations of the schema, in schema order.
 #[must_use]
 pub fn validate(schema: &Value, object: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    node(schema, object, "", &mut errors);
+    validate_node(schema, object, "", &mut errors);
     errors
 }
 
@@ -16,25 +16,25 @@ pub fn validate(schema: &Value, object: &Value) -> Vec<FieldError> {
 #[must_use]
 pub fn validate_at(schema: &Value, value: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    node(schema, value, path, &mut errors);
+    validate_node(schema, value, path, &mut errors);
     errors
 }
 
-type Errors = Vec<FieldError>;
+type FieldErrorList = Vec<FieldError>;
 
-fn node(schema: &Value, value: &Value, path: &str, errors: &mut Errors) {
+fn validate_node(schema: &Value, value: &Value, path: &str, errors: &mut FieldErrorList) {
     if value.is_null() && is_true(schema, "nullable") {
         return;
     }
-    if let Err(error) = typed(schema, value, path) {
+    if let Err(error) = validate_type(schema, value, path) {
         errors.push(error);
         return;
     }
     match value {
-        Value::String(text) => string(schema, value, text, path, errors),
-        Value::Number(_) => number(schema, value, path, errors),
-        Value::Array(items) => array(schema, value, items, path, errors),
-        Value::Object(fields) => object(schema, value, fields, path, errors),
+        Value::String(text) => validate_string(schema, value, text, path, errors),
+        Value::Number(_) => validate_number(schema, value, path, errors),
+        Value::Array(items) => validate_array(schema, value, items, path, errors),
+        Value::Object(fields) => validate_object(schema, value, fields, path, errors),
         Value::Null | Value::Bool(_) => {}
     }
     if let Some(Value::Array(supported)) = schema.get("enum")
@@ -42,13 +42,13 @@ fn node(schema: &Value, value: &Value, path: &str, errors: &mut Errors) {
     {
         errors.push(FieldError::unsupported(path, value, supported));
     }
-    combined(schema, value, path, errors);
+    validate_combinators(schema, value, path, errors);
 }
 
-fn typed(schema: &Value, value: &Value, path: &str) -> Result<(), FieldError> {
-    let wrong = |wanted: &str| Err(FieldError::mistyped(path, wanted, type_of(value)));
+fn validate_type(schema: &Value, value: &Value, path: &str) -> Result<(), FieldError> {
+    let wrong = |wanted: &str| Err(FieldError::type_invalid(path, wanted, type_of(value)));
     if is_true(schema, "x-kubernetes-int-or-string") {
-        let fits = value.is_string() || format::whole(value).is_some();
+        let fits = value.is_string() || format::as_integer(value).is_some();
         return if fits {
             Ok(())
         } else {
@@ -59,7 +59,7 @@ fn typed(schema: &Value, value: &Value, path: &str) -> Result<(), FieldError> {
         return Ok(());
     };
     let fits = match wanted {
-        "integer" => format::whole(value).is_some(),
+        "integer" => format::as_integer(value).is_some(),
         "number" => value.is_number(),
         other => type_of(value) == other,
     };
@@ -78,13 +78,19 @@ fn type_of(value: &Value) -> &'static str {
     }
 }
 
-fn string(schema: &Value, value: &Value, text: &str, path: &str, errors: &mut Errors) {
+fn validate_string(
+    schema: &Value,
+    value: &Value,
+    text: &str,
+    path: &str,
+    errors: &mut FieldErrorList,
+) {
     let length = text.chars().count();
-    if let Some(most) = over(schema, "maxLength", length) {
-        errors.push(FieldError::too_long(path, most));
+    if let Some(max) = exceeded_max(schema, "maxLength", length) {
+        errors.push(FieldError::too_long(path, max));
     }
-    if let Some(least) = under(schema, "minLength", length) {
-        let rule = format!("should be at least {least} chars long");
+    if let Some(min) = unmet_min(schema, "minLength", length) {
+        let rule = format!("should be at least {min} chars long");
         errors.push(FieldError::violates(path, value, &rule));
     }
     if let Some(pattern) = schema.get("pattern").and_then(Value::as_str)
@@ -97,16 +103,16 @@ fn string(schema: &Value, value: &Value, text: &str, path: &str, errors: &mut Er
         ));
     }
     if let Some(name) = schema.get("format").and_then(Value::as_str)
-        && !format::string_has(name, text)
+        && !format::string_has_format(name, text)
     {
         let rule = format!("must be of type {name}: {value}");
         errors.push(FieldError::violates(path, value, &rule));
     }
 }
 
-fn number(schema: &Value, value: &Value, path: &str, errors: &mut Errors) {
+fn validate_number(schema: &Value, value: &Value, path: &str, errors: &mut FieldErrorList) {
     if let Some(name) = schema.get("format").and_then(Value::as_str)
-        && !format::number_has(name, value)
+        && !format::number_has_format(name, value)
     {
         let rule = format!("must be of type {name}: {value}");
         errors.push(FieldError::violates(path, value, &rule));
@@ -120,17 +126,17 @@ fn number(schema: &Value, value: &Value, path: &str, errors: &mut Errors) {
             &format!("should be {rule} {bound}"),
         ));
     };
-    if let Some(least) = bound("minimum") {
+    if let Some(min) = bound("minimum") {
         match is_true(schema, "exclusiveMinimum") {
-            true if number <= least => refuse("greater than", least),
-            false if number < least => refuse("greater than or equal to", least),
+            true if number <= min => refuse("greater than", min),
+            false if number < min => refuse("greater than or equal to", min),
             true | false => {}
         }
     }
-    if let Some(most) = bound("maximum") {
+    if let Some(max) = bound("maximum") {
         match is_true(schema, "exclusiveMaximum") {
-            true if number >= most => refuse("less than", most),
-            false if number > most => refuse("less than or equal to", most),
+            true if number >= max => refuse("less than", max),
+            false if number > max => refuse("less than or equal to", max),
             true | false => {}
         }
     }
@@ -141,24 +147,30 @@ fn number(schema: &Value, value: &Value, path: &str, errors: &mut Errors) {
     }
 }
 
-fn array(schema: &Value, value: &Value, items: &[Value], path: &str, errors: &mut Errors) {
-    if let Some(most) = over(schema, "maxItems", items.len()) {
-        errors.push(FieldError::too_many(path, items.len(), most));
+fn validate_array(
+    schema: &Value,
+    value: &Value,
+    items: &[Value],
+    path: &str,
+    errors: &mut FieldErrorList,
+) {
+    if let Some(max) = exceeded_max(schema, "maxItems", items.len()) {
+        errors.push(FieldError::too_many(path, items.len(), max));
     }
-    if let Some(least) = under(schema, "minItems", items.len()) {
-        let rule = format!("should have at least {least} items");
+    if let Some(min) = unmet_min(schema, "minItems", items.len()) {
+        let rule = format!("should have at least {min} items");
         errors.push(FieldError::violates(path, value, &rule));
     }
     if let Some(schema) = schema.get("items") {
         for (index, item) in items.iter().enumerate() {
-            node(schema, item, &format!("{path}[{index}]"), errors);
+            validate_node(schema, item, &format!("{path}[{index}]"), errors);
         }
     }
-    duplicates(schema, items, path, errors);
+    validate_unique(schema, items, path, errors);
 }
 
 /// Reports duplicate items in a `set` list and duplicate keys in a `map` list.
-fn duplicates(schema: &Value, items: &[Value], path: &str, errors: &mut Errors) {
+fn validate_unique(schema: &Value, items: &[Value], path: &str, errors: &mut FieldErrorList) {
     let keys: Vec<Value> = match schema.get("x-kubernetes-list-type").and_then(Value::as_str) {
         Some("set") => items.to_vec(),
         Some("map") => items.iter().map(|item| map_key(schema, item)).collect(),
@@ -181,18 +193,18 @@ fn map_key(schema: &Value, item: &Value) -> Value {
         .collect()
 }
 
-fn object(
+fn validate_object(
     schema: &Value,
     value: &Value,
     fields: &Map<String, Value>,
     path: &str,
-    errors: &mut Errors,
+    errors: &mut FieldErrorList,
 ) {
-    if let Some(most) = over(schema, "maxProperties", fields.len()) {
-        errors.push(FieldError::too_many(path, fields.len(), most));
+    if let Some(max) = exceeded_max(schema, "maxProperties", fields.len()) {
+        errors.push(FieldError::too_many(path, fields.len(), max));
     }
-    if let Some(least) = under(schema, "minProperties", fields.len()) {
-        let rule = format!("should have at least {least} properties");
+    if let Some(min) = unmet_min(schema, "minProperties", fields.len()) {
+        let rule = format!("should have at least {min} properties");
         errors.push(FieldError::violates(path, value, &rule));
     }
     let embedded = is_true(schema, "x-kubernetes-embedded-resource");
@@ -205,7 +217,7 @@ fn object(
     let required = required.into_iter().flatten().filter_map(Value::as_str);
     for name in required.chain(extra.iter().copied()) {
         if !fields.contains_key(name) {
-            errors.push(FieldError::required(child(path, name), ""));
+            errors.push(FieldError::required(child_path(path, name), ""));
         }
     }
     let properties = schema.get("properties");
@@ -215,22 +227,22 @@ fn object(
     for (name, value) in fields {
         let declared = properties.and_then(|all| all.get(name)).or(rest);
         if let Some(schema) = declared {
-            node(schema, value, &child(path, name), errors);
+            validate_node(schema, value, &child_path(path, name), errors);
         }
     }
 }
 
 /// Validates `allOf`, `anyOf`, `oneOf` and `not`, which in a structural schema only add
 /// constraints.
-fn combined(schema: &Value, value: &Value, path: &str, errors: &mut Errors) {
+fn validate_combinators(schema: &Value, value: &Value, path: &str, errors: &mut FieldErrorList) {
     let branches = |keyword: &str| schema.get(keyword).and_then(Value::as_array);
     let holds = |branch: &Value| {
         let mut inner = Vec::new();
-        node(branch, value, path, &mut inner);
+        validate_node(branch, value, path, &mut inner);
         inner.is_empty()
     };
     for branch in branches("allOf").into_iter().flatten() {
-        node(branch, value, path, errors);
+        validate_node(branch, value, path, errors);
     }
     if let Some(any) = branches("anyOf")
         && !any.iter().any(holds)
@@ -262,18 +274,18 @@ fn combined(schema: &Value, value: &Value, path: &str, errors: &mut Errors) {
     }
 }
 
-fn over(schema: &Value, keyword: &str, count: usize) -> Option<u64> {
+fn exceeded_max(schema: &Value, keyword: &str, count: usize) -> Option<u64> {
     schema
         .get(keyword)?
         .as_u64()
-        .filter(|most| count as u64 > *most)
+        .filter(|max| count as u64 > *max)
 }
 
-fn under(schema: &Value, keyword: &str, count: usize) -> Option<u64> {
+fn unmet_min(schema: &Value, keyword: &str, count: usize) -> Option<u64> {
     schema
         .get(keyword)?
         .as_u64()
-        .filter(|least| (count as u64) < *least)
+        .filter(|min| (count as u64) < *min)
 }
 
 #[cfg(test)]

@@ -2,33 +2,33 @@
 
 use serde_json::{Map, Value};
 
-use super::is_stray_null;
+use super::is_unset_null;
 
 /// Applies a schema's defaults and removes nulls from non-nullable fields.
 pub fn apply_defaults(schema: &Value, object: &mut Value) {
     match object {
         Value::Object(fields) => {
             if let Some(Value::Object(properties)) = schema.get("properties") {
-                fill(properties, fields);
+                default_properties(properties, fields);
             }
             if let Some(rest @ Value::Object(_)) = schema.get("additionalProperties") {
-                fill_rest(schema, rest, fields);
+                default_additional_properties(schema, rest, fields);
             }
         }
         Value::Array(items) => {
             if let Some(schema) = schema.get("items") {
-                items.iter_mut().for_each(|item| fill_null(schema, item));
+                items.iter_mut().for_each(|item| default_null(schema, item));
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 
-fn fill(properties: &Map<String, Value>, fields: &mut Map<String, Value>) {
+fn default_properties(properties: &Map<String, Value>, fields: &mut Map<String, Value>) {
     for (name, schema) in properties {
         let missing = fields
             .get(name)
-            .is_none_or(|value| is_stray_null(schema, value));
+            .is_none_or(|value| is_unset_null(schema, value));
         match schema.get("default") {
             Some(default) if missing => {
                 fields.insert(name.clone(), default.clone());
@@ -44,19 +44,19 @@ fn fill(properties: &Map<String, Value>, fields: &mut Map<String, Value>) {
     }
 }
 
-fn fill_rest(schema: &Value, rest: &Value, fields: &mut Map<String, Value>) {
+fn default_additional_properties(schema: &Value, rest: &Value, fields: &mut Map<String, Value>) {
     let properties = schema.get("properties");
     let is_rest = |name: &str| properties.is_none_or(|all| all.get(name).is_none());
     for (name, value) in fields.iter_mut() {
         if is_rest(name) {
-            fill_null(rest, value);
+            default_null(rest, value);
         }
     }
 }
 
 /// Defaults a null list item or map value. It cannot be removed like a null field.
-fn fill_null(schema: &Value, value: &mut Value) {
-    if is_stray_null(schema, value)
+fn default_null(schema: &Value, value: &mut Value) {
+    if is_unset_null(schema, value)
         && let Some(default) = schema.get("default")
     {
         *value = default.clone();
@@ -70,7 +70,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn defaults_fill_what_is_missing_or_null() {
+    fn missing_and_null_fields_are_defaulted() {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
             "a": {"type": "integer", "default": 1},
             "b": {"type": "integer", "nullable": true, "default": 2},

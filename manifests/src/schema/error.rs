@@ -76,23 +76,23 @@ impl FieldError {
         }
     }
 
-    /// `Required value: WHY`. The detail is omitted if `why` is empty.
+    /// `Required value: DETAIL`. The detail is omitted if it is empty.
     #[must_use]
-    pub fn required(path: impl Into<String>, why: &str) -> Self {
+    pub fn required(path: impl Into<String>, reason: &str) -> Self {
         Self::new(
             path,
             FieldErrorReason::Required,
-            with("Required value", why),
+            with_detail("Required value", reason),
         )
     }
 
-    /// `Invalid value: VALUE: WHY`.
+    /// `Invalid value: VALUE: DETAIL`.
     #[must_use]
-    pub fn invalid(path: impl Into<String>, value: &Value, why: &str) -> Self {
+    pub fn invalid(path: impl Into<String>, value: &Value, reason: &str) -> Self {
         Self::new(
             path,
             FieldErrorReason::Invalid,
-            with(&format!("Invalid value: {value}"), why),
+            with_detail(&format!("Invalid value: {value}"), reason),
         )
     }
 
@@ -106,10 +106,14 @@ impl FieldError {
         )
     }
 
-    /// `Forbidden: WHY`.
+    /// `Forbidden: DETAIL`.
     #[must_use]
-    pub fn forbidden(path: impl Into<String>, why: &str) -> Self {
-        Self::new(path, FieldErrorReason::Forbidden, with("Forbidden", why))
+    pub fn forbidden(path: impl Into<String>, reason: &str) -> Self {
+        Self::new(
+            path,
+            FieldErrorReason::Forbidden,
+            with_detail("Forbidden", reason),
+        )
     }
 
     /// `Unsupported value: VALUE: supported values: ...`.
@@ -122,7 +126,7 @@ impl FieldError {
     }
 
     /// A value of type `found` where `wanted` is expected.
-    pub(super) fn mistyped(path: &str, wanted: &str, found: &str) -> Self {
+    pub(super) fn type_invalid(path: &str, wanted: &str, found: &str) -> Self {
         let message = format!(
             "Invalid value: \"{found}\": {path} in body must be of type {wanted}: \"{found}\""
         );
@@ -134,25 +138,25 @@ impl FieldError {
         Self::invalid(path, value, &format!("{path} in body {rule}"))
     }
 
-    pub(super) fn too_long(path: &str, most: u64) -> Self {
+    pub(super) fn too_long(path: &str, max: u64) -> Self {
         Self::new(
             path,
             FieldErrorReason::TooLong,
-            format!("Too long: may not be more than {most} bytes"),
+            format!("Too long: may not be more than {max} bytes"),
         )
     }
 
-    pub(super) fn too_many(path: &str, count: usize, most: u64) -> Self {
-        let message = format!("Too many: {count}: must have at most {most} items");
+    pub(super) fn too_many(path: &str, count: usize, max: u64) -> Self {
+        let message = format!("Too many: {count}: must have at most {max} items");
         Self::new(path, FieldErrorReason::TooMany, message)
     }
 }
 
-fn with(head: &str, detail: &str) -> String {
+fn with_detail(prefix: &str, detail: &str) -> String {
     if detail.is_empty() {
-        head.to_owned()
+        prefix.to_owned()
     } else {
-        format!("{head}: {detail}")
+        format!("{prefix}: {detail}")
     }
 }
 

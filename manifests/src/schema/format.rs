@@ -15,7 +15,7 @@ use crate::{pattern, url};
 
 /// Returns true if a string has the format, as checked by `kube-openapi/pkg/validation/strfmt`.
 /// Unknown formats accept everything.
-pub(super) fn string_has(format: &str, text: &str) -> bool {
+pub(super) fn string_has_format(format: &str, text: &str) -> bool {
     // As in Kubernetes, dashes in the format name are ignored.
     match format.replace('-', "").as_str() {
         "datetime" => times::is_date_time(text),
@@ -27,13 +27,13 @@ pub(super) fn string_has(format: &str, text: &str) -> bool {
         "cidr" => addresses::is_cidr(text),
         "mac" => addresses::is_mac(text),
         "hostname" => addresses::is_hostname(text),
-        "uri" => url::check_request(text).is_ok(),
+        "uri" => url::validate_request_uri(text).is_ok(),
         "email" => email::is_address(text),
         "byte" => is_base64(text),
         "isbn" => numbers::is_isbn10(text) || numbers::is_isbn13(text),
         "isbn10" => numbers::is_isbn10(text),
         "isbn13" => numbers::is_isbn13(text),
-        "creditcard" => numbers::is_credit_summary(text),
+        "creditcard" => numbers::is_credit_card(text),
         other => format_pattern(other).is_none_or(|pattern| matches(pattern, text)),
     }
 }
@@ -63,11 +63,11 @@ fn is_base64(text: &str) -> bool {
 
 /// Returns true if an integer is in the range of its format. Kubernetes checks only signed formats.
 /// Unsigned ones are checked too, because an out-of-range number would break every typed client.
-pub(super) fn number_has(format: &str, value: &Value) -> bool {
-    let Some(number) = whole(value) else {
+pub(super) fn number_has_format(format: &str, value: &Value) -> bool {
+    let Some(number) = as_integer(value) else {
         return true;
     };
-    let fits = |least: i128, most: i128| (least..=most).contains(&number);
+    let fits = |min: i128, max: i128| (min..=max).contains(&number);
     match format {
         "int8" => fits(i8::MIN.into(), i8::MAX.into()),
         "int16" => fits(i16::MIN.into(), i16::MAX.into()),
@@ -82,19 +82,19 @@ pub(super) fn number_has(format: &str, value: &Value) -> bool {
 }
 
 /// Returns the value as an integer if it is one, including floats such as `2.0`.
-pub(super) fn whole(value: &Value) -> Option<i128> {
+pub(super) fn as_integer(value: &Value) -> Option<i128> {
     let integer = value
         .as_i64()
         .map(i128::from)
         .or_else(|| value.as_u64().map(i128::from));
-    integer.or_else(|| value.as_f64().and_then(whole_float))
+    integer.or_else(|| value.as_f64().and_then(float_as_integer))
 }
 
 #[expect(
     clippy::cast_possible_truncation,
     reason = "checked to be whole and within range"
 )]
-fn whole_float(number: f64) -> Option<i128> {
+fn float_as_integer(number: f64) -> Option<i128> {
     (number.fract() == 0.0 && number.abs() < 1e30).then_some(number as i128)
 }
 

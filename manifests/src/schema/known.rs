@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::{child, is_true};
+use super::{child_path, is_true};
 
 /// Fields of `metadata`, which no structural schema describes.
 const METADATA: [&str; 15] = [
@@ -27,7 +27,7 @@ const METADATA: [&str; 15] = [
 #[must_use]
 pub fn unknown_fields(schema: &Value, object: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    report(&PruneScope::root(schema), object, "", &mut found);
+    collect_unknown(&PruneScope::root(schema), object, "", &mut found);
     found
 }
 
@@ -63,7 +63,7 @@ impl<'a> PruneScope<'a> {
         }
     }
 
-    fn of(schema: &'a Value) -> Self {
+    fn from_schema(schema: &'a Value) -> Self {
         Self::Schema {
             schema,
             object: is_true(schema, "x-kubernetes-embedded-resource"),
@@ -80,7 +80,7 @@ impl<'a> PruneScope<'a> {
                 if *object && matches!(name, "apiVersion" | "kind") {
                     return Some(Self::Preserved);
                 }
-                declared(schema, name)
+                declared_scope(schema, name)
             }
             Self::Metadata => METADATA.contains(&name).then_some(Self::Preserved),
             Self::Preserved => Some(Self::Preserved),
@@ -89,7 +89,9 @@ impl<'a> PruneScope<'a> {
 
     fn item(&self) -> Self {
         match self {
-            Self::Schema { schema, .. } => schema.get("items").map_or(Self::Preserved, Self::of),
+            Self::Schema { schema, .. } => schema
+                .get("items")
+                .map_or(Self::Preserved, Self::from_schema),
             Self::Metadata | Self::Preserved => Self::Preserved,
         }
     }
@@ -99,13 +101,13 @@ impl<'a> PruneScope<'a> {
     }
 }
 
-fn declared<'a>(schema: &'a Value, name: &str) -> Option<PruneScope<'a>> {
+fn declared_scope<'a>(schema: &'a Value, name: &str) -> Option<PruneScope<'a>> {
     if let Some(property) = schema.get("properties").and_then(|all| all.get(name)) {
-        return Some(PruneScope::of(property));
+        return Some(PruneScope::from_schema(property));
     }
     match schema.get("additionalProperties") {
         Some(Value::Bool(true)) => Some(PruneScope::Preserved),
-        Some(inner @ Value::Object(_)) => Some(PruneScope::of(inner)),
+        Some(inner @ Value::Object(_)) => Some(PruneScope::from_schema(inner)),
         Some(
             Value::Null
             | Value::Bool(false)
@@ -119,22 +121,22 @@ fn declared<'a>(schema: &'a Value, name: &str) -> Option<PruneScope<'a>> {
     }
 }
 
-fn report(scope: &PruneScope<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
+fn collect_unknown(scope: &PruneScope<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
     if scope.is_preserved() {
         return;
     }
     if let Value::Object(fields) = value {
         for (name, inner) in fields {
-            let path = child(path, name);
+            let path = child_path(path, name);
             match scope.field(name) {
-                Some(known) => report(&known, inner, &path, found),
+                Some(known) => collect_unknown(&known, inner, &path, found),
                 None => found.push(path),
             }
         }
     }
     if let Value::Array(items) = value {
         for (index, inner) in items.iter().enumerate() {
-            report(&scope.item(), inner, &format!("{path}[{index}]"), found);
+            collect_unknown(&scope.item(), inner, &format!("{path}[{index}]"), found);
         }
     }
 }

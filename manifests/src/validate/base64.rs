@@ -4,24 +4,24 @@
 /// Returns the error and its offset if the text is not valid Base64. The text is never quoted,
 /// because it may be a secret or an unencoded password.
 #[must_use]
-pub fn problem(text: &str) -> Option<String> {
+pub fn validation_error(text: &str) -> Option<String> {
     let (mut digits, mut padding) = (0, 0);
     for (at, byte) in text.bytes().enumerate() {
         match byte {
             b'\r' | b'\n' => {}
-            b'=' if padding < missing(digits) => padding += 1,
+            b'=' if padding < padding_len(digits) => padding += 1,
             _ if padding == 0 && is_digit(byte) => digits += 1,
-            _ if padding > 0 => return Some(error_message(at, PADDING)),
+            _ if padding > 0 => return Some(error_message(at, PADDING_ERROR)),
             _ => return Some(error_message(at, cause(byte))),
         }
     }
-    let complete = padding == missing(digits) && digits % 4 != 1;
+    let complete = padding == padding_len(digits) && digits % 4 != 1;
     (!complete).then(|| error_message(text.len(), "the data is truncated"))
 }
 
 /// Returns the text without line breaks.
 #[must_use]
-pub fn joined(text: &str) -> String {
+pub fn strip_line_breaks(text: &str) -> String {
     text.replace(['\r', '\n'], "")
 }
 
@@ -30,7 +30,7 @@ fn is_digit(byte: u8) -> bool {
 }
 
 /// Returns the number of `=` that must follow this many digits.
-fn missing(digits: usize) -> usize {
+fn padding_len(digits: usize) -> usize {
     match digits % 4 {
         2 => 2,
         3 => 1,
@@ -38,7 +38,7 @@ fn missing(digits: usize) -> usize {
     }
 }
 
-const PADDING: &str = "padding is only allowed at the end";
+const PADDING_ERROR: &str = "padding is only allowed at the end";
 
 /// Formats Go's message, which scripts may rely on, followed by the cause.
 fn error_message(at: usize, cause: &str) -> String {
@@ -49,7 +49,7 @@ fn cause(byte: u8) -> &'static str {
     match byte {
         b' ' | b'\t' => "unexpected space; write the value on one line, or as a `|` block",
         b'-' | b'_' => "this is URL-safe Base64; use the standard alphabet with + and /",
-        b'=' => PADDING,
+        b'=' => PADDING_ERROR,
         _ => "plain text goes into stringData of a Secret, or data of a ConfigMap",
     }
 }
@@ -82,8 +82,9 @@ mod tests {
             ("Grüße", Some("2: plain text")),
         ];
         for (text, expected) in table {
-            let found = problem(text);
-            let expected = expected.map(|why| format!("illegal base64 data at input byte {why}"));
+            let found = validation_error(text);
+            let expected =
+                expected.map(|reason| format!("illegal base64 data at input byte {reason}"));
             let fits = match (&found, &expected) {
                 (Some(found), Some(expected)) => found.starts_with(expected.as_str()),
                 (found, expected) => found == expected,

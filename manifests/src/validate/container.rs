@@ -66,13 +66,13 @@ const UNSUPPORTED: [(&str, &str); 9] = [
 ];
 
 /// The container name of a task's single process.
-const MAIN: &str = "main";
+const MAIN_CONTAINER: &str = "main";
 
 /// The error for `runAsNonRoot` combined with the root user.
-const ROOT: &str = "conflicts with running as root";
+const NON_ROOT_ERROR: &str = "conflicts with running as root";
 
 /// Fields of a `securityContext` that choose a user or a group, or grant privileges.
-const PRIVILEGES: [&str; 6] = [
+const PRIVILEGE_FIELDS: [&str; 6] = [
     "runAsUser",
     "runAsGroup",
     "supplementalGroups",
@@ -82,41 +82,41 @@ const PRIVILEGES: [&str; 6] = [
 ];
 
 /// The error for combining those fields with `namespaceUser`.
-const NAMESPACE_USER: &str = "a command without an image runs as the unprivileged user of its namespace \
+const NAMESPACE_USER_ERROR: &str = "a command without an image runs as the unprivileged user of its namespace \
                               (spec.namespaceUser); leave this out, or set it on a container with an image";
 
 /// The image pull policies.
-const PULL: [&str; 3] = ["Always", "IfNotPresent", "Never"];
+const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
 
 impl SemanticValidator {
     /// Validates that a task has a command or image, or containers, or an executor.
     pub(super) fn program(&mut self, spec: &ValueAtPath<'_>) {
-        let several = is_given(&spec.field("containers"));
+        let has_containers = is_set(&spec.field("containers"));
         if spec.field("executor").text().is_some() {
             for name in ["command", "image", "containers"] {
                 let field = spec.field(name);
-                if is_given(&field) {
-                    let why = "spec.executor runs this task; leave out one of the two";
-                    self.errors.push(FieldError::forbidden(field.path, why));
+                if is_set(&field) {
+                    let reason = "spec.executor runs this task; leave out one of the two";
+                    self.errors.push(FieldError::forbidden(field.path, reason));
                 }
             }
-        } else if several {
+        } else if has_containers {
             for field in SINGLE_PROCESS_FIELDS.map(|name| spec.field(name)) {
-                if is_given(&field) {
-                    let why =
+                if is_set(&field) {
+                    let reason =
                         "may not be set together with spec.containers; set it on each container";
-                    self.errors.push(FieldError::forbidden(field.path, why));
+                    self.errors.push(FieldError::forbidden(field.path, reason));
                 }
             }
         } else {
-            self.command(&spec.field("command"), is_given(&spec.field("image")));
+            self.command(&spec.field("command"), is_set(&spec.field("image")));
             self.process(spec, spec);
         }
-        self.containers(spec, several);
+        self.containers(spec, has_containers);
         self.security(&spec.field("securityContext"));
         self.user(spec);
-        self.user_namespace(spec, several);
-        self.namespace_user(spec, several);
+        self.user_namespace(spec, has_containers);
+        self.namespace_user(spec, has_containers);
         self.ports(spec);
     }
 
@@ -125,9 +125,9 @@ impl SemanticValidator {
         if command.items().next().is_none() {
             let absent = command.value.is_null() || command.value.is_array();
             if absent && !has_image {
-                let why = r#"the command to run, e.g. ["/bin/sh", "-c", "echo hello"]"#;
+                let reason = r#"the command to run, e.g. ["/bin/sh", "-c", "echo hello"]"#;
                 self.errors
-                    .push(FieldError::required(command.path.clone(), why));
+                    .push(FieldError::required(command.path.clone(), reason));
             }
             return;
         }
@@ -135,10 +135,10 @@ impl SemanticValidator {
         if let Some(first) = first.filter(|word| word.text() == Some("")) {
             self.invalid(&first, "the program name must not be empty");
         }
-        self.words(command);
+        self.forbid_nul(command);
     }
 
-    fn words(&mut self, words: &ValueAtPath<'_>) {
+    fn forbid_nul(&mut self, words: &ValueAtPath<'_>) {
         for word in words.items() {
             if word.text().is_some_and(|text| text.contains('\0')) {
                 self.invalid(&word, "must not contain a NUL character");
@@ -148,7 +148,7 @@ impl SemanticValidator {
 
     /// Validates the fields that a single-process task and a container have in common.
     fn process(&mut self, spec: &ValueAtPath<'_>, process: &ValueAtPath<'_>) {
-        self.words(&process.field("args"));
+        self.forbid_nul(&process.field("args"));
         self.image(process);
         let dir = process.field("workingDir");
         if dir.text().is_some_and(has_dotdot_or_nul) {
@@ -170,21 +170,21 @@ impl SemanticValidator {
                 "an image name must not contain spaces, e.g. busybox:1.36",
             );
         }
-        self.enum_value(&process.field("imagePullPolicy"), &PULL);
+        self.enum_value(&process.field("imagePullPolicy"), &PULL_POLICIES);
     }
 
-    fn containers(&mut self, spec: &ValueAtPath<'_>, several: bool) {
+    fn containers(&mut self, spec: &ValueAtPath<'_>, has_containers: bool) {
         let mut names = BTreeSet::new();
-        if !several {
-            names.insert(MAIN);
+        if !has_containers {
+            names.insert(MAIN_CONTAINER);
         }
         for list in ["initContainers", "containers"] {
             for container in spec.field(list).items() {
                 let name = container.field("name");
                 match name.text() {
                     Some("") => {
-                        let why = "the container's name, e.g. \"web\"";
-                        self.errors.push(FieldError::required(name.path, why));
+                        let reason = "the container's name, e.g. \"web\"";
+                        self.errors.push(FieldError::required(name.path, reason));
                     }
                     Some(text) if !names.insert(text) => self
                         .errors
@@ -203,31 +203,31 @@ impl SemanticValidator {
             let outer = container.field(fields.next().unwrap_or_default());
             let field = fields.fold(outer, |at, name| at.field(name));
             // The Kubernetes API server writes these default values into every Pod.
-            let is_usual = matches!(field.text(), Some("" | "Default"));
-            if is_given(&field) && !is_usual && field.value != false {
+            let is_default = matches!(field.text(), Some("" | "Default"));
+            if is_set(&field) && !is_default && field.value != false {
                 self.errors.push(FieldError::forbidden(field.path, instead));
             }
         }
         self.command(
             &container.field("command"),
-            is_given(&container.field("image")),
+            is_set(&container.field("image")),
         );
         self.process(spec, container);
-        self.variables(&container.field("env"));
-        let again = container.field("restartPolicy");
-        self.enum_value(&again, &["Always", "OnFailure", "Never"]);
+        self.container_env(&container.field("env"));
+        let restart_policy = container.field("restartPolicy");
+        self.enum_value(&restart_policy, &["Always", "OnFailure", "Never"]);
         let size = container.field("resources");
         let limits = size.field("limits");
         let requested = self.resources(&size.field("requests"));
-        let ceiling = self.resources(&limits);
-        if let (Some(requested), Some(ceiling)) = (requested, ceiling) {
-            self.at_least(&limits, &ceiling, &requested, "the request");
+        let limit_amounts = self.resources(&limits);
+        if let (Some(requested), Some(limit_amounts)) = (requested, limit_amounts) {
+            self.at_min(&limits, &limit_amounts, &requested, "the request");
         }
         self.security(&container.field("securityContext"));
     }
 
     /// Validates a container's `env` list, whose values may come from `valueFrom`.
-    fn variables(&mut self, env: &ValueAtPath<'_>) {
+    fn container_env(&mut self, env: &ValueAtPath<'_>) {
         for variable in env.items() {
             let (name, value) = (variable.field("name"), variable.field("value"));
             let plain = |b: u8| (b' '..=b'~').contains(&b) && b != b'=';
@@ -238,8 +238,8 @@ impl SemanticValidator {
                 self.invalid(&name, "a variable name must be printable ASCII without '='");
             }
             if value.text().is_some_and(|text| text.contains('\0')) {
-                let why = "must not contain a NUL character";
-                let error = FieldError::invalid(value.path.clone(), &"<hidden>".into(), why);
+                let reason = "must not contain a NUL character";
+                let error = FieldError::invalid(value.path.clone(), &"<hidden>".into(), reason);
                 self.errors.push(error);
             }
             let from = variable.field("valueFrom");
@@ -247,9 +247,9 @@ impl SemanticValidator {
                 continue;
             }
             if value.text().is_some_and(|text| !text.is_empty()) {
-                let why = "may not be set together with value";
+                let reason = "may not be set together with value";
                 self.errors
-                    .push(FieldError::forbidden(from.path.clone(), why));
+                    .push(FieldError::forbidden(from.path.clone(), reason));
             }
             let sources = [
                 "configMapKeyRef",
@@ -268,34 +268,34 @@ impl SemanticValidator {
             return;
         };
         if !is_user(text) {
-            let why = "is not a valid user; write a name or uid, e.g. app or 1000:1000";
-            self.invalid(&user, why);
+            let reason = "is not a valid user; write a name or uid, e.g. app or 1000:1000";
+            self.invalid(&user, reason);
         }
         let context = spec.field("securityContext");
         for field in ["runAsUser", "runAsGroup"].map(|name| context.field(name)) {
             if !field.value.is_null() {
-                let why = "may not be set together with spec.user";
-                self.errors.push(FieldError::forbidden(field.path, why));
+                let reason = "may not be set together with spec.user";
+                self.errors.push(FieldError::forbidden(field.path, reason));
             }
         }
-        let ordinary = context.field("runAsNonRoot");
+        let non_root = context.field("runAsNonRoot");
         let name = text.split(':').next().unwrap_or(text);
-        if ordinary.value == true && matches!(name, "root" | "0") {
-            self.invalid(&ordinary, ROOT);
+        if non_root.value == true && matches!(name, "root" | "0") {
+            self.invalid(&non_root, NON_ROOT_ERROR);
         }
     }
 
     /// A user namespace (`hostUsers: false`) requires that every process has an image and that none
     /// is privileged.
-    fn user_namespace(&mut self, spec: &ValueAtPath<'_>, several: bool) {
+    fn user_namespace(&mut self, spec: &ValueAtPath<'_>, has_containers: bool) {
         let host_users = spec.field("hostUsers");
         if host_users.value != false {
             return;
         }
         let lists = ["initContainers", "containers"].map(|name| spec.field(name));
         let containers: Vec<ValueAtPath<'_>> = lists.iter().flat_map(ValueAtPath::items).collect();
-        let lacks_image = |process: &ValueAtPath<'_>| !is_given(&process.field("image"));
-        if !several && lacks_image(spec) || containers.iter().any(lacks_image) {
+        let lacks_image = |process: &ValueAtPath<'_>| !is_set(&process.field("image"));
+        if !has_containers && lacks_image(spec) || containers.iter().any(lacks_image) {
             self.invalid(
                 &host_users,
                 "a user namespace needs an image for every process",
@@ -304,71 +304,73 @@ impl SemanticValidator {
         for process in containers.iter().chain([spec]) {
             let privileged = process.field("securityContext").field("privileged");
             if privileged.value == true {
-                let why = "spec.hostUsers is false; leave out one of the two";
+                let reason = "spec.hostUsers is false; leave out one of the two";
                 self.errors
-                    .push(FieldError::forbidden(privileged.path, why));
+                    .push(FieldError::forbidden(privileged.path, reason));
             }
         }
     }
 
     /// The namespace's user has one group and no privileges. Containers with an image may still set
     /// their own.
-    fn namespace_user(&mut self, spec: &ValueAtPath<'_>, several: bool) {
+    fn namespace_user(&mut self, spec: &ValueAtPath<'_>, has_containers: bool) {
         if spec.field("namespaceUser").value != true {
             return;
         }
-        let lacks_image = |process: &ValueAtPath<'_>| !is_given(&process.field("image"));
+        let lacks_image = |process: &ValueAtPath<'_>| !is_set(&process.field("image"));
         let lists = ["initContainers", "containers"].map(|name| spec.field(name));
         let on_host: Vec<ValueAtPath<'_>> = lists
             .iter()
             .flat_map(ValueAtPath::items)
             .filter(lacks_image)
             .collect();
-        let is_command = !several && spec.field("executor").text().is_none();
+        let is_command = !has_containers && spec.field("executor").text().is_none();
         if on_host.is_empty() && !(is_command && lacks_image(spec)) {
             return;
         }
         let mut fields = vec![spec.field("user")];
         for process in on_host.iter().chain([spec]) {
             let context = process.field("securityContext");
-            fields.extend(PRIVILEGES.map(|name| context.field(name)));
+            fields.extend(PRIVILEGE_FIELDS.map(|name| context.field(name)));
             fields.push(context.field("capabilities").field("add"));
         }
         for field in fields {
-            if is_given(&field) && field.value != false {
+            if is_set(&field) && field.value != false {
                 self.errors
-                    .push(FieldError::forbidden(field.path, NAMESPACE_USER));
+                    .push(FieldError::forbidden(field.path, NAMESPACE_USER_ERROR));
             }
         }
     }
 
     fn security(&mut self, context: &ValueAtPath<'_>) {
-        let ordinary = context.field("runAsNonRoot");
-        if ordinary.value == true && context.field("runAsUser").value == 0 {
-            self.invalid(&ordinary, ROOT);
+        let non_root = context.field("runAsNonRoot");
+        if non_root.value == true && context.field("runAsUser").value == 0 {
+            self.invalid(&non_root, NON_ROOT_ERROR);
         }
-        let (all, gains) = (
+        let (privileged, escalation) = (
             context.field("privileged"),
             context.field("allowPrivilegeEscalation"),
         );
-        if all.value == true && gains.value == false {
-            self.invalid(&gains, "may not be false when privileged is true");
+        if privileged.value == true && escalation.value == false {
+            self.invalid(&escalation, "may not be false when privileged is true");
         }
         let profile = context.field("seccompProfile");
         let (form, file) = (profile.field("type"), profile.field("localhostProfile"));
         self.enum_value(&form, &["RuntimeDefault", "Unconfined", "Localhost"]);
         if form.text() == Some("Localhost") && file.text().is_none_or(str::is_empty) {
-            let why = "the path of the profile on the agent";
-            self.errors.push(FieldError::required(file.path, why));
+            let reason = "the path of the profile on the agent";
+            self.errors.push(FieldError::required(file.path, reason));
         }
     }
 
     /// Validates that exactly one of these fields is set.
-    pub(super) fn one_of(&mut self, of: &ValueAtPath<'_>, names: &[&str], what: &str) {
-        let given = names.iter().filter(|name| !of.field(name).value.is_null());
+    pub(super) fn one_of(&mut self, parent: &ValueAtPath<'_>, names: &[&str], what: &str) {
+        let given = names
+            .iter()
+            .filter(|name| !parent.field(name).value.is_null());
         if given.count() != 1 {
-            let why = format!("{what} must have exactly one of {}", names.join(", "));
-            self.invalid(of, &why);
+            let reason = format!("{what} must have exactly one of {}", names.join(", "));
+            self.invalid(parent, &reason);
         }
     }
 
@@ -386,7 +388,7 @@ impl SemanticValidator {
 }
 
 /// Returns false for null and for empty lists and maps.
-pub(super) fn is_given(at: &ValueAtPath<'_>) -> bool {
+pub(super) fn is_set(at: &ValueAtPath<'_>) -> bool {
     let list = at.value.as_array().map(Vec::is_empty);
     let map = at.value.as_object().map(serde_json::Map::is_empty);
     !at.value.is_null() && list != Some(true) && map != Some(true)

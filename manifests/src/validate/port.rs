@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::container::is_given;
+use super::container::is_set;
 use super::{SemanticValidator, ValueAtPath};
 use crate::schema::FieldError;
 
@@ -10,13 +10,13 @@ use crate::schema::FieldError;
 const HANDLERS: [&str; 4] = ["exec", "httpGet", "tcpSocket", "grpc"];
 
 /// Kubernetes hook handlers that Stoa does not support.
-const OTHER_HOOKS: [&str; 3] = ["httpGet", "tcpSocket", "sleep"];
+const UNSUPPORTED_HOOKS: [&str; 3] = ["httpGet", "tcpSocket", "sleep"];
 
 /// The built-in network modes. Any other value names a CNI configuration.
-const MODES: [&str; 3] = ["Host", "None", "Bridge"];
+const NETWORK_MODES: [&str; 3] = ["Host", "None", "Bridge"];
 
 /// The error for a port that is out of range.
-const RANGE: &str = "a port must be between 1 and 65535";
+const PORT_RANGE_ERROR: &str = "a port must be between 1 and 65535";
 
 impl SemanticValidator {
     /// Validates the ports of a task and its containers. No two may use the same host port.
@@ -43,10 +43,10 @@ impl SemanticValidator {
             self.enum_value(&protocol, &["TCP", "UDP"]);
             let number = self.port(&port, on_host);
             let protocol = protocol.text().filter(|text| !text.is_empty());
-            let place = number.map(|number| (number, protocol.unwrap_or("TCP")));
-            if place.is_some_and(|place| !taken.insert(place)) {
-                let why = "another port of this task uses the same host port";
-                self.invalid(&port, why);
+            let host_port = number.map(|number| (number, protocol.unwrap_or("TCP")));
+            if host_port.is_some_and(|host_port| !taken.insert(host_port)) {
+                let reason = "another port of this task uses the same host port";
+                self.invalid(&port, reason);
             }
         }
     }
@@ -56,7 +56,7 @@ impl SemanticValidator {
         let (inner, outer) = (port.field("containerPort"), port.field("hostPort"));
         let (container_port, host_port) = (inner.value.as_i64(), outer.value.as_i64());
         if container_port.is_some_and(|number| !(i64::from(!on_host)..=65_535).contains(&number)) {
-            self.invalid(&inner, RANGE);
+            self.invalid(&inner, PORT_RANGE_ERROR);
         }
         if host_port.is_some_and(|number| !(0..=65_535).contains(&number)) {
             self.invalid(
@@ -73,9 +73,9 @@ impl SemanticValidator {
             .zip(host_port)
             .is_some_and(|(inner, outer)| on_host && inner != 0 && outer != 0 && inner != outer);
         if differ {
-            let why = "ports are not forwarded on the host network: use the same number as \
+            let reason = "ports are not forwarded on the host network: use the same number as \
                  containerPort, or network: {mode: Bridge}";
-            self.invalid(&outer, why);
+            self.invalid(&outer, reason);
         }
         let named = host_port.or(container_port.filter(|_| on_host));
         named.filter(|number| *number != 0)
@@ -88,23 +88,24 @@ impl SemanticValidator {
         let has_letter = text.bytes().any(|b| b.is_ascii_lowercase());
         let is_edged = text.starts_with('-') || text.ends_with('-') || text.contains("--");
         if text.len() > 15 || !text.bytes().all(plain) || !has_letter || is_edged {
-            let why = "a port name must have at most 15 lower case letters, digits and '-', e.g. \"http\"";
-            self.invalid(name, why);
+            let reason = "a port name must have at most 15 lower case letters, digits and '-', e.g. \"http\"";
+            self.invalid(name, reason);
         }
     }
 
     fn network(&mut self, network: &ValueAtPath<'_>) {
         let (mode, host) = (network.field("mode"), network.field("hostname"));
         let text = mode.text().unwrap_or_default();
-        let mut modes = MODES.into_iter();
+        let mut modes = NETWORK_MODES.into_iter();
         let meant = modes.find(|known| known.eq_ignore_ascii_case(text));
         if let Some(known) = meant.filter(|known| *known != text) {
             self.invalid(&mode, &format!("must be spelled {known}"));
         }
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
         if !text.bytes().all(plain) || text.starts_with('.') {
-            let why = "must be Host, None, Bridge, or the name of a CNI configuration on the agent";
-            self.invalid(&mode, why);
+            let reason =
+                "must be Host, None, Bridge, or the name of a CNI configuration on the agent";
+            self.invalid(&mode, reason);
         }
         self.label(&host);
     }
@@ -122,19 +123,19 @@ impl SemanticValidator {
             if hook.value.is_null() {
                 continue;
             }
-            for other in OTHER_HOOKS.map(|name| hook.field(name)) {
+            for other in UNSUPPORTED_HOOKS.map(|name| hook.field(name)) {
                 if !other.value.is_null() {
-                    let why = "only exec hooks are supported";
-                    self.errors.push(FieldError::forbidden(other.path, why));
+                    let reason = "only exec hooks are supported";
+                    self.errors.push(FieldError::forbidden(other.path, reason));
                 }
             }
             let command = hook.field("exec").field("command");
-            let is_other = OTHER_HOOKS
+            let is_other = UNSUPPORTED_HOOKS
                 .iter()
                 .any(|name| !hook.field(name).value.is_null());
-            if !is_given(&command) && !is_other {
-                let why = r#"the command that the hook runs, e.g. ["/bin/app", "drain"]"#;
-                self.errors.push(FieldError::required(command.path, why));
+            if !is_set(&command) && !is_other {
+                let reason = r#"the command that the hook runs, e.g. ["/bin/app", "drain"]"#;
+                self.errors.push(FieldError::required(command.path, reason));
             }
         }
     }
@@ -150,16 +151,16 @@ impl SemanticValidator {
     ) {
         self.one_of(probe, &HANDLERS, "a probe");
         let command = probe.field("exec");
-        if !command.value.is_null() && !is_given(&command.field("command")) {
+        if !command.value.is_null() && !is_set(&command.field("command")) {
             let path = command.field("command").path;
-            let why = r#"the command that the probe runs, e.g. ["/bin/app", "ping"]"#;
-            self.errors.push(FieldError::required(path, why));
+            let reason = r#"the command that the probe runs, e.g. ["/bin/app", "ping"]"#;
+            self.errors.push(FieldError::required(path, reason));
         }
         for handler in ["httpGet", "tcpSocket", "grpc"] {
             let port = probe.field(handler).field("port");
             let number = port.value.as_i64();
             if number.is_some_and(|number| !(1..=65_535).contains(&number)) {
-                self.invalid(&port, RANGE);
+                self.invalid(&port, PORT_RANGE_ERROR);
             }
             let host = probe.field(handler).field("host");
             let own = ["", "localhost", "127.0.0.1", "::1"];

@@ -12,30 +12,30 @@ const NAME_MAX: usize = 1024;
 impl SemanticValidator {
     pub(super) fn revocation(&mut self, spec: &ValueAtPath<'_>) {
         let kinds = ["serial", "token", "user"].map(|name| spec.field(name));
-        let said: Vec<_> = kinds.iter().filter(|at| !at.value.is_null()).collect();
-        if said.len() != 1 {
-            let why = "set exactly one of serial, token and user";
+        let set_fields: Vec<_> = kinds.iter().filter(|at| !at.value.is_null()).collect();
+        if set_fields.len() != 1 {
+            let reason = "set exactly one of serial, token and user";
             self.errors
-                .push(FieldError::required(spec.path.clone(), why));
+                .push(FieldError::required(spec.path.clone(), reason));
         }
-        for at in said {
-            self.named(at);
+        for at in set_fields {
+            self.revocation_target(at);
         }
         let before = spec.field("issuedBefore");
         if !before.value.is_null() && spec.field("user").value.is_null() {
-            let why = "may only be set together with spec.user";
-            self.errors.push(FieldError::forbidden(before.path, why));
+            let reason = "may only be set together with spec.user";
+            self.errors.push(FieldError::forbidden(before.path, reason));
         }
     }
 
-    fn named(&mut self, at: &ValueAtPath<'_>) {
+    fn revocation_target(&mut self, at: &ValueAtPath<'_>) {
         let Some(text) = at.text() else { return };
         if text.is_empty() || text.len() > NAME_MAX || text.chars().any(char::is_control) {
             self.invalid(at, "must be 1 to 1024 printable characters");
         } else if at.path.ends_with("serial") && !is_serial(text) {
-            let why =
+            let reason =
                 "a serial number must be hexadecimal, as `openssl x509 -noout -serial` shows it";
-            self.invalid(at, why);
+            self.invalid(at, reason);
         }
     }
 }

@@ -11,22 +11,22 @@ impl SemanticValidator {
         self.volumes(&spec.field("volumes"));
         self.env(&spec.field("env"));
         self.uris(&spec.field("uris"));
-        self.amounts(spec);
+        self.requests_and_limits(spec);
         for constraint in spec.field("constraints").items() {
             self.constraint(&constraint);
         }
-        self.span(&spec.field("killPolicy").field("gracePeriod"));
+        self.duration(&spec.field("killPolicy").field("gracePeriod"));
         self.unreachable(&spec.field("unreachable"));
         let longest = spec.field("maxRunTime");
-        if self.span(&longest) == Some(Span::default()) {
+        if self.duration(&longest) == Some(Span::default()) {
             self.invalid(&longest, "must be a positive duration, e.g. \"1h\"");
         }
         let (first, longest) = (
             spec.field("retry").field("backoff"),
             spec.field("retry").field("maxBackoff"),
         );
-        if let (Some(backoff), Some(most)) = (self.span(&first), self.span(&longest))
-            && backoff > most
+        if let (Some(backoff), Some(max)) = (self.duration(&first), self.duration(&longest))
+            && backoff > max
         {
             self.invalid(&longest, &format!("is less than backoff, {backoff}"));
         }
@@ -36,9 +36,9 @@ impl SemanticValidator {
     fn unreachable(&mut self, unreachable: &ValueAtPath<'_>) {
         let after = unreachable.field("replaceAfter");
         let waits = unreachable.field("wait").value.as_bool() == Some(true);
-        if self.span(&after).is_some() && waits {
-            let why = "may not be set together with wait";
-            self.errors.push(FieldError::forbidden(after.path, why));
+        if self.duration(&after).is_some() && waits {
+            let reason = "may not be set together with wait";
+            self.errors.push(FieldError::forbidden(after.path, reason));
         }
     }
 
@@ -50,10 +50,10 @@ impl SemanticValidator {
                 && name
                     .bytes()
                     .all(|b| (b' '..=b'~').contains(&b) && b != b'=');
-            let mut refuse = |shown: &str, why: &str| {
+            let mut refuse = |shown: &str, reason: &str| {
                 let path = value.path.clone();
                 self.errors
-                    .push(FieldError::invalid(path, &shown.into(), why));
+                    .push(FieldError::invalid(path, &shown.into(), reason));
             };
             if !good {
                 refuse(name, "a variable name must be printable ASCII without '='");
@@ -64,20 +64,20 @@ impl SemanticValidator {
         }
     }
 
-    fn amounts(&mut self, spec: &ValueAtPath<'_>) {
+    fn requests_and_limits(&mut self, spec: &ValueAtPath<'_>) {
         let limits = spec.field("limits");
         let requested = self.resources(&spec.field("resources"));
-        let ceiling = self.resources(&limits);
-        let why = "ports cannot have a limit; request them in resources";
-        self.no_ports(&limits, why);
+        let limit_amounts = self.resources(&limits);
+        let reason = "ports cannot have a limit; request them in resources";
+        self.forbid_ports(&limits, reason);
         if let Some(gpus) = limits.value.get(GPUS).map(|_| limits.field(GPUS)) {
             self.errors.push(FieldError::forbidden(
                 gpus.path,
                 "gpus cannot have a limit; request them in resources",
             ));
         }
-        if let (Some(requested), Some(ceiling)) = (requested, ceiling) {
-            self.at_least(&limits, &ceiling, &requested, "the request");
+        if let (Some(requested), Some(limit_amounts)) = (requested, limit_amounts) {
+            self.at_min(&limits, &limit_amounts, &requested, "the request");
         }
     }
 
@@ -86,8 +86,8 @@ impl SemanticValidator {
         let any = values.items().next().is_some();
         match constraint.field("operator").text() {
             Some(operator @ ("In" | "NotIn")) if !any => {
-                let why = format!("{operator} compares with a list, e.g. values: [r1, r2]");
-                self.errors.push(FieldError::required(values.path, &why));
+                let reason = format!("{operator} compares with a list, e.g. values: [r1, r2]");
+                self.errors.push(FieldError::required(values.path, &reason));
             }
             Some(operator @ ("Exists" | "DoesNotExist")) if any => {
                 self.errors.push(FieldError::forbidden(

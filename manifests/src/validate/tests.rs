@@ -5,7 +5,7 @@ mod pods;
 use super::*;
 use serde_json::json;
 
-fn good(kind: &str) -> Value {
+fn valid_object(kind: &str) -> Value {
     let spec = match kind {
         "ResourcePool" => json!({"weight": 1}),
         "Framework" => json!({"pool": "eng.batch"}),
@@ -32,8 +32,8 @@ fn merge(into: &mut Value, over: &Value) {
     }
 }
 
-fn texts(kind: &str, over: &Value) -> Vec<String> {
-    let mut object = good(kind);
+fn error_messages(kind: &str, over: &Value) -> Vec<String> {
+    let mut object = valid_object(kind);
     merge(&mut object, over);
     validate(kind, &object)
         .iter()
@@ -42,7 +42,7 @@ fn texts(kind: &str, over: &Value) -> Vec<String> {
 }
 
 #[test]
-fn good_objects_have_no_problems() {
+fn valid_objects_have_no_errors() {
     for kind in [
         "ResourcePool",
         "Framework",
@@ -54,21 +54,21 @@ fn good_objects_have_no_problems() {
         "Revocation",
         "Other",
     ] {
-        assert_eq!(texts(kind, &json!({})), [""; 0], "{kind}");
+        assert_eq!(error_messages(kind, &json!({})), [""; 0], "{kind}");
     }
     let full = json!({"spec": {
         "env": {"A_1": "x", "with.dots": ""}, "resources": {"cpu": 0.5, "memory": "64Mi", "ports": "31000-31001", "gpus": 1, "x.y/z": "3"},
         "limits": {"cpus": "500m", "mem": "64Mi"}, "killPolicy": {"gracePeriod": 5},
         "retry": {"backoff": "1s", "maxBackoff": "1s"},
         "constraints": [{"attribute": "r", "operator": "In", "values": ["1"]}, {"attribute": "r", "operator": "Exists"}]}});
-    assert_eq!(texts("Task", &full), [""; 0]);
+    assert_eq!(error_messages("Task", &full), [""; 0]);
     let in_executor = json!({"spec": {"command": null, "executor": "e"}});
-    assert_eq!(texts("Task", &in_executor), [""; 0]);
+    assert_eq!(error_messages("Task", &in_executor), [""; 0]);
 }
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table, one row for each rule")]
-fn each_rule_has_its_text() {
+fn each_rule_has_its_error_message() {
     let no_command = r#"Required value: the command to run, e.g. ["/bin/sh", "-c", "echo hello"]"#;
     let table = [
         (
@@ -290,18 +290,18 @@ fn each_rule_has_its_text() {
         ),
     ];
     for (kind, over, expected) in table {
-        assert_eq!(texts(kind, &over), [expected], "{kind} {over}");
+        assert_eq!(error_messages(kind, &over), [expected], "{kind} {over}");
     }
 }
 
 #[test]
-fn all_problems_come_at_once() {
+fn all_errors_are_reported_together() {
     let over = json!({"spec": {"command": [], "resources": {"cpus": "x", "mem": "-1"}, "retry": {"backoff": "?"}}});
-    assert_eq!(texts("Task", &over).len(), 4);
+    assert_eq!(error_messages("Task", &over).len(), 4);
 }
 
 #[test]
-fn nothing_the_schema_objects_to_makes_it_stumble() {
+fn schema_violations_do_not_panic_validation() {
     for odd in [
         json!(null),
         json!([]),
@@ -347,7 +347,7 @@ fn a_revocation_names_one_target() {
             Some("spec.issuedBefore: Forbidden"),
         ),
     ] {
-        let found = texts("Revocation", &json!({ "spec": spec }));
+        let found = error_messages("Revocation", &json!({ "spec": spec }));
         let first = found.first().map(String::as_str);
         let fits = match (first, wrong) {
             (Some(first), Some(wrong)) => first.starts_with(wrong) && found.len() == 1,

@@ -7,7 +7,7 @@ use crate::schema::FieldError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UriSource<'a> {
     /// An `http` or `https` URL.
-    Web(&'a str),
+    Http(&'a str),
     /// An absolute path on the agent.
     Local(&'a str),
 }
@@ -17,24 +17,26 @@ impl SemanticValidator {
         for uri in uris.items() {
             let (value, output) = (uri.field("value"), uri.field("output"));
             let address = value.text().unwrap_or("/-");
-            if let Err(why) = parse_source(address) {
+            if let Err(reason) = parse_source(address) {
                 // A URL may contain a password.
                 let redacted_address = redacted(address).into();
                 self.errors
-                    .push(FieldError::invalid(value.path, &redacted_address, &why));
-            } else if output.value.is_null() && output_path_error(name(address)).is_some() {
-                let why = "the URL does not end in a file name; set the name to store it under";
+                    .push(FieldError::invalid(value.path, &redacted_address, &reason));
+            } else if output.value.is_null()
+                && output_path_error(default_file_name(address)).is_some()
+            {
+                let reason = "the URL does not end in a file name; set the name to store it under";
                 self.errors
-                    .push(FieldError::required(output.path.clone(), why));
+                    .push(FieldError::required(output.path.clone(), reason));
             }
-            if let Some(why) = output.text().and_then(output_path_error) {
-                self.invalid(&output, why);
+            if let Some(reason) = output.text().and_then(output_path_error) {
+                self.invalid(&output, reason);
             }
             let digest = uri.field("digest");
-            if digest.text().is_some_and(|text| sha256(text).is_none()) {
-                let why = "a digest must be sha256: followed by the 64 hexadecimal digits that \
+            if digest.text().is_some_and(|text| sha256_hex(text).is_none()) {
+                let reason = "a digest must be sha256: followed by the 64 hexadecimal digits that \
                      sha256sum prints";
-                self.invalid(&digest, why);
+                self.invalid(&digest, reason);
             }
         }
     }
@@ -48,23 +50,23 @@ pub fn parse_source(address: &str) -> Result<UriSource<'_>, String> {
     // Mesos also strips leading spaces.
     let address = address.trim_start();
     // Java writes `file:/path`.
-    let of_java = address.strip_prefix("file:");
-    if let Some(path) = of_java.filter(|path| path.starts_with('/') && !path.starts_with("//")) {
+    let java_path = address.strip_prefix("file:");
+    if let Some(path) = java_path.filter(|path| path.starts_with('/') && !path.starts_with("//")) {
         return Ok(UriSource::Local(path));
     }
     let Some((scheme, rest)) = scheme(address) else {
-        let why = "is neither a URL nor an absolute path on the agent, such as /opt/app.tgz";
+        let reason = "is neither a URL nor an absolute path on the agent, such as /opt/app.tgz";
         let is_path = address.starts_with('/');
         return if is_path {
             Ok(UriSource::Local(address))
         } else {
-            Err(why.to_owned())
+            Err(reason.to_owned())
         };
     };
     let scheme = scheme.to_ascii_lowercase();
     match scheme.as_str() {
         "http" | "https" if netloc(rest).is_empty() => Err("has no host".to_owned()),
-        "http" | "https" => Ok(UriSource::Web(address)),
+        "http" | "https" => Ok(UriSource::Http(address)),
         "file" => {
             let path = rest.strip_prefix("localhost").unwrap_or(rest);
             let is_full = path.starts_with('/').then_some(UriSource::Local(path));
@@ -72,13 +74,13 @@ pub fn parse_source(address: &str) -> Result<UriSource<'_>, String> {
         }
         _ => Err(format!(
             "{scheme} is not supported; use https, http, file or a path on the agent{}",
-            instead(&scheme)
+            scheme_hint(&scheme)
         )),
     }
 }
 
 /// Suggests an alternative for an unsupported scheme.
-fn instead(scheme: &str) -> &'static str {
+fn scheme_hint(scheme: &str) -> &'static str {
     match scheme {
         "hdfs" | "viewfs" | "webhdfs" | "swebhdfs" => {
             ". HDFS serves files over http: http://NAMENODE:9870/webhdfs/v1/PATH?op=OPEN"
@@ -104,10 +106,10 @@ fn netloc(rest: &str) -> &str {
 
 /// Returns the default file name: the last path segment, without the query. It may be empty.
 #[must_use]
-pub fn name(address: &str) -> &str {
+pub fn default_file_name(address: &str) -> &str {
     let path = match parse_source(address) {
         Ok(UriSource::Local(path)) => path,
-        Ok(UriSource::Web(address)) => {
+        Ok(UriSource::Http(address)) => {
             let rest = scheme(address).map_or(address, |(_, rest)| rest);
             let path = rest.split(['?', '#']).next().unwrap_or_default();
             path.strip_prefix(netloc(rest)).unwrap_or_default()
@@ -130,7 +132,7 @@ pub fn output_path_error(output: &str) -> Option<&'static str> {
         Some("must name a file")
     } else if output.contains('\0') {
         Some("must not contain a NUL character")
-    } else if top.is_some_and(is_output) {
+    } else if top.is_some_and(is_reserved_output_name) {
         Some("is reserved for the task's output")
     } else {
         None
@@ -140,7 +142,7 @@ pub fn output_path_error(output: &str) -> Option<&'static str> {
 /// Returns true for top-level sandbox names that hold the task's output: `stdout`, `stderr` and
 /// their rotated files.
 #[must_use]
-pub fn is_output(name: &str) -> bool {
+pub fn is_reserved_output_name(name: &str) -> bool {
     let (stem, rest) = name.split_once('.').unwrap_or((name, ""));
     let is_piece = rest.is_empty() || rest == "next" || rest.parse::<u32>().is_ok();
     matches!(stem, "stdout" | "stderr") && is_piece
@@ -148,7 +150,7 @@ pub fn is_output(name: &str) -> bool {
 
 /// Returns the hex digits of a `sha256:` digest, or `None` if it is invalid.
 #[must_use]
-pub fn sha256(digest: &str) -> Option<&str> {
+pub fn sha256_hex(digest: &str) -> Option<&str> {
     let digits = digest.strip_prefix("sha256:")?;
     let is_whole = digits.len() == 64 && digits.bytes().all(|b| b.is_ascii_hexdigit());
     is_whole.then_some(digits)
@@ -161,8 +163,10 @@ pub fn redacted(address: &str) -> String {
     let Some((scheme, rest)) = scheme(address) else {
         return address.to_owned();
     };
-    let (place, path) = rest.split_at(netloc(rest).len());
-    let host = place.rsplit_once('@').map_or(place, |(_, host)| host);
+    let (host_part, path) = rest.split_at(netloc(rest).len());
+    let host = host_part
+        .rsplit_once('@')
+        .map_or(host_part, |(_, host)| host);
     let (path, query) = path.split_at(path.find(['?', '#']).unwrap_or(path.len()));
     let rest = if query.starts_with('?') { "?..." } else { "" };
     format!("{scheme}://{host}{path}{rest}")
@@ -173,21 +177,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_their_places_and_names() {
+    fn addresses_parse_into_source_and_file_name() {
         for (address, expected, called) in [
             (
                 "https://h/a/b.tgz",
-                Ok(UriSource::Web("https://h/a/b.tgz")),
+                Ok(UriSource::Http("https://h/a/b.tgz")),
                 "b.tgz",
             ),
             (
                 "  http://h:1/b?x=/y#z",
-                Ok(UriSource::Web("http://h:1/b?x=/y#z")),
+                Ok(UriSource::Http("http://h:1/b?x=/y#z")),
                 "b",
             ),
-            ("HTTP://h/", Ok(UriSource::Web("HTTP://h/")), ""),
-            ("http://h", Ok(UriSource::Web("http://h")), ""),
-            ("http://h?a=/b", Ok(UriSource::Web("http://h?a=/b")), ""),
+            ("HTTP://h/", Ok(UriSource::Http("HTTP://h/")), ""),
+            ("http://h", Ok(UriSource::Http("http://h")), ""),
+            ("http://h?a=/b", Ok(UriSource::Http("http://h?a=/b")), ""),
             ("/opt/a?b", Ok(UriSource::Local("/opt/a?b")), "a?b"),
             ("file:///opt/a", Ok(UriSource::Local("/opt/a")), "a"),
             ("file://localhost/a", Ok(UriSource::Local("/a")), "a"),
@@ -205,17 +209,17 @@ mod tests {
             ("s3a://b/a", Err("presigned"), ""),
         ] {
             match (parse_source(address), expected) {
-                (Err(why), Err(part)) => assert!(why.contains(part), "{address}: {why}"),
+                (Err(reason), Err(part)) => assert!(reason.contains(part), "{address}: {reason}"),
                 (found, expected) => {
                     assert_eq!(found, expected.map_err(str::to_owned), "{address}");
                 }
             }
-            assert_eq!(name(address), called, "{address}");
+            assert_eq!(default_file_name(address), called, "{address}");
         }
     }
 
     #[test]
-    fn paths_in_the_sandbox() {
+    fn output_paths_must_stay_in_the_sandbox() {
         for (output, problem) in [
             ("a", None),
             ("./lib/a.jar", None),
@@ -261,9 +265,9 @@ mod tests {
     #[test]
     fn digests() {
         let digits = "0aF9".repeat(16);
-        assert_eq!(sha256(&format!("sha256:{digits}")), Some(&*digits));
+        assert_eq!(sha256_hex(&format!("sha256:{digits}")), Some(&*digits));
         for wrong in [digits.as_str(), "sha256:", "sha256:0a", "md5:00"] {
-            assert_eq!(sha256(wrong), None, "{wrong}");
+            assert_eq!(sha256_hex(wrong), None, "{wrong}");
         }
     }
 }

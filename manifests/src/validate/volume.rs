@@ -21,7 +21,7 @@ const SOURCES: [&str; 6] = [
 const PROJECTED_SOURCES: [&str; 3] = ["configMap", "secret", "downwardAPI"];
 
 /// The `hostPath` types, as in Kubernetes.
-const HOST_TYPES: [&str; 7] = [
+const HOST_PATH_TYPES: [&str; 7] = [
     "DirectoryOrCreate",
     "Directory",
     "FileOrCreate",
@@ -45,26 +45,26 @@ impl SemanticValidator {
             }
             let given = SOURCES.map(|source| volume.field(source));
             if given.iter().filter(|at| !at.value.is_null()).count() > 1 {
-                let why = format!("a volume may have only one of {}", SOURCES.join(", "));
+                let reason = format!("a volume may have only one of {}", SOURCES.join(", "));
                 self.errors
-                    .push(FieldError::forbidden(volume.path.clone(), &why));
+                    .push(FieldError::forbidden(volume.path.clone(), &reason));
             }
             self.source(&volume);
         }
     }
 
     fn source(&mut self, volume: &ValueAtPath<'_>) {
-        self.keys(&volume.field("configMap"), "name");
-        self.keys(&volume.field("secret"), "secretName");
-        self.modes(&volume.field("downwardAPI"));
+        self.object_source(&volume.field("configMap"), "name");
+        self.object_source(&volume.field("secret"), "secretName");
+        self.paths_and_modes(&volume.field("downwardAPI"));
         let joined = volume.field("projected");
-        self.modes(&joined);
+        self.paths_and_modes(&joined);
         for source in joined.field("sources").items() {
             self.one_of(&source, &PROJECTED_SOURCES, "a source");
             for name in ["configMap", "secret"] {
-                self.keys(&source.field(name), "name");
+                self.object_source(&source.field(name), "name");
             }
-            self.modes(&source.field("downwardAPI"));
+            self.paths_and_modes(&source.field("downwardAPI"));
         }
         let host = volume.field("hostPath");
         let path = host.field("path");
@@ -77,7 +77,7 @@ impl SemanticValidator {
                 "must be an absolute path without '..', such as /srv/data",
             );
         }
-        self.enum_value(&host.field("type"), &HOST_TYPES);
+        self.enum_value(&host.field("type"), &HOST_PATH_TYPES);
         let empty = volume.field("emptyDir");
         self.enum_value(&empty.field("medium"), &["Memory"]);
         let size = empty.field("sizeLimit");
@@ -93,26 +93,26 @@ impl SemanticValidator {
     }
 
     /// Validates a ConfigMap or Secret source, which must name its object.
-    fn keys(&mut self, source: &ValueAtPath<'_>, named_by: &str) {
+    fn object_source(&mut self, source: &ValueAtPath<'_>, named_by: &str) {
         if source.value.is_null() {
             return;
         }
         let name = source.field(named_by);
         if name.text().is_none_or(str::is_empty) {
-            let why = "the name of the object to mount";
-            self.errors.push(FieldError::required(name.path, why));
+            let reason = "the name of the object to mount";
+            self.errors.push(FieldError::required(name.path, reason));
         }
-        self.modes(source);
+        self.paths_and_modes(source);
     }
 
     /// Validates that a source's paths stay inside the volume and that its modes have only
     /// permission bits.
-    fn modes(&mut self, source: &ValueAtPath<'_>) {
+    fn paths_and_modes(&mut self, source: &ValueAtPath<'_>) {
         let of_items = source.field("items").items().collect::<Vec<_>>();
         for item in &of_items {
             let path = item.field("path");
-            if let Some(why) = path.text().and_then(volume_path_error) {
-                self.invalid(&path, why);
+            if let Some(reason) = path.text().and_then(volume_path_error) {
+                self.invalid(&path, reason);
             }
         }
         let modes = of_items.iter().map(|item| item.field("mode"));
@@ -130,20 +130,20 @@ impl SemanticValidator {
             .items()
             .filter_map(|volume| volume.field("name").text().map(str::to_owned))
             .collect();
-        let mut places = BTreeSet::new();
+        let mut mount_paths = BTreeSet::new();
         for mount in mounts.items() {
-            let (name, place) = (mount.field("name"), mount.field("mountPath"));
+            let (name, mount_path) = (mount.field("name"), mount.field("mountPath"));
             if name.text().is_some_and(|text| !known.contains(text)) {
                 self.invalid(&name, "spec.volumes has no volume of this name");
             }
-            if let Some(text) = place.text() {
+            if let Some(text) = mount_path.text() {
                 let path = text.trim_end_matches('/');
                 if path.is_empty() || has_dotdot_or_nul(text) {
-                    let why = "must be a path below the root without '..', such as /data";
-                    self.invalid(&place, why);
-                } else if !places.insert(path) {
+                    let reason = "must be a path below the root without '..', such as /data";
+                    self.invalid(&mount_path, reason);
+                } else if !mount_paths.insert(path) {
                     self.errors
-                        .push(FieldError::duplicate(place.path, place.value));
+                        .push(FieldError::duplicate(mount_path.path, mount_path.value));
                 }
             }
             self.mount(&mount);
@@ -153,16 +153,16 @@ impl SemanticValidator {
     fn mount(&mut self, mount: &ValueAtPath<'_>) {
         let part = mount.field("subPath");
         let text = part.text().filter(|text| !text.is_empty());
-        if let Some(why) = text.and_then(volume_path_error) {
-            self.invalid(&part, why);
+        if let Some(reason) = text.and_then(volume_path_error) {
+            self.invalid(&part, reason);
         }
-        let spread = mount.field("mountPropagation");
-        self.enum_value(&spread, &["None", "HostToContainer"]);
+        let propagation = mount.field("mountPropagation");
+        self.enum_value(&propagation, &["None", "HostToContainer"]);
         let expression = mount.field("subPathExpr");
         if text.is_some() && expression.text().is_some_and(|text| !text.is_empty()) {
-            let why = "may not be set together with subPath";
+            let reason = "may not be set together with subPath";
             self.errors
-                .push(FieldError::forbidden(expression.path, why));
+                .push(FieldError::forbidden(expression.path, reason));
         }
         let depth = mount.field("recursiveReadOnly");
         if !matches!(depth.text(), None | Some("" | "Disabled")) {

@@ -14,12 +14,12 @@ pub fn warnings(kind: &str, object: &Value) -> Vec<String> {
         path: String::new(),
         value: object,
     };
-    let lists = lists(kind, &root.field("spec"));
-    lists.iter().flat_map(of_list).collect()
+    let lists = resource_lists(kind, &root.field("spec"));
+    lists.iter().flat_map(list_warnings).collect()
 }
 
 /// Returns the resource lists that users write. Offers and Agents are written by programs.
-fn lists<'a>(kind: &str, spec: &ValueAtPath<'a>) -> Vec<ValueAtPath<'a>> {
+fn resource_lists<'a>(kind: &str, spec: &ValueAtPath<'a>) -> Vec<ValueAtPath<'a>> {
     let of_task = |spec: &ValueAtPath<'a>| {
         let containers = spec.field("containers").items().collect::<Vec<_>>();
         let theirs = containers.iter().flat_map(|container| {
@@ -49,7 +49,7 @@ fn lists<'a>(kind: &str, spec: &ValueAtPath<'a>) -> Vec<ValueAtPath<'a>> {
     }
 }
 
-fn of_list(list: &ValueAtPath<'_>) -> Vec<String> {
+fn list_warnings(list: &ValueAtPath<'_>) -> Vec<String> {
     let Ok(written) = serde_json::from_value::<ResourceList>(list.value.clone()) else {
         return Vec::new();
     };

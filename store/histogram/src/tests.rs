@@ -44,7 +44,7 @@ fn percentiles_are_within_an_eighth_of_the_exact_ones() {
 }
 
 #[test]
-fn counts_and_empties() {
+fn counts_samples_and_handles_empty_histograms() {
     let empty = Histogram::<()>::new();
     assert_eq!(empty.percentile_stats(), PercentileStats::default());
     let mut histogram = Histogram::<()>::default();
@@ -63,7 +63,7 @@ fn counts_and_empties() {
 }
 
 #[test]
-fn printed() {
+fn charts_and_stats_are_formatted() {
     let mut histogram = Histogram::new();
     histogram.record_n(1, 8);
     histogram.record_n(9, 1);

@@ -37,7 +37,7 @@ struct ThrottledCondition<T> {
     details: T,
     since: Instant,
     /// When the condition cleared, or `None` while it is active.
-    ended: Option<Instant>,
+    cleared_at: Option<Instant>,
     /// Whether it has been logged since it started or recurred.
     is_logged: bool,
     /// The earliest time for the next record.
@@ -69,8 +69,8 @@ impl<T> LogThrottle<T> {
         let condition = self
             .0
             .as_mut()
-            .filter(|condition| condition.ended.is_none())?;
-        condition.ended = Some(now);
+            .filter(|condition| condition.cleared_at.is_none())?;
+        condition.cleared_at = Some(now);
         let lasted = now.saturating_duration_since(condition.since);
         condition.is_logged.then_some(lasted)
     }
@@ -81,7 +81,7 @@ impl<T: PartialEq> LogThrottle<T> {
     /// now.
     pub fn observe(&mut self, details: T, now: Instant) -> Option<Duration> {
         match &mut self.0 {
-            Some(condition) if !condition.is_past(now) => {
+            Some(condition) if !condition.is_expired(now) => {
                 if condition.details != details {
                     condition.change_details(details, now);
                 }
@@ -91,7 +91,7 @@ impl<T: PartialEq> LogThrottle<T> {
                 self.0 = Some(ThrottledCondition {
                     details,
                     since: now,
-                    ended: None,
+                    cleared_at: None,
                     is_logged: true,
                     next: now + INTERVAL_MIN,
                     interval: INTERVAL_MIN,
@@ -106,8 +106,8 @@ impl<T: PartialEq> LogThrottle<T> {
 
 impl<T> ThrottledCondition<T> {
     /// Returns true if the condition cleared so long ago that a recurrence counts as new.
-    fn is_past(&self, now: Instant) -> bool {
-        self.ended
+    fn is_expired(&self, now: Instant) -> bool {
+        self.cleared_at
             .is_some_and(|ended| now.saturating_duration_since(ended) >= INTERVAL_MIN)
     }
 
@@ -121,13 +121,13 @@ impl<T> ThrottledCondition<T> {
             self.next = now;
         }
         (self.details, self.since) = (details, now);
-        (self.ended, self.is_logged) = (None, false);
+        (self.cleared_at, self.is_logged) = (None, false);
         // Logging the change doubles this.
         self.interval = INTERVAL_MIN / 2;
     }
 
     fn poll(&mut self, now: Instant) -> Option<Duration> {
-        if self.ended.take().is_some() {
+        if self.cleared_at.take().is_some() {
             self.since = now;
             self.is_logged = false;
             self.interval = INTERVAL_MIN;
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_and_goes_is_said_once_a_minute() {
+    fn a_flapping_condition_is_logged_once_a_minute() {
         let start = start();
         let mut throttle = LogThrottle::new();
         let (mut begins, mut ends) = (Vec::new(), Vec::new());
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn particulars_that_change_all_the_time_do_not_fill_the_log() {
+    fn constantly_changing_details_do_not_flood_the_log() {
         let start = start();
         let mut throttle = LogThrottle::new();
         let said: Vec<u64> = (0..130)

@@ -3,7 +3,7 @@
 use crate::archive::ArchiveDefect;
 
 pub(crate) const PROLOGUE_BYTES: usize = 16;
-pub(crate) const HEAD_BYTES: usize = 16;
+pub(crate) const HEADER_BYTES: usize = 16;
 
 const MAGIC: &[u8; 8] = b"stoa-img";
 const VERSION: u32 = 1;
@@ -20,7 +20,7 @@ pub(crate) enum ArchiveBlockKind {
 /// A block header. Its fields must not be trusted before `check`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ArchiveBlockHeader {
-    raw: [u8; HEAD_BYTES],
+    raw: [u8; HEADER_BYTES],
 }
 
 /// Returns the first bytes of every file.
@@ -33,48 +33,48 @@ pub(super) fn prologue() -> Vec<u8> {
 
 pub(crate) fn check_prologue(bytes: &[u8; PROLOGUE_BYTES]) -> Result<(), ArchiveDefect> {
     if !bytes.starts_with(MAGIC) {
-        return Err(ArchiveDefect::Foreign);
+        return Err(ArchiveDefect::BadMagic);
     }
-    if crc32fast::hash(&bytes[..12]) != number(&bytes[12..]) {
+    if crc32fast::hash(&bytes[..12]) != read_u32(&bytes[12..]) {
         return Err(ArchiveDefect::Checksum);
     }
-    match number(&bytes[8..12]) {
+    match read_u32(&bytes[8..12]) {
         VERSION => Ok(()),
         other => Err(ArchiveDefect::Version(other)),
     }
 }
 
 /// Starts a block, with space for the header. `seal` fills it in when the payload is complete.
-pub(super) fn begin(payload_bytes: usize) -> Vec<u8> {
-    let mut block = Vec::with_capacity(HEAD_BYTES + payload_bytes);
-    block.resize(HEAD_BYTES, 0);
+pub(super) fn new_block(payload_bytes: usize) -> Vec<u8> {
+    let mut block = Vec::with_capacity(HEADER_BYTES + payload_bytes);
+    block.resize(HEADER_BYTES, 0);
     block
 }
 
 /// Fills in the header of a block whose payload is complete.
 pub(super) fn seal(block: &mut [u8], ordinal: u64, kind: ArchiveBlockKind, count: u32) {
-    let (head, payload) = block.split_at_mut(HEAD_BYTES);
+    let (header, payload) = block.split_at_mut(HEADER_BYTES);
     // An item arrives in one log entry, and those are smaller by orders of magnitude.
     let len = u32::try_from(payload.len()).expect("a block holds no item of 4 GiB");
-    head[4..8].copy_from_slice(&len.to_le_bytes());
-    head[8..12].copy_from_slice(&count.to_le_bytes());
-    head[12] = kind as u8;
-    let crc = checksum(ordinal, &head[4..], payload);
-    head[..4].copy_from_slice(&crc.to_le_bytes());
+    header[4..8].copy_from_slice(&len.to_le_bytes());
+    header[8..12].copy_from_slice(&count.to_le_bytes());
+    header[12] = kind as u8;
+    let crc = checksum(ordinal, &header[4..], payload);
+    header[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
 impl ArchiveBlockHeader {
-    pub(crate) fn new(raw: [u8; HEAD_BYTES]) -> Self {
+    pub(crate) fn new(raw: [u8; HEADER_BYTES]) -> Self {
         Self { raw }
     }
 
     /// Length of the payload that follows.
     pub(crate) fn len(&self) -> u32 {
-        number(&self.raw[4..8])
+        read_u32(&self.raw[4..8])
     }
 
     pub(super) fn count(&self) -> u32 {
-        number(&self.raw[8..12])
+        read_u32(&self.raw[8..12])
     }
 
     /// Verifies the checksum for this ordinal, and returns the block's kind.
@@ -83,7 +83,7 @@ impl ArchiveBlockHeader {
         ordinal: u64,
         payload: &[u8],
     ) -> Result<ArchiveBlockKind, ArchiveDefect> {
-        if number(&self.raw) != checksum(ordinal, &self.raw[4..], payload) {
+        if read_u32(&self.raw) != checksum(ordinal, &self.raw[4..], payload) {
             return Err(ArchiveDefect::Checksum);
         }
         let kinds = [
@@ -97,16 +97,16 @@ impl ArchiveBlockHeader {
     }
 }
 
-fn checksum(ordinal: u64, head: &[u8], payload: &[u8]) -> u32 {
+fn checksum(ordinal: u64, header: &[u8], payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&ordinal.to_le_bytes());
-    hasher.update(head);
+    hasher.update(header);
     hasher.update(payload);
     hasher.finalize()
 }
 
 /// Decodes the first four bytes as a little-endian `u32`.
-fn number(bytes: &[u8]) -> u32 {
+fn read_u32(bytes: &[u8]) -> u32 {
     let four = bytes.first_chunk().expect("the caller gives four bytes");
     u32::from_le_bytes(*four)
 }

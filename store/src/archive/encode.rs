@@ -4,7 +4,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
 
-use crate::archive::block::{self, ArchiveBlockKind, HEAD_BYTES, PROLOGUE_BYTES};
+use crate::archive::block::{self, ArchiveBlockKind, HEADER_BYTES, PROLOGUE_BYTES};
 use crate::archive::{DirtyKeys, Totals, Trailer, record};
 use crate::dedupe::DedupeRecord;
 use crate::image::StateImage;
@@ -38,7 +38,7 @@ enum EncodeStage {
     Deleted(Option<Bytes>),
     Requests(std::vec::IntoIter<DedupeRecord>),
     End,
-    Nothing,
+    Done,
 }
 
 impl<'a> Blocks<'a> {
@@ -58,10 +58,10 @@ impl<'a> Blocks<'a> {
         after: Option<&Bytes>,
     ) -> Result<Option<(Vec<u8>, Bytes)>, ValueReadError> {
         let (mut block, mut fill, mut last) =
-            (block::begin(BLOCK_BYTES), BlockFill::default(), None);
+            (block::new_block(BLOCK_BYTES), BlockFill::default(), None);
         let after = after.map(|key| &key[..]);
         for slot in items(self.image.state.view(), self.changed, after) {
-            if !fill.takes(slot) {
+            if !fill.try_add(slot) {
                 break;
             }
             record::put_item(&mut block, slot)?;
@@ -78,7 +78,7 @@ impl<'a> Blocks<'a> {
     }
 
     fn deleted_block(&mut self, after: Option<&Bytes>) -> Option<(Vec<u8>, Bytes)> {
-        let (mut block, mut count, mut last) = (block::begin(0), 0, None);
+        let (mut block, mut count, mut last) = (block::new_block(0), 0, None);
         let keys = keys_after(self.changed?, after.map(|key| &key[..]));
         let view = self.image.state.view();
         for key in keys.filter(|key| view.revision_of(key).is_none()) {
@@ -97,12 +97,12 @@ impl<'a> Blocks<'a> {
     fn requests_block(&mut self, requests: &[DedupeRecord]) -> Vec<u8> {
         let count = u32::try_from(requests.len()).expect("a block holds few thousand requests");
         self.totals.requests += u64::from(count);
-        let block = with_value(requests);
+        let block = block_with_value(requests);
         self.sealed(block, ArchiveBlockKind::Requests, count)
     }
 
     fn end_block(&self) -> Vec<u8> {
-        let mut block = with_value(&Trailer {
+        let mut block = block_with_value(&Trailer {
             header: self.image.header(self.cluster_id),
             whole: self.changed.is_none(),
             totals: self.totals,
@@ -117,8 +117,11 @@ impl<'a> Blocks<'a> {
     }
 
     /// Returns this stage's block, if any, and the next stage.
-    fn step(&mut self, due: EncodeStage) -> Result<(Option<Vec<u8>>, EncodeStage), ValueReadError> {
-        Ok(match due {
+    fn step(
+        &mut self,
+        stage: EncodeStage,
+    ) -> Result<(Option<Vec<u8>>, EncodeStage), ValueReadError> {
+        Ok(match stage {
             EncodeStage::Prologue => (Some(block::prologue()), EncodeStage::Items(None)),
             EncodeStage::Items(after) => match self.items_block(after.as_ref())? {
                 Some((block, last)) => (Some(block), EncodeStage::Items(Some(last))),
@@ -139,8 +142,8 @@ impl<'a> Blocks<'a> {
                     )
                 }
             }
-            EncodeStage::End => (Some(self.end_block()), EncodeStage::Nothing),
-            EncodeStage::Nothing => (None, EncodeStage::Nothing),
+            EncodeStage::End => (Some(self.end_block()), EncodeStage::Done),
+            EncodeStage::Done => (None, EncodeStage::Done),
         })
     }
 
@@ -155,12 +158,12 @@ impl Iterator for Blocks<'_> {
 
     /// Iteration ends after an error.
     fn next(&mut self) -> Option<Self::Item> {
-        while !matches!(self.next, EncodeStage::Nothing) {
-            let due = std::mem::replace(&mut self.next, EncodeStage::Nothing);
+        while !matches!(self.next, EncodeStage::Done) {
+            let due = std::mem::replace(&mut self.next, EncodeStage::Done);
             let is_block = !matches!(due, EncodeStage::Prologue);
             let (block, next) = match self.step(due) {
                 Ok(stepped) => stepped,
-                Err(unread) => return Some(Err(unread)),
+                Err(error) => return Some(Err(error)),
             };
             self.next = next;
             if let Some(block) = block {
@@ -183,7 +186,7 @@ struct BlockFill {
 impl Default for BlockFill {
     fn default() -> Self {
         Self {
-            bytes: HEAD_BYTES,
+            bytes: HEADER_BYTES,
             count: 0,
         }
     }
@@ -191,7 +194,7 @@ impl Default for BlockFill {
 
 impl BlockFill {
     /// Adds the item and returns true, unless it belongs in the next block.
-    fn takes(&mut self, slot: &ItemSlot) -> bool {
+    fn try_add(&mut self, slot: &ItemSlot) -> bool {
         let size = record::ITEM_BYTES + slot.len();
         if self.count > 0 && self.bytes + size > BLOCK_BYTES {
             return false;
@@ -209,10 +212,10 @@ pub(crate) fn value_offsets<'a>(
 ) -> impl Iterator<Item = (&'a ItemSlot, u64)> {
     let (mut begin, mut fill) = (PROLOGUE_BYTES as u64, BlockFill::default());
     items(view, changed, None).map(move |slot| {
-        if !fill.takes(slot) {
+        if !fill.try_add(slot) {
             begin += fill.bytes as u64;
             fill = BlockFill::default();
-            fill.takes(slot);
+            fill.try_add(slot);
         }
         let end = begin + fill.bytes as u64;
         (slot, end - slot.value_len() as u64)
@@ -240,6 +243,6 @@ fn keys_after<'a>(
     behind.map(|key| &key[..])
 }
 
-fn with_value<T: serde::Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    postcard::to_extend(value, block::begin(0)).expect("plain data is encodable")
+fn block_with_value<T: serde::Serialize + ?Sized>(value: &T) -> Vec<u8> {
+    postcard::to_extend(value, block::new_block(0)).expect("plain data is encodable")
 }

@@ -15,7 +15,7 @@ pub(super) const KEY_BYTES: usize = 4;
 
 /// Appends an item. Blocks if its value is on disk.
 pub(super) fn put_item(payload: &mut Vec<u8>, slot: &ItemSlot) -> Result<(), ValueReadError> {
-    let (key, numbers) = (slot.key(), slot.numbers());
+    let (key, numbers) = (slot.key(), slot.revisions());
     put_len(payload, key.len());
     put_len(payload, slot.value_len());
     for number in [
@@ -41,7 +41,7 @@ fn put_len(payload: &mut Vec<u8>, len: usize) {
 
 /// Decodes items, each with the offset of its value in the payload.
 pub(super) fn items(payload: &[u8], count: u32) -> Result<Vec<(KvItem, usize)>, ArchiveDefect> {
-    all(payload, count, |fields| {
+    decode_all(payload, count, |fields| {
         let item = fields.item()?;
         let end = payload.len() - fields.0.len();
         let begin = end - item.value.len();
@@ -50,7 +50,7 @@ pub(super) fn items(payload: &[u8], count: u32) -> Result<Vec<(KvItem, usize)>, 
 }
 
 pub(super) fn keys(payload: &[u8], count: u32) -> Result<Vec<Bytes>, ArchiveDefect> {
-    all(payload, count, |fields| {
+    decode_all(payload, count, |fields| {
         let len = fields.len()?;
         fields.bytes(len)
     })
@@ -73,7 +73,7 @@ pub(super) fn value<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Result<T, Arch
     }
 }
 
-fn all<'a, T>(
+fn decode_all<'a, T>(
     payload: &'a [u8],
     count: u32,
     record: impl Fn(&mut PayloadReader<'a>) -> Result<T, ArchiveDefect>,
@@ -98,7 +98,7 @@ impl<'a> PayloadReader<'a> {
     fn item(&mut self) -> Result<KvItem, ArchiveDefect> {
         let (key_len, value_len) = (self.len()?, self.len()?);
         let [create_revision, mod_revision, version] =
-            [self.number()?, self.number()?, self.number()?];
+            [self.read_u64()?, self.read_u64()?, self.read_u64()?];
         Ok(KvItem {
             key: self.bytes(key_len)?,
             value: self.bytes(value_len)?,
@@ -132,7 +132,7 @@ impl<'a> PayloadReader<'a> {
         Ok(u32::from_le_bytes(*four) as usize)
     }
 
-    fn number(&mut self) -> Result<u64, ArchiveDefect> {
+    fn read_u64(&mut self) -> Result<u64, ArchiveDefect> {
         let (eight, rest) = self
             .0
             .split_first_chunk()

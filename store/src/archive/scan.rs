@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::archive::block::{ArchiveBlockHeader, ArchiveBlockKind, HEAD_BYTES, PROLOGUE_BYTES};
+use crate::archive::block::{ArchiveBlockHeader, ArchiveBlockKind, HEADER_BYTES, PROLOGUE_BYTES};
 use crate::archive::{ArchiveDefect, Totals, Trailer, record};
 use crate::dedupe::DedupeRecord;
 use crate::item::KvItem;
@@ -57,19 +57,19 @@ impl Scan {
     }
 
     /// Checks the next block and decodes it.
-    pub(crate) fn block(
+    pub(crate) fn decode_block(
         &mut self,
-        head: ArchiveBlockHeader,
+        header: ArchiveBlockHeader,
         payload: &[u8],
     ) -> Result<DecodedBlock, ArchiveDefect> {
-        let kind = head.check(self.seen.blocks, payload)?;
+        let kind = header.check(self.seen.blocks, payload)?;
         if kind < self.kind {
             return Err(ArchiveDefect::Misplaced(
                 "a block follows one of a later kind",
             ));
         }
         self.kind = kind;
-        let count = head.count();
+        let count = header.count();
         let block = match kind {
             ArchiveBlockKind::Items => DecodedBlock::Items(self.items(payload, count)?),
             ArchiveBlockKind::Deleted => DecodedBlock::Deleted(record::keys(payload, count)?),
@@ -78,12 +78,12 @@ impl Scan {
         };
         self.count(&block);
         self.seen.blocks += 1;
-        self.seen.bytes += (HEAD_BYTES + payload.len()) as u64;
+        self.seen.bytes += (HEADER_BYTES + payload.len()) as u64;
         Ok(block)
     }
 
     fn items(&mut self, payload: &[u8], count: u32) -> Result<Vec<ItemWithOffset>, ArchiveDefect> {
-        let begin = self.offset() + HEAD_BYTES as u64;
+        let begin = self.offset() + HEADER_BYTES as u64;
         let items = record::items(payload, count)?.into_iter();
         let placed = |(item, at)| ItemWithOffset {
             item,

@@ -94,11 +94,11 @@ fn read(mut bytes: &[u8]) -> Result<DecodedArchive, ArchiveDefect> {
     let (mut scan, mut found) = (Scan::new(), DecodedArchive::default());
     while found.trailer.is_none() {
         let head = bytes
-            .split_off(..HEAD_BYTES)
+            .split_off(..HEADER_BYTES)
             .ok_or(ArchiveDefect::Truncated)?;
         let head = ArchiveBlockHeader::new(head.try_into().unwrap());
         let payload = bytes.split_off(..head.len() as usize);
-        match scan.block(head, payload.ok_or(ArchiveDefect::Truncated)?)? {
+        match scan.decode_block(head, payload.ok_or(ArchiveDefect::Truncated)?)? {
             DecodedBlock::Items(items) => {
                 for ItemWithOffset { item, offset } in items {
                     found.places.push(offset);
@@ -118,7 +118,7 @@ fn read(mut bytes: &[u8]) -> Result<DecodedArchive, ArchiveDefect> {
 }
 
 #[test]
-fn a_whole_image_reads_back() {
+fn a_full_image_round_trips() {
     let image = image();
     let found = read(&blocks(&image, None).concat()).unwrap();
     let items: Vec<KvItem> = image.state.view().prefix(b"").collect();
@@ -131,7 +131,7 @@ fn a_whole_image_reads_back() {
 }
 
 #[test]
-fn a_delta_has_what_changed_and_no_more() {
+fn a_delta_contains_only_changed_keys() {
     let changed = ["key-1", "key-3", "gone", "zone"].map(key).into();
     let found = read(&blocks(&image(), Some(&changed)).concat()).unwrap();
     let keys: Vec<Bytes> = found.items.into_iter().map(|item| item.key).collect();
@@ -141,7 +141,7 @@ fn a_delta_has_what_changed_and_no_more() {
 }
 
 #[test]
-fn values_are_where_they_are_said_to_be() {
+fn value_offsets_match_the_file() {
     let (image, changed) = (image(), ["key-1", "key-3", "gone"].map(key).into());
     for changed in [None, Some(&changed)] {
         let file = blocks(&image, changed).concat();
@@ -195,7 +195,7 @@ fn every_flip_in_a_file_of_many_blocks_is_found() {
 }
 
 #[test]
-fn cut_or_extended_files_are_refused() {
+fn truncated_or_extended_files_are_rejected() {
     let bytes = blocks(&small(), None).concat();
     for len in 0..bytes.len() {
         assert!(
@@ -211,7 +211,7 @@ fn cut_or_extended_files_are_refused() {
 }
 
 #[test]
-fn blocks_out_of_place_are_refused() {
+fn reordered_blocks_are_rejected() {
     let whole = blocks(&image(), None);
     assert!(whole.len() > 5, "{} blocks", whole.len());
     for other in 2..whole.len() {
@@ -238,8 +238,8 @@ fn blocks_out_of_place_are_refused() {
 }
 
 #[test]
-fn foreign_and_later_files_are_named() {
-    assert_eq!(read(&[b'x'; 100]).unwrap_err(), ArchiveDefect::Foreign);
+fn bad_magic_and_newer_versions_are_reported() {
+    assert_eq!(read(&[b'x'; 100]).unwrap_err(), ArchiveDefect::BadMagic);
     let mut later = blocks(&small(), None).concat();
     later[8] = 2;
     let sum = crc32fast::hash(&later[..12]).to_le_bytes();

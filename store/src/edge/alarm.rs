@@ -29,24 +29,21 @@ const DIVERGED: &str = "diverged";
 /// A divergence for which no majority shows which replica is right.
 #[derive(Debug, Default)]
 pub(crate) struct DivergenceAlarm {
-    difference: Mutex<Option<DigestMismatch>>,
+    mismatch: Mutex<Option<DigestMismatch>>,
     /// Throttles the log record, since rounds are two seconds apart.
     throttle: Mutex<LogThrottle>,
 }
 
 impl DivergenceAlarm {
     pub(crate) fn get(&self) -> Option<DigestMismatch> {
-        self.difference
+        self.mismatch
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
     }
 
     fn set(&self, difference: Option<DigestMismatch>) {
-        *self
-            .difference
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = difference;
+        *self.mismatch.lock().unwrap_or_else(PoisonError::into_inner) = difference;
     }
 
     /// Returns true if the divergence should be logged now.
@@ -71,7 +68,7 @@ impl DivergenceAlarm {
 pub(crate) async fn run(core: Arc<ReplicaCore>) {
     let mut tick = tokio::time::interval(INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    while core.fault.get().is_none() {
+    while core.stop_cause.get().is_none() {
         tick.tick().await;
         let found = core.compare().await;
         core.handle_comparison(found);
@@ -82,18 +79,19 @@ impl ReplicaCore {
     async fn compare(&self) -> DigestComparison {
         let membership = self.membership();
         let others = membership.nodes().filter(|(id, _)| **id != self.id);
-        let requests = others.map(async |(id, _)| Some((*id, self.fetch_marks(*id).await?)));
+        let requests =
+            others.map(async |(id, _)| Some((*id, self.fetch_digest_samples(*id).await?)));
         let others: BTreeMap<NodeId, Vec<DigestSample>> =
             join_all(requests).await.into_iter().flatten().collect();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         // Read the local digests after the responses, so that a follower has applied the entries
         // that they cover.
-        compare_samples(self.id, &self.published.marks(), &others, &voters)
+        compare_samples(self.id, &self.published.digest_samples(), &others, &voters)
     }
 
-    async fn fetch_marks(&self, id: NodeId) -> Option<Vec<DigestSample>> {
+    async fn fetch_digest_samples(&self, id: NodeId) -> Option<Vec<DigestSample>> {
         match self
-            .control(id)?
+            .control_link(id)?
             .request(PeerRequest::Marks, RESPONSE_TIMEOUT)
             .await
         {
@@ -111,7 +109,7 @@ impl ReplicaCore {
                 if self.alarm.should_log() {
                     tracing::error!(%difference, "a replica differs from the majority and will stop");
                 }
-                self.metrics.alarmed();
+                self.metrics.divergence_detected();
                 self.alarm.set(None);
             }
             DigestComparison::Alarm(difference) => {
@@ -122,14 +120,14 @@ impl ReplicaCore {
                          data before writing more"
                     );
                 }
-                self.metrics.alarmed();
+                self.metrics.divergence_detected();
                 self.alarm.set(Some(difference));
             }
             DigestComparison::Diverged {
                 index,
-                own,
+                local,
                 majority,
-            } => self.stop_as_diverged(index, own, majority),
+            } => self.stop_as_diverged(index, local, majority),
         }
     }
 
@@ -137,20 +135,20 @@ impl ReplicaCore {
         let detail = format!(
             "after log entry {index} its state has digest {own:032x}, but a majority of the voters has {majority:032x}"
         );
-        self.metrics.alarmed();
+        self.metrics.divergence_detected();
         // Write the marker first, so that this replica never serves again, whatever happens next.
         if let Err(error) = files::replace(&self.data_dir.join(DIVERGED), detail.as_bytes()) {
             tracing::error!(%error, "cannot record that this replica has diverged");
         }
         let error = TxnError::Diverged(detail);
         tracing::error!(%error, "this replica has diverged; stopping");
-        self.fault.halt(error);
+        self.stop_cause.halt(error);
     }
 }
 
 /// Refuses a data directory whose replica has diverged.
 pub(crate) fn ensure_not_diverged(dir: &Path) -> Result<(), StartError> {
-    let detail = files::read(&dir.join(DIVERGED)).or_else(unreadable);
+    let detail = files::read(&dir.join(DIVERGED)).or_else(tolerate_corrupt_marker);
     match detail {
         Ok(None) => Ok(()),
         Ok(Some(detail)) => Err(StartError::Diverged {
@@ -165,7 +163,7 @@ pub(crate) fn ensure_not_diverged(dir: &Path) -> Result<(), StartError> {
 }
 
 /// Treats a corrupt marker file as present.
-fn unreadable(error: io::Error) -> io::Result<Option<String>> {
+fn tolerate_corrupt_marker(error: io::Error) -> io::Result<Option<String>> {
     if error.kind() == io::ErrorKind::InvalidData {
         Ok(Some("the details can no longer be read".to_owned()))
     } else {

@@ -27,9 +27,9 @@ struct AwaitedTxnsInner {
 
 impl AwaitedTxns {
     /// Waits for the outcome of this transaction. Replaces an earlier attempt under the same id.
-    pub(crate) fn expect(&self, id: u128) -> AwaitedOutcome {
+    pub(crate) fn register(&self, id: u128) -> AwaitedOutcome {
         let (waiter, outcome) = oneshot::channel();
-        self.change(|waiters| waiters.insert(id, waiter));
+        self.with_waiters(|waiters| waiters.insert(id, waiter));
         AwaitedOutcome {
             awaited: self.clone(),
             id,
@@ -48,10 +48,10 @@ impl AwaitedTxns {
         if self.is_empty() {
             return None;
         }
-        self.change(|waiters| waiters.remove(&id))
+        self.with_waiters(|waiters| waiters.remove(&id))
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut HashMap<u128, OutcomeSender>) -> T) -> T {
+    fn with_waiters<T>(&self, change: impl FnOnce(&mut HashMap<u128, OutcomeSender>) -> T) -> T {
         let mut waiters = self.lock();
         let changed = change(&mut waiters);
         self.0.count.store(waiters.len(), Ordering::Release);
@@ -99,7 +99,7 @@ impl Drop for AwaitedOutcome {
         }
         self.outcome.close();
         // Keep the sender of a later attempt, which is not closed.
-        self.awaited.change(|waiters| {
+        self.awaited.with_waiters(|waiters| {
             if waiters.get(&self.id).is_some_and(OutcomeSender::is_closed) {
                 waiters.remove(&self.id);
             }
@@ -124,8 +124,8 @@ mod tests {
     fn waiters_are_notified_and_removed() {
         let awaited = AwaitedTxns::default();
         assert!(awaited.take(7).is_none());
-        let mut first = awaited.expect(7);
-        let given_up = awaited.expect(8);
+        let mut first = awaited.register(7);
+        let given_up = awaited.register(8);
         assert!((&mut first).now_or_never().is_none());
         drop(given_up);
         assert!(awaited.take(8).is_none());
@@ -137,8 +137,8 @@ mod tests {
     #[test]
     fn the_latest_attempt_is_notified() {
         let awaited = AwaitedTxns::default();
-        let mut first = awaited.expect(7);
-        let second = awaited.expect(7);
+        let mut first = awaited.register(7);
+        let second = awaited.register(7);
         assert!((&mut first).now_or_never().is_none());
         drop(first);
         awaited.take(7).unwrap().send(outcome(4)).unwrap();

@@ -89,7 +89,7 @@ pub fn verify(path: &Path) -> Result<BackupSummary, ArchiveCorruption> {
 pub fn cluster_id(digest: u128, members: &[(String, String, String)], token: &str) -> u128 {
     let members = members.iter();
     let words = members.flat_map(|(name, peer, api)| [&name[..], peer, api]);
-    digest::words(digest, words.chain([token]))
+    digest::strings(digest, words.chain([token]))
 }
 
 fn read(path: &Path) -> Result<(StateImage, BackupSummary), ArchiveCorruption> {

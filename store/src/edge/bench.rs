@@ -18,11 +18,11 @@ use crate::faults::Faults;
 
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// Length of the baseline file. Writes wrap around in it.
-const FLOOR_BYTES: u64 = 16 << 20;
+const BASELINE_BYTES: u64 = 16 << 20;
 /// The first writes find cold caches and do not count.
-const WARM_UP: usize = 20;
+const WARM_UP_ROUNDS: usize = 20;
 /// Entries that stay in the log. The others are purged, so that segments are recycled.
-const KEPT: u64 = 1000;
+const KEPT_ENTRIES: u64 = 1000;
 
 /// One measurement.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -33,7 +33,7 @@ pub struct LogBenchResult {
     pub bytes: usize,
     /// Median of one pwrite and one fdatasync of as many bytes, on a file that was filled with
     /// zeros.
-    pub floor_p50_us: f64,
+    pub baseline_p50_us: f64,
     /// Median of one append to the log, until its callback.
     pub log_p50_us: f64,
 }
@@ -43,7 +43,7 @@ pub struct LogBenchResult {
 ///
 /// # Errors
 /// The directory cannot be written.
-pub fn log_floor(
+pub fn compare_log_with_baseline(
     dir: &Path,
     sizes: &[(usize, usize)],
     rounds: usize,
@@ -56,12 +56,12 @@ pub fn log_floor(
         Metrics::default(),
     )?;
     let mut bench = LogBench {
-        floor: BaselineFile::new(&bare_path)?,
+        baseline: BaselineFile::new(&bare_path)?,
         log: BenchLog { log, next: 0 },
     };
     let rows = sizes
         .iter()
-        .map(|(writers, bytes)| bench.row(*writers, *bytes, rounds));
+        .map(|(writers, bytes)| bench.measure(*writers, *bytes, rounds));
     let rows = rows.collect();
     bench.log.log.close();
     futures::executor::block_on(bench.log.log.closed());
@@ -71,7 +71,7 @@ pub fn log_floor(
 }
 
 struct LogBench {
-    floor: BaselineFile,
+    baseline: BaselineFile,
     log: BenchLog,
 }
 
@@ -86,20 +86,25 @@ struct BenchLog {
 }
 
 impl LogBench {
-    fn row(&mut self, writers: usize, bytes: usize, rounds: usize) -> io::Result<LogBenchResult> {
-        let (mut floor, mut log) = (Vec::new(), Vec::new());
+    fn measure(
+        &mut self,
+        writers: usize,
+        bytes: usize,
+        rounds: usize,
+    ) -> io::Result<LogBenchResult> {
+        let (mut baseline, mut log) = (Vec::new(), Vec::new());
         let payload = Bytes::from(vec![0x5a; bytes]);
         let bare = vec![0x5a; bytes * writers];
-        for _ in 0..WARM_UP + rounds {
-            floor.push(timed(|| self.floor.write(&bare))?);
+        for _ in 0..WARM_UP_ROUNDS + rounds {
+            baseline.push(timed(|| self.baseline.write(&bare))?);
             log.push(timed(|| self.log.write(&payload, writers))?);
             self.log.purge()?;
         }
         Ok(LogBenchResult {
             writers,
             bytes,
-            floor_p50_us: median_us(floor.split_off(WARM_UP)),
-            log_p50_us: median_us(log.split_off(WARM_UP)),
+            baseline_p50_us: median_us(baseline.split_off(WARM_UP_ROUNDS)),
+            log_p50_us: median_us(log.split_off(WARM_UP_ROUNDS)),
         })
     }
 }
@@ -107,7 +112,7 @@ impl LogBench {
 impl BaselineFile {
     fn new(path: &Path) -> io::Result<Self> {
         let file = File::create(path)?;
-        for offset in (0..FLOOR_BYTES).step_by(1 << 20) {
+        for offset in (0..BASELINE_BYTES).step_by(1 << 20) {
             file.write_all_at(&vec![0; 1 << 20], offset)?;
         }
         file.sync_all()?;
@@ -115,7 +120,7 @@ impl BaselineFile {
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.offset + bytes.len() as u64 > FLOOR_BYTES {
+        if self.offset + bytes.len() as u64 > BASELINE_BYTES {
             self.offset = 0;
         }
         self.file.write_all_at(bytes, self.offset)?;
@@ -138,8 +143,8 @@ impl BenchLog {
     /// Purges now and then, outside the measured time, as checkpoints do.
     fn purge(&self) -> io::Result<()> {
         let purged = self.log.state().purged.map_or(0, |(_, index)| index);
-        if self.next - purged > 10 * KEPT {
-            self.log.forget((1, self.next - KEPT))?;
+        if self.next - purged > 10 * KEPT_ENTRIES {
+            self.log.purge_nowait((1, self.next - KEPT_ENTRIES))?;
         }
         Ok(())
     }

@@ -31,13 +31,13 @@ pub(crate) const GENERATIONS: [&str; 2] = ["state-a", "state-b"];
 
 /// If more log bytes than this are not checkpointed, the next checkpoint is written unthrottled, so
 /// that the log cannot grow without bound.
-const HURRY_BYTES: u64 = 64 << 20;
+const UNTHROTTLE_BYTES: u64 = 64 << 20;
 
 /// Writes checkpoints and tracks the latest durable one.
 pub(crate) struct Checkpointer {
     dir: PathBuf,
     generations: [Arc<dyn GenerationStorage>; 2],
-    pace: CheckpointThrottle,
+    throttle: CheckpointThrottle,
     /// Held while a generation is written. The writing thread holds it itself, because it cannot be
     /// cancelled.
     writing: Arc<AsyncMutex<()>>,
@@ -64,7 +64,7 @@ struct CheckpointTracker {
     /// Keys changed since the last checkpoint began.
     recent: HashSet<Box<[u8]>>,
     /// The applied index that each generation holds durably.
-    holds: [Option<u64>; 2],
+    durable_indexes: [Option<u64>; 2],
     /// The next build returns this checkpoint instead of making one.
     announced: Option<Arc<StateImage>>,
 }
@@ -92,19 +92,19 @@ impl Checkpointer {
         dir: &Path,
         cluster_id: u128,
         faults: &Faults,
-        held: &ValueMemoryPolicy,
+        memory_policy: &ValueMemoryPolicy,
     ) -> Self {
-        let pace = CheckpointThrottle::default();
-        let place = |name: &str| -> Arc<dyn GenerationStorage> {
+        let throttle = CheckpointThrottle::default();
+        let open_generation = |name: &str| -> Arc<dyn GenerationStorage> {
             let (dir, faults) = (dir.join(name), faults.clone());
-            let place = StateDir::new(dir, cluster_id, faults, held.clone());
-            Arc::new(place.paced(pace.clone()))
+            let open_generation = StateDir::new(dir, cluster_id, faults, memory_policy.clone());
+            Arc::new(open_generation.with_throttle(throttle.clone()))
         };
-        let generations = GENERATIONS.map(place);
+        let generations = GENERATIONS.map(open_generation);
         Self {
             dir: dir.to_owned(),
             generations,
-            pace,
+            throttle,
             writing: Arc::default(),
             tracked: Arc::default(),
             missing_keys: Arc::default(),
@@ -122,14 +122,14 @@ impl Checkpointer {
 
     /// Allocates the reserve if it is missing and there is space, unless a running write may need
     /// that space. Blocks.
-    pub(crate) fn take_reserve(&self) {
+    pub(crate) fn allocate_reserve(&self) {
         if let (Some(reserve), Ok(_writing)) = (&self.reserve, self.writing.try_lock()) {
-            reserve.take();
+            reserve.allocate();
         }
     }
 
     /// True if there was no space for the reserve.
-    pub(crate) fn wants_reserve(&self) -> bool {
+    pub(crate) fn is_reserve_missing(&self) -> bool {
         self.reserve.as_ref().is_some_and(|it| it.is_missing())
     }
 
@@ -140,7 +140,7 @@ impl Checkpointer {
         for (n, generation) in self.generations.iter().enumerate() {
             match generation.peek() {
                 Ok(header) => found.extend(header.map(|header| (header.applied, n))),
-                Err(doubt) => self.discard(n, &doubt)?,
+                Err(error) => self.discard(n, &error)?,
             }
         }
         found.sort_unstable();
@@ -150,18 +150,18 @@ impl Checkpointer {
             }
             match self.generations[n].load() {
                 Ok(Some(image)) => {
-                    self.loaded(n, &image);
+                    self.record_loaded(n, &image);
                     return Ok(Some(image));
                 }
                 Ok(None) => {}
-                Err(doubt) => self.discard(n, &doubt)?,
+                Err(error) => self.discard(n, &error)?,
             }
         }
         Ok(None)
     }
 
     /// Records what `apply` changed.
-    pub(crate) fn note(
+    pub(crate) fn record_applied(
         &self,
         image: &StateImage,
         steps: &[HistoryRecord],
@@ -172,7 +172,7 @@ impl Checkpointer {
         tracked.latest = Some(image.clone());
         tracked.entries += entries;
         tracked.bytes += bytes;
-        self.pace.hurry(tracked.bytes > HURRY_BYTES);
+        self.throttle.set_urgent(tracked.bytes > UNTHROTTLE_BYTES);
         for step in steps {
             if !tracked.recent.contains(step.key()) {
                 tracked.recent.insert(step.key().into());
@@ -213,14 +213,14 @@ impl Checkpointer {
     }
 
     /// Returns the index up to which both generations cover the log.
-    pub(crate) fn purgeable(&self) -> Option<u64> {
-        let holds = self.tracked().holds;
+    pub(crate) fn purgeable_index(&self) -> Option<u64> {
+        let holds = self.tracked().durable_indexes;
         Some(holds[0]?.min(holds[1]?))
     }
 
     /// Returns true if rewriting the older generation would allow more of the log to be purged.
-    pub(crate) fn lags(&self) -> bool {
-        self.tracked().lags()
+    pub(crate) fn has_lagging_generation(&self) -> bool {
+        self.tracked().has_lagging_generation()
     }
 
     /// Makes the next `build` return this checkpoint.
@@ -247,17 +247,20 @@ impl Checkpointer {
         let (image, batch) = {
             let mut tracked = self.tracked();
             let image = tracked.latest.clone().unwrap_or(fallback);
-            if tracked.durable.is_some() && tracked.durable == image.applied && !tracked.lags() {
+            if tracked.durable.is_some()
+                && tracked.durable == image.applied
+                && !tracked.has_lagging_generation()
+            {
                 return Ok(Arc::new(image));
             }
-            (image, tracked.begin())
+            (image, tracked.begin_batch())
         };
         self.write(writing, image, batch, None).await
     }
 
     /// Waits until no write is running. Unthrottles a running one.
-    pub(crate) async fn idle(&self) {
-        self.pace.hurry(true);
+    pub(crate) async fn wait_idle(&self) {
+        self.throttle.set_urgent(true);
         drop(self.writing.lock().await);
     }
 
@@ -266,9 +269,9 @@ impl Checkpointer {
         let writing = Arc::clone(&self.writing).lock_owned().await;
         let (batch, before) = {
             let mut tracked = self.tracked();
-            let batch = tracked.begin();
+            let batch = tracked.begin_batch();
             let before = tracked.latest.replace(image.clone());
-            tracked.holds = [None, None];
+            tracked.durable_indexes = [None, None];
             (batch, before)
         };
         *lock(&self.missing_keys) = MissingKeys::default();
@@ -282,7 +285,7 @@ impl Checkpointer {
         let target = self.tracked().older();
         let given_up = self.generations[target].bytes();
         let reserved = self.reserve.as_ref().map_or(0, |reserve| reserve.bytes());
-        files::require(&self.dir, needed.saturating_sub(given_up + reserved))
+        files::require_space(&self.dir, needed.saturating_sub(given_up + reserved))
     }
 
     async fn write(
@@ -310,8 +313,8 @@ impl Checkpointer {
             );
             // Record the result before the next write can start, even if the caller was cancelled.
             match &result {
-                Ok(()) => lock(&tracked).written(batch.target, &image),
-                Err(_) => lock(&tracked).failed(&batch, cleared),
+                Ok(()) => lock(&tracked).record_written(batch.target, &image),
+                Err(_) => lock(&tracked).record_failed(&batch, cleared),
             }
             // After a failed write, the generation still holds its old image, unless that was
             // deleted for space.
@@ -327,16 +330,16 @@ impl Checkpointer {
         written.await.map_err(io::Error::other)?
     }
 
-    fn loaded(&self, n: usize, image: &StateImage) {
+    fn record_loaded(&self, n: usize, image: &StateImage) {
         lock(&self.missing_keys).0[n] = Some(DirtyKeys::new());
         let mut tracked = self.tracked();
-        tracked.holds[n] = image.applied_index();
+        tracked.durable_indexes[n] = image.applied_index();
         tracked.latest = Some(image.clone());
         tracked.durable = image.applied;
     }
 
-    fn discard(&self, n: usize, doubt: &GenerationError) -> Result<(), GenerationError> {
-        tracing::warn!(generation = n, %doubt, "a state directory is set aside and will be rebuilt");
+    fn discard(&self, n: usize, error: &GenerationError) -> Result<(), GenerationError> {
+        tracing::warn!(generation = n, %error, "a state directory is set aside and will be rebuilt");
         self.generations[n].set_aside()
     }
 
@@ -366,38 +369,38 @@ impl MissingKeys {
 
 impl CheckpointTracker {
     /// Takes the changes for the next write to the older generation.
-    fn begin(&mut self) -> CheckpointBatch {
+    fn begin_batch(&mut self) -> CheckpointBatch {
         let target = self.older();
         CheckpointBatch {
             target,
             recent: std::mem::take(&mut self.recent),
             entries: std::mem::take(&mut self.entries),
             bytes: std::mem::take(&mut self.bytes),
-            expendable: self.holds[1 - target].is_some(),
+            expendable: self.durable_indexes[1 - target].is_some(),
         }
     }
 
-    fn written(&mut self, target: usize, image: &StateImage) {
-        self.holds[target] = image.applied_index();
+    fn record_written(&mut self, target: usize, image: &StateImage) {
+        self.durable_indexes[target] = image.applied_index();
         self.durable = image.applied;
     }
 
-    fn failed(&mut self, batch: &CheckpointBatch, cleared: bool) {
+    fn record_failed(&mut self, batch: &CheckpointBatch, cleared: bool) {
         self.entries += batch.entries;
         self.bytes += batch.bytes;
         if cleared {
-            self.holds[batch.target] = None;
+            self.durable_indexes[batch.target] = None;
         }
     }
 
     /// True if one generation is behind the other.
-    fn lags(&self) -> bool {
-        self.holds[0] != self.holds[1]
+    fn has_lagging_generation(&self) -> bool {
+        self.durable_indexes[0] != self.durable_indexes[1]
     }
 
     /// The generation to write next. It never holds the current checkpoint.
     fn older(&self) -> usize {
-        usize::from(self.holds[1] < self.holds[0])
+        usize::from(self.durable_indexes[1] < self.durable_indexes[0])
     }
 }
 

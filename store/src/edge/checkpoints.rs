@@ -10,10 +10,10 @@ use tracing::Instrument;
 
 use crate::edge::core::ReplicaCore;
 use crate::edge::wal::pool::LogSpace;
-use crate::values::allowed;
+use crate::values::value_budget;
 
 /// Backoff after a failed checkpoint, e.g. for lack of space.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_BACKOFF: Duration = Duration::from_secs(10);
 /// How often the task checks whether a checkpoint is due. Checking after every batch would wake it
 /// as often as the state machine.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -28,27 +28,27 @@ const MISSING_KEYS_MAX: usize = 20_000;
 /// Writes a checkpoint after enough entries or bytes, when the log is short of space, and when idle
 /// if that frees memory.
 pub(crate) async fn run(core: Arc<ReplicaCore>) {
-    take_reserve(&core).await;
+    allocate_reserve(&core).await;
     let mut last = None;
     let mut idle = IdleTimer::new(Instant::now());
-    let mut fails = LogThrottle::new();
+    let mut throttle = LogThrottle::new();
     loop {
         while !is_due(&core, last, &mut idle) {
             tokio::time::sleep(POLL_INTERVAL).await;
-            take_wanted(&core).await;
+            allocate_reserve_if_missing(&core).await;
         }
         last = Some(Instant::now());
-        let written = measured(&core).await;
+        let written = checkpoint_with_metrics(&core).await;
         let now = Instant::now().into_std();
         match written {
             Ok(()) => {
-                if let Some(lasted) = fails.clear(now) {
+                if let Some(lasted) = throttle.clear(now) {
                     tracing::info!(lasted_s = lasted.as_secs(), "checkpoints succeed again");
                 }
-                take_reserve(&core).await;
+                allocate_reserve(&core).await;
             }
             Err(error) => {
-                if let Some(lasts) = fails.observe((), now) {
+                if let Some(lasts) = throttle.observe((), now) {
                     let lasts_s = lasts.as_secs();
                     tracing::error!(%error, lasts_s, "checkpoint failed; the log keeps growing until one succeeds");
                 }
@@ -60,11 +60,11 @@ pub(crate) async fn run(core: Arc<ReplicaCore>) {
 
 /// Waits before retrying: for the backoff, or until there is space again.
 async fn back_off(core: &ReplicaCore) {
-    let wanting = core.checkpointer.wants_reserve();
-    let until = Instant::now() + RETRY;
-    while Instant::now() < until && core.checkpointer.wants_reserve() == wanting {
+    let was_missing = core.checkpointer.is_reserve_missing();
+    let until = Instant::now() + RETRY_BACKOFF;
+    while Instant::now() < until && core.checkpointer.is_reserve_missing() == was_missing {
         tokio::time::sleep(POLL_INTERVAL).await;
-        take_wanted(core).await;
+        allocate_reserve_if_missing(core).await;
     }
 }
 
@@ -84,7 +84,7 @@ impl IdleTimer {
 
     /// Returns true if the store has been idle long enough. `entries` is the number of entries not
     /// yet checkpointed.
-    fn is_long(&mut self, entries: u64, now: Instant) -> bool {
+    fn has_elapsed(&mut self, entries: u64, now: Instant) -> bool {
         if std::mem::replace(&mut self.entries, entries) != entries {
             self.since = now;
         }
@@ -94,28 +94,29 @@ impl IdleTimer {
 
 fn is_due(core: &ReplicaCore, last: Option<Instant>, idle: &mut IdleTimer) -> bool {
     let (entries, bytes) = core.checkpointer.pending();
-    let allowed = allowed(core.limits.resident_bytes, core.published.items());
+    let allowed = value_budget(core.limits.resident_bytes, core.published.items());
     // An eighth above the budget, so that not every small write causes a checkpoint.
     let too_many = core.checkpointer.resident_bytes() > allowed + allowed / 8;
     let frees = too_many && entries > 0 || core.checkpointer.missing_keys() > MISSING_KEYS_MAX;
-    idle.is_long(entries, Instant::now()) && frees
+    idle.has_elapsed(entries, Instant::now()) && frees
         || entries >= core.limits.checkpoint_entries
         || bytes >= core.limits.checkpoint_bytes
         || is_urgent(*core.space.borrow(), last.map(|last| last.elapsed()))
-            && (entries > 0 || core.checkpointer.lags())
+            && (entries > 0 || core.checkpointer.has_lagging_generation())
 }
 
-/// Returns true if low log space makes a checkpoint due. `rested` is the time since the last one.
-fn is_urgent(space: LogSpace, rested: Option<Duration>) -> bool {
+/// Returns true if low log space makes a checkpoint due. `since_last` is the time since the last
+/// one.
+fn is_urgent(space: LogSpace, since_last: Option<Duration>) -> bool {
     match space {
         LogSpace::Ample | LogSpace::Tight => false,
         // Many small checkpoints would soon take more space than the disk has.
-        LogSpace::Low => rested.is_none_or(|rested| rested >= LOW_SPACE_INTERVAL),
+        LogSpace::Low => since_last.is_none_or(|since_last| since_last >= LOW_SPACE_INTERVAL),
         LogSpace::Exhausted => true,
     }
 }
 
-async fn measured(core: &ReplicaCore) -> io::Result<()> {
+async fn checkpoint_with_metrics(core: &ReplicaCore) -> io::Result<()> {
     let started = Instant::now();
     let (entries, bytes) = core.checkpointer.pending();
     let span = tracing::debug_span!("checkpoint", entries, bytes);
@@ -133,43 +134,53 @@ async fn checkpoint(core: &ReplicaCore) -> io::Result<()> {
     core.checkpointer.announce(written);
     let raft = core.raft.trigger();
     raft.snapshot().await.map_err(io::Error::other)?;
-    match core.checkpointer.purgeable().and_then(|at| spare(core, at)) {
+    match core
+        .checkpointer
+        .purgeable_index()
+        .and_then(|at| purge_index(core, at))
+    {
         Some(upto) => raft.purge_log(upto).await.map_err(io::Error::other),
         None => Ok(()),
     }
 }
 
 /// Returns the last entry that can be purged, given checkpoints up to `at`.
-fn spare(core: &ReplicaCore, at: u64) -> Option<u64> {
+fn purge_index(core: &ReplicaCore, at: u64) -> Option<u64> {
     // Short of space, it is better to send lagging followers the state than to keep the log for
     // them.
     if *core.space.borrow() != LogSpace::Ample {
         return Some(at);
     }
     let many = at.checked_sub(core.limits.keep_entries);
-    let large = core.log.behind(at, core.limits.keep_bytes);
+    let large = core.log.index_bytes_before(at, core.limits.keep_bytes);
     let spare = many.max(large).filter(|upto| *upto > 0)?;
-    let too_far = core.log.behind(at, core.limits.hold_bytes);
-    Some(unheld(spare, core.holds.free(Instant::now()), too_far))
+    let too_far = core.log.index_bytes_before(at, core.limits.pinned_bytes);
+    Some(limit_by_pins(
+        spare,
+        core.log_pins.last_unpinned(Instant::now()),
+        too_far,
+    ))
 }
 
-/// Returns the last entry to purge, at most `spare`. Snapshots in transfer pin the entries after
-/// `free`, but none up to `too_far`.
-fn unheld(spare: u64, free: Option<u64>, too_far: Option<u64>) -> u64 {
-    free.map_or(spare, |free| spare.min(free.max(too_far.unwrap_or(0))))
+/// Returns the last entry to purge, at most `wanted`. Snapshots in transfer pin the entries after
+/// `last_unpinned`, but none up to `too_far`.
+fn limit_by_pins(wanted: u64, last_unpinned: Option<u64>, too_far: Option<u64>) -> u64 {
+    last_unpinned.map_or(wanted, |last_unpinned| {
+        wanted.min(last_unpinned.max(too_far.unwrap_or(0)))
+    })
 }
 
 /// Allocates the reserve, if there is space.
-async fn take_reserve(core: &ReplicaCore) {
+async fn allocate_reserve(core: &ReplicaCore) {
     let checkpointer = Arc::clone(&core.checkpointer);
-    if let Err(error) = tokio::task::spawn_blocking(move || checkpointer.take_reserve()).await {
+    if let Err(error) = tokio::task::spawn_blocking(move || checkpointer.allocate_reserve()).await {
         tracing::warn!(%error, "cannot reserve disk space");
     }
 }
 
-async fn take_wanted(core: &ReplicaCore) {
-    if core.checkpointer.wants_reserve() {
-        take_reserve(core).await;
+async fn allocate_reserve_if_missing(core: &ReplicaCore) {
+    if core.checkpointer.is_reserve_missing() {
+        allocate_reserve(core).await;
     }
 }
 
@@ -178,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn space_makes_a_checkpoint_urgent() {
+    fn low_log_space_makes_a_checkpoint_urgent() {
         let soon = LOW_SPACE_INTERVAL / 2;
         let table = [
             (LogSpace::Ample, None, false),
@@ -194,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pause_is_long_after_a_while_without_writes() {
+    async fn the_idle_timer_elapses_without_writes() {
         let start = Instant::now();
         let mut pause = IdleTimer::new(start);
         let table = [
@@ -207,12 +218,12 @@ mod tests {
         ];
         for (entries, second, long) in table {
             let now = start + Duration::from_secs(second);
-            assert_eq!(pause.is_long(entries, now), long, "{second}");
+            assert_eq!(pause.has_elapsed(entries, now), long, "{second}");
         }
     }
 
     #[test]
-    fn what_is_held_stays_unless_it_is_too_much() {
+    fn pinned_entries_are_kept_up_to_a_limit() {
         let table = [
             (50, None, None, 50),
             (50, None, Some(20), 50),
@@ -225,7 +236,7 @@ mod tests {
         ];
         for (spare, free, too_far, expected) in table {
             assert_eq!(
-                unheld(spare, free, too_far),
+                limit_by_pins(spare, free, too_far),
                 expected,
                 "{spare} {free:?} {too_far:?}"
             );

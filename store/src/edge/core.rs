@@ -52,22 +52,22 @@ pub(crate) struct ReplicaCore {
     pub(crate) reads: mpsc::Sender<ReadIndex>,
     pub(crate) leadership: watch::Receiver<RaftLeadership>,
     pub(crate) handler: RwLock<Option<LeaderHandler>>,
-    pub(crate) fault: Arc<StopCause>,
+    pub(crate) stop_cause: Arc<StopCause>,
     pub(crate) faults: Faults,
     pub(crate) alarm: DivergenceAlarm,
     pub(crate) metrics: Metrics,
     pub(crate) fast_path: QuorumFastPath,
-    pub(crate) holds: LogPins,
+    pub(crate) log_pins: LogPins,
     pub(crate) idle_poll: IdlePoll,
     pub(crate) leader_notice: LatestLeaderNotice,
 }
 
 /// Values to drop before yielding to other tasks.
-const DROPPED_AT_ONCE: usize = 64;
+const DROP_BATCH: usize = 64;
 
 async fn drop_in_batches(mut freed: Vec<ResidentValue>) {
     while !freed.is_empty() {
-        freed.truncate(freed.len().saturating_sub(DROPPED_AT_ONCE));
+        freed.truncate(freed.len().saturating_sub(DROP_BATCH));
         tokio::task::yield_now().await;
     }
 }
@@ -110,19 +110,19 @@ impl StopCause {
     /// Returns the budget and callbacks for in-memory values. An unreadable value on disk stops the
     /// replica. Values are dropped on the store's runtime, which allocated them, because the
     /// allocator frees memory on the allocating thread.
-    pub(crate) fn residence(self: &Arc<Self>, bytes_max: u64) -> ValueMemoryPolicy {
+    pub(crate) fn value_memory_policy(self: &Arc<Self>, bytes_max: u64) -> ValueMemoryPolicy {
         let (fault, engine) = (Arc::clone(self), Handle::current());
         ValueMemoryPolicy {
             bytes_max,
             drop_freed: Arc::new(move |freed| drop(engine.spawn(drop_in_batches(freed)))),
-            on_unread: Arc::new(move |unread| {
-                tracing::error!(%unread, "cannot read a value; stopping this replica");
-                fault.halt(TxnError::Stopped(unread.to_string()));
+            on_read_error: Arc::new(move |error| {
+                tracing::error!(%error, "cannot read a value; stopping this replica");
+                fault.halt(TxnError::Stopped(error.to_string()));
             }),
         }
     }
 
-    pub(crate) fn of_io(error: &std::io::Error) -> TxnError {
+    pub(crate) fn from_io_error(error: &std::io::Error) -> TxnError {
         if error.kind() == std::io::ErrorKind::StorageFull {
             TxnError::DiskFull
         } else {
@@ -151,7 +151,7 @@ impl ReplicaCore {
     }
 
     /// Returns the control link to another member, if its address is known.
-    pub(crate) fn control(&self, id: NodeId) -> Option<PeerLink> {
+    pub(crate) fn control_link(&self, id: NodeId) -> Option<PeerLink> {
         let membership = self.membership();
         let node = membership.get_node(&id)?;
         Some(self.peers.link(LinkPurpose::Control, id, &node.peer_addr))
@@ -165,7 +165,7 @@ impl ReplicaCore {
         ReplicaStatus {
             id: self.id,
             name: self.me.name.clone(),
-            role: match self.fault.get() {
+            role: match self.stop_cause.get() {
                 Some(_) => RaftRole::Stopped,
                 None => role(metrics.state),
             },
@@ -185,20 +185,20 @@ impl ReplicaCore {
             let now = metrics.borrow_watched();
             now.cluster_committed.max(now.local_committed)
         };
-        StoreHealth::of(&HealthInputs {
-            stopped: self.fault.get().map(|fault| fault.to_string()),
+        StoreHealth::from_inputs(&HealthInputs {
+            stopped: self.stop_cause.get().map(|fault| fault.to_string()),
             has_leader: self.leadership.borrow().leader.is_some(),
-            cut_off: self.cut_off().map(|cut_off| cut_off.to_string()),
+            partition: self.partition_error().map(|cut_off| cut_off.to_string()),
             applied: self.published.progress().applied_next.saturating_sub(1),
             committed: committed.map_or(0, |at| at.index),
-            differs: self.alarm.get().map(|difference| difference.to_string()),
+            divergence: self.alarm.get().map(|difference| difference.to_string()),
             log_space_exhausted: *self.space.borrow() == LogSpace::Exhausted,
         })
     }
 
     /// Returns the error to give callers after Raft has failed.
-    pub(crate) fn stopped(&self, reason: &impl std::fmt::Display) -> TxnError {
-        self.fault
+    pub(crate) fn stopped_error(&self, reason: &impl std::fmt::Display) -> TxnError {
+        self.stop_cause
             .get()
             .unwrap_or_else(|| TxnError::Stopped(reason.to_string()))
     }

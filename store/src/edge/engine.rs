@@ -33,7 +33,7 @@ impl StoreRuntime {
             .map(|runtime| Self(Some(runtime)))
     }
 
-    /// Runs the future on the engine's threads. It ends with the engine.
+    /// Runs the future on this runtime. It is cancelled when the runtime is dropped.
     pub(crate) async fn run<F>(&self, work: F) -> io::Result<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,

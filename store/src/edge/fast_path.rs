@@ -31,7 +31,7 @@ struct FollowerRanking {
     needed: usize,
     /// The newest entry that a follower has acknowledged, and the followers that have it, in order.
     newest: u64,
-    first: Vec<NodeId>,
+    acknowledged_by: Vec<NodeId>,
     /// The fastest followers for the last entry that had a quorum.
     fastest: Vec<NodeId>,
     /// The follower that forwarded the only transaction of the latest entry, if it waits to apply
@@ -40,18 +40,18 @@ struct FollowerRanking {
     /// The last follower that was notified that an entry is on the leader's disk, and that entry.
     notified: (NodeId, Position),
     /// The last entry that a follower may know to be committed before the leader does.
-    ahead: Position,
+    last_notified_entry: Position,
 }
 
 impl QuorumFastPath {
     /// Marks entries up to `index` as urgent, because a caller on a follower waits for them.
-    pub(crate) fn upto(&self, index: u64) {
+    pub(crate) fn mark_urgent(&self, index: u64) {
         self.0
             .urgent
             .send_if_modified(|known| index > std::mem::replace(known, index.max(*known)));
     }
 
-    pub(crate) fn urgent(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_urgent(&self) -> watch::Receiver<u64> {
         self.0.urgent.subscribe()
     }
 
@@ -62,8 +62,8 @@ impl QuorumFastPath {
     }
 
     /// Records that the follower has this entry on disk.
-    pub(crate) fn stored(&self, follower: NodeId, index: u64) {
-        self.ranking().stored(follower, index);
+    pub(crate) fn record_stored(&self, follower: NodeId, index: u64) {
+        self.ranking().record_stored(follower, index);
     }
 
     /// Prioritizes this follower for the next entry, because a caller there waits for it.
@@ -83,11 +83,11 @@ impl QuorumFastPath {
 
     /// Records that the leader is about to notify a follower of entries up to this one.
     pub(crate) fn will_notify(&self, entry: Position) {
-        self.ranking().ahead = entry;
+        self.ranking().last_notified_entry = entry;
     }
 
     /// Records that the leader has notified this follower.
-    pub(crate) fn notified(&self, follower: NodeId, entry: Position) {
+    pub(crate) fn record_notified(&self, follower: NodeId, entry: Position) {
         self.ranking().notified = (follower, entry);
     }
 
@@ -98,14 +98,14 @@ impl QuorumFastPath {
     }
 
     /// True if the follower learns by itself that the entry is committed.
-    pub(crate) fn knows(&self, follower: NodeId, entry: Position) -> bool {
+    pub(crate) fn learns_commit_itself(&self, follower: NodeId, entry: Position) -> bool {
         let (notified, (term, upto)) = self.ranking().notified;
         notified == follower && entry.0 == term && entry.1 <= upto
     }
 
     /// Records that the follower did not respond.
-    pub(crate) fn lost(&self, follower: NodeId) {
-        self.ranking().lost(follower);
+    pub(crate) fn record_no_response(&self, follower: NodeId) {
+        self.ranking().record_no_response(follower);
     }
 
     /// Returns true if a commit does not need this follower's acknowledgement.
@@ -132,30 +132,30 @@ impl FollowerRanking {
                 voters,
                 needed,
                 notified: self.notified,
-                ahead: self.ahead,
+                last_notified_entry: self.last_notified_entry,
                 ..Self::default()
             };
         }
     }
 
-    fn stored(&mut self, follower: NodeId, index: u64) {
+    fn record_stored(&mut self, follower: NodeId, index: u64) {
         if index < self.newest || !self.voters.contains(&follower) {
             return;
         }
         if index > self.newest {
             self.newest = index;
-            self.first.clear();
+            self.acknowledged_by.clear();
         }
-        if !self.first.contains(&follower) {
-            self.first.push(follower);
+        if !self.acknowledged_by.contains(&follower) {
+            self.acknowledged_by.push(follower);
         }
-        if self.first.len() == self.needed && self.fastest != self.first {
-            self.fastest.clone_from(&self.first);
+        if self.acknowledged_by.len() == self.needed && self.fastest != self.acknowledged_by {
+            self.fastest.clone_from(&self.acknowledged_by);
         }
     }
 
     fn read_index(&self, term: u64, committed: u64) -> u64 {
-        match self.ahead {
+        match self.last_notified_entry {
             (notified_term, index) if notified_term == term => index.max(committed),
             // This leader has already committed everything that followers acknowledged in earlier
             // terms.
@@ -173,7 +173,7 @@ impl FollowerRanking {
         }
     }
 
-    fn lost(&mut self, follower: NodeId) {
+    fn record_no_response(&mut self, follower: NodeId) {
         if self.fastest.contains(&follower) {
             self.fastest.clear();
         }
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_make_a_quorum_first_go_first() {
+    fn the_fastest_quorum_gets_entries_first() {
         // Of three voters one other is needed, of five two. With one or two voters there is no
         // choice. Learners can always wait.
         for (voters, acks, expected) in [
@@ -221,7 +221,7 @@ mod tests {
         ] {
             let mut favour = ranking(voters.clone());
             for (follower, index) in &acks {
-                favour.stored(*follower, *index);
+                favour.record_stored(*follower, *index);
             }
             assert_eq!(waiting(&favour), expected, "{voters:?} {acks:?}");
         }
@@ -241,7 +241,7 @@ mod tests {
         ] {
             let mut favour = ranking(voters.clone());
             for follower in &acks {
-                favour.stored(*follower, 7);
+                favour.record_stored(*follower, 7);
             }
             favour.prefer(forwarder);
             assert_eq!(
@@ -253,9 +253,9 @@ mod tests {
     }
 
     #[test]
-    fn a_read_shows_what_a_follower_acknowledged() {
+    fn the_read_index_covers_entries_that_a_follower_acknowledged() {
         let ranking = FollowerRanking {
-            ahead: (5, 40),
+            last_notified_entry: (5, 40),
             ..FollowerRanking::default()
         };
         assert_eq!(ranking.read_index(5, 38), 40);
@@ -271,18 +271,18 @@ mod tests {
     #[test]
     fn new_and_lost_voters_reset_the_ranking() {
         let mut favour = ranking([2, 3]);
-        favour.stored(3, 7);
+        favour.record_stored(3, 7);
         favour.set_voters(Some(BTreeSet::from([2, 3])));
         assert!(favour.can_wait(2));
         favour.set_voters(None);
-        favour.stored(3, 8);
+        favour.record_stored(3, 8);
         assert!(waiting(&favour).is_empty());
         favour.set_voters(Some(BTreeSet::from([2, 4])));
-        favour.stored(4, 8);
+        favour.record_stored(4, 8);
         assert!(favour.can_wait(2) && !favour.can_wait(4));
-        favour.lost(2);
+        favour.record_no_response(2);
         assert!(favour.can_wait(2));
-        favour.lost(4);
+        favour.record_no_response(4);
         assert!(waiting(&favour).is_empty());
     }
 }

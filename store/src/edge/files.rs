@@ -10,13 +10,13 @@ use tokio::time::Instant;
 
 /// Damaged directories kept for inspection. Older ones are removed, so that they cannot fill the
 /// disk.
-const ASIDE_MAX: u32 = 2;
+const SET_ASIDE_DIRS_MAX: u32 = 2;
 
 /// Bytes to truncate from a file at a time.
-const REMOVED_BYTES: u64 = 8 << 20;
+const TRUNCATE_STEP_BYTES: u64 = 8 << 20;
 
-/// The prefix of a sealed file's checksum line.
-const SEAL: &str = "crc32 = ";
+/// The prefix of a file's checksum line.
+const CHECKSUM_PREFIX: &str = "crc32 = ";
 
 /// Replaces the file so that a crash leaves either the old or the new content.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
@@ -38,22 +38,28 @@ pub(crate) fn read(path: &Path) -> io::Result<Option<String>> {
 }
 
 /// Replaces a text file, with a checksum as its last line.
-pub(crate) fn replace_sealed(path: &Path, text: &str) -> io::Result<()> {
+pub(crate) fn replace_checksummed(path: &Path, text: &str) -> io::Result<()> {
     let sum = crc32fast::hash(text.as_bytes());
-    replace(path, format!("{text}{SEAL}{sum:08x}\n").as_bytes())
+    replace(
+        path,
+        format!("{text}{CHECKSUM_PREFIX}{sum:08x}\n").as_bytes(),
+    )
 }
 
-/// Returns the text that `replace_sealed` wrote, or `None` if the file does not exist.
-pub(crate) fn read_sealed(path: &Path) -> io::Result<Option<String>> {
+/// Returns the text that `replace_checksummed` wrote, or `None` if the file does not exist.
+pub(crate) fn read_checksummed(path: &Path) -> io::Result<Option<String>> {
     let Some(sealed) = read(path)? else {
         return Ok(None);
     };
-    let whole = sealed.rfind(SEAL).and_then(|at| {
+    let verified = sealed.rfind(CHECKSUM_PREFIX).and_then(|at| {
         let (text, seal) = sealed.split_at(at);
-        let sum = format!("{SEAL}{:08x}\n", crc32fast::hash(text.as_bytes()));
+        let sum = format!(
+            "{CHECKSUM_PREFIX}{:08x}\n",
+            crc32fast::hash(text.as_bytes())
+        );
         (seal == sum).then(|| text.to_owned())
     });
-    whole.map(Some).ok_or_else(|| {
+    verified.map(Some).ok_or_else(|| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let message = format!(
             "{name} does not match its checksum: it is damaged or was edited. Start this replica on an empty data directory with --join"
@@ -79,11 +85,12 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes a file by truncating it in steps, and calls `rest` with the duration of each. Removing a
-/// gigabyte at once blocks the file system's journal, and so every fsync, for 50 ms or more.
-pub(crate) fn remove_gently(path: &Path, rest: impl Fn(Duration)) -> io::Result<()> {
+/// Removes a file by truncating it in steps, and calls `throttle` with the duration of each.
+/// Removing a gigabyte at once blocks the file system's journal, and so every fsync, for 50 ms or
+/// more.
+pub(crate) fn remove_in_steps(path: &Path, throttle: impl Fn(Duration)) -> io::Result<()> {
     // Some file systems cannot truncate on a full disk. Then remove the file in one step.
-    if let Err(error) = shorten(path, rest) {
+    if let Err(error) = truncate_in_steps(path, throttle) {
         tracing::debug!(%error, path = %path.display(), "cannot truncate a file in steps");
     }
     fs::remove_file(path)
@@ -91,13 +98,13 @@ pub(crate) fn remove_gently(path: &Path, rest: impl Fn(Duration)) -> io::Result<
 
 /// Truncates the file to at most one step. Each cut is at a multiple of the step size, so that no
 /// block is rewritten.
-fn shorten(path: &Path, rest: impl Fn(Duration)) -> io::Result<()> {
+fn truncate_in_steps(path: &Path, throttle: impl Fn(Duration)) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
-    let parts = file.metadata()?.len().div_ceil(REMOVED_BYTES);
+    let parts = file.metadata()?.len().div_ceil(TRUNCATE_STEP_BYTES);
     for left in (1..parts).rev() {
         let began = Instant::now();
-        file.set_len(left * REMOVED_BYTES)?;
-        rest(began.elapsed());
+        file.set_len(left * TRUNCATE_STEP_BYTES)?;
+        throttle(began.elapsed());
     }
     Ok(())
 }
@@ -107,17 +114,19 @@ pub(crate) fn set_aside(dir: &Path) -> io::Result<()> {
     if !dir.exists() {
         return Ok(());
     }
-    let next = (1..).find(|n| !aside(dir, *n).exists()).unwrap_or(u32::MAX);
-    fs::rename(dir, aside(dir, next))?;
-    if let Some(old) = next.checked_sub(ASIDE_MAX).filter(|old| *old > 0) {
+    let next = (1..)
+        .find(|n| !set_aside_path(dir, *n).exists())
+        .unwrap_or(u32::MAX);
+    fs::rename(dir, set_aside_path(dir, next))?;
+    if let Some(old) = next.checked_sub(SET_ASIDE_DIRS_MAX).filter(|old| *old > 0) {
         // An empty directory keeps the name taken, so that numbers keep growing.
-        fs::remove_dir_all(aside(dir, old))?;
-        fs::create_dir(aside(dir, old))?;
+        fs::remove_dir_all(set_aside_path(dir, old))?;
+        fs::create_dir(set_aside_path(dir, old))?;
     }
     sync_dir(parent(dir))
 }
 
-fn aside(dir: &Path, n: u32) -> PathBuf {
+fn set_aside_path(dir: &Path, n: u32) -> PathBuf {
     dir.with_extension(format!("bad-{n}"))
 }
 
@@ -130,7 +139,7 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 }
 
 /// Fails with `StorageFull` if the directory's file system has fewer than `bytes` available.
-pub(crate) fn require(dir: &Path, bytes: u64) -> io::Result<()> {
+pub(crate) fn require_space(dir: &Path, bytes: u64) -> io::Result<()> {
     match available(dir) {
         Some(space) if space < bytes => {
             let message = format!("{bytes} bytes are needed and {space} are available");
@@ -166,31 +175,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_disk_that_says_it_is_full_is() {
+    fn only_a_disk_that_reports_no_space_is_full() {
         let dir = tempfile::tempdir().unwrap();
-        require(dir.path(), 1).unwrap();
-        assert!(is_full(&require(dir.path(), u64::MAX).unwrap_err()));
+        require_space(dir.path(), 1).unwrap();
+        assert!(is_full(&require_space(dir.path(), u64::MAX).unwrap_err()));
         // These report no size: a missing directory, and a file system without blocks.
-        require(&dir.path().join("gone"), u64::MAX).unwrap();
-        require(Path::new("/proc"), u64::MAX).unwrap();
+        require_space(&dir.path().join("gone"), u64::MAX).unwrap();
+        require_space(Path::new("/proc"), u64::MAX).unwrap();
     }
 
     #[test]
-    fn a_file_goes_part_by_part() {
+    fn a_file_is_removed_in_steps() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("large");
         for (bytes, rests) in [
             (0, 0),
-            (REMOVED_BYTES, 0),
-            (REMOVED_BYTES + 1, 1),
-            (3 * REMOVED_BYTES, 2),
+            (TRUNCATE_STEP_BYTES, 0),
+            (TRUNCATE_STEP_BYTES + 1, 1),
+            (3 * TRUNCATE_STEP_BYTES, 2),
         ] {
             File::create(&path).unwrap().set_len(bytes).unwrap();
             let (rested, before) = (Cell::new(0), Cell::new(bytes));
-            remove_gently(&path, |_took| {
+            remove_in_steps(&path, |_took| {
                 let left = fs::metadata(&path).unwrap().len();
                 let gone = before.replace(left) - left;
-                assert!((1..=REMOVED_BYTES).contains(&gone), "{gone}");
+                assert!((1..=TRUNCATE_STEP_BYTES).contains(&gone), "{gone}");
                 rested.set(rested.get() + 1);
             })
             .unwrap();

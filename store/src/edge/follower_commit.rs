@@ -67,8 +67,10 @@ pub(crate) async fn run(core: Arc<ReplicaCore>) {
         if let Some(forwarder) = forwarder.filter(|_| core.leadership.borrow().is_local) {
             notify(&core, forwarder, here).await;
         }
-        let heard = *notices.borrow_and_update();
-        if let Some((vote, commit)) = heard.and_then(|stored| committed(&stored, here, known)) {
+        let notice = *notices.borrow_and_update();
+        if let Some((vote, commit)) =
+            notice.and_then(|stored| newly_committed(&stored, here, known))
+        {
             known = commit.index;
             // Synthesize the commit notification that the leader will send.
             let commit_notice = AppendEntriesRequest::<Types> {
@@ -90,30 +92,32 @@ async fn notify(core: &ReplicaCore, forwarder: NodeId, here: Position) {
     let leads = core.raft.with_raft_state(move |state| {
         let membership = state.membership_state.effective().membership();
         let vote = *state.vote_ref();
-        commits(me, forwarder, &vote, membership.get_joint_config(), &last).then_some(vote)
+        pair_commits(me, forwarder, &vote, membership.get_joint_config(), &last).then_some(vote)
     });
-    let (Ok(Some(vote)), Some(link)) = (leads.await, core.control(forwarder)) else {
+    let (Ok(Some(vote)), Some(link)) = (leads.await, core.control_link(forwarder)) else {
         return;
     };
     core.fast_path.will_notify(here);
     if link.notify(PeerRequest::Stored(LeaderStoredNotice { vote, last })) {
-        core.fast_path.notified(forwarder, here);
+        core.fast_path.record_notified(forwarder, here);
     }
 }
 
 /// True if an entry is committed once it is on the disks of this leader and of the other member.
-fn commits(
+fn pair_commits(
     me: NodeId,
     other: NodeId,
     vote: &Vote,
     configs: &[BTreeSet<NodeId>],
     last: &LogId,
 ) -> bool {
-    leads(me, vote) && is_quorum(me, other, configs) && last.leader_id.term == vote.leader_id.term
+    is_leader(me, vote)
+        && is_quorum(me, other, configs)
+        && last.leader_id.term == vote.leader_id.term
 }
 
 /// True if this vote makes the member the leader.
-pub(crate) fn leads(me: NodeId, vote: &Vote) -> bool {
+pub(crate) fn is_leader(me: NodeId, vote: &Vote) -> bool {
     vote.committed && vote.leader_id.voted_for == me
 }
 
@@ -128,7 +132,11 @@ pub(crate) fn is_quorum(one: NodeId, other: NodeId, configs: &[BTreeSet<NodeId>]
 /// Returns the committed entry, given the leader's notice and the local durable position, if it is
 /// beyond `known`. This must be exact: Raft trusts the commit index in a leader's message without
 /// further checks.
-fn committed(notice: &LeaderStoredNotice, here: Position, known: u64) -> Option<(Vote, LogId)> {
+fn newly_committed(
+    notice: &LeaderStoredNotice,
+    here: Position,
+    known: u64,
+) -> Option<(Vote, LogId)> {
     let (term, index) = here;
     // A local entry of the leader's term implies that all earlier entries match the leader's.
     let same_term = notice.last.leader_id.term == term && notice.vote.leader_id.term == term;
@@ -148,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn two_of_three_commit_what_the_leader_wrote_itself() {
+    fn two_of_three_commit_only_entries_of_the_leaders_term() {
         let (led, last) = (Vote::new_committed(5, ME), log_id(5, 40));
         let three = [ids(&[1, 2, 3])];
         let table = [
@@ -186,7 +194,7 @@ mod tests {
         ];
         for (name, vote, configs, other, last, expected) in table {
             assert_eq!(
-                commits(ME, other, &vote, configs, &last),
+                pair_commits(ME, other, &vote, configs, &last),
                 expected,
                 "{name}"
             );
@@ -194,13 +202,13 @@ mod tests {
     }
 
     #[test]
-    fn what_both_have_is_committed_once() {
+    fn an_entry_on_both_disks_is_committed_once() {
         let reported = LeaderStoredNotice {
             vote: Vote::new_committed(5, ME),
             last: log_id(5, 40),
         };
         let index = |here, known| {
-            committed(&reported, here, known).map(|(_, at)| (at.leader_id.term, at.index))
+            newly_committed(&reported, here, known).map(|(_, at)| (at.leader_id.term, at.index))
         };
         assert_eq!(index((5, 40), 39), Some((5, 40)));
         assert_eq!(index((5, 38), 37), Some((5, 38)), "not all is here yet");

@@ -22,7 +22,7 @@ use crate::edge::files;
 use crate::edge::identity::{self, ReplicaIdentity};
 use crate::edge::link::{LinkTarget, PeerLink};
 use crate::edge::options::{PeerTls, StoreBootstrap};
-use crate::edge::start::{at, log_dir};
+use crate::edge::start::{io_error_at, log_dir};
 use crate::edge::wal;
 use crate::error::StartError;
 use crate::faults::{Faults, Point};
@@ -36,7 +36,7 @@ const FILE: &str = "founders";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const PROBE_INTERVAL: Duration = Duration::from_millis(150);
 /// How often a member logs which members it is waiting for.
-const REMIND: Duration = Duration::from_secs(10);
+const LOG_MISSING_INTERVAL: Duration = Duration::from_secs(10);
 /// Members of a leaderless cluster contact each other at least this often. With a leader, they do
 /// so ten times a second.
 const CONTACT_INTERVAL_MAX: Duration = Duration::from_millis(2500);
@@ -59,7 +59,7 @@ enum PeerContact {
     Member(u128),
     /// A peer that does not trust this server's certificate. A server that lost its whole data
     /// directory has a new CA, which its former peers do not know.
-    Distrust,
+    RejectedCertificate,
 }
 
 impl FormationResponder {
@@ -97,7 +97,8 @@ impl FormationResponder {
         if matches!(cause, Some(rustls::Error::AlertReceived(_)))
             && !is_loopback(&self.node.peer_addr)
         {
-            self.contact.send_replace(Some(PeerContact::Distrust));
+            self.contact
+                .send_replace(Some(PeerContact::RejectedCertificate));
         }
     }
 
@@ -132,7 +133,7 @@ impl FormationResponder {
 
 /// The founders recorded in this directory. Empty if this member joined later, or is not formed.
 pub(crate) fn read_founders(dir: &Path) -> std::io::Result<Vec<Founder>> {
-    let Some(text) = files::read_sealed(&dir.join(FILE))? else {
+    let Some(text) = files::read_checksummed(&dir.join(FILE))? else {
         return Ok(Vec::new());
     };
     let parse = |line: &str| {
@@ -166,7 +167,7 @@ pub(crate) fn write_founders(
         )
     };
     let text: String = founders.iter().map(line).collect();
-    files::replace_sealed(&dir.join(FILE), &text)
+    files::replace_checksummed(&dir.join(FILE), &text)
 }
 
 /// Returns the identity on disk, or bootstraps one. Writing it is the last step of the bootstrap.
@@ -178,7 +179,7 @@ pub(crate) async fn ensure_identity(
     responder: &FormationResponder,
 ) -> Result<ReplicaIdentity, StartError> {
     let name = responder.name().to_owned();
-    if let Some(identity) = ReplicaIdentity::read(dir).map_err(at(dir))? {
+    if let Some(identity) = ReplicaIdentity::read(dir).map_err(io_error_at(dir))? {
         if identity.name != name {
             return Err(StartError::Invalid(format!(
                 "{} belongs to replica `{}`, not to `{name}`: check --name and --data-dir",
@@ -197,7 +198,7 @@ pub(crate) async fn ensure_identity(
     let identity = match bootstrap {
         StoreBootstrap::Static { initial } => {
             let (identity, founders) = form(responder, initial, tls).await?;
-            write_founders(dir, &founders, responder.faults()).map_err(at(dir))?;
+            write_founders(dir, &founders, responder.faults()).map_err(io_error_at(dir))?;
             identity
         }
         StoreBootstrap::Join {
@@ -205,7 +206,7 @@ pub(crate) async fn ensure_identity(
             cluster_id,
             peers,
         } => {
-            identity::write_peers(dir, peers, responder.faults()).map_err(at(dir))?;
+            identity::write_peers(dir, peers, responder.faults()).map_err(io_error_at(dir))?;
             ReplicaIdentity {
                 cluster_id: *cluster_id,
                 node_id: *node_id,
@@ -220,8 +221,10 @@ pub(crate) async fn ensure_identity(
     made.await
         .map_err(io::Error::other)
         .flatten()
-        .map_err(at(dir))?;
-    identity.write(dir, responder.faults()).map_err(at(dir))?;
+        .map_err(io_error_at(dir))?;
+    identity
+        .write(dir, responder.faults())
+        .map_err(io_error_at(dir))?;
     Ok(identity)
 }
 
@@ -242,7 +245,7 @@ async fn form(
         })?;
     let mut met: Vec<Option<(RaftNode, u128)>> = vec![None; initial.len()];
     met[own] = Some((responder.node.clone(), responder.nonce));
-    let mut remind = Instant::now();
+    let mut next_log = Instant::now();
     while met.iter().any(Option::is_none) {
         for ((listed, addr), met) in initial
             .iter()
@@ -253,7 +256,7 @@ async fn form(
                 continue;
             };
             if let Some(formed) = probed.formed {
-                return adopt(responder, addr, &probed.node.api_addr, formed);
+                return join_formed(responder, addr, &probed.node.api_addr, formed);
             }
             if probed.node.name != *listed {
                 let found = probed.node.name;
@@ -263,8 +266,8 @@ async fn form(
             }
             *met = Some((probed.node, probed.nonce));
         }
-        if Instant::now() >= remind {
-            remind = Instant::now() + REMIND;
+        if Instant::now() >= next_log {
+            next_log = Instant::now() + LOG_MISSING_INTERVAL;
             log_missing(initial, &met);
         }
         tokio::time::sleep(PROBE_INTERVAL).await;
@@ -276,7 +279,7 @@ async fn form(
     let cluster_id = founders
         .first()
         .map_or(responder.nonce, |first| first.nonce);
-    ensure_unknown(responder, cluster_id, responder.contact_wait()).await?;
+    ensure_no_other_cluster(responder, cluster_id, responder.contact_wait()).await?;
     Ok((identity(responder, cluster_id, own as NodeId + 1), founders))
 }
 
@@ -297,16 +300,16 @@ fn log_missing(initial: &[(String, String)], met: &[Option<(RaftNode, u128)>]) {
 
 /// Refuses to form a cluster if another cluster has or had a member at this address. Contacts from
 /// this same cluster are fine, since the other founders may have formed it already.
-async fn ensure_unknown(
+async fn ensure_no_other_cluster(
     responder: &FormationResponder,
     cluster_id: u128,
     wait: Duration,
 ) -> Result<(), StartError> {
-    let mut knocked = responder.contact.subscribe();
-    let other =
-        knocked.wait_for(|knock| knock.is_some_and(|it| it != PeerContact::Member(cluster_id)));
+    let mut contacts = responder.contact.subscribe();
+    let other = contacts
+        .wait_for(|contact| contact.is_some_and(|it| it != PeerContact::Member(cluster_id)));
     let found = tokio::time::timeout(wait, other).await;
-    match found.ok().and_then(Result::ok).and_then(|knock| *knock) {
+    match found.ok().and_then(Result::ok).and_then(|contact| *contact) {
         None => Ok(()),
         Some(PeerContact::Member(cluster_id)) => Err(StartError::ClusterExists {
             peer: "a replica that expects a member at this address".into(),
@@ -314,7 +317,7 @@ async fn ensure_unknown(
             cluster_id,
             name: responder.node.name.clone(),
         }),
-        Some(PeerContact::Distrust) => Err(StartError::Invalid(format!(
+        Some(PeerContact::RejectedCertificate) => Err(StartError::Invalid(format!(
             "a peer that does not trust this server's CA is connecting to {}, which suggests that \
              an existing cluster had a member here that lost its disk. Start `{}` with --join \
              https://SERVER:7443 --token T (T is in tokens/server of a running server). For a new \
@@ -333,7 +336,7 @@ fn is_loopback(addr: &str) -> bool {
 
 /// Handles a cluster that is already formed: either the others formed it with this member while it
 /// was still probing, or it existed before.
-fn adopt(
+fn join_formed(
     responder: &FormationResponder,
     addr: &str,
     api: &str,
@@ -386,19 +389,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_member_that_others_look_for_founds_no_cluster() {
+    async fn a_member_that_another_cluster_expects_forms_no_cluster() {
         let node = RaftNode {
             name: "a".into(),
             peer_addr: "10.0.0.1:7444".into(),
             api_addr: "10.0.0.1:7443".into(),
         };
         let responder = FormationResponder::new(node, 5, Faults::default());
-        ensure_unknown(&responder, 5, Duration::ZERO).await.unwrap();
+        ensure_no_other_cluster(&responder, 5, Duration::ZERO)
+            .await
+            .unwrap();
         responder.record_contact(5);
-        let same = ensure_unknown(&responder, 5, Duration::ZERO).await;
+        let same = ensure_no_other_cluster(&responder, 5, Duration::ZERO).await;
         same.unwrap();
         responder.record_contact(6);
-        let refused = ensure_unknown(&responder, 5, CONTACT_INTERVAL_MAX)
+        let refused = ensure_no_other_cluster(&responder, 5, CONTACT_INTERVAL_MAX)
             .await
             .unwrap_err();
         assert!(
@@ -407,17 +412,17 @@ mod tests {
         );
         let alert = rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA);
         responder.record_handshake_failure(&io::Error::new(io::ErrorKind::InvalidData, alert));
-        let refused = ensure_unknown(&responder, 5, CONTACT_INTERVAL_MAX)
+        let refused = ensure_no_other_cluster(&responder, 5, CONTACT_INTERVAL_MAX)
             .await
             .unwrap_err();
         assert!(refused.to_string().contains("does not trust"), "{refused}");
         assert_eq!(responder.contact_wait(), CONTACT_INTERVAL_MAX);
-        let forgotten = ensure_unknown(&responder, 5, Duration::ZERO).await;
+        let forgotten = ensure_no_other_cluster(&responder, 5, Duration::ZERO).await;
         forgotten.unwrap();
     }
 
     #[test]
-    fn loopback_is_nobody_elses() {
+    fn loopback_addresses_are_recognised() {
         for (addr, expected) in [
             ("127.0.0.1:1", true),
             ("[::1]:1", true),

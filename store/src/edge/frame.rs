@@ -9,13 +9,13 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Enough for one log entry (at most 8 MiB by default) and others in the same batch.
 pub(crate) const FRAME_MAX: usize = 64 << 20;
-const HEAD: usize = 12;
+const HEADER_BYTES: usize = 12;
 
 /// Encodes a frame.
 pub(crate) fn encode<T: Serialize>(id: u64, message: &T) -> io::Result<Vec<u8>> {
-    let mut frame = vec![0; HEAD];
+    let mut frame = vec![0; HEADER_BYTES];
     frame = postcard::to_extend(message, frame).map_err(io::Error::other)?;
-    let len = frame.len() - HEAD;
+    let len = frame.len() - HEADER_BYTES;
     if len > FRAME_MAX {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
@@ -23,15 +23,15 @@ pub(crate) fn encode<T: Serialize>(id: u64, message: &T) -> io::Result<Vec<u8>> 
         ));
     }
     frame[..4].copy_from_slice(&(len as u32).to_be_bytes());
-    frame[4..HEAD].copy_from_slice(&id.to_be_bytes());
+    frame[4..HEADER_BYTES].copy_from_slice(&id.to_be_bytes());
     Ok(frame)
 }
 
 /// Reads one frame. Not cancel safe: a cancelled read loses its place.
 pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(u64, Vec<u8>)> {
-    let mut head = [0; HEAD];
-    stream.read_exact(&mut head).await?;
-    let (len, id) = head.split_at(4);
+    let mut header = [0; HEADER_BYTES];
+    stream.read_exact(&mut header).await?;
+    let (len, id) = header.split_at(4);
     let len = u32::from_be_bytes([len[0], len[1], len[2], len[3]]) as usize;
     if len > FRAME_MAX {
         return Err(io::Error::new(

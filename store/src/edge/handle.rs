@@ -13,7 +13,7 @@ use crate::command;
 use crate::edge::backup::Backup;
 use crate::edge::core::ReplicaCore;
 use crate::edge::identity;
-use crate::edge::link::{LinkError, PeerLink, PendingPeerResponse, received};
+use crate::edge::link::{LinkError, PeerLink, PendingPeerResponse, flatten_response};
 use crate::edge::metrics;
 use crate::edge::options::Options;
 use crate::edge::retry::RetrySafety;
@@ -35,7 +35,7 @@ pub use crate::edge::service::Service;
 /// Handles opaque calls while this replica is the leader.
 pub type LeaderHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
-const STATUS_MAX: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A handle to the replicated store. Cloning is cheap.
 #[derive(Clone)]
@@ -62,7 +62,8 @@ impl ReplicatedStore {
     }
 
     /// Applies the transaction on the leader, and waits until this replica shows the result.
-    /// Retries across changes of leader under one request id, for up to `StoreLimits::request`.
+    /// Retries across changes of leader under one request id, for up to
+    /// `StoreLimits::request_timeout`.
     pub async fn txn(&self, mut txn: Txn) -> Result<TxnOutcome, TxnError> {
         if txn.request_id == 0 {
             txn.request_id = identity::random();
@@ -80,14 +81,14 @@ impl ReplicatedStore {
         let attempt = |leader| self.core.try_txn(leader, id, bytes.clone());
         let outcome = self
             .core
-            .retried(deadline, RetrySafety::Always, attempt)
+            .with_retries(deadline, RetrySafety::Always, attempt)
             .await?;
         let rest = deadline.saturating_duration_since(Instant::now());
         let published = &self.core.published;
         if published.wait_revision(outcome.revision(), rest).await {
             Ok(outcome)
         } else {
-            Err(self.core.fault.get().unwrap_or(TxnError::Timeout))
+            Err(self.core.stop_cause.get().unwrap_or(TxnError::Timeout))
         }
     }
 
@@ -98,10 +99,10 @@ impl ReplicatedStore {
         let attempt = |_leader| self.core.read_index();
         let result = self
             .core
-            .retried(deadline, RetrySafety::Always, attempt)
+            .with_retries(deadline, RetrySafety::Always, attempt)
             .await;
         // A read has no side effects, so report a partition instead of an unknown outcome.
-        let index = result.map_err(|error| match self.core.cut_off() {
+        let index = result.map_err(|error| match self.core.partition_error() {
             Some(cut_off) if error == TxnError::Timeout => cut_off,
             Some(_) | None => error,
         })?;
@@ -109,7 +110,7 @@ impl ReplicatedStore {
         if self.core.published.wait_applied(index, rest).await {
             Ok(self.view().revision())
         } else {
-            Err(self.core.fault.get().unwrap_or(TxnError::Timeout))
+            Err(self.core.stop_cause.get().unwrap_or(TxnError::Timeout))
         }
     }
 
@@ -157,7 +158,7 @@ impl ReplicatedStore {
     }
 
     /// Watches which members this replica can reach.
-    pub fn reach(&self) -> watch::Receiver<Reachability> {
+    pub fn reachability(&self) -> watch::Receiver<Reachability> {
         self.core.published.reach.subscribe()
     }
 
@@ -176,7 +177,7 @@ impl ReplicatedStore {
     pub async fn call_leader(&self, payload: Bytes) -> Result<Bytes, TxnError> {
         let attempt = |leader| self.core.try_call(leader, payload.clone());
         self.core
-            .retried(self.deadline(), RetrySafety::Unsent, attempt)
+            .with_retries(self.deadline(), RetrySafety::Unsent, attempt)
             .await
     }
 
@@ -191,7 +192,7 @@ impl ReplicatedStore {
 
     /// Returns all members, querying each for its status.
     pub async fn members(&self) -> Result<Vec<RaftMember>, TxnError> {
-        if let Some(fault) = self.core.fault.get() {
+        if let Some(fault) = self.core.stop_cause.get() {
             return Err(fault);
         }
         let membership = self.core.membership();
@@ -206,13 +207,15 @@ impl ReplicatedStore {
     /// Adds a replica as a learner under a fresh id, which it must be started with. If a voter has
     /// the same name, the new replica replaces it once it has caught up. Others need `promote`.
     pub async fn add_member(&self, member: NewMember) -> Result<NodeId, TxnError> {
-        self.core.change_anywhere(MemberChange::Add(member)).await
+        self.core
+            .request_member_change(MemberChange::Add(member))
+            .await
     }
 
     /// Promotes a learner to voter, waiting a while for it to catch up.
     pub async fn promote(&self, id: NodeId) -> Result<(), TxnError> {
         self.core
-            .change_anywhere(MemberChange::Promote(id))
+            .request_member_change(MemberChange::Promote(id))
             .await
             .map(drop)
     }
@@ -220,7 +223,7 @@ impl ReplicatedStore {
     /// Removes a member permanently. Its id is never reused.
     pub async fn remove(&self, id: NodeId) -> Result<(), TxnError> {
         self.core
-            .change_anywhere(MemberChange::Remove(id))
+            .request_member_change(MemberChange::Remove(id))
             .await
             .map(drop)
     }
@@ -228,7 +231,7 @@ impl ReplicatedStore {
     /// Transfers leadership to this voter, and waits until the leader has changed.
     pub async fn transfer(&self, id: NodeId) -> Result<(), TxnError> {
         self.core
-            .change_anywhere(MemberChange::Transfer(id))
+            .request_member_change(MemberChange::Transfer(id))
             .await
             .map(drop)
     }
@@ -262,7 +265,7 @@ impl ReplicatedStore {
     }
 
     fn deadline(&self) -> Instant {
-        Instant::now() + self.core.limits.request
+        Instant::now() + self.core.limits.request_timeout
     }
 }
 
@@ -276,7 +279,7 @@ impl ReplicaCore {
         if at.is_local {
             return self.propose(txn).await;
         }
-        let (link, awaited) = (self.leader(at)?, &self.published.awaited);
+        let (link, awaited) = (self.leader_link(at)?, &self.published.awaited);
         let watches = awaited.is_empty();
         let request = PeerRequest::Propose(ForwardedTxn {
             member: self.id,
@@ -284,12 +287,12 @@ impl ReplicaCore {
             watches,
         });
         let response = if watches {
-            let request_future = async { await_response(link.send_at_once(request).await).await };
+            let request_future = async { await_response(link.send_direct(request).await).await };
             // Finish when this replica applies the entry or the leader responds, whichever comes
             // first.
             tokio::select! {
                 biased;
-                outcome = awaited.expect(id) => return Ok(outcome),
+                outcome = awaited.register(id) => return Ok(outcome),
                 response = request_future => response?,
             }
         } else {
@@ -305,7 +308,7 @@ impl ReplicaCore {
 
     async fn try_call(&self, at: RaftLeadership, payload: Bytes) -> Result<Bytes, LeaderRefusal> {
         if at.is_local {
-            return self.call_here(payload).await;
+            return self.call_local(payload).await;
         }
         let response = self.request_leader(at, PeerRequest::Call(payload)).await?;
         if let PeerResponse::Called(called) = response {
@@ -316,7 +319,7 @@ impl ReplicaCore {
     }
 
     /// Handles the call if this replica is the leader.
-    pub(crate) async fn call_here(&self, payload: Bytes) -> Result<Bytes, LeaderRefusal> {
+    pub(crate) async fn call_local(&self, payload: Bytes) -> Result<Bytes, LeaderRefusal> {
         if !self.leadership.borrow().is_local {
             return Err(LeaderRefusal::NotLeader);
         }
@@ -333,10 +336,14 @@ impl ReplicaCore {
     }
 
     /// Sends a membership change to the leader.
-    pub(crate) async fn change_anywhere(&self, change: MemberChange) -> Result<NodeId, TxnError> {
-        let deadline = Instant::now() + self.limits.request;
+    pub(crate) async fn request_member_change(
+        &self,
+        change: MemberChange,
+    ) -> Result<NodeId, TxnError> {
+        let deadline = Instant::now() + self.limits.request_timeout;
         let attempt = |leader| self.try_change(leader, change.clone());
-        self.retried(deadline, RetrySafety::Unsent, attempt).await
+        self.with_retries(deadline, RetrySafety::Unsent, attempt)
+            .await
     }
 
     async fn try_change(
@@ -345,7 +352,7 @@ impl ReplicaCore {
         change: MemberChange,
     ) -> Result<NodeId, LeaderRefusal> {
         if at.is_local {
-            return self.change(change).await;
+            return self.apply_member_change(change).await;
         }
         let response = self.request_leader(at, PeerRequest::Change(change)).await?;
         if let PeerResponse::Changed(changed) = response {
@@ -355,17 +362,17 @@ impl ReplicaCore {
         }
     }
 
-    /// `retried` limits every attempt, so there is no limit here.
+    /// Has no timeout, because `with_retries` limits every attempt.
     async fn request_leader(
         &self,
         at: RaftLeadership,
         request: PeerRequest,
     ) -> Result<PeerResponse, LeaderRefusal> {
-        await_response(self.leader(at)?.send(request).await).await
+        await_response(self.leader_link(at)?.send(request).await).await
     }
 
-    fn leader(&self, at: RaftLeadership) -> Result<PeerLink, LeaderRefusal> {
-        let link = at.leader.and_then(|leader| self.control(leader));
+    fn leader_link(&self, at: RaftLeadership) -> Result<PeerLink, LeaderRefusal> {
+        let link = at.leader.and_then(|leader| self.control_link(leader));
         link.ok_or(LeaderRefusal::NotLeader)
     }
 
@@ -380,7 +387,7 @@ impl ReplicaCore {
             id,
             name: node.name.clone(),
             role: status.map_or(RaftRole::Unreachable, |status| status.role),
-            votes: self.membership().voter_ids().any(|voter| voter == id),
+            is_voter: self.membership().voter_ids().any(|voter| voter == id),
             peer_addr: node.peer_addr.clone(),
             api_addr: node.api_addr.clone(),
             reachable: status.is_some(),
@@ -393,8 +400,8 @@ impl ReplicaCore {
 
     pub(crate) async fn fetch_status(&self, id: NodeId) -> Option<(ReplicaStatus, u32)> {
         match self
-            .control(id)?
-            .request(PeerRequest::Status, STATUS_MAX)
+            .control_link(id)?
+            .request(PeerRequest::Status, STATUS_TIMEOUT)
             .await
         {
             Ok(PeerResponse::Status(status, pid)) => Some((status, pid)),
@@ -408,7 +415,7 @@ async fn await_response(
     sent: Result<PendingPeerResponse, LinkError>,
 ) -> Result<PeerResponse, LeaderRefusal> {
     let result = match sent {
-        Ok(pending) => received(pending.await),
+        Ok(pending) => flatten_response(pending.await),
         Err(unsent) => Err(unsent),
     };
     result.map_err(|error| match error {

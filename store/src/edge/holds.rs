@@ -18,7 +18,7 @@ pub(crate) struct LogPins(Arc<Mutex<LogPinTable>>);
 #[derive(Debug, Default)]
 struct LogPinTable {
     next: u64,
-    held: BTreeMap<u64, LogPin>,
+    pins: BTreeMap<u64, LogPin>,
 }
 
 #[derive(Debug)]
@@ -26,35 +26,41 @@ struct LogPin {
     /// The last entry that is in the snapshot.
     upto: u64,
     /// When the pin expires. Set once the snapshot has arrived.
-    ends: Option<Instant>,
+    expires_at: Option<Instant>,
 }
 
 /// A guard for a snapshot that is being sent.
 #[derive(Debug)]
 pub(crate) struct LogPinGuard {
-    holds: LogPins,
+    pins: LogPins,
     number: u64,
 }
 
 impl LogPins {
     /// Pins the entries after `upto` until the guard is dropped, or until shortly after the
     /// snapshot has arrived.
-    pub(crate) fn hold(&self, upto: u64) -> LogPinGuard {
+    pub(crate) fn pin(&self, upto: u64) -> LogPinGuard {
         let mut table = self.table();
         let number = table.next;
         table.next += 1;
-        table.held.insert(number, LogPin { upto, ends: None });
+        table.pins.insert(
+            number,
+            LogPin {
+                upto,
+                expires_at: None,
+            },
+        );
         LogPinGuard {
-            holds: self.clone(),
+            pins: self.clone(),
             number,
         }
     }
 
     /// Returns the last entry that is not pinned, or `None` if there are no pins.
-    pub(crate) fn free(&self, now: Instant) -> Option<u64> {
-        let held = &mut self.table().held;
-        held.retain(|_, hold| hold.ends.is_none_or(|ends| now < ends));
-        held.values().map(|hold| hold.upto).min()
+    pub(crate) fn last_unpinned(&self, now: Instant) -> Option<u64> {
+        let pins = &mut self.table().pins;
+        pins.retain(|_, hold| hold.expires_at.is_none_or(|ends| now < ends));
+        pins.values().map(|hold| hold.upto).min()
     }
 
     fn table(&self) -> MutexGuard<'_, LogPinTable> {
@@ -64,21 +70,21 @@ impl LogPins {
 
 impl LogPinGuard {
     /// Records that the follower has the snapshot and will receive the following entries next.
-    pub(crate) fn arrived(self, now: Instant) {
-        if let Some(hold) = self.holds.table().held.get_mut(&self.number) {
-            hold.ends = Some(now + GRACE);
+    pub(crate) fn mark_delivered(self, now: Instant) {
+        if let Some(hold) = self.pins.table().pins.get_mut(&self.number) {
+            hold.expires_at = Some(now + GRACE);
         }
     }
 }
 
 impl Drop for LogPinGuard {
     fn drop(&mut self) {
-        let held = &mut self.holds.table().held;
-        if held
+        let pins = &mut self.pins.table().pins;
+        if pins
             .get(&self.number)
-            .is_some_and(|hold| hold.ends.is_none())
+            .is_some_and(|hold| hold.expires_at.is_none())
         {
-            held.remove(&self.number);
+            pins.remove(&self.number);
         }
     }
 }
@@ -88,17 +94,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_held_until_a_moment_after_the_snapshot() {
+    fn entries_stay_pinned_until_shortly_after_the_snapshot() {
         let holds = LogPins::default();
         let now = Instant::now();
-        assert_eq!(holds.free(now), None);
-        let late = holds.hold(20);
-        let early = holds.hold(10);
-        assert_eq!(holds.free(now), Some(10));
-        early.arrived(now);
-        assert_eq!(holds.free(now), Some(10), "it is only just there");
-        assert_eq!(holds.free(now + GRACE), Some(20));
+        assert_eq!(holds.last_unpinned(now), None);
+        let late = holds.pin(20);
+        let early = holds.pin(10);
+        assert_eq!(holds.last_unpinned(now), Some(10));
+        early.mark_delivered(now);
+        assert_eq!(holds.last_unpinned(now), Some(10), "it is only just there");
+        assert_eq!(holds.last_unpinned(now + GRACE), Some(20));
         drop(late);
-        assert_eq!(holds.free(now), None, "its successor has a newer one");
+        assert_eq!(
+            holds.last_unpinned(now),
+            None,
+            "its successor has a newer one"
+        );
     }
 }

@@ -27,10 +27,10 @@ pub(crate) struct ReplicaIdentity {
 
 impl ReplicaIdentity {
     pub(crate) fn read(dir: &Path) -> io::Result<Option<Self>> {
-        let Some(text) = files::read_sealed(&dir.join(IDENTITY))? else {
+        let Some(text) = files::read_checksummed(&dir.join(IDENTITY))? else {
             return Ok(None);
         };
-        let field = |name: &str| lines(&text, name).next().map(str::to_owned);
+        let field = |name: &str| field_values(&text, name).next().map(str::to_owned);
         let parsed = (|| {
             Some(Self {
                 cluster_id: u128::from_str_radix(&field("cluster")?, 16).ok()?,
@@ -49,7 +49,7 @@ impl ReplicaIdentity {
             "cluster = {:032x}\nnode = {}\nname = {}\n",
             self.cluster_id, self.node_id, self.name
         );
-        files::replace_sealed(&dir.join(IDENTITY), &text)
+        files::replace_checksummed(&dir.join(IDENTITY), &text)
     }
 }
 
@@ -57,8 +57,8 @@ impl ReplicaIdentity {
 /// one, which distinguishes a wiped member from one that merely starts late.
 pub(crate) fn nonce(dir: &Path, faults: &Faults) -> io::Result<u128> {
     let path = dir.join(FORMATION);
-    if let Some(text) = files::read_sealed(&path)? {
-        let nonce = lines(&text, "nonce")
+    if let Some(text) = files::read_checksummed(&path)? {
+        let nonce = field_values(&text, "nonce")
             .next()
             .and_then(|hex| u128::from_str_radix(hex, 16).ok());
         return nonce
@@ -72,7 +72,7 @@ pub(crate) fn nonce(dir: &Path, faults: &Faults) -> io::Result<u128> {
 
 pub(crate) fn write_nonce(dir: &Path, nonce: u128) -> io::Result<()> {
     let text = format!("nonce = {nonce:032x}\n");
-    files::replace_sealed(&dir.join(FORMATION), &text)
+    files::replace_checksummed(&dir.join(FORMATION), &text)
 }
 
 /// Marks an empty directory as being restored, and empties one whose restore was interrupted.
@@ -113,19 +113,19 @@ pub(crate) struct FormerClusters {
     /// The predecessors of this cluster. Their members must stop.
     pub(crate) clusters: Vec<u128>,
     /// The sibling directory that holds the pre-recovery data.
-    pub(crate) kept: String,
+    pub(crate) old_data_dir: String,
 }
 
 impl FormerClusters {
     pub(crate) fn read(dir: &Path) -> io::Result<Option<Self>> {
-        let Some(text) = files::read_sealed(&dir.join(FORMER))? else {
+        let Some(text) = files::read_checksummed(&dir.join(FORMER))? else {
             return Ok(None);
         };
-        let clusters = lines(&text, "cluster").map(|hex| u128::from_str_radix(hex, 16).ok());
+        let clusters = field_values(&text, "cluster").map(|hex| u128::from_str_radix(hex, 16).ok());
         let parsed = (|| {
             Some(Self {
                 clusters: clusters.collect::<Option<_>>()?,
-                kept: lines(&text, "kept").next()?.to_owned(),
+                old_data_dir: field_values(&text, "kept").next()?.to_owned(),
             })
         })();
         parsed.map(Some).ok_or_else(|| {
@@ -137,13 +137,13 @@ impl FormerClusters {
     }
 
     pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
-        let begin = format!("kept = {}\n", self.kept);
+        let begin = format!("kept = {}\n", self.old_data_dir);
         let text = self.clusters.iter().fold(begin, |mut text, cluster| {
             // Writing to a string cannot fail.
             writeln!(text, "cluster = {cluster:032x}").ok();
             text
         });
-        files::replace_sealed(&dir.join(FORMER), &text)
+        files::replace_checksummed(&dir.join(FORMER), &text)
     }
 }
 
@@ -154,8 +154,8 @@ pub(crate) fn random() -> u128 {
 
 /// The peers' last known addresses, for a replica that lost its state and log.
 pub(crate) fn read_peers(dir: &Path) -> io::Result<Vec<String>> {
-    let text = files::read_sealed(&dir.join(PEERS))?.unwrap_or_default();
-    Ok(lines(&text, "peer").map(str::to_owned).collect())
+    let text = files::read_checksummed(&dir.join(PEERS))?.unwrap_or_default();
+    Ok(field_values(&text, "peer").map(str::to_owned).collect())
 }
 
 pub(crate) fn write_peers(dir: &Path, peers: &[String], faults: &Faults) -> io::Result<()> {
@@ -165,10 +165,10 @@ pub(crate) fn write_peers(dir: &Path, peers: &[String], faults: &Faults) -> io::
         writeln!(text, "peer = {peer}").ok();
         text
     });
-    files::replace_sealed(&dir.join(PEERS), &text)
+    files::replace_checksummed(&dir.join(PEERS), &text)
 }
 
-fn lines<'a>(text: &'a str, field: &'a str) -> impl Iterator<Item = &'a str> {
+fn field_values<'a>(text: &'a str, field: &'a str) -> impl Iterator<Item = &'a str> {
     text.lines()
         .filter_map(|line| line.split_once(" = "))
         .filter(move |(name, _)| *name == field)

@@ -20,14 +20,14 @@ use tokio::time::Instant;
 use crate::edge::metrics::Metrics;
 
 /// If two lone requests are no further apart than this, a third is expected within the same time.
-const CLOSE: Duration = Duration::from_millis(2);
+const ARRIVAL_GAP_MAX: Duration = Duration::from_millis(2);
 /// With more CPUs than this, the next step would land on another halted one.
 const CPUS_MAX: usize = 4;
 
-/// A poller that was descheduled for more than AWAY nanoseconds yields, at most once per APART
-/// nanoseconds. Otherwise two pollers would pass a CPU back and forth.
-const AWAY: u64 = 2_000;
-const APART: u64 = 20_000;
+/// A poller that was descheduled for more than `DESCHEDULED_NS` yields, at most once per
+/// `YIELD_INTERVAL_NS`. Otherwise two pollers would pass a CPU back and forth.
+const DESCHEDULED_NS: u64 = 2_000;
+const YIELD_INTERVAL_NS: u64 = 20_000;
 
 /// Clones share the threads, which end with the last clone. `Default` has none.
 #[derive(Clone, Debug, Default)]
@@ -41,11 +41,11 @@ struct Pollers {
 
 #[derive(Debug)]
 struct IdlePollState {
-    began: Instant,
-    rhythm: ArrivalTracker,
+    started: Instant,
+    arrivals: ArrivalTracker,
     /// Number of threads that sleep, or are about to.
-    resting: AtomicUsize,
-    ended: AtomicBool,
+    parked: AtomicUsize,
+    stopped: AtomicBool,
 }
 
 /// Tracks how closely lone requests follow each other. Times are nanoseconds on any clock.
@@ -64,16 +64,16 @@ impl IdlePoll {
 
     fn start_on(cpus: usize, metrics: &Metrics) -> Self {
         let shared = Arc::new(IdlePollState {
-            began: Instant::now(),
-            rhythm: ArrivalTracker::default(),
-            resting: AtomicUsize::new(0),
-            ended: AtomicBool::new(false),
+            started: Instant::now(),
+            arrivals: ArrivalTracker::default(),
+            parked: AtomicUsize::new(0),
+            stopped: AtomicBool::new(false),
         });
         let spawn = |_cpu| {
-            let (turning, metrics) = (Arc::clone(&shared), metrics.clone());
+            let (state, metrics) = (Arc::clone(&shared), metrics.clone());
             let spawned = thread::Builder::new()
                 .name("stoa-idle-poll".into())
-                .spawn(move || turning.run(&metrics));
+                .spawn(move || state.run(&metrics));
             let refused = |error: &_| tracing::debug!(%error, "no thread for idle polling");
             spawned.inspect_err(refused).ok()
         };
@@ -83,19 +83,19 @@ impl IdlePoll {
     }
 
     /// Records a lone request.
-    pub(crate) fn lone(&self) {
+    pub(crate) fn record_lone(&self) {
         let Some(Pollers { shared, threads }) = self.0.as_deref() else {
             return;
         };
-        if shared.rhythm.lone(shared.now()) && shared.resting.load(Ordering::SeqCst) > 0 {
+        if shared.arrivals.record_lone(shared.now()) && shared.parked.load(Ordering::SeqCst) > 0 {
             threads.iter().for_each(Thread::unpark);
         }
     }
 
     /// Records a batched request, which means that the CPUs are busy anyway.
-    pub(crate) fn batched(&self) {
+    pub(crate) fn record_batched(&self) {
         if let Some(pollers) = &self.0 {
-            pollers.shared.rhythm.batched();
+            pollers.shared.arrivals.record_batched();
         }
     }
 }
@@ -114,7 +114,7 @@ fn cpus_to_poll() -> usize {
 
 impl Drop for Pollers {
     fn drop(&mut self) {
-        self.shared.ended.store(true, Ordering::SeqCst);
+        self.shared.stopped.store(true, Ordering::SeqCst);
         self.threads.iter().for_each(Thread::unpark);
     }
 }
@@ -127,14 +127,14 @@ impl IdlePollState {
             tracing::debug!(?error, "no idle scheduling class; lone writes are slower");
             return;
         }
-        while !self.ended.load(Ordering::SeqCst) {
+        while !self.stopped.load(Ordering::SeqCst) {
             metrics.idle_polled(self.spin());
-            self.resting.fetch_add(1, Ordering::SeqCst);
-            // Re-check after incrementing `resting`, so that a wake-up cannot be missed.
-            while !self.rhythm.lasts(self.now()) && !self.ended.load(Ordering::SeqCst) {
+            self.parked.fetch_add(1, Ordering::SeqCst);
+            // Re-check after incrementing `parked`, so that a wake-up cannot be missed.
+            while !self.arrivals.expects_more(self.now()) && !self.stopped.load(Ordering::SeqCst) {
                 thread::park();
             }
-            self.resting.fetch_sub(1, Ordering::SeqCst);
+            self.parked.fetch_sub(1, Ordering::SeqCst);
         }
     }
 
@@ -148,12 +148,12 @@ impl IdlePollState {
     /// spinlock and runs another vCPU instead.
     fn spin(&self) -> Duration {
         let began = self.now();
-        let (mut seen, mut gave_way) = (0, 0);
+        let (mut seen, mut yielded_at) = (0, 0);
         let mut now = began;
-        while self.rhythm.lasts(now) && !self.ended.load(Ordering::Relaxed) {
-            if now - seen > AWAY && now - gave_way > APART {
+        while self.arrivals.expects_more(now) && !self.stopped.load(Ordering::Relaxed) {
+            if now - seen > DESCHEDULED_NS && now - yielded_at > YIELD_INTERVAL_NS {
                 thread::yield_now();
-                gave_way = self.now();
+                yielded_at = self.now();
             }
             seen = now;
             now = self.now();
@@ -162,23 +162,23 @@ impl IdlePollState {
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 }
 
 impl ArrivalTracker {
-    /// True if another lone request is expected soon.
-    fn lone(&self, now: u64) -> bool {
-        let close = CLOSE.as_nanos() as u64;
+    /// Records a lone request. Returns true if another is expected soon.
+    fn record_lone(&self, now: u64) -> bool {
+        let gap_max = ARRIVAL_GAP_MAX.as_nanos() as u64;
         let last = self.last.swap(now, Ordering::Relaxed);
-        let expected = last > 0 && now.saturating_sub(last) <= close;
+        let expected = last > 0 && now.saturating_sub(last) <= gap_max;
         if expected {
-            self.until.store(now + close, Ordering::SeqCst);
+            self.until.store(now + gap_max, Ordering::SeqCst);
         }
         expected
     }
 
-    fn batched(&self) {
+    fn record_batched(&self) {
         // Usually there is nothing to clear, and a write would invalidate the cache line on other
         // CPUs.
         for known in [&self.last, &self.until] {
@@ -188,7 +188,7 @@ impl ArrivalTracker {
         }
     }
 
-    fn lasts(&self, now: u64) -> bool {
+    fn expects_more(&self, now: u64) -> bool {
         now < self.until.load(Ordering::SeqCst)
     }
 }
@@ -225,29 +225,29 @@ mod tests {
         let rhythm = ArrivalTracker::default();
         for (now, came, until) in table {
             match came {
-                Lone => assert_eq!(rhythm.lone(now), until > now, "at {now}"),
-                Crowd => rhythm.batched(),
+                Lone => assert_eq!(rhythm.record_lone(now), until > now, "at {now}"),
+                Crowd => rhythm.record_batched(),
             }
             assert_eq!(rhythm.until.load(Ordering::SeqCst), until, "at {now}");
-            assert_eq!(rhythm.lasts(now), until > now, "at {now}");
+            assert_eq!(rhythm.expects_more(now), until > now, "at {now}");
         }
     }
 
     #[test]
-    fn the_threads_turn_rest_and_end() {
+    fn the_threads_spin_park_and_exit() {
         let metrics = Metrics::default();
         // Use as many threads as a small host gets, regardless of this one.
         let poll = IdlePoll::start_on(2, &metrics);
         let pollers = poll.0.clone().expect("threads can be started");
         let Pollers { shared, threads } = &*pollers;
         let bound = Instant::now() + Duration::from_secs(20);
-        let rest = || shared.resting.load(Ordering::SeqCst) == threads.len();
+        let rest = || shared.parked.load(Ordering::SeqCst) == threads.len();
         // Other tests may occupy the CPUs for a while.
-        while metrics.idle_poll_seconds() < CLOSE.as_secs_f64() / 4.0 {
+        while metrics.idle_poll_seconds() < ARRIVAL_GAP_MAX.as_secs_f64() / 4.0 {
             assert!(Instant::now() < bound, "they never turned");
-            poll.lone();
-            poll.lone();
-            while shared.rhythm.lasts(shared.now()) || !rest() {
+            poll.record_lone();
+            poll.record_lone();
+            while shared.arrivals.expects_more(shared.now()) || !rest() {
                 assert!(Instant::now() < bound, "they never rested");
                 thread::yield_now();
             }

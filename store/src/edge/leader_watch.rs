@@ -32,15 +32,15 @@ use crate::raft::Vote;
 
 /// Stagger between voters' elections, to avoid a split vote. A pre-vote and a vote take about this
 /// long on a busy host.
-const TURN: Duration = Duration::from_millis(50);
+const ELECTION_STAGGER: Duration = Duration::from_millis(50);
 /// All survivors detect the failure within this time. Any earlier, they would reject the first
 /// candidate.
-const HEAD_START: Duration = Duration::from_millis(10);
-const ROUNDS: u32 = 5;
+const DETECTION_DELAY: Duration = Duration::from_millis(10);
+const ELECTION_ROUNDS: u32 = 5;
 /// A dying process closes its connections a moment before or after its listener.
 const PROBES: u32 = 20;
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
-const PROBE_MAX: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Backoff before watching the leader again after a failure. At first, only the membership may be
 /// missing.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
@@ -48,8 +48,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// After a silent failure: how much earlier than openraft's shortest timer the first follower
 /// starts an election (at most a third of the timer), and the stagger for each further follower.
-const EARLY_MAX: Duration = Duration::from_millis(150);
-const SILENT_TURN: Duration = Duration::from_millis(100);
+const EARLY_ELECTION_MAX: Duration = Duration::from_millis(150);
+const SILENT_ELECTION_STAGGER: Duration = Duration::from_millis(100);
 
 /// Watches the current leader, until consensus ends.
 pub(crate) async fn run(core: Arc<ReplicaCore>) {
@@ -101,11 +101,12 @@ async fn watch(core: &ReplicaCore, now: RaftLeadership, leader: NodeId) {
 async fn wait_for_death(target: &LinkTarget) -> bool {
     // Only a process that was seen alive can be declared dead. An address that never responds
     // proves nothing.
-    let Ok(Ok(mut stream)) = tokio::time::timeout(PROBE_MAX, link::connect(target)).await else {
+    let Ok(Ok(mut stream)) = tokio::time::timeout(PROBE_TIMEOUT, link::connect(target)).await
+    else {
         return false;
     };
     loop {
-        silent_until_closed(&mut stream).await;
+        wait_for_close(&mut stream).await;
         match reconnect(target).await {
             Some(Ok(again)) => stream = again,
             Some(Err(_refused)) => return true,
@@ -114,7 +115,7 @@ async fn wait_for_death(target: &LinkTarget) -> bool {
     }
 }
 
-async fn silent_until_closed(stream: &mut TlsStream<TcpStream>) {
+async fn wait_for_close(stream: &mut TlsStream<TcpStream>) {
     // No requests are sent on this connection, so no data arrives.
     while stream.read(&mut [0; 64]).await.is_ok_and(|read| read > 0) {}
 }
@@ -123,7 +124,7 @@ async fn silent_until_closed(stream: &mut TlsStream<TcpStream>) {
 /// certain.
 async fn reconnect(target: &LinkTarget) -> Option<io::Result<TlsStream<TcpStream>>> {
     for _ in 0..PROBES {
-        match tokio::time::timeout(PROBE_MAX, link::connect(target)).await {
+        match tokio::time::timeout(PROBE_TIMEOUT, link::connect(target)).await {
             Ok(Ok(stream)) => return Some(Ok(stream)),
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 return Some(Err(error));
@@ -141,19 +142,19 @@ async fn reconnect(target: &LinkTarget) -> Option<io::Result<TlsStream<TcpStream
 async fn replace_dead_leader(core: &ReplicaCore, now: RaftLeadership, leader: NodeId) {
     // openraft treats this as a leadership transfer, after which a vote request need not wait for
     // the lease. It ignores the request if the vote is stale.
-    let farewell = TransferLeaderRequest::new(Vote::new_committed(now.epoch, leader), leader, None);
-    if core.raft.handle_transfer_leader(farewell).await.is_err() {
+    let transfer = TransferLeaderRequest::new(Vote::new_committed(now.epoch, leader), leader, None);
+    if core.raft.handle_transfer_leader(transfer).await.is_err() {
         return;
     }
-    let Some((rank, survivors)) = core.rank(leader) else {
+    let Some((rank, survivors)) = core.successor_rank(leader) else {
         return;
     };
-    tokio::time::sleep(HEAD_START + TURN * rank).await;
-    for _ in 0..ROUNDS {
+    tokio::time::sleep(DETECTION_DELAY + ELECTION_STAGGER * rank).await;
+    for _ in 0..ELECTION_ROUNDS {
         if core.raft.trigger().elect(true).await.is_err() {
             return;
         }
-        tokio::time::sleep(TURN * survivors).await;
+        tokio::time::sleep(ELECTION_STAGGER * survivors).await;
     }
 }
 
@@ -166,36 +167,41 @@ async fn replace_silent_leader(core: &ReplicaCore, now: RaftLeadership, leader: 
         Duration::from_millis(shortest),
         Duration::from_millis(lease),
     );
-    let timeout = lease + shortest - EARLY_MAX.min(shortest / 3);
+    let timeout = lease + shortest - EARLY_ELECTION_MAX.min(shortest / 3);
     loop {
         let silence = core.raft.with_raft_state(move |state| {
-            let heard = state
+            let last_contact = state
                 .vote_last_modified()
                 .filter(|_| *state.vote_ref() == vote);
-            heard.map(|at| at.elapsed())
+            last_contact.map(|at| at.elapsed())
         });
-        let rest = match (silence.await, core.rank(leader)) {
+        let remaining = match (silence.await, core.successor_rank(leader)) {
             (Err(_ended), _) => return,
             (Ok(Some(silence)), Some((rank, _))) => {
-                (timeout + SILENT_TURN * rank).saturating_sub(silence)
+                (timeout + SILENT_ELECTION_STAGGER * rank).saturating_sub(silence)
             }
             // An election is already running, or this member is not a voter.
             (Ok(_), _) => timeout,
         };
-        if rest.is_zero() {
+        if remaining.is_zero() {
             tracing::debug!(leader, "the leader is silent");
             if core.raft.trigger().elect(true).await.is_err() {
                 return;
             }
         }
         // If nobody is elected now, openraft's timers are next.
-        tokio::time::sleep(if rest.is_zero() { shortest } else { rest }).await;
+        tokio::time::sleep(if remaining.is_zero() {
+            shortest
+        } else {
+            remaining
+        })
+        .await;
     }
 }
 
 impl ReplicaCore {
     /// Returns this voter's position among the leader's possible successors, and their number.
-    fn rank(&self, leader: NodeId) -> Option<(u32, u32)> {
+    fn successor_rank(&self, leader: NodeId) -> Option<(u32, u32)> {
         let membership = self.membership();
         let survivors: Vec<NodeId> = membership.voter_ids().filter(|id| *id != leader).collect();
         let rank = survivors.iter().position(|id| *id == self.id)?;

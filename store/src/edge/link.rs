@@ -22,17 +22,17 @@ use crate::faults::{Faults, Point};
 use crate::item::NodeId;
 use crate::wire::{Hello, PROTOCOL, PeerRequest, PeerResponse};
 
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the TCP connect. TCP retransmits a SYN only after a second, while a new attempt
 /// sends one immediately, so a returning peer is found within half a second.
-const DIAL_MAX: Duration = Duration::from_millis(500);
+const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// `TCP_USER_TIMEOUT`: unacknowledged data closes the connection after this long. Otherwise a peer
 /// that vanished silently would delay the retry for minutes. Even after a short partition, TCP's
 /// backoff lasts as long again as the partition.
-const UNACKED_MAX_MS: u32 = 2_000;
+const TCP_USER_TIMEOUT_MS: u32 = 2_000;
 /// How long a caller may hold the connection's lock to flush.
-const FLUSH_MAX: Duration = Duration::from_millis(100);
-const QUEUE: usize = 1024;
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
+const QUEUE_CAPACITY: usize = 1024;
 const WRITE_BUFFER: usize = 32 << 10;
 
 /// Why a request got no response.
@@ -102,7 +102,7 @@ type InFlightCalls = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Result<PeerResponse
 
 impl PeerLink {
     pub(crate) fn open(target: LinkTarget) -> Self {
-        let (calls, queue) = mpsc::channel(QUEUE);
+        let (calls, queue) = mpsc::channel(QUEUE_CAPACITY);
         let writer = SharedLinkWriter::default();
         tokio::spawn(run(target, queue, Arc::clone(&writer)));
         Self { calls, writer }
@@ -123,18 +123,18 @@ impl PeerLink {
 
     /// Like `send`, but writes the request directly if the connection is idle, which avoids a
     /// thread wake-up. It may be reordered with queued requests.
-    pub(crate) async fn send_at_once(
+    pub(crate) async fn send_direct(
         &self,
         request: PeerRequest,
     ) -> Result<PendingPeerResponse, LinkError> {
         let idle = self.calls.capacity() == self.calls.max_capacity();
         if let Ok(mut shared_writer) = self.writer.try_lock()
             && let Some(sending) = shared_writer.as_mut().filter(|_| idle)
-            && let Some(pending) = sending.put_at_once(&request)
+            && let Some(pending) = sending.try_buffer(&request)
         {
             // If the connection broke, the read half notices too and needs the lock. Anything not
             // flushed in time is sent with the next request.
-            let flushed = tokio::time::timeout(FLUSH_MAX, sending.writer.flush()).await;
+            let flushed = tokio::time::timeout(FLUSH_TIMEOUT, sending.writer.flush()).await;
             return match flushed {
                 Ok(Err(_broken)) => Err(LinkError::Broken),
                 Ok(Ok(())) | Err(_) => Ok(pending),
@@ -155,7 +155,7 @@ impl PeerLink {
         request: PeerRequest,
         limit: Duration,
     ) -> Result<PeerResponse, LinkError> {
-        let exchange = async { received(self.send(request).await?.await) };
+        let exchange = async { flatten_response(self.send(request).await?.await) };
         tokio::time::timeout(limit, exchange)
             .await
             .unwrap_or(Err(LinkError::Timeout))
@@ -163,7 +163,7 @@ impl PeerLink {
 }
 
 /// Flattens the result of a pending response.
-pub(crate) fn received(
+pub(crate) fn flatten_response(
     result: Result<Result<PeerResponse, LinkError>, oneshot::error::RecvError>,
 ) -> Result<PeerResponse, LinkError> {
     result.unwrap_or(Err(LinkError::Broken))
@@ -175,20 +175,20 @@ async fn run(
     shared_writer: SharedLinkWriter,
 ) {
     while let Some(first) = queue.recv().await {
-        match tokio::time::timeout(CONNECT_MAX, connect(&target)).await {
+        match tokio::time::timeout(CONNECT_TIMEOUT, connect(&target)).await {
             Ok(Ok(stream)) => {
                 serve_connection(stream, first, &mut queue, &target.faults, &shared_writer).await
             }
             Ok(Err(error)) => {
                 tracing::debug!(addr = target.addr, %error, "cannot connect to a peer");
-                refuse(first, &mut queue);
+                fail_queued(first, &mut queue);
             }
-            Err(_elapsed) => refuse(first, &mut queue),
+            Err(_elapsed) => fail_queued(first, &mut queue),
         }
     }
 }
 
-fn refuse(first: LinkCall, queue: &mut mpsc::Receiver<LinkCall>) {
+fn fail_queued(first: LinkCall, queue: &mut mpsc::Receiver<LinkCall>) {
     let queued = std::iter::from_fn(|| queue.try_recv().ok());
     for call in std::iter::once(first).chain(queued) {
         call.respond(Err(LinkError::Unreachable));
@@ -199,7 +199,7 @@ fn refuse(first: LinkCall, queue: &mut mpsc::Receiver<LinkCall>) {
 pub(crate) async fn connect(target: &LinkTarget) -> io::Result<TlsStream<TcpStream>> {
     target.faults.hit_async(Point::PeerConnect).await?;
     let tcp = dial(&target.addr).await?;
-    tune(&tcp)?;
+    set_socket_options(&tcp)?;
     let name = ServerName::try_from(PEER_SERVER_NAME).map_err(io::Error::other)?;
     let mut stream = TlsConnector::from(Arc::clone(&target.tls))
         .connect(name, tcp)
@@ -217,7 +217,7 @@ pub(crate) async fn connect(target: &LinkTarget) -> io::Result<TlsStream<TcpStre
 async fn dial(addr: &str) -> io::Result<TcpStream> {
     let mut refused = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for found in tokio::net::lookup_host(addr).await? {
-        match tokio::time::timeout(DIAL_MAX, TcpStream::connect(found)).await {
+        match tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(found)).await {
             Ok(Ok(tcp)) => return Ok(tcp),
             Ok(Err(error)) => refused = error,
             Err(_elapsed) => refused = io::ErrorKind::TimedOut.into(),
@@ -227,9 +227,9 @@ async fn dial(addr: &str) -> io::Result<TcpStream> {
 }
 
 /// Socket options for both ends of a peer connection.
-pub(crate) fn tune(tcp: &TcpStream) -> io::Result<()> {
+pub(crate) fn set_socket_options(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
-    rustix::net::sockopt::set_tcp_user_timeout(tcp, UNACKED_MAX_MS)?;
+    rustix::net::sockopt::set_tcp_user_timeout(tcp, TCP_USER_TIMEOUT_MS)?;
     rustix::net::sockopt::set_socket_keepalive(tcp, true)?;
     Ok(())
 }
@@ -295,7 +295,7 @@ async fn write_requests(
         let mut held = shared_writer.lock().await;
         let sending = held.as_mut().ok_or(io::ErrorKind::NotConnected)?;
         while let Some(call) = next {
-            sending.put(call).await?;
+            sending.write_call(call).await?;
             next = queue.try_recv().ok();
         }
         // Flush only when the queue is empty, so that requests share packets.
@@ -303,12 +303,12 @@ async fn write_requests(
         drop(held);
         next = queue.recv().await;
         if next.is_none() {
-            return hang_up(shared_writer).await;
+            return shut_down(shared_writer).await;
         }
     }
 }
 
-async fn hang_up(shared_writer: &SharedLinkWriter) -> io::Result<()> {
+async fn shut_down(shared_writer: &SharedLinkWriter) -> io::Result<()> {
     match shared_writer.lock().await.as_mut() {
         Some(sending) => sending.writer.shutdown().await,
         None => Ok(()),
@@ -316,7 +316,7 @@ async fn hang_up(shared_writer: &SharedLinkWriter) -> io::Result<()> {
 }
 
 impl LinkWriter {
-    async fn put(&mut self, call: LinkCall) -> io::Result<()> {
+    async fn write_call(&mut self, call: LinkCall) -> io::Result<()> {
         if call.is_cancelled() {
             // The caller gave up while connecting.
             return Ok(());
@@ -329,7 +329,7 @@ impl LinkWriter {
             }
         };
         if let Some(requester) = call.reply {
-            self.expect(requester);
+            self.register(requester);
         }
         self.next += 1;
         self.faults.hit_async(Point::PeerSend).await?;
@@ -337,7 +337,7 @@ impl LinkWriter {
     }
 
     /// Buffers the request, if it fits and no failpoint is armed.
-    fn put_at_once(&mut self, request: &PeerRequest) -> Option<PendingPeerResponse> {
+    fn try_buffer(&mut self, request: &PeerRequest) -> Option<PendingPeerResponse> {
         let frame = frame::encode(self.next, request).ok()?;
         // A frame that fills the buffer would bypass it.
         let fits = self.writer.buffer().len() + frame.len() < WRITE_BUFFER;
@@ -348,12 +348,12 @@ impl LinkWriter {
         let buffered = self.writer.write_all(&frame).now_or_never();
         debug_assert!(matches!(buffered, Some(Ok(()))), "{buffered:?}");
         let (response, pending) = oneshot::channel();
-        self.expect(response);
+        self.register(response);
         self.next += 1;
         Some(pending)
     }
 
-    fn expect(&self, requester: oneshot::Sender<Result<PeerResponse, LinkError>>) {
+    fn register(&self, requester: oneshot::Sender<Result<PeerResponse, LinkError>>) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.insert(self.next, requester);
     }

@@ -14,7 +14,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::edge::idle_poll::IdlePoll;
 use crate::edge::metrics::Metrics;
-use crate::edge::outbox::{HELD_MAX, is_lone};
+use crate::edge::outbox::{DELAYED_ENTRIES_MAX, is_lone};
 use crate::edge::wal::OpenedWal;
 use crate::edge::wal::group::{GroupCommit, OnFault};
 use crate::edge::wal::pool::{DiskSpaceClaim, LogSpace};
@@ -67,7 +67,7 @@ impl LogStore {
     }
 
     /// Returns the same log, reporting lone entries to `idle_poll`.
-    pub(crate) fn polling(self, idle_poll: IdlePoll) -> Self {
+    pub(crate) fn with_idle_poll(self, idle_poll: IdlePoll) -> Self {
         Self { idle_poll, ..self }
     }
 
@@ -82,7 +82,7 @@ impl LogStore {
         self.group.closed().await;
     }
 
-    pub(crate) fn closing(&self) -> CloseLogOnDrop {
+    pub(crate) fn close_on_drop(&self) -> CloseLogOnDrop {
         CloseLogOnDrop(Some(self.clone()))
     }
 
@@ -92,8 +92,8 @@ impl LogStore {
     }
 
     /// The last entry with more than `bytes` of log between it and the entry `at`.
-    pub(crate) fn behind(&self, at: u64, bytes: u64) -> Option<u64> {
-        self.group.behind(at, bytes)
+    pub(crate) fn index_bytes_before(&self, at: u64, bytes: u64) -> Option<u64> {
+        self.group.index_bytes_before(at, bytes)
     }
 
     /// Watches how much disk space the log has. Without space it blocks, which is not an error.
@@ -102,8 +102,8 @@ impl LogStore {
     }
 
     /// Sets leader mode, in which an entry is replicated before it is synced locally.
-    pub(crate) fn lead(&self, leads: bool) {
-        self.group.lead(leads);
+    pub(crate) fn set_leader_mode(&self, is_leader: bool) {
+        self.group.set_leader_mode(is_leader);
     }
 
     /// The last durable entry, of those appended since the start.
@@ -112,8 +112,8 @@ impl LogStore {
     }
 
     /// Releases disk space for other users.
-    pub(crate) fn leave(&self, claim: DiskSpaceClaim) {
-        self.group.leave(claim);
+    pub(crate) fn yield_space(&self, claim: DiskSpaceClaim) {
+        self.group.yield_space(claim);
     }
 
     /// Aligns the log with a state received from a peer: drops entries that conflict with it or
@@ -128,9 +128,9 @@ impl LogStore {
         self.write_durably(|log| {
             if contradicts {
                 log.truncate(state.purged.map_or(0, |(_, index)| index + 1))
-                    .map_err(refused)?;
+                    .map_err(invalid_input)?;
             }
-            log.purge(applied).map_err(refused)
+            log.purge(applied).map_err(invalid_input)
         })
         .await
     }
@@ -141,14 +141,15 @@ impl LogStore {
         entries: &[(Position, Bytes)],
         waiter: DurabilityWaiter,
     ) -> io::Result<()> {
-        self.group
-            .write(Some(waiter), |log| log.append(entries).map_err(refused))
+        self.group.write(Some(waiter), |log| {
+            log.append(entries).map_err(invalid_input)
+        })
     }
 
     /// Purges, and does not wait until that is durable.
-    pub(crate) fn forget(&self, upto: Position) -> io::Result<()> {
+    pub(crate) fn purge_nowait(&self, upto: Position) -> io::Result<()> {
         self.group
-            .write(None, |log| log.purge(upto).map_err(refused))
+            .write(None, |log| log.purge(upto).map_err(invalid_input))
     }
 
     async fn write_durably(
@@ -183,7 +184,7 @@ fn load(group: &GroupCommit, found: Vec<(Position, PayloadSource)>) -> io::Resul
     found.into_iter().map(entry).collect()
 }
 
-fn refused(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+fn invalid_input(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }
 
@@ -268,9 +269,9 @@ impl RaftLogStorage<Types> for LogStore {
             node: vote.leader_id.voted_for,
         };
         match self.group.faults().hit_async(Point::WalVote).await {
-            Ok(FailpointBehavior::Honest) => {}
+            Ok(FailpointBehavior::Normal) => {}
             Ok(FailpointBehavior::Lie) => {
-                self.group.lie(vote);
+                self.group.delay_vote(vote);
                 return Ok(());
             }
             Err(error) => return Err(self.group.fail(error)),
@@ -305,30 +306,30 @@ impl RaftLogStorage<Types> for LogStore {
         }
         // A follower may get several lone entries at once, because the leader sent them to others
         // first.
-        lone &= encoded.len() <= HELD_MAX;
+        lone &= encoded.len() <= DELAYED_ENTRIES_MAX;
         let Some(&(last, _)) = encoded.last() else {
             callback.io_completed(Ok(()));
             return Ok(());
         };
         let waiter = DurabilityWaiter::Raft(callback, last);
         if lone {
-            self.idle_poll.lone();
+            self.idle_poll.record_lone();
             let bytes = encoded.iter().map(|(_, payload)| payload.len()).sum();
-            let append = |log: &mut WalWriter| log.append(&encoded).map_err(refused);
+            let append = |log: &mut WalWriter| log.append(&encoded).map_err(invalid_input);
             self.group.write_lone(waiter, bytes, append)
         } else {
-            self.idle_poll.batched();
+            self.idle_poll.record_batched();
             self.append_then(&encoded, waiter)
         }
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let from = last_log_id.map_or(0, |last| last.index + 1);
-        self.write_durably(|log| log.truncate(from).map(drop).map_err(refused))
+        self.write_durably(|log| log.truncate(from).map(drop).map_err(invalid_input))
             .await
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        self.forget(position(log_id))
+        self.purge_nowait(position(log_id))
     }
 }

@@ -17,7 +17,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) async fn run(core: Arc<ReplicaCore>) {
     let mut space = core.space.clone();
     let mut logged = LogSpace::Ample;
-    let mut refused = LogThrottle::new();
+    let mut throttle = LogThrottle::new();
     loop {
         let now = *space.borrow_and_update();
         if now != logged {
@@ -30,7 +30,7 @@ pub(crate) async fn run(core: Arc<ReplicaCore>) {
             }
             continue;
         }
-        core.yield_leadership(&mut refused).await;
+        core.yield_leadership(&mut throttle).await;
         if matches!(
             tokio::time::timeout(RECHECK_INTERVAL, space.changed()).await,
             Ok(Err(_ended))
@@ -57,15 +57,17 @@ fn log_level_change(space: LogSpace) {
 
 impl ReplicaCore {
     /// Transfers leadership to a voter with free disk space, if there is one.
-    async fn yield_leadership(&self, refused: &mut LogThrottle) {
+    async fn yield_leadership(&self, throttle: &mut LogThrottle) {
         if !self.leadership.borrow().is_local {
             return;
         }
         let Some(successor) = self.voter_with_space().await else {
             return;
         };
-        if let Err(refusal) = self.change(MemberChange::Transfer(successor)).await
-            && refused.observe((), Instant::now().into_std()).is_some()
+        if let Err(refusal) = self
+            .apply_member_change(MemberChange::Transfer(successor))
+            .await
+            && throttle.observe((), Instant::now().into_std()).is_some()
         {
             let successor = self.name_of(successor);
             tracing::warn!(

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::command::{ApplyResponse, Proposal};
 use crate::edge::core::ReplicaCore;
-use crate::edge::propose::{refusal, write};
+use crate::edge::propose::{to_refusal, write};
 use crate::error::TxnError;
 use crate::item::NodeId;
 use crate::member::{NewMember, RaftNode, RaftRole};
@@ -29,7 +29,7 @@ type MemberChangeResult = Result<NodeId, LeaderRefusal>;
 
 impl ReplicaCore {
     /// Carries out the change; refused unless this replica leads.
-    pub(crate) async fn change(&self, change: MemberChange) -> MemberChangeResult {
+    pub(crate) async fn apply_member_change(&self, change: MemberChange) -> MemberChangeResult {
         if !self.leadership.borrow().is_local {
             return Err(LeaderRefusal::NotLeader);
         }
@@ -58,7 +58,7 @@ impl ReplicaCore {
             self.change_members(ChangeMembers::RemoveNodes(stale))
                 .await?;
         }
-        let written = write(&self.raft, &self.fault, Proposal::allocate_node()).await?;
+        let written = write(&self.raft, &self.stop_cause, Proposal::allocate_node()).await?;
         let id = match written.data {
             ApplyResponse::Node(id) => id,
             ApplyResponse::None | ApplyResponse::Txns(_) => return Err(LeaderRefusal::Unknown),
@@ -102,8 +102,8 @@ impl ReplicaCore {
         if membership.voter_ids().any(|voter| voter == id) {
             return Ok(id);
         }
-        let deadline = tokio::time::Instant::now() + self.limits.request * 3 / 4;
-        while !self.caught_up(id) {
+        let deadline = tokio::time::Instant::now() + self.limits.request_timeout * 3 / 4;
+        while !self.is_caught_up(id) {
             if tokio::time::Instant::now() > deadline {
                 return refuse(
                     "the learner has not caught up yet: retry when its applied index is near the leader's",
@@ -111,8 +111,8 @@ impl ReplicaCore {
             }
             tokio::time::sleep(TICK).await;
         }
-        if let Some(old) = self.namesake(id) {
-            return self.swap(old, id).await;
+        if let Some(old) = self.voter_with_same_name(id) {
+            return self.swap_voter(old, id).await;
         }
         self.change_members(ChangeMembers::AddVoterIds(BTreeSet::from([id])))
             .await
@@ -120,7 +120,7 @@ impl ReplicaCore {
 
     /// Replaces the old voter with the new member in one joint change, so that the number of voters
     /// never drops.
-    async fn swap(&self, old: NodeId, new: NodeId) -> MemberChangeResult {
+    async fn swap_voter(&self, old: NodeId, new: NodeId) -> MemberChangeResult {
         self.change_members(ChangeMembers::Batch(vec![
             ChangeMembers::AddVoterIds(BTreeSet::from([new])),
             ChangeMembers::RemoveVoters(BTreeSet::from([old])),
@@ -155,7 +155,7 @@ impl ReplicaCore {
         }
         let epoch = self.leadership.borrow().epoch;
         let triggered = self.raft.trigger().transfer_leader(id).await;
-        triggered.map_err(|fatal| LeaderRefusal::Error(self.stopped(&fatal)))?;
+        triggered.map_err(|fatal| LeaderRefusal::Error(self.stopped_error(&fatal)))?;
         let mut leadership = self.leadership.clone();
         let moved = leadership.wait_for(|now| now.epoch > epoch && now.leader.is_some());
         match tokio::time::timeout(Duration::from_secs(3), moved).await {
@@ -180,14 +180,14 @@ impl ReplicaCore {
     /// Makes one membership change, waiting for any earlier one to commit, since replicas announce
     /// their addresses on every start. Removed voters do not stay as learners.
     async fn change_members(&self, change: ChangeMembers<NodeId, RaftNode>) -> MemberChangeResult {
-        let deadline = tokio::time::Instant::now() + self.limits.request * 3 / 4;
+        let deadline = tokio::time::Instant::now() + self.limits.request_timeout * 3 / 4;
         loop {
             match self.raft.change_membership(change.clone(), false).await {
                 Ok(_) => return Ok(self.id),
                 Err(error) if is_transient(&error) && tokio::time::Instant::now() < deadline => {
                     tokio::time::sleep(TICK).await;
                 }
-                Err(error) => return Err(refusal(error, &self.fault)),
+                Err(error) => return Err(to_refusal(error, &self.stop_cause)),
             }
         }
     }
@@ -202,7 +202,7 @@ impl ReplicaCore {
         named.filter(|id| !voters.contains(id)).collect()
     }
 
-    fn caught_up(&self, id: NodeId) -> bool {
+    fn is_caught_up(&self, id: NodeId) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = metrics
@@ -219,12 +219,12 @@ impl ReplicaCore {
         let learners = membership.nodes().map(|(id, _)| *id);
         learners
             .filter(|id| !voters.contains(id))
-            .filter_map(|id| Some((self.namesake(id)?, id)))
-            .find(|(_, new)| self.caught_up(*new))
+            .filter_map(|id| Some((self.voter_with_same_name(id)?, id)))
+            .find(|(_, new)| self.is_caught_up(*new))
     }
 
     /// Returns another voter with the same name as this member.
-    fn namesake(&self, id: NodeId) -> Option<NodeId> {
+    fn voter_with_same_name(&self, id: NodeId) -> Option<NodeId> {
         let membership = self.membership();
         let name = |id: &NodeId| membership.get_node(id).map(|node| node.name.as_str());
         let own = name(&id)?;
@@ -237,7 +237,7 @@ impl ReplicaCore {
 /// The membership controller: on the leader, swaps in each replacement that has caught up.
 pub(crate) async fn run_controller(core: Arc<ReplicaCore>, stop: CancellationToken) {
     let mut tick = tokio::time::interval(TICK * 2);
-    let mut fails = LogThrottle::new();
+    let mut throttle = LogThrottle::new();
     while stop.run_until_cancelled(tick.tick()).await.is_some() {
         if !core.leadership.borrow().is_local {
             continue;
@@ -246,7 +246,7 @@ pub(crate) async fn run_controller(core: Arc<ReplicaCore>, stop: CancellationTok
             continue;
         };
         let name = core.name_of(new);
-        match core.swap(old, new).await {
+        match core.swap_voter(old, new).await {
             Ok(_) => tracing::info!(
                 name,
                 old,
@@ -254,7 +254,7 @@ pub(crate) async fn run_controller(core: Arc<ReplicaCore>, stop: CancellationTok
                 "a replaced member votes again under its new id"
             ),
             Err(refusal) => {
-                if fails.observe(new, Instant::now().into_std()).is_some() {
+                if throttle.observe(new, Instant::now().into_std()).is_some() {
                     tracing::warn!(
                         name,
                         old,

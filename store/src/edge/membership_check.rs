@@ -21,7 +21,7 @@ use crate::edge::handle::ReplicatedStore;
 use crate::edge::identity::{self, FormerClusters, ReplicaIdentity};
 use crate::edge::link::{LinkTarget, PeerLink};
 use crate::edge::options::PeerTls;
-use crate::edge::start::at;
+use crate::edge::start::io_error_at;
 use crate::error::{StartError, TxnError};
 use crate::faults::Faults;
 use crate::item::NodeId;
@@ -31,24 +31,24 @@ use crate::wire::{Founder, MembershipClaim, MembershipStatus, PeerRequest, PeerR
 const INTERVAL: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the check at startup. Only a peer that vanished silently uses it up.
-const AT_START: Duration = Duration::from_millis(300);
+const STARTUP_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout for the barrier that a replica runs before it declares another removed.
-const CONFIRM_MAX: Duration = Duration::from_millis(700);
+const BARRIER_TIMEOUT: Duration = Duration::from_millis(700);
 /// This file keeps a replica that left its cluster from starting again.
-const LEFT: &str = "left";
+const LEFT_FILE: &str = "left";
 
 /// Refuses a data directory whose replica no longer belongs to its cluster.
 pub(crate) fn ensure_member(dir: &Path) -> Result<(), StartError> {
     match left_reason(dir)? {
         None => Ok(()),
-        Some(detail) => Err(left(dir, detail)),
+        Some(detail) => Err(left_error(dir, detail)),
     }
 }
 
 /// Returns why the replica in this data directory no longer belongs to its cluster, if so.
 pub(crate) fn left_reason(dir: &Path) -> Result<Option<String>, StartError> {
-    let path = dir.join(LEFT);
-    let found = files::read_sealed(&path).map_err(at(&path))?;
+    let path = dir.join(LEFT_FILE);
+    let found = files::read_checksummed(&path).map_err(io_error_at(&path))?;
     Ok(found.map(|detail| detail.trim_end().to_owned()))
 }
 
@@ -75,13 +75,18 @@ pub(crate) async fn confirm(
         })
     });
     let links: Vec<PeerLink> = links.collect();
-    let responses = join_all(links.iter().map(|link| query_status(link, claim, AT_START))).await;
+    let responses = join_all(
+        links
+            .iter()
+            .map(|link| query_status(link, claim, STARTUP_TIMEOUT)),
+    )
+    .await;
     let mut statuses = responses.iter().flatten();
     match statuses.find_map(|response| stop_reason(dir, claim, response)) {
         None => Ok(()),
         Some(detail) => {
-            record(dir, &detail);
-            Err(left(dir, detail))
+            record_left(dir, &detail);
+            Err(left_error(dir, detail))
         }
     }
 }
@@ -92,7 +97,7 @@ fn known_peers(
     me: &ReplicaIdentity,
     founders: &[Founder],
 ) -> Result<Vec<String>, StartError> {
-    let mut peers = identity::read_peers(dir).map_err(at(dir))?;
+    let mut peers = identity::read_peers(dir).map_err(io_error_at(dir))?;
     if peers.is_empty() {
         let others = founders.iter().filter(|founder| founder.id != me.node_id);
         peers.extend(others.map(|founder| founder.node.peer_addr.clone()));
@@ -105,15 +110,15 @@ pub(crate) async fn run(core: Arc<ReplicaCore>) {
     let (mut links, mut throttle) = (BTreeMap::new(), LogThrottle::default());
     let mut tick = tokio::time::interval(INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    while core.fault.get().is_none() {
+    while core.stop_cause.get().is_none() {
         tick.tick().await;
         if let Some(detail) = core.removal_reason(&mut links, &mut throttle).await {
-            record(&core.data_dir, &detail);
+            record_left(&core.data_dir, &detail);
             tracing::error!(
                 detail,
                 "this replica no longer belongs to its cluster; stopping"
             );
-            return core.fault.halt(TxnError::Left(detail));
+            return core.stop_cause.halt(TxnError::Left(detail));
         }
     }
 }
@@ -152,14 +157,19 @@ impl ReplicaCore {
         )
         .await;
         let statuses = responses.iter().flatten();
-        let mut heeded = statuses.filter(|response| !self.is_mistaken(response, throttle));
-        heeded.find_map(|response| stop_reason(&self.data_dir, claim, response))
+        let mut trusted =
+            statuses.filter(|response| !self.is_mistaken_recovery(response, throttle));
+        trusted.find_map(|response| stop_reason(&self.data_dir, claim, response))
     }
 
     /// Returns true if a recovered minority claims to supersede a working majority. The operator
     /// could not see that the majority was only partitioned, and the writes that it has
     /// acknowledged since must not be lost.
-    fn is_mistaken(&self, status: &MembershipStatus, throttle: &mut LogThrottle<String>) -> bool {
+    fn is_mistaken_recovery(
+        &self,
+        status: &MembershipStatus,
+        throttle: &mut LogThrottle<String>,
+    ) -> bool {
         let works =
             self.published.reach.borrow().majority && self.leadership.borrow().leader.is_some();
         match status {
@@ -191,13 +201,13 @@ impl ReplicaCore {
         if claim.cluster_id != self.cluster_id {
             return self.status_of_other_cluster(claim);
         }
-        if self.knows(claim.node_id) {
+        if self.has_member(claim.node_id) {
             return MembershipStatus::Member;
         }
         // It may have joined in an entry that is not applied here yet.
         let store = ReplicatedStore::new(Arc::clone(self));
-        let caught_up = tokio::time::timeout(CONFIRM_MAX, store.barrier()).await;
-        if matches!(caught_up, Ok(Ok(_))) && !self.knows(claim.node_id) {
+        let caught_up = tokio::time::timeout(BARRIER_TIMEOUT, store.barrier()).await;
+        if matches!(caught_up, Ok(Ok(_))) && !self.has_member(claim.node_id) {
             MembershipStatus::Removed {
                 api_addr: self.me.api_addr.clone(),
             }
@@ -226,7 +236,7 @@ impl ReplicaCore {
     }
 
     /// True unless the applied membership lacks this id.
-    fn knows(&self, id: NodeId) -> bool {
+    fn has_member(&self, id: NodeId) -> bool {
         let latest = self.checkpointer.latest();
         latest.is_none_or(|image| image.membership.get_node(&id).is_some())
     }
@@ -238,7 +248,7 @@ async fn query_status(
     limit: Duration,
 ) -> Option<MembershipStatus> {
     match link.request(PeerRequest::Standing(claim), limit).await {
-        Ok(PeerResponse::Standing(standing)) => Some(standing),
+        Ok(PeerResponse::Standing(status)) => Some(status),
         // A replica of a release before 1a9ec0d closes the connection.
         Ok(_) | Err(_) => None,
     }
@@ -250,7 +260,7 @@ fn stop_reason(dir: &Path, claim: MembershipClaim, status: &MembershipStatus) ->
         cluster_id,
         node_id,
     } = claim;
-    let (why, api_addr) = match status {
+    let (reason, api_addr) = match status {
         MembershipStatus::Member => return None,
         MembershipStatus::Removed { api_addr } => (
             format!("replica {node_id} was removed from cluster {cluster_id:032x}"),
@@ -269,19 +279,19 @@ fn stop_reason(dir: &Path, claim: MembershipClaim, status: &MembershipStatus) ->
     };
     let dir = dir.display();
     Some(format!(
-        "{why}. To take this server in again, run `mv {dir} {dir}.old`, and start it with --join https://{api_addr} \
+        "{reason}. To take this server in again, run `mv {dir} {dir}.old`, and start it with --join https://{api_addr} \
          --token T instead of --initial-cluster (T is in tokens/server of a running server)"
     ))
 }
 
 /// Persists the reason, so that a restart fails immediately, even if no peer is running.
-fn record(dir: &Path, detail: &str) {
-    if let Err(error) = files::replace_sealed(&dir.join(LEFT), &format!("{detail}\n")) {
+fn record_left(dir: &Path, detail: &str) {
+    if let Err(error) = files::replace_checksummed(&dir.join(LEFT_FILE), &format!("{detail}\n")) {
         tracing::error!(%error, "cannot record that this replica left its cluster");
     }
 }
 
-fn left(dir: &Path, detail: String) -> StartError {
+fn left_error(dir: &Path, detail: String) -> StartError {
     StartError::Left {
         dir: dir.to_owned(),
         detail,
@@ -293,7 +303,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_former_member_gets_the_reason_and_stays_out() {
+    fn a_former_member_gets_the_reason_and_cannot_restart() {
         let dir = tempfile::tempdir().unwrap();
         let claim = MembershipClaim {
             cluster_id: 7,
@@ -311,12 +321,12 @@ mod tests {
             stop_reason(dir.path(), claim, &MembershipStatus::Member),
             None
         );
-        for (reported, why) in [(removed, "replica 3 was removed"), (superseded, "recover")] {
+        for (reported, reason) in [(removed, "replica 3 was removed"), (superseded, "recover")] {
             ensure_member(&dir.path().join("empty")).unwrap();
             let detail = stop_reason(dir.path(), claim, &reported).unwrap();
-            assert!(detail.contains(why), "{detail}");
+            assert!(detail.contains(reason), "{detail}");
             assert!(detail.contains("--join https://h:7443"), "{detail}");
-            record(dir.path(), &detail);
+            record_left(dir.path(), &detail);
             let refused = ensure_member(dir.path()).unwrap_err();
             assert!(refused.to_string().contains(&detail), "{refused}");
         }

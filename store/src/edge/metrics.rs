@@ -21,16 +21,16 @@ use crate::snapshot::StoreView;
 pub(crate) use gauges::register;
 
 /// Latency buckets, from a fast disk's fsync to ten seconds.
-const SECONDS: [f64; 17] = [
+const LATENCY_BUCKETS: [f64; 17] = [
     0.000_05, 0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0,
     2.0, 5.0, 10.0,
 ];
 /// Buckets for batch sizes.
-const COUNTS: [f64; 11] = [
+const BATCH_BUCKETS: [f64; 11] = [
     1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0,
 ];
 /// Buckets for watcher lag in revisions. The last is about the size of the history.
-const BEHIND: [f64; 7] = [0.0, 1.0, 10.0, 100.0, 1_000.0, 10_000.0, 100_000.0];
+const LAG_BUCKETS: [f64; 7] = [0.0, 1.0, 10.0, 100.0, 1_000.0, 10_000.0, 100_000.0];
 
 type Label<T> = [(&'static str, T); 1];
 type Outcomes = Family<Label<&'static str>, Counter>;
@@ -58,7 +58,7 @@ struct StoreMetricsInner {
     read_round: Histogram,
     read_readers: Histogram,
     watch_behind: Histogram,
-    watch_cut: Counter,
+    watch_compacted: Counter,
     leader_changes: Counter,
     checkpoints: Outcomes,
     checkpoint: Histogram,
@@ -72,25 +72,25 @@ impl Default for StoreMetricsInner {
     fn default() -> Self {
         Self {
             proposals: Family::default(),
-            batch_txns: Histogram::new(COUNTS),
-            propose: seconds(),
-            commit: seconds(),
+            batch_txns: Histogram::new(BATCH_BUCKETS),
+            propose: latency_histogram(),
+            commit: latency_histogram(),
             log_bytes: Counter::default(),
             log_batches: Counter::default(),
-            log_waiters: Histogram::new(COUNTS),
-            log_sync: seconds(),
+            log_waiters: Histogram::new(BATCH_BUCKETS),
+            log_sync: latency_histogram(),
             idle_poll: Counter::default(),
-            replicate: Family::new_with_constructor(seconds),
-            apply: seconds(),
-            apply_entries: Histogram::new(COUNTS),
+            replicate: Family::new_with_constructor(latency_histogram),
+            apply: latency_histogram(),
+            apply_entries: Histogram::new(BATCH_BUCKETS),
             value_bytes: Gauge::default(),
-            read_round: seconds(),
-            read_readers: Histogram::new(COUNTS),
-            watch_behind: Histogram::new(BEHIND),
-            watch_cut: Counter::default(),
+            read_round: latency_histogram(),
+            read_readers: Histogram::new(BATCH_BUCKETS),
+            watch_behind: Histogram::new(LAG_BUCKETS),
+            watch_compacted: Counter::default(),
             leader_changes: Counter::default(),
             checkpoints: Family::default(),
-            checkpoint: seconds(),
+            checkpoint: latency_histogram(),
             checkpoint_bytes: Counter::default(),
             snapshots_sent: Family::default(),
             snapshots_installed: Family::default(),
@@ -99,8 +99,8 @@ impl Default for StoreMetricsInner {
     }
 }
 
-fn seconds() -> Histogram {
-    Histogram::new(SECONDS)
+fn latency_histogram() -> Histogram {
+    Histogram::new(LATENCY_BUCKETS)
 }
 
 fn outcome(ok: bool) -> Label<&'static str> {
@@ -157,7 +157,7 @@ impl Metrics {
     }
 
     /// Adjusts the total size of values by these changes.
-    pub(crate) fn changed(&self, steps: &[HistoryRecord]) {
+    pub(crate) fn values_changed(&self, steps: &[HistoryRecord]) {
         let grown = steps.iter();
         let grown = grown.map(|it| i64::from(it.new_len) - i64::from(it.old_len));
         let grown = grown.sum();
@@ -165,25 +165,25 @@ impl Metrics {
     }
 
     /// The state was replaced by this one.
-    pub(crate) fn replaced(&self, view: &StoreView) {
+    pub(crate) fn state_replaced(&self, view: &StoreView) {
         let bytes = view.iter().map(|slot| slot.value_len() as i64);
         self.0.value_bytes.set(bytes.sum());
     }
 
     /// One round confirmed `readers` reads.
-    pub(crate) fn read(&self, readers: usize, took: Duration) {
+    pub(crate) fn reads_confirmed(&self, readers: usize, took: Duration) {
         self.0.read_round.observe(took.as_secs_f64());
         self.0.read_readers.observe(readers as f64);
     }
 
     /// A watcher read changes while `behind` revisions behind.
-    pub(crate) fn watched(&self, behind: u64) {
+    pub(crate) fn watch_lagged(&self, behind: u64) {
         self.0.watch_behind.observe(behind as f64);
     }
 
     /// A watcher fell behind the kept history.
-    pub(crate) fn cut(&self) {
-        self.0.watch_cut.inc();
+    pub(crate) fn watch_compacted(&self) {
+        self.0.watch_compacted.inc();
     }
 
     pub(crate) fn leader_changed(&self) {
@@ -208,7 +208,7 @@ impl Metrics {
     }
 
     /// Replicas differ.
-    pub(crate) fn alarmed(&self) {
+    pub(crate) fn divergence_detected(&self) {
         self.0.alarms.inc();
     }
 }
@@ -233,20 +233,20 @@ impl Metrics {
             apply_entries,
             ..
         } = &*self.0;
-        let of = "Transactions proposed on this replica, by outcome";
-        to.register("proposals", of, proposals.clone());
-        let of = "Transactions that shared a log entry";
-        to.register("batch_transactions", of, batch_txns.clone());
-        let of = "Time from a transaction's arrival at the leader until it is applied there";
-        to.register("propose_seconds", of, propose.clone());
-        let of = "Time from proposing an entry to Raft until it is applied";
-        to.register("commit_seconds", of, commit.clone());
-        let of = "Time from sending an append to a follower until its response";
-        to.register("replicate_seconds", of, replicate.clone());
-        let of = "Time to apply and publish a batch of committed entries";
-        to.register("apply_seconds", of, apply.clone());
-        let of = "Entries applied together";
-        to.register("apply_entries", of, apply_entries.clone());
+        let help = "Transactions proposed on this replica, by outcome";
+        to.register("proposals", help, proposals.clone());
+        let help = "Transactions that shared a log entry";
+        to.register("batch_transactions", help, batch_txns.clone());
+        let help = "Time from a transaction's arrival at the leader until it is applied there";
+        to.register("propose_seconds", help, propose.clone());
+        let help = "Time from proposing an entry to Raft until it is applied";
+        to.register("commit_seconds", help, commit.clone());
+        let help = "Time from sending an append to a follower until its response";
+        to.register("replicate_seconds", help, replicate.clone());
+        let help = "Time to apply and publish a batch of committed entries";
+        to.register("apply_seconds", help, apply.clone());
+        let help = "Entries applied together";
+        to.register("apply_entries", help, apply_entries.clone());
     }
 
     fn register_log(&self, to: &mut Registry) {
@@ -263,17 +263,17 @@ impl Metrics {
             "Bytes appended to the log",
             log_bytes.clone(),
         );
-        let of = "Batches of records made durable together";
-        to.register("log_batches", of, log_batches.clone());
-        let of = "Appends that waited for the same sync";
-        to.register("log_batch_waiters", of, log_waiters.clone());
+        let help = "Batches of records made durable together";
+        to.register("log_batches", help, log_batches.clone());
+        let help = "Appends that waited for the same sync";
+        to.register("log_batch_waiters", help, log_waiters.clone());
         to.register(
             "log_sync_seconds",
             "Time to make a batch durable",
             log_sync.clone(),
         );
-        let of = "Time spent polling to keep a CPU awake between unbatched writes or reads";
-        to.register("idle_poll_seconds", of, idle_poll.clone());
+        let help = "Time spent polling to keep a CPU awake between unbatched writes or reads";
+        to.register("idle_poll_seconds", help, idle_poll.clone());
     }
 
     fn register_reads(&self, to: &mut Registry) {
@@ -281,17 +281,17 @@ impl Metrics {
             read_round,
             read_readers,
             watch_behind,
-            watch_cut,
+            watch_compacted,
             ..
         } = &*self.0;
-        let of = "Time to confirm a linearizable read index";
-        to.register("read_index_seconds", of, read_round.clone());
-        let of = "Reads that shared a confirmation";
-        to.register("read_index_readers", of, read_readers.clone());
-        let of = "Revisions by which a watcher lagged when it read changes";
-        to.register("watch_behind_revisions", of, watch_behind.clone());
-        let of = "Watches terminated because their revision was compacted";
-        to.register("watch_compacted", of, watch_cut.clone());
+        let help = "Time to confirm a linearizable read index";
+        to.register("read_index_seconds", help, read_round.clone());
+        let help = "Reads that shared a confirmation";
+        to.register("read_index_readers", help, read_readers.clone());
+        let help = "Revisions by which a watcher lagged when it read changes";
+        to.register("watch_behind_revisions", help, watch_behind.clone());
+        let help = "Watches terminated because their revision was compacted";
+        to.register("watch_compacted", help, watch_compacted.clone());
     }
 
     fn register_state(&self, to: &mut Registry) {
@@ -307,8 +307,8 @@ impl Metrics {
             ..
         } = &*self.0;
         to.register("value_bytes", "Bytes of all values", value_bytes.clone());
-        let of = "Changes of leader this replica saw";
-        to.register("leader_changes", of, leader_changes.clone());
+        let help = "Changes of leader this replica saw";
+        to.register("leader_changes", help, leader_changes.clone());
         to.register(
             "checkpoints",
             "Checkpoints, by outcome",
@@ -319,14 +319,14 @@ impl Metrics {
             "Time to write a checkpoint",
             checkpoint.clone(),
         );
-        let of = "Log bytes covered by checkpoints";
-        to.register("checkpoint_log_bytes", of, checkpoint_bytes.clone());
-        let of = "Snapshots sent to followers, by outcome";
-        to.register("snapshots_sent", of, snapshots_sent.clone());
-        let of = "Snapshots of a leader installed, by outcome";
-        to.register("snapshots_installed", of, snapshots_installed.clone());
-        let of = "Rounds in which replicas were seen to hold different states";
-        to.register("divergence_alarms", of, alarms.clone());
+        let help = "Log bytes covered by checkpoints";
+        to.register("checkpoint_log_bytes", help, checkpoint_bytes.clone());
+        let help = "Snapshots sent to followers, by outcome";
+        to.register("snapshots_sent", help, snapshots_sent.clone());
+        let help = "Snapshots of a leader installed, by outcome";
+        to.register("snapshots_installed", help, snapshots_installed.clone());
+        let help = "Rounds in which replicas were seen to hold different states";
+        to.register("divergence_alarms", help, alarms.clone());
     }
 }
 
@@ -337,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_counted_shows() {
+    fn recorded_metrics_are_exported() {
         let metrics = Metrics::default();
         metrics.proposed("applied", 1);
         metrics.completed(Duration::from_micros(40));

@@ -18,7 +18,7 @@ use tracing::Instrument;
 
 use crate::edge::fast_path::QuorumFastPath;
 use crate::edge::holds::LogPins;
-use crate::edge::link::{LinkError, PeerLink, received};
+use crate::edge::link::{LinkError, PeerLink, flatten_response};
 use crate::edge::metrics::Metrics;
 use crate::edge::outbox;
 use crate::edge::peers::{LinkPurpose, PeerDialer};
@@ -33,9 +33,9 @@ use crate::wire::{PeerRequest, PeerResponse};
 type OutgoingSnapshot = openraft::type_config::alias::SnapshotOf<Types, Arc<StateImage>>;
 
 /// Appends in flight to one follower. Each carries up to about 1 MiB.
-const PIPELINE: usize = 16;
+const PIPELINE_DEPTH: usize = 16;
 /// A follower that acknowledges no append for this long is stuck, and its stream is restarted.
-const APPEND_MAX: Duration = Duration::from_secs(5);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// A follower that lags the commit by more than this is caught up at a throttled rate. No commit
 /// ever waits for such a follower.
 const BEHIND_MAX: u64 = 1024;
@@ -50,13 +50,13 @@ pub(crate) struct PeerNetwork {
     pub(crate) faults: Faults,
     pub(crate) metrics: Metrics,
     pub(crate) fast_path: QuorumFastPath,
-    pub(crate) holds: LogPins,
+    pub(crate) log_pins: LogPins,
 }
 
 impl PeerNetwork {
-    fn client(&self, lane: LinkPurpose, target: NodeId, node: &RaftNode) -> RaftPeerClient {
+    fn client(&self, purpose: LinkPurpose, target: NodeId, node: &RaftNode) -> RaftPeerClient {
         RaftPeerClient {
-            link: self.peers.link(lane, target, &node.peer_addr),
+            link: self.peers.link(purpose, target, &node.peer_addr),
             control: self
                 .peers
                 .link(LinkPurpose::Control, target, &node.peer_addr),
@@ -65,7 +65,7 @@ impl PeerNetwork {
             faults: self.faults.clone(),
             metrics: self.metrics.clone(),
             fast_path: self.fast_path.clone(),
-            holds: self.holds.clone(),
+            log_pins: self.log_pins.clone(),
         }
     }
 }
@@ -96,7 +96,7 @@ pub(crate) struct RaftPeerClient {
     faults: Faults,
     metrics: Metrics,
     fast_path: QuorumFastPath,
-    holds: LogPins,
+    log_pins: LogPins,
 }
 
 impl RaftPeerClient {
@@ -111,19 +111,19 @@ impl RaftPeerClient {
             .map_err(rpc_error)
     }
 
-    async fn push(
+    async fn send_snapshot(
         &self,
         vote: Vote,
         image: &Arc<StateImage>,
     ) -> Result<SnapshotResponse<Types>, String> {
         let (peer, index) = (self.target, image.applied_index());
-        let held = self.holds.hold(index.unwrap_or(0));
+        let pin = self.log_pins.pin(index.unwrap_or(0));
         let span = tracing::info_span!("send snapshot", peer, index);
         let pushed = transfer::push(&self.link, vote, image, self.cluster_id, &self.faults);
         let pushed = pushed.instrument(span).await;
         self.metrics.snapshot_sent(pushed.is_ok());
         if pushed.is_ok() {
-            held.arrived(Instant::now());
+            pin.mark_delivered(Instant::now());
         }
         pushed
     }
@@ -141,7 +141,7 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
             .link
             .request(PeerRequest::Append(rpc), option.hard_ttl())
             .await;
-        appended(response)
+        append_response(response)
     }
 
     fn stream_append<'s, S>(
@@ -158,9 +158,9 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
         let (link, peer, metrics) = (&self.link, self.target, &self.metrics);
         let fast_path = &self.fast_path;
         // `then` queues one request at a time, in order. `buffered` awaits the responses, in order.
-        let responses = outbox::joined(input, peer, fast_path)
+        let responses = outbox::coalesce(input, peer, fast_path)
             .then(move |rpc| async move {
-                let (prev, last) = ends(&rpc);
+                let (prev, last) = log_id_bounds(&rpc);
                 if let Some(rest) = throttle_delay(&rpc) {
                     tokio::time::sleep(rest).await;
                 }
@@ -169,20 +169,21 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
             })
             .map(move |(prev, last, at, sent)| async move {
                 let reply = match sent {
-                    Ok(pending) => match tokio::time::timeout(APPEND_MAX, pending).await {
-                        Ok(reply) => received(reply),
+                    Ok(pending) => match tokio::time::timeout(APPEND_TIMEOUT, pending).await {
+                        Ok(reply) => flatten_response(reply),
                         Err(_elapsed) => Err(LinkError::Timeout),
                     },
                     Err(error) => Err(error),
                 };
-                let response = appended(reply).inspect_err(|_error| fast_path.lost(peer))?;
+                let response = append_response(reply)
+                    .inspect_err(|_error| fast_path.record_no_response(peer))?;
                 metrics.replicated(peer, at.elapsed());
                 if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
-                    fast_path.stored(peer, last.index);
+                    fast_path.record_stored(peer, last.index);
                 }
                 Ok(response.into_stream_result(prev, last))
             })
-            .buffered(PIPELINE);
+            .buffered(PIPELINE_DEPTH);
         let responses: BoxStream<'s, _> = Box::pin(responses);
         Box::pin(std::future::ready(Ok(responses)))
     }
@@ -192,7 +193,7 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        voted(self.request(PeerRequest::Vote(rpc), &option).await?)
+        vote_response(self.request(PeerRequest::Vote(rpc), &option).await?)
     }
 
     async fn pre_vote(
@@ -200,7 +201,7 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        voted(self.request(PeerRequest::PreVote(rpc), &option).await?)
+        vote_response(self.request(PeerRequest::PreVote(rpc), &option).await?)
     }
 
     async fn full_snapshot(
@@ -212,7 +213,7 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         // Each step has its own timeout. A single overall timeout would be too long for a small
         // state, and so short for a large one that it would never arrive.
-        let push = self.push(vote, &snapshot.snapshot);
+        let push = self.send_snapshot(vote, &snapshot.snapshot);
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             pushed = push => {
@@ -249,7 +250,7 @@ fn throttle_delay(rpc: &AppendEntriesRequest<Types>) -> Option<Duration> {
     (behind > BEHIND_MAX).then(|| Duration::from_micros(bytes.sum::<u64>() / CATCH_UP_RATE))
 }
 
-fn ends(rpc: &AppendEntriesRequest<Types>) -> (Option<LogId>, Option<LogId>) {
+fn log_id_bounds(rpc: &AppendEntriesRequest<Types>) -> (Option<LogId>, Option<LogId>) {
     let last = rpc
         .entries
         .last()
@@ -258,7 +259,7 @@ fn ends(rpc: &AppendEntriesRequest<Types>) -> (Option<LogId>, Option<LogId>) {
     (rpc.prev_log_id, last)
 }
 
-fn appended(
+fn append_response(
     reply: Result<PeerResponse, LinkError>,
 ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
     let reply = reply.map_err(rpc_error)?;
@@ -269,7 +270,7 @@ fn appended(
     }
 }
 
-fn voted(reply: PeerResponse) -> Result<VoteResponse<Types>, RPCError<Types>> {
+fn vote_response(reply: PeerResponse) -> Result<VoteResponse<Types>, RPCError<Types>> {
     if let PeerResponse::Vote(response) = reply {
         Ok(response)
     } else {

@@ -92,7 +92,7 @@ pub struct StoreLimits {
     /// leader whose process died is replaced within about 0.1 s; see `edge/leader_watch.rs`.
     pub election_ms: (u64, u64),
     /// How long `txn`, `barrier` and membership calls try before they give up.
-    pub request: Duration,
+    pub request_timeout: Duration,
     /// Largest encoded transaction.
     pub txn_bytes_max: usize,
     /// Log entries between two checkpoints.
@@ -109,7 +109,7 @@ pub struct StoreLimits {
     pub keep_bytes: u64,
     /// Bytes of log kept behind a checkpoint while a follower receives a snapshot, at most. If more
     /// is written meanwhile, the follower needs another snapshot.
-    pub hold_bytes: u64,
+    pub pinned_bytes: u64,
     /// Reserved disk space, as much as two checkpoints may add, so that a full disk cannot block
     /// the checkpoint that frees space. The other files in the data directory take about three
     /// times the state, plus the log that is not yet in both checkpoints, the log kept or pinned
@@ -128,7 +128,7 @@ impl Default for StoreLimits {
             history_age_ms: 5 * 60 * 1000,
             heartbeat_ms: 100,
             election_ms: (500, 1000),
-            request: Duration::from_secs(10),
+            request_timeout: Duration::from_secs(10),
             // A JSON object may have 1.5 MB, and a bundle holds several.
             txn_bytes_max: 8 << 20,
             checkpoint_entries: 20_000,
@@ -136,7 +136,7 @@ impl Default for StoreLimits {
             segment_bytes: 16 << 20,
             keep_entries: 2_000,
             keep_bytes: 64 << 20,
-            hold_bytes: 1 << 30,
+            pinned_bytes: 1 << 30,
             reserve_bytes: 64 << 20,
             idle_poll: true,
         }

@@ -22,24 +22,24 @@ type AppendRequest = openraft::raft::AppendEntriesRequest<Types>;
 
 /// The delay for commit notifications and uncommitted entries. Timers have millisecond resolution,
 /// so it may take twice as long.
-const HOLD: Duration = Duration::from_millis(1);
+const SEND_DELAY: Duration = Duration::from_millis(1);
 /// The delay for committed entries.
-const LAG: Duration = Duration::from_millis(5);
+const COMMITTED_SEND_DELAY: Duration = Duration::from_millis(5);
 /// More entries than this are sent immediately.
-pub(crate) const HELD_MAX: usize = 16;
+pub(crate) const DELAYED_ENTRIES_MAX: usize = 16;
 
 /// Merges the requests to one follower where they can be delayed. The response to a merged request
 /// covers all its parts.
-pub(crate) fn joined<S: Stream<Item = AppendRequest> + Unpin>(
+pub(crate) fn coalesce<S: Stream<Item = AppendRequest> + Unpin>(
     requests: S,
     follower: NodeId,
     fast_path: &QuorumFastPath,
 ) -> impl Stream<Item = AppendRequest> + use<S> {
     let outbox = FollowerOutbox {
         requests: requests.fuse(),
-        spare: None,
+        unmerged: None,
         follower,
-        urgent: fast_path.urgent(),
+        urgent: fast_path.watch_urgent(),
         fast_path: fast_path.clone(),
     };
     stream::unfold(outbox, async |mut outbox| {
@@ -51,7 +51,7 @@ pub(crate) fn joined<S: Stream<Item = AppendRequest> + Unpin>(
 struct FollowerOutbox<S> {
     requests: Fuse<S>,
     /// A request that could not be joined to the one before it.
-    spare: Option<AppendRequest>,
+    unmerged: Option<AppendRequest>,
     follower: NodeId,
     fast_path: QuorumFastPath,
     urgent: watch::Receiver<u64>,
@@ -59,12 +59,12 @@ struct FollowerOutbox<S> {
 
 impl<S: Stream<Item = AppendRequest> + Unpin> FollowerOutbox<S> {
     async fn next(&mut self) -> Option<AppendRequest> {
-        let first = match self.spare.take() {
+        let first = match self.unmerged.take() {
             Some(request) => request,
             None => self.requests.next().await?,
         };
         let mut held = DelayedAppend::new(first);
-        let mut timer = std::pin::pin!(sleep_until(held.began));
+        let mut timer = std::pin::pin!(sleep_until(held.queued_at));
         while let Some(deadline) = held.deadline(|| self.fast_path.can_wait(self.follower)) {
             if timer.deadline() != deadline {
                 timer.as_mut().reset(deadline);
@@ -72,10 +72,10 @@ impl<S: Stream<Item = AppendRequest> + Unpin> FollowerOutbox<S> {
             let awaited = held.first_index();
             tokio::select! {
                 biased;
-                next = self.requests.next() => match next.map(|next| held.join(next)) {
+                next = self.requests.next() => match next.map(|next| held.merge(next)) {
                     Some(None) => {}
                     Some(unfit) => {
-                        self.spare = unfit;
+                        self.unmerged = unfit;
                         break;
                     }
                     None => break,
@@ -92,9 +92,9 @@ impl<S: Stream<Item = AppendRequest> + Unpin> FollowerOutbox<S> {
 #[derive(Debug)]
 struct DelayedAppend {
     request: AppendRequest,
-    began: Instant,
+    queued_at: Instant,
     /// When the first uncommitted entry arrived.
-    open: Instant,
+    uncommitted_since: Instant,
 }
 
 impl DelayedAppend {
@@ -102,8 +102,8 @@ impl DelayedAppend {
         let now = Instant::now();
         Self {
             request,
-            began: now,
-            open: now,
+            queued_at: now,
+            uncommitted_since: now,
         }
     }
 
@@ -111,13 +111,14 @@ impl DelayedAppend {
     fn deadline(&self, can_wait: impl FnOnce() -> bool) -> Option<Instant> {
         let entries = &self.request.entries;
         if entries.is_empty() {
-            return Some(self.began + HOLD);
+            return Some(self.queued_at + SEND_DELAY);
         }
-        let waits = entries.len() < HELD_MAX && entries.iter().all(is_lone) && can_wait();
-        let lag = self.began + LAG;
+        let waits =
+            entries.len() < DELAYED_ENTRIES_MAX && entries.iter().all(is_lone) && can_wait();
+        let lag = self.queued_at + COMMITTED_SEND_DELAY;
         waits.then(|| match self.is_committed() {
             true => lag,
-            false => lag.min(self.open + HOLD),
+            false => lag.min(self.uncommitted_since + SEND_DELAY),
         })
     }
 
@@ -138,12 +139,12 @@ impl DelayedAppend {
     }
 
     /// Merges the next request into this one, or returns it if that is not possible.
-    fn join(&mut self, next: AppendRequest) -> Option<AppendRequest> {
+    fn merge(&mut self, next: AppendRequest) -> Option<AppendRequest> {
         let held = &mut self.request;
         if held.entries.is_empty() {
             // The next request supersedes this one.
             *held = next;
-            self.open = Instant::now();
+            self.uncommitted_since = Instant::now();
             return None;
         }
         let last = held.entries.last().map(|entry| entry.log_id);
@@ -152,7 +153,7 @@ impl DelayedAppend {
         }
         self.request.leader_commit = next.leader_commit;
         if self.is_committed() {
-            self.open = Instant::now();
+            self.uncommitted_since = Instant::now();
         }
         self.request.entries.extend(next.entries);
         None
@@ -161,7 +162,7 @@ impl DelayedAppend {
 
 /// True for an entry with one transaction. No other was waiting when it was proposed.
 pub(crate) fn is_lone(entry: &Entry) -> bool {
-    matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.is_lone())
+    matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.is_single_txn())
 }
 
 #[cfg(test)]
@@ -207,7 +208,7 @@ mod tests {
         EntryPayload::Normal(Proposal::txns(txns.iter()))
     }
 
-    fn fed() -> (
+    fn outbox_with_sender() -> (
         mpsc::UnboundedSender<AppendRequest>,
         impl Stream<Item = AppendRequest> + Unpin,
     ) {
@@ -222,7 +223,7 @@ mod tests {
     fn not_needed() -> QuorumFastPath {
         let fast_path = QuorumFastPath::default();
         fast_path.set_voters(Some(BTreeSet::from([2, FOLLOWER])));
-        fast_path.stored(2, 1);
+        fast_path.record_stored(2, 1);
         fast_path
     }
 
@@ -236,8 +237,8 @@ mod tests {
 
     #[tokio::test]
     async fn commit_notices_merge_with_later_entries() {
-        let ((feed, requests), fast_path) = (fed(), QuorumFastPath::default());
-        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &fast_path));
+        let ((feed, requests), fast_path) = (outbox_with_sender(), QuorumFastPath::default());
+        let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
         feed.send(request(1, 1, vec![txns(1)])).unwrap();
         feed.send(commit_notice(2)).unwrap();
         feed.send(commit_notice(3)).unwrap();
@@ -253,12 +254,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_commit_notice_is_eventually_sent_alone() {
-        let ((feed, requests), fast_path) = (fed(), QuorumFastPath::default());
-        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &fast_path));
+        let ((feed, requests), fast_path) = (outbox_with_sender(), QuorumFastPath::default());
+        let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
         feed.send(commit_notice(1)).unwrap();
         let before = Instant::now();
         assert_eq!(summary(sent.next().await), (0, 1));
-        assert!(before.elapsed() >= HOLD);
+        assert!(before.elapsed() >= SEND_DELAY);
         // When the stream ends, held requests are still sent.
         feed.send(commit_notice(2)).unwrap();
         drop(feed);
@@ -268,30 +269,33 @@ mod tests {
 
     #[tokio::test]
     async fn urgent_requests_are_sent_immediately() {
-        let ((feed, requests), fast_path) = (fed(), not_needed());
-        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &fast_path));
-        fast_path.upto(5);
+        let ((feed, requests), fast_path) = (outbox_with_sender(), not_needed());
+        let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
+        fast_path.mark_urgent(5);
         feed.send(commit_notice(5)).unwrap();
         assert_eq!(summary(sent.next().now_or_never().unwrap()), (0, 5));
         feed.send(request(5, 5, vec![txns(1)])).unwrap();
         assert!(sent.next().now_or_never().is_none());
         // This also applies to a request that is already delayed. Urgency is never revoked.
-        fast_path.upto(6);
-        fast_path.upto(4);
+        fast_path.mark_urgent(6);
+        fast_path.mark_urgent(4);
         assert_eq!(summary(sent.next().now_or_never().unwrap()), (1, 5));
     }
 
     #[tokio::test]
-    async fn lone_entries_travel_together_to_whom_no_commit_needs() {
-        let ((feed, requests), fast_path) = (fed(), not_needed());
-        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &fast_path));
+    async fn lone_entries_are_merged_for_followers_outside_the_quorum() {
+        let ((feed, requests), fast_path) = (outbox_with_sender(), not_needed());
+        let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
         let before = Instant::now();
         for at in 1..4 {
             feed.send(request(at, at, vec![txns(1)])).unwrap();
             feed.send(commit_notice(at + 1)).unwrap();
         }
         assert_eq!(summary(sent.next().await), (3, 4));
-        assert!(before.elapsed() >= LAG, "committed ones were not held");
+        assert!(
+            before.elapsed() >= COMMITTED_SEND_DELAY,
+            "committed ones were not held"
+        );
         // An entry with several transactions sends everything.
         feed.send(request(4, 4, vec![txns(1)])).unwrap();
         feed.send(request(4, 5, vec![txns(2)])).unwrap();
@@ -306,19 +310,19 @@ mod tests {
             feed.send(request(at, at, vec![txns(1)])).unwrap();
         }
         let full = summary(sent.next().now_or_never().unwrap());
-        assert_eq!(full.0, HELD_MAX);
+        assert_eq!(full.0, DELAYED_ENTRIES_MAX);
     }
 
     #[tokio::test]
-    async fn entries_that_are_not_committed_without_it_are_sent() {
-        let ((feed, requests), fast_path) = (fed(), not_needed());
-        let mut sent = std::pin::pin!(joined(requests, FOLLOWER, &fast_path));
+    async fn entries_that_stay_uncommitted_are_sent() {
+        let ((feed, requests), fast_path) = (outbox_with_sender(), not_needed());
+        let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
         let before = Instant::now();
         feed.send(request(1, 1, vec![txns(1)])).unwrap();
         assert_eq!(summary(sent.next().await), (1, 1));
-        assert!(before.elapsed() >= HOLD);
+        assert!(before.elapsed() >= SEND_DELAY);
         // Now this follower was the fastest.
-        fast_path.stored(FOLLOWER, 2);
+        fast_path.record_stored(FOLLOWER, 2);
         feed.send(request(1, 2, vec![txns(1)])).unwrap();
         assert_eq!(summary(sent.next().now_or_never().unwrap()), (1, 1));
     }
@@ -327,12 +331,18 @@ mod tests {
     fn committed_entries_wait_longer() {
         let wait = |request: AppendRequest| {
             let held = DelayedAppend::new(request);
-            held.deadline(|| true).map(|until| until - held.began)
+            held.deadline(|| true).map(|until| until - held.queued_at)
         };
-        assert_eq!(wait(commit_notice(3)), Some(HOLD));
-        assert_eq!(wait(request(3, 3, vec![txns(1)])), Some(HOLD));
-        assert_eq!(wait(request(4, 3, vec![txns(1)])), Some(LAG));
-        assert_eq!(wait(request(4, 3, vec![txns(1), txns(1)])), Some(HOLD));
+        assert_eq!(wait(commit_notice(3)), Some(SEND_DELAY));
+        assert_eq!(wait(request(3, 3, vec![txns(1)])), Some(SEND_DELAY));
+        assert_eq!(
+            wait(request(4, 3, vec![txns(1)])),
+            Some(COMMITTED_SEND_DELAY)
+        );
+        assert_eq!(
+            wait(request(4, 3, vec![txns(1), txns(1)])),
+            Some(SEND_DELAY)
+        );
         assert_eq!(wait(request(3, 3, vec![txns(2)])), None);
         assert_eq!(wait(request(3, 3, vec![EntryPayload::Blank])), None);
         let held = DelayedAppend::new(request(3, 3, vec![txns(1)]));

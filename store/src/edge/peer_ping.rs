@@ -33,7 +33,7 @@ const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// exponentially, so an old connection stays silent for seconds after a partition heals.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// A leader that a quorum acknowledged within this time is not partitioned, even if pings are late.
-const FRESH: Duration = Duration::from_millis(1_250);
+const QUORUM_ACK_AGE_MAX: Duration = Duration::from_millis(1_250);
 
 /// The ping state of another member.
 struct PingedPeer {
@@ -50,13 +50,13 @@ type PingedPeers = BTreeMap<NodeId, PingedPeer>;
 /// Publishes which members this replica can reach, until Raft shuts down.
 pub(crate) async fn run(core: Arc<ReplicaCore>) {
     let mut server = core.raft.server_metrics();
-    let back = Arc::new(Notify::new());
+    let recovered = Arc::new(Notify::new());
     let mut peers = PingedPeers::new();
     let mut throttle = LogThrottle::new();
     let mut beat = tokio::time::interval(PING_INTERVAL);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        sync_peers(&core, &mut peers, &back);
+        sync_peers(&core, &mut peers, &recovered);
         let now = core.reachability(&peers);
         log_unreachable(&now, &mut throttle);
         core.published.reach.send_if_modified(|known| {
@@ -75,7 +75,7 @@ pub(crate) async fn run(core: Arc<ReplicaCore>) {
             _ = beat.tick() => for peer in peers.values() {
                 peer.missed.fetch_add(1, Ordering::Relaxed);
             },
-            () = back.notified() => {}
+            () = recovered.notified() => {}
             changed = server.changed() => if changed.is_err() {
                 return;
             },
@@ -84,26 +84,26 @@ pub(crate) async fn run(core: Arc<ReplicaCore>) {
 }
 
 /// Starts pinging new members, and stops pinging those that left or moved.
-fn sync_peers(core: &Arc<ReplicaCore>, peers: &mut PingedPeers, back: &Arc<Notify>) {
+fn sync_peers(core: &Arc<ReplicaCore>, peers: &mut PingedPeers, recovered: &Arc<Notify>) {
     let membership = core.membership();
     peers.retain(|id, peer| membership.get_node(id) == Some(&peer.node));
     for (id, node) in membership.nodes() {
         if *id != core.id && !peers.contains_key(id) {
-            peers.insert(*id, PingedPeer::new(core, *id, node, back));
+            peers.insert(*id, PingedPeer::new(core, *id, node, recovered));
         }
     }
 }
 
 impl PingedPeer {
-    fn new(core: &Arc<ReplicaCore>, id: NodeId, node: &RaftNode, back: &Arc<Notify>) -> Self {
+    fn new(core: &Arc<ReplicaCore>, id: NodeId, node: &RaftNode, recovered: &Arc<Notify>) -> Self {
         let missed = Arc::new(AtomicU32::new(0));
         let mut ping_task = JoinSet::new();
-        let heard = (Arc::clone(&missed), Arc::clone(back));
+        let signals = (Arc::clone(&missed), Arc::clone(recovered));
         ping_task.spawn(ping_loop(
             Arc::clone(core),
             id,
             node.peer_addr.clone(),
-            heard,
+            signals,
         ));
         Self {
             node: node.clone(),
@@ -123,14 +123,14 @@ async fn ping_loop(
     core: Arc<ReplicaCore>,
     id: NodeId,
     addr: String,
-    heard: (Arc<AtomicU32>, Arc<Notify>),
+    signals: (Arc<AtomicU32>, Arc<Notify>),
 ) {
-    let (missed, back) = heard;
+    let (missed, recovered) = signals;
     loop {
         let link = core.peers.link(LinkPurpose::Heartbeat, id, &addr);
         while ping(&link).await {
             if missed.swap(0, Ordering::Relaxed) >= MISSED_PINGS_MAX {
-                back.notify_one();
+                recovered.notify_one();
             }
             tokio::time::sleep(PING_INTERVAL).await;
         }
@@ -182,12 +182,12 @@ impl ReplicaCore {
             (
                 now.current_leader,
                 now.state == ServerState::Leader,
-                acknowledged.is_some_and(|at| at.elapsed() < FRESH),
+                acknowledged.is_some_and(|at| at.elapsed() < QUORUM_ACK_AGE_MAX),
             )
         };
         let missed = peers.iter();
         let missed = missed.map(|(id, peer)| (*id, peer.missed.load(Ordering::Relaxed)));
-        let circle = PeerReachability {
+        let peer_reach = PeerReachability {
             me: self.id,
             configs: membership.membership().get_joint_config(),
             leader,
@@ -198,13 +198,13 @@ impl ReplicaCore {
         // they acknowledge it again.
         let is_doubtful = leads && !self.published.reach.borrow().majority;
         Reachability {
-            majority: is_acknowledged || (!is_doubtful && circle.has_quorum()),
+            majority: is_acknowledged || (!is_doubtful && peer_reach.has_quorum()),
             unreachable: silent.map(|peer| peer.node.name.clone()).collect(),
         }
     }
 
     /// Returns the error for requests that need a majority, if none is reachable.
-    pub(crate) fn cut_off(&self) -> Option<TxnError> {
+    pub(crate) fn partition_error(&self) -> Option<TxnError> {
         let reach = self.published.reach.borrow();
         (!reach.majority).then(|| TxnError::CutOff {
             unreachable: reach.unreachable.clone(),

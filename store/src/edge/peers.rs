@@ -25,8 +25,9 @@ pub(crate) struct PeerDialer {
     cluster_id: u128,
     tls: Arc<rustls::ClientConfig>,
     faults: Faults,
-    /// Links run on the engine, even if a caller on another runtime is the first to need one.
-    engine: Handle,
+    /// Links run on the store's runtime, even if a caller on another runtime is the first to need
+    /// one.
+    runtime: Handle,
     control: Mutex<BTreeMap<NodeId, (String, PeerLink)>>,
 }
 
@@ -37,20 +38,20 @@ impl std::fmt::Debug for PeerDialer {
 }
 
 impl PeerDialer {
-    /// Call this on the engine.
+    /// Call this on the store's runtime.
     pub(crate) fn new(cluster_id: u128, tls: Arc<rustls::ClientConfig>, faults: Faults) -> Self {
         Self {
             cluster_id,
             tls,
             faults,
-            engine: Handle::current(),
+            runtime: Handle::current(),
             control: Mutex::default(),
         }
     }
 
     /// A link to the peer. Callers share control links; the others belong to their caller.
-    pub(crate) fn link(&self, lane: LinkPurpose, id: NodeId, addr: &str) -> PeerLink {
-        match lane {
+    pub(crate) fn link(&self, purpose: LinkPurpose, id: NodeId, addr: &str) -> PeerLink {
+        match purpose {
             LinkPurpose::Replication | LinkPurpose::Heartbeat | LinkPurpose::Snapshot => {
                 self.dial(id, addr)
             }
@@ -71,7 +72,7 @@ impl PeerDialer {
     }
 
     fn dial(&self, id: NodeId, addr: &str) -> PeerLink {
-        let _on_engine = self.engine.enter();
+        let _on_engine = self.runtime.enter();
         PeerLink::open(self.target(id, addr))
     }
 

@@ -27,10 +27,10 @@ use crate::wire::{LeaderRefusal, PeerResponse};
 
 /// Maximum entries proposed but not yet applied. At this limit, new transactions accumulate in the
 /// next entry, so load makes batches larger instead of queues longer.
-const IN_FLIGHT: usize = 2;
+const IN_FLIGHT_MAX: usize = 2;
 const BATCH_TXNS: usize = 512;
 const BATCH_BYTES: usize = 1 << 20;
-pub(crate) const QUEUE: usize = 4096;
+pub(crate) const QUEUE_CAPACITY: usize = 4096;
 
 /// An encoded transaction that waits to be proposed.
 pub(crate) struct QueuedTxn {
@@ -100,27 +100,27 @@ impl TxnRequester {
 #[derive(Clone)]
 pub(crate) struct Proposer {
     pub(crate) raft: RaftHandle,
-    pub(crate) fault: Arc<StopCause>,
+    pub(crate) stop_cause: Arc<StopCause>,
     pub(crate) metrics: Metrics,
     pub(crate) fast_path: QuorumFastPath,
 }
 
 /// Proposes until the queue is closed.
 pub(crate) async fn run(proposer: Proposer, mut queue: mpsc::Receiver<QueuedTxn>) {
-    let slots = Arc::new(Semaphore::new(IN_FLIGHT));
+    let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     let mut queued: Vec<QueuedTxn> = Vec::new();
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
         if queued.is_empty() && queue.recv_many(&mut queued, BATCH_TXNS).await == 0 {
             return;
         }
-        let batch: Vec<QueuedTxn> = queued.drain(..fitting(&queued)).collect();
+        let batch: Vec<QueuedTxn> = queued.drain(..batch_len(&queued)).collect();
         let span = tracing::debug_span!("propose", txns = batch.len());
         tokio::spawn(commit(proposer.clone(), batch, slot).instrument(span));
     }
 }
 
 /// Number of transactions from the front that fit one entry; at least one.
-fn fitting(queued: &[QueuedTxn]) -> usize {
+fn batch_len(queued: &[QueuedTxn]) -> usize {
     let mut bytes = 0;
     let fits = queued.iter().take_while(|proposed| {
         bytes += proposed.txn.len();
@@ -134,7 +134,7 @@ async fn commit(proposer: Proposer, batch: Vec<QueuedTxn>, slot: OwnedSemaphoreP
     let started = Instant::now();
     let Proposer {
         raft,
-        fault,
+        stop_cause,
         metrics,
         fast_path,
     } = proposer;
@@ -145,13 +145,13 @@ async fn commit(proposer: Proposer, batch: Vec<QueuedTxn>, slot: OwnedSemaphoreP
     };
     forwarder.inspect(|member| fast_path.prefer(*member));
     fast_path.set_forwarder(watches);
-    let written = write(&raft, &fault, entry).await;
-    let mut in_time = true;
+    let written = write(&raft, &stop_cause, entry).await;
+    let mut urgent = true;
     if let (Ok(written), Some(_)) = (&written, remote) {
         let entry = position(written.log_id);
-        in_time = watches.is_none_or(|member| !fast_path.knows(member, entry));
-        if in_time {
-            fast_path.upto(written.log_id.index);
+        urgent = watches.is_none_or(|member| !fast_path.learns_commit_itself(member, entry));
+        if urgent {
+            fast_path.mark_urgent(written.log_id.index);
         }
     }
     metrics.committed(batch.len(), started.elapsed());
@@ -171,7 +171,7 @@ async fn commit(proposer: Proposer, batch: Vec<QueuedTxn>, slot: OwnedSemaphoreP
         };
         *counts.entry(label(&outcome)).or_default() += 1;
         metrics.completed(now - proposed.arrived_at);
-        proposed.requester.respond(outcome, in_time);
+        proposed.requester.respond(outcome, urgent);
     }
     for (outcome, txns) in counts {
         metrics.proposed(outcome, txns);
@@ -185,11 +185,11 @@ pub(crate) async fn write(
     proposal: Proposal,
 ) -> Result<ClientWriteResponse<Types>, LeaderRefusal> {
     let written = raft.client_write(proposal).await;
-    written.map_err(|error| refusal(error, fault))
+    written.map_err(|error| to_refusal(error, fault))
 }
 
 /// Translates openraft's reason for not writing.
-pub(crate) fn refusal(
+pub(crate) fn to_refusal(
     error: RaftError<Types, ClientWriteError<Types>>,
     fault: &StopCause,
 ) -> LeaderRefusal {
@@ -242,7 +242,7 @@ impl ReplicaCore {
             arrived_at,
         };
         if let Err(mpsc::error::SendError(unsent)) = self.proposals.send(proposed).await {
-            let stopped = LeaderRefusal::Error(self.stopped(&"it is shutting down"));
+            let stopped = LeaderRefusal::Error(self.stopped_error(&"it is shutting down"));
             unsent.requester.respond(Err(stopped), true);
         }
     }
@@ -253,7 +253,7 @@ impl ReplicaCore {
         if *self.space.borrow() == LogSpace::Ample {
             return false;
         }
-        match Txns::one(encoded) {
+        match Txns::decode_single(encoded) {
             Some(txn) => grows(&self.published.view(), &txn),
             None => false,
         }

@@ -40,7 +40,7 @@ pub(crate) struct PublishedState {
     revisions: Watermark,
     /// Waiters for applied indexes, plus one.
     applied: Watermark,
-    marks: Mutex<DigestSamples>,
+    digest_samples: Mutex<DigestSamples>,
     metrics: Metrics,
     /// Local callers that wait for the outcomes of forwarded transactions.
     pub(crate) awaited: AwaitedTxns,
@@ -79,7 +79,7 @@ impl PublishedState {
             progress: watch::Sender::default(),
             revisions: Watermark::default(),
             applied: Watermark::default(),
-            marks: Mutex::default(),
+            digest_samples: Mutex::default(),
             metrics: Metrics::default(),
             awaited: AwaitedTxns::default(),
             reach: watch::Sender::default(),
@@ -88,7 +88,7 @@ impl PublishedState {
     }
 
     /// Sets the metrics.
-    pub(crate) fn counted(self, metrics: Metrics) -> Self {
+    pub(crate) fn with_metrics(self, metrics: Metrics) -> Self {
         Self { metrics, ..self }
     }
 
@@ -100,9 +100,9 @@ impl PublishedState {
         });
         // Digest samples of the old state would falsely flag the new, possibly repaired one as
         // diverged.
-        *self.marks_mut() = DigestSamples::default();
-        self.forget_rebuilt();
-        self.signal(image);
+        *self.lock_digest_samples() = DigestSamples::default();
+        self.prune_rebuilt();
+        self.publish_progress(image);
     }
 
     /// Advances the state to this image through these changes.
@@ -111,21 +111,22 @@ impl PublishedState {
             latest.view = image.state.view().clone();
             steps.into_iter().for_each(|step| latest.history.push(step));
         });
-        self.forget_rebuilt();
-        self.signal(image);
+        self.prune_rebuilt();
+        self.publish_progress(image);
     }
 
     /// Records the digest right after the image's last entry.
-    pub(crate) fn milestone(&self, image: &StateImage) {
+    pub(crate) fn record_milestone(&self, image: &StateImage) {
         if let Some(index) = image.applied_index() {
             let digest = image.state.digest();
-            self.marks_mut().milestone(DigestSample { index, digest });
+            self.lock_digest_samples()
+                .push_milestone(DigestSample { index, digest });
         }
     }
 
     /// The digests that this replica still remembers.
-    pub(crate) fn marks(&self) -> Vec<DigestSample> {
-        self.marks_mut().all()
+    pub(crate) fn digest_samples(&self) -> Vec<DigestSample> {
+        self.lock_digest_samples().all()
     }
 
     /// Hides the change from watchers. Only for fault injection.
@@ -169,11 +170,11 @@ impl PublishedState {
                 latest.history.after(revision, usize::MAX)?,
             )
         };
-        if let Some(rebuilt) = self.recall(revision) {
+        if let Some(rebuilt) = self.cached_view(revision) {
             return Ok(rebuilt);
         }
         let rebuilt = ChangeHistory::rewind(&view, revision, &steps);
-        self.remember(rebuilt.clone());
+        self.cache_view(rebuilt.clone());
         Ok(rebuilt)
     }
 
@@ -204,26 +205,29 @@ impl PublishedState {
 
     /// Waits until the revision is reached. False after `limit`.
     pub(crate) async fn wait_revision(&self, at_least: Revision, limit: Duration) -> bool {
-        self.revisions.reached(at_least, limit).await
+        self.revisions.wait_for(at_least, limit).await
     }
 
     /// Waits until the entry is applied here. False after `limit`.
     pub(crate) async fn wait_applied(&self, index: u64, limit: Duration) -> bool {
-        self.applied.reached(index + 1, limit).await
+        self.applied.wait_for(index + 1, limit).await
     }
 
     fn write(&self, change: impl FnOnce(&mut LatestState)) {
         change(&mut self.latest.write().unwrap_or_else(PoisonError::into_inner));
     }
 
-    fn marks_mut(&self) -> MutexGuard<'_, DigestSamples> {
-        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_digest_samples(&self) -> MutexGuard<'_, DigestSamples> {
+        self.digest_samples
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn signal(&self, image: &StateImage) {
+    fn publish_progress(&self, image: &StateImage) {
         let digest = image.state.digest();
         if let Some(index) = image.applied_index() {
-            self.marks_mut().batch(DigestSample { index, digest });
+            self.lock_digest_samples()
+                .push_batch_end(DigestSample { index, digest });
         }
         let progress = ApplyProgress {
             applied_next: image.applied_index().map_or(0, |index| index + 1),
@@ -236,7 +240,7 @@ impl PublishedState {
     }
 
     /// Drops rebuilt views of compacted revisions, because each keeps old values alive.
-    fn forget_rebuilt(&self) {
+    fn prune_rebuilt(&self) {
         let oldest = self.oldest();
         self.rebuilt
             .lock()
@@ -244,7 +248,7 @@ impl PublishedState {
             .retain(|view| view.revision() >= oldest);
     }
 
-    fn recall(&self, revision: Revision) -> Option<StoreView> {
+    fn cached_view(&self, revision: Revision) -> Option<StoreView> {
         let rebuilt = self.rebuilt.lock().unwrap_or_else(PoisonError::into_inner);
         rebuilt
             .iter()
@@ -252,7 +256,7 @@ impl PublishedState {
             .cloned()
     }
 
-    fn remember(&self, view: StoreView) {
+    fn cache_view(&self, view: StoreView) {
         let mut rebuilt = self.rebuilt.lock().unwrap_or_else(PoisonError::into_inner);
         rebuilt.push_back(view);
         if rebuilt.len() > REBUILT_MAX {
@@ -300,10 +304,10 @@ impl ChangeCursor {
             .read()
             .unwrap_or_else(PoisonError::into_inner);
         let found = latest.history.after(self.position, CHANGES_MAX);
-        let mut steps = found.inspect_err(|_compacted| published.metrics.cut())?;
+        let mut steps = found.inspect_err(|_compacted| published.metrics.watch_compacted())?;
         if let Some(last) = steps.last() {
             let behind = latest.view.revision().saturating_sub(self.position);
-            published.metrics.watched(behind);
+            published.metrics.watch_lagged(behind);
             self.position = last.revision;
         }
         if !latest.concealed.is_empty() {

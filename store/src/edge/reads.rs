@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::edge::core::ReplicaCore;
-use crate::edge::follower_commit::{is_quorum, leads};
+use crate::edge::follower_commit::{is_leader, is_quorum};
 use crate::edge::link::LinkError;
 use crate::error::TxnError;
 use crate::faults::{FailpointBehavior, Point};
@@ -24,8 +24,8 @@ use crate::raft::{LogId, Vote};
 use crate::wire::{LeaderRefusal, PeerRequest, PeerResponse, ReadIndexRequest};
 
 const ROUND_READERS: usize = 1024;
-const ROUND_MAX: Duration = Duration::from_secs(2);
-pub(crate) const QUEUE: usize = 4096;
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const QUEUE_CAPACITY: usize = 4096;
 
 /// A reader that waits for an index covering everything acknowledged before its request.
 pub(crate) type ReadIndex = oneshot::Sender<Result<u64, LeaderRefusal>>;
@@ -37,11 +37,12 @@ pub(crate) async fn run(core: Arc<ReplicaCore>, mut queue: mpsc::Receiver<ReadIn
     while queue.recv_many(&mut readers, ROUND_READERS).await > 0 {
         let started = Instant::now();
         match readers.len() {
-            1 => core.idle_poll.lone(),
-            _ => core.idle_poll.batched(),
+            1 => core.idle_poll.record_lone(),
+            _ => core.idle_poll.record_batched(),
         }
         let index = core.read_index_round().await;
-        core.metrics.read(readers.len(), started.elapsed());
+        core.metrics
+            .reads_confirmed(readers.len(), started.elapsed());
         for reader in readers.drain(..) {
             reader.send(index.clone()).ok();
         }
@@ -52,7 +53,7 @@ impl ReplicaCore {
     /// Returns a read index from the leader, which may be this replica.
     pub(crate) async fn read_index(&self) -> Result<u64, LeaderRefusal> {
         let (response, wait) = oneshot::channel();
-        let stopped = || LeaderRefusal::Error(self.stopped(&"it is shutting down"));
+        let stopped = || LeaderRefusal::Error(self.stopped_error(&"it is shutting down"));
         self.reads
             .send(response)
             .await
@@ -67,19 +68,19 @@ impl ReplicaCore {
         let now = *leadership.borrow_and_update();
         tokio::select! {
             biased;
-            index = self.read_index_of(now) => index,
+            index = self.read_index_from(now) => index,
             _moved = leadership.wait_for(|it| *it != now) => Err(LeaderRefusal::NotLeader),
         }
     }
 
-    async fn read_index_of(&self, leadership: RaftLeadership) -> Result<u64, LeaderRefusal> {
+    async fn read_index_from(&self, leadership: RaftLeadership) -> Result<u64, LeaderRefusal> {
         match leadership.leader {
-            Some(_) if leadership.is_local => self.read_index_here().await,
+            Some(_) if leadership.is_local => self.read_index_local().await,
             Some(leader) => {
-                let link = self.control(leader).ok_or(LeaderRefusal::NotLeader)?;
-                let witness = self.witness().await?;
+                let link = self.control_link(leader).ok_or(LeaderRefusal::NotLeader)?;
+                let witness = self.read_index_request().await?;
                 match link
-                    .request(PeerRequest::ReadIndex(witness), ROUND_MAX)
+                    .request(PeerRequest::ReadIndex(witness), ROUND_TIMEOUT)
                     .await
                 {
                     Ok(PeerResponse::Index(index)) => index.map_err(LeaderRefusal::for_forwarder),
@@ -95,7 +96,7 @@ impl ReplicaCore {
 
     /// Confirms with a quorum that this replica is still the leader. Reads are idempotent, so every
     /// failure is retryable unless the replica has stopped.
-    async fn read_index_here(&self) -> Result<u64, LeaderRefusal> {
+    async fn read_index_local(&self) -> Result<u64, LeaderRefusal> {
         if let Some(injected) = self.injected_read_index().await {
             return injected;
         }
@@ -111,7 +112,7 @@ impl ReplicaCore {
                 LinearizableReadError::ForwardToLeader(_)
                 | LinearizableReadError::QuorumNotEnough(_),
             )) => Err(LeaderRefusal::NotLeader),
-            Err(RaftError::Fatal(fatal)) => Err(LeaderRefusal::Error(self.stopped(&fatal))),
+            Err(RaftError::Fatal(fatal)) => Err(LeaderRefusal::Error(self.stopped_error(&fatal))),
         }
     }
 }
@@ -120,7 +121,7 @@ impl ReplicaCore {
     /// Returns the result that a failpoint injects, if any.
     async fn injected_read_index(&self) -> Option<Result<u64, LeaderRefusal>> {
         match self.faults.hit_async(Point::ReadIndex).await {
-            Ok(FailpointBehavior::Honest) => None,
+            Ok(FailpointBehavior::Normal) => None,
             Ok(FailpointBehavior::Lie) => {
                 Some(Ok(self.published.progress().applied_next.saturating_sub(1)))
             }
@@ -129,9 +130,9 @@ impl ReplicaCore {
     }
 
     /// Returns this member's current vote, after Raft has processed all earlier messages.
-    async fn witness(&self) -> Result<ReadIndexRequest, LeaderRefusal> {
+    async fn read_index_request(&self) -> Result<ReadIndexRequest, LeaderRefusal> {
         let vote = self.raft.with_raft_state(|state| *state.vote_ref()).await;
-        let vote = vote.map_err(|fatal| LeaderRefusal::Error(self.stopped(&fatal)))?;
+        let vote = vote.map_err(|fatal| LeaderRefusal::Error(self.stopped_error(&fatal)))?;
         Ok(ReadIndexRequest {
             node: self.id,
             vote,
@@ -142,22 +143,22 @@ impl ReplicaCore {
     /// otherwise a quorum round does.
     pub(crate) async fn read_index_for(
         &self,
-        witness: ReadIndexRequest,
+        request: ReadIndexRequest,
     ) -> Result<u64, LeaderRefusal> {
         if let Some(injected) = self.injected_read_index().await {
             return injected;
         }
         let me = self.id;
-        let seconded = self.raft.with_raft_state(move |state| {
+        let confirmed = self.raft.with_raft_state(move |state| {
             let membership = state.membership_state.effective().membership();
             let configs = membership.get_joint_config();
             let committed = state.cluster_committed();
-            confirmed_by_follower(me, state.vote_ref(), configs, committed, &witness)
+            confirmed_by_follower(me, state.vote_ref(), configs, committed, &request)
         });
-        match seconded.await {
+        match confirmed.await {
             Ok(Some(at)) => Ok(self.fast_path.read_index(at.leader_id.term, at.index)),
             Ok(None) => self.read_index().await,
-            Err(fatal) => Err(LeaderRefusal::Error(self.stopped(&fatal))),
+            Err(fatal) => Err(LeaderRefusal::Error(self.stopped_error(&fatal))),
         }
     }
 }
@@ -170,13 +171,13 @@ fn confirmed_by_follower(
     vote: &Vote,
     configs: &[BTreeSet<NodeId>],
     committed: Option<&LogId>,
-    witness: &ReadIndexRequest,
+    request: &ReadIndexRequest,
 ) -> Option<LogId> {
-    let is_quorum = is_quorum(me, witness.node, configs);
+    let is_quorum = is_quorum(me, request.node, configs);
     // Before a leader has committed an entry of its own, earlier entries may be committed without
     // its knowledge.
     let committed = committed.filter(|at| at.committed_leader_id().term == vote.leader_id.term)?;
-    (leads(me, vote) && witness.vote == *vote && is_quorum).then_some(*committed)
+    (is_leader(me, vote) && request.vote == *vote && is_quorum).then_some(*committed)
 }
 
 /// Returns the caller's error if the refusal is not retryable.
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_confirms_what_a_heartbeat_would() {
+    fn a_followers_request_confirms_the_leader_like_a_heartbeat() {
         let (led, at) = (Vote::new_committed(5, ME), Some(log_id(5, 40)));
         assert_eq!(
             read_index_with(led, THREE, at, 2, led),
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn another_vote_confirms_nothing() {
+    fn a_different_vote_does_not_confirm_the_leader() {
         let (led, at) = (Vote::new_committed(5, ME), Some(log_id(5, 40)));
         let (voted, other) = (Vote::new(5, ME), Vote::new_committed(6, 3));
         let theirs = |vote| read_index_with(led, THREE, at, 2, vote);

@@ -22,9 +22,9 @@ const NAME: &str = "reserve";
 pub(crate) struct DiskReserve {
     dir: PathBuf,
     /// Its full size.
-    wanted: u64,
+    size: u64,
     log: LogStore,
-    is_wanting: AtomicBool,
+    missing: AtomicBool,
 }
 
 impl DiskReserve {
@@ -32,9 +32,9 @@ impl DiskReserve {
     pub(crate) fn new(dir: &Path, bytes: u64, log: LogStore) -> Self {
         Self {
             dir: dir.to_owned(),
-            wanted: bytes,
+            size: bytes,
             log,
-            is_wanting: AtomicBool::new(false),
+            missing: AtomicBool::new(false),
         }
     }
 
@@ -45,18 +45,18 @@ impl DiskReserve {
 
     /// Returns true if the reserve could not be allocated, or has been released.
     pub(crate) fn is_missing(&self) -> bool {
-        self.is_wanting.load(Ordering::Relaxed)
+        self.missing.load(Ordering::Relaxed)
     }
 
     /// Allocates the reserve if it is missing. Blocks.
-    pub(crate) fn take(&self) {
-        match ensure(&self.dir, self.wanted) {
-            Ok(()) => self.claims(DiskSpaceClaim::Nothing),
+    pub(crate) fn allocate(&self) {
+        match ensure(&self.dir, self.size) {
+            Ok(()) => self.set_claim(DiskSpaceClaim::Nothing),
             Err(error) if is_full(&error) => {
                 if !self.is_missing() {
                     tracing::warn!(%error, "cannot reserve disk space; the log will not grow until that succeeds");
                 }
-                self.claims(DiskSpaceClaim::Later);
+                self.set_claim(DiskSpaceClaim::Later);
             }
             Err(error) => tracing::warn!(%error, "cannot reserve disk space"),
         }
@@ -64,20 +64,20 @@ impl DiskReserve {
 
     /// Releases the space for the caller's exclusive use, until it is allocated again. Returns true
     /// if there was any. Blocks.
-    pub(crate) fn give(&self) -> bool {
-        if self.wanted > 0 {
-            self.claims(DiskSpaceClaim::Now);
+    pub(crate) fn release(&self) -> bool {
+        if self.size > 0 {
+            self.set_claim(DiskSpaceClaim::Now);
         }
-        release(&self.dir).unwrap_or_else(|error| {
+        remove_file(&self.dir).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot release the reserved disk space");
             false
         })
     }
 
-    fn claims(&self, claim: DiskSpaceClaim) {
-        let wanting = claim != DiskSpaceClaim::Nothing;
-        self.is_wanting.store(wanting, Ordering::Relaxed);
-        self.log.leave(claim);
+    fn set_claim(&self, claim: DiskSpaceClaim) {
+        let missing = claim != DiskSpaceClaim::Nothing;
+        self.missing.store(missing, Ordering::Relaxed);
+        self.log.yield_space(claim);
     }
 }
 
@@ -87,16 +87,16 @@ fn ensure(dir: &Path, bytes: u64) -> io::Result<()> {
         return Ok(());
     }
     // An attempt that fails half-way would take space that others need meanwhile.
-    files::require(dir, bytes)?;
+    files::require_space(dir, bytes)?;
     let fresh = path.with_extension("new");
-    let taken = claim(&fresh, bytes).and_then(|()| fs::rename(&fresh, &path));
+    let taken = allocate_file(&fresh, bytes).and_then(|()| fs::rename(&fresh, &path));
     if taken.is_err() {
         fs::remove_file(&fresh).ok();
     }
     taken
 }
 
-fn release(dir: &Path) -> io::Result<bool> {
+fn remove_file(dir: &Path) -> io::Result<bool> {
     match fs::remove_file(path(dir)) {
         Ok(()) => files::sync_dir(dir).map(|()| true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -108,17 +108,17 @@ fn path(dir: &Path) -> PathBuf {
     dir.join(NAME)
 }
 
-fn claim(path: &Path, bytes: u64) -> io::Result<()> {
+fn allocate_file(path: &Path, bytes: u64) -> io::Result<()> {
     let file = File::create(path)?;
     match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => fill(&file, bytes)?,
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(&file, bytes)?,
         claimed => claimed?,
     }
     file.sync_all()
 }
 
 /// Writes zeros, because a hole would take no space.
-fn fill(mut file: &File, bytes: u64) -> io::Result<()> {
+fn write_zeros(mut file: &File, bytes: u64) -> io::Result<()> {
     let zeros = vec![0; 1 << 20];
     let mut left = bytes;
     while left > 0 {
@@ -136,23 +136,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn space_is_taken_once_and_given_back() {
+    fn space_is_allocated_once_and_released() {
         let dir = tempfile::TempDir::new().unwrap();
-        assert!(!release(dir.path()).unwrap());
+        assert!(!remove_file(dir.path()).unwrap());
         for _ in 0..2 {
             ensure(dir.path(), 3 << 20).unwrap();
             let taken = fs::metadata(path(dir.path())).unwrap();
             assert_eq!(taken.len(), 3 << 20);
             assert!(taken.blocks() * 512 >= 3 << 20, "a hole takes no space");
         }
-        assert!(release(dir.path()).unwrap());
-        assert!(!release(dir.path()).unwrap());
+        assert!(remove_file(dir.path()).unwrap());
+        assert!(!remove_file(dir.path()).unwrap());
         ensure(dir.path(), 0).unwrap();
         assert!(!path(dir.path()).exists());
     }
 
     #[test]
-    fn what_the_disk_does_not_have_is_not_tried() {
+    fn a_reserve_larger_than_the_free_space_is_not_attempted() {
         let dir = tempfile::TempDir::new().unwrap();
         let refused = ensure(dir.path(), u64::MAX).unwrap_err();
         assert!(is_full(&refused), "{refused}");

@@ -16,7 +16,7 @@ use crate::member::RaftLeadership;
 use crate::wire::LeaderRefusal;
 
 /// Timeout of one attempt, for a leader that neither responds nor closes the connection.
-const ATTEMPT_MAX: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the old leader's response after another has taken over. It may have
 /// transferred leadership itself and be about to confirm that.
 const OLD_LEADER_GRACE: Duration = Duration::from_secs(1);
@@ -34,22 +34,22 @@ pub(crate) enum RetrySafety {
 impl ReplicaCore {
     /// Retries an attempt against the current leader until it succeeds, fails permanently or times
     /// out. Fails immediately while this replica is partitioned.
-    pub(crate) async fn retried<T, F: Future<Output = Result<T, LeaderRefusal>>>(
+    pub(crate) async fn with_retries<T, F: Future<Output = Result<T, LeaderRefusal>>>(
         &self,
         deadline: Instant,
-        repeat: RetrySafety,
+        safety: RetrySafety,
         attempt: impl Fn(RaftLeadership) -> F,
     ) -> Result<T, TxnError> {
         let mut unknown = false;
         loop {
-            if let Some(fault) = self.fault.get() {
+            if let Some(fault) = self.stop_cause.get() {
                 return Err(fault);
             }
-            if let Some(cut_off) = self.cut_off() {
+            if let Some(cut_off) = self.partition_error() {
                 return Err(if unknown { TxnError::Timeout } else { cut_off });
             }
-            let limit = deadline.min(Instant::now() + ATTEMPT_MAX);
-            let refusal = match self.leader_by(limit).await {
+            let limit = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
+            let refusal = match self.wait_for_leader(limit).await {
                 // A replica with a full disk cannot persist votes, so it does not learn who the
                 // leader is.
                 None if *self.space.borrow() == LogSpace::Exhausted => {
@@ -63,14 +63,14 @@ impl ReplicaCore {
                         Ok(Err(refusal)) => refusal,
                         Err(_elapsed) => LeaderRefusal::Unknown,
                     },
-                    () = self.superseded(leader, repeat) => LeaderRefusal::Unknown,
+                    () = self.wait_until_superseded(leader, safety) => LeaderRefusal::Unknown,
                 },
             };
             if let Some(error) = final_error(&refusal) {
                 return Err(error);
             }
             unknown |= refusal == LeaderRefusal::Unknown;
-            if unknown && repeat == RetrySafety::Unsent {
+            if unknown && safety == RetrySafety::Unsent {
                 return Err(TxnError::Timeout);
             }
             if Instant::now() + RETRY_INTERVAL >= deadline {
@@ -85,7 +85,7 @@ impl ReplicaCore {
     }
 
     /// Waits for a leader. Returns `None` on timeout, or if this replica is partitioned.
-    async fn leader_by(&self, limit: Instant) -> Option<RaftLeadership> {
+    async fn wait_for_leader(&self, limit: Instant) -> Option<RaftLeadership> {
         let now = *self.leadership.borrow();
         if now.leader.is_some() {
             return Some(now);
@@ -101,7 +101,7 @@ impl ReplicaCore {
 
     /// Completes when it is no longer worth waiting for this leader: another replica has taken
     /// over, or this one is partitioned.
-    async fn superseded(&self, leader: RaftLeadership, repeat: RetrySafety) {
+    async fn wait_until_superseded(&self, leader: RaftLeadership, safety: RetrySafety) {
         let mut leadership = self.leadership.clone();
         let moved = leadership.wait_for(|now| {
             *now != leader && (now.leader.is_some() || !self.published.reach.borrow().majority)
@@ -111,7 +111,7 @@ impl ReplicaCore {
             // The replica is stopping. The attempt reports why.
             return std::future::pending().await;
         }
-        if repeat == RetrySafety::Unsent {
+        if safety == RetrySafety::Unsent {
             tokio::time::sleep(OLD_LEADER_GRACE).await;
         }
     }

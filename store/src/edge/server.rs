@@ -36,7 +36,7 @@ const CONNECTIONS_MAX: usize = 512;
 const RESPONSES_QUEUED: usize = 1024;
 const CONCURRENT_REQUESTS_MAX: usize = 4096;
 /// Limit for the handshake and the first message of an unknown peer.
-const GREETING_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_BUFFER: usize = 16 << 10;
 
 /// How long a non-urgent response may wait to be batched with others.
@@ -55,7 +55,7 @@ pub(crate) struct QueuedPeerResponse {
 type PeerResponseSender = mpsc::Sender<QueuedPeerResponse>;
 
 impl QueuedPeerResponse {
-    fn to(id: u64, response: PeerResponse) -> Self {
+    fn urgent(id: u64, response: PeerResponse) -> Self {
         Self {
             id,
             response,
@@ -80,7 +80,7 @@ pub(crate) async fn serve(
 ) {
     let acceptor = TlsAcceptor::from(tls);
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let mut fails = LogThrottle::new();
+    let mut throttle = LogThrottle::new();
     while let Some(Ok(permit)) = stop
         .run_until_cancelled(Arc::clone(&permits).acquire_owned())
         .await
@@ -93,7 +93,7 @@ pub(crate) async fn serve(
             Ok((tcp, _)) => tcp,
             Err(error) => {
                 // Usually the process is out of file descriptors. Retrying immediately would spin.
-                if fails.observe((), Instant::now().into_std()).is_some() {
+                if throttle.observe((), Instant::now().into_std()).is_some() {
                     tracing::warn!(%error, "cannot accept a peer");
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -118,25 +118,20 @@ async fn serve_connection(
     acceptor: TlsAcceptor,
     state: Arc<PeerServerState>,
 ) -> io::Result<()> {
-    link::tune(&tcp)?;
+    link::set_socket_options(&tcp)?;
     let (mut reader, writer) =
-        tokio::time::timeout(GREETING_MAX, greet(tcp, acceptor, &state)).await??;
+        tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(tcp, acceptor, &state)).await??;
     let (responses, queued) = mpsc::channel(RESPONSES_QUEUED);
     let writing = tokio::spawn(write_responses(writer, queued));
-    let mut conversation = PeerConnection {
+    let mut connection = PeerConnection {
         state,
         responses,
         permits: Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX)),
-        assembly: None,
-        cutter: None,
+        assembler: None,
+        chunker: None,
     };
     let ended = loop {
-        if let Err(error) = conversation
-            .state
-            .faults
-            .hit_async(Point::PeerReceive)
-            .await
-        {
+        if let Err(error) = connection.state.faults.hit_async(Point::PeerReceive).await {
             break Err(error);
         }
         let (id, body) = match frame::read(&mut reader).await {
@@ -144,7 +139,7 @@ async fn serve_connection(
             Err(error) => break Err(error),
         };
         match frame::decode(&body) {
-            Ok(request) => conversation.handle_request(id, request).await,
+            Ok(request) => connection.handle_request(id, request).await,
             Err(error) => break Err(error),
         }
     };
@@ -155,17 +150,17 @@ async fn serve_connection(
     }
 }
 
-type Halves = (
+type PeerStreamHalves = (
     BufReader<ReadHalf<TlsStream<TcpStream>>>,
     WriteHalf<TlsStream<TcpStream>>,
 );
 
 /// Completes the handshake, and accepts only a replica that intends to reach this one.
-async fn greet(
+async fn handshake(
     tcp: TcpStream,
     acceptor: TlsAcceptor,
     state: &PeerServerState,
-) -> io::Result<Halves> {
+) -> io::Result<PeerStreamHalves> {
     let accepted = acceptor.accept(tcp).await;
     let stream = accepted.inspect_err(|error| state.responder.record_handshake_failure(error))?;
     ensure_replica(&stream)?;
@@ -212,13 +207,13 @@ async fn write_responses(
     let mut writer = BufWriter::with_capacity(WRITE_BUFFER, writer);
     while let Some(first) = queued.recv().await {
         let idle_until = Instant::now() + RESPONSE_BATCH_DELAY;
-        let (mut next, mut in_time) = (Some(first), false);
+        let (mut next, mut urgent) = (Some(first), false);
         while let Some(reply) = next {
-            in_time |= reply.urgent;
+            urgent |= reply.urgent;
             let frame = frame::encode(reply.id, &reply.response)?;
             writer.write_all(&frame).await?;
             next = queued.try_recv().ok();
-            if next.is_none() && !in_time {
+            if next.is_none() && !urgent {
                 let more = tokio::time::timeout_at(idle_until, queued.recv());
                 next = more.await.ok().flatten();
             }
@@ -233,8 +228,8 @@ struct PeerConnection {
     state: Arc<PeerServerState>,
     responses: PeerResponseSender,
     permits: Arc<Semaphore>,
-    assembly: Option<SnapshotAssembler>,
-    cutter: Option<SnapshotChunker>,
+    assembler: Option<SnapshotAssembler>,
+    chunker: Option<SnapshotChunker>,
 }
 
 impl PeerConnection {
@@ -300,7 +295,7 @@ impl PeerConnection {
                 tokio::spawn(async move {
                     let response = work.await;
                     responses
-                        .send(QueuedPeerResponse::to(id, response))
+                        .send(QueuedPeerResponse::urgent(id, response))
                         .await
                         .ok();
                     drop(permit);
@@ -311,7 +306,7 @@ impl PeerConnection {
 
     async fn respond(&self, id: u64, response: PeerResponse) {
         self.responses
-            .send(QueuedPeerResponse::to(id, response))
+            .send(QueuedPeerResponse::urgent(id, response))
             .await
             .ok();
     }
@@ -322,12 +317,12 @@ impl PeerConnection {
         request: SnapshotRequest,
     ) -> Result<PeerResponse, String> {
         match request {
-            SnapshotRequest::Begin(header) => self.begin(core, header),
-            SnapshotRequest::Piece(piece) => self.add(piece),
+            SnapshotRequest::Begin(header) => self.begin_snapshot(core, header),
+            SnapshotRequest::Piece(piece) => self.add_snapshot_piece(piece),
             SnapshotRequest::End(vote) => self.install(core, vote).await,
             SnapshotRequest::PullBegin => self.pull_begin(core),
             SnapshotRequest::PullNext => {
-                let next = || self.cutter.as_mut().and_then(Iterator::next).transpose();
+                let next = || self.chunker.as_mut().and_then(Iterator::next).transpose();
                 // This reads from disk.
                 let piece = tokio::task::block_in_place(next);
                 piece
@@ -337,16 +332,20 @@ impl PeerConnection {
         }
     }
 
-    fn begin(&mut self, core: &ReplicaCore, header: Header) -> Result<PeerResponse, String> {
+    fn begin_snapshot(
+        &mut self,
+        core: &ReplicaCore,
+        header: Header,
+    ) -> Result<PeerResponse, String> {
         if header.cluster_id != core.cluster_id {
             return Err("the snapshot is of another cluster".into());
         }
-        self.assembly = Some(SnapshotAssembler::new(header));
+        self.assembler = Some(SnapshotAssembler::new(header));
         Ok(PeerResponse::Taken)
     }
 
-    fn add(&mut self, piece: SnapshotPiece) -> Result<PeerResponse, String> {
-        self.assembly
+    fn add_snapshot_piece(&mut self, piece: SnapshotPiece) -> Result<PeerResponse, String> {
+        self.assembler
             .as_mut()
             .ok_or("no snapshot was begun")?
             .add(piece);
@@ -355,7 +354,7 @@ impl PeerConnection {
 
     async fn install(&mut self, core: &ReplicaCore, vote: Vote) -> Result<PeerResponse, String> {
         let image = self
-            .assembly
+            .assembler
             .take()
             .ok_or("no snapshot was begun")?
             .finish()?;
@@ -383,7 +382,7 @@ impl PeerConnection {
             .latest()
             .ok_or("nothing is applied here yet")?;
         let header = image.header(core.cluster_id);
-        self.cutter = Some(SnapshotChunker::new(Arc::new(image)));
+        self.chunker = Some(SnapshotChunker::new(Arc::new(image)));
         Ok(PeerResponse::Header(header))
     }
 }
@@ -423,16 +422,18 @@ async fn dispatch(core: Arc<ReplicaCore>, request: PeerRequest) -> PeerResponse 
         PeerRequest::ReadIndex(witness) if core.leadership.borrow().is_local => {
             let index = core.read_index_for(witness).await;
             if let Ok(index) = index {
-                core.fast_path.upto(index);
+                core.fast_path.mark_urgent(index);
             }
             PeerResponse::Index(index)
         }
         PeerRequest::ReadIndex(_) => PeerResponse::Index(Err(LeaderRefusal::NotLeader)),
         PeerRequest::Status => PeerResponse::Status(core.status(), std::process::id()),
-        PeerRequest::Marks => PeerResponse::Marks(core.published.marks()),
+        PeerRequest::Marks => PeerResponse::Marks(core.published.digest_samples()),
         PeerRequest::Standing(claim) => PeerResponse::Standing(core.membership_status(claim).await),
-        PeerRequest::Call(payload) => PeerResponse::Called(core.call_here(payload).await),
-        PeerRequest::Change(change) => PeerResponse::Changed(core.change(change).await),
+        PeerRequest::Call(payload) => PeerResponse::Called(core.call_local(payload).await),
+        PeerRequest::Change(change) => {
+            PeerResponse::Changed(core.apply_member_change(change).await)
+        }
         PeerRequest::Probe(_)
         | PeerRequest::Snapshot(_)
         | PeerRequest::Propose(..)

@@ -28,8 +28,8 @@ use crate::member::RaftLeadership;
 use crate::wire::MemberChange;
 
 /// Timeout for transferring leadership before a planned stop.
-const HAND_OVER_MAX: Duration = Duration::from_secs(2);
-const SHUTDOWN_MAX: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(500);
 
 /// Runs a replica. Dropping it without running it ends the replica as a crash would.
@@ -39,7 +39,7 @@ pub struct Service {
     tasks: ReplicaTasks,
     stop: CancellationToken,
     /// Dropped last, after everything that runs on it has been cancelled.
-    _engine: StoreRuntime,
+    _runtime: StoreRuntime,
 }
 
 /// The tasks that `start` spawned on the store's runtime.
@@ -54,13 +54,13 @@ pub(crate) struct RunningReplica {
 pub(crate) struct ReplicaTasks(JoinSet<()>);
 
 impl Service {
-    pub(crate) fn new(running: RunningReplica, engine: StoreRuntime) -> Self {
+    pub(crate) fn new(running: RunningReplica, runtime: StoreRuntime) -> Self {
         let RunningReplica { core, tasks, stop } = running;
         Self {
             core,
             tasks,
             stop,
-            _engine: engine,
+            _runtime: runtime,
         }
     }
 
@@ -69,17 +69,17 @@ impl Service {
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), TxnError> {
         let failed = tokio::select! {
             () = shutdown.cancelled() => None,
-            reason = self.core.failed() => Some(reason),
+            reason = self.core.wait_for_failure() => Some(reason),
         };
         if failed.is_none() {
-            self.core.hand_over().await;
+            self.core.transfer_leadership().await;
         }
         let reason = failed
             .clone()
             .unwrap_or_else(|| TxnError::Stopped("it was shut down".into()));
-        self.core.fault.set(reason);
+        self.core.stop_cause.set(reason);
         self.stop.cancel();
-        if tokio::time::timeout(SHUTDOWN_MAX, self.core.raft.shutdown())
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.core.raft.shutdown())
             .await
             .is_err()
         {
@@ -87,14 +87,14 @@ impl Service {
         }
         self.core.log.close();
         // On return, the data directory is free for the next start.
-        if tokio::time::timeout(SHUTDOWN_MAX, self.core.log.closed())
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.core.log.closed())
             .await
             .is_err()
         {
             tracing::warn!("the log was not released in time");
         }
         self.tasks.0.shutdown().await;
-        self.core.checkpointer.idle().await;
+        self.core.checkpointer.wait_idle().await;
         failed.map_or(Ok(()), Err)
     }
 }
@@ -117,7 +117,7 @@ impl ReplicaTasks {
         let mut tasks = JoinSet::new();
         let proposer = Proposer {
             raft: core.raft.clone(),
-            fault: Arc::clone(&core.fault),
+            stop_cause: Arc::clone(&core.stop_cause),
             metrics: core.metrics.clone(),
             fast_path: core.fast_path.clone(),
         };
@@ -139,14 +139,14 @@ impl ReplicaTasks {
 
 impl ReplicaCore {
     /// Completes when Raft has stopped on its own, or this replica was halted.
-    async fn failed(&self) -> TxnError {
+    async fn wait_for_failure(&self) -> TxnError {
         tokio::select! {
-            () = self.fault.halted() => self.stopped(&"it was halted"),
-            reason = self.consensus_failed() => reason,
+            () = self.stop_cause.halted() => self.stopped_error(&"it was halted"),
+            reason = self.wait_for_raft_failure() => reason,
         }
     }
 
-    async fn consensus_failed(&self) -> TxnError {
+    async fn wait_for_raft_failure(&self) -> TxnError {
         // Watch the server metrics, which change only with leadership and membership and close when
         // Raft stops. The full metrics change with every message, and would wake the caller's
         // runtime on each write.
@@ -154,21 +154,21 @@ impl ReplicaCore {
         while server.changed().await.is_ok() {}
         let running = self.raft.metrics().borrow_watched().running_state.clone();
         match running {
-            Err(fatal) => self.stopped(&fatal),
-            Ok(()) => self.stopped(&"consensus ended"),
+            Err(fatal) => self.stopped_error(&fatal),
+            Ok(()) => self.stopped_error(&"consensus ended"),
         }
     }
 
-    async fn hand_over(&self) {
+    async fn transfer_leadership(&self) {
         if !self.leadership.borrow().is_local {
             return;
         }
         let Some(successor) = self.successor() else {
             return;
         };
-        let transfer = self.change(MemberChange::Transfer(successor));
+        let transfer = self.apply_member_change(MemberChange::Transfer(successor));
         if !matches!(
-            tokio::time::timeout(HAND_OVER_MAX, transfer).await,
+            tokio::time::timeout(TRANSFER_TIMEOUT, transfer).await,
             Ok(Ok(_))
         ) {
             let successor = self.name_of(successor);
@@ -195,7 +195,7 @@ impl ReplicaCore {
 }
 
 impl ReplicaCore {
-    fn note_leadership(&self, now: RaftLeadership, led_by: &mut Option<NodeId>) {
+    fn log_leadership(&self, now: RaftLeadership, last_leader: &mut Option<NodeId>) {
         let RaftLeadership {
             epoch,
             leader,
@@ -203,8 +203,8 @@ impl ReplicaCore {
         } = now;
         tracing::debug!(epoch, leader, is_local, "leadership");
         // Remember the last leader while there is none, because it may be re-elected.
-        if leader.is_some() && *led_by != leader {
-            *led_by = leader;
+        if leader.is_some() && *last_leader != leader {
+            *last_leader = leader;
             self.metrics.leader_changed();
             let leader = leader.map(|id| self.name_of(id)).unwrap_or_default();
             tracing::info!(epoch, leader, is_local, "a replica leads");
@@ -236,8 +236,8 @@ async fn watch_server(core: Arc<ReplicaCore>, leads: watch::Sender<RaftLeadershi
             )
         };
         if leads.send_if_modified(|known| std::mem::replace(known, now) != now) {
-            core.log.lead(now.is_local);
-            core.note_leadership(now, &mut led_by);
+            core.log.set_leader_mode(now.is_local);
+            core.log_leadership(now, &mut led_by);
         }
         let is_joint = members.membership().get_joint_config().len() > 1;
         let voters = members.voter_ids().filter(|id| *id != core.id).collect();
@@ -274,7 +274,7 @@ async fn announce(core: Arc<ReplicaCore>) {
             Some(known) if *known == core.me => return,
             Some(_) => {
                 let change = MemberChange::Announce(core.id, core.me.clone());
-                if core.change_anywhere(change).await.is_ok() {
+                if core.request_member_change(change).await.is_ok() {
                     return;
                 }
             }

@@ -47,40 +47,44 @@ const RECOVER_ROUNDS: usize = 20;
 const RECOVER_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Overhead of a log entry in bytes: its transaction count and type.
-const ENTRY_EXTRA: u64 = 64;
+const ENTRY_OVERHEAD_BYTES: u64 = 64;
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=1 << 30;
 
-/// Starts a replica on an engine of its own. See `ReplicatedStore::start`.
+/// Starts a replica on its own runtime. See `ReplicatedStore::start`.
 pub(crate) async fn start(options: Options) -> Result<(ReplicatedStore, Service), StartError> {
-    check(&options)?;
+    validate(&options)?;
     let dir = options.data_dir.clone();
-    let engine = StoreRuntime::start().map_err(at(&dir))?;
-    // The listener moves from the caller's runtime to the engine's.
-    let listener = options.peer_listener.into_std().map_err(at(&dir))?;
+    let runtime = StoreRuntime::start().map_err(io_error_at(&dir))?;
+    // The listener moves from the caller's runtime to the store's.
+    let listener = options
+        .peer_listener
+        .into_std()
+        .map_err(io_error_at(&dir))?;
     let started = async move {
-        let peer_listener = TcpListener::from_std(listener).map_err(at(&options.data_dir))?;
+        let peer_listener =
+            TcpListener::from_std(listener).map_err(io_error_at(&options.data_dir))?;
         let options = Options {
             peer_listener,
             ..options
         };
         run(options).await
     };
-    let running = engine.run(started).await.map_err(at(&dir))??;
+    let running = runtime.run(started).await.map_err(io_error_at(&dir))??;
     Ok((
         ReplicatedStore::new(Arc::clone(&running.core)),
-        Service::new(running, engine),
+        Service::new(running, runtime),
     ))
 }
 
 async fn run(options: Options) -> Result<RunningReplica, StartError> {
     let dir = options.data_dir.clone();
-    backup::complete_interrupted(&dir).map_err(at(&dir))?;
-    fs::create_dir_all(&dir).map_err(at(&dir))?;
+    backup::complete_interrupted(&dir).map_err(io_error_at(&dir))?;
+    fs::create_dir_all(&dir).map_err(io_error_at(&dir))?;
     alarm::ensure_not_diverged(&dir)?;
     membership_check::ensure_member(&dir)?;
     let me = node(&options);
     let faults = options.faults.clone();
-    let nonce = identity::nonce(&dir, &faults).map_err(at(&dir))?;
+    let nonce = identity::nonce(&dir, &faults).map_err(io_error_at(&dir))?;
     let responder = FormationResponder::new(me.clone(), nonce, faults.clone());
     let context = Arc::new(PeerServerState {
         responder,
@@ -106,7 +110,7 @@ async fn run(options: Options) -> Result<RunningReplica, StartError> {
         &context.responder,
     )
     .await?;
-    let founders = formation::read_founders(&dir).map_err(at(&dir))?;
+    let founders = formation::read_founders(&dir).map_err(io_error_at(&dir))?;
     context.responder.set_formed(FormedCluster {
         cluster_id: identity.cluster_id,
         founders: founders.clone(),
@@ -123,8 +127,8 @@ async fn run(options: Options) -> Result<RunningReplica, StartError> {
         open_log(&dir, &options.faults, &fault, &metrics),
         membership_check::confirm(&dir, &identity, &founders, &options.tls, &options.faults)
     );
-    let log = log?.polling(idle_poll.clone());
-    let closing = log.closing();
+    let log = log?.with_idle_poll(idle_poll.clone());
+    let closing = log.close_on_drop();
     confirmed?;
     let opened = StartingReplica {
         dir,
@@ -135,7 +139,7 @@ async fn run(options: Options) -> Result<RunningReplica, StartError> {
         faults: options.faults,
         metrics,
         fast_path: QuorumFastPath::default(),
-        holds: LogPins::default(),
+        log_pins: LogPins::default(),
         idle_poll,
     };
     let (core, tasks) = opened.run(log, fault, &founders, stop.clone()).await?;
@@ -153,7 +157,7 @@ fn node(options: &Options) -> RaftNode {
     }
 }
 
-fn check(options: &Options) -> Result<(), StartError> {
+fn validate(options: &Options) -> Result<(), StartError> {
     let words = [&options.name, &options.peer_addr, &options.api_addr];
     if words
         .iter()
@@ -176,7 +180,7 @@ fn check(options: &Options) -> Result<(), StartError> {
         )));
     }
     let entry_max = crate::wal::writer::entry_max(segment_bytes);
-    if txn_bytes_max as u64 + ENTRY_EXTRA > entry_max {
+    if txn_bytes_max as u64 + ENTRY_OVERHEAD_BYTES > entry_max {
         return Err(StartError::Invalid(format!(
             "a transaction of {txn_bytes_max} bytes does not fit a log segment of {segment_bytes} bytes: \
              allow larger segments or smaller transactions"
@@ -222,9 +226,9 @@ pub(crate) async fn open_log(
     let fault = Arc::clone(fault);
     let on_fault = Arc::new(move |error: &io::Error| {
         tracing::error!(%error, "cannot write the log; stopping this replica");
-        fault.set(StopCause::of_io(error));
+        fault.set(StopCause::from_io_error(error));
     });
-    LogStore::new(opened, on_fault, metrics.clone()).map_err(at(&dir))
+    LogStore::new(opened, on_fault, metrics.clone()).map_err(io_error_at(&dir))
 }
 
 /// The startup state once the identity and log exist.
@@ -237,7 +241,7 @@ struct StartingReplica {
     faults: Faults,
     metrics: Metrics,
     fast_path: QuorumFastPath,
-    holds: LogPins,
+    log_pins: LogPins,
     idle_poll: IdlePoll,
 }
 
@@ -251,22 +255,22 @@ impl StartingReplica {
     ) -> Result<(Arc<ReplicaCore>, ReplicaTasks), StartError> {
         let cluster_id = self.identity.cluster_id;
         let reserve = DiskReserve::new(&self.dir, self.limits.reserve_bytes, log.clone());
-        let held = fault.residence(self.limits.resident_bytes);
+        let held = fault.value_memory_policy(self.limits.resident_bytes);
         let checkpointer = Checkpointer::in_dir(&self.dir, cluster_id, &self.faults, &held);
         let checkpointer = Arc::new(checkpointer.with_reserve(reserve));
-        let image = self.image(&checkpointer, &log).await?;
+        let image = self.load_image(&checkpointer, &log).await?;
         let published = PublishedState::new(self.limits.history_bytes, self.limits.history_age_ms)
-            .counted(self.metrics.clone());
+            .with_metrics(self.metrics.clone());
         let published = Arc::new(published);
         let state_machine =
             StoreStateMachine::new(image, Arc::clone(&published), Arc::clone(&checkpointer))
-                .under(self.faults.clone(), self.metrics.clone());
-        let raft = self.raft(log.clone(), state_machine).await?;
+                .with_faults_and_metrics(self.faults.clone(), self.metrics.clone());
+        let raft = self.start_raft(log.clone(), state_machine).await?;
         ensure_initialized(&raft, founders).await?;
-        Ok(self.core(raft, log, published, checkpointer, fault, stop))
+        Ok(self.build_core(raft, log, published, checkpointer, fault, stop))
     }
 
-    async fn raft(
+    async fn start_raft(
         &self,
         log: LogStore,
         state_machine: StoreStateMachine,
@@ -278,7 +282,7 @@ impl StartingReplica {
             faults: self.faults.clone(),
             metrics: self.metrics.clone(),
             fast_path: self.fast_path.clone(),
-            holds: self.holds.clone(),
+            log_pins: self.log_pins.clone(),
         };
         let config = config(&self.limits).validate().map_err(raft_error)?;
         RaftHandle::new(
@@ -297,18 +301,18 @@ impl StartingReplica {
         PeerDialer::new(self.identity.cluster_id, tls, self.faults.clone())
     }
 
-    fn core(
+    fn build_core(
         self,
         raft: RaftHandle,
         log: LogStore,
         published: Arc<PublishedState>,
         checkpointer: Arc<Checkpointer>,
-        fault: Arc<StopCause>,
+        stop_cause: Arc<StopCause>,
         stop: CancellationToken,
     ) -> (Arc<ReplicaCore>, ReplicaTasks) {
         let peers = self.peers();
-        let (proposals, proposed) = mpsc::channel(propose::QUEUE);
-        let (reads, readers) = mpsc::channel(reads::QUEUE);
+        let (proposals, proposed) = mpsc::channel(propose::QUEUE_CAPACITY);
+        let (reads, readers) = mpsc::channel(reads::QUEUE_CAPACITY);
         let (leads, leadership) = watch::channel(RaftLeadership::default());
         let core = Arc::new(ReplicaCore {
             id: self.identity.node_id,
@@ -326,12 +330,12 @@ impl StartingReplica {
             reads,
             leadership,
             handler: RwLock::default(),
-            fault,
+            stop_cause,
             faults: self.faults,
             alarm: DivergenceAlarm::default(),
             metrics: self.metrics,
             fast_path: self.fast_path,
-            holds: self.holds,
+            log_pins: self.log_pins,
             idle_poll: self.idle_poll,
             leader_notice: LatestLeaderNotice::default(),
         });
@@ -341,7 +345,7 @@ impl StartingReplica {
 
     /// Loads the state from disk. If it is corrupt and the log cannot rebuild it, fetches it from a
     /// peer.
-    async fn image(
+    async fn load_image(
         &self,
         checkpointer: &Arc<Checkpointer>,
         log: &LogStore,
@@ -358,14 +362,16 @@ impl StartingReplica {
             Ok(Some(image)) => return Ok(image),
             Ok(None) if purged.is_none() => return Ok(StateImage::default()),
             Ok(None) => {}
-            Err(doubt) => return Err(lost(doubt.to_string())),
+            Err(error) => return Err(lost(error.to_string())),
         }
         let image = self.pull(purged).await.map_err(lost)?;
-        log.align(image.applied).await.map_err(at(&self.dir))?;
+        log.align(image.applied)
+            .await
+            .map_err(io_error_at(&self.dir))?;
         checkpointer
             .replace(image.clone())
             .await
-            .map_err(at(&self.dir))?;
+            .map_err(io_error_at(&self.dir))?;
         Ok(image)
     }
 
@@ -403,7 +409,7 @@ impl StartingReplica {
 }
 
 /// Returns a function that adds the path to an I/O error.
-pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> StartError + use<> {
+pub(crate) fn io_error_at(path: &Path) -> impl Fn(io::Error) -> StartError + use<> {
     let path = path.to_owned();
     move |source| StartError::Io {
         path: path.clone(),

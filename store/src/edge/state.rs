@@ -71,7 +71,7 @@ pub(crate) struct StateDir {
     dir: PathBuf,
     cluster_id: u128,
     faults: Faults,
-    pace: CheckpointThrottle,
+    throttle: CheckpointThrottle,
     value_files: GenerationValueFiles,
 }
 
@@ -80,41 +80,41 @@ impl StateDir {
         dir: PathBuf,
         cluster_id: u128,
         faults: Faults,
-        held: ValueMemoryPolicy,
+        memory_policy: ValueMemoryPolicy,
     ) -> Self {
         Self {
             dir,
             cluster_id,
-            value_files: GenerationValueFiles::new(held, faults.clone()),
+            value_files: GenerationValueFiles::new(memory_policy, faults.clone()),
             faults,
-            pace: CheckpointThrottle::default(),
+            throttle: CheckpointThrottle::default(),
         }
     }
 
-    /// Writes at this pace.
-    pub(crate) fn paced(self, pace: CheckpointThrottle) -> Self {
-        Self { pace, ..self }
+    /// Sets the write throttle.
+    pub(crate) fn with_throttle(self, throttle: CheckpointThrottle) -> Self {
+        Self { throttle, ..self }
     }
 
     /// Returns the directory's manifest. Sets a corrupt directory aside, because no delta can be
     /// added to it.
-    fn trusted(&self) -> io::Result<Option<GenerationManifest>> {
-        let doubt = match GenerationManifest::read(&self.dir, self.cluster_id) {
+    fn valid_manifest(&self) -> io::Result<Option<GenerationManifest>> {
+        let error = match GenerationManifest::read(&self.dir, self.cluster_id) {
             Ok(manifest) => return Ok(manifest),
-            Err(doubt) => doubt,
+            Err(error) => error,
         };
-        tracing::warn!(dir = %self.dir.display(), %doubt, "setting a corrupt checkpoint aside and rewriting it in full");
+        tracing::warn!(dir = %self.dir.display(), %error, "setting a corrupt checkpoint aside and rewriting it in full");
         files::set_aside(&self.dir)?;
         Ok(None)
     }
 
-    fn add(
+    fn add_file(
         &self,
-        held: Option<&GenerationManifest>,
+        existing: Option<&GenerationManifest>,
         image: &StateImage,
         changed: ChangedKeys<'_>,
     ) -> io::Result<()> {
-        let number = held.map_or(0, GenerationManifest::last_number) + 1;
+        let number = existing.map_or(0, GenerationManifest::last_number) + 1;
         let header = image.header(self.cluster_id);
         let mut listed = ManifestFile {
             kind: if changed.is_some() {
@@ -128,14 +128,15 @@ impl StateDir {
         };
         let path = self.dir.join(listed.name());
         let blocks = Blocks::new(image.clone(), self.cluster_id, changed);
-        let written = writer::write(&path, blocks, &self.faults, &self.pace).and_then(|bytes| {
-            listed.bytes = bytes;
-            self.faults.hit(Point::CheckpointCommit)?;
-            let under = held.filter(|_| changed.is_some());
-            let manifest = GenerationManifest::new(under, listed, header);
-            manifest.write(&self.dir)?;
-            Ok(manifest)
-        });
+        let written =
+            writer::write(&path, blocks, &self.faults, &self.throttle).and_then(|bytes| {
+                listed.bytes = bytes;
+                self.faults.hit(Point::CheckpointCommit)?;
+                let under = existing.filter(|_| changed.is_some());
+                let manifest = GenerationManifest::new(under, listed, header);
+                manifest.write(&self.dir)?;
+                Ok(manifest)
+            });
         match written {
             Ok(manifest) => {
                 // The image is durable now, so failures of eviction and cleanup are not fatal.
@@ -157,7 +158,7 @@ impl StateDir {
     fn evict(&self, path: &Path, image: &StateImage, changed: ChangedKeys<'_>) -> io::Result<()> {
         let began = Cell::new(Instant::now());
         self.value_files.evict(path, image, changed, || {
-            self.pace.rest(began.get().elapsed());
+            self.throttle.sleep_after(began.get().elapsed());
             began.set(Instant::now());
         })
     }
@@ -186,9 +187,9 @@ impl StateDir {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name != manifest::FILE && !listed.contains(&name) {
                 let path = entry.path();
-                match self.value_files.is_read(&path) {
+                match self.value_files.is_in_use(&path) {
                     true => fs::remove_file(&path)?,
-                    false => files::remove_gently(&path, |took| self.pace.rest(took))?,
+                    false => files::remove_in_steps(&path, |took| self.throttle.sleep_after(took))?,
                 }
             }
         }
@@ -216,11 +217,14 @@ impl GenerationStorage for StateDir {
     }
 
     fn write(&self, image: &StateImage, changed: ChangedKeys<'_>) -> io::Result<()> {
-        let held = self.trusted()?;
+        let existing = self.valid_manifest()?;
         files::ensure_dir(&self.dir)?;
-        let changed =
-            changed.filter(|_| held.as_ref().is_some_and(GenerationManifest::takes_deltas));
-        self.add(held.as_ref(), image, changed)
+        let changed = changed.filter(|_| {
+            existing
+                .as_ref()
+                .is_some_and(GenerationManifest::accepts_deltas)
+        });
+        self.add_file(existing.as_ref(), image, changed)
     }
 
     fn owner(&self) -> u64 {
@@ -242,7 +246,7 @@ impl GenerationStorage for StateDir {
     }
 
     fn require_space(&self, image: &StateImage) -> io::Result<()> {
-        files::require(&self.dir, image.bytes().saturating_sub(self.bytes()))
+        files::require_space(&self.dir, image.bytes().saturating_sub(self.bytes()))
     }
 
     fn clear(&self) -> io::Result<()> {

@@ -60,8 +60,8 @@ impl StoreStateMachine {
     }
 
     /// Sets the failpoints and metrics.
-    pub(crate) fn under(self, faults: Faults, metrics: Metrics) -> Self {
-        metrics.replaced(self.image.state.view());
+    pub(crate) fn with_faults_and_metrics(self, faults: Faults, metrics: Metrics) -> Self {
+        metrics.state_replaced(self.image.state.view());
         Self {
             faults,
             metrics,
@@ -81,13 +81,13 @@ impl StoreStateMachine {
             EntryPayload::Normal(proposal) => {
                 let term = entry.log_id.leader_id.term;
                 let response = self.apply_proposal(term, &proposal, steps);
-                let response = response.map_err(|why| why.at(entry.log_id))?;
+                let response = response.map_err(|reason| reason.into_io_error(entry.log_id))?;
                 Ok((response, proposal.0.len()))
             }
             EntryPayload::Membership(membership) => {
                 membership
                     .nodes()
-                    .for_each(|(id, _)| self.image.state.note_node(*id));
+                    .for_each(|(id, _)| self.image.state.reserve_node_id(*id));
                 self.image.membership = Membership::new(Some(entry.log_id), membership);
                 Ok((ApplyResponse::None, 0))
             }
@@ -113,7 +113,7 @@ impl StoreStateMachine {
                 self.corrupt_next_put = !corrupt(&mut txn);
             }
             let outcome = self.image.state.apply(term, &txn, steps);
-            let outcome = outcome.map_err(EntryApplyError::Unread)?;
+            let outcome = outcome.map_err(EntryApplyError::ValueUnreadable)?;
             if let Some(waiter) = self.published.awaited.take(txn.request_id) {
                 self.waiters.push((waiter, outcome.clone()));
             }
@@ -135,15 +135,16 @@ impl StoreStateMachine {
         while let Some((entry, responder)) = entries.try_next().await? {
             let index = entry.log_id.index;
             let (response, size) = self.apply_entry(entry, &mut steps)?;
-            if DigestSamples::due(index) {
-                self.published.milestone(&self.image);
+            if DigestSamples::is_due(index) {
+                self.published.record_milestone(&self.image);
             }
             count += 1;
             bytes += size as u64;
             responses.extend(responder.map(|responder| (responder, response)));
         }
-        self.checkpointer.note(&self.image, &steps, count, bytes);
-        self.metrics.changed(&steps);
+        self.checkpointer
+            .record_applied(&self.image, &steps, count, bytes);
+        self.metrics.values_changed(&steps);
         self.conceal(&steps).await?;
         // Publish before responding, so that a writer can read its own write.
         self.published.advance(&self.image, steps);
@@ -172,7 +173,7 @@ impl StoreStateMachine {
         // On disk before it is used, because openraft purges the log behind it next.
         self.checkpointer.replace(image.clone()).await?;
         self.published.reset(&image);
-        self.metrics.replaced(image.state.view());
+        self.metrics.state_replaced(image.state.view());
         self.image = image;
         Ok(())
     }
@@ -182,17 +183,17 @@ impl StoreStateMachine {
 enum EntryApplyError {
     Undecodable(String),
     /// It replaces or returns a value that cannot be read.
-    Unread(ValueReadError),
+    ValueUnreadable(ValueReadError),
 }
 
 impl EntryApplyError {
-    fn at(self, entry: LogId) -> io::Error {
+    fn into_io_error(self, entry: LogId) -> io::Error {
         match self {
             Self::Undecodable(reason) => io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!("entry {entry} cannot be decoded: {reason}"),
             ),
-            Self::Unread(unread) => unread.into(),
+            Self::ValueUnreadable(unread) => unread.into(),
         }
     }
 }
@@ -296,7 +297,7 @@ mod tests {
 
     /// So that replicas that batch differently still have digest samples in common.
     #[tokio::test(flavor = "multi_thread")]
-    async fn milestones_are_marked_within_a_batch() {
+    async fn milestones_are_sampled_within_a_batch() {
         let dir = TempDir::new().unwrap();
         let checkpointer = Arc::new(Checkpointer::in_dir(
             dir.path(),
@@ -318,12 +319,12 @@ mod tests {
             let entries = batch.map(blank).collect::<Vec<_>>();
             host.apply(stream::iter(entries)).await.unwrap();
         }
-        let marks = published.marks();
+        let marks = published.digest_samples();
         let indexes: Vec<u64> = marks.iter().map(|mark| mark.index).collect();
         assert_eq!(indexes, [1024, 2048, 1500, 2048, 2050]);
         host.install_snapshot(&SnapshotMeta::default(), Arc::default())
             .await
             .unwrap();
-        assert!(published.marks().is_empty());
+        assert!(published.digest_samples().is_empty());
     }
 }

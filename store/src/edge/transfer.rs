@@ -8,7 +8,7 @@ use openraft::raft::SnapshotResponse;
 use tokio::time::Instant;
 
 use crate::dedupe::DedupeRecord;
-use crate::edge::link::{LinkError, PeerLink, PendingPeerResponse, received};
+use crate::edge::link::{LinkError, PeerLink, PendingPeerResponse, flatten_response};
 use crate::faults::{Faults, Point};
 use crate::image::{Header, StateImage};
 use crate::item::KvItem;
@@ -21,7 +21,7 @@ use crate::wire::{PeerRequest, PeerResponse, SnapshotPiece, SnapshotRequest};
 const PIECE_BYTES: usize = 512 << 10;
 const PIECE_REQUESTS: usize = 4096;
 /// Maximum unacknowledged pieces.
-const AHEAD: usize = 4;
+const UNACKED_PIECES_MAX: usize = 4;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between pieces, which leaves sender and receiver time for writes. Limits the rate to
 /// about 64 MiB/s.
@@ -99,7 +99,7 @@ pub(crate) struct SnapshotAssembler {
 impl SnapshotAssembler {
     pub(crate) fn new(header: Header) -> Self {
         Self {
-            image: header.begin(),
+            image: header.empty_image(),
             header,
         }
     }
@@ -136,11 +136,11 @@ pub(crate) async fn push(
             image.header(cluster_id),
         )))
         .await;
-    let mut ahead = std::collections::VecDeque::from([begin.map_err(text)?]);
+    let mut unacked = std::collections::VecDeque::from([begin.map_err(error_text)?]);
     let (mut pieces, mut next) = (0, Instant::now());
-    let mut cutter = SnapshotChunker::new(Arc::clone(image));
+    let mut chunker = SnapshotChunker::new(Arc::clone(image));
     // This reads from disk.
-    while let Some(piece) = tokio::task::block_in_place(|| cutter.next()) {
+    while let Some(piece) = tokio::task::block_in_place(|| chunker.next()) {
         tokio::time::sleep_until(next).await;
         next = Instant::now() + PIECE_INTERVAL;
         pieces += 1;
@@ -148,23 +148,24 @@ pub(crate) async fn push(
         injected.map_err(|error| error.to_string())?;
         let piece = piece.map_err(|unread| unread.to_string())?;
         let request = PeerRequest::Snapshot(SnapshotRequest::Piece(piece));
-        ahead.push_back(link.send(request).await.map_err(text)?);
-        if ahead.len() > AHEAD {
-            acknowledged(ahead.pop_front()).await?;
+        unacked.push_back(link.send(request).await.map_err(error_text)?);
+        if unacked.len() > UNACKED_PIECES_MAX {
+            wait_for_ack(unacked.pop_front()).await?;
         }
     }
-    while let Some(pending) = ahead.pop_front() {
-        acknowledged(Some(pending)).await?;
+    while let Some(pending) = unacked.pop_front() {
+        wait_for_ack(Some(pending)).await?;
     }
     // Installing includes writing a checkpoint.
-    let install_max =
+    let install_timeout =
         RESPONSE_TIMEOUT + Duration::from_secs(pieces * PIECE_BYTES as u64 / INSTALL_RATE);
     let pending = link
         .send(PeerRequest::Snapshot(SnapshotRequest::End(vote)))
         .await
-        .map_err(text)?;
-    let reply = tokio::time::timeout(install_max, pending).await;
-    let reply = received(reply.map_err(|_elapsed| text(LinkError::Timeout))?).map_err(text)?;
+        .map_err(error_text)?;
+    let reply = tokio::time::timeout(install_timeout, pending).await;
+    let reply = flatten_response(reply.map_err(|_elapsed| error_text(LinkError::Timeout))?)
+        .map_err(error_text)?;
     if let PeerResponse::Snapshot(response) = reply {
         Ok(response)
     } else {
@@ -172,13 +173,13 @@ pub(crate) async fn push(
     }
 }
 
-async fn acknowledged(pending: Option<PendingPeerResponse>) -> Result<(), String> {
+async fn wait_for_ack(pending: Option<PendingPeerResponse>) -> Result<(), String> {
     let Some(pending) = pending else {
         return Ok(());
     };
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, pending).await;
-    let response =
-        received(response.map_err(|_elapsed| text(LinkError::Timeout))?).map_err(text)?;
+    let response = flatten_response(response.map_err(|_elapsed| error_text(LinkError::Timeout))?)
+        .map_err(error_text)?;
     if let PeerResponse::Taken = response {
         Ok(())
     } else {
@@ -195,15 +196,15 @@ pub(crate) async fn pull(link: &PeerLink, cluster_id: u128) -> Result<StateImage
     if header.cluster_id != cluster_id {
         return Err(format!("it belongs to cluster {:032x}", header.cluster_id));
     }
-    let mut assembly = SnapshotAssembler::new(header);
+    let mut assembler = SnapshotAssembler::new(header);
     loop {
         let response = send_pull(link, SnapshotRequest::PullNext).await?;
         let PeerResponse::Piece(piece) = response else {
             return Err(unexpected_response(&response));
         };
         match piece {
-            Some(piece) => assembly.add(piece),
-            None => return assembly.finish(),
+            Some(piece) => assembler.add(piece),
+            None => return assembler.finish(),
         }
     }
 }
@@ -211,7 +212,7 @@ pub(crate) async fn pull(link: &PeerLink, cluster_id: u128) -> Result<StateImage
 async fn send_pull(link: &PeerLink, request: SnapshotRequest) -> Result<PeerResponse, String> {
     link.request(PeerRequest::Snapshot(request), RESPONSE_TIMEOUT)
         .await
-        .map_err(text)
+        .map_err(error_text)
 }
 
 fn unexpected_response(response: &PeerResponse) -> String {
@@ -221,6 +222,6 @@ fn unexpected_response(response: &PeerResponse) -> String {
     format!("unexpected response: {response:?}")
 }
 
-fn text(error: LinkError) -> String {
+fn error_text(error: LinkError) -> String {
     error.to_string()
 }

@@ -14,15 +14,15 @@ use crate::edge::files::sync_dir;
 use crate::faults::{Faults, Point};
 use crate::wal::commit::resume;
 use crate::wal::replay::{PEEK_BYTES, WalReplay};
-use crate::wal::writer::{WalWriter, first_bytes};
-use crate::wal::{self, FIRST, Position};
-use files::{SegmentFiles, WalDisk, named};
+use crate::wal::writer::{WalWriter, first_segment_content};
+use crate::wal::{self, FIRST_SEGMENT, Position};
+use files::{SegmentFiles, WalDisk, with_segment_name};
 use pool::SegmentPool;
 
 const LOCK: &str = "lock";
 /// Names of segments that are not ready yet, and of purged ones.
-const FRESH: &str = "new";
-const SPARE: &str = "spare-";
+const NEW_EXTENSION: &str = "new";
+const SPARE_PREFIX: &str = "spare-";
 
 /// An open log. The directory is free again when it is dropped.
 #[derive(Debug)]
@@ -37,11 +37,11 @@ pub(crate) struct OpenedWal {
 pub(crate) fn ensure(dir: &Path, segment_bytes: u64, purged: Option<Position>) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     if segments(dir)?.is_empty() {
-        pool::make(
+        pool::create_segment(
             dir,
-            FIRST,
+            FIRST_SEGMENT,
             segment_bytes,
-            &first_bytes(segment_bytes, purged),
+            &first_segment_content(segment_bytes, purged),
             |_| Ok(()),
         )?;
     }
@@ -61,8 +61,9 @@ pub(crate) fn open(dir: &Path, faults: &Faults) -> io::Result<OpenedWal> {
     let mut buffer = Vec::new();
     for seq in &seqs {
         faults.hit(Point::WalOpen)?;
-        let len = read(dir, *seq, replay.has_ended(), &mut buffer).map_err(named(*seq))?;
-        let taken = replay.take(*seq, len, &buffer);
+        let len =
+            read(dir, *seq, replay.has_ended(), &mut buffer).map_err(with_segment_name(*seq))?;
+        let taken = replay.add_segment(*seq, len, &buffer);
         taken.map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage))?;
     }
     drop(buffer);
@@ -99,8 +100,13 @@ fn remove_leftovers(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        let spare = name.to_string_lossy().starts_with(SPARE);
-        if spare || entry.path().extension().is_some_and(|it| it == FRESH) {
+        let spare = name.to_string_lossy().starts_with(SPARE_PREFIX);
+        if spare
+            || entry
+                .path()
+                .extension()
+                .is_some_and(|it| it == NEW_EXTENSION)
+        {
             fs::remove_file(entry.path())?;
         }
     }
@@ -131,15 +137,15 @@ fn read(dir: &Path, seq: u64, peek: bool, buffer: &mut Vec<u8>) -> io::Result<u6
     Ok(len)
 }
 
-/// Writes zeros from the current position, and calls `breathe` before each chunk.
+/// Writes zeros from the current position, and calls `throttle` before each chunk.
 fn write_zeros(
     mut file: impl Write,
     mut bytes: u64,
-    mut breathe: impl FnMut() -> io::Result<()>,
+    mut throttle: impl FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
     let zeros = vec![0; 256 << 10];
     while bytes > 0 {
-        breathe()?;
+        throttle()?;
         let part = bytes.min(zeros.len() as u64);
         file.write_all(&zeros[..part as usize])?;
         bytes -= part;
@@ -147,7 +153,7 @@ fn write_zeros(
     Ok(())
 }
 
-fn thread(
+fn spawn_thread(
     name: &str,
     work: impl FnOnce() + Send + 'static,
 ) -> io::Result<std::thread::JoinHandle<()>> {

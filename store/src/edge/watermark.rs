@@ -25,11 +25,14 @@ struct WatermarkWaiters {
 
 impl Watermark {
     /// Waits until the level is reached. False after `limit`.
-    pub(crate) async fn reached(&self, level: u64, limit: Duration) -> bool {
-        let Some((place, wait)) = self.queue(level) else {
+    pub(crate) async fn wait_for(&self, level: u64, limit: Duration) -> bool {
+        let Some((key, wait)) = self.enqueue(level) else {
             return true;
         };
-        let _leave = DequeueOnDrop { gate: self, place };
+        let _leave = DequeueOnDrop {
+            watermark: self,
+            key,
+        };
         matches!(tokio::time::timeout(limit, wait).await, Ok(Ok(())))
     }
 
@@ -47,7 +50,7 @@ impl Watermark {
     }
 
     /// Joins the queue; none when the level is reached already.
-    fn queue(&self, level: u64) -> Option<((u64, u64), oneshot::Receiver<()>)> {
+    fn enqueue(&self, level: u64) -> Option<((u64, u64), oneshot::Receiver<()>)> {
         if self.level.load(Ordering::Acquire) >= level {
             return None;
         }
@@ -57,10 +60,10 @@ impl Watermark {
             return None;
         }
         let (woken, wait) = oneshot::channel();
-        let place = (level, waiting.next);
+        let location = (level, waiting.next);
         waiting.next += 1;
-        waiting.queue.insert(place, woken);
-        Some((place, wait))
+        waiting.queue.insert(location, woken);
+        Some((location, wait))
     }
 
     fn lock(&self) -> MutexGuard<'_, WatermarkWaiters> {
@@ -70,13 +73,13 @@ impl Watermark {
 
 /// Removes the waiter from the queue on drop.
 struct DequeueOnDrop<'a> {
-    gate: &'a Watermark,
-    place: (u64, u64),
+    watermark: &'a Watermark,
+    key: (u64, u64),
 }
 
 impl Drop for DequeueOnDrop<'_> {
     fn drop(&mut self) {
-        self.gate.lock().queue.remove(&self.place);
+        self.watermark.lock().queue.remove(&self.key);
     }
 }
 
@@ -90,10 +93,10 @@ mod tests {
     async fn waiters_are_woken_at_their_level_and_leave_nothing_behind() {
         let gate = Watermark::default();
         gate.raise(2);
-        assert!(gate.reached(2, Duration::ZERO).await);
-        assert!(!gate.reached(3, Duration::from_millis(1)).await);
-        let low = gate.reached(3, LONG);
-        let high = gate.reached(9, LONG);
+        assert!(gate.wait_for(2, Duration::ZERO).await);
+        assert!(!gate.wait_for(3, Duration::from_millis(1)).await);
+        let low = gate.wait_for(3, LONG);
+        let high = gate.wait_for(9, LONG);
         let raise = async {
             gate.raise(5);
             assert_eq!(gate.lock().queue.len(), 1);
@@ -103,6 +106,6 @@ mod tests {
         assert!(gate.lock().queue.is_empty());
         // A lower level changes nothing and wakes nobody.
         gate.raise(1);
-        assert!(gate.reached(9, Duration::ZERO).await);
+        assert!(gate.wait_for(9, Duration::ZERO).await);
     }
 }

@@ -9,7 +9,7 @@ use crate::item::KvItem;
 use crate::values::{ValueFile, ValueReadError};
 
 /// Bytes read at once, and the largest gap between two values that one read covers.
-const AHEAD: usize = 64 << 10;
+const READ_AHEAD_BYTES: usize = 64 << 10;
 
 /// The last bytes read, which probably hold the next values.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(crate) struct ReadAheadWindow {
     /// Where the last value was.
     last: Option<(Arc<ValueFile>, u64)>,
     /// Offset and content of the bytes read.
-    begin: u64,
+    offset: u64,
     bytes: Bytes,
 }
 
@@ -31,37 +31,40 @@ impl ReadAheadWindow {
         let Some(extent) = extent else {
             return slot.item();
         };
-        if !self.is_in(&extent.file) {
+        if !self.is_same_file(&extent.file) {
             self.bytes = Bytes::new();
         }
-        if self.precedes(&extent) && self.find(slot, &extent).is_none() {
-            self.begin = extent.offset;
-            self.bytes = extent.file.ahead(extent.offset, AHEAD).into();
+        if self.is_sequential(&extent) && self.find(slot, &extent).is_none() {
+            self.offset = extent.offset;
+            self.bytes = extent
+                .file
+                .read_ahead(extent.offset, READ_AHEAD_BYTES)
+                .into();
         }
         let value = match self.find(slot, &extent) {
             Some(value) => value,
             None => slot.value()?,
         };
         self.last = Some((extent.file, extent.offset));
-        Ok(slot.with(value))
+        Ok(slot.item_with_value(value))
     }
 
-    fn is_in(&self, file: &Arc<ValueFile>) -> bool {
+    fn is_same_file(&self, file: &Arc<ValueFile>) -> bool {
         let last = self.last.as_ref();
         last.is_some_and(|(last, _)| Arc::ptr_eq(last, file))
     }
 
     /// Returns true if the value follows closely after the last one.
-    fn precedes(&self, extent: &Extent) -> bool {
+    fn is_sequential(&self, extent: &Extent) -> bool {
         self.last.as_ref().is_some_and(|(file, offset)| {
-            let near = *offset..=offset + AHEAD as u64;
+            let near = *offset..=offset + READ_AHEAD_BYTES as u64;
             Arc::ptr_eq(file, &extent.file) && near.contains(&extent.offset)
         })
     }
 
     /// The value, if the bytes read hold it and its checksum is right.
     fn find(&self, slot: &ItemSlot, extent: &Extent) -> Option<Bytes> {
-        let from = usize::try_from(extent.offset.checked_sub(self.begin)?).ok()?;
+        let from = usize::try_from(extent.offset.checked_sub(self.offset)?).ok()?;
         let to = from.checked_add(extent.len as usize)?;
         if to > self.bytes.len() {
             return None;
@@ -77,7 +80,7 @@ mod tests {
     use super::*;
 
     /// A file with values that follow one another, and their slots.
-    fn filed(count: u32, len: usize) -> (Vec<ItemSlot>, Vec<Bytes>, Vec<u8>) {
+    fn values_in_file(count: u32, len: usize) -> (Vec<ItemSlot>, Vec<Bytes>, Vec<u8>) {
         let values: Vec<Bytes> = (0..count).map(|n| vec![n as u8; len].into()).collect();
         let slots =
             (0..count).map(|n| ItemSlot::new(&n.to_be_bytes(), &values[n as usize], NUMBERS));
@@ -92,8 +95,8 @@ mod tests {
 
     #[test]
     fn a_list_reads_the_same_in_few_reads() {
-        let (slots, values, content) = filed(500, 1000);
-        let file = ValueFile::of(&content, 7);
+        let (slots, values, content) = values_in_file(500, 1000);
+        let file = ValueFile::in_memory(&content, 7);
         evict(&slots, 1000, &file);
         let resident = ItemSlot::new(b"resident", b"here", NUMBERS);
         let mut window = ReadAheadWindow::default();
@@ -109,7 +112,7 @@ mod tests {
             assert_eq!(window.item(slot).unwrap().value, value);
         }
         // From one file to another.
-        let other = ValueFile::of(&content, 8);
+        let other = ValueFile::in_memory(&content, 8);
         evict(&slots[200..], 1000, &other);
         let mut window = ReadAheadWindow::default();
         for (n, slot) in slots.iter().enumerate() {
@@ -121,9 +124,12 @@ mod tests {
 
     /// Bytes read from one file are never used for another, even if the checksums match.
     #[test]
-    fn a_window_is_of_one_file() {
-        let (slots, values, content) = filed(10, 1000);
-        let (one, other) = (ValueFile::of(&content, 7), ValueFile::of(&content, 8));
+    fn a_window_is_not_reused_across_files() {
+        let (slots, values, content) = values_in_file(10, 1000);
+        let (one, other) = (
+            ValueFile::in_memory(&content, 7),
+            ValueFile::in_memory(&content, 8),
+        );
         evict(&slots, 1000, &one);
         let mut window = ReadAheadWindow::default();
         for slot in &slots[..5] {
@@ -137,10 +143,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_is_not_shown_by_a_list() {
-        let (slots, _, mut content) = filed(10, 1000);
+    fn a_list_never_returns_corrupt_values() {
+        let (slots, _, mut content) = values_in_file(10, 1000);
         content[5_500] ^= 1;
-        evict(&slots, 1000, &ValueFile::of(&content, 7));
+        evict(&slots, 1000, &ValueFile::in_memory(&content, 7));
         let mut window = ReadAheadWindow::default();
         for (n, slot) in slots.iter().enumerate() {
             assert_eq!(window.item(slot).is_ok(), n != 5, "{n}");
@@ -149,8 +155,8 @@ mod tests {
 
     #[test]
     fn a_list_ends_where_the_file_does() {
-        let (slots, _, content) = filed(10, 1000);
-        evict(&slots, 1000, &ValueFile::of(&content[..8_500], 7));
+        let (slots, _, content) = values_in_file(10, 1000);
+        evict(&slots, 1000, &ValueFile::in_memory(&content[..8_500], 7));
         let mut window = ReadAheadWindow::default();
         for (n, slot) in slots.iter().enumerate() {
             assert_eq!(window.item(slot).is_ok(), n < 8, "{n}");

@@ -228,9 +228,9 @@ fn the_digest_depends_on_the_content_alone() {
 #[test]
 fn node_ids_are_never_reused() {
     let mut state = KvState::default();
-    state.note_node(3);
+    state.reserve_node_id(3);
     assert_eq!([4, 5], [(); 2].map(|()| state.allocate_node()));
-    state.note_node(2);
+    state.reserve_node_id(2);
     assert_eq!(state.allocate_node(), 6);
 }
 
@@ -266,7 +266,7 @@ fn history_rewinds_a_view() {
 
 /// Same outcomes, digests, views and past, with values in memory or on disk.
 #[test]
-fn where_values_are_makes_no_difference() {
+fn evicting_values_does_not_change_results() {
     let (mut here, mut there) = (KvState::default(), KvState::default());
     let mut seed = 7_u64;
     let mut below = |bound: u64| {
@@ -295,7 +295,7 @@ fn where_values_are_makes_no_difference() {
         for slot in there.view().iter() {
             if below(4) == 0 {
                 let value = slot.value().unwrap();
-                let file = ValueFile::of(&[b"..", &value[..]].concat(), 1);
+                let file = ValueFile::in_memory(&[b"..", &value[..]].concat(), 1);
                 let freed = slot.evict(&file, 2);
                 there
                     .resident()
@@ -316,7 +316,7 @@ fn where_values_are_makes_no_difference() {
 }
 
 #[test]
-fn a_value_that_cannot_be_read_is_an_error_of_who_needs_it() {
+fn an_unreadable_value_fails_only_transactions_that_need_it() {
     let ops = [
         (put("a", "2"), true),
         (delete("a"), true),
@@ -326,14 +326,14 @@ fn a_value_that_cannot_be_read_is_an_error_of_who_needs_it() {
     for (op, needs) in ops {
         let mut state = two_keys();
         let slot = state.view().slot(b"a").unwrap();
-        slot.evict(&ValueFile::of(b"?", 1), 0);
+        slot.evict(&ValueFile::in_memory(b"?", 1), 0);
         let write = txn(0, vec![], vec![op.clone()]);
         let applied = state.apply(3, &write, &mut Vec::new());
         assert_eq!(applied.is_err(), needs, "{op:?}");
     }
     let state = &mut two_keys();
     let slot = state.view().slot(b"a").unwrap();
-    slot.evict(&ValueFile::of(b"?", 1), 0);
+    slot.evict(&ValueFile::in_memory(b"?", 1), 0);
     let refused = txn(0, vec![TxnGuard::Absent(key("a"))], vec![]);
     state.apply(3, &refused, &mut Vec::new()).unwrap_err();
 }

@@ -10,13 +10,13 @@ use bytes::Bytes;
 pub(crate) struct PayloadCache {
     bytes_max: usize,
     bytes: usize,
-    latest: VecDeque<Cached>,
+    latest: VecDeque<CachedPayload>,
     /// Batches below this number are on disk.
     unwritten: u64,
 }
 
 #[derive(Debug)]
-struct Cached {
+struct CachedPayload {
     batch: u64,
     payload: Bytes,
 }
@@ -40,7 +40,7 @@ impl PayloadCache {
 
     pub(crate) fn push(&mut self, batch: u64, payload: Bytes) {
         self.bytes += payload.len();
-        self.latest.push_back(Cached { batch, payload });
+        self.latest.push_back(CachedPayload { batch, payload });
         self.evict();
     }
 
@@ -60,7 +60,7 @@ impl PayloadCache {
     }
 
     /// Batches up to this one are on disk.
-    pub(crate) fn written(&mut self, batch: u64) {
+    pub(crate) fn record_written(&mut self, batch: u64) {
         self.unwritten = batch + 1;
         self.evict();
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::record::{HEAD, WalRecord};
+use super::record::{HEADER_BYTES, WalRecord};
 use super::replay::RecoveredWal;
 use super::writer::{WalBatch, WalWriter};
 
@@ -21,19 +21,19 @@ pub(crate) trait SegmentStorage {
 
 /// Makes the batch durable, segment by segment. A segment is written only once the previous one is
 /// durable. After this returns, the batch may be acknowledged.
-pub(crate) fn commit(batch: &WalBatch, medium: &mut impl SegmentStorage) -> io::Result<()> {
+pub(crate) fn commit(batch: &WalBatch, storage: &mut impl SegmentStorage) -> io::Result<()> {
     let mut rest = &batch.bytes[..];
     for chunk in &batch.chunks {
         if chunk.seals {
-            medium.enter(chunk.seq + 1)?;
+            storage.enter(chunk.seq + 1)?;
         }
         let (bytes, others) = rest.split_at(chunk.len);
-        medium.write(chunk.seq, chunk.offset, bytes)?;
-        medium.sync(chunk.seq)?;
+        storage.write(chunk.seq, chunk.offset, bytes)?;
+        storage.sync(chunk.seq)?;
         rest = others;
     }
     match batch.chunks.last() {
-        Some(chunk) => mark(medium, chunk.seq, batch.mark),
+        Some(chunk) => mark(storage, chunk.seq, batch.mark),
         None => Ok(()),
     }
 }
@@ -42,7 +42,7 @@ pub(crate) fn commit(batch: &WalBatch, medium: &mut impl SegmentStorage) -> io::
 /// before syncing, and its records must not be mistaken for durable.
 pub(crate) fn resume(
     recovered: RecoveredWal,
-    medium: &mut impl SegmentStorage,
+    storage: &mut impl SegmentStorage,
 ) -> io::Result<WalWriter> {
     let RecoveredWal {
         index,
@@ -53,25 +53,25 @@ pub(crate) fn resume(
         marked,
     } = recovered;
     if offset == 0 {
-        medium.sync(seq - 1)?;
+        storage.sync(seq - 1)?;
     }
     if !rest_is_zero {
         // A whole record of the torn batch may lie further on. It must never seem to follow new
         // ones.
-        medium.scrub(seq, offset)?;
+        storage.scrub(seq, offset)?;
     }
-    medium.sync(seq)?;
-    let seal = HEAD as u64;
-    let has_space = offset + HEAD as u64 + seal <= segment_bytes;
+    storage.sync(seq)?;
+    let seal = HEADER_BYTES as u64;
+    let has_space = offset + HEADER_BYTES as u64 + seal <= segment_bytes;
     if !marked && has_space && offset > 0 {
-        mark(medium, seq, offset)?;
-        offset += HEAD as u64;
+        mark(storage, seq, offset)?;
+        offset += HEADER_BYTES as u64;
     }
     Ok(WalWriter::new(index, segment_bytes, seq, offset))
 }
 
-fn mark(medium: &mut impl SegmentStorage, seq: u64, offset: u64) -> io::Result<()> {
-    let mut bytes = Vec::with_capacity(HEAD);
+fn mark(storage: &mut impl SegmentStorage, seq: u64, offset: u64) -> io::Result<()> {
+    let mut bytes = Vec::with_capacity(HEADER_BYTES);
     WalRecord::Mark.encode(seq, offset, &mut bytes);
-    medium.mark(seq, offset, &bytes)
+    storage.mark(seq, offset, &bytes)
 }

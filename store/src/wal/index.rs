@@ -27,7 +27,7 @@ pub(crate) enum IllegalLogChange {
 #[derive(Clone, Copy, Debug)]
 struct WalIndexEntry {
     term: u64,
-    place: WalLocation,
+    location: WalLocation,
 }
 
 /// The present entries: from the one after the last purged entry to the last.
@@ -43,14 +43,14 @@ pub(crate) struct WalIndex {
 impl WalIndex {
     /// The index at the first segment that is left. Earlier segments held the entries that `state`
     /// names.
-    pub(crate) fn resumed(state: WalState) -> Self {
+    pub(crate) fn from_state(state: WalState) -> Self {
         Self {
             state,
             slots: VecDeque::new(),
             lost: state
                 .last
                 .map(|(_, last)| last)
-                .filter(|last| *last >= after(state.purged)),
+                .filter(|last| *last >= next_index(state.purged)),
         }
     }
 
@@ -60,7 +60,7 @@ impl WalIndex {
 
     /// The index of the next entry.
     pub(crate) fn next(&self) -> u64 {
-        after(self.state.last)
+        next_index(self.state.last)
     }
 
     /// The index of the first present entry.
@@ -70,27 +70,34 @@ impl WalIndex {
 
     /// Entries that should be present and are not.
     pub(crate) fn missing(&self) -> Option<(u64, u64)> {
-        self.lost.map(|to| (after(self.state.purged), to))
+        self.lost.map(|to| (next_index(self.state.purged), to))
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<(Position, WalLocation)> {
         let at = usize::try_from(index.checked_sub(self.first())?).ok()?;
         let slot = self.slots.get(at)?;
-        Some(((slot.term, index), slot.place))
+        Some(((slot.term, index), slot.location))
     }
 
     /// The segment with the first present entry.
-    pub(crate) fn oldest(&self) -> Option<u64> {
-        self.slots.front().map(|slot| slot.place.seq)
+    pub(crate) fn oldest_segment(&self) -> Option<u64> {
+        self.slots.front().map(|slot| slot.location.seq)
     }
 
     /// The last entry with more than `bytes` of log between it and the entry `at`; none when there
     /// is no such entry.
-    pub(crate) fn behind(&self, at: u64, bytes: u64, segment_bytes: u64) -> Option<u64> {
-        let start = |place: WalLocation| place.seq * segment_bytes + u64::from(place.offset);
-        let (_, place) = self.get(at)?;
-        let limit = start(place).checked_sub(bytes)?;
-        let far = |slot: &WalIndexEntry| start(slot.place) + u64::from(slot.place.len) < limit;
+    pub(crate) fn index_bytes_before(
+        &self,
+        at: u64,
+        bytes: u64,
+        segment_bytes: u64,
+    ) -> Option<u64> {
+        let start =
+            |location: WalLocation| location.seq * segment_bytes + u64::from(location.offset);
+        let (_, location) = self.get(at)?;
+        let limit = start(location).checked_sub(bytes)?;
+        let far =
+            |slot: &WalIndexEntry| start(slot.location) + u64::from(slot.location.len) < limit;
         let count = self.slots.partition_point(far) as u64;
         (self.first() + count).checked_sub(1).filter(|_| count > 0)
     }
@@ -125,17 +132,20 @@ impl WalIndex {
     pub(crate) fn append(
         &mut self,
         at: Position,
-        place: WalLocation,
+        location: WalLocation,
     ) -> Result<(), IllegalLogChange> {
         Self::check_append(self.state.last, at)?;
-        self.slots.push_back(WalIndexEntry { term: at.0, place });
+        self.slots.push_back(WalIndexEntry {
+            term: at.0,
+            location,
+        });
         self.state.last = Some(at);
         Ok(())
     }
 
     /// The last entry that a truncation from this index keeps; none when it changes nothing.
     pub(crate) fn truncation(&self, from: u64) -> Option<Option<Position>> {
-        let from = from.max(after(self.state.purged));
+        let from = from.max(next_index(self.state.purged));
         if from >= self.next() {
             return None;
         }
@@ -149,10 +159,10 @@ impl WalIndex {
     }
 
     pub(crate) fn truncate(&mut self, to: Option<Position>) -> Result<(), IllegalLogChange> {
-        let from = after(to);
+        let from = next_index(to);
         let here = self.position_before(from);
         // An entry of a missing segment cannot be compared.
-        let known = from > self.first() || from <= after(self.state.purged);
+        let known = from > self.first() || from <= next_index(self.state.purged);
         let shorter = from < self.next() && to >= self.state.purged;
         if !shorter || (known && here != to) {
             return Err(IllegalLogChange::Truncate { after: to, here });
@@ -197,13 +207,13 @@ impl WalIndex {
         is_new
     }
 
-    /// Takes over the commit that a record names, wherever the log ended when it was written.
-    pub(crate) fn recall_commit(&mut self, at: Position) {
+    /// Restores the commit position from a record, wherever the log ended when it was written.
+    pub(crate) fn restore_commit(&mut self, at: Position) {
         self.state.committed = self.state.committed.max(Some(at));
     }
 }
 
-fn after(position: Option<Position>) -> u64 {
+fn next_index(position: Option<Position>) -> u64 {
     position.map_or(0, |(_, index)| index + 1)
 }
 
@@ -212,11 +222,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lies_far_behind_is_known_by_its_place() {
+    fn byte_distance_between_entries_comes_from_their_locations() {
         let mut index = WalIndex::default();
         // Segments of 1,000 bytes; entries of 100 and more.
-        let places = [(0, 100, 100), (0, 300, 600), (1, 50, 100), (1, 200, 100)];
-        for (at, (seq, offset, len)) in (1..).zip(places) {
+        let locations = [(0, 100, 100), (0, 300, 600), (1, 50, 100), (1, 200, 100)];
+        for (at, (seq, offset, len)) in (1..).zip(locations) {
             index
                 .append((1, at), WalLocation { seq, offset, len })
                 .unwrap();
@@ -236,10 +246,14 @@ mod tests {
             (0, 0, None),
         ];
         for (at, bytes, expected) in table {
-            assert_eq!(index.behind(at, bytes, 1_000), expected, "{at}, {bytes}");
+            assert_eq!(
+                index.index_bytes_before(at, bytes, 1_000),
+                expected,
+                "{at}, {bytes}"
+            );
         }
         index.purge((1, 2)).unwrap();
-        assert_eq!(index.behind(4, 0, 1_000), Some(3));
-        assert_eq!(index.behind(4, 50, 1_000), None);
+        assert_eq!(index.index_bytes_before(4, 0, 1_000), Some(3));
+        assert_eq!(index.index_bytes_before(4, 50, 1_000), None);
     }
 }

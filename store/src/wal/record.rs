@@ -10,12 +10,12 @@ use std::fmt;
 use super::{Position, WalState, WalVote};
 
 /// Length of a header, and of a record without a body.
-pub(crate) const HEAD: usize = 32;
+pub(crate) const HEADER_BYTES: usize = 32;
 /// Every record begins at a multiple of this.
 pub(crate) const ALIGN: usize = 8;
-const STATE_BODY: usize = 80;
+const STATE_BODY_BYTES: usize = 80;
 /// Bytes of a state record.
-pub(crate) const STATE: usize = HEAD + STATE_BODY;
+pub(crate) const STATE_BYTES: usize = HEADER_BYTES + STATE_BODY_BYTES;
 
 const ENTRY: u8 = 1;
 const VOTE: u8 = 2;
@@ -81,24 +81,24 @@ impl<'a> WalRecord<'a> {
     pub(crate) fn size(&self) -> usize {
         match self {
             Self::Entry(_, body) => size(body.len()),
-            Self::State(..) => STATE,
+            Self::State(..) => STATE_BYTES,
             Self::Vote(_)
             | Self::Committed(_)
             | Self::Truncate(_)
             | Self::Purge(_)
             | Self::Seal
-            | Self::Mark => HEAD,
+            | Self::Mark => HEADER_BYTES,
         }
     }
 
     /// Appends the record as it looks at this offset of this segment.
     pub(crate) fn encode(&self, seq: u64, offset: u64, out: &mut Vec<u8>) {
         let start = out.len();
-        let head = self.head();
+        let header = self.header();
         out.extend_from_slice(&[0; 8]);
-        out.extend_from_slice(&[head.kind, head.flag, 0, 0, 0, 0, 0, 0]);
-        out.extend_from_slice(&head.term.to_le_bytes());
-        out.extend_from_slice(&head.index.to_le_bytes());
+        out.extend_from_slice(&[header.kind, header.flag, 0, 0, 0, 0, 0, 0]);
+        out.extend_from_slice(&header.term.to_le_bytes());
+        out.extend_from_slice(&header.index.to_le_bytes());
         match self {
             Self::Entry(_, body) => out.extend_from_slice(body),
             Self::State(segment_bytes, state) => encode_state(*segment_bytes, state, out),
@@ -109,7 +109,7 @@ impl<'a> WalRecord<'a> {
             | Self::Seal
             | Self::Mark => {}
         }
-        let len = out.len() - start - HEAD;
+        let len = out.len() - start - HEADER_BYTES;
         let len = u32::try_from(len).expect("a body is shorter than a segment");
         out.resize(out.len().next_multiple_of(ALIGN), 0);
         out[start + 4..start + 8].copy_from_slice(&len.to_le_bytes());
@@ -117,50 +117,50 @@ impl<'a> WalRecord<'a> {
         out[start..start + 4].copy_from_slice(&sum.to_le_bytes());
     }
 
-    fn head(&self) -> WalRecordHeader {
-        let head = |kind, flag, (term, index)| WalRecordHeader {
+    fn header(&self) -> WalRecordHeader {
+        let header = |kind, flag, (term, index)| WalRecordHeader {
             kind,
             flag,
             term,
             index,
         };
         match self {
-            Self::Entry(at, _) => head(ENTRY, 0, *at),
-            Self::Vote(vote) => head(VOTE, u8::from(vote.committed), (vote.term, vote.node)),
-            Self::Committed(at) => head(COMMITTED, 0, *at),
+            Self::Entry(at, _) => header(ENTRY, 0, *at),
+            Self::Vote(vote) => header(VOTE, u8::from(vote.committed), (vote.term, vote.node)),
+            Self::Committed(at) => header(COMMITTED, 0, *at),
             Self::Truncate(after) => {
-                head(TRUNCATE, u8::from(after.is_some()), after.unwrap_or((0, 0)))
+                header(TRUNCATE, u8::from(after.is_some()), after.unwrap_or((0, 0)))
             }
-            Self::Purge(upto) => head(PURGE, 0, *upto),
-            Self::State(..) => head(STATE_KIND, 0, (0, 0)),
-            Self::Seal => head(SEAL, 0, (0, 0)),
-            Self::Mark => head(MARK, 0, (0, 0)),
+            Self::Purge(upto) => header(PURGE, 0, *upto),
+            Self::State(..) => header(STATE_KIND, 0, (0, 0)),
+            Self::Seal => header(SEAL, 0, (0, 0)),
+            Self::Mark => header(MARK, 0, (0, 0)),
         }
     }
 
     /// Decodes the record at the beginning of `bytes`: the segment from `offset` on, or as much of
     /// it as was read.
     pub(crate) fn decode(seq: u64, offset: u64, bytes: &'a [u8]) -> Result<Self, WalRecordDefect> {
-        let head = bytes.get(..HEAD).ok_or(WalRecordDefect::End)?;
-        let (kind, flag, len) = (head[8], head[9], u32_at(head, 4));
+        let header = bytes.get(..HEADER_BYTES).ok_or(WalRecordDefect::End)?;
+        let (kind, flag, len) = (header[8], header[9], u32_at(header, 4));
         let known = (ENTRY..=MARK).contains(&kind);
         match kind {
-            0 if head.iter().all(|byte| *byte == 0) => return Err(WalRecordDefect::Zeros),
+            0 if header.iter().all(|byte| *byte == 0) => return Err(WalRecordDefect::Zeros),
             _ if !known => return Err(WalRecordDefect::Kind(kind)),
             _ => {}
         }
         let fits = match kind {
             ENTRY => true,
-            STATE_KIND => len as usize == STATE_BODY,
+            STATE_KIND => len as usize == STATE_BODY_BYTES,
             _ => len == 0,
         };
         let whole = bytes.get(..size(len as usize)).filter(|_| fits);
         let whole = whole.ok_or(WalRecordDefect::Length(len))?;
-        if checksum(seq, offset, &whole[4..]) != u32_at(head, 0) {
+        if checksum(seq, offset, &whole[4..]) != u32_at(header, 0) {
             return Err(WalRecordDefect::Checksum);
         }
-        let (term, index) = (u64_at(head, 16), u64_at(head, 24));
-        let body = &whole[HEAD..HEAD + len as usize];
+        let (term, index) = (u64_at(header, 16), u64_at(header, 24));
+        let body = &whole[HEADER_BYTES..HEADER_BYTES + len as usize];
         Ok(match kind {
             ENTRY => Self::Entry((term, index), body),
             VOTE => Self::Vote(WalVote {
@@ -183,16 +183,16 @@ impl<'a> WalRecord<'a> {
 
 /// Bytes of a record with a body of this length.
 pub(crate) fn size(body: usize) -> usize {
-    HEAD + body.next_multiple_of(ALIGN)
+    HEADER_BYTES + body.next_multiple_of(ALIGN)
 }
 
 /// The offset of the first valid mark at or after `from`.
 pub(crate) fn find_mark(seq: u64, bytes: &[u8], from: usize) -> Option<usize> {
     let mut at = from.next_multiple_of(ALIGN);
-    while let Some(head) = bytes.get(at..at + HEAD) {
+    while let Some(header) = bytes.get(at..at + HEADER_BYTES) {
         // Almost nothing passes this check, so the scan computes few checksums.
-        let plausible = head[8] == MARK && head[4..8] == [0; 4];
-        if plausible && WalRecord::decode(seq, at as u64, head) == Ok(WalRecord::Mark) {
+        let plausible = header[8] == MARK && header[4..8] == [0; 4];
+        if plausible && WalRecord::decode(seq, at as u64, header) == Ok(WalRecord::Mark) {
             return Some(at);
         }
         at += ALIGN;

@@ -4,13 +4,13 @@ use bytes::Bytes;
 
 use super::cache::PayloadCache;
 use super::index::{IllegalLogChange, WalIndex};
-use super::record::{self, HEAD, STATE, WalRecord};
-use super::{FIRST, Position, WalLocation, WalState, WalVote};
+use super::record::{self, HEADER_BYTES, STATE_BYTES, WalRecord};
+use super::{FIRST_SEGMENT, Position, WalLocation, WalState, WalVote};
 
 /// Payloads kept in memory.
 const CACHE_BYTES: usize = 4 << 20;
 /// Every segment reserves space for a seal and a mark.
-const RESERVE: u64 = 2 * HEAD as u64;
+const RESERVED_BYTES: u64 = 2 * HEADER_BYTES as u64;
 /// Writes end at page boundaries, padded with zeros. Writing part of a page that is not in memory
 /// would read it first, and recycled segments are never in memory.
 const PAGE: u64 = 4096;
@@ -32,7 +32,7 @@ pub(crate) struct WalBatch {
     pub(crate) number: u64,
     /// The bytes of all chunks, one after another.
     pub(crate) bytes: Vec<u8>,
-    pub(crate) chunks: Vec<Chunk>,
+    pub(crate) chunks: Vec<WalChunk>,
     /// Offset of the mark, in the last chunk's segment.
     pub(crate) mark: u64,
     /// Once this batch is durable, earlier segments than this one are not needed.
@@ -41,7 +41,7 @@ pub(crate) struct WalBatch {
 
 /// The part of a batch that goes into one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Chunk {
+pub(crate) struct WalChunk {
     pub(crate) seq: u64,
     pub(crate) offset: u64,
     pub(crate) len: usize,
@@ -102,7 +102,7 @@ impl WalWriter {
     }
 
     /// Returns true if the pending records need another segment.
-    pub(crate) fn seals(&self) -> bool {
+    pub(crate) fn seals_segment(&self) -> bool {
         self.batch.chunks.iter().any(|chunk| chunk.seals)
     }
 
@@ -124,12 +124,12 @@ impl WalWriter {
         }
         for (at, payload) in entries {
             let (seq, offset) = self.put(WalRecord::Entry(*at, payload));
-            let place = WalLocation {
+            let location = WalLocation {
                 seq,
                 offset: u32::try_from(offset).expect("segments are shorter than 4 GiB"),
                 len: u32::try_from(payload.len()).expect("and so are entries"),
             };
-            self.index.append(*at, place)?;
+            self.index.append(*at, location)?;
             self.cache.push(self.batch.number, payload.clone());
         }
         Ok(())
@@ -156,7 +156,7 @@ impl WalWriter {
         self.index.purge(upto)?;
         self.cache.purge(self.index.len());
         // Records about purged entries in the segment in use are not needed any more, either.
-        self.batch.free_below = Some(self.index.oldest().unwrap_or(self.seq));
+        self.batch.free_below = Some(self.index.oldest_segment().unwrap_or(self.seq));
         Ok(())
     }
 
@@ -180,10 +180,10 @@ impl WalWriter {
     }
 
     /// Moves the pending records into `taken`, and reuses its buffers.
-    pub(crate) fn cut(&mut self, taken: &mut WalBatch) {
+    pub(crate) fn take_batch(&mut self, taken: &mut WalBatch) {
         self.flush_commit();
         self.batch.mark = self.offset;
-        self.offset += HEAD as u64;
+        self.offset += HEADER_BYTES as u64;
         self.pad();
         let number = self.batch.number + 1;
         taken.clear();
@@ -202,8 +202,8 @@ impl WalWriter {
     }
 
     /// Readers find this batch on disk now.
-    pub(crate) fn written(&mut self, batch: u64) {
-        self.cache.written(batch);
+    pub(crate) fn record_written(&mut self, batch: u64) {
+        self.cache.record_written(batch);
     }
 
     /// Entries with `from <= index < to`, in order. Stops after about `bytes_max`, but never before
@@ -218,12 +218,12 @@ impl WalWriter {
         let mut bytes = 0;
         let range = from.max(self.index.first())..to.min(next);
         let found = range.map_while(|index| {
-            let (position, place) = self.index.get(index)?;
+            let (position, location) = self.index.get(index)?;
             let full = bytes >= bytes_max && bytes > 0;
-            bytes += place.len as usize;
+            bytes += location.len as usize;
             let source = match self.cache.get(next - index) {
                 Some(payload) => PayloadSource::Memory(payload.clone()),
-                None => PayloadSource::Disk(place),
+                None => PayloadSource::Disk(location),
             };
             (!full).then_some((position, source))
         });
@@ -231,19 +231,19 @@ impl WalWriter {
     }
 
     /// The last entry with more than `bytes` of log between it and the entry `at`.
-    pub(crate) fn behind(&self, at: u64, bytes: u64) -> Option<u64> {
-        self.index.behind(at, bytes, self.segment_bytes)
+    pub(crate) fn index_bytes_before(&self, at: u64, bytes: u64) -> Option<u64> {
+        self.index.index_bytes_before(at, bytes, self.segment_bytes)
     }
 
     /// True if the log still holds this entry at this place.
-    pub(crate) fn holds(&self, at: Position, place: WalLocation) -> bool {
-        self.index.get(at.1) == Some((at, place))
+    pub(crate) fn holds(&self, at: Position, location: WalLocation) -> bool {
+        self.index.get(at.1) == Some((at, location))
     }
 
     /// Adds the record to the batch, and returns its place.
     fn put(&mut self, record: WalRecord<'_>) -> (u64, u64) {
         let size = record.size() as u64;
-        if self.offset + size + RESERVE > self.segment_bytes {
+        if self.offset + size + RESERVED_BYTES > self.segment_bytes {
             self.push(WalRecord::Seal);
             if let Some(chunk) = self.batch.chunks.last_mut() {
                 chunk.seals = true;
@@ -265,7 +265,7 @@ impl WalWriter {
             .last()
             .is_none_or(|chunk| chunk.seq != seq)
         {
-            self.batch.chunks.push(Chunk {
+            self.batch.chunks.push(WalChunk {
                 seq,
                 offset,
                 len: 0,
@@ -283,21 +283,21 @@ impl WalWriter {
 
 /// The largest payload that fits into a segment of this length.
 pub(crate) fn entry_max(segment_bytes: u64) -> u64 {
-    let overhead = (STATE + HEAD) as u64 + RESERVE;
+    let overhead = (STATE_BYTES + HEADER_BYTES) as u64 + RESERVED_BYTES;
     let usable = segment_bytes.saturating_sub(overhead);
     usable - usable % record::ALIGN as u64
 }
 
 /// The content of a new log's first segment. Entries up to `purged` are not part of the log.
-pub(crate) fn first_bytes(segment_bytes: u64, purged: Option<Position>) -> Vec<u8> {
+pub(crate) fn first_segment_content(segment_bytes: u64, purged: Option<Position>) -> Vec<u8> {
     let mut bytes = Vec::new();
     let state = WalState {
         purged,
         last: purged,
         ..WalState::default()
     };
-    WalRecord::State(segment_bytes, state).encode(FIRST, 0, &mut bytes);
+    WalRecord::State(segment_bytes, state).encode(FIRST_SEGMENT, 0, &mut bytes);
     // The file is synced before it gets its name, so the mark is true from then on.
-    WalRecord::Mark.encode(FIRST, bytes.len() as u64, &mut bytes);
+    WalRecord::Mark.encode(FIRST_SEGMENT, bytes.len() as u64, &mut bytes);
     bytes
 }

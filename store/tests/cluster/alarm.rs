@@ -54,7 +54,7 @@ fn failing(store: &ReplicatedStore) -> Vec<&'static str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_odd_one_out_stops_and_does_not_come_back_as_it_was() -> StoreTestResult {
+async fn a_diverged_replica_stops_and_refuses_to_restart() -> StoreTestResult {
     let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let (mut replicas, faults) = started(&cluster).await;
     faults[0].arm(Point::Apply, FailpointAction::Lie, Some(1));
@@ -63,7 +63,7 @@ async fn the_odd_one_out_stops_and_does_not_come_back_as_it_was() -> StoreTestRe
     let odd = replicas.remove(0);
     let store = odd.store.clone();
     let name = store.status().name;
-    let error = odd.ended().await.unwrap_err();
+    let error = odd.wait_for_exit().await.unwrap_err();
     assert!(
         matches!(&error, TxnError::Diverged(why) if why.contains("a majority of the voters has")),
         "{error}"
@@ -91,7 +91,7 @@ async fn the_odd_one_out_stops_and_does_not_come_back_as_it_was() -> StoreTestRe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_everybody_raises_the_alarm_and_goes_on() -> StoreTestResult {
+async fn without_a_majority_all_replicas_raise_the_alarm_and_continue() -> StoreTestResult {
     let cluster = StoreTestCluster::new(&["a", "b"]).await;
     let (replicas, faults) = started(&cluster).await;
     faults[0].arm(Point::Apply, FailpointAction::Lie, Some(1));
@@ -109,7 +109,7 @@ async fn without_a_majority_everybody_raises_the_alarm_and_goes_on() -> StoreTes
 #[tokio::test(flavor = "multi_thread")]
 async fn failpoints_of_apply_history_and_reads() -> StoreTestResult {
     let mut cluster = StoreTestCluster::new(&["a"]).await;
-    cluster.limits.request = std::time::Duration::from_millis(300);
+    cluster.limits.request_timeout = std::time::Duration::from_millis(300);
     let FaultyReplica { replica, faults } = start(&cluster, "a").await;
     let store = &replica.store;
     must_put(store, "k", "1").await;
@@ -139,7 +139,7 @@ async fn failpoints_of_apply_history_and_reads() -> StoreTestResult {
         None,
     );
     store.txn(crate::support::put("k", "4")).await.unwrap_err();
-    let error = replica.ended().await.unwrap_err();
+    let error = replica.wait_for_exit().await.unwrap_err();
     assert!(
         error.to_string().contains("apply was armed to fail"),
         "{error}"

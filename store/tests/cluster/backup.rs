@@ -155,7 +155,7 @@ async fn a_backup_is_restored_into_one_member_and_into_three() -> StoreTestResul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_member_of_a_restored_cluster_stays_out() -> StoreTestResult {
+async fn a_wiped_member_of_a_restored_cluster_refuses_to_start() -> StoreTestResult {
     let source = source().await?;
     let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     for name in ["a", "b", "c"] {
@@ -201,7 +201,7 @@ async fn damaged_backups_and_wrong_targets_are_refused() -> StoreTestResult {
     std::fs::write(&bad, &whole[..whole.len() - 30])?;
     assert_eq!(verify(&bad).unwrap_err().flaw, ArchiveDefect::Truncated);
     std::fs::write(&bad, b"not a backup at all")?;
-    assert_eq!(verify(&bad).unwrap_err().flaw, ArchiveDefect::Foreign);
+    assert_eq!(verify(&bad).unwrap_err().flaw, ArchiveDefect::BadMagic);
     std::fs::remove_file(&bad)?;
     assert!(matches!(
         verify(&bad).unwrap_err().flaw,
@@ -231,7 +231,7 @@ async fn damaged_backups_and_wrong_targets_are_refused() -> StoreTestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unfinished_restore_is_no_replica_and_is_restored_again() -> StoreTestResult {
+async fn an_unfinished_restore_cannot_start_and_can_be_repeated() -> StoreTestResult {
     let source = source().await?;
     let cluster = StoreTestCluster::new(&["a"]).await;
     let options = options(&cluster, "a", &source.found);

@@ -28,7 +28,7 @@ fn value(item: Option<KvItem>) -> Option<Bytes> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_replica_writes_reads_and_remembers() -> StoreTestResult {
+async fn a_single_replica_writes_reads_and_persists() -> StoreTestResult {
     let cluster = StoreTestCluster::new(&["a"]).await;
     let replica = cluster.start("a").await;
     let store = &replica.store;
@@ -357,7 +357,7 @@ async fn a_new_member_gets_a_snapshot_votes_leads_and_leaves() -> StoreTestResul
 
 /// No timeout-based election happens here, because the lease outlives the test.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_process_dies_is_succeeded_without_waiting_for_its_lease() -> StoreTestResult
+async fn a_leader_whose_process_dies_is_replaced_without_waiting_for_its_lease() -> StoreTestResult
 {
     let mut cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     cluster.limits.election_ms = (300_000, 600_000);
@@ -383,7 +383,7 @@ async fn a_leader_whose_process_dies_is_succeeded_without_waiting_for_its_lease(
 
 /// On one thread, which a caller blocks.
 #[tokio::test]
-async fn a_caller_that_blocks_its_runtime_holds_up_nobody() -> StoreTestResult {
+async fn a_caller_that_blocks_its_runtime_does_not_block_the_store() -> StoreTestResult {
     let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let replicas = cluster.start_all().await;
     let leading = leader(&replicas).await;
@@ -436,10 +436,9 @@ async fn a_replica_that_lost_its_state_fetches_it_from_a_peer() -> StoreTestResu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_nothing_is_written_and_a_stranger_gets_no_response() -> StoreTestResult
-{
+async fn writes_need_a_majority_and_untrusted_peers_get_no_response() -> StoreTestResult {
     let mut cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
-    cluster.limits.request = Duration::from_secs(3);
+    cluster.limits.request_timeout = Duration::from_secs(3);
     let mut replicas = cluster.start_all().await;
     leader(&replicas).await;
     let stranger = StoreTestCa::new().tls(store::PEER_SERVER_NAME);

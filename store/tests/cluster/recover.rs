@@ -34,7 +34,7 @@ async fn left_reason(cluster: &StoreTestCluster, name: &str) -> String {
         Err(StartError::Left { detail, .. }) => detail,
         Err(other) => panic!("{name}: {other}"),
         // On a busy host, the response arrives after the start.
-        Ok(replica) => match replica.ended().await {
+        Ok(replica) => match replica.wait_for_exit().await {
             Err(TxnError::Left(detail)) => detail,
             other => panic!("{name}: {other:?}"),
         },
@@ -42,7 +42,7 @@ async fn left_reason(cluster: &StoreTestCluster, name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_survivor_keeps_what_was_acknowledged_and_the_others_stay_out() -> StoreTestResult {
+async fn recovery_keeps_acknowledged_writes_and_excludes_former_members() -> StoreTestResult {
     let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let replicas = cluster.start_all().await;
     let dir = cluster.data_dir("a");
@@ -63,7 +63,7 @@ async fn a_survivor_keeps_what_was_acknowledged_and_the_others_stay_out() -> Sto
     let mut replicas = replicas.into_iter();
     replicas.next().ok_or("no replica")?.kill().await;
     // Recovery would create a second cluster next to a working one.
-    let there = survivor(&dir).await?.majority().await;
+    let there = survivor(&dir).await?.reachable_majority().await;
     assert_eq!(there, Some(vec!["b".to_owned(), "c".to_owned()]));
     for replica in replicas {
         replica.kill().await;
@@ -75,14 +75,17 @@ async fn a_survivor_keeps_what_was_acknowledged_and_the_others_stay_out() -> Sto
     let survivor = survivor(&dir).await?;
     assert_eq!(survivor.name(), "a");
     assert_eq!(survivor.revision(), before.revision);
-    let lost: Vec<&str> = survivor.left_behind().map(|node| &node.name[..]).collect();
+    let lost: Vec<&str> = survivor
+        .other_members()
+        .map(|node| &node.name[..])
+        .collect();
     assert_eq!(lost, ["b", "c"]);
     until("their ports are free", async || {
-        survivor.majority().await.is_none().then_some(())
+        survivor.reachable_majority().await.is_none().then_some(())
     })
     .await;
     let recovered = survivor.create_cluster().await?;
-    assert!(recovered.kept.join("identity").exists());
+    assert!(recovered.old_data_dir.join("identity").exists());
 
     let a = cluster.start("a").await;
     assert_eq!(a.store.cluster_id(), recovered.cluster_id);
@@ -103,7 +106,10 @@ async fn a_survivor_keeps_what_was_acknowledged_and_the_others_stay_out() -> Sto
     }
     // Data that only they have can still be recovered.
     let left = self::survivor(&cluster.data_dir("b")).await?;
-    assert!(left.left().is_some_and(|why| why.contains("given up")));
+    assert!(
+        left.removal_reason()
+            .is_some_and(|why| why.contains("given up"))
+    );
     drop(left);
     let (id, b) = cluster.replace("b", &a.store).await;
     a.store.promote(id).await?;
@@ -131,7 +137,7 @@ async fn an_interrupted_recovery_is_completed_and_a_needless_one_refused() -> St
     a.shutdown().await;
 
     let refused = survivor(&dir).await.map(drop);
-    assert!(matches!(refused, Err(RecoverError::Alone { .. })));
+    assert!(matches!(refused, Err(RecoverError::SoleVoter { .. })));
     let nowhere = SurvivingMember::open(&cluster.data_dir("nowhere")).await;
     assert!(matches!(nowhere.map(drop), Err(RecoverError::Empty { .. })));
     Ok(())
@@ -145,7 +151,7 @@ async fn a_removed_replica_stops_even_if_it_was_down() -> StoreTestResult {
     let leading = replicas.remove(leading);
     let (running, down) = (replicas.remove(0), replicas.remove(0));
     leading.store.remove(running.store.status().id).await?;
-    match running.ended().await {
+    match running.wait_for_exit().await {
         Err(TxnError::Left(reported)) => assert!(reported.contains("was removed"), "{reported}"),
         other => panic!("{other:?}"),
     }
@@ -164,7 +170,7 @@ async fn a_removed_replica_stops_even_if_it_was_down() -> StoreTestResult {
 
 /// One that is wiped must not found a cluster with others that are wiped, either.
 #[tokio::test(flavor = "multi_thread")]
-async fn several_wiped_members_found_no_cluster_beside_the_old_one() -> StoreTestResult {
+async fn several_wiped_members_do_not_form_a_second_cluster() -> StoreTestResult {
     let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let mut replicas = cluster.start_all().await;
     must_put(&replicas[0].store, "k", "v").await;

@@ -14,7 +14,7 @@ use crate::{StoreTestResult, value};
 
 /// Longer than every unreachability timeout, but short enough that a delayed message arrives after
 /// the partition heals.
-const HELD_UP: FailpointAction = FailpointAction::Delay(Duration::from_secs(5));
+const PARTITION_DELAY: FailpointAction = FailpointAction::Delay(Duration::from_secs(5));
 const NETWORK: [Point; 3] = [Point::PeerConnect, Point::PeerSend, Point::PeerReceive];
 
 async fn start(cluster: &StoreTestCluster, name: &str) -> (TestReplica, Faults) {
@@ -30,31 +30,35 @@ async fn started(cluster: &StoreTestCluster) -> (Vec<TestReplica>, Vec<Faults>) 
     all.into_iter().unzip()
 }
 
-fn cut(faults: &Faults) {
+fn partition(faults: &Faults) {
     for point in NETWORK {
-        faults.arm(point, HELD_UP, None);
+        faults.arm(point, PARTITION_DELAY, None);
     }
 }
 
-async fn reaches(store: &ReplicatedStore, what: impl FnMut(&Reachability) -> bool) {
-    let mut reach = store.reach();
+async fn wait_for_reachability(store: &ReplicatedStore, what: impl FnMut(&Reachability) -> bool) {
+    let mut reach = store.reachability();
     let reached = tokio::time::timeout(TIMEOUT, reach.wait_for(what)).await;
-    assert!(reached.is_ok_and(|it| it.is_ok()), "{:?}", store.reach());
+    assert!(
+        reached.is_ok_and(|it| it.is_ok()),
+        "{:?}",
+        store.reachability()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_is_cut_off_refuses_at_once_and_comes_back() -> StoreTestResult {
+async fn a_partitioned_replica_fails_fast_and_recovers() -> StoreTestResult {
     let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let (replicas, faults) = started(&cluster).await;
     leader(&replicas).await;
     for replica in &replicas {
         must_put(&replica.store, "k", "before").await;
     }
-    faults.iter().for_each(cut);
+    faults.iter().for_each(partition);
     // The leader finds out as its followers do.
     for replica in &replicas {
         let store = &replica.store;
-        reaches(store, |now| !now.majority && now.unreachable.len() == 2).await;
+        wait_for_reachability(store, |now| !now.majority && now.unreachable.len() == 2).await;
         let mut leadership = store.leadership();
         let stepped_aside = leadership.wait_for(|now| now.leader.is_none());
         tokio::time::timeout(TIMEOUT, stepped_aside).await??;
@@ -70,7 +74,7 @@ async fn a_replica_that_is_cut_off_refuses_at_once_and_comes_back() -> StoreTest
             };
             assert!(unreachable.len() == 2 && !unreachable.contains(&own));
         }
-        assert!(began.elapsed() < cluster.limits.request, "at once");
+        assert!(began.elapsed() < cluster.limits.request_timeout, "at once");
         assert_eq!(value(store.view().get(b"k")), Some("before".into()));
         let health = store.health();
         let failing = health.checks.iter().find(|it| it.name == "majority");
@@ -80,7 +84,7 @@ async fn a_replica_that_is_cut_off_refuses_at_once_and_comes_back() -> StoreTest
         NETWORK.iter().for_each(|point| faults.disarm(*point));
     }
     for replica in &replicas {
-        reaches(&replica.store, |now| now.majority).await;
+        wait_for_reachability(&replica.store, |now| now.majority).await;
     }
     until("writes are taken again", async || {
         replicas[0].store.txn(put("k", "after")).await.ok()
@@ -93,14 +97,14 @@ async fn a_replica_that_is_cut_off_refuses_at_once_and_comes_back() -> StoreTest
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_vanishes_silently_is_succeeded_and_writes_move_on() -> StoreTestResult {
+async fn a_leader_that_vanishes_silently_is_replaced_and_writes_continue() -> StoreTestResult {
     let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let (mut replicas, mut faults) = started(&cluster).await;
     let first = leader(&replicas).await;
     let lost = replicas.remove(first);
     let epoch = lost.store.leadership().borrow().epoch;
     must_put(&replicas[0].store, "k", "before").await;
-    cut(&faults.remove(first));
+    partition(&faults.remove(first));
     // The first of these hang on the lost leader. One request outlasts the failover.
     let writing = replicas.iter().map(|it| must_put(&it.store, "k", "after"));
     join_all(writing).await;
@@ -108,11 +112,11 @@ async fn a_leader_that_vanishes_silently_is_succeeded_and_writes_move_on() -> St
     assert!(replicas[second].store.leadership().borrow().epoch > epoch);
     let name = lost.store.status().name;
     for replica in &replicas {
-        reaches(&replica.store, |now| {
+        wait_for_reachability(&replica.store, |now| {
             now.majority && now.unreachable == [name.clone()]
         })
         .await;
     }
-    reaches(&lost.store, |now| !now.majority).await;
+    wait_for_reachability(&lost.store, |now| !now.majority).await;
     Ok(())
 }

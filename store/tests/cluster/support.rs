@@ -101,7 +101,7 @@ impl TestReplica {
     }
 
     /// Returns the service's result once it has stopped on its own.
-    pub(crate) async fn ended(self) -> Result<(), store::TxnError> {
+    pub(crate) async fn wait_for_exit(self) -> Result<(), store::TxnError> {
         tokio::time::timeout(TIMEOUT, self.run)
             .await
             .unwrap()

@@ -22,14 +22,14 @@ async fn fill(store: &ReplicatedStore) {
     }
 }
 
-fn whole(store: &ReplicatedStore) -> bool {
+fn has_all_values(store: &ReplicatedStore) -> bool {
     let view = store.view();
     let values = view.prefix(b"v").map(|item| item.value);
     values.eq((0..KEYS).map(|n| Bytes::from(value(n))))
 }
 
 /// Waits until checkpoints have all but the latest values.
-async fn few_in_memory(store: &ReplicatedStore) {
+async fn wait_for_eviction(store: &ReplicatedStore) {
     until("values are read from files", async || {
         (metric(store, "resident_bytes") < 60_000).then_some(())
     })
@@ -64,9 +64,9 @@ async fn reads_watches_and_restarts_find_values_on_disk() -> StoreTestResult {
     let replica = cluster.start("a").await;
     let store = &replica.store;
     fill(store).await;
-    few_in_memory(store).await;
+    wait_for_eviction(store).await;
     let (before, mut changes) = (store.view(), store.changes(store.view().revision())?);
-    assert!(whole(store));
+    assert!(has_all_values(store));
     // Overwritten and deleted, identical, and the past.
     must_put(store, "v000", "new").await;
     must_put(store, "v001", value(1)).await;
@@ -76,28 +76,28 @@ async fn reads_watches_and_restarts_find_values_on_disk() -> StoreTestResult {
     assert_eq!(before.get(b"v000").unwrap().value, value(0));
     must_put(store, "v000", value(0)).await;
     put_until_purged(store).await;
-    few_in_memory(store).await;
-    assert!(whole(store));
+    wait_for_eviction(store).await;
+    assert!(has_all_values(store));
     let status = store.status();
     replica.shutdown().await;
     let replica = cluster.start("a").await;
     replica.store.barrier().await?;
     assert_eq!(replica.store.status().digest, status.digest);
-    assert!(whole(&replica.store));
-    few_in_memory(&replica.store).await;
+    assert!(has_all_values(&replica.store));
+    wait_for_eviction(&replica.store).await;
     replica.shutdown().await;
     Ok(())
 }
 
 /// One bit of each value in the checkpoints' files, while they are read from.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rotten_value_stops_the_replica_and_a_restart_heals_it() -> StoreTestResult {
+async fn a_corrupt_value_stops_the_replica_and_a_restart_repairs_it() -> StoreTestResult {
     let cluster = StoreTestCluster::new(&["a"]).await;
     let replica = cluster.start("a").await;
     fill(&replica.store).await;
     // Until both generations are there.
     put_until_purged(&replica.store).await;
-    few_in_memory(&replica.store).await;
+    wait_for_eviction(&replica.store).await;
     let status = replica.store.status();
     // The value is read from one of the two; the other one heals.
     let mut ended = None;
@@ -118,7 +118,7 @@ async fn a_rotten_value_stops_the_replica_and_a_restart_heals_it() -> StoreTestR
         flip(&dir, &rotten)?;
     }
     assert_eq!(ended, Some(true), "nothing is shown");
-    let error = replica.ended().await.unwrap_err();
+    let error = replica.wait_for_exit().await.unwrap_err();
     let TxnError::Stopped(why) = &error else {
         panic!("{error}");
     };
@@ -127,7 +127,7 @@ async fn a_rotten_value_stops_the_replica_and_a_restart_heals_it() -> StoreTestR
     replica.store.barrier().await?;
     let now = replica.store.status();
     assert_eq!((now.revision, now.digest), (status.revision, status.digest));
-    assert!(whole(&replica.store));
+    assert!(has_all_values(&replica.store));
     replica.shutdown().await;
     Ok(())
 }
@@ -139,7 +139,7 @@ async fn a_write_over_a_value_that_cannot_be_read_stops_the_replica() -> StoreTe
     let faults = Faults::default();
     let replica = start(&cluster, &faults).await;
     fill(&replica.store).await;
-    few_in_memory(&replica.store).await;
+    wait_for_eviction(&replica.store).await;
     faults.arm(
         Point::ValueRead,
         FailpointAction::Fail(std::io::ErrorKind::Other),
@@ -151,7 +151,7 @@ async fn a_write_over_a_value_that_cannot_be_read_stops_the_replica() -> StoreTe
             must_put(&store, format!("v{n:03}"), "over").await;
         }
     });
-    let error = replica.ended().await.unwrap_err();
+    let error = replica.wait_for_exit().await.unwrap_err();
     assert!(
         matches!(&error, TxnError::Stopped(why) if why.contains("cannot be relied on")),
         "{error}"

@@ -3,11 +3,11 @@
 use crate::frames::ProtoBuilder;
 
 /// How often a call is retried when the master does not recognise its stream ID.
-const STALE_MAX: u32 = 3;
+const STALE_RETRIES_MAX: u32 = 3;
 
 /// How often a call is retried after a server error. The backoffs add up to more than ten seconds,
 /// enough for a leader election.
-const FAILED_MAX: u32 = 10;
+const FAILURE_RETRIES_MAX: u32 = 10;
 
 /// A task launched by an ACCEPT. It is reconciled if the outcome of the call is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) struct CallType {
     pub(super) name: &'static str,
     /// Its number in `Call.Type`.
     pub(super) number: u64,
-    /// The field of `DriverCall` that holds its body.
+    /// The field of `Call` that holds its body.
     pub(super) field: u32,
 }
 
@@ -52,35 +52,35 @@ pub(crate) struct DriverCall {
     /// The tasks that it launches.
     pub(crate) launches: Vec<LaunchedTask>,
     /// How often a master did not recognise the stream ID.
-    stale: u32,
+    stale_count: u32,
     /// How often a master returned a server error.
-    failed: u32,
+    failure_count: u32,
 }
 
 impl DriverCall {
     /// Creates an idempotent call with a body.
     pub(super) fn new(kind: CallType, body: ProtoBuilder) -> Self {
-        let body = Some(body.done());
+        let body = Some(body.build());
         Self {
             body,
-            ..Self::bare(kind)
+            ..Self::without_body(kind)
         }
     }
 
     /// Creates an idempotent call without a body.
-    pub(super) fn bare(kind: CallType) -> Self {
+    pub(super) fn without_body(kind: CallType) -> Self {
         Self {
             kind,
             body: None,
             is_idempotent: true,
             launches: Vec::new(),
-            stale: 0,
-            failed: 0,
+            stale_count: 0,
+            failure_count: 0,
         }
     }
 
     /// Marks the call as not idempotent.
-    pub(super) fn once(self) -> Self {
+    pub(super) fn non_idempotent(self) -> Self {
         Self {
             is_idempotent: false,
             ..self
@@ -88,20 +88,20 @@ impl DriverCall {
     }
 
     /// Records the tasks that the call launches, and marks it as not idempotent.
-    pub(super) fn launching(self, launches: Vec<LaunchedTask>) -> Self {
-        Self { launches, ..self }.once()
+    pub(super) fn with_launches(self, launches: Vec<LaunchedTask>) -> Self {
+        Self { launches, ..self }.non_idempotent()
     }
 
     /// Counts a stale-stream response. Returns whether the call may be retried.
     pub(super) fn retry_after_stale(&mut self) -> bool {
-        self.stale += 1;
-        self.stale <= STALE_MAX
+        self.stale_count += 1;
+        self.stale_count <= STALE_RETRIES_MAX
     }
 
     /// Counts a server error. Returns whether the call is idempotent and has retries left.
     pub(super) fn retry_after_failure(&mut self) -> bool {
-        self.failed += 1;
-        self.is_idempotent && self.failed <= FAILED_MAX
+        self.failure_count += 1;
+        self.is_idempotent && self.failure_count <= FAILURE_RETRIES_MAX
     }
 
     /// Approximate memory use in bytes.

@@ -36,17 +36,17 @@ pub(crate) struct Callback {
     /// Its arguments.
     pub(crate) arguments: Vec<CallbackArgument>,
     /// An acknowledgement to send after the method returns, if the driver is still running.
-    pub(crate) then: Option<DriverCall>,
+    pub(crate) acknowledgement: Option<DriverCall>,
 }
 
 impl Callback {
     /// Creates a callback without an acknowledgement.
     pub(super) fn new(method: &'static str, arguments: Vec<CallbackArgument>) -> Self {
-        let then = None;
+        let acknowledgement = None;
         Self {
             method,
             arguments,
-            then,
+            acknowledgement,
         }
     }
 

@@ -1,6 +1,6 @@
 //! The executor protocol: `MesosExecutorDriver`.
 //!
-//! Field and enum numbers come from `DriverCall`, `Event` and their nested messages in
+//! Field and enum numbers come from `Call`, `Event` and their nested messages in
 //! `mesos/v1/executor/executor.proto`.
 
 use super::{
@@ -29,14 +29,16 @@ pub(crate) struct ExecutorEnvironment {
     executor_id: String,
     agent_id: String,
     /// How long to wait for a disconnected agent to come back.
-    recovery_ms: u64,
+    recovery_timeout_ms: u64,
     /// The shutdown grace period. `None` means the process is never killed.
     grace_ms: Option<u64>,
 }
 
 impl ExecutorEnvironment {
     /// Reads the environment variables. The error names the missing or invalid one.
-    pub(crate) fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
+    pub(crate) fn from_variables(
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, String> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         let required = |name: &str| {
             variable(name).ok_or_else(|| {
@@ -44,7 +46,7 @@ impl ExecutorEnvironment {
             })
         };
         let time = |name: &str, default: u64| match variable(name) {
-            Some(text) => milliseconds(&text).ok_or_else(|| {
+            Some(text) => parse_duration_ms(&text).ok_or_else(|| {
                 format!("{name} is \"{text}\": expected a number and a unit, such as 5secs")
             }),
             None => Ok(default),
@@ -65,14 +67,14 @@ impl ExecutorEnvironment {
             framework_id: required("MESOS_FRAMEWORK_ID")?,
             executor_id: required("MESOS_EXECUTOR_ID")?,
             agent_id: variable("MESOS_SLAVE_ID").unwrap_or_default(),
-            recovery_ms: if is_checkpointing { recovery_ms } else { 0 },
+            recovery_timeout_ms: if is_checkpointing { recovery_ms } else { 0 },
             grace_ms: variable("MESOS_LOCAL").is_none().then_some(grace_ms),
         })
     }
 }
 
 /// Parses a Mesos duration such as `5secs` or `1.5hrs`.
-fn milliseconds(text: &str) -> Option<u64> {
+fn parse_duration_ms(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let factor = match &text[digits.len()..] {
         "ns" => 1e-6,
@@ -122,22 +124,22 @@ impl ExecutorProtocol {
         }
     }
 
-    fn ids(&self) -> ProtoBuilder {
-        let id = |value: &str| ProtoBuilder::new().bytes(1, value).done();
+    fn call_with_ids(&self) -> ProtoBuilder {
+        let id = |value: &str| ProtoBuilder::new().bytes(1, value).build();
         ProtoBuilder::new()
             .bytes(1, id(&self.environment.executor_id))
             .bytes(2, id(&self.environment.framework_id))
     }
 
-    fn shut_down(&mut self, shared: &mut DriverState, why: &str) {
+    fn shut_down(&mut self, shared: &mut DriverState, reason: &str) {
         if !self.is_shutting_down {
-            shared.log(why);
+            shared.log(reason);
             shared.queue_callback(Callback::new("shutdown", Vec::new()));
             self.is_shutting_down = true;
         }
     }
 
-    fn subscribed(&mut self, shared: &mut DriverState, event: &[u8]) {
+    fn on_subscribed(&mut self, shared: &mut DriverState, event: &[u8]) {
         let message = |class, field| {
             let bytes = frames::bytes(event, field).unwrap_or_default();
             CallbackArgument::Message(class, bytes.to_vec())
@@ -157,7 +159,7 @@ impl ExecutorProtocol {
         self.has_registered = true;
     }
 
-    fn acknowledged(&mut self, event: &[u8]) {
+    fn on_acknowledged(&mut self, event: &[u8]) {
         let uuid = frames::bytes(event, 2);
         self.updates
             .retain(|update| Some(update.uuid.as_slice()) != uuid);
@@ -166,9 +168,9 @@ impl ExecutorProtocol {
     }
 
     /// Fills in the status fields that the agent requires: source, IDs, timestamp and UUID.
-    fn complete(&self, status: &[u8], uuid: &[u8], now: UnixSeconds) -> ProtoBuilder {
-        let id = |value: &str| ProtoBuilder::new().bytes(1, value).done();
-        ProtoBuilder::after(frames::without(status, &[5, 6, 7, 9, 11]))
+    fn complete_status(&self, status: &[u8], uuid: &[u8], now: UnixSeconds) -> ProtoBuilder {
+        let id = |value: &str| ProtoBuilder::new().bytes(1, value).build();
+        ProtoBuilder::from_bytes(frames::without(status, &[5, 6, 7, 9, 11]))
             .bytes(5, id(&self.environment.agent_id))
             .double(6, now)
             .bytes(7, id(&self.environment.executor_id))
@@ -180,16 +182,19 @@ impl ExecutorProtocol {
 impl DriverProtocol for ExecutorProtocol {
     const PATH: &'static str = "/api/v1/executor";
 
-    fn subscription(&self) -> Vec<u8> {
+    fn encode_subscribe(&self) -> Vec<u8> {
         let subscribe = ProtoBuilder::new()
-            .each(1, &self.tasks)
-            .each(2, self.updates.iter().map(|update| &update.body));
-        self.ids().number(3, 1).bytes(4, subscribe.done()).done()
+            .repeated(1, &self.tasks)
+            .repeated(2, self.updates.iter().map(|update| &update.body));
+        self.call_with_ids()
+            .number(3, 1)
+            .bytes(4, subscribe.build())
+            .build()
     }
 
-    fn envelope(&self, call: &DriverCall) -> Option<Vec<u8>> {
-        let envelope = self.ids().number(3, call.kind.number);
-        Some(envelope.each(call.kind.field, &call.body).done())
+    fn encode_call(&self, call: &DriverCall) -> Option<Vec<u8>> {
+        let envelope = self.call_with_ids().number(3, call.kind.number);
+        Some(envelope.repeated(call.kind.field, &call.body).build())
     }
 
     fn on_event(&mut self, shared: &mut DriverState, event: &[u8]) {
@@ -198,7 +203,7 @@ impl DriverProtocol for ExecutorProtocol {
         }
         let part = |field| frames::bytes(event, field).unwrap_or_default();
         match frames::number(event, 1).unwrap_or_default() {
-            1 => self.subscribed(shared, part(2)),
+            1 => self.on_subscribed(shared, part(2)),
             2 => {
                 let task = frames::bytes(part(4), 1).unwrap_or_default().to_vec();
                 self.tasks.push(task.clone());
@@ -210,7 +215,7 @@ impl DriverProtocol for ExecutorProtocol {
                 let task = CallbackArgument::Message("TaskID", task);
                 shared.queue_callback(Callback::new("killTask", vec![task]));
             }
-            4 => self.acknowledged(part(3)),
+            4 => self.on_acknowledged(part(3)),
             5 => {
                 let data = frames::bytes(part(6), 1).unwrap_or_default().to_vec();
                 shared.queue_callback(Callback::new(
@@ -227,7 +232,7 @@ impl DriverProtocol for ExecutorProtocol {
     }
 
     fn on_disconnect(&mut self, shared: &mut DriverState) {
-        if self.environment.recovery_ms > 0 && !self.is_shutting_down {
+        if self.environment.recovery_timeout_ms > 0 && !self.is_shutting_down {
             shared.log("lost the connection to the agent");
             shared.queue_callback(Callback::new("disconnected", Vec::new()));
         }
@@ -237,11 +242,11 @@ impl DriverProtocol for ExecutorProtocol {
         &mut self,
         shared: &mut DriverState,
         call: DriverCall,
-        why: Option<String>,
+        reason: Option<String>,
         _: UnixSeconds,
     ) {
-        if let Some(why) = why {
-            shared.log(format!("the agent refused {}: {why}", call.kind.name));
+        if let Some(reason) = reason {
+            shared.log(format!("the agent refused {}: {reason}", call.kind.name));
         }
     }
 
@@ -254,7 +259,7 @@ impl DriverProtocol for ExecutorProtocol {
         Some(if self.is_shutting_down {
             0
         } else {
-            self.environment.recovery_ms
+            self.environment.recovery_timeout_ms
         })
     }
 
@@ -272,7 +277,12 @@ impl DriverProtocol for ExecutorProtocol {
 
 impl MesosDriver<ExecutorProtocol> {
     /// Sends a task status update with the given new 16-byte UUID.
-    pub(crate) fn update(&mut self, status: &[u8], uuid: &[u8], now: UnixSeconds) -> DriverStatus {
+    pub(crate) fn send_update(
+        &mut self,
+        status: &[u8],
+        uuid: &[u8],
+        now: UnixSeconds,
+    ) -> DriverStatus {
         let Self { protocol, shared } = self;
         if shared.status != DriverStatus::Running {
             return shared.status;
@@ -281,7 +291,7 @@ impl MesosDriver<ExecutorProtocol> {
             shared.fail("an executor may not report TASK_STAGING".to_owned());
             return shared.status;
         }
-        let status = protocol.complete(status, uuid, now).done();
+        let status = protocol.complete_status(status, uuid, now).build();
         let body = ProtoBuilder::new().bytes(1, status);
         let call = DriverCall::new(UPDATE, body);
         protocol.updates.push(UnacknowledgedUpdate {
@@ -293,11 +303,12 @@ impl MesosDriver<ExecutorProtocol> {
     }
 
     /// Sends a message to the framework's scheduler.
-    pub(crate) fn message(&mut self, data: &[u8]) -> DriverStatus {
+    pub(crate) fn send_message(&mut self, data: &[u8]) -> DriverStatus {
         let shared = &mut self.shared;
         if shared.status == DriverStatus::Running {
-            shared
-                .send_or_drop(DriverCall::new(MESSAGE, ProtoBuilder::new().bytes(2, data)).once());
+            shared.send_or_drop(
+                DriverCall::new(MESSAGE, ProtoBuilder::new().bytes(2, data)).non_idempotent(),
+            );
         }
         shared.status
     }

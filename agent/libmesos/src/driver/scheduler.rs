@@ -1,6 +1,6 @@
 //! The scheduler protocol: `MesosSchedulerDriver`.
 //!
-//! Field and enum numbers come from `DriverCall`, `Event` and their nested messages in
+//! Field and enum numbers come from `Call`, `Event` and their nested messages in
 //! `mesos/v1/scheduler/scheduler.proto`.
 
 use std::collections::BTreeSet;
@@ -49,21 +49,21 @@ pub(crate) struct SchedulerProtocol {
     id: Option<Vec<u8>>,
     suppressed: BTreeSet<String>,
     constraints: Option<Vec<u8>>,
-    acknowledges: bool,
+    implicit_acks: bool,
     has_registered: bool,
     idle_timeout_ms: Option<u64>,
 }
 
 impl SchedulerProtocol {
-    /// `info` is the application's `FrameworkInfo`. With `acknowledges`, the driver acknowledges
+    /// `info` is the application's `FrameworkInfo`. With `implicit_acks`, the driver acknowledges
     /// each status update after its callback returns.
-    pub(crate) fn new(info: Vec<u8>, suppressed: Vec<String>, acknowledges: bool) -> Self {
+    pub(crate) fn new(info: Vec<u8>, suppressed: Vec<String>, implicit_acks: bool) -> Self {
         Self {
             id: frames::bytes(&info, 3).map(<[u8]>::to_vec),
             info,
             suppressed: suppressed.into_iter().collect(),
             constraints: None,
-            acknowledges,
+            implicit_acks,
             has_registered: false,
             idle_timeout_ms: None,
         }
@@ -79,16 +79,16 @@ impl SchedulerProtocol {
 
     /// Returns the TEARDOWN call, if the framework has an ID.
     pub(crate) fn teardown(&self) -> Option<DriverCall> {
-        self.id.as_ref().map(|_| DriverCall::bare(TEARDOWN))
+        self.id.as_ref().map(|_| DriverCall::without_body(TEARDOWN))
     }
 
     fn has_capability(&self, capability: u64) -> bool {
-        frames::all(&self.info, 10).any(|c| frames::number(c, 1) == Some(capability))
+        frames::repeated(&self.info, 10).any(|c| frames::number(c, 1) == Some(capability))
     }
 
     /// The roles of the framework: `roles`, else `role`, else `*`.
     fn roles(&self) -> Vec<String> {
-        let several = frames::all(&self.info, 12);
+        let several = frames::repeated(&self.info, 12);
         let several: Vec<String> = several
             .map(|role| String::from_utf8_lossy(role).into_owned())
             .collect();
@@ -100,20 +100,20 @@ impl SchedulerProtocol {
     }
 
     /// Encodes the fields that SUBSCRIBE and UPDATE_FRAMEWORK share.
-    fn description(&self) -> ProtoBuilder {
-        let mut info = ProtoBuilder::after(frames::without(&self.info, &[3]));
+    fn encode_framework(&self) -> ProtoBuilder {
+        let mut info = ProtoBuilder::from_bytes(frames::without(&self.info, &[3]));
         if let Some(id) = &self.id {
             info = info.bytes(3, id);
         }
         ProtoBuilder::new()
-            .bytes(1, info.done())
-            .each(2, &self.suppressed)
-            .each(3, &self.constraints)
+            .bytes(1, info.build())
+            .repeated(2, &self.suppressed)
+            .repeated(3, &self.constraints)
     }
 
     /// The `TaskState` of a task that was never launched: TASK_DROPPED for partition-aware
     /// frameworks, otherwise TASK_LOST.
-    fn lost(&self) -> u64 {
+    fn unlaunched_state(&self) -> u64 {
         if self.has_capability(PARTITION_AWARE) {
             9
         } else {
@@ -127,7 +127,7 @@ impl SchedulerProtocol {
         &self,
         shared: &mut DriverState,
         call: &DriverCall,
-        why: &str,
+        message: &str,
         state: u64,
         reason: u64,
         now: UnixSeconds,
@@ -136,36 +136,38 @@ impl SchedulerProtocol {
             let status = ProtoBuilder::new()
                 .bytes(1, task)
                 .number(2, state)
-                .bytes(4, why)
+                .bytes(4, message)
                 .bytes(5, agent)
                 .double(6, now)
                 .number(9, 0)
                 .number(10, reason);
-            let status = CallbackArgument::Message("TaskStatus", status.done());
+            let status = CallbackArgument::Message("TaskStatus", status.build());
             shared.queue_callback(Callback::new("statusUpdate", vec![status]));
         }
     }
 
     /// Converts a request to a call, and records the changes that must survive a resubscription.
-    fn call(&mut self, request: SchedulerRequest) -> Option<DriverCall> {
+    fn call_for_request(&mut self, request: SchedulerRequest) -> Option<DriverCall> {
         let call = match request {
             SchedulerRequest::Accept {
                 offers,
                 operations,
                 filters,
             } => {
-                let launches = operations.iter().flat_map(|o| launches(o)).collect();
-                let body = ProtoBuilder::new().each(1, offers).each(2, operations);
-                DriverCall::new(ACCEPT, body.bytes(3, filters)).launching(launches)
+                let launches = operations.iter().flat_map(|o| launched_tasks(o)).collect();
+                let body = ProtoBuilder::new()
+                    .repeated(1, offers)
+                    .repeated(2, operations);
+                DriverCall::new(ACCEPT, body.bytes(3, filters)).with_launches(launches)
             }
             SchedulerRequest::Decline { offers, filters } => {
-                let body = ProtoBuilder::new().each(1, offers);
+                let body = ProtoBuilder::new().repeated(1, offers);
                 DriverCall::new(DECLINE, body.bytes(2, filters))
             }
             SchedulerRequest::Revive(roles) => {
                 self.suppressed
                     .retain(|role| !roles.is_empty() && !roles.contains(role));
-                DriverCall::new(REVIVE, ProtoBuilder::new().each(1, roles))
+                DriverCall::new(REVIVE, ProtoBuilder::new().repeated(1, roles))
             }
             SchedulerRequest::Suppress(roles) if roles.is_empty() => {
                 self.suppressed.extend(self.roles());
@@ -173,19 +175,19 @@ impl SchedulerProtocol {
             }
             SchedulerRequest::Suppress(roles) => {
                 self.suppressed.extend(roles.iter().cloned());
-                DriverCall::new(SUPPRESS, ProtoBuilder::new().each(1, roles))
+                DriverCall::new(SUPPRESS, ProtoBuilder::new().repeated(1, roles))
             }
             SchedulerRequest::Kill(task) => {
                 DriverCall::new(KILL, ProtoBuilder::new().bytes(1, task))
             }
-            SchedulerRequest::Acknowledge(_) if self.acknowledges => return None,
+            SchedulerRequest::Acknowledge(_) if self.implicit_acks => return None,
             SchedulerRequest::Acknowledge(status) => acknowledgement(&status)?,
             SchedulerRequest::Reconcile(statuses) => {
                 let tasks = statuses.iter().map(|status| {
-                    let task = ProtoBuilder::new().each(1, frames::bytes(status, 1));
-                    task.each(2, frames::bytes(status, 5)).done()
+                    let task = ProtoBuilder::new().repeated(1, frames::bytes(status, 1));
+                    task.repeated(2, frames::bytes(status, 5)).build()
                 });
-                DriverCall::new(RECONCILE, ProtoBuilder::new().each(1, tasks))
+                DriverCall::new(RECONCILE, ProtoBuilder::new().repeated(1, tasks))
             }
             SchedulerRequest::Message {
                 executor,
@@ -193,10 +195,10 @@ impl SchedulerProtocol {
                 data,
             } => {
                 let body = ProtoBuilder::new().bytes(1, agent).bytes(2, executor);
-                DriverCall::new(MESSAGE, body.bytes(3, data)).once()
+                DriverCall::new(MESSAGE, body.bytes(3, data)).non_idempotent()
             }
             SchedulerRequest::Resources(requests) => {
-                DriverCall::new(REQUEST, ProtoBuilder::new().each(1, requests))
+                DriverCall::new(REQUEST, ProtoBuilder::new().repeated(1, requests))
             }
             SchedulerRequest::Update {
                 info,
@@ -206,26 +208,28 @@ impl SchedulerProtocol {
                 self.info = info;
                 self.suppressed = suppressed.into_iter().collect();
                 self.constraints = constraints;
-                DriverCall::new(UPDATE_FRAMEWORK, self.description())
+                DriverCall::new(UPDATE_FRAMEWORK, self.encode_framework())
             }
         };
         Some(call)
     }
 
-    fn subscribed(&mut self, shared: &mut DriverState, event: &[u8]) {
+    fn on_subscribed(&mut self, shared: &mut DriverState, event: &[u8]) {
         let id = frames::bytes(event, 1).map(<[u8]>::to_vec);
         let id = id.or_else(|| self.id.clone()).unwrap_or_default();
         let heartbeat = frames::double(event, 2).filter(|seconds| *seconds > 0.0);
-        let silence = heartbeat.map(|seconds| seconds * HEARTBEATS_MISSED_MAX);
-        let silence = silence.and_then(|s| std::time::Duration::try_from_secs_f64(s).ok());
-        self.idle_timeout_ms = silence.and_then(|silence| silence.as_millis().try_into().ok());
+        let idle_timeout = heartbeat.map(|seconds| seconds * HEARTBEATS_MISSED_MAX);
+        let idle_timeout =
+            idle_timeout.and_then(|s| std::time::Duration::try_from_secs_f64(s).ok());
+        self.idle_timeout_ms =
+            idle_timeout.and_then(|idle_timeout| idle_timeout.as_millis().try_into().ok());
         // If the master sends no `MasterInfo`, supply the fields that Java requires.
         let placeholder = || {
             ProtoBuilder::new()
                 .bytes(1, "")
                 .number(2, 0)
                 .number(3, 5050)
-                .done()
+                .build()
         };
         let master = frames::bytes(event, 3).map_or_else(placeholder, <[u8]>::to_vec);
         let master = CallbackArgument::Message("MasterInfo", master);
@@ -242,15 +246,15 @@ impl SchedulerProtocol {
         self.id = Some(id);
     }
 
-    fn updated(&self, shared: &mut DriverState, status: &[u8]) {
+    fn on_update(&self, shared: &mut DriverState, status: &[u8]) {
         let status = status.to_vec();
         let then = self
-            .acknowledges
+            .implicit_acks
             .then(|| acknowledgement(&status))
             .flatten();
         let arguments = vec![CallbackArgument::Message("TaskStatus", status)];
         shared.queue_callback(Callback {
-            then,
+            acknowledgement: then,
             ..Callback::new("statusUpdate", arguments)
         });
     }
@@ -259,20 +263,20 @@ impl SchedulerProtocol {
 impl DriverProtocol for SchedulerProtocol {
     const PATH: &'static str = "/api/v1/scheduler";
 
-    fn subscription(&self) -> Vec<u8> {
+    fn encode_subscribe(&self) -> Vec<u8> {
         let call = ProtoBuilder::new()
-            .each(1, &self.id)
+            .repeated(1, &self.id)
             .number(2, 1)
-            .bytes(3, self.description().done());
-        call.done()
+            .bytes(3, self.encode_framework().build());
+        call.build()
     }
 
-    fn envelope(&self, call: &DriverCall) -> Option<Vec<u8>> {
+    fn encode_call(&self, call: &DriverCall) -> Option<Vec<u8>> {
         let envelope = ProtoBuilder::new()
             .bytes(1, self.id.as_ref()?)
             .number(2, call.kind.number)
-            .each(call.kind.field, &call.body);
-        Some(envelope.done())
+            .repeated(call.kind.field, &call.body);
+        Some(envelope.build())
     }
 
     fn on_event(&mut self, shared: &mut DriverState, event: &[u8]) {
@@ -282,9 +286,9 @@ impl DriverProtocol for SchedulerProtocol {
             CallbackArgument::Message(class, bytes.to_vec())
         };
         match frames::number(event, 1).unwrap_or_default() {
-            1 => self.subscribed(shared, part(2)),
+            1 => self.on_subscribed(shared, part(2)),
             2 => {
-                let offers = frames::all(part(3), 1).map(<[u8]>::to_vec).collect();
+                let offers = frames::repeated(part(3), 1).map(<[u8]>::to_vec).collect();
                 let offers = CallbackArgument::Messages("Offer", offers);
                 shared.queue_callback(Callback::new("resourceOffers", vec![offers]));
             }
@@ -292,7 +296,7 @@ impl DriverProtocol for SchedulerProtocol {
                 let offer = message("OfferID", part(4), 1);
                 shared.queue_callback(Callback::new("offerRescinded", vec![offer]));
             }
-            4 => self.updated(shared, frames::bytes(part(5), 1).unwrap_or_default()),
+            4 => self.on_update(shared, frames::bytes(part(5), 1).unwrap_or_default()),
             5 => {
                 let data = frames::bytes(part(6), 3).unwrap_or_default().to_vec();
                 let agent = message("SlaveID", part(6), 1);
@@ -329,24 +333,24 @@ impl DriverProtocol for SchedulerProtocol {
         &mut self,
         shared: &mut DriverState,
         call: DriverCall,
-        why: Option<String>,
+        reason: Option<String>,
         now: UnixSeconds,
     ) {
-        match why {
-            Some(why) => {
-                shared.log(format!("the master refused {}: {why}", call.kind.name));
-                self.report_unlaunched(shared, &call, &why, TASK_ERROR, TASK_INVALID, now);
+        match reason {
+            Some(reason) => {
+                shared.log(format!("the master refused {}: {reason}", call.kind.name));
+                self.report_unlaunched(shared, &call, &reason, TASK_ERROR, TASK_INVALID, now);
             }
             // The tasks may be running, so reconcile them. The result is a status update, which
             // only a running driver delivers.
             None if !call.launches.is_empty() && shared.status == DriverStatus::Running => {
                 let tasks = call.launches.iter().map(|launch| {
                     let task = ProtoBuilder::new().bytes(1, &launch.task);
-                    task.bytes(2, &launch.agent).done()
+                    task.bytes(2, &launch.agent).build()
                 });
                 shared.send_or_drop(DriverCall::new(
                     RECONCILE,
-                    ProtoBuilder::new().each(1, tasks),
+                    ProtoBuilder::new().repeated(1, tasks),
                 ));
             }
             None => {}
@@ -375,7 +379,7 @@ impl MesosDriver<SchedulerProtocol> {
         if shared.status != DriverStatus::Running {
             return shared.status;
         }
-        let Some(call) = protocol.call(request) else {
+        let Some(call) = protocol.call_for_request(request) else {
             return shared.status;
         };
         // Offers are invalid after a disconnect, so an ACCEPT cannot wait for the next connection.
@@ -385,13 +389,13 @@ impl MesosDriver<SchedulerProtocol> {
             let refused = shared.send(call).err();
             refused.map(|call| (call, "the queue of calls to the master is full"))
         };
-        if let Some((call, why)) = refused {
-            shared.log(format!("dropping {}: {why}", call.kind.name));
+        if let Some((call, reason)) = refused {
+            shared.log(format!("dropping {}: {reason}", call.kind.name));
             protocol.report_unlaunched(
                 shared,
                 &call,
-                why,
-                protocol.lost(),
+                reason,
+                protocol.unlaunched_state(),
                 MASTER_DISCONNECTED,
                 now,
             );
@@ -401,10 +405,10 @@ impl MesosDriver<SchedulerProtocol> {
 }
 
 /// The tasks of a LAUNCH or a LAUNCH_GROUP.
-fn launches(operation: &[u8]) -> Vec<LaunchedTask> {
-    let single = frames::all(operation, 2).flat_map(|launch| frames::all(launch, 1));
-    let groups = frames::all(operation, 7).flat_map(|launch| frames::all(launch, 2));
-    let tasks = single.chain(groups.flat_map(|group| frames::all(group, 1)));
+fn launched_tasks(operation: &[u8]) -> Vec<LaunchedTask> {
+    let single = frames::repeated(operation, 2).flat_map(|launch| frames::repeated(launch, 1));
+    let groups = frames::repeated(operation, 7).flat_map(|launch| frames::repeated(launch, 2));
+    let tasks = single.chain(groups.flat_map(|group| frames::repeated(group, 1)));
     let launch = |task: &[u8]| LaunchedTask {
         task: frames::bytes(task, 2).unwrap_or_default().to_vec(),
         agent: frames::bytes(task, 3).unwrap_or_default().to_vec(),

@@ -101,7 +101,7 @@ impl MasterConnection {
         self.write(&request)?;
         loop {
             if let Some((head, start)) =
-                CallResponseHead::read(&self.unread).map_err(io::Error::other)?
+                CallResponseHead::parse(&self.unread).map_err(io::Error::other)?
             {
                 self.unread.drain(..start);
                 // Skip interim responses (100 Continue).
@@ -116,7 +116,7 @@ impl MasterConnection {
 
     /// Reads the body that follows a response head.
     fn read_response(&mut self, head: CallResponseHead) -> io::Result<CallResponse> {
-        let (mut body, mut text) = (HttpBodyDecoder::of(&head), Vec::new());
+        let (mut body, mut text) = (HttpBodyDecoder::from_head(&head), Vec::new());
         while !body.is_done() && text.len() < RESPONSE_BYTES_MAX {
             if self.unread.is_empty() && self.fill()? == 0 {
                 if body.is_done_at_close() {
@@ -159,7 +159,7 @@ pub(super) fn hang_up(socket: &TcpStream) {
 /// A stream of events.
 #[derive(Debug)]
 pub(super) struct SubscriptionStream {
-    wire: MasterConnection,
+    connection: MasterConnection,
     body: HttpBodyDecoder,
     records: RecordIoReader,
     /// The head of the response that opened the stream.
@@ -169,18 +169,18 @@ pub(super) struct SubscriptionStream {
 impl SubscriptionStream {
     /// Posts a SUBSCRIBE call. A response other than 200 is returned as the inner error.
     pub(super) fn open(
-        mut wire: MasterConnection,
+        mut connection: MasterConnection,
         path: &str,
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> io::Result<Result<Self, CallResponse>> {
-        let head = wire.post(path, headers, body)?;
+        let head = connection.post(path, headers, body)?;
         if head.status != 200 {
-            return wire.read_response(head).map(Err);
+            return connection.read_response(head).map(Err);
         }
-        let (body, records) = (HttpBodyDecoder::of(&head), RecordIoReader::default());
+        let (body, records) = (HttpBodyDecoder::from_head(&head), RecordIoReader::default());
         Ok(Ok(Self {
-            wire,
+            connection,
             body,
             records,
             head,
@@ -189,17 +189,17 @@ impl SubscriptionStream {
 
     /// `host:port` of the server.
     pub(super) fn address(&self) -> &str {
-        &self.wire.address
+        &self.connection.address
     }
 
     /// Returns the socket, for `hang_up`.
     pub(super) fn socket(&self) -> Arc<TcpStream> {
-        Arc::clone(&self.wire.socket)
+        Arc::clone(&self.connection.socket)
     }
 
     /// Sets the timeout for the next record. `None` means no timeout.
-    pub(super) fn set_idle_timeout(&self, silence: Option<Duration>) -> io::Result<()> {
-        self.wire.socket.set_read_timeout(silence)
+    pub(super) fn set_idle_timeout(&self, idle_timeout: Option<Duration>) -> io::Result<()> {
+        self.connection.socket.set_read_timeout(idle_timeout)
     }
 
     /// Returns the next event, or `None` at the end of the stream.
@@ -208,11 +208,13 @@ impl SubscriptionStream {
             if let Some(record) = self.records.take().map_err(io::Error::other)? {
                 return Ok(Some(record));
             }
-            if self.body.is_done() || self.wire.unread.is_empty() && self.wire.fill()? == 0 {
+            if self.body.is_done()
+                || self.connection.unread.is_empty() && self.connection.fill()? == 0
+            {
                 return Ok(None);
             }
             let mut bytes = Vec::new();
-            let unread = std::mem::take(&mut self.wire.unread);
+            let unread = std::mem::take(&mut self.connection.unread);
             self.body
                 .feed(&unread, &mut bytes)
                 .map_err(io::Error::other)?;

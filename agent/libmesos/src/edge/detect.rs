@@ -7,18 +7,18 @@ use crate::masters::{self, MasterLocation};
 use crate::zookeeper;
 
 /// Returns the master addresses in the order in which to try them.
-pub(super) fn masters(place: &MasterLocation) -> Result<Vec<String>, String> {
-    match place {
+pub(super) fn resolve_masters(location: &MasterLocation) -> Result<Vec<String>, String> {
+    match location {
         MasterLocation::Hosts(hosts) => Ok(hosts.clone()),
         MasterLocation::File(path) => {
             let text = std::fs::read_to_string(path);
             let text = text.map_err(|error| format!("cannot read {path}: {error}"))?;
-            match MasterLocation::read(&text)? {
+            match MasterLocation::parse(&text)? {
                 MasterLocation::File(_) => {
                     Err(format!("{path} names another file: expected host:port"))
                 }
-                place @ (MasterLocation::Hosts(_) | MasterLocation::ZooKeeper { .. }) => {
-                    masters(&place)
+                location @ (MasterLocation::Hosts(_) | MasterLocation::ZooKeeper { .. }) => {
+                    resolve_masters(&location)
                 }
             }
         }
@@ -39,26 +39,26 @@ pub(super) fn masters(place: &MasterLocation) -> Result<Vec<String>, String> {
 /// Queries one ZooKeeper server. Returns all masters: the leader first, then its successors in
 /// order.
 fn query_zookeeper(host: &str, path: &str) -> io::Result<Vec<String>> {
-    let wrong = |error: i32| io::Error::other(format!("error {error} for {path}"));
-    let mut wire = MasterConnection::open(host)?;
-    round_trip(&mut wire, &zookeeper::connect())?;
-    let names = round_trip(&mut wire, &zookeeper::children(path))?;
-    let names = zookeeper::masters(zookeeper::names(&names).map_err(wrong)?);
+    let to_io_error = |error: i32| io::Error::other(format!("error {error} for {path}"));
+    let mut connection = MasterConnection::open(host)?;
+    round_trip(&mut connection, &zookeeper::connect_request())?;
+    let names = round_trip(&mut connection, &zookeeper::children_request(path))?;
+    let names = zookeeper::master_znodes(zookeeper::parse_children(&names).map_err(to_io_error)?);
     let mut found = Vec::new();
     for name in names {
         let path = format!("{}/{name}", path.trim_end_matches('/'));
-        let response = round_trip(&mut wire, &zookeeper::data(&path))?;
+        let response = round_trip(&mut connection, &zookeeper::data_request(&path))?;
         // A znode that has disappeared belonged to a master that has gone.
-        let content = zookeeper::content(&response).unwrap_or_default();
-        found.extend(masters::announced(&content));
+        let content = zookeeper::parse_data(&response).unwrap_or_default();
+        found.extend(masters::znode_address(&content));
     }
     Ok(found)
 }
 
-fn round_trip(wire: &mut MasterConnection, frame: &[u8]) -> io::Result<Vec<u8>> {
-    wire.write(frame)?;
+fn round_trip(connection: &mut MasterConnection, frame: &[u8]) -> io::Result<Vec<u8>> {
+    connection.write(frame)?;
     let mut length = [0; 4];
-    wire.read_exact(&mut length)?;
+    connection.read_exact(&mut length)?;
     let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
     if length > zookeeper::FRAME_MAX {
         return Err(io::Error::other(
@@ -66,6 +66,6 @@ fn round_trip(wire: &mut MasterConnection, frame: &[u8]) -> io::Result<Vec<u8>> 
         ));
     }
     let mut response = vec![0; length];
-    wire.read_exact(&mut response)?;
+    connection.read_exact(&mut response)?;
     Ok(response)
 }

@@ -16,7 +16,7 @@ use super::system;
 use crate::driver::{Callback, CallbackArgument, DriverStatus};
 
 /// Initial capacity of a local reference frame. The JVM grows it as needed.
-const REFERENCES: usize = 32;
+const LOCAL_FRAME_CAPACITY: usize = 32;
 
 /// An error at the JNI boundary. Java sees it as a `RuntimeException`.
 #[derive(Debug, thiserror::Error)]
@@ -33,16 +33,16 @@ pub(super) enum JniError {
 pub(super) type Result<T> = std::result::Result<T, JniError>;
 
 /// Serialises a protobuf message. `null` yields no bytes.
-pub(super) fn bytes(env: &mut Env<'_>, message: &JObject<'_>) -> Result<Vec<u8>> {
+pub(super) fn serialize_message(env: &mut Env<'_>, message: &JObject<'_>) -> Result<Vec<u8>> {
     if message.is_null() {
         return Ok(Vec::new());
     }
     let array = env.call_method(message, jni_str!("toByteArray"), jni_sig!("()[B"), &[])?;
-    raw_bytes(env, array.l()?)
+    read_byte_array(env, array.l()?)
 }
 
 /// Copies a `byte[]`. `null` yields no bytes.
-pub(super) fn raw_bytes(env: &mut Env<'_>, array: JObject<'_>) -> Result<Vec<u8>> {
+pub(super) fn read_byte_array(env: &mut Env<'_>, array: JObject<'_>) -> Result<Vec<u8>> {
     if array.is_null() {
         return Ok(Vec::new());
     }
@@ -51,7 +51,7 @@ pub(super) fn raw_bytes(env: &mut Env<'_>, array: JObject<'_>) -> Result<Vec<u8>
 }
 
 /// Copies a `String`. `null` yields an empty string.
-pub(super) fn text(env: &mut Env<'_>, string: JObject<'_>) -> Result<String> {
+pub(super) fn read_string(env: &mut Env<'_>, string: JObject<'_>) -> Result<String> {
     if string.is_null() {
         return Ok(String::new());
     }
@@ -60,7 +60,7 @@ pub(super) fn text(env: &mut Env<'_>, string: JObject<'_>) -> Result<String> {
 }
 
 /// Maps `read` over a `java.util.Collection`. `null` counts as empty.
-pub(super) fn each<T>(
+pub(super) fn map_collection<T>(
     env: &mut Env<'_>,
     collection: &JObject<'_>,
     read: impl Fn(&mut Env<'_>, JObject<'_>) -> Result<T>,
@@ -76,7 +76,7 @@ pub(super) fn each<T>(
     for index in 0..count {
         // One local frame per element, so that a long list does not overflow the local reference
         // table.
-        found.push(env.with_local_frame(REFERENCES, |env| {
+        found.push(env.with_local_frame(LOCAL_FRAME_CAPACITY, |env| {
             let element = array.get_element(env, index)?;
             read(env, element)
         })?);
@@ -85,17 +85,22 @@ pub(super) fn each<T>(
 }
 
 /// Serialises each message of a collection.
-pub(super) fn messages(env: &mut Env<'_>, collection: &JObject<'_>) -> Result<Vec<Vec<u8>>> {
-    each(env, collection, |env, message| bytes(env, &message))
+pub(super) fn serialize_messages(
+    env: &mut Env<'_>,
+    collection: &JObject<'_>,
+) -> Result<Vec<Vec<u8>>> {
+    map_collection(env, collection, |env, message| {
+        serialize_message(env, &message)
+    })
 }
 
 /// Copies each string of a collection.
-pub(super) fn texts(env: &mut Env<'_>, collection: &JObject<'_>) -> Result<Vec<String>> {
-    each(env, collection, text)
+pub(super) fn read_strings(env: &mut Env<'_>, collection: &JObject<'_>) -> Result<Vec<String>> {
+    map_collection(env, collection, read_string)
 }
 
 /// Reads an object field. Returns `null` if this version of the Mesos classes lacks the field.
-pub(super) fn field<'local>(
+pub(super) fn read_field<'local>(
     env: &mut Env<'local>,
     owner: &JObject<'_>,
     name: &str,
@@ -147,7 +152,7 @@ pub(super) enum DriverRole {
 impl DriverRole {
     /// Returns the driver field that holds the application, the application's interface and the
     /// driver's interface.
-    fn names(self) -> (&'static str, &'static str, &'static str) {
+    fn java_names(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Scheduler => (
                 "scheduler",
@@ -181,8 +186,8 @@ impl JavaApplication {
         let Some(driver) = self.driver.upgrade_local(env)? else {
             return Ok(true);
         };
-        let (name, interface, driver_interface) = self.role.names();
-        let program = field(env, &driver, name, interface)?;
+        let (name, interface, driver_interface) = self.role.java_names();
+        let application = read_field(env, &driver, name, interface)?;
         let mut signature = format!("(L{driver_interface};");
         let mut arguments = vec![driver];
         let mut number = None;
@@ -194,7 +199,7 @@ impl JavaApplication {
                 }
                 CallbackArgument::Messages(class, messages) => {
                     signature.push_str("Ljava/util/List;");
-                    arguments.push(self.list(env, class, messages)?);
+                    arguments.push(self.parse_list(env, class, messages)?);
                 }
                 CallbackArgument::Bytes(bytes) => {
                     signature.push_str("[B");
@@ -215,7 +220,12 @@ impl JavaApplication {
         // An `int` argument always comes last.
         let arguments: Vec<_> = arguments.iter().map(JValue::Object).chain(number).collect();
         let method = JNIString::new(callback.method);
-        let called = env.call_method(&program, method, signature.method_signature(), &arguments);
+        let called = env.call_method(
+            &application,
+            method,
+            signature.method_signature(),
+            &arguments,
+        );
         if env.exception_check() {
             system::log(&format!("{} has thrown an exception:", callback.method));
             env.exception_describe();
@@ -254,7 +264,7 @@ impl JavaApplication {
     }
 
     /// A `java.util.List` of messages.
-    fn list<'local>(
+    fn parse_list<'local>(
         &mut self,
         env: &mut Env<'local>,
         class: &'static str,
@@ -262,7 +272,7 @@ impl JavaApplication {
     ) -> Result<JObject<'local>> {
         let list = env.new_object(jni_str!("java/util/ArrayList"), jni_sig!("()V"), &[])?;
         for bytes in messages {
-            env.with_local_frame(REFERENCES, |env| {
+            env.with_local_frame(LOCAL_FRAME_CAPACITY, |env| {
                 let message = self.parse(env, class, bytes)?;
                 let signature = jni_sig!("(Ljava/lang/Object;)Z");
                 env.call_method(
@@ -283,35 +293,41 @@ impl JavaApplication {
 pub(super) struct CallbackInvoker {
     // Fields are dropped in this order, so the Java references are released while the thread is
     // still attached.
-    program: JavaApplication,
+    application: JavaApplication,
     attached: Option<JvmAttachment>,
 }
 
 impl CallbackInvoker {
     /// Attaches the calling thread to the JVM.
-    pub(super) fn open(program: JavaApplication) -> Self {
+    pub(super) fn attach(application: JavaApplication) -> Self {
         let attached = JvmAttachment::new();
         if let Some(attached) = &attached {
-            let adopted = attached.with(|env| {
+            let adopted = attached.with_env(|env| {
                 let thread = JThread::current_thread(env)?;
-                Ok(thread.set_context_class_loader(env, &program.loader)?)
+                Ok(thread.set_context_class_loader(env, &application.loader)?)
             });
             if let Err(error) = adopted {
                 system::log(&format!("cannot set the context class loader: {error}"));
             }
         }
-        Self { program, attached }
+        Self {
+            application,
+            attached,
+        }
     }
 
     /// Invokes a callback. Returns false if it threw or could not be invoked, for example because a
     /// message does not parse. Both abort the driver, which must not acknowledge an update that the
     /// application never saw.
     pub(super) fn call(&mut self, callback: &Callback) -> bool {
-        let Self { program, attached } = self;
+        let Self {
+            application,
+            attached,
+        } = self;
         let Some(attached) = attached else {
             return false;
         };
-        let called = attached.with(|env| program.call(env, callback));
+        let called = attached.with_env(|env| application.call(env, callback));
         called.unwrap_or_else(|error| {
             system::log(&format!("{} was not called: {error}", callback.method));
             false
@@ -348,13 +364,13 @@ impl JvmAttachment {
 
     /// Runs `run` with a JNI environment, then clears its local references and any pending
     /// exception.
-    fn with<T>(&self, run: impl FnOnce(&mut Env<'_>) -> Result<T>) -> Result<T> {
+    fn with_env<T>(&self, run: impl FnOnce(&mut Env<'_>) -> Result<T>) -> Result<T> {
         #[expect(unsafe_code, reason = "only we know that this thread is attached")]
         // SAFETY: the pointer belongs to this thread, since `JvmAttachment` is not `Send`, and the
         // thread stays attached until it exits. `env` does not outlive the frame below.
         let mut env = unsafe { EnvUnowned::from_raw(self.0) };
         let outcome = env.with_env_no_catch(|env| {
-            let result = env.with_local_frame(REFERENCES, run);
+            let result = env.with_local_frame(LOCAL_FRAME_CAPACITY, run);
             if env.exception_check() {
                 env.exception_describe();
                 env.exception_clear();

@@ -30,7 +30,7 @@ const VERSION: [i64; 3] = [1, 11, 0];
 /// The initialised drivers, keyed by the number in the Java field `__driver`.
 struct Drivers<P>(Mutex<BTreeMap<i64, Arc<DriverRuntime<P>>>>);
 
-static NUMBERS: AtomicI64 = AtomicI64::new(1);
+static NEXT_DRIVER_ID: AtomicI64 = AtomicI64::new(1);
 
 impl<P: DriverProtocol + Send + 'static> Drivers<P> {
     const fn new() -> Self {
@@ -41,9 +41,9 @@ impl<P: DriverProtocol + Send + 'static> Drivers<P> {
         &self,
         env: &mut Env<'_>,
         this: &JObject<'_>,
-        link: Arc<DriverRuntime<P>>,
+        runtime: Arc<DriverRuntime<P>>,
     ) -> Result<()> {
-        let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
+        let number = NEXT_DRIVER_ID.fetch_add(1, Ordering::Relaxed);
         env.set_field(
             this,
             jni_str!("__driver"),
@@ -51,18 +51,18 @@ impl<P: DriverProtocol + Send + 'static> Drivers<P> {
             JValue::Long(number),
         )?;
         let mut drivers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        drivers.insert(number, link);
+        drivers.insert(number, runtime);
         Ok(())
     }
 
-    fn number(env: &mut Env<'_>, this: &JObject<'_>) -> Result<i64> {
+    fn driver_id(env: &mut Env<'_>, this: &JObject<'_>) -> Result<i64> {
         Ok(env
             .get_field(this, jni_str!("__driver"), jni_sig!("J"))?
             .j()?)
     }
 
-    fn of(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<Arc<DriverRuntime<P>>> {
-        let number = Self::number(env, this)?;
+    fn get(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<Arc<DriverRuntime<P>>> {
+        let number = Self::driver_id(env, this)?;
         let drivers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         drivers
             .get(&number)
@@ -76,22 +76,22 @@ impl<P: DriverProtocol + Send + 'static> Drivers<P> {
         this: &JObject<'_>,
         role: DriverRole,
     ) -> Result<DriverStatus> {
-        let program = JavaApplication::new(env, this, role)?;
-        let link = self.of(env, this)?;
-        Ok(link.start(|| {
-            let mut invoker = CallbackInvoker::open(program);
+        let application = JavaApplication::new(env, this, role)?;
+        let runtime = self.get(env, this)?;
+        Ok(runtime.start(|| {
+            let mut invoker = CallbackInvoker::attach(application);
             move |callback| invoker.call(callback)
         }))
     }
 
     /// Removes a driver that Java has finalised. Its framework survives until the failover timeout.
     fn remove(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<()> {
-        let number = Self::number(env, this)?;
+        let number = Self::driver_id(env, this)?;
         let mut drivers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let link = drivers.remove(&number);
+        let runtime = drivers.remove(&number);
         drop(drivers);
-        if let Some(link) = link {
-            link.with(MesosDriver::close);
+        if let Some(runtime) = runtime {
+            runtime.with_driver(MesosDriver::close);
         }
         Ok(())
     }

@@ -23,10 +23,10 @@ const ERROR_CALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for the SUBSCRIBED event, which a server sends immediately. The heartbeat interval is
 /// not known before it.
-const FIRST_EVENT_MAX: Duration = Duration::from_secs(30);
+const FIRST_EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A subscription that lasts this long counts as successful.
-const STEADY: Duration = Duration::from_secs(1);
+const STABLE_SUBSCRIPTION_MIN: Duration = Duration::from_secs(1);
 
 /// Header in which a Stoa server lists all servers that can serve a framework: `host:port,
 /// host:port`.
@@ -53,7 +53,7 @@ struct SubscriptionSession {
 }
 
 impl SubscriptionSession {
-    fn is(&self, other: Option<&Self>) -> bool {
+    fn is_same(&self, other: Option<&Self>) -> bool {
         other.is_some_and(|other| Arc::ptr_eq(&self.socket, &other.socket))
     }
 }
@@ -74,8 +74,8 @@ pub(super) struct DriverRuntime<P> {
 
 impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
     /// Creates a driver that has not been started.
-    pub(super) fn new(part: P, target: DriverTarget) -> Arc<Self> {
-        let driver = MesosDriver::new(part);
+    pub(super) fn new(protocol: P, target: DriverTarget) -> Arc<Self> {
+        let driver = MesosDriver::new(protocol);
         let session = None;
         Arc::new(Self {
             state: Mutex::new(RuntimeState { driver, session }),
@@ -90,7 +90,7 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         self: &Arc<Self>,
         open: impl FnOnce() -> E + Send + 'static,
     ) -> DriverStatus {
-        let before = self.with(|driver| {
+        let before = self.with_driver(|driver| {
             let before = driver.status();
             driver.start();
             before
@@ -100,35 +100,37 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         }
         let (events, calls, callbacks) = (Arc::clone(self), Arc::clone(self), Arc::clone(self));
         let spawned = spawn("mesos-callbacks", move || callbacks.run_callbacks(open()))
-            .and_then(|()| spawn("mesos-calls", move || calls.send()))
+            .and_then(|()| spawn("mesos-calls", move || calls.run_calls()))
             .and_then(|()| spawn("mesos-events", move || events.run_subscription()));
         if let Err(error) = spawned {
-            self.with(|driver| driver.fail(format!("a thread could not be started: {error}")));
+            self.with_driver(|driver| {
+                driver.fail(format!("a thread could not be started: {error}"))
+            });
         }
         if let Err(problem) = &self.target.location {
-            self.with(|driver| driver.fail(problem.clone()));
+            self.with_driver(|driver| driver.fail(problem.clone()));
         }
-        self.with(|driver| driver.status())
+        self.with_driver(|driver| driver.status())
     }
 
     /// Modifies the driver and wakes its threads.
-    pub(super) fn with<T>(&self, change: impl FnOnce(&mut MesosDriver<P>) -> T) -> T {
-        self.change(|state| change(&mut state.driver))
+    pub(super) fn with_driver<T>(&self, change: impl FnOnce(&mut MesosDriver<P>) -> T) -> T {
+        self.with_state(|state| change(&mut state.driver))
     }
 
-    /// Like `with`, but also gives access to the session.
-    fn change<T>(&self, change: impl FnOnce(&mut RuntimeState<P>) -> T) -> T {
+    /// Like `with_driver`, but also gives access to the session.
+    fn with_state<T>(&self, change: impl FnOnce(&mut RuntimeState<P>) -> T) -> T {
         let mut state = self.lock();
         let result = change(&mut state);
-        if !state.driver.keeps_stream()
+        if !state.driver.should_keep_stream()
             && let Some(session) = state.session.take()
         {
             hang_up(&session.socket);
         }
-        let notes = state.driver.take_log_messages();
+        let messages = state.driver.take_log_messages();
         drop(state);
         self.changed.notify_all();
-        for note in notes {
+        for note in messages {
             system::log(&note);
         }
         result
@@ -136,14 +138,14 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
 
     /// Stops the driver. First sends the queued calls and `last`, if a server is reachable.
     pub(super) fn stop(&self, last: impl FnOnce(&P) -> Option<DriverCall>) -> DriverStatus {
-        let status = self.with(|driver| {
+        let status = self.with_driver(|driver| {
             let last = last(&driver.protocol);
             driver.stop(last)
         });
         if status != DriverStatus::NotStarted {
             let is_busy = |state: &mut RuntimeState<P>| !state.driver.is_drained();
-            drop(self.wait(DRAIN_TIMEOUT, is_busy));
-            self.with(MesosDriver::close);
+            drop(self.wait_while(DRAIN_TIMEOUT, is_busy));
+            self.with_driver(MesosDriver::close);
         }
         status
     }
@@ -156,7 +158,7 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
             state = woken.unwrap_or_else(PoisonError::into_inner);
         }
         drop(state);
-        let state = self.wait(ERROR_CALLBACK_TIMEOUT, |state| {
+        let state = self.wait_while(ERROR_CALLBACK_TIMEOUT, |state| {
             state.driver.has_pending_error()
         });
         state.driver.status()
@@ -166,18 +168,20 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits while the condition holds, up to `at_most`.
-    fn wait(
+    /// Waits while the condition holds, up to `timeout`.
+    fn wait_while(
         &self,
-        at_most: Duration,
-        holds: impl FnMut(&mut RuntimeState<P>) -> bool,
+        timeout: Duration,
+        condition: impl FnMut(&mut RuntimeState<P>) -> bool,
     ) -> MutexGuard<'_, RuntimeState<P>> {
-        let woken = self.changed.wait_timeout_while(self.lock(), at_most, holds);
+        let woken = self
+            .changed
+            .wait_timeout_while(self.lock(), timeout, condition);
         woken.unwrap_or_else(PoisonError::into_inner).0
     }
 
     /// Waits until `find` returns a value. Returns `None` once the driver has finished.
-    fn find<T>(&self, mut find: impl FnMut(&mut RuntimeState<P>) -> Option<T>) -> Option<T> {
+    fn wait_for<T>(&self, mut find: impl FnMut(&mut RuntimeState<P>) -> Option<T>) -> Option<T> {
         let mut state = self.lock();
         loop {
             if let Some(found) = find(&mut state) {
@@ -194,9 +198,9 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
     // The callback thread.
 
     fn run_callbacks(&self, mut call: impl FnMut(&Callback) -> bool) {
-        while let Some(callback) = self.find(|state| state.driver.next_callback()) {
+        while let Some(callback) = self.wait_for(|state| state.driver.next_callback()) {
             let has_thrown = !call(&callback);
-            self.with(|driver| driver.complete_callback(callback, has_thrown));
+            self.with_driver(|driver| driver.complete_callback(callback, has_thrown));
         }
     }
 
@@ -212,11 +216,11 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
     fn run_subscription(&self) {
         let mut search = MasterSearch::new(self.target.failover_ms);
         // The masters configured by the application, and those advertised by the last master.
-        let (mut configured, mut advertised) = (self.look_up(), Vec::new());
+        let (mut configured, mut advertised) = (self.resolve_masters(), Vec::new());
         search.start_round(configured.clone());
         let mut lost = Instant::now();
         while self
-            .find(|state| state.driver.should_subscribe().then_some(()))
+            .wait_for(|state| state.driver.should_subscribe().then_some(()))
             .is_some()
         {
             match search.next(system::random_fraction()) {
@@ -229,19 +233,19 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
                     if all.len() > 1 {
                         advertised = all;
                     }
-                    let begun = Instant::now();
-                    self.listen(stream);
+                    let started = Instant::now();
+                    self.read_events(stream);
                     lost = Instant::now();
                     // A stream that breaks immediately counts as a failure. Otherwise this would
                     // loop without backoff.
-                    if lost - begun > STEADY {
-                        search.broken(&address, merge_addresses(&advertised, &configured));
+                    if lost - started > STABLE_SUBSCRIPTION_MIN {
+                        search.on_disconnect(&address, merge_addresses(&advertised, &configured));
                     }
                 }
-                MasterSearchStep::Backoff(pause_ms) => {
+                MasterSearchStep::Backoff(backoff_ms) => {
                     let is_wanted = |state: &mut RuntimeState<P>| state.driver.should_subscribe();
-                    drop(self.wait(Duration::from_millis(pause_ms), is_wanted));
-                    let found = self.look_up();
+                    drop(self.wait_while(Duration::from_millis(backoff_ms), is_wanted));
+                    let found = self.resolve_masters();
                     if !found.is_empty() {
                         configured = found;
                     }
@@ -250,26 +254,29 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
             }
             let timeout = self.lock().driver.protocol.reconnect_timeout_ms();
             if timeout.is_some_and(|ms| lost.elapsed() >= Duration::from_millis(ms)) {
-                self.with(MesosDriver::give_up);
+                self.with_driver(MesosDriver::give_up);
                 self.enforce_shutdown();
                 return;
             }
         }
     }
 
-    fn look_up(&self) -> Vec<String> {
+    fn resolve_masters(&self) -> Vec<String> {
         let masters = self.target.location.as_ref().map_err(Clone::clone);
-        masters.and_then(detect::masters).unwrap_or_else(|error| {
-            system::log(&error);
-            Vec::new()
-        })
+        masters
+            .and_then(detect::resolve_masters)
+            .unwrap_or_else(|error| {
+                system::log(&error);
+                Vec::new()
+            })
     }
 
     /// Subscribes at an address. A failure is reported to `search` or to the driver.
     fn subscribe(&self, address: &str, search: &mut MasterSearch) -> Option<SubscriptionStream> {
-        let body = self.lock().driver.protocol.subscription();
-        let stream = MasterConnection::open(address)
-            .and_then(|wire| SubscriptionStream::open(wire, P::PATH, &self.headers(None), &body));
+        let body = self.lock().driver.protocol.encode_subscribe();
+        let stream = MasterConnection::open(address).and_then(|connection| {
+            SubscriptionStream::open(connection, P::PATH, &self.headers(None), &body)
+        });
         let response = match stream {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(response)) => response,
@@ -278,24 +285,27 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
                 return None;
             }
         };
-        let better = response.head.header("location").and_then(masters::redirect);
-        match (response.head.status, better) {
-            (307, Some(better)) => search.redirected(better),
+        let redirect = response
+            .head
+            .header("location")
+            .and_then(masters::redirect_address);
+        match (response.head.status, redirect) {
+            (307, Some(redirect)) => search.on_redirect(redirect),
             // Servers that are starting return these codes, as do proxies in front of them.
-            (307 | 404 | 500..=599, _) => search.busy(),
+            (307 | 404 | 500..=599, _) => search.on_busy(),
             (status, _) => {
                 let reason = format!(
                     "{address} refuses the subscription: {status} {}",
                     response.text
                 );
-                self.with(|driver| driver.fail(reason));
+                self.with_driver(|driver| driver.fail(reason));
             }
         }
         None
     }
 
     /// Reads events until the stream ends.
-    fn listen(&self, mut stream: SubscriptionStream) {
+    fn read_events(&self, mut stream: SubscriptionStream) {
         let id = stream.head.header("mesos-stream-id").map(str::to_owned);
         let session = SubscriptionSession {
             address: stream.address().to_owned(),
@@ -304,29 +314,29 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         };
         self.lock().session = Some(session);
         // If the application stopped the driver while it was subscribing, this closes the stream.
-        self.with(|_| ());
-        let mut silence = Some(FIRST_EVENT_MAX);
+        self.with_driver(|_| ());
+        let mut idle_timeout = Some(FIRST_EVENT_TIMEOUT);
         let end = loop {
-            if let Err(error) = stream.set_idle_timeout(silence) {
+            if let Err(error) = stream.set_idle_timeout(idle_timeout) {
                 break Some(error);
             }
             match stream.next() {
-                Ok(Some(event)) => self.with(|driver| driver.on_event(&event)),
+                Ok(Some(event)) => self.with_driver(|driver| driver.on_event(&event)),
                 Ok(None) => break None,
                 Err(error) => break Some(error),
             }
             self.enforce_shutdown();
-            let state = self.find(|state| {
-                let part = &state.driver.protocol;
-                (!state.driver.is_full()).then(|| part.idle_timeout_ms())
+            let state = self.wait_for(|state| {
+                let protocol = &state.driver.protocol;
+                (!state.driver.is_full()).then(|| protocol.idle_timeout_ms())
             });
-            silence = state.flatten().map(Duration::from_millis);
+            idle_timeout = state.flatten().map(Duration::from_millis);
         };
         self.lock().session = None;
         if let Some(error) = end {
             system::log(&format!("{}: {error}", stream.address()));
         }
-        self.with(MesosDriver::on_disconnect);
+        self.with_driver(MesosDriver::on_disconnect);
     }
 
     /// Kills an executor that has not exited by the end of its shutdown grace period.
@@ -352,7 +362,10 @@ fn merge_addresses(first: &[String], second: &[String]) -> Vec<String> {
 
 /// Returns the failover servers that a Stoa server advertises.
 fn advertised_masters(stream: &SubscriptionStream) -> Vec<String> {
-    let list = stream.head.header(MASTERS_HEADER).map(MasterLocation::read);
+    let list = stream
+        .head
+        .header(MASTERS_HEADER)
+        .map(MasterLocation::parse);
     match list {
         Some(Ok(MasterLocation::Hosts(mut hosts))) => {
             // Skip wildcard addresses, which cannot be connected to.
@@ -365,12 +378,14 @@ fn advertised_masters(stream: &SubscriptionStream) -> Vec<String> {
     }
 }
 
-fn outcome(response: CallResponse) -> CallOutcome {
-    let says = |text| response.text.contains(text);
+fn call_outcome(response: CallResponse) -> CallOutcome {
+    let contains = |text| response.text.contains(text);
     match response.head.status {
         200..=299 => CallOutcome::Accepted,
         307 => CallOutcome::Stale("the server no longer serves this framework".to_owned()),
-        403 if says("not subscribed") || says("not connected") => CallOutcome::Stale(response.text),
+        403 if contains("not subscribed") || contains("not connected") => {
+            CallOutcome::Stale(response.text)
+        }
         429 | 503 => CallOutcome::Busy,
         // Stoa returns 504 if the leader died before the outcome of a write was known.
         status @ (409 | 500 | 502 | 504) => {

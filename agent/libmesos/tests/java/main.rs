@@ -99,13 +99,13 @@ fn classes() -> &'static Path {
 }
 
 /// Runs the program to completion, and returns its stdout and stderr.
-fn run(habit: &str, master: &str) -> (String, String) {
+fn run(mode: &str, master: &str) -> (String, String) {
     let child = Command::new("java")
         .args(["-Xcheck:jni", "-Xshare:auto", "-cp"])
         .arg(classes())
         .arg("org.apache.mesos.Program")
         .arg(library())
-        .args([habit, master])
+        .args([mode, master])
         .env("MESOS_AGENT_ENDPOINT", master)
         .envs(["MESOS_FRAMEWORK_ID", "MESOS_EXECUTOR_ID"].map(|name| (name, "1")))
         // This keeps the driver from killing its process group, which contains the tests.
@@ -127,24 +127,24 @@ fn run(habit: &str, master: &str) -> (String, String) {
 
 fn event(kind: u64, field: u32, body: ProtoBuilder) -> Vec<u8> {
     let event = ProtoBuilder::new().number(1, kind);
-    event.bytes(field, body.done()).done()
+    event.bytes(field, body.build()).build()
 }
 
 fn a_framework_receives_events_and_sends_calls() {
     let place = || ProtoBuilder::new().bytes(1, id("a-S0")).bytes(2, id("e"));
-    let master = Master::friendly(vec![
+    let master = Master::accepting_all(vec![
         offers(),
         event(5, 6, place().bytes(3, "hello")),
         event(6, 7, place().number(3, 256)),
     ]);
-    let (heard, log) = run("listen", &master.address);
+    let (received, log) = run("listen", &master.address);
     let expected = "true 1.11.0\n\
         registered [f-1, true, true]\n\
         resourceOffers [1]\n\
         frameworkMessage [e, a-S0, hello]\n\
         executorLost [e, a-S0, 256]\n\
         DRIVER_STOPPED\n";
-    assert_eq!(heard, expected, "{log}");
+    assert_eq!(received, expected, "{log}");
     let (kind, subscribe) = master.next_call();
     let info = frames::bytes(&subscribe, 3).and_then(|body| frames::bytes(body, 1));
     assert!(
@@ -158,19 +158,19 @@ fn a_framework_receives_events_and_sends_calls() {
 }
 
 fn an_executor_hears_and_reports() {
-    let task = ProtoBuilder::new().bytes(2, id("t")).done();
+    let task = ProtoBuilder::new().bytes(2, id("t")).build();
     let events = vec![
         event(1, 2, ProtoBuilder::new().bytes(3, id("a-S0"))),
         event(2, 4, ProtoBuilder::new().bytes(1, task)),
-        ProtoBuilder::new().number(1, 7).done(),
+        ProtoBuilder::new().number(1, 7).build(),
     ];
     let agent = Master::start(move |kind| match kind {
         1 => MockReply::Events(events.clone()),
         _ => MockReply::Plain(202, String::new()),
     });
-    let (heard, log) = run("executor", &agent.address);
+    let (received, log) = run("executor", &agent.address);
     let expected = "true 1.11.0\nregistered [a-S0]\nlaunchTask []\nshutdown []\nDRIVER_STOPPED\n";
-    assert_eq!(heard, expected, "{log}");
+    assert_eq!(received, expected, "{log}");
     let kinds: Vec<_> = (0..3)
         .map(|_| frames::number(&agent.next_bytes(), 3))
         .collect();
@@ -182,11 +182,11 @@ fn an_executor_hears_and_reports() {
 }
 
 fn an_exception_aborts_the_driver() {
-    let master = Master::friendly(vec![offers()]);
-    let (heard, log) = run("throw", &master.address);
+    let master = Master::accepting_all(vec![offers()]);
+    let (received, log) = run("throw", &master.address);
     assert!(
-        heard.ends_with("registered [f-1, true, true]\nDRIVER_ABORTED\n"),
-        "{heard}"
+        received.ends_with("registered [f-1, true, true]\nDRIVER_ABORTED\n"),
+        "{received}"
     );
     assert!(log.contains("IllegalStateException: on purpose"), "{log}");
 }

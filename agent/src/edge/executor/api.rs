@@ -37,12 +37,12 @@ const UNAVAILABLE_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct ExecutorApiState {
     pub(super) core: Arc<Mutex<ExecutorManager>>,
-    pub(super) home: Arc<AgentDataDir>,
+    pub(super) data_dir: Arc<AgentDataDir>,
     streams: Arc<ExecutorStreams>,
     agent_env: MesosEnvironment,
     call_sender: mpsc::Sender<PendingCall>,
     events: mpsc::Sender<Event>,
-    calls: AtomicU64,
+    next_call_id: AtomicU64,
     pub(super) peers: PeerResolver,
 }
 
@@ -57,17 +57,17 @@ pub(super) fn options() -> Options {
 }
 
 impl Service for ExecutorApiState {
-    fn handle(self: Arc<Self>, requested: MesosRequest) -> BoxFuture<'static, MesosResponse> {
+    fn handle(self: Arc<Self>, request: MesosRequest) -> BoxFuture<'static, MesosResponse> {
         Box::pin(async move {
-            let path = requested.path.replace("%28", "(").replace("%29", ")");
+            let path = request.path.replace("%28", "(").replace("%29", ")");
             let path = path.trim_end_matches('/');
             let path = path.strip_prefix("/slave(1)").unwrap_or(path);
             if path == "/api/v1/executor" {
-                self.executor(&requested)
+                self.handle_executor_call(&request)
                     .await
                     .unwrap_or_else(|refused| refused)
             } else {
-                endpoints::handle(&self, path, &requested).await
+                endpoints::handle(&self, path, &request).await
             }
         })
     }
@@ -77,27 +77,30 @@ impl ExecutorApiState {
     pub(super) fn new(
         core: Arc<Mutex<ExecutorManager>>,
         streams: Arc<ExecutorStreams>,
-        home: Arc<AgentDataDir>,
+        data_dir: Arc<AgentDataDir>,
         agent_env: MesosEnvironment,
         call_sender: mpsc::Sender<PendingCall>,
         events: mpsc::Sender<Event>,
     ) -> Self {
         Self {
             core,
-            peers: PeerResolver::new(Arc::clone(&home)),
-            home,
+            peers: PeerResolver::new(Arc::clone(&data_dir)),
+            data_dir,
             streams,
             agent_env,
             call_sender,
             events,
-            calls: AtomicU64::new(1),
+            next_call_id: AtomicU64::new(1),
         }
     }
 
-    async fn executor(&self, requested: &MesosRequest) -> Result<MesosResponse, MesosResponse> {
-        let value = message(requested, MesosMessageType::ExecutorCall)?;
-        let call = executor::read(&value).map_err(refused)?;
-        let accepted = MesosWireFormat::accepted(requested.header("accept"));
+    async fn handle_executor_call(
+        &self,
+        request: &MesosRequest,
+    ) -> Result<MesosResponse, MesosResponse> {
+        let value = decode_body(request, MesosMessageType::ExecutorCall)?;
+        let call = executor::parse(&value).map_err(rejection_response)?;
+        let accepted = MesosWireFormat::from_accept(request.header("accept"));
         let format = match (&call.kind, accepted) {
             (ExecutorCallKind::Subscribe { .. }, None) => {
                 return Err(text(StatusCode::NOT_ACCEPTABLE, NOT_ACCEPTABLE));
@@ -109,15 +112,15 @@ impl ExecutorApiState {
         let found = lock(&self.core).find(&call.framework, &call.executor);
         let found = match found {
             Ok(found) => found,
-            Err(refusal) => return Err(reject_with_delay(refusal).await),
+            Err(rejection) => return Err(reject_with_delay(rejection).await),
         };
-        let (host, run) = self.authenticate(requested, found).await?;
-        let number = self.calls.fetch_add(1, Ordering::Relaxed);
+        let (task, run) = self.authenticate(request, found).await?;
+        let number = self.next_call_id.fetch_add(1, Ordering::Relaxed);
         let (reply, replied) = oneshot::channel();
-        let body = self.open(&call, number, run, format);
+        let body = self.open_stream(&call, number, run, format);
         let pending = PendingCall {
             call: number,
-            host,
+            task,
             request: call.kind,
             reply,
         };
@@ -125,28 +128,28 @@ impl ExecutorApiState {
         match (replied.await, body) {
             (Ok(ExecutorReply::Stream), Some(body)) => {
                 let mut response = MesosResponse::new(body);
-                let kind = HeaderValue::from_static(format.media());
+                let kind = HeaderValue::from_static(format.media_type());
                 response.headers_mut().insert(CONTENT_TYPE, kind);
                 Ok(response)
             }
             (Ok(ExecutorReply::Stream | ExecutorReply::Accepted), _) => {
                 Ok(text(StatusCode::ACCEPTED, ""))
             }
-            (Ok(ExecutorReply::Refused(refusal)), _) => {
+            (Ok(ExecutorReply::Refused(rejection)), _) => {
                 self.streams.close(number);
-                Err(reject_with_delay(refusal).await)
+                Err(reject_with_delay(rejection).await)
             }
             (Err(_stopping), _) => {
                 self.streams.close(number);
-                let refusal = CallRejection::new(503, "This agent is stopping");
-                Err(reject_with_delay(refusal).await)
+                let rejection = CallRejection::new(503, "This agent is stopping");
+                Err(reject_with_delay(rejection).await)
             }
         }
     }
 
     /// For a SUBSCRIBE call, registers the event stream and returns its response body. The event
     /// loop is notified when the stream closes.
-    fn open(
+    fn open_stream(
         &self,
         call: &ExecutorCall,
         number: u64,
@@ -156,14 +159,20 @@ impl ExecutorApiState {
         if !matches!(call.kind, ExecutorCallKind::Subscribe { .. }) {
             return None;
         }
-        let (feed, body) = record_stream(RecordStreamLimits::default());
-        let (reader, streams, events) = (feed.clone(), self.streams.clone(), self.events.clone());
-        self.streams
-            .open(number, ExecutorStream { run, format, feed });
+        let (sender, body) = record_stream(RecordStreamLimits::default());
+        let (reader, streams, events) = (sender.clone(), self.streams.clone(), self.events.clone());
+        self.streams.open(
+            number,
+            ExecutorStream {
+                run,
+                format,
+                sender,
+            },
+        );
         tokio::spawn(async move {
             reader.closed().await;
             streams.close(number);
-            let _stopping = events.send(Event::Closed(number)).await;
+            let _stopping = events.send(Event::StreamClosed(number)).await;
         });
         Some(body)
     }
@@ -172,16 +181,16 @@ impl ExecutorApiState {
     /// processes. Returns the matching entry of `found`.
     async fn authenticate(
         &self,
-        requested: &MesosRequest,
+        request: &MesosRequest,
         found: Vec<(MesosTaskKey, RunId)>,
     ) -> Result<(MesosTaskKey, RunId), MesosResponse> {
-        if let Some(token) = requested.header("authorization").and_then(bearer) {
+        if let Some(token) = request.header("authorization").and_then(bearer_token) {
             let mut found = found.into_iter();
             let own = found.find(|(_, run)| constant_time_eq(token, &self.agent_env.secret(run)));
             return own.ok_or_else(wrong_token);
         }
         let likely = found.iter().map(|(_, run)| run.clone()).collect();
-        let sender = self.peers.run(requested, likely).await;
+        let sender = self.peers.resolve_run(request, likely).await;
         let mut found = found.into_iter();
         let own = found.find(|(_, run)| sender.as_ref() == Some(run));
         own.ok_or_else(|| text(StatusCode::FORBIDDEN, NOT_EXECUTOR_PROCESS))
@@ -205,16 +214,16 @@ const NOT_EXECUTOR_PROCESS: &str = "the caller is not a process of this executor
      MESOS_EXECUTOR_AUTHENTICATION_TOKEN as a bearer token";
 
 /// Decodes the Mesos message in a request body.
-pub(super) fn message(
-    requested: &MesosRequest,
+pub(super) fn decode_body(
+    request: &MesosRequest,
     kind: MesosMessageType,
 ) -> Result<Value, MesosResponse> {
-    if requested.method != Method::POST {
+    if request.method != Method::POST {
         let mut response = text(
             StatusCode::METHOD_NOT_ALLOWED,
             format!(
                 "Expecting one of {{ 'POST' }}, but received '{}'",
-                requested.method
+                request.method
             ),
         );
         response
@@ -222,38 +231,38 @@ pub(super) fn message(
             .insert(ALLOW, HeaderValue::from_static("POST"));
         return Err(response);
     }
-    let Some(kind_of_body) = requested.header("content-type") else {
-        let why = "Expecting 'Content-Type' to be present";
-        return Err(text(StatusCode::BAD_REQUEST, why));
+    let Some(kind_of_body) = request.header("content-type") else {
+        let reason = "Expecting 'Content-Type' to be present";
+        return Err(text(StatusCode::BAD_REQUEST, reason));
     };
-    let Some(format) = MesosWireFormat::of(kind_of_body) else {
-        let why = "Expecting 'Content-Type' of application/json or application/x-protobuf";
-        return Err(text(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
+    let Some(format) = MesosWireFormat::from_content_type(kind_of_body) else {
+        let reason = "Expecting 'Content-Type' of application/json or application/x-protobuf";
+        return Err(text(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason));
     };
-    wire::decode(kind, format, &requested.body).map_err(|why| {
+    wire::decode(kind, format, &request.body).map_err(|reason| {
         text(
             StatusCode::BAD_REQUEST,
-            format!("Failed to parse body: {why}"),
+            format!("Failed to parse body: {reason}"),
         )
     })
 }
 
-pub(super) fn refused(refusal: CallRejection) -> MesosResponse {
-    debug!(refusal.code, refusal.why, "call rejected");
-    let code = StatusCode::from_u16(refusal.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    text(code, refusal.why)
+pub(super) fn rejection_response(rejection: CallRejection) -> MesosResponse {
+    debug!(rejection.code, rejection.reason, "call rejected");
+    let code = StatusCode::from_u16(rejection.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    text(code, rejection.reason)
 }
 
-async fn reject_with_delay(refusal: CallRejection) -> MesosResponse {
-    if refusal.code == 503 {
+async fn reject_with_delay(rejection: CallRejection) -> MesosResponse {
+    if rejection.code == 503 {
         tokio::time::sleep(UNAVAILABLE_DELAY).await;
     }
-    refused(refusal)
+    rejection_response(rejection)
 }
 
 /// Returns the bearer token in an `Authorization` header. Clients without a token may use another
 /// scheme.
-fn bearer(header: &str) -> Option<&str> {
+fn bearer_token(header: &str) -> Option<&str> {
     let (scheme, token) = header.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
@@ -269,14 +278,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens() {
+    fn parses_and_compares_bearer_tokens() {
         for (header, token) in [
             ("Bearer abc", Some("abc")),
             ("bearer  abc ", Some("abc")),
             ("Basic Tm9uZTpOb25l", None),
             ("Bearer", None),
         ] {
-            assert_eq!(bearer(header), token, "{header}");
+            assert_eq!(bearer_token(header), token, "{header}");
         }
         assert!(constant_time_eq("abc", "abc") && constant_time_eq("", ""));
         assert!(!constant_time_eq("abc", "abd") && !constant_time_eq("abc", "ab"));

@@ -22,33 +22,33 @@ const OWN_SANDBOX_ONLY: &str =
 pub(super) async fn handle(
     state: &ExecutorApiState,
     path: &str,
-    requested: &MesosRequest,
+    request: &MesosRequest,
 ) -> MesosResponse {
-    let Some(scope) = scope(state, requested).await else {
+    let Some(scope) = client_scope(state, request).await else {
         return text(StatusCode::FORBIDDEN, NO_LOCAL_CLIENT);
     };
     if matches!(path, "/api/v1" | "/api/v1/operator") {
-        return operator(state, scope, requested)
+        return handle_operator_call(state, scope, request)
             .await
             .unwrap_or_else(|refused| refused);
     }
-    if requested.method != Method::GET {
+    if request.method != Method::GET {
         return text(
             StatusCode::METHOD_NOT_ALLOWED,
             "this endpoint only supports GET",
         );
     }
     if let Some(page) = path.strip_prefix("/files/") {
-        return files::handle(scope, page.trim_end_matches(".json"), requested).await;
+        return files::handle(scope, page.trim_end_matches(".json"), request).await;
     }
     match path {
         _ if matches!(scope, SandboxScope::Own(_)) => text(StatusCode::FORBIDDEN, OWN_SANDBOX_ONLY),
         "/state" | "/state.json" => {
-            let (place, objects) = {
+            let (agent_info, objects) = {
                 let core = lock(&state.core);
                 (core.agent_info().clone(), core.objects())
             };
-            json_response(&view::state(&place, &objects))
+            json_response(&view::state(&agent_info, &objects))
         }
         "/version" => json_response(&json!({"version": view::VERSION})),
         "" | "/health" => text(StatusCode::OK, ""),
@@ -63,39 +63,39 @@ pub(super) async fn handle(
 }
 
 /// Returns what the client may read, or `None` if it has no access.
-async fn scope(state: &ExecutorApiState, requested: &MesosRequest) -> Option<SandboxScope> {
-    if peers::is_host_tool(requested).await {
-        return Some(SandboxScope::All(state.home.sandboxes()));
+async fn client_scope(state: &ExecutorApiState, request: &MesosRequest) -> Option<SandboxScope> {
+    if peers::is_host_tool(request).await {
+        return Some(SandboxScope::All(state.data_dir.sandboxes()));
     }
-    let run = state.peers.run(requested, Vec::new()).await?;
-    Some(SandboxScope::Own(state.home.sandbox(&run)))
+    let run = state.peers.resolve_run(request, Vec::new()).await?;
+    Some(SandboxScope::Own(state.data_dir.sandbox(&run)))
 }
 
 /// Builds a JSON response.
 pub(super) fn json_response(value: &Value) -> MesosResponse {
-    encoded(value.to_string().into_bytes(), MesosWireFormat::Json)
+    encoded_response(value.to_string().into_bytes(), MesosWireFormat::Json)
 }
 
-fn encoded(bytes: Vec<u8>, format: MesosWireFormat) -> MesosResponse {
+fn encoded_response(bytes: Vec<u8>, format: MesosWireFormat) -> MesosResponse {
     let mut response = MesosResponse::new(MesosBody::full(bytes));
-    let kind = HeaderValue::from_static(format.media());
+    let kind = HeaderValue::from_static(format.media_type());
     response.headers_mut().insert(CONTENT_TYPE, kind);
     response
 }
 
-async fn operator(
+async fn handle_operator_call(
     state: &ExecutorApiState,
     scope: SandboxScope,
-    requested: &MesosRequest,
+    request: &MesosRequest,
 ) -> Result<MesosResponse, MesosResponse> {
-    let call = api::message(requested, MesosMessageType::AgentCall)?;
+    let call = api::decode_body(request, MesosMessageType::AgentCall)?;
     let Some(kind) = call.get("type").and_then(Value::as_str) else {
-        let why = "Failed to validate agent::Call: Expecting 'type' to be present";
-        return Err(text(StatusCode::BAD_REQUEST, why));
+        let reason = "Failed to validate agent::Call: Expecting 'type' to be present";
+        return Err(text(StatusCode::BAD_REQUEST, reason));
     };
-    let Some(format) = MesosWireFormat::accepted(requested.header("accept")) else {
-        let why = "Expecting 'Accept' to allow application/json or application/x-protobuf";
-        return Err(text(StatusCode::NOT_ACCEPTABLE, why));
+    let Some(format) = MesosWireFormat::from_accept(request.header("accept")) else {
+        let reason = "Expecting 'Accept' to allow application/json or application/x-protobuf";
+        return Err(text(StatusCode::NOT_ACCEPTABLE, reason));
     };
     let value = match kind {
         "LIST_FILES" => Some(files::list(scope, &call).await?),
@@ -104,20 +104,20 @@ async fn operator(
             return Err(text(StatusCode::FORBIDDEN, OWN_SANDBOX_ONLY));
         }
         kind => {
-            let (place, objects) = {
+            let (agent_info, objects) = {
                 let core = lock(&state.core);
                 (core.agent_info().clone(), core.objects())
             };
-            view::get_response(kind, &place, &objects)
+            view::get_response(kind, &agent_info, &objects)
         }
     };
     let value = value.ok_or_else(|| {
-        let why = format!(
+        let reason = format!(
             "a Stoa agent does not support {kind}: it only runs containers launched through the cluster"
         );
-        text(StatusCode::NOT_IMPLEMENTED, why)
+        text(StatusCode::NOT_IMPLEMENTED, reason)
     })?;
-    Ok(encoded(
+    Ok(encoded_response(
         wire::encode(MesosMessageType::AgentResponse, format, &value),
         format,
     ))

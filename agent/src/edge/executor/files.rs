@@ -30,21 +30,21 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(super) async fn handle(
     scope: SandboxScope,
     name: &str,
-    requested: &MesosRequest,
+    request: &MesosRequest,
 ) -> MesosResponse {
     let query = GoUrl {
-        query: requested.query.clone().unwrap_or_default(),
+        query: request.query.clone().unwrap_or_default(),
         ..GoUrl::default()
     };
     let value = |name: &str| {
         query
-            .pairs()
+            .query_pairs()
             .find(|(own, _)| own == name)
             .map(|(_, value)| value)
     };
     let number = |name: &str| value(name).and_then(|text| text.parse::<i64>().ok());
     if name == "debug" {
-        return blocking(move || attached(&scope))
+        return blocking(move || attached_paths(&scope))
             .await
             .map_or_else(|e| e, |value| json_response(&value));
     }
@@ -56,9 +56,11 @@ pub(super) async fn handle(
     };
     match name {
         "browse" => {
-            let found = blocking(move || entries(&scope, &path)).await;
+            let found = blocking(move || list_dir(&scope, &path)).await;
             let shown = |found: Vec<(String, Metadata)>| {
-                let entries = found.iter().map(|(path, facts)| entry(path, facts));
+                let entries = found
+                    .iter()
+                    .map(|(path, metadata)| entry_json(path, metadata));
                 json_response(&entries.collect::<Vec<Value>>().into())
             };
             found.map_or_else(|refused| refused, shown)
@@ -91,14 +93,14 @@ pub(super) async fn handle(
 
 /// Handles LIST_FILES.
 pub(super) async fn list(scope: SandboxScope, call: &Value) -> Result<Value, MesosResponse> {
-    let path = path_of(call, "/list_files/path")?;
-    let found = blocking(move || entries(&scope, &path)).await?;
-    let infos = found.iter().map(|(path, facts)| {
-        let seconds = facts.mtime();
+    let path = path_field(call, "/list_files/path")?;
+    let found = blocking(move || list_dir(&scope, &path)).await?;
+    let infos = found.iter().map(|(path, metadata)| {
+        let seconds = metadata.mtime();
         json!({
-            "path": path, "nlink": facts.nlink(), "size": facts.size(), "mode": facts.mode(),
+            "path": path, "nlink": metadata.nlink(), "size": metadata.size(), "mode": metadata.mode(),
             "mtime": {"nanoseconds": seconds.saturating_mul(1_000_000_000)},
-            "uid": owner(facts.uid()), "gid": owner(facts.gid()),
+            "uid": owner_name(metadata.uid()), "gid": owner_name(metadata.gid()),
         })
     });
     let infos: Vec<Value> = infos.collect();
@@ -107,7 +109,7 @@ pub(super) async fn list(scope: SandboxScope, call: &Value) -> Result<Value, Mes
 
 /// Handles READ_FILE.
 pub(super) async fn read(scope: SandboxScope, call: &Value) -> Result<Value, MesosResponse> {
-    let path = path_of(call, "/read_file/path")?;
+    let path = path_field(call, "/read_file/path")?;
     let number = |path: &str| call.pointer(path).and_then(Value::as_i64);
     let offset = number("/read_file/offset").unwrap_or(0);
     let length = number("/read_file/length");
@@ -116,7 +118,7 @@ pub(super) async fn read(scope: SandboxScope, call: &Value) -> Result<Value, Mes
     Ok(json!({"type": "READ_FILE", "read_file": {"size": part.size, "data": data}}))
 }
 
-fn path_of(call: &Value, at: &str) -> Result<String, MesosResponse> {
+fn path_field(call: &Value, at: &str) -> Result<String, MesosResponse> {
     let path = call.pointer(at).and_then(Value::as_str);
     path.map(str::to_owned)
         .ok_or_else(|| text(StatusCode::BAD_REQUEST, "Expecting 'path' to be present"))
@@ -149,13 +151,13 @@ fn open(scope: &SandboxScope, path: &str) -> io::Result<File> {
     if fs::metadata(pinned.path())?.is_file() {
         File::open(pinned.path())
     } else {
-        let why = format!("{path} is not a regular file");
-        Err(io::Error::new(ErrorKind::InvalidInput, why))
+        let reason = format!("{path} is not a regular file");
+        Err(io::Error::new(ErrorKind::InvalidInput, reason))
     }
 }
 
 /// Returns the body of `/files/debug`, which maps each sandbox path to itself.
-fn attached(scope: &SandboxScope) -> io::Result<Value> {
+fn attached_paths(scope: &SandboxScope) -> io::Result<Value> {
     let mut all = Map::new();
     for sandbox in scope.sandboxes()? {
         let path = sandbox.display().to_string();
@@ -165,7 +167,7 @@ fn attached(scope: &SandboxScope) -> io::Result<Value> {
 }
 
 /// Lists a directory, sorted by name. Skips files that are deleted during the listing.
-fn entries(scope: &SandboxScope, path: &str) -> io::Result<Vec<(String, Metadata)>> {
+fn list_dir(scope: &SandboxScope, path: &str) -> io::Result<Vec<(String, Metadata)>> {
     let directory = scope.resolve(path)?;
     let mut found = Vec::new();
     for entry in fs::read_dir(directory.path())? {
@@ -180,14 +182,14 @@ fn entries(scope: &SandboxScope, path: &str) -> io::Result<Vec<(String, Metadata
 }
 
 /// Formats one entry of the `/files/browse` response.
-fn entry(path: &str, metadata: &Metadata) -> Value {
+fn entry_json(path: &str, metadata: &Metadata) -> Value {
     json!({
         "path": path, "nlink": metadata.nlink(), "size": metadata.size(), "mtime": metadata.mtime(),
-        "mode": mode_string(metadata.mode()), "uid": owner(metadata.uid()), "gid": owner(metadata.gid()),
+        "mode": mode_string(metadata.mode()), "uid": owner_name(metadata.uid()), "gid": owner_name(metadata.gid()),
     })
 }
 
-fn owner(id: u32) -> String {
+fn owner_name(id: u32) -> String {
     if id == 0 {
         "root".to_owned()
     } else {
@@ -259,21 +261,21 @@ fn read_range(
 
 /// Streams a file in chunks, at the rate the client reads them.
 fn download(mut file: File, path: &Path) -> MesosResponse {
-    let (feed, body) = record_stream(RecordStreamLimits::default());
+    let (sender, body) = record_stream(RecordStreamLimits::default());
     tokio::spawn(async move {
         loop {
             let next = spawn_blocking(move || {
-                let mut piece = vec![0; CHUNK_BYTES];
-                let count = file.read(&mut piece)?;
-                piece.truncate(count);
-                Ok::<_, io::Error>((piece, file))
+                let mut chunk = vec![0; CHUNK_BYTES];
+                let count = file.read(&mut chunk)?;
+                chunk.truncate(count);
+                Ok::<_, io::Error>((chunk, file))
             });
             match next.await.map_err(io::Error::other).flatten() {
-                Ok((piece, rest)) if !piece.is_empty() => {
-                    if feed.send(Bytes::from(piece)).is_err() {
+                Ok((chunk, rest)) if !chunk.is_empty() => {
+                    if sender.send(Bytes::from(chunk)).is_err() {
                         return;
                     }
-                    feed.drained().await;
+                    sender.drained().await;
                     file = rest;
                 }
                 Ok(_) => return,
@@ -305,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_outside_of_the_sandboxes_is_shown() {
+    fn paths_outside_the_sandboxes_are_rejected() {
         let root = tempfile::tempdir().unwrap();
         let (boxes, secret) = (root.path().join("sandboxes"), root.path().join("secret"));
         fs::create_dir_all(boxes.join("u.0")).unwrap();
@@ -331,7 +333,7 @@ mod tests {
         assert_eq!((end.bytes.len(), end.offset), (0, 5));
         let past = read_range(&scope, &path("u.0/stdout"), Some(99), None).unwrap();
         assert!(past.bytes.is_empty());
-        let names: Vec<String> = entries(&scope, &path("u.0"))
+        let names: Vec<String> = list_dir(&scope, &path("u.0"))
             .unwrap()
             .into_iter()
             .map(|(name, _)| name)
@@ -340,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn modes_are_shown_as_people_know_them() {
+    fn modes_are_formatted_like_ls() {
         assert_eq!(mode_string(0o100_644), "-rw-r--r--");
         assert_eq!(mode_string(0o040_750), "drwxr-x---");
     }

@@ -45,7 +45,7 @@ impl ExecutorJournal {
                 }
             }
         }
-        let file = append_to(path)?;
+        let file = open_for_append(path)?;
         // Fsync the directory, or a power loss could drop a new file with all its records.
         path.parent().map_or(Ok(()), sync_dir)?;
         let journal = Self {
@@ -70,7 +70,7 @@ impl ExecutorJournal {
 
     /// Appends records. Fsyncs if any of them is a status update from an executor.
     pub(super) fn append(&mut self, records: &[ExecutorRecord]) -> io::Result<()> {
-        let text = lines(records)?;
+        let text = to_json_lines(records)?;
         let is_update =
             |record: &ExecutorRecord| matches!(record, ExecutorRecord::UpdateReceived { .. });
         let written = self.file.write_all(&text).and_then(|()| {
@@ -94,21 +94,21 @@ impl ExecutorJournal {
     pub(super) fn rewrite(&mut self, records: &[ExecutorRecord]) -> io::Result<()> {
         // Prevents appends to the old file until a rewrite succeeds.
         self.is_behind = true;
-        let text = lines(records)?;
+        let text = to_json_lines(records)?;
         write_atomic(&self.path, &text)?;
-        self.file = append_to(&self.path)?;
+        self.file = open_for_append(&self.path)?;
         self.length = text.len() as u64;
         (self.compacted_length, self.is_behind) = (self.length, false);
         Ok(())
     }
 }
 
-fn append_to(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.create(true).append(true).mode(0o600).open(path)
 }
 
-fn lines(records: &[ExecutorRecord]) -> io::Result<Vec<u8>> {
+fn to_json_lines(records: &[ExecutorRecord]) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     for record in records {
         serde_json::to_writer(&mut text, record)?;
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_again_and_damage_costs_one_record() {
+    fn reopening_replays_records_and_skips_a_corrupt_one() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("journal");
         let (mut journal, records) = ExecutorJournal::open(&path).unwrap();

@@ -21,32 +21,36 @@ const CACHE_MAX: usize = 4_096;
 /// Identifies the clients of the executor port.
 #[derive(Debug)]
 pub(super) struct PeerResolver {
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     /// The run of each connection, keyed by the inode of the client's socket.
-    known: Mutex<BTreeMap<u64, RunId>>,
+    cache: Mutex<BTreeMap<u64, RunId>>,
 }
 
 impl PeerResolver {
-    pub(super) fn new(home: Arc<AgentDataDir>) -> Self {
+    pub(super) fn new(data_dir: Arc<AgentDataDir>) -> Self {
         Self {
-            home,
-            known: Mutex::default(),
+            data_dir,
+            cache: Mutex::default(),
         }
     }
 
     /// Returns the run whose process sent the request. Tries the `likely` runs first, to avoid
     /// scanning all processes.
-    pub(super) async fn run(&self, requested: &MesosRequest, likely: Vec<RunId>) -> Option<RunId> {
-        let owner = requested
+    pub(super) async fn resolve_run(
+        &self,
+        request: &MesosRequest,
+        likely: Vec<RunId>,
+    ) -> Option<RunId> {
+        let owner = request
             .owner
             .filter(|owner| owner.origin != ConnectionOrigin::Agent)?;
-        if let Some(run) = lock(&self.known).get(&owner.inode) {
+        if let Some(run) = lock(&self.cache).get(&owner.inode) {
             return Some(run.clone());
         }
-        let home = Arc::clone(&self.home);
-        let found = spawn_blocking(move || find(&home, &owner, likely));
+        let data_dir = Arc::clone(&self.data_dir);
+        let found = spawn_blocking(move || find_run(&data_dir, &owner, likely));
         let run = found.await.ok()??;
-        let mut known = lock(&self.known);
+        let mut known = lock(&self.cache);
         if known.len() >= CACHE_MAX {
             known.clear();
         }
@@ -56,42 +60,42 @@ impl PeerResolver {
 }
 
 /// Returns true if the sender runs as root or as the agent's user and is not part of a task.
-pub(super) async fn is_host_tool(requested: &MesosRequest) -> bool {
-    let Some(owner) = requested
+pub(super) async fn is_host_tool(request: &MesosRequest) -> bool {
+    let Some(owner) = request
         .owner
         .filter(|owner| owner.origin != ConnectionOrigin::Agent)
     else {
         return false;
     };
-    let (peer, local) = (requested.peer, requested.local);
+    let (peer, local) = (request.peer, request.local);
     let origin = spawn_blocking(move || owner.find_origin(peer, local)).await;
     origin.is_ok_and(|origin| origin == ConnectionOrigin::Host)
 }
 
 /// Finds the run by cgroup and process ancestry only. Environment variables are not trusted,
 /// because a process can set them.
-fn find(home: &AgentDataDir, owner: &SocketOwner, likely: Vec<RunId>) -> Option<RunId> {
+fn find_run(data_dir: &AgentDataDir, owner: &SocketOwner, likely: Vec<RunId>) -> Option<RunId> {
     let is_in_cgroup = |run: &RunId| {
-        let cgroups = follow::spec(&home.run(run)).map(|spec| spec.cgroups);
+        let cgroups = follow::spec_or_default(&data_dir.run(run)).map(|spec| spec.cgroups);
         let cgroups = cgroups.unwrap_or_default();
         let mut pids = cgroups.iter().flat_map(|group| cgroup::pids(group));
-        pids.any(|pid| owner::holds(pid, owner.inode).unwrap_or(false))
+        pids.any(|pid| owner::holds_socket(pid, owner.inode).unwrap_or(false))
     };
     if let Some(run) = likely.iter().find(|run| is_in_cgroup(run)) {
         return Some(run.clone());
     }
     let holder = SocketHolder::find(owner.uid, owner.inode)?;
     let is_descendant = |run: &RunId| {
-        let claim = home.run(run).claimed().ok().flatten();
+        let claim = data_dir.run(run).read_claim().ok().flatten();
         claim.is_some_and(|claim| {
-            let (pid, ticks) = (claim.pid, claim.ticks);
-            !claim.forbids && holder.ancestry.contains(&ProcessId { pid, ticks })
+            let (pid, start_ticks) = (claim.pid, claim.ticks);
+            !claim.forbids && holder.ancestry.contains(&ProcessId { pid, start_ticks })
         })
     };
     let named = holder.cgroup_runs.iter();
     let mut named = named.filter_map(|name| name.parse().ok());
     named.find(is_in_cgroup).or_else(|| {
-        let entries = fs::read_dir(home.sandboxes()).ok()?.flatten();
+        let entries = fs::read_dir(data_dir.sandboxes()).ok()?.flatten();
         let all = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         likely.into_iter().chain(all).find(is_descendant)
     })

@@ -41,21 +41,21 @@ impl SandboxScope {
 
     /// Resolves `path`. Follows symlinks, but fails if they lead outside the scope.
     pub(super) fn resolve(&self, path: &str) -> io::Result<PinnedFile> {
-        let (root, full, place) = match self {
+        let (root, full, location) = match self {
             Self::All(root) => {
-                let place = "not in a sandbox; sandboxes are under";
-                (fs::canonicalize(root)?, fs::canonicalize(path)?, place)
+                let location = "not in a sandbox; sandboxes are under";
+                (fs::canonicalize(root)?, fs::canonicalize(path)?, location)
             }
             // Not canonicalized, because the error would reveal which files exist outside the
             // sandbox.
             Self::Own(sandbox) => {
-                let place = "outside this task's sandbox";
-                (sandbox.clone(), PathBuf::from(path), place)
+                let location = "outside this task's sandbox";
+                (sandbox.clone(), PathBuf::from(path), location)
             }
         };
         let outside = || {
-            let why = format!("{path} is {place} {}", root.display());
-            io::Error::new(ErrorKind::PermissionDenied, why)
+            let reason = format!("{path} is {location} {}", root.display());
+            io::Error::new(ErrorKind::PermissionDenied, reason)
         };
         let inner = full.strip_prefix(&root).map_err(|_elsewhere| outside())?;
         let (top, inner) = (File::open(&root)?, Path::new(".").join(inner));

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tracing::debug;
 
 use super::lock;
-use crate::executor::bare;
+use crate::executor::without_body;
 use crate::task::RunId;
 
 /// The event stream to one executor.
@@ -18,7 +18,7 @@ use crate::task::RunId;
 pub(super) struct ExecutorStream {
     pub(super) run: RunId,
     pub(super) format: MesosWireFormat,
-    pub(super) feed: RecordSender,
+    pub(super) sender: RecordSender,
 }
 
 /// All open streams, keyed by the number of their SUBSCRIBE call.
@@ -28,7 +28,11 @@ pub(crate) struct ExecutorStreams(Mutex<BTreeMap<u64, ExecutorStream>>);
 impl ExecutorStream {
     fn send(&self, event: &Value) {
         let message = wire::encode(MesosMessageType::ExecutorEvent, self.format, event);
-        if self.feed.send(Bytes::from(wire::record(&message))).is_err() {
+        if self
+            .sender
+            .send(Bytes::from(wire::record(&message)))
+            .is_err()
+        {
             // The executor receives the missed events when it resubscribes.
             debug!(run = %self.run, "executor is not reading its event stream");
         }
@@ -50,12 +54,12 @@ impl ExecutorStreams {
     pub(super) fn close(&self, number: u64) {
         let stream = lock(&self.0).remove(&number);
         if let Some(stream) = stream {
-            stream.feed.close();
+            stream.sender.close();
         }
     }
 
     pub(super) fn heartbeat(&self) {
-        let beat = bare("HEARTBEAT");
+        let beat = without_body("HEARTBEAT");
         for stream in lock(&self.0).values() {
             stream.send(&beat);
         }
@@ -69,8 +73,8 @@ impl ExecutorStreams {
             .values()
             .filter(|stream| stream.run == *run)
             .peekable();
-        let is_there = own.peek().is_some();
-        own.for_each(|stream| stream.send(&bare("SHUTDOWN")));
-        is_there
+        let has_stream = own.peek().is_some();
+        own.for_each(|stream| stream.send(&without_body("SHUTDOWN")));
+        has_stream
     }
 }

@@ -34,7 +34,7 @@ type CacheEntryLock = Turn<Option<LastFetch>>;
 struct LastFetch {
     at: Instant,
     /// The error, if the fetch failed. `None` means that the cached file is current.
-    problem: Option<String>,
+    error: Option<String>,
 }
 
 /// The on-disk cache of fetched files.
@@ -56,42 +56,51 @@ impl FetchCache {
     }
 
     /// Returns the file at `address`, from the cache if the cached version is current. `sink` is an
-    /// empty file at the path `draft`.
+    /// empty file at `staging_path`.
     pub(crate) async fn get(
         &self,
-        web: &Downloader,
+        downloader: &Downloader,
         address: &FetchUrl,
         digest: Option<&str>,
         sink: DownloadSink,
-        draft: &Path,
+        staging_path: &Path,
     ) -> Result<File, FetchError> {
         let requested = Instant::now();
-        let key = key_of(address, digest);
-        let turn = self.entry_lock(&key);
-        let mut known = turn.lock().await;
+        let key = cache_key(address, digest);
+        let lock = self.entry_lock(&key);
+        let mut last_fetch = lock.lock().await;
         // Reuse the result of a fetch that finished while this one waited for the lock.
-        let last = known.as_ref().filter(|last| last.at >= requested);
-        if let Some(why) = last.and_then(|last| last.problem.clone()) {
-            return Err(FetchError::Invalid(why));
+        let last = last_fetch.as_ref().filter(|last| last.at >= requested);
+        if let Some(reason) = last.and_then(|last| last.error.clone()) {
+            return Err(FetchError::Invalid(reason));
         }
         let copy = self.lookup(&key).await;
         let is_present = digest.is_some() || last.is_some();
         let file = match copy {
             Some((_, file)) if is_present => Ok(file),
             copy => {
-                let (stamp, copy) = copy.map(|(record, file)| (record.stamp, file)).unzip();
+                let (validators, copy) = copy.map(|(record, file)| (record.stamp, file)).unzip();
                 let request = DownloadRequest {
                     address,
-                    cached: stamp.as_ref().filter(|stamp| !stamp.is_empty()),
+                    cached: validators
+                        .as_ref()
+                        .filter(|validators| !validators.is_empty()),
                     has_digest: digest.is_some(),
                 };
-                self.revalidate(web, request, copy, digest, sink, (&key, draft))
-                    .await
+                self.revalidate(
+                    downloader,
+                    request,
+                    copy,
+                    digest,
+                    sink,
+                    (&key, staging_path),
+                )
+                .await
             }
         };
-        *known = Some(LastFetch {
+        *last_fetch = Some(LastFetch {
             at: Instant::now(),
-            problem: file.as_ref().err().map(|problem| client::chain(problem)),
+            error: file.as_ref().err().map(|error| client::error_chain(error)),
         });
         file
     }
@@ -100,38 +109,46 @@ impl FetchCache {
     /// temporarily unavailable.
     async fn revalidate(
         &self,
-        web: &Downloader,
+        downloader: &Downloader,
         request: DownloadRequest<'_>,
         copy: Option<File>,
         digest: Option<&str>,
         mut sink: DownloadSink,
-        (key, draft): (&str, &Path),
+        (key, staging_path): (&str, &Path),
     ) -> Result<File, FetchError> {
-        match (web.download(request, &mut sink).await, copy) {
-            (Ok(DownloadOutcome::File(stamp)), _) => {
+        match (downloader.download(request, &mut sink).await, copy) {
+            (Ok(DownloadOutcome::File(validators)), _) => {
                 let size = sink.received();
                 let file = sink.finish(digest).await?;
-                self.insert(key, draft, file, FetchCacheRecord { size, stamp })
-                    .await
+                self.insert(
+                    key,
+                    staging_path,
+                    file,
+                    FetchCacheRecord {
+                        size,
+                        stamp: validators,
+                    },
+                )
+                .await
             }
             (Ok(DownloadOutcome::NotModified), Some(file)) => Ok(file),
-            (Err(problem), Some(file)) if problem.is_transient() => {
+            (Err(error), Some(file)) if error.is_transient() => {
                 let address = request.address;
-                warn!(%address, %problem, "cannot check for a newer version; using the cached file");
+                warn!(%address, %error, "cannot check for a newer version; using the cached file");
                 Ok(file)
             }
             (Ok(DownloadOutcome::NotModified), None) => Err(FetchError::Invalid(
                 "the cached copy no longer exists".to_owned(),
             )),
-            (Err(problem), _) => Err(problem),
+            (Err(error), _) => Err(error),
         }
     }
 
     fn entry_lock(&self, key: &str) -> Arc<CacheEntryLock> {
-        let mut turns = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
         // Drop the locks that no fetch holds or waits for.
-        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        Arc::clone(turns.entry(key.to_owned()).or_default())
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        Arc::clone(locks.entry(key.to_owned()).or_default())
     }
 
     /// Opens the cached file, if it is complete, and marks it as recently used.
@@ -149,38 +166,42 @@ impl FetchCache {
     async fn insert(
         &self,
         key: &str,
-        draft: &Path,
+        staging_path: &Path,
         file: File,
         record: FetchCacheRecord,
     ) -> Result<File, FetchError> {
-        let (path, draft, most) = (self.dir.join(key), draft.to_path_buf(), self.bytes_max);
-        let kept = spawn_blocking(move || store(file, &draft, &path, &record, most)).await;
-        let kept = kept.map_err(io::Error::other).flatten();
-        kept.map_err(FetchError::disk("cache it"))
+        let (path, staging_path, max) = (
+            self.dir.join(key),
+            staging_path.to_path_buf(),
+            self.bytes_max,
+        );
+        let stored = spawn_blocking(move || store(file, &staging_path, &path, &record, max)).await;
+        let stored = stored.map_err(io::Error::other).flatten();
+        stored.map_err(FetchError::disk("cache it"))
     }
 }
 
 /// Returns the cache key. It includes the credentials, so that a protected file is only shared
 /// between tasks that have them.
-fn key_of(address: &FetchUrl, digest: Option<&str>) -> String {
+fn cache_key(address: &FetchUrl, digest: Option<&str>) -> String {
     let credentials = address.credentials().unwrap_or_default();
-    let whole = format!("{credentials}\n{}{}", address.server(), address.path());
-    key(&whole, digest)
+    let identity = format!("{credentials}\n{}{}", address.origin(), address.path());
+    key(&identity, digest)
 }
 
 fn store(
     file: File,
-    draft: &Path,
+    staging_path: &Path,
     path: &Path,
     record: &FetchCacheRecord,
-    most: u64,
+    max: u64,
 ) -> io::Result<File> {
     let dir = path.parent().unwrap_or(path);
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     file.sync_all()?;
-    fs::rename(draft, path)?;
+    fs::rename(staging_path, path)?;
     write_atomic(&record_path(path), &serde_json::to_vec(record)?)?;
-    if let Err(error) = evict(dir, most) {
+    if let Err(error) = evict(dir, max) {
         warn!(%error, "cannot evict files from the fetch cache");
     }
     Ok(file)
@@ -203,8 +224,8 @@ fn open(path: &Path) -> io::Result<(FetchCacheRecord, File)> {
 }
 
 /// Evicts the least recently used files until the cache fits in its limit.
-fn evict(dir: &Path, most: u64) -> io::Result<()> {
-    let mut kept = Vec::new();
+fn evict(dir: &Path, max: u64) -> io::Result<()> {
+    let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.extension().is_some() {
@@ -213,7 +234,7 @@ fn evict(dir: &Path, most: u64) -> io::Result<()> {
         let used = fs::metadata(record_path(&path)).and_then(|record| record.modified());
         let used = used.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let name = path.file_name().unwrap_or_default();
-        kept.push(CachedFile {
+        files.push(CachedFile {
             key: name.to_string_lossy().into_owned(),
             size: fs::metadata(&path)?.len(),
             used_ms: used.map_or(0, |used| {
@@ -221,7 +242,7 @@ fn evict(dir: &Path, most: u64) -> io::Result<()> {
             }),
         });
     }
-    for key in to_evict(kept, most) {
+    for key in to_evict(files, max) {
         let path = dir.join(key);
         // Remove the record first, which invalidates the entry.
         let _gone = fs::remove_file(record_path(&path));
@@ -239,37 +260,43 @@ mod tests {
     use crate::disk_space::DiskThreshold;
 
     #[tokio::test]
-    async fn those_who_wait_for_a_transfer_hear_why_it_failed() {
+    async fn waiters_receive_the_error_of_a_shared_download() {
         let root = tempfile::tempdir().unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = format!("http://{}/a", listener.local_addr().unwrap());
         let address = FetchUrl::parse(&address).unwrap();
-        let floor = DiskThreshold { bytes: 0, files: 0 };
+        let floor = DiskThreshold {
+            bytes: 0,
+            inodes: 0,
+        };
         let capacity = DiskBudget::new(None, root.path().to_path_buf(), floor);
         let meter = FetchMeter {
             progress: Arc::default(),
             index: 0,
         };
-        let draft = root.path().join("draft");
-        let sink = DownloadSink::create(&draft, Arc::new(capacity), meter)
+        let staging = root.path().join("draft");
+        let sink = DownloadSink::create(&staging, Arc::new(capacity), meter)
             .await
             .unwrap();
-        let web = Downloader::new(DownloadTimeouts::default(), Arc::default());
+        let downloader = Downloader::new(DownloadTimeouts::default(), Arc::default());
         let cache = FetchCache::new(root.path().join("copies"), CACHE_BYTES_MAX);
-        let turn = cache.entry_lock(&key_of(&address, None));
-        let mut first = turn.lock().await;
+        let guard = cache.entry_lock(&cache_key(&address, None));
+        let mut first = guard.lock().await;
         let fails = async {
             // References held by the map, this test and the waiter.
-            while Arc::strong_count(&turn) < 3 {
+            while Arc::strong_count(&guard) < 3 {
                 tokio::task::yield_now().await;
             }
             *first = Some(LastFetch {
                 at: Instant::now(),
-                problem: Some("no such file".to_owned()),
+                error: Some("no such file".to_owned()),
             });
             drop(first);
         };
-        let (got, ()) = tokio::join!(cache.get(&web, &address, None, sink, &draft), fails);
+        let (got, ()) = tokio::join!(
+            cache.get(&downloader, &address, None, sink, &staging),
+            fails
+        );
         assert_eq!(got.unwrap_err().to_string(), "no such file");
     }
 }

@@ -16,20 +16,20 @@ use crate::fetch::format::StreamCompression;
 const WINDOW_MAX: u32 = 128 << 20;
 
 /// Read buffer size, in bytes.
-const BUFFER: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// Returns a reader of the decompressed contents of `file`.
 pub(crate) fn decompressed<'a>(
-    packing: StreamCompression,
+    compression: StreamCompression,
     file: impl Read + 'a,
 ) -> Box<dyn Read + 'a> {
-    let file = BufReader::with_capacity(BUFFER, file);
-    match packing {
+    let file = BufReader::with_capacity(BUFFER_BYTES, file);
+    match compression {
         StreamCompression::Plain => Box::new(file),
         StreamCompression::Gzip => Box::new(MultiGzDecoder::new(file)),
         StreamCompression::Bzip2 => Box::new(MultiBzDecoder::new(file)),
-        StreamCompression::Xz => Box::new(Xz::new(file)),
-        StreamCompression::Zstd => Box::new(Zstd::new(file)),
+        StreamCompression::Xz => Box::new(XzReader::new(file)),
+        StreamCompression::Zstd => Box::new(ZstdReader::new(file)),
     }
 }
 
@@ -39,80 +39,80 @@ pub(crate) const HEADER_BYTES_MAX: u64 = 1 << 20;
 
 /// An archive reader that limits the bytes read between two entries' contents.
 pub(crate) struct HeaderLimitReader<R> {
-    pub(crate) from: R,
+    pub(crate) inner: R,
     /// Remaining header bytes. `None` while an entry's content is being read.
-    pub(crate) left: Rc<Cell<Option<u64>>>,
+    pub(crate) remaining: Rc<Cell<Option<u64>>>,
 }
 
 impl<R: Read> Read for HeaderLimitReader<R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        let Some(left) = self.left.get() else {
-            return self.from.read(to);
+        let Some(left) = self.remaining.get() else {
+            return self.inner.read(to);
         };
         if left == 0 {
-            let why = "the name and attributes of one entry exceed 1 MiB";
-            return Err(io::Error::other(why));
+            let reason = "the name and attributes of one entry exceed 1 MiB";
+            return Err(io::Error::other(reason));
         }
-        let most = usize::try_from(left).unwrap_or(usize::MAX).min(to.len());
-        let count = self.from.read(&mut to[..most])?;
-        self.left.set(Some(left - count as u64));
+        let max = usize::try_from(left).unwrap_or(usize::MAX).min(to.len());
+        let count = self.inner.read(&mut to[..max])?;
+        self.remaining.set(Some(left - count as u64));
         Ok(count)
     }
 }
 
 impl<R: Seek> Seek for HeaderLimitReader<R> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.from.seek(to)
+        self.inner.seek(to)
     }
 }
 
 /// Decodes one or more concatenated xz streams.
-struct Xz<R> {
-    from: R,
+struct XzReader<R> {
+    inner: R,
     decoder: Box<XzDecoder<'static>>,
     /// True between the end of one stream and the start of the next.
-    is_between: bool,
+    is_between_streams: bool,
 }
 
-impl<R: BufRead> Xz<R> {
-    fn new(from: R) -> Self {
+impl<R: BufRead> XzReader<R> {
+    fn new(inner: R) -> Self {
         Self {
-            from,
+            inner,
             decoder: XzDecoder::in_heap_with_alloc_dict_size(0, WINDOW_MAX as usize),
-            is_between: false,
+            is_between_streams: false,
         }
     }
 }
 
-impl<R: BufRead> Read for Xz<R> {
+impl<R: BufRead> Read for XzReader<R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         if to.is_empty() {
             return Ok(0);
         }
         loop {
-            let from = self.from.fill_buf()?;
+            let from = self.inner.fill_buf()?;
             match from.first() {
-                None if self.is_between => return Ok(0),
+                None if self.is_between_streams => return Ok(0),
                 None => return Err(ErrorKind::UnexpectedEof.into()),
                 // Streams may be separated by zero padding.
-                Some(0) if self.is_between => {
-                    self.from.consume(1);
+                Some(0) if self.is_between_streams => {
+                    self.inner.consume(1);
                     continue;
                 }
-                Some(_) if self.is_between => {
+                Some(_) if self.is_between_streams => {
                     self.decoder.reset();
-                    self.is_between = false;
+                    self.is_between_streams = false;
                 }
                 Some(_) => {}
             }
             let (read, written) = match self.decoder.decode(from, to).map_err(corrupt)? {
                 XzNextBlockResult::NeedMoreData(read, written) => (read, written),
                 XzNextBlockResult::EndOfStream(read, written) => {
-                    self.is_between = true;
+                    self.is_between_streams = true;
                     (read, written)
                 }
             };
-            self.from.consume(read);
+            self.inner.consume(read);
             if written > 0 {
                 return Ok(written);
             }
@@ -121,27 +121,27 @@ impl<R: BufRead> Read for Xz<R> {
 }
 
 /// Decodes one or more concatenated Zstandard frames.
-struct Zstd<R> {
-    from: R,
+struct ZstdReader<R> {
+    inner: R,
     frame: FrameDecoder,
 }
 
-impl<R: BufRead> Zstd<R> {
-    fn new(from: R) -> Self {
+impl<R: BufRead> ZstdReader<R> {
+    fn new(inner: R) -> Self {
         let mut frame = FrameDecoder::new();
         frame.set_max_window_size(WINDOW_MAX.into());
-        Self { from, frame }
+        Self { inner, frame }
     }
 
     /// Starts the next frame, or skips a skippable frame.
     fn next_frame(&mut self) -> io::Result<()> {
         use FrameDecoderError::ReadFrameHeaderError as Head;
-        match self.frame.reset(&mut self.from) {
+        match self.frame.reset(&mut self.inner) {
             Err(Head(ReadFrameHeaderError::SkipFrame { length, .. })) => {
-                let mut other = self.from.by_ref().take(length.into());
+                let mut other = self.inner.by_ref().take(length.into());
                 io::copy(&mut other, &mut io::sink()).map(|_length| ())
             }
-            begun => begun.map_err(corrupt),
+            started => started.map_err(corrupt),
         }
     }
 
@@ -158,17 +158,17 @@ impl<R: BufRead> Zstd<R> {
     }
 }
 
-impl<R: BufRead> Read for Zstd<R> {
+impl<R: BufRead> Read for ZstdReader<R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         while self.frame.can_collect() == 0 && !to.is_empty() {
             if !self.frame.is_finished() {
                 let next = BlockDecodingStrategy::UptoBlocks(1);
-                let decoded = self.frame.decode_blocks(&mut self.from, next);
+                let decoded = self.frame.decode_blocks(&mut self.inner, next);
                 decoded.map_err(corrupt)?;
                 continue;
             }
             self.verify_checksum()?;
-            if self.from.fill_buf()?.is_empty() {
+            if self.inner.fill_buf()?.is_empty() {
                 return Ok(0);
             }
             self.next_frame()?;

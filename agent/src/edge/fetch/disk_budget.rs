@@ -44,8 +44,8 @@ impl DiskBudget {
     /// The budget is exceeded or the disk is full.
     pub(crate) fn charge(&self, bytes: u64) -> Result<(), FetchError> {
         let taken = self.used.fetch_add(bytes, Ordering::Relaxed);
-        self.within(taken.saturating_add(bytes))?;
-        self.note(bytes)
+        self.check_limit(taken.saturating_add(bytes))?;
+        self.record_write(bytes)
     }
 
     /// Charges one new file, regardless of its size.
@@ -53,7 +53,7 @@ impl DiskBudget {
     /// # Errors
     /// The disk is full.
     pub(crate) fn charge_file(&self) -> Result<(), FetchError> {
-        self.note(CHECK_EVERY_BYTES / CHECK_EVERY_FILES)
+        self.record_write(CHECK_EVERY_BYTES / CHECK_EVERY_FILES)
     }
 
     /// Checks that `bytes` more would fit, without charging them.
@@ -62,7 +62,7 @@ impl DiskBudget {
     /// They would exceed the budget or fill the disk.
     pub(crate) fn check_fits(&self, bytes: u64) -> Result<(), FetchError> {
         let taken = self.used.load(Ordering::Relaxed);
-        self.within(taken.saturating_add(bytes))?;
+        self.check_limit(taken.saturating_add(bytes))?;
         self.check_free_space(bytes)
     }
 
@@ -71,16 +71,16 @@ impl DiskBudget {
         self.used.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    fn within(&self, taken: u64) -> Result<(), FetchError> {
+    fn check_limit(&self, used: u64) -> Result<(), FetchError> {
         match self.limit {
-            Some(most) if taken > most => Err(FetchError::OverQuota(most)),
+            Some(max) if used > max => Err(FetchError::OverQuota(max)),
             Some(_) | None => Ok(()),
         }
     }
 
-    fn note(&self, bytes: u64) -> Result<(), FetchError> {
-        let unseen = self.unchecked.fetch_add(bytes, Ordering::Relaxed);
-        if unseen.saturating_add(bytes) < CHECK_EVERY_BYTES {
+    fn record_write(&self, bytes: u64) -> Result<(), FetchError> {
+        let unchecked = self.unchecked.fetch_add(bytes, Ordering::Relaxed);
+        if unchecked.saturating_add(bytes) < CHECK_EVERY_BYTES {
             return Ok(());
         }
         self.unchecked.store(0, Ordering::Relaxed);
@@ -107,8 +107,11 @@ mod tests {
     #[test]
     fn budget_is_limited_by_disk_request_and_free_space() {
         let root = tempfile::tempdir().unwrap();
-        let none = DiskThreshold { bytes: 0, files: 0 };
-        let of = |most| DiskBudget::new(most, root.path().to_path_buf(), none);
+        let none = DiskThreshold {
+            bytes: 0,
+            inodes: 0,
+        };
+        let of = |max| DiskBudget::new(max, root.path().to_path_buf(), none);
         let small = of(Some(10));
         assert!(small.charge(6).is_ok() && small.check_fits(4).is_ok());
         assert!(matches!(
@@ -121,7 +124,7 @@ mod tests {
         let free = measure(root.path()).unwrap().bytes;
         let floor = DiskThreshold {
             bytes: u64::MAX,
-            files: 0,
+            inodes: 0,
         };
         let strict = DiskBudget::new(None, root.path().to_path_buf(), floor);
         assert!(matches!(

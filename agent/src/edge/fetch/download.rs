@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::chain;
 use client::edge::proxy;
+use client::error_chain;
 use client::proxy::ProxyProtocol;
 use http::header::{ACCEPT, AUTHORIZATION, IF_RANGE, RANGE, USER_AGENT, VIA};
 use http::{Request, Response, Uri, request};
@@ -90,12 +90,12 @@ impl Downloader {
         request: DownloadRequest<'_>,
         sink: &mut DownloadSink,
     ) -> Result<DownloadOutcome, FetchError> {
-        let (mut stamp, mut failures) = (HttpValidators::default(), 0);
+        let (mut validators, mut failures) = (HttpValidators::default(), 0);
         loop {
             let before = sink.received();
-            let problem = match self.attempt(request, &mut stamp, sink).await {
+            let error = match self.attempt(request, &mut validators, sink).await {
                 Ok(got) => return Ok(got),
-                Err(problem) => problem,
+                Err(error) => error,
             };
             if sink.received().saturating_sub(before) >= RETRY_RESET_BYTES {
                 failures = 0;
@@ -103,10 +103,10 @@ impl Downloader {
             // With a cached copy to fall back on, do not retry an unresponsive server.
             let has_copy = request.cached.is_some() && sink.received() == 0;
             let delay = self.timeouts.retry_delays.get(failures);
-            let Some(delay) = delay.filter(|_| problem.is_transient() && !has_copy) else {
-                return Err(problem);
+            let Some(delay) = delay.filter(|_| error.is_transient() && !has_copy) else {
+                return Err(error);
             };
-            debug!(address = %request.address, %problem, "retrying download");
+            debug!(address = %request.address, %error, "retrying download");
             failures += 1;
             sleep(*delay).await;
         }
@@ -115,21 +115,23 @@ impl Downloader {
     async fn attempt(
         &self,
         request: DownloadRequest<'_>,
-        stamp: &mut HttpValidators,
+        validators: &mut HttpValidators,
         sink: &mut DownloadSink,
     ) -> Result<DownloadOutcome, FetchError> {
-        let place = self.slots.acquire(request.address.server()).await;
-        let _place = place.ok_or(FetchError::Cancelled)?;
+        let permit = self.slots.acquire(request.address.origin()).await;
+        let _permit = permit.ok_or(FetchError::Cancelled)?;
         let mut address = request.address.clone();
         for _ in 0..=REDIRECTS_MAX {
-            let response = self.get(&address, request, stamp, sink.received()).await?;
+            let response = self
+                .get(&address, request, validators, sink.received())
+                .await?;
             let (status, headers) = (response.status(), response.headers());
             match classify(status, headers, sink.received())? {
-                DownloadAction::Start(whole) => {
-                    *stamp = HttpValidators::of(headers);
-                    sink.restart(whole).await?;
+                DownloadAction::Start(total) => {
+                    *validators = HttpValidators::from_headers(headers);
+                    sink.restart(total).await?;
                 }
-                DownloadAction::Resume(whole) => sink.resume(whole)?,
+                DownloadAction::Resume(total) => sink.resume(total)?,
                 DownloadAction::Restart => {
                     sink.restart(None).await?;
                     return Err(interrupted(
@@ -141,25 +143,25 @@ impl Downloader {
                     return Ok(DownloadOutcome::NotModified);
                 }
                 DownloadAction::NotModified => return Err(FetchError::HttpStatus(status)),
-                DownloadAction::Redirect(place) => {
-                    address = follow_redirect(&address, &place, request.has_digest)?;
+                DownloadAction::Redirect(permit) => {
+                    address = follow_redirect(&address, &permit, request.has_digest)?;
                     continue;
                 }
             }
             self.write_body(response.into_body(), sink).await?;
-            return Ok(DownloadOutcome::File(stamp.clone()));
+            return Ok(DownloadOutcome::File(validators.clone()));
         }
-        let why = "too many redirects";
-        Err(FetchError::Invalid(why.to_owned()))
+        let reason = "too many redirects";
+        Err(FetchError::Invalid(reason.to_owned()))
     }
 
-    /// Requests the file, or its remaining range if `got` bytes were already received.
+    /// Requests the file, or its remaining range if `received` bytes were already received.
     async fn get(
         &self,
         address: &FetchUrl,
         download: DownloadRequest<'_>,
-        stamp: &HttpValidators,
-        got: u64,
+        validators: &HttpValidators,
+        received: u64,
     ) -> Result<Response<Body>, FetchError> {
         let mut request = Request::get(address.path()).header(ACCEPT, "*/*");
         for (name, value) in download
@@ -169,9 +171,9 @@ impl Downloader {
         {
             request = request.header(name, value);
         }
-        let version = stamp.if_range();
-        if got > 0 && (version.is_some() || download.has_digest) {
-            request = request.header(RANGE, format!("bytes={got}-"));
+        let version = validators.if_range();
+        if received > 0 && (version.is_some() || download.has_digest) {
+            request = request.header(RANGE, format!("bytes={received}-"));
             if let Some(version) = version {
                 request = request.header(IF_RANGE, version);
             }
@@ -198,19 +200,19 @@ impl Downloader {
         let client = self.client(address)?;
         match timeout(self.timeouts.stall, client.send(request)).await {
             Ok(response) => response.map_err(|error| connect_error(&error)),
-            Err(_elapsed) => Err(self.stalled()),
+            Err(_elapsed) => Err(self.stall_error()),
         }
     }
 
     /// Reads a response body of at most `limit` bytes.
     pub(crate) async fn read(&self, body: Body, limit: usize) -> Result<Bytes, FetchError> {
         match timeout(self.timeouts.stall, Limited::new(body, limit).collect()).await {
-            Ok(Ok(whole)) => Ok(whole.to_bytes()),
-            Ok(Err(error)) => Err(FetchError::Broken {
+            Ok(Ok(full)) => Ok(full.to_bytes()),
+            Ok(Err(error)) => Err(FetchError::Interrupted {
                 got: 0,
-                why: chain(&*error),
+                why: error_chain(&*error),
             }),
-            Err(_elapsed) => Err(self.stalled()),
+            Err(_elapsed) => Err(self.stall_error()),
         }
     }
 
@@ -222,25 +224,25 @@ impl Downloader {
                         sink.append(&bytes).await?;
                     }
                 }
-                Ok(Some(Err(error))) => return Err(interrupted(sink, &chain(&error))),
-                Ok(None) if sink.missing() > 0 => {
+                Ok(Some(Err(error))) => return Err(interrupted(sink, &error_chain(&error))),
+                Ok(None) if sink.missing_bytes() > 0 => {
                     return Err(interrupted(
                         sink,
                         "the body is shorter than the server announced",
                     ));
                 }
                 Ok(None) => return Ok(()),
-                Err(_elapsed) => return Err(self.stalled()),
+                Err(_elapsed) => return Err(self.stall_error()),
             }
         }
     }
 
-    fn stalled(&self) -> FetchError {
+    fn stall_error(&self) -> FetchError {
         FetchError::Stalled(self.timeouts.stall.as_secs())
     }
 
     fn client(&self, address: &FetchUrl) -> Result<Client, FetchError> {
-        let server = address.server();
+        let server = address.origin();
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(client) = clients.get(&server) {
             return Ok(client.clone());
@@ -253,9 +255,9 @@ impl Downloader {
 
 /// Creates a client for one server. Uses the proxy configured in the agent's environment, if any.
 fn connect(address: &FetchUrl) -> Result<Client, FetchError> {
-    let server: Result<Uri, _> = address.server().parse();
+    let server: Result<Uri, _> = address.origin().parse();
     let server = server.map_err(|error| FetchError::Invalid(error.to_string()))?;
-    let proxy = proxy::of_environment(&server);
+    let proxy = proxy::from_env(&server);
     let mut config = Config::new(server);
     config.default_retry = false;
     let is_proxy_secure = proxy
@@ -271,14 +273,14 @@ fn connect(address: &FetchUrl) -> Result<Client, FetchError> {
         Some(proxy) => proxy::client(config, proxy),
     };
     client.map_err(|error| {
-        let why = chain(&error);
+        let reason = error_chain(&error);
         FetchError::Invalid(if is_secure {
             format!(
-                "this host has no CA certificates to verify the server's certificate ({why}); \
+                "this host has no CA certificates to verify the server's certificate ({reason}); \
                  install the ca-certificates package"
             )
         } else {
-            why
+            reason
         })
     })
 }
@@ -290,8 +292,8 @@ pub(crate) fn follow_redirect(
     location: &str,
     has_digest: bool,
 ) -> Result<FetchUrl, FetchError> {
-    let next = from.redirected(location);
-    let next = next.map_err(|why| FetchError::Invalid(format!("invalid redirect: {why}")))?;
+    let next = from.resolve_redirect(location);
+    let next = next.map_err(|reason| FetchError::Invalid(format!("invalid redirect: {reason}")))?;
     if from.is_secure() && !next.is_secure() && !has_digest {
         return Err(FetchError::Invalid(format!(
             "it redirects from https to plain http ({next}); specify its digest, or use that URL \
@@ -302,19 +304,19 @@ pub(crate) fn follow_redirect(
 }
 
 fn connect_error(error: &kube::Error) -> FetchError {
-    let why = chain(error);
-    if why.contains("certificate") {
+    let reason = error_chain(error);
+    if reason.contains("certificate") {
         // Not transient: a retry would see the same certificate.
         return FetchError::Invalid(format!(
-            "the server's certificate is not trusted on this host: {why}"
+            "the server's certificate is not trusted on this host: {reason}"
         ));
     }
-    FetchError::Unreachable(why)
+    FetchError::Unreachable(reason)
 }
 
-fn interrupted(sink: &DownloadSink, why: &str) -> FetchError {
-    FetchError::Broken {
+fn interrupted(sink: &DownloadSink, reason: &str) -> FetchError {
+    FetchError::Interrupted {
         got: sink.received(),
-        why: why.to_owned(),
+        why: reason.to_owned(),
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use client::chain;
+use client::error_chain;
 use futures::{StreamExt, stream};
 use rustix::fs::{Mode, fchmod};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -31,7 +31,7 @@ pub(super) struct FetchJob {
     /// Staging directory for downloads, on the same file system as the sandbox.
     pub(super) staging_dir: PathBuf,
     pub(super) sandbox: PathBuf,
-    pub(super) web: Downloader,
+    pub(super) downloader: Downloader,
     pub(super) cache: Arc<FetchCache>,
     /// Limits concurrent archive extractions across all runs.
     pub(super) extraction_slots: Arc<Semaphore>,
@@ -56,40 +56,40 @@ impl FetchJob {
     /// # Errors
     /// Returns the error of the first file that cannot be fetched.
     pub(super) async fn run(self: &Arc<Self>, items: Vec<FetchItem>) -> Result<(), FetchFailure> {
-        let coming = stream::iter(items.into_iter().map(Arc::new).enumerate());
-        let coming = coming.map(|(index, item)| {
+        let downloads = stream::iter(items.into_iter().map(Arc::new).enumerate());
+        let downloads = downloads.map(|(index, item)| {
             let (job, wanted) = (Arc::clone(self), Arc::clone(&item));
             // Spawned, so that the download continues while another file is extracted.
-            let came = tokio::spawn(async move { job.obtain(index, &wanted).await });
-            let came = AbortOnDropHandle::new(came);
-            async move { (index, item, came.await) }
+            let download = tokio::spawn(async move { job.obtain(index, &wanted).await });
+            let download = AbortOnDropHandle::new(download);
+            async move { (index, item, download.await) }
         });
-        let mut coming = coming.buffered(CONCURRENCY);
-        while let Some((index, item, came)) = coming.next().await {
-            let failed = |problem| FetchFailure {
-                display_uri: item.shown.clone(),
-                problem,
+        let mut downloads = downloads.buffered(CONCURRENCY);
+        while let Some((index, item, download)) = downloads.next().await {
+            let failed = |error| FetchFailure {
+                display_uri: item.redacted_url.clone(),
+                error,
             };
-            let came = came.map_err(|panic| failed(from_panic(panic)))?;
-            let came = came.map_err(failed)?;
-            let (job, placed) = (Arc::clone(self), Arc::clone(&item));
-            let hand = self.extraction_permit(&item).await;
-            let placed = spawn_blocking(move || {
+            let download = download.map_err(|panic| failed(from_panic(panic)))?;
+            let download = download.map_err(failed)?;
+            let (job, installed) = (Arc::clone(self), Arc::clone(&item));
+            let permit = self.extraction_permit(&item).await;
+            let installed = spawn_blocking(move || {
                 // Hold the permit until the thread finishes, even if the fetch is cancelled first.
-                let _hand = hand;
-                job.install(index, &placed, &came)
+                let _permit = permit;
+                job.install(index, &installed, &download)
             });
-            let placed = placed.await;
-            let placed = placed.map_err(|panic| failed(from_panic(panic)))?;
-            placed.map_err(failed)?;
+            let installed = installed.await;
+            let installed = installed.map_err(|panic| failed(from_panic(panic)))?;
+            installed.map_err(failed)?;
         }
         Ok(())
     }
 
     /// Returns the progress message.
-    pub(super) fn text(&self) -> String {
+    pub(super) fn progress_message(&self) -> String {
         let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        progress.text()
+        progress.describe()
     }
 
     /// Downloads or copies a file to local disk.
@@ -99,24 +99,30 @@ impl FetchJob {
         let address = match &item.source {
             FetchSource::Local(path) => {
                 let from = open(path).await?;
-                return self.copied(index, from, staging_path, digest).await;
+                return self
+                    .copy_to_staging(index, from, staging_path, digest)
+                    .await;
             }
             FetchSource::Web(address) => address,
         };
         if !item.is_cached {
-            let mut sink = self.sink(index, &staging_path, &self.budget).await?;
+            let mut sink = self.create_sink(index, &staging_path, &self.budget).await?;
             let request = DownloadRequest {
                 address,
                 cached: None,
                 has_digest: digest.is_some(),
             };
-            self.web.download(request, &mut sink).await?;
+            self.downloader.download(request, &mut sink).await?;
             let (file, staging_path) = (sink.finish(digest).await?, Some(staging_path));
             return Ok(DownloadedFile { file, staging_path });
         }
-        let kept = self.staging_dir.join(format!("{index}.kept"));
-        let sink = self.sink(index, &kept, &self.cache_budget).await?;
-        let got = self.cache.get(&self.web, address, digest, sink, &kept);
+        let cache_staging_path = self.staging_dir.join(format!("{index}.kept"));
+        let sink = self
+            .create_sink(index, &cache_staging_path, &self.cache_budget)
+            .await?;
+        let got = self
+            .cache
+            .get(&self.downloader, address, digest, sink, &cache_staging_path);
         let mut file = got.await?;
         if item.unpack.is_some() {
             return Ok(DownloadedFile {
@@ -127,29 +133,29 @@ impl FetchJob {
         let rewound = io::Seek::rewind(&mut file);
         rewound.map_err(FetchError::disk("read its copy"))?;
         let from = tokio::fs::File::from_std(file);
-        self.copied(index, from, staging_path, None).await
+        self.copy_to_staging(index, from, staging_path, None).await
     }
 
-    async fn copied(
+    async fn copy_to_staging(
         &self,
         index: usize,
         from: tokio::fs::File,
         staging_path: PathBuf,
         digest: Option<&str>,
     ) -> Result<DownloadedFile, FetchError> {
-        let mut sink = self.sink(index, &staging_path, &self.budget).await?;
+        let mut sink = self.create_sink(index, &staging_path, &self.budget).await?;
         sink.copy(from).await?;
         let (file, staging_path) = (sink.finish(digest).await?, Some(staging_path));
         Ok(DownloadedFile { file, staging_path })
     }
 
-    async fn sink(
+    async fn create_sink(
         &self,
         index: usize,
         path: &Path,
-        allowance: &Arc<DiskBudget>,
+        budget: &Arc<DiskBudget>,
     ) -> Result<DownloadSink, FetchError> {
-        DownloadSink::create(path, Arc::clone(allowance), self.meter(index)).await
+        DownloadSink::create(path, Arc::clone(budget), self.meter(index)).await
     }
 
     fn meter(&self, index: usize) -> FetchMeter {
@@ -175,11 +181,11 @@ impl FetchJob {
         downloaded: &DownloadedFile,
     ) -> Result<(), FetchError> {
         let sandbox = Sandbox::open(&self.sandbox).map_err(FetchError::disk("open the sandbox"))?;
-        if let Some(draft) = &downloaded.staging_path {
+        if let Some(staging_path) = &downloaded.staging_path {
             let mode = if item.is_executable { 0o755 } else { 0o644 };
             let permitted = fchmod(&downloaded.file, Mode::from_raw_mode(mode));
             let moved = permitted.map_err(io::Error::from);
-            let moved = moved.and_then(|()| sandbox.adopt(draft, &item.destination));
+            let moved = moved.and_then(|()| sandbox.move_in(staging_path, &item.destination));
             let what = format!("write {}", item.destination.path().display());
             moved.map_err(FetchError::disk(what))?;
         }
@@ -198,8 +204,8 @@ async fn open(path: &Path) -> Result<tokio::fs::File, FetchError> {
     let what = || FetchError::disk(format!("read {}", path.display()));
     let found = tokio::fs::metadata(path).await.map_err(what())?;
     if found.is_dir() {
-        let why = "it is a directory; pack it with tar and fetch the archive instead";
-        return Err(FetchError::Invalid(why.to_owned()));
+        let reason = "it is a directory; pack it with tar and fetch the archive instead";
+        return Err(FetchError::Invalid(reason.to_owned()));
     }
     if !found.is_file() {
         return Err(FetchError::Invalid("it is not a regular file".to_owned()));
@@ -215,16 +221,13 @@ fn from_panic(panic: tokio::task::JoinError) -> FetchError {
 #[derive(Debug)]
 pub(super) struct FetchFailure {
     display_uri: String,
-    pub(super) problem: FetchError,
+    pub(super) error: FetchError,
 }
 
 impl FetchFailure {
     /// Returns a message with the URI, the cause and the remedy.
     pub(super) fn message(&self) -> String {
-        let Self {
-            display_uri,
-            problem,
-        } = self;
-        format!("cannot fetch {display_uri}: {}", chain(problem))
+        let Self { display_uri, error } = self;
+        format!("cannot fetch {display_uri}: {}", error_chain(error))
     }
 }

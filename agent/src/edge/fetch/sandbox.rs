@@ -22,7 +22,7 @@ use crate::fetch::sandbox_path::SandboxPath;
 /// An open sandbox directory.
 #[derive(Debug)]
 pub(crate) struct Sandbox {
-    top: OwnedFd,
+    root: OwnedFd,
     /// How symlinks that point outside the sandbox are resolved.
     resolve: ResolveFlags,
 }
@@ -31,12 +31,12 @@ pub(crate) struct Sandbox {
 pub(crate) const DIR_FLAGS: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 /// Attempts at `openat2`, which fails with EAGAIN if any rename happens while it resolves `..`.
-const TRIES: u32 = 64;
+const OPENAT2_TRIES: u32 = 64;
 
 impl Sandbox {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         Ok(Self {
-            top: open(path, DIR_FLAGS, Mode::empty())?,
+            root: open(path, DIR_FLAGS, Mode::empty())?,
             resolve: ResolveFlags::BENEATH,
         })
     }
@@ -51,15 +51,15 @@ impl Sandbox {
     }
 
     /// Moves a file into the sandbox, replacing any existing file.
-    pub(crate) fn adopt(&self, file: &Path, place: &SandboxPath) -> io::Result<()> {
-        let (dir, name) = self.open_parent(place)?;
+    pub(crate) fn move_in(&self, file: &Path, dest: &SandboxPath) -> io::Result<()> {
+        let (dir, name) = self.open_parent(dest)?;
         Ok(renameat(CWD, file, &dir, name)?)
     }
 
     /// Creates an empty file with exactly this mode, replacing any existing file.
-    pub(crate) fn create(&self, place: &SandboxPath, mode: u32) -> io::Result<File> {
-        let (dir, name) = self.open_parent(place)?;
-        clear(&dir, name)?;
+    pub(crate) fn create(&self, dest: &SandboxPath, mode: u32) -> io::Result<File> {
+        let (dir, name) = self.open_parent(dest)?;
+        unlink_if_exists(&dir, name)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = openat(&dir, name, flags, Mode::RUSR | Mode::WUSR)?;
         fchmod(&file, Mode::from_raw_mode(mode))?;
@@ -67,26 +67,26 @@ impl Sandbox {
     }
 
     /// Creates a symlink. Any target is allowed, because writes never follow it out of the sandbox.
-    pub(crate) fn symlink(&self, target: &Path, place: &SandboxPath) -> io::Result<()> {
-        let (dir, name) = self.open_parent(place)?;
-        clear(&dir, name)?;
+    pub(crate) fn symlink(&self, target: &Path, dest: &SandboxPath) -> io::Result<()> {
+        let (dir, name) = self.open_parent(dest)?;
+        unlink_if_exists(&dir, name)?;
         Ok(symlinkat(target, &dir, name)?)
     }
 
     /// Creates a hard link to a file in the sandbox.
-    pub(crate) fn hard_link(&self, target: &SandboxPath, place: &SandboxPath) -> io::Result<()> {
-        if target == place {
+    pub(crate) fn hard_link(&self, target: &SandboxPath, dest: &SandboxPath) -> io::Result<()> {
+        if target == dest {
             return Ok(());
         }
         let (from, old) = self.open_parent(target)?;
-        let (dir, name) = self.open_parent(place)?;
-        clear(&dir, name)?;
+        let (dir, name) = self.open_parent(dest)?;
+        unlink_if_exists(&dir, name)?;
         Ok(linkat(&from, old, &dir, name, AtFlags::empty())?)
     }
 
     /// Creates a directory and any missing parents.
-    pub(crate) fn create_dir_all(&self, place: &SandboxPath) -> io::Result<()> {
-        self.open_or_create_dir(place.path()).map(|_dir| ())
+    pub(crate) fn create_dir_all(&self, dest: &SandboxPath) -> io::Result<()> {
+        self.open_or_create_dir(dest.path()).map(|_dir| ())
     }
 
     /// Sets the mode of a directory.
@@ -121,8 +121,8 @@ impl Sandbox {
     }
 
     /// Returns a file's parent directory, created if missing, and its file name.
-    fn open_parent<'a>(&self, place: &'a SandboxPath) -> io::Result<(OwnedFd, &'a OsStr)> {
-        let path = place.path();
+    fn open_parent<'a>(&self, dest: &'a SandboxPath) -> io::Result<(OwnedFd, &'a OsStr)> {
+        let path = dest.path();
         let name = path.file_name().ok_or(ErrorKind::IsADirectory)?;
         let dir = path.parent().unwrap_or_else(|| Path::new(""));
         Ok((self.open_or_create_dir(dir)?, name))
@@ -138,15 +138,22 @@ impl Sandbox {
         for part in dir.components() {
             path.push(part);
             here = match self.open_beneath(&path, DIR_FLAGS) {
-                Err(e) if e.kind() == ErrorKind::NotFound => self.make(&here, part, &path)?,
+                Err(e) if e.kind() == ErrorKind::NotFound => {
+                    self.mkdir_and_open(&here, part, &path)?
+                }
                 found => found?,
             };
         }
         Ok(here)
     }
 
-    fn make(&self, above: &OwnedFd, name: Component<'_>, path: &Path) -> io::Result<OwnedFd> {
-        match mkdirat(above, name.as_os_str(), Mode::from_raw_mode(0o755)) {
+    fn mkdir_and_open(
+        &self,
+        parent: &OwnedFd,
+        name: Component<'_>,
+        path: &Path,
+    ) -> io::Result<OwnedFd> {
+        match mkdirat(parent, name.as_os_str(), Mode::from_raw_mode(0o755)) {
             // EEXIST: another file of this run created it first.
             Ok(()) | Err(Errno::EXIST) => self.open_beneath(path, DIR_FLAGS),
             Err(e) => Err(e.into()),
@@ -160,9 +167,9 @@ impl Sandbox {
         } else {
             dir
         };
-        let stay = self.resolve | ResolveFlags::NO_MAGICLINKS;
-        for _ in 0..TRIES {
-            match openat2(&self.top, path, flags, Mode::empty(), stay) {
+        let resolve = self.resolve | ResolveFlags::NO_MAGICLINKS;
+        for _ in 0..OPENAT2_TRIES {
+            match openat2(&self.root, path, flags, Mode::empty(), resolve) {
                 Err(Errno::AGAIN) => {}
                 // Kernels before 5.6 lack `openat2`, and some container runtimes block it.
                 Err(Errno::NOSYS | Errno::PERM) => return self.open_by_components(path, flags),
@@ -175,7 +182,7 @@ impl Sandbox {
     /// Fallback for `open_beneath` without `openat2`. Follows no symlinks at all.
     fn open_by_components(&self, dir: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         let flags = flags | OFlags::NOFOLLOW;
-        let mut here = openat(&self.top, ".", flags, Mode::empty())?;
+        let mut here = openat(&self.root, ".", flags, Mode::empty())?;
         for part in dir.components() {
             if let Component::Normal(name) = part {
                 here = openat(&here, name, flags, Mode::empty())?;
@@ -186,7 +193,7 @@ impl Sandbox {
 }
 
 /// Unlinks an existing file or symlink. Does not remove directories.
-fn clear(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
+fn unlink_if_exists(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match unlinkat(dir, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(e) => Err(e.into()),
@@ -201,7 +208,7 @@ mod tests {
 
     use super::*;
 
-    fn inner(path: &str) -> SandboxPath {
+    fn sandbox_path(path: &str) -> SandboxPath {
         SandboxPath::parse(Path::new(path)).unwrap()
     }
 
@@ -226,27 +233,34 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_through_a_link_that_leads_out() {
+    fn writes_do_not_follow_symlinks_out_of_the_sandbox() {
         let (root, sandbox) = fixture();
         for path in ["full/new", "upward/new", "full/a/b", "dangling/new"] {
-            assert!(sandbox.create(&inner(path), 0o644).is_err(), "{path}");
             assert!(
-                sandbox.symlink(Path::new("x"), &inner(path)).is_err(),
+                sandbox.create(&sandbox_path(path), 0o644).is_err(),
                 "{path}"
             );
             assert!(
-                sandbox.hard_link(&inner("file"), &inner(path)).is_err(),
+                sandbox
+                    .symlink(Path::new("x"), &sandbox_path(path))
+                    .is_err(),
+                "{path}"
+            );
+            assert!(
+                sandbox
+                    .hard_link(&sandbox_path("file"), &sandbox_path(path))
+                    .is_err(),
                 "{path}"
             );
         }
-        assert!(sandbox.chmod_dir(&inner("upward"), 0o700).is_err());
-        assert!(sandbox.create_dir_all(&inner("full/a")).is_err());
+        assert!(sandbox.chmod_dir(&sandbox_path("upward"), 0o700).is_err());
+        assert!(sandbox.create_dir_all(&sandbox_path("full/a")).is_err());
         // A file replaces a symlink at its path.
-        let mut file = sandbox.create(&inner("file"), 0o640).unwrap();
+        let mut file = sandbox.create(&sandbox_path("file"), 0o640).unwrap();
         file.write_all(b"new").unwrap();
         let moved = root.path().join("moved");
         fs::write(&moved, "moved").unwrap();
-        sandbox.adopt(&moved, &inner("upward")).unwrap();
+        sandbox.move_in(&moved, &sandbox_path("upward")).unwrap();
         let beside = root.path().join("beside");
         assert_eq!(fs::read_dir(&beside).unwrap().count(), 1);
         assert_eq!(fs::read_to_string(beside.join("file")).unwrap(), "old");
@@ -255,26 +269,30 @@ mod tests {
     }
 
     #[test]
-    fn dirs_are_made_and_links_within_are_followed() {
+    fn creates_parents_and_follows_internal_symlinks() {
         let (root, sandbox) = fixture();
         for path in ["a/b/c", "inside/d", "inside/e/f"] {
-            sandbox.create(&inner(path), 0o600).unwrap();
+            sandbox.create(&sandbox_path(path), 0o600).unwrap();
         }
         for path in ["a/b/c", "real/d", "real/e/f"] {
             assert!(root.path().join("sandbox").join(path).is_file(), "{path}");
         }
-        sandbox.hard_link(&inner("a/b/c"), &inner("g/h")).unwrap();
+        sandbox
+            .hard_link(&sandbox_path("a/b/c"), &sandbox_path("g/h"))
+            .unwrap();
         assert!(root.path().join("sandbox/g/h").is_file());
         // The maximum path depth.
-        sandbox.create(&inner(&"a/".repeat(2_000)), 0o600).unwrap();
+        sandbox
+            .create(&sandbox_path(&"a/".repeat(2_000)), 0o600)
+            .unwrap();
         assert!(
-            sandbox.create(&inner("real"), 0o600).is_err(),
+            sandbox.create(&sandbox_path("real"), 0o600).is_err(),
             "a directory is not replaced"
         );
     }
 
     #[test]
-    fn without_the_kernels_help_no_link_is_followed() {
+    fn fallback_without_openat2_follows_no_symlinks() {
         let (_root, sandbox) = fixture();
         for (path, is_open) in [
             ("real", true),

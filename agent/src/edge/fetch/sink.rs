@@ -103,20 +103,20 @@ impl DownloadSink {
         &mut self,
         mut from: impl AsyncRead + Unpin,
     ) -> Result<(), FetchError> {
-        let mut piece = vec![0; CHUNK_BYTES];
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            let count = from.read(&mut piece).await;
+            let count = from.read(&mut chunk).await;
             match count.map_err(FetchError::disk("read it"))? {
                 0 => return Ok(()),
-                count => self.append(&piece[..count]).await?,
+                count => self.append(&chunk[..count]).await?,
             }
         }
     }
 
     /// Returns the number of bytes still missing from the announced length.
-    pub(crate) fn missing(&self) -> u64 {
+    pub(crate) fn missing_bytes(&self) -> u64 {
         self.total
-            .map_or(0, |whole| whole.saturating_sub(self.received))
+            .map_or(0, |total| total.saturating_sub(self.received))
     }
 
     /// Flushes and returns the file, after verifying `digest` if there is one.
@@ -138,9 +138,6 @@ impl DownloadSink {
         let Self {
             received, total, ..
         } = *self;
-        self.meter.set(FetchStage::Downloading {
-            got: received,
-            whole: total,
-        });
+        self.meter.set(FetchStage::Downloading { received, total });
     }
 }

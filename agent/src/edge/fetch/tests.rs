@@ -23,8 +23,8 @@ async fn server(
 ) -> (String, FetchRequestLog) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
-    let (heard, response) = (FetchRequestLog::default(), Arc::new(response));
-    let reported = Arc::clone(&heard);
+    let (received, response) = (FetchRequestLog::default(), Arc::new(response));
+    let reported = Arc::clone(&received);
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let (reported, response) = (Arc::clone(&reported), Arc::clone(&response));
@@ -44,7 +44,7 @@ async fn server(
             });
         }
     });
-    (address, heard)
+    (address, received)
 }
 
 /// Builds an HTTP response. Each header in `headers` must end in CRLF.
@@ -54,27 +54,30 @@ fn reply(status: &str, headers: &str, body: &str) -> String {
 
 struct FetchFixture {
     _root: tempfile::TempDir,
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     fetcher: Fetcher,
 }
 
 impl FetchFixture {
     fn new(stall: Duration) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
         let retry_delays = vec![Duration::from_millis(1); 2];
         let pace = DownloadTimeouts {
             stall,
             retry_delays,
         };
         let fetcher = Fetcher::new(
-            Arc::clone(&home),
-            DiskThreshold { bytes: 0, files: 0 },
+            Arc::clone(&data_dir),
+            DiskThreshold {
+                bytes: 0,
+                inodes: 0,
+            },
             pace,
         );
         Self {
             _root: root,
-            home,
+            data_dir,
             fetcher,
         }
     }
@@ -92,8 +95,8 @@ impl FetchFixture {
             files,
             ..RunSpec::default()
         };
-        self.home.run(&id).create(&spec).unwrap();
-        fs::create_dir_all(self.home.sandbox(&id)).unwrap();
+        self.data_dir.run(&id).create(&spec).unwrap();
+        fs::create_dir_all(self.data_dir.sandbox(&id)).unwrap();
         id
     }
 
@@ -106,25 +109,25 @@ impl FetchFixture {
     }
 
     fn read(&self, uid: &str, path: &str) -> String {
-        let sandbox = self.home.sandbox(&RunId::new(uid, 0).unwrap());
+        let sandbox = self.data_dir.sandbox(&RunId::new(uid, 0).unwrap());
         fs::read_to_string(sandbox.join(path)).unwrap()
     }
 }
 
 /// A timeout that even a slow host does not reach.
-const LONG: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn files_take_their_places() {
-    let (address, heard) = server(|head, _| match head.split(' ').nth(1) {
+async fn files_are_installed_at_their_destinations() {
+    let (address, received) = server(|head, _| match head.split(' ').nth(1) {
         Some("/a?x=1") => reply("200 OK", "Content-Length: 1\r\n", "a"),
         Some("/b") => reply("302 Found", "Location: sub/c\r\n", ""),
         Some("/sub/c") => reply("200 OK", "", "c"),
         _ => reply("404 Not Found", "", ""),
     })
     .await;
-    let fixture = FetchFixture::new(LONG);
-    let local = fixture.home.root().join("local");
+    let fixture = FetchFixture::new(LONG_TIMEOUT);
+    let local = fixture.data_dir.root().join("local");
     fs::write(&local, "local").unwrap();
     let with_user = address.replace("//", "//user:secret@");
     let uris = json!([
@@ -144,23 +147,23 @@ async fn files_take_their_places() {
     }
     let id = RunId::new("u", 0).unwrap();
     let mode = |path: &str| {
-        let found = fs::metadata(fixture.home.sandbox(&id).join(path)).unwrap();
+        let found = fs::metadata(fixture.data_dir.sandbox(&id).join(path)).unwrap();
         found.permissions().mode() & 0o7777
     };
     assert_eq!((mode("lib/run"), mode("a")), (0o755, 0o644));
     assert!(!fixture.fetcher.staging_dir(&id).exists());
-    let heard = heard.lock().unwrap();
-    let with_user = heard
+    let received = received.lock().unwrap();
+    let with_user = received
         .iter()
         .filter(|head| head.contains("authorization: basic"));
-    assert_eq!((heard.len(), with_user.count()), (3, 2));
+    assert_eq!((received.len(), with_user.count()), (3, 2));
 }
 
 #[tokio::test]
-async fn a_transfer_goes_on_where_it_broke_off() {
+async fn interrupted_download_is_resumed() {
     let stamp = "ETag: \"v\"\r\nContent-Length: 10\r\n";
     for does_go_on in [true, false] {
-        let (address, heard) = server(move |_, number| match number {
+        let (address, received) = server(move |_, number| match number {
             1 => reply("200 OK", stamp, "01234"),
             _ if does_go_on => {
                 let range = "Content-Range: bytes 5-9/10\r\nContent-Length: 5\r\n";
@@ -169,7 +172,7 @@ async fn a_transfer_goes_on_where_it_broke_off() {
             _ => reply("200 OK", stamp, "abcdefghij"),
         })
         .await;
-        let fixture = FetchFixture::new(LONG);
+        let fixture = FetchFixture::new(LONG_TIMEOUT);
         let uris = json!([{"value": format!("{address}/a")}]);
         assert_eq!(fixture.fetch("u", &uris).await, FetchOutcome::Fetched);
         let expected = if does_go_on {
@@ -178,18 +181,18 @@ async fn a_transfer_goes_on_where_it_broke_off() {
             "abcdefghij"
         };
         assert_eq!(fixture.read("u", "a"), expected);
-        let heard = heard.lock().unwrap();
+        let received = received.lock().unwrap();
         let requested = ["range: bytes=5-\r\n", "if-range: \"v\"\r\n"];
         assert!(
-            requested.iter().all(|part| heard[1].contains(part)),
-            "{heard:?}"
+            requested.iter().all(|part| received[1].contains(part)),
+            "{received:?}"
         );
     }
 }
 
 #[tokio::test]
-async fn what_cannot_be_fetched_says_why() {
-    let (address, heard) = server(|head, _| match head.split(' ').nth(1) {
+async fn failed_fetch_reports_the_cause() {
+    let (address, received) = server(|head, _| match head.split(' ').nth(1) {
         Some("/round") => reply("301 Moved Permanently", "Location: /round\r\n", ""),
         Some("/busy") => reply("503 Service Unavailable", "", ""),
         Some("/short") => reply("200 OK", "Content-Length: 9\r\n", "x"),
@@ -235,24 +238,24 @@ async fn what_cannot_be_fetched_says_why() {
     {
         let path = uri["value"].as_str().unwrap().to_owned();
         uri["value"] = json!(format!("{address}{path}"));
-        let before = heard.lock().unwrap().len();
-        let outcome = FetchFixture::new(LONG)
+        let before = received.lock().unwrap().len();
+        let outcome = FetchFixture::new(LONG_TIMEOUT)
             .fetch(&format!("u{number}"), &json!([uri]))
             .await;
-        let FetchOutcome::Failed(why) = outcome else {
+        let FetchOutcome::Failed(reason) = outcome else {
             panic!("{path}: {outcome:?}");
         };
         assert!(
-            why.contains(part) && !why.contains("secret"),
-            "{path}: {why}"
+            reason.contains(part) && !reason.contains("secret"),
+            "{path}: {reason}"
         );
-        assert_eq!(heard.lock().unwrap().len() - before, tries, "{path}");
+        assert_eq!(received.lock().unwrap().len() - before, tries, "{path}");
     }
 }
 
 #[tokio::test]
 async fn a_local_path_that_is_not_a_regular_file_is_refused() {
-    let fixture = FetchFixture::new(LONG);
+    let fixture = FetchFixture::new(LONG_TIMEOUT);
     for (value, part) in [
         ("/", "must name a file"),
         ("/proc", "it is a directory"),
@@ -261,28 +264,28 @@ async fn a_local_path_that_is_not_a_regular_file_is_refused() {
         let outcome = fixture
             .fetch(&value.replace('/', "u"), &json!([{"value": value}]))
             .await;
-        let reported = matches!(&outcome, FetchOutcome::Failed(why) if why.contains(part));
+        let reported = matches!(&outcome, FetchOutcome::Failed(reason) if reason.contains(part));
         assert!(reported, "{value}: {outcome:?}");
     }
 }
 
 /// Starts a server that accepts connections and never responds.
-async fn silent() -> (TcpListener, Value) {
+async fn unresponsive_server() -> (TcpListener, Value) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}/a", listener.local_addr().unwrap());
     (listener, json!([{"value": address}]))
 }
 
 #[tokio::test]
-async fn a_silent_server_is_given_up_and_nobody_waits_for_it_who_is_stopped() {
-    let (_silent, uris) = silent().await;
+async fn stalled_download_times_out_or_is_cancelled() {
+    let (_silent, uris) = unresponsive_server().await;
     let outcome = FetchFixture::new(Duration::from_millis(20))
         .fetch("u", &uris)
         .await;
     let reported =
-        matches!(&outcome, FetchOutcome::Failed(why) if why.contains("no data received"));
+        matches!(&outcome, FetchOutcome::Failed(reason) if reason.contains("no data received"));
     assert!(reported, "{outcome:?}");
-    let (fixture, begun) = (FetchFixture::new(LONG), Instant::now());
+    let (fixture, started) = (FetchFixture::new(LONG_TIMEOUT), Instant::now());
     let id = fixture.run("v", &uris);
     let stop = CancellationToken::new();
     fixture.fetcher.register(&id, &stop);
@@ -290,17 +293,17 @@ async fn a_silent_server_is_given_up_and_nobody_waits_for_it_who_is_stopped() {
     let stopping = async {
         let first = inbox.recv().await.unwrap();
         let text = RunNote::Message(Some("fetching a".to_owned()));
-        assert_eq!(first, Event::Noted(id.clone(), text));
+        assert_eq!(first, Event::Note(id.clone(), text));
         fixture.fetcher.stop(&id);
     };
     let (outcome, ()) = tokio::join!(fixture.fetcher.fetch(&id, stop, &events), stopping);
     assert_eq!(outcome, FetchOutcome::Stopped);
-    assert!(begun.elapsed() < LONG && !fixture.fetcher.staging_dir(&id).exists());
+    assert!(started.elapsed() < LONG_TIMEOUT && !fixture.fetcher.staging_dir(&id).exists());
 }
 
 #[tokio::test]
 async fn concurrent_tasks_share_one_download_and_later_ones_revalidate() {
-    let (address, heard) = server(|head, _| {
+    let (address, received) = server(|head, _| {
         let stamp = "ETag: \"v\"\r\nContent-Length: 3\r\n";
         if head.contains("if-none-match: \"v\"") {
             reply("304 Not Modified", "ETag: \"v\"\r\n", "")
@@ -309,7 +312,7 @@ async fn concurrent_tasks_share_one_download_and_later_ones_revalidate() {
         }
     })
     .await;
-    let fixture = FetchFixture::new(LONG);
+    let fixture = FetchFixture::new(LONG_TIMEOUT);
     let uris = json!([{"value": format!("{address}/a"), "cache": true}]);
     let digest = "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
     let sure = json!([{"value": format!("{address}/a"), "cache": true, "digest": digest}]);
@@ -326,61 +329,61 @@ async fn concurrent_tasks_share_one_download_and_later_ones_revalidate() {
             FetchOutcome::Fetched
         )
     );
-    let begun = heard.lock().unwrap().len();
+    let started = received.lock().unwrap().len();
     assert!(
-        begun <= 3
-            && heard.lock().unwrap()[1..]
+        started <= 3
+            && received.lock().unwrap()[1..]
                 .iter()
                 .all(|head| head.contains("if-none"))
     );
     // Each task gets its own copy of the file.
     let changed = fixture
-        .home
+        .data_dir
         .sandbox(&RunId::new("t0", 0).unwrap())
         .join("a");
     fs::write(changed, "changed").unwrap();
     for (uid, uris, requests) in [("t3", &uris, 1), ("t4", &sure, 2), ("t5", &sure, 2)] {
         assert_eq!(fixture.fetch(uid, uris).await, FetchOutcome::Fetched);
         assert_eq!(fixture.read(uid, "a"), "abc");
-        assert_eq!(heard.lock().unwrap().len() - begun, requests, "{uid}");
+        assert_eq!(received.lock().unwrap().len() - started, requests, "{uid}");
     }
 }
 
 #[tokio::test]
-async fn a_copy_is_taken_at_once_when_its_server_has_trouble() {
-    let (address, heard) = server(|_, number| match number {
+async fn cached_file_is_used_without_retries_when_the_server_fails() {
+    let (address, received) = server(|_, number| match number {
         1 => reply("200 OK", "ETag: \"v\"\r\nContent-Length: 3\r\n", "abc"),
         _ => reply("503 Service Unavailable", "", ""),
     })
     .await;
-    let fixture = FetchFixture::new(LONG);
+    let fixture = FetchFixture::new(LONG_TIMEOUT);
     let uris = json!([{"value": format!("{address}/a"), "cache": true}]);
     for (uid, requests) in [("t0", 1), ("t1", 2)] {
         assert_eq!(fixture.fetch(uid, &uris).await, FetchOutcome::Fetched);
         assert_eq!(fixture.read(uid, "a"), "abc");
-        assert_eq!(heard.lock().unwrap().len(), requests, "{uid}");
+        assert_eq!(received.lock().unwrap().len(), requests, "{uid}");
     }
 }
 
 #[tokio::test]
 async fn restarted_agent_fetches_again_unless_the_command_has_started() {
-    let fixture = FetchFixture::new(LONG);
-    let local = fixture.home.root().join("local");
+    let fixture = FetchFixture::new(LONG_TIMEOUT);
+    let local = fixture.data_dir.root().join("local");
     fs::write(&local, "new").unwrap();
     let uris = json!([{"value": local}]);
-    for (uid, has_drafts, has_begun) in [
+    for (uid, has_stagings, has_started) in [
         ("killed", true, false),
         ("stopped", false, false),
         ("begun", false, true),
     ] {
         let id = fixture.run(uid, &uris);
-        let sandbox = fixture.home.sandbox(&id);
-        if has_drafts {
+        let sandbox = fixture.data_dir.sandbox(&id);
+        if has_stagings {
             fs::create_dir(fixture.fetcher.staging_dir(&id)).unwrap();
         }
-        if has_begun {
+        if has_started {
             let claim = RunClaim::for_current_process(false).unwrap();
-            assert!(fixture.home.run(&id).claim(&claim).unwrap());
+            assert!(fixture.data_dir.run(&id).claim(&claim).unwrap());
         }
         for name in ["stdout", "half"] {
             fs::write(sandbox.join(name), "old").unwrap();
@@ -391,6 +394,6 @@ async fn restarted_agent_fetches_again_unless_the_command_has_started() {
         assert_eq!(outcome, FetchOutcome::Fetched, "{uid}");
         let is_there = |name: &str| sandbox.join(name).exists();
         let found = (is_there("stdout"), is_there("half"), is_there("local"));
-        assert_eq!(found, (true, has_begun, !has_begun), "{uid}");
+        assert_eq!(found, (true, has_started, !has_started), "{uid}");
     }
 }

@@ -14,7 +14,7 @@ const PER_SERVER_MAX: usize = 16;
 /// The global and per-server download semaphores.
 #[derive(Debug)]
 pub(crate) struct TransferSlots {
-    all: Arc<Semaphore>,
+    global: Arc<Semaphore>,
     servers: Mutex<BTreeMap<String, Arc<Semaphore>>>,
 }
 
@@ -22,13 +22,13 @@ pub(crate) struct TransferSlots {
 #[derive(Debug)]
 pub(crate) struct TransferPermit {
     _server: OwnedSemaphorePermit,
-    _all: OwnedSemaphorePermit,
+    _global: OwnedSemaphorePermit,
 }
 
 impl Default for TransferSlots {
     fn default() -> Self {
         Self {
-            all: Arc::new(Semaphore::new(TOTAL_MAX)),
+            global: Arc::new(Semaphore::new(TOTAL_MAX)),
             servers: Mutex::default(),
         }
     }
@@ -38,22 +38,22 @@ impl TransferSlots {
     /// Waits for a permit. Returns `None` if the agent is shutting down.
     pub(crate) async fn acquire(&self, server: String) -> Option<TransferPermit> {
         // Acquire the per-server permit first, so that a waiting download holds no global permit.
-        let of_server = self.server(server).acquire_owned().await.ok()?;
-        let of_all = Arc::clone(&self.all).acquire_owned().await.ok()?;
+        let server_permit = self.server_semaphore(server).acquire_owned().await.ok()?;
+        let global_permit = Arc::clone(&self.global).acquire_owned().await.ok()?;
         Some(TransferPermit {
-            _server: of_server,
-            _all: of_all,
+            _server: server_permit,
+            _global: global_permit,
         })
     }
 
-    fn server(&self, server: String) -> Arc<Semaphore> {
+    fn server_semaphore(&self, server: String) -> Arc<Semaphore> {
         let mut servers = self.servers.lock().unwrap_or_else(PoisonError::into_inner);
         // Drop the semaphores that are not in use.
-        servers.retain(|_, own| Arc::strong_count(own) > 1);
-        let own = servers
+        servers.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
+        let semaphore = servers
             .entry(server)
             .or_insert_with(|| Arc::new(Semaphore::new(PER_SERVER_MAX)));
-        Arc::clone(own)
+        Arc::clone(semaphore)
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_server_that_stalls_holds_up_nobody_else() {
+    async fn stalled_server_does_not_block_other_servers() {
         let places = TransferSlots::default();
         let enter = |server: &str| places.acquire(server.to_owned()).now_or_never().flatten();
         let mut held: Vec<TransferPermit> =

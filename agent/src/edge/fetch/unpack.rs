@@ -66,13 +66,15 @@ impl<'a> Extractor<'a> {
     ) -> Result<(), FetchError> {
         file.rewind().map_err(FetchError::disk("read it"))?;
         match format {
-            ArchiveFormat::Tar(packing) => tar_reader::unpack(decompressed(packing, file), self)?,
+            ArchiveFormat::Tar(compression) => {
+                tar_reader::unpack(decompressed(compression, file), self)?
+            }
             ArchiveFormat::Zip => zip::unpack(file, self)?,
             ArchiveFormat::Gzip => {
                 let name = name.strip_suffix(".gz").unwrap_or(name);
-                let place = self.entry_path(Path::new(name))?;
-                self.file(
-                    &place,
+                let dest = self.entry_path(Path::new(name))?;
+                self.write_file(
+                    &dest,
                     0o644,
                     None,
                     decompressed(StreamCompression::Gzip, file),
@@ -88,8 +90,10 @@ impl<'a> Extractor<'a> {
 
     /// Returns the sandbox path for an archive entry.
     fn entry_path(&self, path: &Path) -> Result<SandboxPath, FetchError> {
-        let place = self.dir.join(path);
-        place.map_err(|why| FetchError::Unpackable(format!("its file {} {why}", path.display())))
+        let dest = self.dir.join(path);
+        dest.map_err(|reason| {
+            FetchError::UnpackFailed(format!("its file {} {reason}", path.display()))
+        })
     }
 
     /// Checks for cancellation and charges one file to the disk budget.
@@ -100,18 +104,18 @@ impl<'a> Extractor<'a> {
         self.budget.charge_file()
     }
 
-    fn file(
+    fn write_file(
         &self,
-        place: &SandboxPath,
+        dest: &SandboxPath,
         mode: u32,
         modified: Option<SystemTime>,
         mut from: impl Read,
     ) -> Result<(), FetchError> {
-        let made = self.sandbox.create(place, mode);
-        let mut file = made.map_err(|error| write_error(place, error))?;
-        let mut piece = vec![0; CHUNK_BYTES];
+        let created = self.sandbox.create(dest, mode);
+        let mut file = created.map_err(|error| write_error(dest, error))?;
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            let count = match from.read(&mut piece) {
+            let count = match from.read(&mut chunk) {
                 Ok(0) => break,
                 Ok(count) => count,
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,
@@ -121,8 +125,8 @@ impl<'a> Extractor<'a> {
                 return Err(FetchError::Cancelled);
             }
             self.budget.charge(count as u64)?;
-            let written = file.write_all(&piece[..count]);
-            written.map_err(|error| write_error(place, error))?;
+            let written = file.write_all(&chunk[..count]);
+            written.map_err(|error| write_error(dest, error))?;
         }
         if let Some(modified) = modified {
             // It is harmless if the file system cannot store this mtime.
@@ -131,46 +135,46 @@ impl<'a> Extractor<'a> {
         Ok(())
     }
 
-    fn create_dir(&self, place: &SandboxPath, mode: u32) -> Result<(), FetchError> {
-        let made = self.sandbox.create_dir_all(place);
-        made.map_err(|error| write_error(place, error))?;
-        if place.is_top() {
+    fn create_dir(&self, dest: &SandboxPath, mode: u32) -> Result<(), FetchError> {
+        let created = self.sandbox.create_dir_all(dest);
+        created.map_err(|error| write_error(dest, error))?;
+        if dest.is_root() {
             return Ok(());
         }
-        let mut closed = self.deferred_modes.borrow_mut();
+        let mut deferred = self.deferred_modes.borrow_mut();
         if mode & 0o700 == 0o700 {
-            let permitted = self.sandbox.chmod_dir(place, mode);
-            permitted.map_err(|error| write_error(place, error))?;
-        } else if closed.len() < DEFERRED_MODES_MAX {
-            closed.push((place.clone(), mode));
+            let permitted = self.sandbox.chmod_dir(dest, mode);
+            permitted.map_err(|error| write_error(dest, error))?;
+        } else if deferred.len() < DEFERRED_MODES_MAX {
+            deferred.push((dest.clone(), mode));
         }
         Ok(())
     }
 
-    fn symlink(&self, place: &SandboxPath, to: &Path) -> Result<(), FetchError> {
-        let made = self.sandbox.symlink(to, place);
-        made.map_err(|error| write_error(place, error))
+    fn symlink(&self, dest: &SandboxPath, to: &Path) -> Result<(), FetchError> {
+        let created = self.sandbox.symlink(to, dest);
+        created.map_err(|error| write_error(dest, error))
     }
 
-    fn hard_link(&self, place: &SandboxPath, to: &Path) -> Result<(), FetchError> {
-        let made = self.sandbox.hard_link(&self.entry_path(to)?, place);
-        made.map_err(|error| write_error(place, error))
+    fn hard_link(&self, dest: &SandboxPath, to: &Path) -> Result<(), FetchError> {
+        let created = self.sandbox.hard_link(&self.entry_path(to)?, dest);
+        created.map_err(|error| write_error(dest, error))
     }
 }
 
 /// Builds the error for a corrupt archive.
 fn corrupt(error: impl Into<Box<dyn Error + Send + Sync>>) -> FetchError {
     let error = error.into();
-    FetchError::Unpackable(client::chain(&*error))
+    FetchError::UnpackFailed(client::error_chain(&*error))
 }
 
 /// Builds the error for an entry that cannot be created.
-fn write_error(place: &SandboxPath, error: io::Error) -> FetchError {
-    let path = place.path().display();
+fn write_error(dest: &SandboxPath, error: io::Error) -> FetchError {
+    let path = dest.path().display();
     let out = [Errno::XDEV, Errno::LOOP].map(Errno::raw_os_error);
     if error.raw_os_error().is_some_and(|code| out.contains(&code)) {
-        let why = format!("its file {path} is behind a symlink that points outside the sandbox");
-        return FetchError::Unpackable(why);
+        let reason = format!("its file {path} is behind a symlink that points outside the sandbox");
+        return FetchError::UnpackFailed(reason);
     }
     FetchError::disk(format!("write {path}"))(error)
 }

@@ -94,7 +94,7 @@ impl AgentDataDir {
     }
 
     /// Directory of volumes that contain Secrets. A tmpfs, if the host allows mounting one.
-    pub(crate) fn memory(&self) -> PathBuf {
+    pub(crate) fn secret_volumes(&self) -> PathBuf {
         self.root.join("memory")
     }
 

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use tracing::{info, warn};
 
 use super::data_dir::{AgentDataDir, remove_tree};
-use super::segments::{LogSegments, output_of};
+use super::segments::{LogSegments, log_name_of};
 use crate::disk_space::FilesystemStats;
 use crate::task::RunId;
 
@@ -19,22 +19,22 @@ pub(crate) fn measure(path: &Path) -> io::Result<FilesystemStats> {
     Ok(FilesystemStats {
         bytes: found.f_blocks.saturating_mul(found.f_frsize),
         free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
-        files: found.f_files,
-        free_files: found.f_ffree,
+        inodes: found.f_files,
+        free_inodes: found.f_ffree,
     })
 }
 
 /// A candidate for deletion.
 struct ReclaimCandidate {
     /// Time of last use.
-    at: SystemTime,
+    last_used: SystemTime,
     id: RunId,
     kind: ReclaimKind,
 }
 
 enum ReclaimKind {
     /// The sandbox files of a finished task, except its logs.
-    Leftovers,
+    SandboxFiles,
     /// A rotated log segment.
     Segment(LogSegments, u32),
 }
@@ -42,8 +42,8 @@ enum ReclaimKind {
 /// Deletes files until `enough` returns true: first the fetch cache, then the sandbox files of
 /// finished tasks, then rotated log segments, oldest first in each group. Files of deleted tasks
 /// are not covered, because the task manager removes those earlier.
-pub(crate) fn reclaim(home: &AgentDataDir, enough: impl Fn() -> bool) {
-    for path in cached_files(home) {
+pub(crate) fn reclaim(data_dir: &AgentDataDir, enough: impl Fn() -> bool) {
+    for path in cached_files(data_dir) {
         if enough() {
             return;
         }
@@ -52,25 +52,26 @@ pub(crate) fn reclaim(home: &AgentDataDir, enough: impl Fn() -> bool) {
             Err(error) => warn!(%error, "cannot remove {}", path.display()),
         }
     }
-    let ids = runs(home).unwrap_or_else(|error| {
+    let ids = list_runs(data_dir).unwrap_or_else(|error| {
         warn!(%error, "cannot list runs to reclaim disk space");
         Vec::new()
     });
-    for list in [leftovers, segments] {
-        let mut items: Vec<ReclaimCandidate> = ids.iter().flat_map(|id| list(home, id)).collect();
-        items.sort_by_key(|item| item.at);
+    for list in [sandbox_candidates, segment_candidates] {
+        let mut items: Vec<ReclaimCandidate> =
+            ids.iter().flat_map(|id| list(data_dir, id)).collect();
+        items.sort_by_key(|item| item.last_used);
         for ReclaimCandidate { id, kind, .. } in items {
             if enough() {
                 return;
             }
             let removed = match &kind {
-                ReclaimKind::Leftovers => clear(&home.sandbox(&id)),
+                ReclaimKind::SandboxFiles => clear_except_logs(&data_dir.sandbox(&id)),
                 ReclaimKind::Segment(segments, number) => {
                     segments.remove(*number).map(|_was_there| ())
                 }
             };
             let kind = match kind {
-                ReclaimKind::Leftovers => "the sandbox files of a finished task",
+                ReclaimKind::SandboxFiles => "the sandbox files of a finished task",
                 ReclaimKind::Segment(..) => "a rotated log segment",
             };
             match removed {
@@ -82,8 +83,8 @@ pub(crate) fn reclaim(home: &AgentDataDir, enough: impl Fn() -> bool) {
 }
 
 /// Lists the fetch cache, oldest first. Its files can be downloaded again.
-fn cached_files(home: &AgentDataDir) -> Vec<PathBuf> {
-    let entries = fs::read_dir(home.fetch_cache())
+fn cached_files(data_dir: &AgentDataDir) -> Vec<PathBuf> {
+    let entries = fs::read_dir(data_dir.fetch_cache())
         .into_iter()
         .flatten()
         .flatten();
@@ -92,9 +93,9 @@ fn cached_files(home: &AgentDataDir) -> Vec<PathBuf> {
     found
 }
 
-fn runs(home: &AgentDataDir) -> io::Result<Vec<RunId>> {
+fn list_runs(data_dir: &AgentDataDir) -> io::Result<Vec<RunId>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(home.root().join("tasks"))? {
+    for entry in fs::read_dir(data_dir.root().join("tasks"))? {
         found.extend(
             entry?
                 .file_name()
@@ -105,32 +106,32 @@ fn runs(home: &AgentDataDir) -> io::Result<Vec<RunId>> {
     Ok(found)
 }
 
-fn leftovers(home: &AgentDataDir, id: &RunId) -> Vec<ReclaimCandidate> {
-    let records = home.run(id);
+fn sandbox_candidates(data_dir: &AgentDataDir, id: &RunId) -> Vec<ReclaimCandidate> {
+    let records = data_dir.run(id);
     // Skip a run whose exit has not been reported yet, because the servers may still query it.
     let is_over = records.is_reported().unwrap_or(false);
     let ended = fs::metadata(records.path().join("exit")).and_then(|end| end.modified());
-    let is_empty = non_log_entries(&home.sandbox(id)).next().is_none();
+    let is_empty = non_log_entries(&data_dir.sandbox(id)).next().is_none();
     match ended {
-        Ok(at) if is_over && !is_empty => vec![ReclaimCandidate {
-            at,
+        Ok(last_used) if is_over && !is_empty => vec![ReclaimCandidate {
+            last_used,
             id: id.clone(),
-            kind: ReclaimKind::Leftovers,
+            kind: ReclaimKind::SandboxFiles,
         }],
         Ok(_) | Err(_) => vec![],
     }
 }
 
-fn segments(home: &AgentDataDir, id: &RunId) -> Vec<ReclaimCandidate> {
-    let (sandbox, records) = (home.sandbox(id), home.run(id));
+fn segment_candidates(data_dir: &AgentDataDir, id: &RunId) -> Vec<ReclaimCandidate> {
+    let (sandbox, records) = (data_dir.sandbox(id), data_dir.run(id));
     let mut found = Vec::new();
-    for name in outputs(records.path()) {
+    for name in log_names(records.path()) {
         let segments = LogSegments::new(&sandbox, records.path(), &name);
         for number in segments.numbers().unwrap_or_default() {
             let written =
                 fs::metadata(segments.rotated(number)).and_then(|segment| segment.modified());
-            found.extend(written.ok().map(|at| ReclaimCandidate {
-                at,
+            found.extend(written.ok().map(|last_used| ReclaimCandidate {
+                last_used,
                 id: id.clone(),
                 kind: ReclaimKind::Segment(segments.clone(), number),
             }));
@@ -140,11 +141,11 @@ fn segments(home: &AgentDataDir, id: &RunId) -> Vec<ReclaimCandidate> {
 }
 
 /// Returns the names of a run's logs, found through their time indexes.
-fn outputs(records: &Path) -> BTreeSet<String> {
+fn log_names(records: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(records).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| {
         let name = entry.file_name().into_string().ok()?;
-        Some(output_of(name.strip_suffix(".times")?)?.to_owned())
+        Some(log_name_of(name.strip_suffix(".times")?)?.to_owned())
     });
     names.collect()
 }
@@ -153,14 +154,14 @@ fn outputs(records: &Path) -> BTreeSet<String> {
 fn non_log_entries(sandbox: &Path) -> impl Iterator<Item = DirEntry> {
     let is_output = |entry: &DirEntry| {
         let name = entry.file_name();
-        name.to_str().and_then(output_of).is_some()
+        name.to_str().and_then(log_name_of).is_some()
     };
     let entries = fs::read_dir(sandbox).into_iter().flatten().flatten();
     entries.filter(move |entry| !is_output(entry))
 }
 
 /// Removes everything from a sandbox except the logs.
-pub(crate) fn clear(sandbox: &Path) -> io::Result<()> {
+pub(crate) fn clear_except_logs(sandbox: &Path) -> io::Result<()> {
     for entry in non_log_entries(sandbox) {
         if entry.file_type()?.is_dir() {
             remove_tree(&entry.path())?;
@@ -180,9 +181,9 @@ mod tests {
     use crate::task::{ExitCause, RunExit, RunSpec};
 
     /// Creates a run with a rotated segment, an active segment and a task file.
-    fn run(home: &AgentDataDir, uid: &str, age_s: u64, is_over: bool) -> RunId {
+    fn run(data_dir: &AgentDataDir, uid: &str, age_s: u64, is_over: bool) -> RunId {
         let id = RunId::new(uid, 0).unwrap();
-        let (records, sandbox) = (home.run(&id), home.sandbox(&id));
+        let (records, sandbox) = (data_dir.run(&id), data_dir.sandbox(&id));
         records.create(&RunSpec::default()).unwrap();
         fs::create_dir_all(sandbox.join("dir/deep")).unwrap();
         for name in ["stdout", "stdout.1", "stdout.txt"] {
@@ -197,15 +198,15 @@ mod tests {
         date(&sandbox.join("stdout.1"));
         if is_over {
             let end = RunExit::without_start(ExitCause::Forgotten, 1);
-            records.write_end(&end).unwrap();
+            records.write_exit(&end).unwrap();
             records.mark_reported().unwrap();
             date(&records.path().join("exit"));
         }
         id
     }
 
-    fn left(home: &AgentDataDir, id: &RunId) -> Vec<String> {
-        let entries = fs::read_dir(home.sandbox(id)).unwrap();
+    fn remaining_files(data_dir: &AgentDataDir, id: &RunId) -> Vec<String> {
+        let entries = fs::read_dir(data_dir.sandbox(id)).unwrap();
         let mut names: Vec<String> = entries
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
@@ -214,47 +215,49 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_fetched_files_go_first() {
+    fn fetch_cache_is_reclaimed_first() {
         let root = tempfile::tempdir().unwrap();
-        let home = AgentDataDir::open(root.path()).unwrap();
-        let id = run(&home, "old", 200, true);
-        fs::create_dir(home.fetch_cache()).unwrap();
+        let data_dir = AgentDataDir::open(root.path()).unwrap();
+        let id = run(&data_dir, "old", 200, true);
+        fs::create_dir(data_dir.fetch_cache()).unwrap();
         for name in ["a", "b"] {
-            fs::write(home.fetch_cache().join(name), "text").unwrap();
+            fs::write(data_dir.fetch_cache().join(name), "text").unwrap();
         }
         let requested = Cell::new(0);
-        reclaim(&home, || requested.replace(requested.get() + 1) == 2);
-        assert_eq!(fs::read_dir(home.fetch_cache()).unwrap().count(), 0);
-        assert_eq!(left(&home, &id).len(), 4);
+        reclaim(&data_dir, || requested.replace(requested.get() + 1) == 2);
+        assert_eq!(fs::read_dir(data_dir.fetch_cache()).unwrap().count(), 0);
+        assert_eq!(remaining_files(&data_dir, &id).len(), 4);
     }
 
     #[test]
-    fn leftovers_of_ended_tasks_go_before_logs_and_the_oldest_first() {
+    fn finished_sandboxes_are_reclaimed_before_logs_oldest_first() {
         const ALL: &[&str] = &["dir", "stdout", "stdout.1", "stdout.txt"];
         const LOGS: &[&str] = &["stdout", "stdout.1"];
         const LAST: &[&str] = &["stdout"];
-        const OWN: &[&str] = &["dir", "stdout", "stdout.txt"];
+        const UNROTATED: &[&str] = &["dir", "stdout", "stdout.txt"];
         // For each number of removals: the remaining files of an old finished run, a recently
         // finished run and a running one.
         let table = [
             (0, ALL, ALL, ALL),
             (1, LOGS, ALL, ALL),
             (2, LOGS, LOGS, ALL),
-            (3, LOGS, LOGS, OWN),
-            (4, LAST, LOGS, OWN),
-            (9, LAST, LAST, OWN),
+            (3, LOGS, LOGS, UNROTATED),
+            (4, LAST, LOGS, UNROTATED),
+            (9, LAST, LAST, UNROTATED),
         ];
         for (removals, old, young, living) in table {
             let root = tempfile::tempdir().unwrap();
-            let home = AgentDataDir::open(root.path()).unwrap();
+            let data_dir = AgentDataDir::open(root.path()).unwrap();
             let ids = [
-                run(&home, "old", 200, true),
-                run(&home, "young", 100, true),
-                run(&home, "living", 300, false),
+                run(&data_dir, "old", 200, true),
+                run(&data_dir, "young", 100, true),
+                run(&data_dir, "living", 300, false),
             ];
             let requested = Cell::new(0);
-            reclaim(&home, || requested.replace(requested.get() + 1) == removals);
-            let found = ids.map(|id| left(&home, &id));
+            reclaim(&data_dir, || {
+                requested.replace(requested.get() + 1) == removals
+            });
+            let found = ids.map(|id| remaining_files(&data_dir, &id));
             assert_eq!(found, [old, young, living], "{removals}");
         }
     }

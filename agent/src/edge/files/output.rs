@@ -19,12 +19,12 @@ use super::segments::LogSegments;
 use super::time_index::LogTimeIndex;
 use crate::task::LogRotation;
 
-/// A segment is at most 1/SHARES of its file system, so the ten segments of a run's stdout and
-/// stderr take at most 10/SHARES.
-const SHARES: u64 = 64;
+/// A segment takes at most its file system's size divided by this. The stdout and stderr of a run
+/// have ten segments in total.
+const SEGMENT_SIZE_DIVISOR: u64 = 64;
 
 /// Lower bound of that segment size limit, in bytes.
-const SEGMENT_MIN: u64 = 4_096;
+const SEGMENT_BYTES_MIN: u64 = 4_096;
 
 /// The rotating writer of one output stream.
 #[derive(Debug)]
@@ -34,37 +34,37 @@ pub(crate) struct LogWriter {
     /// The active segment and its number.
     file: File,
     number: u32,
-    times: Option<LogTimeIndex>,
+    time_index: Option<LogTimeIndex>,
     /// Size of the active segment plus its time index, in bytes.
     size: u64,
     /// Whether the last byte written was a newline.
     ends_with_newline: bool,
-    lost: Option<DroppedOutput>,
+    dropped: Option<DroppedOutput>,
 }
 
 /// Output that was dropped because a write failed.
 #[derive(Debug)]
 struct DroppedOutput {
     bytes: u64,
-    why: io::Error,
+    error: io::Error,
 }
 
 impl LogWriter {
     /// Opens an output stream, appending to its file if that exists.
     pub(crate) fn open(segments: LogSegments, limits: LogRotation) -> io::Result<Self> {
         let path = segments.active();
-        let file = append(&path)?;
+        let file = open_for_append(&path)?;
         let size = file.metadata()?.len();
         let number = segments.numbers()?.last().copied().unwrap_or(1);
         Ok(Self {
             limits: clamp_to_file_system(limits, &path),
-            times: LogTimeIndex::create(&segments.times(number)).ok(),
+            time_index: LogTimeIndex::create(&segments.time_index_path(number)).ok(),
             segments,
             file,
             number,
             size,
             ends_with_newline: true,
-            lost: None,
+            dropped: None,
         })
     }
 
@@ -84,21 +84,21 @@ impl LogWriter {
 
     /// Writes a marker about dropped output to the log, if there is now space for it.
     pub(crate) fn report_dropped(&mut self, now_s: u32) {
-        let Some(DroppedOutput { bytes, why }) = self.lost.take() else {
+        let Some(DroppedOutput { bytes, error }) = self.dropped.take() else {
             return;
         };
         let begin = if self.ends_with_newline { "" } else { "\n" };
-        let note = format!("{begin}[stoa: {bytes} bytes of output are missing here: {why}]\n");
+        let note = format!("{begin}[stoa: {bytes} bytes of output are missing here: {error}]\n");
         let Ok(before) = self.file.metadata().map(|file| file.len()) else {
             return;
         };
         let was_at_line = self.ends_with_newline;
         self.write(note.as_bytes(), now_s);
-        if self.lost.take().is_some() {
+        if self.dropped.take().is_some() {
             // Remove a partially written marker.
             let _best_effort = self.file.set_len(before);
             self.ends_with_newline = was_at_line;
-            self.lost = Some(DroppedOutput { bytes, why });
+            self.dropped = Some(DroppedOutput { bytes, error });
         }
     }
 
@@ -106,7 +106,7 @@ impl LogWriter {
         if bytes.is_empty() {
             return;
         }
-        if let Some(times) = self.times.as_mut().filter(|times| times.is_due(now_s)) {
+        if let Some(times) = self.time_index.as_mut().filter(|times| times.is_due(now_s)) {
             let offset = self.file.metadata().map_or(self.size, |file| file.len());
             self.size += times.record(now_s, offset);
         }
@@ -118,11 +118,11 @@ impl LogWriter {
                     bytes = &bytes[count..];
                 }
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
-                Err(e) if is_full(&e) && self.remove_oldest() => {}
-                Err(why) => {
-                    let before = self.lost.take().map_or(0, |lost| lost.bytes);
+                Err(e) if is_disk_full(&e) && self.remove_oldest() => {}
+                Err(error) => {
+                    let before = self.dropped.take().map_or(0, |lost| lost.bytes);
                     let bytes = before + bytes.len() as u64;
-                    self.lost = Some(DroppedOutput { bytes, why });
+                    self.dropped = Some(DroppedOutput { bytes, error });
                     return;
                 }
             }
@@ -147,19 +147,19 @@ impl LogWriter {
     }
 
     fn start_next_segment(&mut self) -> io::Result<File> {
-        let growing = self.segments.active();
-        let draft = growing.with_extension("next");
-        let file = append(&draft)?;
+        let active = self.segments.active();
+        let staging = active.with_extension("next");
+        let file = open_for_append(&staging)?;
         // Hard-link the rotated name before replacing the active one, so that readers always find
         // the segment.
-        match fs::hard_link(&growing, self.segments.rotated(self.number)) {
+        match fs::hard_link(&active, self.segments.rotated(self.number)) {
             // The command deleted its own log file.
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             linked => linked?,
         }
-        fs::rename(&draft, &growing)?;
+        fs::rename(&staging, &active)?;
         self.number += 1;
-        self.times = LogTimeIndex::create(&self.segments.times(self.number)).ok();
+        self.time_index = LogTimeIndex::create(&self.segments.time_index_path(self.number)).ok();
         let last = self.number.saturating_sub(self.limits.files);
         let numbers = self.segments.numbers().unwrap_or_default().into_iter();
         for old in numbers.take_while(|number| *number <= last) {
@@ -186,23 +186,23 @@ fn split_point(bytes: &[u8], remaining: u64, is_fresh: bool) -> usize {
 }
 
 /// Reduces the segment size on a small file system, so that the logs of several tasks fit.
-fn clamp_to_file_system(kept: LogRotation, path: &Path) -> LogRotation {
-    let whole = rustix::fs::statvfs(path).map_or(u64::MAX, |fs| fs.f_blocks * fs.f_frsize);
-    let most = (whole / SHARES).max(SEGMENT_MIN);
+fn clamp_to_file_system(limits: LogRotation, path: &Path) -> LogRotation {
+    let fs_bytes = rustix::fs::statvfs(path).map_or(u64::MAX, |fs| fs.f_blocks * fs.f_frsize);
+    let max = (fs_bytes / SEGMENT_SIZE_DIVISOR).max(SEGMENT_BYTES_MIN);
     LogRotation {
-        file_bytes: kept.file_bytes.clamp(1, most),
-        files: kept.files.max(1),
+        file_bytes: limits.file_bytes.clamp(1, max),
+        files: limits.files.max(1),
     }
 }
 
-fn is_full(error: &io::Error) -> bool {
+fn is_disk_full(error: &io::Error) -> bool {
     let full = [Errno::NOSPC, Errno::DQUOT].map(Errno::raw_os_error);
     error
         .raw_os_error()
         .is_some_and(|code| full.contains(&code))
 }
 
-fn append(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     open_regular(options.create(true).append(true).mode(0o644), path)
 }

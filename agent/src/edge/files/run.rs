@@ -28,7 +28,7 @@ use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{reserve, sync_dir, write_atomic, write_private};
+use super::{preallocate, sync_dir, write_atomic, write_private};
 use crate::edge::kernel::{clock, procs};
 use crate::probe::run_prober::SavedProbeState;
 use crate::task::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
@@ -52,7 +52,7 @@ impl RunClaim {
     /// Returns a claim by the current process, to start the run or to forbid its start.
     pub(crate) fn for_current_process(forbids: bool) -> io::Result<Self> {
         let pid = rustix::process::getpid().as_raw_nonzero().get();
-        let ticks = procs::stat(pid)?.ticks;
+        let ticks = procs::stat(pid)?.start_ticks;
         Ok(Self {
             pid,
             ticks,
@@ -86,20 +86,20 @@ impl RunDir {
     }
 
     /// Returns the directory of the containers' writable layers.
-    pub(crate) fn changes(&self) -> PathBuf {
+    pub(crate) fn writable_layers(&self) -> PathBuf {
         self.0.join("changes")
     }
 
     /// Creates the directory and preallocates the records that are written after the run starts.
-    pub(crate) fn reserve(&self) -> io::Result<()> {
+    pub(crate) fn preallocate(&self) -> io::Result<()> {
         match fs::create_dir(&self.0) {
             Err(e) if e.kind() == ErrorKind::AlreadyExists => {}
-            made => made?,
+            created => created?,
         }
         let later = ["exit", "killing", "reported", "forbid"];
         later
             .into_iter()
-            .try_for_each(|name| reserve(&self.0.join(name)))
+            .try_for_each(|name| preallocate(&self.0.join(name)))
     }
 
     /// Creates the directory and checkpoints the spec. The directory entry is durable on return.
@@ -122,14 +122,14 @@ impl RunDir {
     pub(crate) fn claim(&self, claim: &RunClaim) -> io::Result<bool> {
         // The agent's forbidding claim uses a preallocated file. Supervisors use one file each,
         // since several may race.
-        let draft = self.0.join(if claim.forbids {
+        let staging = self.0.join(if claim.forbids {
             "forbid.draft".to_owned()
         } else {
             format!("claim.{}", claim.pid)
         });
-        write_private(&draft, &to_json(claim)?)?;
-        let linked = fs::hard_link(&draft, self.0.join("claim"));
-        fs::remove_file(&draft)?;
+        write_private(&staging, &to_json(claim)?)?;
+        let linked = fs::hard_link(&staging, self.0.join("claim"));
+        fs::remove_file(&staging)?;
         match linked {
             Ok(()) => Ok(true),
             Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(false),
@@ -137,7 +137,7 @@ impl RunDir {
         }
     }
 
-    pub(crate) fn claimed(&self) -> io::Result<Option<RunClaim>> {
+    pub(crate) fn read_claim(&self) -> io::Result<Option<RunClaim>> {
         self.read("claim")
     }
 
@@ -152,17 +152,17 @@ impl RunDir {
     /// Writes the launch plans, before the supervisor starts. Their environment variables may
     /// contain secrets.
     pub(crate) fn write_plans(&self, plans: &[ProcessPlan]) -> io::Result<()> {
-        self.write_record(PLANS, &plans)
+        self.write_record(PLANS_FILE, &plans)
     }
 
     /// Reads the launch plans. Returns `None` for a plain command.
     pub(crate) fn plans(&self) -> io::Result<Option<Vec<ProcessPlan>>> {
-        self.read(PLANS)
+        self.read(PLANS_FILE)
     }
 
     /// Returns true if the run has launch plans, that is, if it is not a plain command.
     pub(crate) fn has_plans(&self) -> bool {
-        self.0.join(PLANS).exists()
+        self.0.join(PLANS_FILE).exists()
     }
 
     /// Creates the directory for per-process records.
@@ -174,19 +174,23 @@ impl RunDir {
     }
 
     /// Reads the status of the named process. Returns `None` before its first start.
-    pub(crate) fn progress(&self, process: &str) -> io::Result<Option<ProcessRecord>> {
-        self.read(&record(process)?)
+    pub(crate) fn process_record(&self, process: &str) -> io::Result<Option<ProcessRecord>> {
+        self.read(&process_record_path(process)?)
     }
 
-    pub(crate) fn write_progress(&self, process: &str, progress: &ProcessRecord) -> io::Result<()> {
-        self.write_record(&record(process)?, progress)
+    pub(crate) fn write_process_record(
+        &self,
+        process: &str,
+        progress: &ProcessRecord,
+    ) -> io::Result<()> {
+        self.write_record(&process_record_path(process)?, progress)
     }
 
     /// Creates the stdin FIFOs of containers with `stdin: true`.
     pub(crate) fn create_stdin_fifos(&self, pod: &RunContainers) -> io::Result<()> {
         let processes = pod.containers.iter().map(|process| &process.spec);
         for container in processes.filter(|container| container.stdin == Some(true)) {
-            record(&container.name)?;
+            process_record_path(&container.name)?;
             self.ensure_process_dir()?;
             let path = self.stdin_fifo(&container.name);
             match mknodat(CWD, &path, FileType::Fifo, Mode::from_raw_mode(0o600), 0) {
@@ -205,52 +209,54 @@ impl RunDir {
     /// Returns the path of the marker file that the agent creates when it kills a process for a
     /// failure. That exit then counts as failed, whatever its code. The supervisor removes the
     /// file.
-    pub(crate) fn fault_marker(&self, process: &str) -> PathBuf {
+    pub(crate) fn failure_marker(&self, process: &str) -> PathBuf {
         self.0.join(PROCESS_DIR).join(format!("{process}.fault"))
     }
 
-    pub(crate) fn write_end(&self, end: &RunExit) -> io::Result<()> {
+    pub(crate) fn write_exit(&self, end: &RunExit) -> io::Result<()> {
         write_atomic(&self.0.join("exit"), &to_json(end)?)
     }
 
-    pub(crate) fn end(&self) -> io::Result<Option<RunExit>> {
+    pub(crate) fn exit(&self) -> io::Result<Option<RunExit>> {
         self.read("exit")
     }
 
     /// Returns true if the run has exited or its directory no longer exists.
-    pub(crate) fn is_over(&self) -> io::Result<bool> {
-        Ok(!self.0.exists() || self.end()?.is_some())
+    pub(crate) fn is_finished(&self) -> io::Result<bool> {
+        Ok(!self.0.exists() || self.exit()?.is_some())
     }
 
     /// Records the freezer cgroup, before the run is frozen.
     pub(crate) fn write_paused(&self, paused: &FreezeRecord) -> io::Result<()> {
-        self.write_record(PAUSED, paused)
+        self.write_record(PAUSED_FILE, paused)
     }
 
     /// Reads the freeze record, if the run is frozen.
     pub(crate) fn paused(&self) -> io::Result<Option<FreezeRecord>> {
-        self.read(PAUSED)
+        self.read(PAUSED_FILE)
     }
 
     /// Returns true while the run is frozen.
     pub(crate) fn is_paused(&self) -> bool {
-        self.0.join(PAUSED).exists()
+        self.0.join(PAUSED_FILE).exists()
     }
 
     /// Removes the freeze record.
     pub(crate) fn clear_paused(&self) -> io::Result<()> {
-        match fs::remove_file(self.0.join(PAUSED)) {
+        match fs::remove_file(self.0.join(PAUSED_FILE)) {
             Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    pub(crate) fn write_killing(&self, kill: &Kill) -> io::Result<()> {
+    pub(crate) fn write_kill(&self, kill: &Kill) -> io::Result<()> {
         self.write_record("killing", kill)
     }
 
-    pub(crate) fn killing(&self) -> io::Result<Option<Kill>> {
-        Ok(self.read::<KillRecord>("killing")?.map(KillRecord::kill))
+    pub(crate) fn kill_record(&self) -> io::Result<Option<Kill>> {
+        Ok(self
+            .read::<KillRecord>("killing")?
+            .map(KillRecord::into_kill))
     }
 
     pub(crate) fn mark_reported(&self) -> io::Result<()> {
@@ -271,11 +277,11 @@ impl RunDir {
     }
 
     /// Reads the probe results of the run's processes.
-    pub(crate) fn health(&self) -> io::Result<Option<SavedProbeState>> {
+    pub(crate) fn probe_state(&self) -> io::Result<Option<SavedProbeState>> {
         self.read("health.json")
     }
 
-    pub(crate) fn write_health(&self, health: &SavedProbeState) -> io::Result<()> {
+    pub(crate) fn write_probe_state(&self, health: &SavedProbeState) -> io::Result<()> {
         self.write_record("health.json", health)
     }
 
@@ -293,15 +299,15 @@ impl RunDir {
         if !self.claim(&RunClaim::for_current_process(true)?)? {
             return Ok(false);
         }
-        self.write_end(&RunExit::without_start(cause, now_us))
+        self.write_exit(&RunExit::without_start(cause, now_us))
             .map(|()| true)
     }
 
     /// Replaces a record atomically but without fsync, so a power loss may revert or corrupt it.
     fn write_record<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
-        let draft = self.0.join(format!("{name}.draft"));
-        write_private(&draft, &to_json(value)?)?;
-        fs::rename(draft, self.0.join(name))
+        let staging = self.0.join(format!("{name}.draft"));
+        write_private(&staging, &to_json(value)?)?;
+        fs::rename(staging, self.0.join(name))
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> io::Result<Option<T>> {
@@ -313,15 +319,15 @@ impl RunDir {
     }
 }
 
-const PLANS: &str = "plans.json";
+const PLANS_FILE: &str = "plans.json";
 
-const PAUSED: &str = "paused";
+const PAUSED_FILE: &str = "paused";
 
 const PROCESS_DIR: &str = "members";
 
 /// Returns the relative path of a process's record. Validates the name, which comes from the
 /// servers and must not escape the directory.
-fn record(process: &str) -> io::Result<String> {
+fn process_record_path(process: &str) -> io::Result<String> {
     if process.is_empty() || process.starts_with('.') || process.contains(['/', '\0']) {
         let message = format!("{process:?} is not a valid process name");
         return Err(io::Error::new(ErrorKind::InvalidInput, message));
@@ -339,7 +345,7 @@ enum KillRecord {
 }
 
 impl KillRecord {
-    fn kill(self) -> Kill {
+    fn into_kill(self) -> Kill {
         match self {
             Self::Kill(kill) => kill,
             Self::At(at_ms) => {

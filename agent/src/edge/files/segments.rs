@@ -16,14 +16,14 @@ use std::path::{Path, PathBuf};
 use super::open_regular;
 
 /// The names of a command's output streams.
-pub(crate) const OUTPUTS: [&str; 2] = ["stdout", "stderr"];
+pub(crate) const STREAM_NAMES: [&str; 2] = ["stdout", "stderr"];
 
 /// The process name used for a task with a single command.
-pub(crate) const MAIN: &str = "main";
+pub(crate) const MAIN_PROCESS: &str = "main";
 
 /// Returns the log that `file` is a segment of, such as `web.stdout` for `web.stdout.3`, or `None`
 /// for any other file.
-pub(crate) fn output_of(file: &str) -> Option<&str> {
+pub(crate) fn log_name_of(file: &str) -> Option<&str> {
     let output = match file.rsplit_once('.') {
         Some((output, number)) if number.parse::<u32>().is_ok() => output,
         Some(_) | None => file,
@@ -32,7 +32,7 @@ pub(crate) fn output_of(file: &str) -> Option<&str> {
         Some((_process, kind)) => kind,
         None => output,
     };
-    OUTPUTS.contains(&kind).then_some(output)
+    STREAM_NAMES.contains(&kind).then_some(output)
 }
 
 /// Locates the segments of one log.
@@ -54,9 +54,9 @@ impl LogSegments {
     }
 
     /// Locates the stdout and stderr logs of the named process.
-    pub(crate) fn of_process(sandbox: &Path, records: &Path, process: &str) -> [Self; 2] {
-        OUTPUTS.map(|output| match process {
-            MAIN => Self::new(sandbox, records, output),
+    pub(crate) fn for_process(sandbox: &Path, records: &Path, process: &str) -> [Self; 2] {
+        STREAM_NAMES.map(|output| match process {
+            MAIN_PROCESS => Self::new(sandbox, records, output),
             _ => Self::new(sandbox, records, &format!("{process}.{output}")),
         })
     }
@@ -72,7 +72,7 @@ impl LogSegments {
     }
 
     /// Returns the path of a segment's time index.
-    pub(crate) fn times(&self, number: u32) -> PathBuf {
+    pub(crate) fn time_index_path(&self, number: u32) -> PathBuf {
         self.records.join(format!("{}.{number}.times", self.name))
     }
 
@@ -109,7 +109,7 @@ impl LogSegments {
         };
         // During rotation to this segment, the previous one has both the active and the rotated
         // name.
-        if is_same(&active.metadata()?, &self.rotated(number.saturating_sub(1)))? {
+        if is_same_file(&active.metadata()?, &self.rotated(number.saturating_sub(1)))? {
             return Ok(None);
         }
         // This segment may have been rotated between the two opens.
@@ -119,18 +119,18 @@ impl LogSegments {
     /// Returns true if `segment` is the active segment, or if there is no active segment.
     pub(crate) fn is_active(&self, segment: &File) -> io::Result<bool> {
         let active = self.active();
-        Ok(is_same(&segment.metadata()?, &active)? || !active.exists())
+        Ok(is_same_file(&segment.metadata()?, &active)? || !active.exists())
     }
 
     /// Removes a rotated segment. Returns true if it existed.
     pub(crate) fn remove(&self, number: u32) -> io::Result<bool> {
         let was_there = remove(&self.rotated(number))?;
-        remove(&self.times(number))?;
+        remove(&self.time_index_path(number))?;
         Ok(was_there)
     }
 }
 
-fn is_same(file: &Metadata, path: &Path) -> io::Result<bool> {
+fn is_same_file(file: &Metadata, path: &Path) -> io::Result<bool> {
     match fs::metadata(path) {
         Ok(other) => Ok((file.dev(), file.ino()) == (other.dev(), other.ino())),
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(false),
@@ -170,7 +170,7 @@ mod tests {
             ("web.3", None),
             ("", None),
         ] {
-            assert_eq!(output_of(file), output, "{file}");
+            assert_eq!(log_name_of(file), output, "{file}");
         }
     }
 }

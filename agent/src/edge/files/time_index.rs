@@ -40,11 +40,11 @@ impl LogTimeIndex {
     /// Records that the bytes from `offset` on are written in second `now_s`. Returns the number of
     /// bytes added to the index.
     pub(crate) fn record(&mut self, now_s: u32, offset: u64) -> u64 {
-        let mut mark = [0; ENTRY_BYTES];
-        mark[..4].copy_from_slice(&now_s.to_le_bytes());
-        mark[4..].copy_from_slice(&offset.to_le_bytes());
+        let mut entry = [0; ENTRY_BYTES];
+        entry[..4].copy_from_slice(&now_s.to_le_bytes());
+        entry[4..].copy_from_slice(&offset.to_le_bytes());
         // On a full disk the entry is lost, and the output that follows appears older than it is.
-        match self.file.write_all(&mark) {
+        match self.file.write_all(&entry) {
             Ok(()) => {
                 self.last_s = Some(now_s);
                 ENTRY_BYTES as u64
@@ -55,15 +55,15 @@ impl LogTimeIndex {
 }
 
 /// Returns the segment number and offset of the first output written at or after `from_s`.
-pub(crate) fn since(segments: &LogSegments, from_s: i64) -> io::Result<(u32, u64)> {
+pub(crate) fn position_since(segments: &LogSegments, from_s: i64) -> io::Result<(u32, u64)> {
     let from_s = u32::try_from(from_s.max(0)).unwrap_or(u32::MAX);
-    let mut begins = None;
+    let mut start = None;
     for number in segments.numbers()?.into_iter().rev() {
         let Some(segment) = segments.open(number)? else {
             continue;
         };
         let length = segment.metadata()?.len();
-        let marks = read_index(&segments.times(number))?;
+        let marks = read_index(&segments.time_index_path(number))?;
         // Scan backwards, so that entries from before a backward clock step are ignored.
         let later = marks
             .iter()
@@ -71,24 +71,26 @@ pub(crate) fn since(segments: &LogSegments, from_s: i64) -> io::Result<(u32, u64
             .take_while(|(second, _)| *second >= from_s);
         let first = match later.last() {
             Some((_, offset)) => Some((*offset).min(length)),
-            None if marks.is_empty() && length > 0 => is_later(&segment, from_s)?.then_some(0),
+            None if marks.is_empty() && length > 0 => {
+                is_modified_since(&segment, from_s)?.then_some(0)
+            }
             None => None,
         };
         match first {
-            Some(offset) => begins = Some((number, offset)),
+            Some(offset) => start = Some((number, offset)),
             None if length == 0 => {}
-            None => return Ok(begins.unwrap_or((number, length))),
+            None => return Ok(start.unwrap_or((number, length))),
         }
         if first.is_some_and(|offset| offset > 0) {
             break;
         }
     }
-    Ok(begins.unwrap_or_default())
+    Ok(start.unwrap_or_default())
 }
 
 /// Uses the mtime for a segment without an index, which belongs to a run started by the first
 /// release.
-fn is_later(segment: &File, from_s: u32) -> io::Result<bool> {
+fn is_modified_since(segment: &File, from_s: u32) -> io::Result<bool> {
     Ok(segment.metadata()?.mtime() >= i64::from(from_s))
 }
 
@@ -99,10 +101,10 @@ pub(crate) fn read_index(path: &Path) -> io::Result<Vec<(u32, u64)>> {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(e) => return Err(e),
     };
-    let (whole, _torn) = bytes.as_chunks::<ENTRY_BYTES>();
+    let (full, _torn) = bytes.as_chunks::<ENTRY_BYTES>();
     let read = |mark: &[u8; ENTRY_BYTES]| {
         let [a, b, c, d, offset @ ..] = *mark;
         (u32::from_le_bytes([a, b, c, d]), u64::from_le_bytes(offset))
     };
-    Ok(whole.iter().map(read).collect())
+    Ok(full.iter().map(read).collect())
 }

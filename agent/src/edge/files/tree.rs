@@ -37,14 +37,14 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
         for name in dirs {
             let dir = openat(&top, &name, DIR_FLAGS, Mode::empty())?;
             fchmod(&dir, Mode::RWXU)?;
-            lift(&dir, &top, &mut lifted)?;
+            flatten_into(&dir, &top, &mut lifted)?;
             unlinkat(&top, &name, AtFlags::REMOVEDIR)?;
         }
     }
 }
 
 /// Unlinks the files in `dir` and moves its subdirectories into `top`.
-fn lift(dir: &OwnedFd, top: &OwnedFd, lifted: &mut u64) -> io::Result<()> {
+fn flatten_into(dir: &OwnedFd, top: &OwnedFd, lifted: &mut u64) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tree_of_any_depth_goes() {
+    fn removes_a_tree_of_any_depth() {
         let root = tempfile::tempdir().unwrap();
         let tree = root.path().join("tree");
         fs::create_dir(&tree).unwrap();

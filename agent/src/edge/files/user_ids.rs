@@ -41,7 +41,7 @@ impl UserIds {
     ///
     /// # Errors
     /// The records cannot be read or written, or the range is exhausted.
-    pub(crate) fn of(&self, namespace: &str) -> io::Result<u32> {
+    pub(crate) fn get_or_allocate(&self, namespace: &str) -> io::Result<u32> {
         if namespace.is_empty() || namespace.contains(['/', '.']) {
             return Err(io::Error::other(format!(
                 "{namespace:?} is not a valid namespace name"
@@ -60,7 +60,7 @@ impl UserIds {
             // as it.
             fs::remove_file(&record)?;
         }
-        make_directory(&self.records)?;
+        create_private_dir(&self.records)?;
         let id = self.allocate(namespace)?;
         symlink(id.to_string(), &record)?;
         self.records.ancestors().take(2).try_for_each(sync_dir)?;
@@ -107,7 +107,7 @@ impl UserIds {
     /// Claims a UID on this host. Returns false if another namespace has it.
     fn claim(&self, id: u32, namespace: &str) -> io::Result<bool> {
         let path = self.claims.join(id.to_string());
-        match make_directory(&self.claims).and_then(|()| symlink(namespace, &path)) {
+        match create_private_dir(&self.claims).and_then(|()| symlink(namespace, &path)) {
             Ok(()) => Ok(true),
             Err(e) if e.kind() == ErrorKind::AlreadyExists => {
                 Ok(fs::read_link(&path)? == Path::new(namespace))
@@ -120,7 +120,7 @@ impl UserIds {
     }
 }
 
-fn make_directory(path: &Path) -> io::Result<()> {
+fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
@@ -174,7 +174,7 @@ mod tests {
         let host = tempfile::tempdir().unwrap();
         fs::write(host.path().join("passwd"), "web:x:10:11::/:\n").unwrap();
         fs::write(host.path().join("subuid"), "web:12:2\n").unwrap();
-        let id = |name, namespace| agent(host.path(), name, 10..17).of(namespace);
+        let id = |name, namespace| agent(host.path(), name, 10..17).get_or_allocate(namespace);
         let all = [("a1", "a"), ("a1", "b"), ("a2", "c")];
         let ids = all.map(|(name, namespace)| id(name, namespace).unwrap());
         assert_eq!(BTreeSet::from(ids), BTreeSet::from([14, 15, 16]));
@@ -191,9 +191,18 @@ mod tests {
     #[test]
     fn an_id_that_another_agent_took_after_a_reboot_is_replaced() {
         let host = tempfile::tempdir().unwrap();
-        assert_eq!(agent(host.path(), "a1", 1..2).of("a").unwrap(), 1);
+        assert_eq!(
+            agent(host.path(), "a1", 1..2).get_or_allocate("a").unwrap(),
+            1
+        );
         fs::remove_dir_all(host.path().join("run")).unwrap();
-        assert_eq!(agent(host.path(), "a2", 1..2).of("b").unwrap(), 1);
-        assert_eq!(agent(host.path(), "a1", 1..3).of("a").unwrap(), 2);
+        assert_eq!(
+            agent(host.path(), "a2", 1..2).get_or_allocate("b").unwrap(),
+            1
+        );
+        assert_eq!(
+            agent(host.path(), "a1", 1..3).get_or_allocate("a").unwrap(),
+            2
+        );
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 
 use crate::edge::files::run::RunDir;
-use crate::edge::files::segments::MAIN;
+use crate::edge::files::segments::MAIN_PROCESS;
 use crate::task::container_spec::{ContainerRole, RunContainer};
 
 /// Returns the named container, or the first main one if none is named. Also works before the run
@@ -22,11 +22,11 @@ fn choose(containers: &[RunContainer], named: Option<&str>) -> Result<String, St
             .iter()
             .find(|container| container.role == ContainerRole::Main);
         return Ok(first
-            .map_or(MAIN, |container| container.spec.name.as_str())
+            .map_or(MAIN_PROCESS, |container| container.spec.name.as_str())
             .to_owned());
     };
     let names: Vec<&str> = match containers {
-        [] => vec![MAIN],
+        [] => vec![MAIN_PROCESS],
         all => all.iter().map(|one| &*one.spec.name).collect(),
     };
     if names.contains(&named) {
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn choices() {
+    fn chooses_the_named_or_first_main_container() {
         let container = |name: &str, role| RunContainer {
             role,
             spec: Container {

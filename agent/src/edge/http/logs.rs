@@ -31,7 +31,7 @@ pub(crate) enum LogStreamSelector {
 /// The options of a log request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogReadOptions {
-    pub(crate) which: LogStreamSelector,
+    pub(crate) stream: LogStreamSelector,
     /// Keep streaming until the run has exited and all output is sent.
     pub(crate) follow: bool,
     /// Only the last N lines of each output stream.
@@ -45,17 +45,17 @@ pub(crate) struct LogReadOptions {
 }
 
 /// Read size in bytes. It is small, so that a slow client holds little memory.
-const CHUNK: usize = 16 * 1024;
+const CHUNK_BYTES: usize = 16 * 1024;
 
 /// An open log stream.
 #[derive(Debug)]
 pub(crate) struct LogStream {
     outputs: VecDeque<SegmentReader>,
-    left: u64,
+    bytes_left: u64,
     timestamps: bool,
     /// When following: the file watcher, and the run's record directory, which shows when it has
     /// exited.
-    changes: Option<(FileWatcher, PathBuf)>,
+    watcher: Option<(FileWatcher, PathBuf)>,
     /// This stream's permit under the agent's concurrency limit.
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -66,30 +66,30 @@ impl LogStream {
         sandbox: &Path,
         run_dir: &Path,
         process: &str,
-        wanted: LogReadOptions,
+        options: LogReadOptions,
     ) -> io::Result<Self> {
-        let [stdout, stderr] = LogSegments::of_process(sandbox, run_dir, process);
-        let outputs = match wanted.which {
+        let [stdout, stderr] = LogSegments::for_process(sandbox, run_dir, process);
+        let outputs = match options.stream {
             LogStreamSelector::Stdout => vec![stdout],
             LogStreamSelector::Stderr => vec![stderr],
             LogStreamSelector::All => vec![stdout, stderr],
         };
         let outputs = outputs
             .into_iter()
-            .map(|segments| SegmentReader::open(segments, wanted));
+            .map(|segments| SegmentReader::open(segments, options));
         let outputs: VecDeque<SegmentReader> = outputs.collect::<io::Result<_>>()?;
-        let changes = if wanted.follow {
-            let changes = FileWatcher::new();
-            changes.add_dir(run_dir)?;
-            Some((changes, run_dir.to_path_buf()))
+        let watcher = if options.follow {
+            let watcher = FileWatcher::new();
+            watcher.add_dir(run_dir)?;
+            Some((watcher, run_dir.to_path_buf()))
         } else {
             None
         };
         Ok(Self {
             outputs,
-            left: wanted.limit_bytes.unwrap_or(u64::MAX),
-            timestamps: wanted.timestamps,
-            changes,
+            bytes_left: options.limit_bytes.unwrap_or(u64::MAX),
+            timestamps: options.timestamps,
+            watcher,
             _permit: None,
         })
     }
@@ -112,15 +112,15 @@ impl LogStream {
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
         loop {
             // Checked before reading, so that the last read comes after the run's last write.
-            let is_over = self.changes.as_ref().is_none_or(|(_, run)| has_ended(run));
+            let is_over = self.watcher.as_ref().is_none_or(|(_, run)| has_exited(run));
             if let Some(chunk) = self.read().await? {
                 return Ok(Some(chunk));
             }
             // A newly watched segment may have grown since it was last read.
             let has_new_watch = self.watch()?;
-            match &self.changes {
+            match &self.watcher {
                 Some(_) if has_new_watch => {}
-                Some((changes, _)) if !is_over && self.left > 0 => changes.wait().await,
+                Some((changes, _)) if !is_over && self.bytes_left > 0 => changes.wait().await,
                 Some(_) | None => return Ok(None),
             }
         }
@@ -128,7 +128,7 @@ impl LogStream {
 
     /// Watches the active segments. Returns true if any watch is new.
     fn watch(&mut self) -> io::Result<bool> {
-        let Some((changes, _)) = &self.changes else {
+        let Some((changes, _)) = &self.watcher else {
             return Ok(false);
         };
         let mut is_new = false;
@@ -153,10 +153,12 @@ impl LogStream {
             let Some(mut output) = self.outputs.pop_front() else {
                 break;
             };
-            let most = usize::try_from(self.left).unwrap_or(CHUNK).min(CHUNK);
+            let max = usize::try_from(self.bytes_left)
+                .unwrap_or(CHUNK_BYTES)
+                .min(CHUNK_BYTES);
             let timestamps = self.timestamps;
             let (output, read) = spawn_blocking(move || {
-                let read = output.read(most).and_then(|chunk| {
+                let read = output.read(max).and_then(|chunk| {
                     let length = chunk.len() as u64;
                     let timed = match timestamps {
                         true => output.with_timestamps(&chunk)?,
@@ -169,13 +171,13 @@ impl LogStream {
             .await
             .map_err(io::Error::other)?;
             let (chunk, length) = read?;
-            if chunk.is_empty() || self.changes.is_some() {
+            if chunk.is_empty() || self.watcher.is_some() {
                 self.outputs.push_back(output);
             } else {
                 self.outputs.push_front(output);
             }
             if !chunk.is_empty() {
-                self.left -= length;
+                self.bytes_left -= length;
                 return Ok(Some(chunk));
             }
         }
@@ -185,7 +187,7 @@ impl LogStream {
 
 /// Returns true if the run has exited. Its records may be deleted before a slow client has read the
 /// whole log.
-fn has_ended(run_dir: &Path) -> bool {
+fn has_exited(run_dir: &Path) -> bool {
     run_dir.join("exit").exists() || !run_dir.exists()
 }
 

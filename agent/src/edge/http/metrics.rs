@@ -21,7 +21,7 @@ use crate::edge::files::disk_space;
 use crate::edge::sync::inventory::RunListQuery;
 
 /// Content type of the text format that all Prometheus versions support.
-const MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
+const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Timeout for the main loop to list the runs.
 const LIST_RUNS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ const LIST_RUNS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The sources of the agent's metrics.
 #[derive(Clone, Debug)]
 pub(crate) struct AgentMetricsState {
-    pub(crate) home: Arc<AgentDataDir>,
+    pub(crate) data_dir: Arc<AgentDataDir>,
     pub(crate) servers: SharedServerList,
     /// Channel for requesting the list of runs from the main loop.
     pub(crate) run_queries: mpsc::Sender<RunListQuery>,
@@ -51,46 +51,49 @@ async fn metrics(State(state): State<AgentMetricsState>) -> impl IntoResponse {
         "The version of this agent",
         &[(version.as_str(), 1)],
     );
-    if let Some(runs) = runs(&state.run_queries).await {
-        let of = "Runs known to this agent, including finished ones";
-        page.add("runs", "gauge", of, &by_state(&runs));
+    if let Some(runs) = list_runs(&state.run_queries).await {
+        let help = "Runs known to this agent, including finished ones";
+        page.add("runs", "gauge", help, &count_by_state(&runs));
     }
-    if let Ok(disk) = disk_space::measure(state.home.root()) {
-        let of = "Size of the file system that holds the sandboxes";
-        page.add("disk_size_bytes", "gauge", of, &[("", disk.bytes)]);
-        let of = "Free space available to the agent on the file system that holds the sandboxes";
-        page.add("disk_free_bytes", "gauge", of, &[("", disk.free_bytes)]);
+    if let Ok(disk) = disk_space::measure(state.data_dir.root()) {
+        let help = "Size of the file system that holds the sandboxes";
+        page.add("disk_size_bytes", "gauge", help, &[("", disk.bytes)]);
+        let help = "Free space available to the agent on the file system that holds the sandboxes";
+        page.add("disk_free_bytes", "gauge", help, &[("", disk.free_bytes)]);
     }
-    if let Some(ends_s) = certificate_ends_s(&state.home.pki().join("agent.crt")) {
+    if let Some(ends_s) = certificate_expiry_s(&state.data_dir.pki().join("agent.crt")) {
         let name = "certificate_expiry_timestamp_seconds";
-        let of = "Expiry time of the agent's certificate, in seconds since the Unix epoch";
-        page.add(name, "gauge", of, &[("", ends_s)]);
+        let help = "Expiry time of the agent's certificate, in seconds since the Unix epoch";
+        page.add(name, "gauge", help, &[("", ends_s)]);
     }
-    let used = state.servers.in_use();
-    let server = format!("server=\"{}\"", escaped(&used.url));
+    let used = state.servers.current();
+    let server = format!("server=\"{}\"", escape_label(&used.url));
     page.add(
         "server_info",
         "gauge",
         "The server that the agent is connected to",
         &[(server.as_str(), 1)],
     );
-    let of = "Number of times the agent switched to another server";
+    let help = "Number of times the agent switched to another server";
     page.add(
         "server_changes_total",
         "counter",
-        of,
+        help,
         &[("", used.generation)],
     );
-    ([(header::CONTENT_TYPE, MEDIA)], page.0)
+    ([(header::CONTENT_TYPE, MEDIA_TYPE)], page.0)
 }
 
 /// Returns all runs, or `None` if the agent is shutting down.
-async fn runs(run_queries: &mpsc::Sender<RunListQuery>) -> Option<Vec<KnownRun>> {
+async fn list_runs(run_queries: &mpsc::Sender<RunListQuery>) -> Option<Vec<KnownRun>> {
     let (reply, runs) = oneshot::channel();
     let query = async {
-        let is_move = false;
+        let for_new_cluster = false;
         run_queries
-            .send(RunListQuery { is_move, reply })
+            .send(RunListQuery {
+                for_new_cluster,
+                reply,
+            })
             .await
             .ok()?;
         runs.await.ok()
@@ -101,7 +104,7 @@ async fn runs(run_queries: &mpsc::Sender<RunListQuery>) -> Option<Vec<KnownRun>>
         .flatten()
 }
 
-fn by_state(runs: &[KnownRun]) -> [(&'static str, u64); 3] {
+fn count_by_state(runs: &[KnownRun]) -> [(&'static str, u64); 3] {
     let count =
         |wanted: fn(&KnownRun) -> bool| runs.iter().filter(|run| wanted(run)).count() as u64;
     [
@@ -117,13 +120,13 @@ fn by_state(runs: &[KnownRun]) -> [(&'static str, u64); 3] {
     ]
 }
 
-fn certificate_ends_s(path: &Path) -> Option<u64> {
+fn certificate_expiry_s(path: &Path) -> Option<u64> {
     let certificate = CertificateDer::from_pem_file(path).ok()?;
-    u64::try_from(Validity::of(&certificate)?.not_after_s).ok()
+    u64::try_from(Validity::from_certificate(&certificate)?.not_after_s).ok()
 }
 
 /// Escapes a label value.
-fn escaped(text: &str) -> String {
+fn escape_label(text: &str) -> String {
     text.replace('\\', "\\\\")
         .replace('"', "\\\"")
         .replace('\n', "\\n")
@@ -160,7 +163,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (run_queries, mut requested) = mpsc::channel::<RunListQuery>(1);
         let router = router(AgentMetricsState {
-            home: Arc::new(AgentDataDir::open(root.path()).unwrap()),
+            data_dir: Arc::new(AgentDataDir::open(root.path()).unwrap()),
             servers: SharedServerList::new("a1", &["https://s1:7443".to_owned()]),
             run_queries,
         });
@@ -176,7 +179,7 @@ mod tests {
         ];
         tokio::spawn(async move {
             let requested = requested.recv().await.unwrap();
-            assert!(!requested.is_move, "the agent goes on as before");
+            assert!(!requested.for_new_cluster, "the agent goes on as before");
             requested.reply.send(runs).unwrap();
         });
         let request = Request::get("/metrics").body(Body::empty()).unwrap();

@@ -21,10 +21,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rustix::fs::syncfs;
 use tracing::{info, warn};
 
-use super::layer_dir::inherit;
+use super::layer_dir::inherit_dir_attributes;
 use crate::edge::files::data_dir::{AgentDataDir, remove_tree};
 use crate::edge::kernel::clock;
-use crate::image::digest::{Digest, chains};
+use crate::image::digest::{Digest, chain_ids};
 use crate::image::image_store::{ImageGcPressure, ImageNameRecord, ImageUsage, removable};
 use crate::image::manifest::{ParsedImageConfig, Platform};
 use crate::task::RunId;
@@ -39,11 +39,11 @@ const SUBDIRS: [&str; 5] = ["configs", "layers", "names", "runs", "drafts"];
 pub(super) struct ImageStore {
     dir: PathBuf,
     /// Used to check which runs have finished. Its lock also excludes other agents.
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     platform: Platform,
     /// Serializes updates of image references with garbage collection.
     refs_lock: Mutex<()>,
-    drafts: AtomicU64,
+    next_staging_id: AtomicU64,
 }
 
 /// A temporary file or directory, deleted on drop unless it was renamed into place.
@@ -71,21 +71,21 @@ impl Drop for StagingPath {
 
 impl ImageStore {
     /// Opens the store. Removes incomplete entries and the references of finished runs.
-    pub(super) fn open(home: Arc<AgentDataDir>, platform: Platform) -> io::Result<Self> {
-        let dir = home.images();
+    pub(super) fn open(data_dir: Arc<AgentDataDir>, platform: Platform) -> io::Result<Self> {
+        let dir = data_dir.images();
         remove_tree(&dir.join("drafts"))?;
         for name in SUBDIRS {
             let mut builder = DirBuilder::new();
             let private = builder.recursive(true).mode(0o700);
             private.create(dir.join(name))?;
         }
-        forget_runs(&home, &dir)?;
+        release_finished_runs(&data_dir, &dir)?;
         Ok(Self {
             dir,
-            home,
+            data_dir,
             platform,
             refs_lock: Mutex::new(()),
-            drafts: AtomicU64::new(0),
+            next_staging_id: AtomicU64::new(0),
         })
     }
 
@@ -101,7 +101,7 @@ impl ImageStore {
 
     /// Returns a new temporary path.
     pub(super) fn staging_path(&self) -> StagingPath {
-        let number = self.drafts.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_staging_id.fetch_add(1, Ordering::Relaxed);
         StagingPath(self.dir.join("drafts").join(number.to_string()))
     }
 
@@ -124,19 +124,19 @@ impl ImageStore {
         id: &Digest,
         run: &RunId,
     ) -> io::Result<Option<UnpackedImage>> {
-        let _notes = self.lock_refs();
+        let _guard = self.lock_refs();
         let Some(config) = self.config(id) else {
             return Ok(None);
         };
-        let mut layers: Vec<PathBuf> = chains(&config.contents)
+        let mut layers: Vec<PathBuf> = chain_ids(&config.diff_ids)
             .iter()
-            .map(|chain| self.layer(chain))
+            .map(|chain| self.layer_path(chain))
             .collect();
         if !layers.iter().all(|layer| layer.is_dir()) {
             return Ok(None);
         }
         layers.reverse();
-        self.mark(id, run)?;
+        self.mark_used(id, run)?;
         Ok(Some(UnpackedImage {
             name: name.to_owned(),
             id: id.to_string(),
@@ -147,79 +147,79 @@ impl ImageStore {
 
     /// Stores an image's config and marks it as used by the run, before its layers are fetched.
     pub(super) fn reserve(&self, id: &Digest, config: &[u8], run: &RunId) -> io::Result<()> {
-        let _notes = self.lock_refs();
-        self.write(&self.configs().join(id.digits()), config)?;
-        self.mark(id, run)
+        let _guard = self.lock_refs();
+        self.write(&self.configs_dir().join(id.hex()), config)?;
+        self.mark_used(id, run)
     }
 
     /// Removes a run's references to its images.
     pub(super) fn release(&self, run: &RunId) -> io::Result<()> {
         let place = format!("runs/{run}");
-        let _notes = self.lock_refs();
-        for id in self.names(&place)? {
+        let _guard = self.lock_refs();
+        for id in self.list_dir(&place)? {
             self.touch(&id);
         }
         remove_tree(&self.dir.join(place))
     }
 
     /// Returns a layer's path, whether or not it exists.
-    pub(super) fn layer(&self, chain: &Digest) -> PathBuf {
-        self.dir.join("layers").join(chain.digits())
+    pub(super) fn layer_path(&self, chain: &Digest) -> PathBuf {
+        self.dir.join("layers").join(chain.hex())
     }
 
     /// Syncs an unpacked layer and renames it into place. `below` lists the already committed lower
     /// layers, topmost first.
     pub(super) fn commit_layer(
         &self,
-        draft: &StagingPath,
+        staging: &StagingPath,
         implied: &BTreeSet<PathBuf>,
         chain: &Digest,
         below: &[PathBuf],
     ) -> io::Result<()> {
-        inherit(draft.path(), implied, below)?;
+        inherit_dir_attributes(staging.path(), implied, below)?;
         // Without the sync, a layer with empty files would look complete after a power loss.
-        syncfs(File::open(draft.path())?)?;
-        fs::rename(draft.path(), self.layer(chain))
+        syncfs(File::open(staging.path())?)?;
+        fs::rename(staging.path(), self.layer_path(chain))
     }
 
     /// Garbage-collects unused images.
-    pub(super) fn sweep(&self, pressure: ImageGcPressure) -> io::Result<()> {
-        let gone = self.detach_unused(pressure)?;
-        for draft in &gone {
-            info!("removing unused image layer {}", draft.path().display());
+    pub(super) fn collect_garbage(&self, pressure: ImageGcPressure) -> io::Result<()> {
+        let detached = self.detach_unused(pressure)?;
+        for staging in &detached {
+            info!("removing unused image layer {}", staging.path().display());
         }
         // Dropping deletes the layers. That is slow, so it happens without the lock.
-        drop(gone);
+        drop(detached);
         Ok(())
     }
 
     /// Removes unused images and moves their unreferenced layers to staging paths.
     fn detach_unused(&self, pressure: ImageGcPressure) -> io::Result<Vec<StagingPath>> {
-        let _notes = self.lock_refs();
+        let _guard = self.lock_refs();
         // A run that was cancelled during a pull may have added a reference after its release.
-        forget_runs(&self.home, &self.dir)?;
+        release_finished_runs(&self.data_dir, &self.dir)?;
         let mut used = BTreeSet::new();
-        for run in self.names("runs")? {
-            let ids = self.names(&format!("runs/{run}"))?;
-            used.extend(ids.iter().filter_map(|id| Digest::of_digits(id)));
+        for run in self.list_dir("runs")? {
+            let ids = self.list_dir(&format!("runs/{run}"))?;
+            used.extend(ids.iter().filter_map(|id| Digest::from_hex(id)));
         }
         let mut kept = Vec::new();
-        for id in self.names("configs")? {
-            let used_ms = self.used_ms(&id);
-            kept.extend(Digest::of_digits(&id).map(|id| ImageUsage { id, used_ms }));
+        for id in self.list_dir("configs")? {
+            let used_ms = self.last_used_ms(&id);
+            kept.extend(Digest::from_hex(&id).map(|id| ImageUsage { id, used_ms }));
         }
         let now_ms = u64::try_from(clock::now_us() / 1_000).unwrap_or(0);
         let gone: BTreeSet<Digest> = removable(&kept, &used, pressure, now_ms)
             .into_iter()
             .collect();
         for id in &gone {
-            fs::remove_file(self.configs().join(id.digits()))?;
+            fs::remove_file(self.configs_dir().join(id.hex()))?;
         }
         kept.retain(|image| !gone.contains(&image.id));
         let mut needed = BTreeSet::new();
         for image in &kept {
             match self.config(&image.id) {
-                Some(config) => needed.extend(chains(&config.contents)),
+                Some(config) => needed.extend(chain_ids(&config.diff_ids)),
                 // Its layers are unknown and a run may be using them, so delete no layer.
                 None if used.contains(&image.id) => {
                     let id = &image.id;
@@ -227,27 +227,27 @@ impl ImageStore {
                         "the configuration of {id} is corrupt"
                     )));
                 }
-                None => fs::remove_file(self.configs().join(image.id.digits()))?,
+                None => fs::remove_file(self.configs_dir().join(image.id.hex()))?,
             }
         }
         let mut gone = Vec::new();
-        for name in self.names("layers")? {
-            if Digest::of_digits(&name).is_some_and(|chain| !needed.contains(&chain)) {
-                let draft = self.staging_path();
-                fs::rename(self.dir.join("layers").join(name), draft.path())?;
-                gone.push(draft);
+        for name in self.list_dir("layers")? {
+            if Digest::from_hex(&name).is_some_and(|chain| !needed.contains(&chain)) {
+                let staging = self.staging_path();
+                fs::rename(self.dir.join("layers").join(name), staging.path())?;
+                gone.push(staging);
             }
         }
-        self.forget_names()?;
+        self.remove_stale_names()?;
         Ok(gone)
     }
 
     /// Removes the records of references whose image was deleted.
-    fn forget_names(&self) -> io::Result<()> {
-        for key in self.names("names")? {
+    fn remove_stale_names(&self) -> io::Result<()> {
+        for key in self.list_dir("names")? {
             let record = self.record(&key);
             let is_there =
-                |record: ImageNameRecord| self.configs().join(record.id.digits()).exists();
+                |record: ImageNameRecord| self.configs_dir().join(record.id.hex()).exists();
             if !record.is_some_and(is_there) {
                 fs::remove_file(self.dir.join("names").join(key))?;
             }
@@ -255,34 +255,36 @@ impl ImageStore {
         Ok(())
     }
 
-    fn configs(&self) -> PathBuf {
+    fn configs_dir(&self) -> PathBuf {
         self.dir.join("configs")
     }
 
     /// Returns an image's config, or `None` if it is missing or does not match its digest.
     fn config(&self, id: &Digest) -> Option<ParsedImageConfig> {
-        let bytes = fs::read(self.configs().join(id.digits())).ok()?;
+        let bytes = fs::read(self.configs_dir().join(id.hex())).ok()?;
         let config = ParsedImageConfig::parse(&bytes, &self.platform).ok();
-        config.filter(|_| Digest::of(&bytes) == *id)
+        config.filter(|_| Digest::compute(&bytes) == *id)
     }
 
-    fn mark(&self, id: &Digest, run: &RunId) -> io::Result<()> {
+    fn mark_used(&self, id: &Digest, run: &RunId) -> io::Result<()> {
         let dir = self.dir.join("runs").join(run.to_string());
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-        File::create(dir.join(id.digits()))?;
-        self.touch(id.digits());
+        File::create(dir.join(id.hex()))?;
+        self.touch(id.hex());
         Ok(())
     }
 
     /// Updates an image's time of last use. If that fails, the image is only collected a little
     /// earlier.
     fn touch(&self, id: &str) {
-        let config = File::options().append(true).open(self.configs().join(id));
+        let config = File::options()
+            .append(true)
+            .open(self.configs_dir().join(id));
         let _unknown = config.and_then(|config| config.set_modified(SystemTime::now()));
     }
 
-    fn used_ms(&self, id: &str) -> u64 {
-        let used = fs::metadata(self.configs().join(id)).and_then(|config| config.modified());
+    fn last_used_ms(&self, id: &str) -> u64 {
+        let used = fs::metadata(self.configs_dir().join(id)).and_then(|config| config.modified());
         let used = used.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         used.map_or(0, |at| u64::try_from(at.as_millis()).unwrap_or(u64::MAX))
     }
@@ -290,13 +292,13 @@ impl ImageStore {
     /// Replaces a file atomically but without fsync. After a power loss, corruption shows as a
     /// digest mismatch or a parse error.
     fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let draft = self.staging_path();
-        fs::write(draft.path(), bytes)?;
-        fs::rename(draft.path(), path)
+        let staging = self.staging_path();
+        fs::write(staging.path(), bytes)?;
+        fs::rename(staging.path(), path)
     }
 
-    fn names(&self, dir: &str) -> io::Result<Vec<String>> {
-        names(&self.dir.join(dir))
+    fn list_dir(&self, dir: &str) -> io::Result<Vec<String>> {
+        list_dir(&self.dir.join(dir))
     }
 
     fn lock_refs(&self) -> MutexGuard<'_, ()> {
@@ -307,10 +309,10 @@ impl ImageStore {
 }
 
 /// Removes the image references of finished runs.
-fn forget_runs(home: &AgentDataDir, dir: &Path) -> io::Result<()> {
+fn release_finished_runs(data_dir: &AgentDataDir, dir: &Path) -> io::Result<()> {
     let runs = dir.join("runs");
-    for run in names(&runs)? {
-        if is_over(home, &run) {
+    for run in list_dir(&runs)? {
+        if is_finished(data_dir, &run) {
             remove_tree(&runs.join(run))?;
         }
     }
@@ -318,16 +320,16 @@ fn forget_runs(home: &AgentDataDir, dir: &Path) -> io::Result<()> {
 }
 
 /// Returns true if a run has finished or is unknown.
-fn is_over(home: &AgentDataDir, run: &str) -> bool {
+fn is_finished(data_dir: &AgentDataDir, run: &str) -> bool {
     let Ok(id) = run.parse::<RunId>() else {
         return true;
     };
-    let records = home.run(&id);
-    matches!(records.spec(), Ok(None)) || matches!(records.end(), Ok(Some(_)))
+    let records = data_dir.run(&id);
+    matches!(records.spec(), Ok(None)) || matches!(records.exit(), Ok(Some(_)))
 }
 
 /// Lists the names in a directory. A missing directory is treated as empty.
-fn names(dir: &Path) -> io::Result<Vec<String>> {
+fn list_dir(dir: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(dir) {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,

@@ -25,7 +25,7 @@ use crate::edge::fetch::sink::{DownloadSink, FetchMeter};
 use crate::edge::keyed_mutex::KeyedMutex;
 use crate::fetch::error::FetchError;
 use crate::fetch::progress::{FetchProgress, FetchStage};
-use crate::image::digest::{Digest, chains};
+use crate::image::digest::{Digest, chain_ids};
 use crate::image::error::ImageErrorKind;
 
 /// Maximum number of layers of one image fetched concurrently.
@@ -47,7 +47,7 @@ pub(super) struct LayerPullJob {
 /// A layer that is unpacked but not yet committed.
 struct StagedLayer {
     /// `None` once the commit has started.
-    draft: Option<StagingPath>,
+    staging: Option<StagingPath>,
     implied: BTreeSet<PathBuf>,
     _lock: OwnedMutexGuard<()>,
 }
@@ -56,8 +56,8 @@ struct StagedLayer {
 /// the async runtime.
 impl Drop for StagedLayer {
     fn drop(&mut self) {
-        if let (Some(draft), Ok(runtime)) = (self.draft.take(), Handle::try_current()) {
-            drop(runtime.spawn_blocking(move || drop(draft)));
+        if let (Some(staging), Ok(runtime)) = (self.staging.take(), Handle::try_current()) {
+            drop(runtime.spawn_blocking(move || drop(staging)));
         }
     }
 }
@@ -65,18 +65,18 @@ impl Drop for StagedLayer {
 impl LayerPullJob {
     /// Fetches all missing layers.
     pub(super) async fn run(self: &Arc<Self>) -> Result<(), ImageErrorKind> {
-        let chains = chains(&self.image.contents);
-        let coming = stream::iter(chains.clone().into_iter().enumerate());
-        let coming = coming.map(|(index, chain)| {
+        let chains = chain_ids(&self.image.diff_ids);
+        let pending = stream::iter(chains.clone().into_iter().enumerate());
+        let pending = pending.map(|(index, chain)| {
             let job = Arc::clone(self);
             // Spawned, so that the fetch continues while another layer is committed.
-            let came = tokio::spawn(async move { job.stage_layer(index, &chain).await });
-            AbortOnDropHandle::new(came)
+            let staged = tokio::spawn(async move { job.stage_layer(index, &chain).await });
+            AbortOnDropHandle::new(staged)
         });
-        let mut coming = coming.buffered(CONCURRENCY);
+        let mut pending = pending.buffered(CONCURRENCY);
         let mut index = 0;
-        while let Some(came) = coming.next().await {
-            if let Some(unpacked) = came.map_err(from_panic)?? {
+        while let Some(staged) = pending.next().await {
+            if let Some(unpacked) = staged.map_err(from_panic)?? {
                 self.commit(unpacked, &chains[..=index]).await?;
             }
             self.meter(index).set(FetchStage::Done);
@@ -91,76 +91,79 @@ impl LayerPullJob {
         index: usize,
         chain: &Digest,
     ) -> Result<Option<StagedLayer>, ImageErrorKind> {
-        let place = self.store.layer(chain);
-        let turn = self.layer_locks.lock(chain.digits()).await;
-        let is_there = with_store(&self.store, move |_| Ok(place.is_dir())).await;
+        let path = self.store.layer_path(chain);
+        let lock = self.layer_locks.lock(chain.hex()).await;
+        let is_there = with_store(&self.store, move |_| Ok(path.is_dir())).await;
         if is_there.map_err(ImageErrorKind::host("look up a layer"))? {
             return Ok(None);
         }
-        let from = self.obtain(index).await?;
+        let from = self.fetch_blob(index).await?;
         // The semaphore is never closed.
-        let hand = Arc::clone(&self.extraction_slots)
+        let permit = Arc::clone(&self.extraction_slots)
             .acquire_owned()
             .await
             .ok();
         self.meter(index).set(FetchStage::Unpacking);
-        let draft = self.store.staging_path();
-        let content = self.image.contents.get(index).cloned();
+        let staging = self.store.staging_path();
+        let content = self.image.diff_ids.get(index).cloned();
         let content =
             content.ok_or_else(|| ImageErrorKind::Malformed("a layer is missing".to_owned()))?;
-        let (allowance, stop) = (Arc::clone(&self.budget), self.stop.clone());
+        let (budget, stop) = (Arc::clone(&self.budget), self.stop.clone());
         let unpacked = spawn_blocking(move || -> Result<StagedLayer, FetchError> {
             // Hold the permit until the thread finishes, even if the pull is cancelled first.
-            let _hand = hand;
-            let made = std::fs::create_dir(draft.path());
-            made.map_err(FetchError::disk("create a directory for a layer"))?;
-            let bounds = LayerLimits {
-                budget: &allowance,
+            let _permit = permit;
+            let created = std::fs::create_dir(staging.path());
+            created.map_err(FetchError::disk("create a directory for a layer"))?;
+            let limits = LayerLimits {
+                budget: &budget,
                 stop: &stop,
             };
-            let LayerBlob { part, packed } = from;
-            let implied = unpack(part, &content, draft.path(), bounds)?;
-            drop(packed);
+            let LayerBlob { reader, download } = from;
+            let implied = unpack(reader, &content, staging.path(), limits)?;
+            drop(download);
             Ok(StagedLayer {
-                draft: Some(draft),
+                staging: Some(staging),
                 implied,
-                _lock: turn,
+                _lock: lock,
             })
         });
         let unpacked = unpacked.await.map_err(from_panic)?;
-        unpacked.map(Some).map_err(|problem| self.fault(&problem))
+        unpacked.map(Some).map_err(|error| self.image_error(&error))
     }
 
     /// Returns the compressed layer, downloading it first if it is in a registry.
-    async fn obtain(&self, index: usize) -> Result<LayerBlob, ImageErrorKind> {
+    async fn fetch_blob(&self, index: usize) -> Result<LayerBlob, ImageErrorKind> {
         let missing = || ImageErrorKind::Malformed("a layer is missing".to_owned());
         match &self.image.origin {
-            LayerOrigin::Local(place, layers) => {
+            LayerOrigin::Local(source, layers) => {
                 let (name, _) = layers.get(index).ok_or_else(missing)?.clone();
-                let place = Arc::clone(place);
-                let part = spawn_blocking(move || place.part(&name)).await;
-                let part = part.map_err(from_panic)??;
-                Ok(LayerBlob { part, packed: None })
+                let source = Arc::clone(source);
+                let reader = spawn_blocking(move || source.open_file(&name)).await;
+                let reader = reader.map_err(from_panic)??;
+                Ok(LayerBlob {
+                    reader,
+                    download: None,
+                })
             }
             LayerOrigin::Registry(registry, layers) => {
                 let digest = &layers.get(index).ok_or_else(missing)?.digest;
-                let draft = self.store.staging_path();
+                let staging = self.store.staging_path();
                 let downloaded = async {
-                    let mut sink = self.sink(index, draft.path()).await?;
+                    let mut sink = self.create_sink(index, staging.path()).await?;
                     registry.download(digest, &mut sink).await?;
-                    let file = sink.finish(Some(digest.digits())).await?;
-                    FileRangeReader::whole(file).map_err(FetchError::disk("read a layer"))
+                    let file = sink.finish(Some(digest.hex())).await?;
+                    FileRangeReader::from_file(file).map_err(FetchError::disk("read a layer"))
                 };
-                let part = downloaded
+                let reader = downloaded
                     .await
-                    .map_err(|problem| registry.fault(&problem))?;
-                let packed = Some(draft);
-                Ok(LayerBlob { part, packed })
+                    .map_err(|error| registry.image_error(&error))?;
+                let download = Some(staging);
+                Ok(LayerBlob { reader, download })
             }
         }
     }
 
-    async fn sink(&self, index: usize, path: &Path) -> Result<DownloadSink, FetchError> {
+    async fn create_sink(&self, index: usize, path: &Path) -> Result<DownloadSink, FetchError> {
         DownloadSink::create(path, Arc::clone(&self.budget), self.meter(index)).await
     }
 
@@ -172,18 +175,20 @@ impl LayerPullJob {
         let below: Vec<PathBuf> = below
             .iter()
             .rev()
-            .map(|one| self.store.layer(one))
+            .map(|one| self.store.layer_path(one))
             .collect();
-        let settled = with_store(&self.store, move |store| {
+        let committed = with_store(&self.store, move |store| {
             // Move the whole struct into the closure, so that the lock is held until this thread
             // finishes, even if the pull is cancelled.
             let mut unpacked = unpacked;
-            let draft = unpacked.draft.take();
-            draft.map_or(Ok(()), |draft| {
-                store.commit_layer(&draft, &unpacked.implied, &own, &below)
+            let staging = unpacked.staging.take();
+            staging.map_or(Ok(()), |staging| {
+                store.commit_layer(&staging, &unpacked.implied, &own, &below)
             })
         });
-        settled.await.map_err(ImageErrorKind::host("store a layer"))
+        committed
+            .await
+            .map_err(ImageErrorKind::host("store a layer"))
     }
 
     fn meter(&self, index: usize) -> FetchMeter {
@@ -198,19 +203,19 @@ impl LayerPullJob {
         sizes.zip(progress.stages()).collect()
     }
 
-    fn fault(&self, problem: &FetchError) -> ImageErrorKind {
+    fn image_error(&self, error: &FetchError) -> ImageErrorKind {
         match &self.image.origin {
-            LayerOrigin::Registry(registry, _) => registry.fault(problem),
-            LayerOrigin::Local(..) => ImageErrorKind::of(problem, "this host"),
+            LayerOrigin::Registry(registry, _) => registry.image_error(error),
+            LayerOrigin::Local(..) => ImageErrorKind::from_fetch_error(error, "this host"),
         }
     }
 }
 
 /// A compressed layer on local disk.
 struct LayerBlob {
-    part: FileRangeReader,
+    reader: FileRangeReader,
     /// The downloaded file, deleted once the layer is unpacked.
-    packed: Option<StagingPath>,
+    download: Option<StagingPath>,
 }
 
 fn from_panic(panic: JoinError) -> ImageErrorKind {

@@ -31,25 +31,25 @@ pub(super) struct LayerLimits<'a> {
     pub(super) stop: &'a CancellationToken,
 }
 
-/// Unpacks a layer into the empty directory `top`. The uncompressed archive must have the digest
-/// `content`. Returns the parent directories that have no entry of their own in the archive.
+/// Unpacks a layer into the empty directory `root`. The uncompressed archive must have the digest
+/// `diff_id`. Returns the parent directories that have no entry of their own in the archive.
 ///
 /// # Errors
 /// The layer is invalid or cannot be written. Files unpacked so far are left in place.
 pub(super) fn unpack(
     from: impl Read,
-    content: &Digest,
-    top: &Path,
-    bounds: LayerLimits<'_>,
+    diff_id: &Digest,
+    root: &Path,
+    limits: LayerLimits<'_>,
 ) -> Result<BTreeSet<PathBuf>, FetchError> {
     let unpacked = LayerUnpacker {
-        root: LayerDir::open(top).map_err(FetchError::disk("open the directory of a layer"))?,
-        bounds,
+        root: LayerDir::open(root).map_err(FetchError::disk("open the directory of a layer"))?,
+        limits,
         bytes: 0,
     }
-    .run(from, content);
+    .run(from, diff_id);
     // After a cancellation, any other error is irrelevant.
-    if bounds.stop.is_cancelled() {
+    if limits.stop.is_cancelled() {
         return Err(FetchError::Cancelled);
     }
     unpacked
@@ -57,7 +57,7 @@ pub(super) fn unpack(
 
 struct LayerUnpacker<'a> {
     root: LayerDir,
-    bounds: LayerLimits<'a>,
+    limits: LayerLimits<'a>,
     bytes: u64,
 }
 
@@ -65,27 +65,27 @@ impl LayerUnpacker<'_> {
     fn run(
         mut self,
         mut from: impl Read,
-        content: &Digest,
+        diff_id: &Digest,
     ) -> Result<BTreeSet<PathBuf>, FetchError> {
         let mut start = Vec::new();
-        let begun = from.by_ref().take(8).read_to_end(&mut start);
-        begun.map_err(FetchError::disk("read a layer"))?;
-        let packing = StreamCompression::of(&start);
+        let started = from.by_ref().take(8).read_to_end(&mut start);
+        started.map_err(FetchError::disk("read a layer"))?;
+        let compression = StreamCompression::detect(&start);
         let mut tar = TarReader::new(HashingReader {
-            from: decompressed(packing, Cursor::new(start).chain(from)),
+            inner: decompressed(compression, Cursor::new(start).chain(from)),
             hash: Context::new(&SHA256),
-            stop: self.bounds.stop,
+            stop: self.limits.stop,
         });
         while let Some(entry) = tar.next().map_err(corrupt)? {
-            self.bounds.budget.charge_file()?;
+            self.limits.budget.charge_file()?;
             self.unpack_entry(&entry, &mut tar)?;
         }
         let hash = tar.finish().map_err(corrupt)?.hash.finish();
         let found: String = hash.as_ref().iter().map(|b| format!("{b:02x}")).collect();
-        if found != content.digits() {
+        if found != diff_id.hex() {
             return Err(FetchError::DigestMismatch {
                 found,
-                wanted: content.digits().to_owned(),
+                wanted: diff_id.hex().to_owned(),
             });
         }
         let ended = self.root.finish();
@@ -97,11 +97,11 @@ impl LayerUnpacker<'_> {
         entry: &TarEntry,
         tar: &mut TarReader<R>,
     ) -> Result<(), FetchError> {
-        let misplaced = |why: &str| {
+        let misplaced = |reason: &str| {
             let path = entry.path.display();
-            FetchError::Unpackable(format!("its file {path} {why}"))
+            FetchError::UnpackFailed(format!("its file {path} {reason}"))
         };
-        let made = match LayerEntry::of(&entry.path).map_err(misplaced)? {
+        let created = match LayerEntry::from_path(&entry.path).map_err(misplaced)? {
             LayerEntry::File(path) if entry.kind.is_hard_link() => {
                 let to = normalize_path(&entry.link).map_err(misplaced)?;
                 self.root.hard_link(&path, &to)
@@ -112,43 +112,43 @@ impl LayerUnpacker<'_> {
             LayerEntry::File(path) if entry.kind.is_symlink() => {
                 self.root.symlink(&path, &entry.link, &entry.attributes)
             }
-            LayerEntry::File(path) if is_node(entry.kind) => self.node(&path, entry),
-            LayerEntry::File(path) => return self.file(&path, entry, tar),
+            LayerEntry::File(path) if is_node(entry.kind) => self.create_node(&path, entry),
+            LayerEntry::File(path) => return self.write_file(&path, entry, tar),
             LayerEntry::Whiteout(path) => self.root.whiteout(&path),
             LayerEntry::Opaque(path) => self.root.make_opaque(&path),
             LayerEntry::Ignored => Ok(()),
         };
-        made.map_err(|error| write_error(&entry.path, error))
+        created.map_err(|error| write_error(&entry.path, error))
     }
 
-    fn file<R: Read>(
+    fn write_file<R: Read>(
         &mut self,
         path: &Path,
         entry: &TarEntry,
         tar: &mut TarReader<R>,
     ) -> Result<(), FetchError> {
-        let fault = |error| write_error(&entry.path, error);
+        let to_error = |error| write_error(&entry.path, error);
         self.bytes = self.bytes.saturating_add(entry.size);
         if self.bytes > BYTES_MAX {
-            return Err(FetchError::Unpackable(format!(
+            return Err(FetchError::UnpackFailed(format!(
                 "its files exceed {BYTES_MAX} bytes"
             )));
         }
-        let file = self.root.create(path).map_err(fault)?;
-        let allowance = self.bounds.budget;
-        tar.content(entry, |at, piece| {
-            if is_hole(piece) {
+        let file = self.root.create(path).map_err(to_error)?;
+        let budget = self.limits.budget;
+        tar.read_content(entry, |at, chunk| {
+            if is_hole(chunk) {
                 return Ok(());
             }
-            allowance.charge(piece.len() as u64)?;
-            file.write_all_at(piece, at).map_err(fault)
+            budget.charge(chunk.len() as u64)?;
+            file.write_all_at(chunk, at).map_err(to_error)
         })?;
         // Setting the length is the only way to create a trailing hole.
-        file.set_len(entry.size).map_err(fault)?;
-        entry.attributes.apply(file.as_fd()).map_err(fault)
+        file.set_len(entry.size).map_err(to_error)?;
+        entry.attributes.apply(file.as_fd()).map_err(to_error)
     }
 
-    fn node(&mut self, path: &Path, entry: &TarEntry) -> io::Result<()> {
+    fn create_node(&mut self, path: &Path, entry: &TarEntry) -> io::Result<()> {
         let kind = if entry.kind.is_fifo() {
             FileType::Fifo
         } else if entry.kind.is_block_special() {
@@ -156,20 +156,23 @@ impl LayerUnpacker<'_> {
         } else {
             FileType::CharacterDevice
         };
-        match self.root.node(path, kind, entry.device, &entry.attributes) {
+        match self
+            .root
+            .create_node(path, kind, entry.device, &entry.attributes)
+        {
             // Containers get their own `/dev`, so it is harmless if the agent may not create device
             // nodes there.
             Err(e) if e.kind() == ErrorKind::PermissionDenied && path.starts_with("dev") => Ok(()),
-            made => made,
+            created => created,
         }
     }
 }
 
 /// Returns true if all bytes are zero: the first one is, and each equals its predecessor.
-fn is_hole(piece: &[u8]) -> bool {
-    match piece {
+fn is_hole(chunk: &[u8]) -> bool {
+    match chunk {
         [] => true,
-        [first, rest @ ..] => *first == 0 && *rest == piece[..rest.len()],
+        [first, rest @ ..] => *first == 0 && *rest == chunk[..rest.len()],
     }
 }
 
@@ -179,19 +182,21 @@ fn write_error(path: &Path, error: io::Error) -> FetchError {
     let code = error.raw_os_error().map(Errno::from_raw_os_error);
     match code {
         Some(Errno::LOOP | Errno::NOTDIR | Errno::ISDIR | Errno::EXIST | Errno::NOENT) => {
-            FetchError::Unpackable(format!(
+            FetchError::UnpackFailed(format!(
                 "its file {path} cannot be created at that path: {error}"
             ))
         }
         Some(Errno::NOSPC | Errno::DQUOT) => FetchError::NoSpace { free: 0 },
-        None if error.kind() == ErrorKind::InvalidData => FetchError::Unpackable(error.to_string()),
+        None if error.kind() == ErrorKind::InvalidData => {
+            FetchError::UnpackFailed(error.to_string())
+        }
         Some(_) | None => FetchError::disk(format!("write {path} of a layer"))(error),
     }
 }
 
 /// A reader that computes the digest of what it reads and fails on cancellation.
 struct HashingReader<'a, R> {
-    from: R,
+    inner: R,
     hash: Context,
     stop: &'a CancellationToken,
 }
@@ -201,7 +206,7 @@ impl<R: Read> Read for HashingReader<'_, R> {
         if self.stop.is_cancelled() {
             return Err(io::Error::other("image pull cancelled"));
         }
-        let count = self.from.read(to)?;
+        let count = self.inner.read(to)?;
         self.hash.update(&to[..count]);
         Ok(count)
     }

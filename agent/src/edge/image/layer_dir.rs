@@ -24,7 +24,7 @@ use crate::edge::fetch::sandbox::{DIR_FLAGS, Sandbox};
 use crate::edge::files::tree;
 
 /// Flags for opening a directory to change its metadata.
-const OPEN: OFlags = OFlags::RDONLY
+const METADATA_FLAGS: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::CLOEXEC);
 
@@ -33,10 +33,10 @@ const DEFAULT_DIR_MODE: Mode = Mode::from_raw_mode(0o755);
 
 /// Memory limit for tracked directory paths. Enough for a million typical paths, though a single
 /// path may be 4,096 bytes long.
-const NAMES_MAX: usize = 128 << 20;
+const PATH_MEMORY_MAX: usize = 128 << 20;
 
 /// Memory overhead per tracked directory, in bytes.
-const NAME_SIZE: usize = 64;
+const PATH_OVERHEAD: usize = 64;
 
 /// A file's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub(super) struct FileAttributes {
     /// The mtime, as Unix seconds and nanoseconds.
     pub(super) modified: (i64, i64),
     /// Extended attributes.
-    pub(super) attributes: Vec<(String, Vec<u8>)>,
+    pub(super) xattrs: Vec<(String, Vec<u8>)>,
 }
 
 impl FileAttributes {
@@ -58,7 +58,7 @@ impl FileAttributes {
         let (user, group) = self.owner();
         fchown(file, user, group)?;
         fchmod(file, Mode::from_raw_mode(self.mode))?;
-        for (name, value) in &self.attributes {
+        for (name, value) in &self.xattrs {
             match fsetxattr(file, name.as_str(), value, XattrFlags::empty()) {
                 // Ignore `user.*` xattrs on a file system that lacks them. Others, such as file
                 // capabilities, must not be dropped silently.
@@ -66,7 +66,7 @@ impl FileAttributes {
                 given => given?,
             }
         }
-        Ok(futimens(file, &times(self.modified))?)
+        Ok(futimens(file, &timestamps(self.modified))?)
     }
 
     fn owner(&self) -> (Option<Uid>, Option<Gid>) {
@@ -75,7 +75,7 @@ impl FileAttributes {
     }
 }
 
-fn times((tv_sec, tv_nsec): (i64, i64)) -> Timestamps {
+fn timestamps((tv_sec, tv_nsec): (i64, i64)) -> Timestamps {
     let at = Timespec { tv_sec, tv_nsec };
     Timestamps {
         last_access: at,
@@ -86,7 +86,7 @@ fn times((tv_sec, tv_nsec): (i64, i64)) -> Timestamps {
 /// An open layer directory.
 #[derive(Debug)]
 pub(super) struct LayerDir {
-    top: Sandbox,
+    root: Sandbox,
     /// Parent directories that were created without an archive entry of their own.
     implied: BTreeSet<PathBuf>,
     /// Directory mtimes. They are applied last, because creating files changes them.
@@ -98,17 +98,17 @@ pub(super) struct LayerDir {
 impl LayerDir {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         Ok(Self {
-            top: Sandbox::open_root(path)?,
+            root: Sandbox::open_root(path)?,
             implied: BTreeSet::from([PathBuf::new()]),
             times: Vec::new(),
-            memory_left: NAMES_MAX,
+            memory_left: PATH_MEMORY_MAX,
         })
     }
 
     /// Creates an empty file, replacing any existing entry.
     pub(super) fn create(&mut self, path: &Path) -> io::Result<File> {
         let (dir, name) = self.open_parent(path)?;
-        clear(&dir, name)?;
+        remove_if_exists(&dir, name)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         Ok(openat(&dir, name, flags, Mode::RUSR | Mode::WUSR)?.into())
     }
@@ -120,9 +120,9 @@ impl LayerDir {
         attributes: &FileAttributes,
     ) -> io::Result<()> {
         if !path.as_os_str().is_empty() {
-            self.make(path)?;
+            self.mkdir_replacing(path)?;
         }
-        let dir = self.top.open_beneath(path, OPEN)?;
+        let dir = self.root.open_beneath(path, METADATA_FLAGS)?;
         attributes.apply(dir.as_fd())?;
         self.implied.remove(path);
         // Losing a directory's mtime is harmless.
@@ -132,19 +132,19 @@ impl LayerDir {
         Ok(())
     }
 
-    fn make(&mut self, path: &Path) -> io::Result<()> {
-        let (above, name) = self.open_parent(path)?;
-        match mkdirat(&above, name, DEFAULT_DIR_MODE) {
+    fn mkdir_replacing(&mut self, path: &Path) -> io::Result<()> {
+        let (parent, name) = self.open_parent(path)?;
+        match mkdirat(&parent, name, DEFAULT_DIR_MODE) {
             Err(Errno::EXIST) => {}
-            made => return Ok(made?),
+            created => return Ok(created?),
         }
-        let found = statat(&above, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let found = statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
         let kind = FileType::from_raw_mode(found.st_mode);
         if kind == FileType::Directory {
             return Ok(());
         }
-        clear(&above, name)?;
-        mkdirat(&above, name, DEFAULT_DIR_MODE)?;
+        remove_if_exists(&parent, name)?;
+        mkdirat(&parent, name, DEFAULT_DIR_MODE)?;
         if kind == FileType::CharacterDevice && found.st_rdev == 0 {
             // This directory replaces a whiteout, so it must hide the lower directory's contents.
             self.make_opaque(path)?;
@@ -157,12 +157,12 @@ impl LayerDir {
         &mut self,
         path: &Path,
         to: &Path,
-        traits: &FileAttributes,
+        attributes: &FileAttributes,
     ) -> io::Result<()> {
         let (dir, name) = self.open_parent(path)?;
-        clear(&dir, name)?;
+        remove_if_exists(&dir, name)?;
         symlinkat(to, &dir, name)?;
-        apply_at(&dir, name, traits)
+        apply_at(&dir, name, attributes)
     }
 
     /// Creates a hard link to a file in the layer.
@@ -172,26 +172,26 @@ impl LayerDir {
         }
         let old = to.file_name().ok_or(ErrorKind::IsADirectory)?;
         let from = self
-            .top
+            .root
             .open_beneath(to.parent().unwrap_or(to), DIR_FLAGS)?;
         let (dir, name) = self.open_parent(path)?;
-        clear(&dir, name)?;
+        remove_if_exists(&dir, name)?;
         Ok(linkat(&from, old, &dir, name, AtFlags::empty())?)
     }
 
     /// Creates a device node or FIFO.
-    pub(super) fn node(
+    pub(super) fn create_node(
         &mut self,
         path: &Path,
         kind: FileType,
         (major, minor): (u32, u32),
-        traits: &FileAttributes,
+        attributes: &FileAttributes,
     ) -> io::Result<()> {
         let (dir, name) = self.open_parent(path)?;
-        clear(&dir, name)?;
-        let mode = Mode::from_raw_mode(traits.mode);
+        remove_if_exists(&dir, name)?;
+        let mode = Mode::from_raw_mode(attributes.mode);
         mknodat(&dir, name, kind, mode, makedev(major, minor))?;
-        apply_at(&dir, name, traits)?;
+        apply_at(&dir, name, attributes)?;
         // Set the mode again, because chown and the agent's umask may have cleared bits.
         Ok(chmodat(&dir, name, mode, AtFlags::empty())?)
     }
@@ -202,7 +202,7 @@ impl LayerDir {
         let kind = FileType::CharacterDevice;
         match mknodat(&dir, name, kind, Mode::empty(), makedev(0, 0)) {
             Err(Errno::EXIST) => {}
-            made => return Ok(made?),
+            created => return Ok(created?),
         }
         // This layer has its own entry at the path, which already hides a lower file.
         let found = statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -215,7 +215,7 @@ impl LayerDir {
     /// Marks a directory as opaque, which hides its contents in lower layers.
     pub(super) fn make_opaque(&mut self, path: &Path) -> io::Result<()> {
         self.open_or_create_dir(path)?;
-        let dir = self.top.open_beneath(path, OPEN)?;
+        let dir = self.root.open_beneath(path, METADATA_FLAGS)?;
         let flags = XattrFlags::empty();
         Ok(fsetxattr(&dir, "trusted.overlay.opaque", b"y", flags)?)
     }
@@ -223,8 +223,8 @@ impl LayerDir {
     /// Applies the directory mtimes. Returns the directories that had no archive entry.
     pub(super) fn finish(self) -> io::Result<BTreeSet<PathBuf>> {
         for (path, modified) in &self.times {
-            match self.top.open_beneath(path, OPEN) {
-                Ok(dir) => futimens(&dir, &times(*modified))?,
+            match self.root.open_beneath(path, METADATA_FLAGS) {
+                Ok(dir) => futimens(&dir, &timestamps(*modified))?,
                 // A later entry replaced the directory.
                 Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
                 Err(e) => return Err(e),
@@ -243,28 +243,28 @@ impl LayerDir {
     }
 
     fn open_or_create_dir(&mut self, dir: &Path) -> io::Result<OwnedFd> {
-        match self.top.open_beneath(dir, DIR_FLAGS) {
+        match self.root.open_beneath(dir, DIR_FLAGS) {
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             found => return found,
         }
         let (mut path, mut here) = (
             PathBuf::new(),
-            self.top.open_beneath(Path::new(""), DIR_FLAGS)?,
+            self.root.open_beneath(Path::new(""), DIR_FLAGS)?,
         );
         for part in dir {
             path.push(part);
-            here = match self.top.open_beneath(&path, DIR_FLAGS) {
+            here = match self.root.open_beneath(&path, DIR_FLAGS) {
                 Err(e) if e.kind() == ErrorKind::NotFound => {
                     if !self.charge_path(&path) {
-                        let why =
+                        let reason =
                             "it has too many parent directories without an entry of their own";
-                        return Err(io::Error::new(ErrorKind::InvalidData, why));
+                        return Err(io::Error::new(ErrorKind::InvalidData, reason));
                     }
                     mkdirat(&here, part, DEFAULT_DIR_MODE)?;
                     // The agent's umask may have cleared bits.
                     chmodat(&here, part, DEFAULT_DIR_MODE, AtFlags::empty())?;
                     self.implied.insert(path.clone());
-                    self.top.open_beneath(&path, DIR_FLAGS)?
+                    self.root.open_beneath(&path, DIR_FLAGS)?
                 }
                 found => found?,
             };
@@ -276,7 +276,7 @@ impl LayerDir {
     fn charge_path(&mut self, path: &Path) -> bool {
         let left = self
             .memory_left
-            .checked_sub(path.as_os_str().len() + NAME_SIZE);
+            .checked_sub(path.as_os_str().len() + PATH_OVERHEAD);
         self.memory_left = left.unwrap_or(self.memory_left);
         left.is_some()
     }
@@ -285,14 +285,14 @@ impl LayerDir {
 /// Copies owner, mode and mtime from the lower layers (`below`, topmost first) to directories
 /// without an archive entry. Otherwise a layer that only contains `tmp/file` would change the mode
 /// of `/tmp`.
-pub(super) fn inherit(
+pub(super) fn inherit_dir_attributes(
     layer: &Path,
     implied: &BTreeSet<PathBuf>,
     below: &[PathBuf],
 ) -> io::Result<()> {
     let own = Sandbox::open_root(layer)?;
     for path in implied {
-        let dir = match own.open_beneath(path, OPEN) {
+        let dir = match own.open_beneath(path, METADATA_FLAGS) {
             // A later entry replaced the directory.
             Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                 continue;
@@ -309,7 +309,7 @@ pub(super) fn inherit(
                 owner: (found.uid(), found.gid()),
                 mode: found.permissions().mode() & 0o7777,
                 modified: (found.mtime(), found.mtime_nsec()),
-                attributes: Vec::new(),
+                xattrs: Vec::new(),
             }
             .apply(dir.as_fd())?,
             None => fchmod(&dir, DEFAULT_DIR_MODE)?,
@@ -319,15 +319,15 @@ pub(super) fn inherit(
 }
 
 /// Sets owner and mtime by path, for files that cannot be opened (symlinks, devices).
-fn apply_at(dir: &OwnedFd, name: &OsStr, traits: &FileAttributes) -> io::Result<()> {
-    let (user, group) = traits.owner();
+fn apply_at(dir: &OwnedFd, name: &OsStr, attributes: &FileAttributes) -> io::Result<()> {
+    let (user, group) = attributes.owner();
     chownat(dir, name, user, group, AtFlags::SYMLINK_NOFOLLOW)?;
-    let times = times(traits.modified);
+    let times = timestamps(attributes.modified);
     Ok(utimensat(dir, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 /// Removes any existing entry, even a directory, because the later of two archive entries wins.
-fn clear(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
+fn remove_if_exists(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match unlinkat(dir, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(Errno::ISDIR) => {
@@ -346,7 +346,7 @@ mod tests {
     fn directory_paths_cannot_exhaust_memory() {
         let top = tempfile::tempdir().unwrap();
         let mut root = LayerDir::open(top.path()).unwrap();
-        root.memory_left = 2 * (NAME_SIZE + 1);
+        root.memory_left = 2 * (PATH_OVERHEAD + 1);
         root.create(Path::new("a/file")).unwrap();
         root.create(Path::new("a/other")).unwrap();
         let refused = root.create(Path::new("b/c/file")).unwrap_err();

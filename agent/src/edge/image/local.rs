@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use tar::Archive;
 
-use super::origin::{LayerOrigin, ResolvedImage, verify};
+use super::origin::{LayerOrigin, ResolvedImage, verify_digest};
 use crate::edge::fetch::decompress::{HEADER_BYTES_MAX, HeaderLimitReader};
 use crate::fetch::format::StreamCompression;
 use crate::image::digest::Digest;
@@ -21,7 +21,7 @@ use crate::image::error::ImageErrorKind;
 use crate::image::layer_entry::normalize_path;
 use crate::image::manifest::{
     DOCUMENT_MAX, DockerArchiveEntry, ImageDocument, ImageManifest, OciDescriptor, Platform,
-    is_ambiguous, pick, tagged,
+    filter_by_tag, is_ambiguous, select_for_platform,
 };
 use crate::image::name::{LocalImage, LocalImageFormat};
 
@@ -38,7 +38,7 @@ const INDEXES_MAX: usize = 3;
 #[derive(Debug)]
 pub(super) struct LocalImageSource {
     display_path: String,
-    form: LocalImageFormat,
+    format: LocalImageFormat,
     files: LocalImageFiles,
 }
 
@@ -51,7 +51,7 @@ enum LocalImageFiles {
 /// An entry of an image archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ImageArchiveEntry {
-    Bytes { at: u64, size: u64 },
+    Bytes { offset: u64, size: u64 },
     Link(PathBuf),
 }
 
@@ -59,27 +59,31 @@ enum ImageArchiveEntry {
 #[derive(Debug)]
 pub(super) struct FileRangeReader {
     file: Arc<File>,
-    at: u64,
-    rest: u64,
+    offset: u64,
+    remaining: u64,
 }
 
 impl FileRangeReader {
     /// Returns a reader of the whole file.
-    pub(super) fn whole(file: File) -> io::Result<Self> {
-        let rest = file.metadata()?.len();
+    pub(super) fn from_file(file: File) -> io::Result<Self> {
+        let remaining = file.metadata()?.len();
         let file = Arc::new(file);
-        Ok(Self { file, at: 0, rest })
+        Ok(Self {
+            file,
+            offset: 0,
+            remaining,
+        })
     }
 }
 
 impl Read for FileRangeReader {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        let most = usize::try_from(self.rest)
+        let max = usize::try_from(self.remaining)
             .unwrap_or(usize::MAX)
             .min(to.len());
-        let count = self.file.read_at(&mut to[..most], self.at)?;
-        self.at += count as u64;
-        self.rest -= count as u64;
+        let count = self.file.read_at(&mut to[..max], self.offset)?;
+        self.offset += count as u64;
+        self.remaining -= count as u64;
         Ok(count)
     }
 }
@@ -98,7 +102,7 @@ impl LocalImageSource {
             }
         };
         let found = fs::metadata(&local.path).map_err(unread)?;
-        let files = match local.form {
+        let files = match local.format {
             LocalImageFormat::Layout if found.is_dir() => {
                 LocalImageFiles::Directory(local.path.clone())
             }
@@ -112,12 +116,12 @@ impl LocalImageSource {
                 let file = File::open(&local.path).map_err(unread)?;
                 let mut start = [0; 6];
                 let count = file.read_at(&mut start, 0).map_err(unread)?;
-                if StreamCompression::of(&start[..count]) != StreamCompression::Plain {
+                if StreamCompression::detect(&start[..count]) != StreamCompression::Plain {
                     return Err(ImageErrorKind::InvalidName(format!(
                         "{display_path} is compressed; decompress it to a plain tar archive first"
                     )));
                 }
-                let members = index(&file).map_err(|error| {
+                let members = index_archive(&file).map_err(|error| {
                     ImageErrorKind::Malformed(format!(
                         "{display_path} is not a valid tar archive: {error}"
                     ))
@@ -132,41 +136,41 @@ impl LocalImageSource {
         };
         Ok(Self {
             display_path,
-            form: local.form,
+            format: local.format,
             files,
         })
     }
 
     /// Resolves an image by tag and platform.
-    pub(super) fn find(
+    pub(super) fn resolve(
         self,
         tag: Option<&str>,
-        here: &Platform,
+        platform: &Platform,
     ) -> Result<ResolvedImage, ImageErrorKind> {
-        let (bytes, layers) = match self.form {
+        let (bytes, layers) = match self.format {
             LocalImageFormat::DockerArchive => self.read_docker_archive(tag)?,
             LocalImageFormat::Layout | LocalImageFormat::OciArchive => {
-                self.read_oci_layout(tag, here)?
+                self.read_oci_layout(tag, platform)?
             }
         };
         let mut files = Vec::new();
         for name in layers {
-            let size = self.part(&name)?.rest;
+            let size = self.open_file(&name)?.remaining;
             files.push((name, size));
         }
         let origin = LayerOrigin::Local(Arc::new(self), files);
-        ResolvedImage::new(bytes, here, None, origin)
+        ResolvedImage::new(bytes, platform, None, origin)
     }
 
     /// Opens a file in the directory or archive.
-    pub(super) fn part(&self, name: &str) -> Result<FileRangeReader, ImageErrorKind> {
+    pub(super) fn open_file(&self, name: &str) -> Result<FileRangeReader, ImageErrorKind> {
         let found = match &self.files {
             LocalImageFiles::Directory(dir) => open(&dir.join(name)),
             LocalImageFiles::Archive(file, members) => {
-                locate(members, name).map(|(at, rest)| FileRangeReader {
+                locate(members, name).map(|(offset, remaining)| FileRangeReader {
                     file: Arc::clone(file),
-                    at,
-                    rest,
+                    offset,
+                    remaining,
                 })
             }
         };
@@ -177,8 +181,8 @@ impl LocalImageSource {
     }
 
     fn read(&self, name: &str) -> Result<Vec<u8>, ImageErrorKind> {
-        let part = self.part(name)?;
-        if part.rest > DOCUMENT_MAX {
+        let part = self.open_file(name)?;
+        if part.remaining > DOCUMENT_MAX {
             return Err(ImageErrorKind::Malformed(format!(
                 "its file {name} is larger than {DOCUMENT_MAX} bytes"
             )));
@@ -199,7 +203,7 @@ impl LocalImageSource {
                 ImageErrorKind::Malformed(format!("its manifest.json cannot be read: {error}"))
             })?;
         let fits = |image: &DockerArchiveEntry| tag.is_none_or(|tag| image.is_named(tag));
-        let found = self.only(list.into_iter().filter(fits).collect())?;
+        let found = self.single_image(list.into_iter().filter(fits).collect())?;
         Ok((self.read(&found.config)?, found.layers.unwrap_or_default()))
     }
 
@@ -211,25 +215,25 @@ impl LocalImageSource {
     ) -> Result<(Vec<u8>, Vec<String>), ImageErrorKind> {
         let mut document = ImageDocument::parse(&self.read("index.json")?)?;
         if let ImageDocument::Index(images) = document {
-            let images = tagged(images, tag);
+            let images = filter_by_tag(images, tag);
             // The top-level index may also list one image per platform.
             document = match images.as_slice() {
-                [] => return Err(self.unknown()),
-                [one] => self.document(one)?,
-                several if is_ambiguous(several) => return Err(self.ambiguous(several.len())),
-                several => self.document(pick(several, platform)?)?,
+                [] => return Err(self.not_found_error()),
+                [one] => self.read_document(one)?,
+                several if is_ambiguous(several) => return Err(self.ambiguous_error(several.len())),
+                several => self.read_document(select_for_platform(several, platform)?)?,
             };
         }
         for _ in 0..INDEXES_MAX {
             match document {
                 ImageDocument::Manifest(ImageManifest { config, layers }) => {
-                    let bytes = self.read(&blob(&config.digest))?;
-                    verify("its configuration", &bytes, &config.digest)?;
-                    let layers = layers.iter().map(|layer| blob(&layer.digest));
+                    let bytes = self.read(&blob_path(&config.digest))?;
+                    verify_digest("its configuration", &bytes, &config.digest)?;
+                    let layers = layers.iter().map(|layer| blob_path(&layer.digest));
                     return Ok((bytes, layers.collect()));
                 }
                 ImageDocument::Index(images) => {
-                    document = self.document(pick(&images, platform)?)?
+                    document = self.read_document(select_for_platform(&images, platform)?)?
                 }
             }
         }
@@ -238,30 +242,30 @@ impl LocalImageSource {
         ))
     }
 
-    fn document(&self, one: &OciDescriptor) -> Result<ImageDocument, ImageErrorKind> {
-        let bytes = self.read(&blob(&one.digest))?;
-        verify("its manifest", &bytes, &one.digest)?;
+    fn read_document(&self, one: &OciDescriptor) -> Result<ImageDocument, ImageErrorKind> {
+        let bytes = self.read(&blob_path(&one.digest))?;
+        verify_digest("its manifest", &bytes, &one.digest)?;
         ImageDocument::parse(&bytes)
     }
 
-    fn only(
+    fn single_image(
         &self,
         mut images: Vec<DockerArchiveEntry>,
     ) -> Result<DockerArchiveEntry, ImageErrorKind> {
         match images.len() {
-            0 | 1 => images.pop().ok_or_else(|| self.unknown()),
-            count => Err(self.ambiguous(count)),
+            0 | 1 => images.pop().ok_or_else(|| self.not_found_error()),
+            count => Err(self.ambiguous_error(count)),
         }
     }
 
-    fn ambiguous(&self, count: usize) -> ImageErrorKind {
+    fn ambiguous_error(&self, count: usize) -> ImageErrorKind {
         let shown = &self.display_path;
         ImageErrorKind::InvalidName(format!(
             "{shown} contains {count} images; append :NAME to select one"
         ))
     }
 
-    fn unknown(&self) -> ImageErrorKind {
+    fn not_found_error(&self) -> ImageErrorKind {
         ImageErrorKind::NotFound {
             at: self.display_path.clone(),
         }
@@ -269,8 +273,8 @@ impl LocalImageSource {
 }
 
 /// Returns the path of a blob in an OCI layout.
-fn blob(digest: &Digest) -> String {
-    format!("blobs/sha256/{}", digest.digits())
+fn blob_path(digest: &Digest) -> String {
+    format!("blobs/sha256/{}", digest.hex())
 }
 
 /// Opens a regular file. Rejects pipes and devices, which may never reach EOF.
@@ -278,7 +282,7 @@ fn open(path: &Path) -> io::Result<FileRangeReader> {
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    FileRangeReader::whole(File::open(path)?)
+    FileRangeReader::from_file(File::open(path)?)
 }
 
 /// Returns the offset and length of an archive entry, following links.
@@ -286,7 +290,7 @@ fn locate(members: &BTreeMap<PathBuf, ImageArchiveEntry>, name: &str) -> io::Res
     let mut path = normalize_path(Path::new(name)).map_err(io::Error::other)?;
     for _ in 0..LINKS_MAX {
         match members.get(&path) {
-            Some(ImageArchiveEntry::Bytes { at, size }) => return Ok((*at, *size)),
+            Some(ImageArchiveEntry::Bytes { offset, size }) => return Ok((*offset, *size)),
             Some(ImageArchiveEntry::Link(to)) => path.clone_from(to),
             None => break,
         }
@@ -295,11 +299,11 @@ fn locate(members: &BTreeMap<PathBuf, ImageArchiveEntry>, name: &str) -> io::Res
 }
 
 /// Indexes the entries of an archive without reading their contents.
-fn index(file: &File) -> io::Result<BTreeMap<PathBuf, ImageArchiveEntry>> {
+fn index_archive(file: &File) -> io::Result<BTreeMap<PathBuf, ImageArchiveEntry>> {
     let left = Rc::new(Cell::new(Some(HEADER_BYTES_MAX)));
     let mut archive = Archive::new(HeaderLimitReader {
-        from: file.try_clone()?,
-        left: Rc::clone(&left),
+        inner: file.try_clone()?,
+        remaining: Rc::clone(&left),
     });
     let mut found = BTreeMap::new();
     for entry in archive.entries_with_seek()? {
@@ -316,7 +320,7 @@ fn index(file: &File) -> io::Result<BTreeMap<PathBuf, ImageArchiveEntry>> {
                 ImageArchiveEntry::Link(normalize_path(&dir.join(to)).map_err(io::Error::other)?)
             }
             Some(_) | None => ImageArchiveEntry::Bytes {
-                at: entry.raw_file_position(),
+                offset: entry.raw_file_position(),
                 size: entry.size(),
             },
         };

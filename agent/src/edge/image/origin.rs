@@ -17,11 +17,11 @@ pub(super) struct ResolvedImage {
     /// The image ID: the digest of its config.
     pub(super) id: Digest,
     /// The raw config JSON.
-    pub(super) bytes: Vec<u8>,
+    pub(super) config_json: Vec<u8>,
     /// The digests of the uncompressed layers (diff IDs), base layer first.
-    pub(super) contents: Vec<Digest>,
+    pub(super) diff_ids: Vec<Digest>,
     /// The digest that the reference resolved to, for an image from a registry.
-    pub(super) version: Option<Digest>,
+    pub(super) resolved_digest: Option<Digest>,
     /// The source of the layers.
     pub(super) origin: LayerOrigin,
 }
@@ -51,24 +51,24 @@ impl ResolvedImage {
     /// # Errors
     /// The config is corrupt or for another platform.
     pub(super) fn new(
-        bytes: Vec<u8>,
-        here: &Platform,
-        version: Option<Digest>,
+        config_json: Vec<u8>,
+        platform: &Platform,
+        resolved_digest: Option<Digest>,
         origin: LayerOrigin,
     ) -> Result<Self, ImageErrorKind> {
-        let ParsedImageConfig { contents, .. } = ParsedImageConfig::parse(&bytes, here)?;
+        let ParsedImageConfig { diff_ids, .. } = ParsedImageConfig::parse(&config_json, platform)?;
         let count = origin.sizes().len();
-        if count != contents.len() {
-            let promised = contents.len();
+        if count != diff_ids.len() {
+            let expected = diff_ids.len();
             return Err(ImageErrorKind::Malformed(format!(
-                "it has {count} layers, but its configuration lists {promised}"
+                "it has {count} layers, but its configuration lists {expected}"
             )));
         }
         Ok(Self {
-            id: Digest::of(&bytes),
-            bytes,
-            contents,
-            version,
+            id: Digest::compute(&config_json),
+            config_json,
+            diff_ids,
+            resolved_digest,
             origin,
         })
     }
@@ -80,15 +80,19 @@ pub(super) async fn resolve_local(
     platform: Platform,
 ) -> Result<ResolvedImage, ImageErrorKind> {
     let found = spawn_blocking(move || {
-        LocalImageSource::open(&local)?.find(local.tag.as_deref(), &platform)
+        LocalImageSource::open(&local)?.resolve(local.tag.as_deref(), &platform)
     });
     let found = found.await;
     found.map_err(|panic| ImageErrorKind::Host(format!("the agent cannot read it: {panic}")))?
 }
 
 /// Verifies that `bytes` has the digest it was requested by.
-pub(super) fn verify(what: &str, bytes: &[u8], wanted: &Digest) -> Result<(), ImageErrorKind> {
-    let found = Digest::of(bytes);
+pub(super) fn verify_digest(
+    what: &str,
+    bytes: &[u8],
+    wanted: &Digest,
+) -> Result<(), ImageErrorKind> {
+    let found = Digest::compute(bytes);
     if found == *wanted {
         return Ok(());
     }

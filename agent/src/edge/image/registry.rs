@@ -13,7 +13,7 @@ use kube::client::Body;
 use tokio::time::sleep;
 use tracing::debug;
 
-use super::origin::{LayerOrigin, ResolvedImage, verify};
+use super::origin::{LayerOrigin, ResolvedImage, verify_digest};
 use crate::edge::fetch::download::{DownloadRequest, Downloader, REDIRECTS_MAX, follow_redirect};
 use crate::edge::fetch::sink::DownloadSink;
 use crate::fetch::address::FetchUrl;
@@ -21,9 +21,9 @@ use crate::fetch::error::FetchError;
 use crate::fetch::response::{DownloadAction, classify};
 use crate::image::digest::Digest;
 use crate::image::error::ImageErrorKind;
-use crate::image::login::{Challenge, token, token_address};
+use crate::image::login::{Challenge, parse_token, token_url};
 use crate::image::manifest::{
-    ACCEPTED, DOCUMENT_MAX, ImageDocument, ImageManifest, Platform, pick,
+    ACCEPT_HEADER, DOCUMENT_MAX, ImageDocument, ImageManifest, Platform, select_for_platform,
 };
 use crate::image::name::RegistryReference;
 
@@ -31,7 +31,7 @@ use crate::image::name::RegistryReference;
 const INDEXES_MAX: usize = 3;
 
 /// Maximum size of a token response, in bytes.
-const TOKEN_MAX: usize = 1 << 20;
+const TOKEN_BYTES_MAX: usize = 1 << 20;
 
 /// A registry client for one image.
 pub(super) struct RegistryClient {
@@ -40,7 +40,7 @@ pub(super) struct RegistryClient {
     /// `user:password`.
     credentials: Option<String>,
     /// True if plain HTTP is allowed for this registry.
-    is_plain: bool,
+    allows_http: bool,
     retry_delays: Vec<Duration>,
     session: Mutex<RegistrySession>,
 }
@@ -64,18 +64,18 @@ impl RegistryClient {
         downloader: Downloader,
         image: RegistryReference,
         credentials: Option<String>,
-        is_plain: bool,
+        allows_http: bool,
         retry_delays: Vec<Duration>,
     ) -> Self {
         let session = RegistrySession {
-            is_secure: !is_plain,
+            is_secure: !allows_http,
             ..RegistrySession::default()
         };
         Self {
             downloader,
             image,
             credentials,
-            is_plain,
+            allows_http,
             retry_delays,
             session: Mutex::new(session),
         }
@@ -83,25 +83,25 @@ impl RegistryClient {
 
     /// Detects whether a registry for which plain HTTP is allowed actually uses it.
     pub(super) async fn detect_scheme(&self) {
-        if !self.is_plain {
+        if !self.allows_http {
             return;
         }
         let Ok(address) = FetchUrl::parse(&format!("http://{}/v2/", self.image.server())) else {
             return;
         };
-        let greeted = self
+        let response = self
             .downloader
             .send(&address, Request::get(address.path()))
             .await;
         // HTTPS servers respond to a plain HTTP request with 400.
-        let is_secure = greeted.is_ok_and(|response| response.status() == StatusCode::BAD_REQUEST);
+        let is_secure = response.is_ok_and(|response| response.status() == StatusCode::BAD_REQUEST);
         self.session().is_secure = is_secure;
     }
 
     /// Returns the digest that the reference currently resolves to, if the registry reports it.
     /// Uses HEAD, which counts less against rate limits than a pull.
-    pub(super) async fn version(&self) -> Option<Digest> {
-        let path = format!("manifests/{}", self.image.version());
+    pub(super) async fn current_digest(&self) -> Option<Digest> {
+        let path = format!("manifests/{}", self.image.digest_or_tag());
         let response = self.request_object(&path, true).await.ok()?;
         let digest = response
             .headers()
@@ -112,25 +112,28 @@ impl RegistryClient {
     }
 
     /// Resolves the image for this host's platform.
-    pub(super) async fn find(self, platform: &Platform) -> Result<ResolvedImage, ImageErrorKind> {
+    pub(super) async fn resolve(
+        self,
+        platform: &Platform,
+    ) -> Result<ResolvedImage, ImageErrorKind> {
         let mut wanted = self.image.digest.clone();
-        let mut path = self.image.version();
+        let mut path = self.image.digest_or_tag();
         let mut version = None;
         for _ in 0..=INDEXES_MAX {
             let bytes = self.read(&format!("manifests/{path}")).await?;
             if let Some(wanted) = &wanted {
-                verify("its manifest", &bytes, wanted)?;
+                verify_digest("its manifest", &bytes, wanted)?;
             }
-            version.get_or_insert_with(|| Digest::of(&bytes));
+            version.get_or_insert_with(|| Digest::compute(&bytes));
             match ImageDocument::parse(&bytes)? {
                 ImageDocument::Manifest(ImageManifest { config, layers }) => {
                     let bytes = self.read(&format!("blobs/{}", config.digest)).await?;
-                    verify("its configuration", &bytes, &config.digest)?;
+                    verify_digest("its configuration", &bytes, &config.digest)?;
                     let origin = LayerOrigin::Registry(Box::new(self), layers);
                     return ResolvedImage::new(bytes, platform, version, origin);
                 }
                 ImageDocument::Index(images) => {
-                    let digest = pick(&images, platform)?.digest.clone();
+                    let digest = select_for_platform(&images, platform)?.digest.clone();
                     path = digest.to_string();
                     wanted = Some(digest);
                 }
@@ -159,12 +162,12 @@ impl RegistryClient {
     }
 
     /// Converts a download error into an image pull error.
-    pub(super) fn fault(&self, problem: &FetchError) -> ImageErrorKind {
-        ImageErrorKind::of(problem, &self.image.host)
+    pub(super) fn image_error(&self, error: &FetchError) -> ImageErrorKind {
+        ImageErrorKind::from_fetch_error(error, &self.image.host)
     }
 
     async fn attempt(&self, path: &str, sink: &mut DownloadSink) -> Result<(), FetchError> {
-        let address = self.address(path)?;
+        let address = self.object_url(path)?;
         let request = DownloadRequest {
             address: &address,
             cached: None,
@@ -175,25 +178,25 @@ impl RegistryClient {
 
     /// Reads a manifest or config, retrying transient errors.
     async fn read(&self, path: &str) -> Result<Vec<u8>, ImageErrorKind> {
-        let mut pauses = self.retry_delays.iter();
+        let mut delays = self.retry_delays.iter();
         loop {
-            let problem = match self.read_once(path).await {
+            let error = match self.read_once(path).await {
                 Ok(bytes) => return Ok(bytes),
-                Err(problem) => problem,
+                Err(error) => error,
             };
-            let pause = pauses.next().filter(|_| problem.is_transient());
-            let Some(pause) = pause else {
-                return Err(self.fault(&problem));
+            let delay = delays.next().filter(|_| error.is_transient());
+            let Some(delay) = delay else {
+                return Err(self.image_error(&error));
             };
-            debug!(image = %self.image, %problem, "retrying image pull");
-            sleep(*pause).await;
+            debug!(image = %self.image, %error, "retrying image pull");
+            sleep(*delay).await;
         }
     }
 
     async fn read_once(&self, path: &str) -> Result<Vec<u8>, FetchError> {
         let response = self.request_object(path, false).await?;
-        let most = usize::try_from(DOCUMENT_MAX).unwrap_or(usize::MAX);
-        let bytes = self.downloader.read(response.into_body(), most).await?;
+        let max = usize::try_from(DOCUMENT_MAX).unwrap_or(usize::MAX);
+        let bytes = self.downloader.read(response.into_body(), max).await?;
         Ok(bytes.to_vec())
     }
 
@@ -203,7 +206,7 @@ impl RegistryClient {
         path: &str,
         only_head: bool,
     ) -> Result<Response<Body>, FetchError> {
-        let mut address = self.address(path)?;
+        let mut address = self.object_url(path)?;
         // Never send credentials to the target of a redirect.
         let mut may_authenticate = true;
         for _ in 0..=REDIRECTS_MAX {
@@ -214,15 +217,15 @@ impl RegistryClient {
             };
             let response = self
                 .downloader
-                .send(&address, request.header(ACCEPT, ACCEPTED))
+                .send(&address, request.header(ACCEPT, ACCEPT_HEADER))
                 .await?;
             let status = response.status();
             if status == StatusCode::UNAUTHORIZED && may_authenticate {
-                let challenge = challenge(response.headers());
+                let challenge = parse_challenge(response.headers());
                 self.authenticate(challenge.ok_or(FetchError::HttpStatus(status))?)
                     .await?;
                 may_authenticate = false;
-                address = self.address(path)?;
+                address = self.object_url(path)?;
                 continue;
             }
             match classify(status, response.headers(), 0)? {
@@ -238,8 +241,8 @@ impl RegistryClient {
                 }
             }
         }
-        let why = "too many redirects";
-        Err(FetchError::Invalid(why.to_owned()))
+        let reason = "too many redirects";
+        Err(FetchError::Invalid(reason.to_owned()))
     }
 
     /// Obtains the credentials or bearer token that a challenge requires.
@@ -252,14 +255,14 @@ impl RegistryClient {
             }
             Challenge::Bearer { realm, service } => (realm, service),
         };
-        let address = token_address(&realm, service.as_deref(), &self.image.repository);
+        let address = token_url(&realm, service.as_deref(), &self.image.repository);
         let address = FetchUrl::parse(&address).map_err(FetchError::Invalid)?;
-        if !address.is_secure() && !self.is_plain {
+        if !address.is_secure() && !self.allows_http {
             return Err(FetchError::Invalid(format!(
                 "refusing to send credentials to {address} over plain HTTP"
             )));
         }
-        let address = address.for_user(self.credentials.clone());
+        let address = address.with_credentials(self.credentials.clone());
         let response = self
             .downloader
             .send(&address, Request::get(address.path()))
@@ -269,22 +272,24 @@ impl RegistryClient {
         }
         let bytes = self
             .downloader
-            .read(response.into_body(), TOKEN_MAX)
+            .read(response.into_body(), TOKEN_BYTES_MAX)
             .await?;
-        let token = token(&bytes);
+        let token = parse_token(&bytes);
         let none = || FetchError::Invalid(format!("{address} returned no token"));
         self.session().token = Some(token.ok_or_else(none)?);
         Ok(())
     }
 
     /// Returns the URL of a manifest or blob.
-    fn address(&self, path: &str) -> Result<FetchUrl, FetchError> {
-        let pass = self.session().clone();
-        let scheme = if pass.is_secure { "https" } else { "http" };
+    fn object_url(&self, path: &str) -> Result<FetchUrl, FetchError> {
+        let session = self.session().clone();
+        let scheme = if session.is_secure { "https" } else { "http" };
         let (server, repository) = (self.image.server(), &self.image.repository);
         let address = FetchUrl::parse(&format!("{scheme}://{server}/v2/{repository}/{path}"));
         let address = address.map_err(FetchError::Invalid)?;
-        Ok(address.for_user(pass.user).with_token(pass.token))
+        Ok(address
+            .with_credentials(session.user)
+            .with_token(session.token))
     }
 
     fn session(&self) -> MutexGuard<'_, RegistrySession> {
@@ -292,7 +297,7 @@ impl RegistryClient {
     }
 }
 
-fn challenge(headers: &HeaderMap) -> Option<Challenge> {
+fn parse_challenge(headers: &HeaderMap) -> Option<Challenge> {
     let values = headers.get_all(WWW_AUTHENTICATE).iter();
-    Challenge::best(values.filter_map(|value| value.to_str().ok()))
+    Challenge::preferred(values.filter_map(|value| value.to_str().ok()))
 }

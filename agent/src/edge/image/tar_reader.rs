@@ -16,10 +16,10 @@ use crate::fetch::error::FetchError;
 use crate::image::pax::{PaxRecords, SparseFile};
 
 /// The tar block size.
-const BLOCK: usize = 512;
+const BLOCK_BYTES: usize = 512;
 
 /// Maximum size of one entry's names and attributes, which are held in memory.
-const NAMES_MAX: u64 = 1 << 20;
+const METADATA_BYTES_MAX: u64 = 1 << 20;
 
 /// Maximum number of data extents in a sparse file.
 const EXTENTS_MAX: usize = 100_000;
@@ -29,9 +29,9 @@ const CHUNK_BYTES: usize = 128 << 10;
 
 /// A streaming reader of a tar archive.
 pub(super) struct TarReader<R> {
-    from: R,
+    inner: R,
     /// Unread bytes of the current entry.
-    rest: u64,
+    remaining: u64,
     /// Padding after the current entry, up to the block boundary.
     padding: u64,
 }
@@ -53,10 +53,10 @@ pub(super) struct TarEntry {
 }
 
 impl<R: Read> TarReader<R> {
-    pub(super) const fn new(from: R) -> Self {
+    pub(super) const fn new(inner: R) -> Self {
         Self {
-            from,
-            rest: 0,
+            inner,
+            remaining: 0,
             padding: 0,
         }
     }
@@ -65,34 +65,34 @@ impl<R: Read> TarReader<R> {
     pub(super) fn next(&mut self) -> io::Result<Option<TarEntry>> {
         // The limit covers all extension headers of an entry together, since all are held in
         // memory.
-        let (mut extra, mut budget) = (PaxRecords::default(), NAMES_MAX);
+        let (mut extra, mut budget) = (PaxRecords::default(), METADATA_BYTES_MAX);
         loop {
             self.skip_rest()?;
             let mut header = Header::new_old();
-            let is_there = self.header(header.as_mut_bytes())?;
+            let is_there = self.read_header(header.as_mut_bytes())?;
             if !is_there || header.as_bytes().iter().all(|b| *b == 0) {
                 return Ok(None);
             }
             verify_checksum(&header)?;
             let kind = header.entry_type();
-            self.begin(number(&header.as_old().size, header.entry_size())?);
+            self.start_entry(numeric_field(&header.as_old().size, header.entry_size())?);
             if kind.is_pax_global_extensions() {
                 // Metadata about the whole archive, such as the commit it was created from.
             } else if kind.is_pax_local_extensions() {
-                let text = self.text(&mut budget)?;
+                let text = self.read_extension(&mut budget)?;
                 extra.read(&text).ok_or_else(|| invalid("PAX records"))?;
             } else if kind.is_gnu_longname() {
-                extra.path = Some(self.name(&mut budget)?);
+                extra.path = Some(self.read_long_name(&mut budget)?);
             } else if kind.is_gnu_longlink() {
-                extra.link = Some(self.name(&mut budget)?);
+                extra.link = Some(self.read_long_name(&mut budget)?);
             } else {
-                return self.entry(&header, extra).map(Some);
+                return self.parse_entry(&header, extra).map(Some);
             }
         }
     }
 
     /// Passes the current entry's content to `to` in chunks, each with its file offset.
-    pub(super) fn content(
+    pub(super) fn read_content(
         &mut self,
         entry: &TarEntry,
         mut to: impl FnMut(u64, &[u8]) -> Result<(), FetchError>,
@@ -101,16 +101,16 @@ impl<R: Read> TarReader<R> {
         let longest = usize::try_from(entry.size)
             .unwrap_or(CHUNK_BYTES)
             .min(CHUNK_BYTES);
-        let mut piece = vec![0; longest];
+        let mut chunk = vec![0; longest];
         for &(at, length) in &entry.extents {
             let mut done = 0;
             while done < length {
-                let most = usize::try_from(length - done)
+                let max = usize::try_from(length - done)
                     .unwrap_or(longest)
                     .min(longest);
-                self.fill(&mut piece[..most]).map_err(corrupt)?;
-                to(at + done, &piece[..most])?;
-                done += most as u64;
+                self.read_exact(&mut chunk[..max]).map_err(corrupt)?;
+                to(at + done, &chunk[..max])?;
+                done += max as u64;
             }
         }
         Ok(())
@@ -118,13 +118,13 @@ impl<R: Read> TarReader<R> {
 
     /// Reads to EOF, because data after the last entry is part of the digest.
     pub(super) fn finish(mut self) -> io::Result<R> {
-        io::copy(&mut self.from, &mut io::sink())?;
-        Ok(self.from)
+        io::copy(&mut self.inner, &mut io::sink())?;
+        Ok(self.inner)
     }
 
-    fn entry(&mut self, header: &Header, mut extra: PaxRecords) -> io::Result<TarEntry> {
-        let holes = extra.sparse.take();
-        let own_name = holes.as_ref().and_then(|holes| holes.name.clone());
+    fn parse_entry(&mut self, header: &Header, mut extra: PaxRecords) -> io::Result<TarEntry> {
+        let sparse = extra.sparse.take();
+        let own_name = sparse.as_ref().and_then(|sparse| sparse.name.clone());
         let path = own_name.or_else(|| extra.path.take());
         let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
         let link = extra.link.take();
@@ -139,12 +139,12 @@ impl<R: Read> TarReader<R> {
         let size = match extra.size {
             _ if is_bare => 0,
             Some(size) => size,
-            None => number(&header.as_old().size, header.entry_size())?,
+            None => numeric_field(&header.as_old().size, header.entry_size())?,
         };
-        self.begin(size);
-        let (size, extents) = match holes {
-            _ if kind.is_gnu_sparse() => self.old_map(header)?,
-            Some(holes) => self.map(holes)?,
+        self.start_entry(size);
+        let (size, extents) = match sparse {
+            _ if kind.is_gnu_sparse() => self.gnu_sparse_map(header)?,
+            Some(sparse) => self.pax_sparse_map(sparse)?,
             None => (size, vec![(0, size)]),
         };
         let is_within =
@@ -169,27 +169,27 @@ impl<R: Read> TarReader<R> {
         })
     }
 
-    fn begin(&mut self, size: u64) {
-        self.rest = size;
-        self.padding = size.wrapping_neg() % BLOCK as u64;
+    fn start_entry(&mut self, size: u64) {
+        self.remaining = size;
+        self.padding = size.wrapping_neg() % BLOCK_BYTES as u64;
     }
 
     /// Skips the rest of the current entry.
     fn skip_rest(&mut self) -> io::Result<()> {
         let mut rest = self
-            .from
+            .inner
             .by_ref()
-            .take(self.rest.saturating_add(self.padding));
+            .take(self.remaining.saturating_add(self.padding));
         io::copy(&mut rest, &mut io::sink())?;
-        self.begin(0);
+        self.start_entry(0);
         Ok(())
     }
 
     /// Reads the next header block. Returns false at EOF.
-    fn header(&mut self, block: &mut [u8; BLOCK]) -> io::Result<bool> {
+    fn read_header(&mut self, block: &mut [u8; BLOCK_BYTES]) -> io::Result<bool> {
         let mut got = 0;
-        while got < BLOCK {
-            match self.from.read(&mut block[got..]) {
+        while got < BLOCK_BYTES {
+            match self.inner.read(&mut block[got..]) {
                 Ok(0) if got == 0 => return Ok(false),
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(count) => got += count,
@@ -201,50 +201,50 @@ impl<R: Read> TarReader<R> {
     }
 
     /// Reads the next bytes of the current entry.
-    fn fill(&mut self, to: &mut [u8]) -> io::Result<()> {
-        let rest = self.rest.checked_sub(to.len() as u64);
-        self.rest = rest.ok_or_else(|| invalid("sparse file map"))?;
-        self.from.read_exact(to)
+    fn read_exact(&mut self, to: &mut [u8]) -> io::Result<()> {
+        let rest = self.remaining.checked_sub(to.len() as u64);
+        self.remaining = rest.ok_or_else(|| invalid("sparse file map"))?;
+        self.inner.read_exact(to)
     }
 
     /// Reads the content of an extension header and subtracts its size from `budget`.
-    fn text(&mut self, budget: &mut u64) -> io::Result<Vec<u8>> {
-        let Some(left) = budget.checked_sub(self.rest) else {
-            let why = "the name and attributes of one entry exceed 1 MiB";
-            return Err(io::Error::other(why));
+    fn read_extension(&mut self, budget: &mut u64) -> io::Result<Vec<u8>> {
+        let Some(left) = budget.checked_sub(self.remaining) else {
+            let reason = "the name and attributes of one entry exceed 1 MiB";
+            return Err(io::Error::other(reason));
         };
         *budget = left;
-        let mut text = vec![0; usize::try_from(self.rest).unwrap_or_default()];
-        self.fill(&mut text)?;
+        let mut text = vec![0; usize::try_from(self.remaining).unwrap_or_default()];
+        self.read_exact(&mut text)?;
         Ok(text)
     }
 
-    fn name(&mut self, budget: &mut u64) -> io::Result<Vec<u8>> {
-        let mut name = self.text(budget)?;
+    fn read_long_name(&mut self, budget: &mut u64) -> io::Result<Vec<u8>> {
+        let mut name = self.read_extension(budget)?;
         let end = name.iter().position(|b| *b == 0);
         name.truncate(end.unwrap_or(name.len()));
         Ok(name)
     }
 
     /// Returns the size and data extents of a PAX sparse file.
-    fn map(&mut self, holes: SparseFile) -> io::Result<(u64, Vec<(u64, u64)>)> {
-        let numbers = match holes.map {
+    fn pax_sparse_map(&mut self, sparse: SparseFile) -> io::Result<(u64, Vec<(u64, u64)>)> {
+        let numbers = match sparse.map {
             Some(numbers) => numbers,
-            None => self.numbers()?,
+            None => self.read_sparse_numbers()?,
         };
         let (pairs, _odd) = numbers.as_chunks::<2>();
         let extents = pairs.iter().map(|[at, length]| (*at, *length));
-        Ok((holes.size, extents.collect()))
+        Ok((sparse.size, extents.collect()))
     }
 
     /// Reads the sparse map at the start of an entry's content: the extent count, then each
     /// extent's offset and length, one number per line, padded to whole blocks.
-    fn numbers(&mut self) -> io::Result<Vec<u64>> {
+    fn read_sparse_numbers(&mut self) -> io::Result<Vec<u64>> {
         let wrong = || invalid("sparse file map");
-        let (mut numbers, mut next, mut block) = (Vec::new(), 0_u64, [0; BLOCK]);
+        let (mut numbers, mut next, mut block) = (Vec::new(), 0_u64, [0; BLOCK_BYTES]);
         let mut wanted = 1;
         while numbers.len() < wanted {
-            self.fill(&mut block)?;
+            self.read_exact(&mut block)?;
             for byte in block.iter().take_while(|byte| **byte != 0) {
                 if byte.is_ascii_digit() {
                     let more = next.checked_mul(10);
@@ -267,7 +267,7 @@ impl<R: Read> TarReader<R> {
     }
 
     /// Reads an old GNU sparse map from the header and its extension blocks.
-    fn old_map(&mut self, header: &Header) -> io::Result<(u64, Vec<(u64, u64)>)> {
+    fn gnu_sparse_map(&mut self, header: &Header) -> io::Result<(u64, Vec<(u64, u64)>)> {
         let header = header
             .as_gnu()
             .ok_or_else(|| invalid("sparse file header"))?;
@@ -275,7 +275,7 @@ impl<R: Read> TarReader<R> {
         let mut has_more = header.is_extended();
         while has_more {
             let mut block = GnuExtSparseHeader::new();
-            if !self.header(block.as_mut_bytes())? || found.len() > EXTENTS_MAX {
+            if !self.read_header(block.as_mut_bytes())? || found.len() > EXTENTS_MAX {
                 return Err(invalid("sparse file map"));
             }
             has_more = block.is_extended();
@@ -292,20 +292,20 @@ pub(super) fn is_node(kind: EntryType) -> bool {
 
 fn file_attributes(header: &Header, extra: PaxRecords) -> io::Result<FileAttributes> {
     let old = header.as_old();
-    let user = match extra.user {
+    let user = match extra.uid {
         Some(user) => user,
-        None => number(&old.uid, header.uid())?,
+        None => numeric_field(&old.uid, header.uid())?,
     };
-    let group = match extra.group {
+    let group = match extra.gid {
         Some(group) => group,
-        None => number(&old.gid, header.gid())?,
+        None => numeric_field(&old.gid, header.gid())?,
     };
     let seconds = i64::try_from(header.mtime().unwrap_or(0)).unwrap_or(0);
     Ok(FileAttributes {
-        owner: (id(user)?, id(group)?),
-        mode: number(&old.mode, header.mode())? & 0o7777,
+        owner: (checked_id(user)?, checked_id(group)?),
+        mode: numeric_field(&old.mode, header.mode())? & 0o7777,
         modified: extra.modified.unwrap_or((seconds, 0)),
-        attributes: extra.attributes,
+        xattrs: extra.xattrs,
     })
 }
 
@@ -319,16 +319,16 @@ fn extents(list: &[GnuSparseHeader]) -> io::Result<Vec<(u64, u64)>> {
 /// Builds the error for a corrupt archive.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 pub(super) fn corrupt(error: io::Error) -> FetchError {
-    FetchError::Unpackable(error.to_string())
+    FetchError::UnpackFailed(error.to_string())
 }
 
-fn id(id: u64) -> io::Result<u32> {
+fn checked_id(id: u64) -> io::Result<u32> {
     let id = u32::try_from(id).ok().filter(|id| *id != u32::MAX);
     id.ok_or_else(|| invalid("file owner"))
 }
 
 /// Parses a numeric header field. Some tools leave a field blank if it is zero.
-fn number<T: Default>(field: &[u8], read: io::Result<T>) -> io::Result<T> {
+fn numeric_field<T: Default>(field: &[u8], read: io::Result<T>) -> io::Result<T> {
     let is_blank = field.iter().all(|b| matches!(b, 0 | b' '));
     if is_blank { Ok(T::default()) } else { read }
 }

@@ -34,8 +34,8 @@ async fn server(
 ) -> (String, RegistryRequestLog) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (heard, response) = (RegistryRequestLog::default(), Arc::new(response));
-    let reported = Arc::clone(&heard);
+    let (received, response) = (RegistryRequestLog::default(), Arc::new(response));
+    let reported = Arc::clone(&received);
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let (reported, response) = (Arc::clone(&reported), Arc::clone(&response));
@@ -60,7 +60,7 @@ async fn server(
             });
         }
     });
-    (address, heard)
+    (address, received)
 }
 
 /// Returns a compressed layer with one file, and its uncompressed digest.
@@ -74,7 +74,7 @@ fn layer(path: &str, content: &str) -> (Vec<u8>, Digest) {
     let plain = archive.into_inner().unwrap();
     let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
     packed.write_all(&plain).unwrap();
-    (packed.finish().unwrap(), Digest::of(&plain))
+    (packed.finish().unwrap(), Digest::compute(&plain))
 }
 
 /// A two-layer image: its blobs by digest, and its manifest.
@@ -93,10 +93,10 @@ impl TestImage {
             "config": {"Cmd": ["/app"]},
         });
         let config = config.to_string().into_bytes();
-        let id = Digest::of(&config);
+        let id = Digest::compute(&config);
         let mut parts = BTreeMap::new();
         let mut part = |bytes: Vec<u8>| {
-            let digest = Digest::of(&bytes).to_string();
+            let digest = Digest::compute(&bytes).to_string();
             let named = json!({"digest": digest, "size": bytes.len()});
             parts.insert(digest, bytes);
             named
@@ -113,7 +113,7 @@ impl TestImage {
 
     /// Returns the registry's response for one of the image's manifests or blobs.
     fn response(&self, path: &str) -> RegistryTestResponse {
-        let version = Digest::of(&self.manifest);
+        let version = Digest::compute(&self.manifest);
         let name = path.rsplit('/').next().unwrap_or_default();
         if path.contains("/manifests/") && (name == "1" || name == version.to_string()) {
             let header = format!("Docker-Content-Digest: {version}\r\n");
@@ -128,20 +128,24 @@ impl TestImage {
 
 struct ImageFixture {
     root: tempfile::TempDir,
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     store: ImageManager,
 }
 
 impl ImageFixture {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(AgentDataDir::open(&root.path().join("home")).unwrap());
-        let store = Self::open(&home);
-        Self { root, home, store }
+        let data_dir = Arc::new(AgentDataDir::open(&root.path().join("home")).unwrap());
+        let store = Self::open(&data_dir);
+        Self {
+            root,
+            data_dir,
+            store,
+        }
     }
 
-    fn open(home: &Arc<AgentDataDir>) -> ImageManager {
-        let store = ImageManager::open(Arc::clone(home)).unwrap();
+    fn open(data_dir: &Arc<AgentDataDir>) -> ImageManager {
+        let store = ImageManager::open(Arc::clone(data_dir)).unwrap();
         let timeouts = DownloadTimeouts {
             stall: Duration::from_secs(60),
             retry_delays: vec![Duration::from_millis(1); 2],
@@ -158,20 +162,20 @@ impl ImageFixture {
         let credentials = secret.map(|secret| DockerConfig::parse(secret.to_string().as_bytes()));
         let wanted = ImageRequest {
             name: name.to_owned(),
-            policy: PullPolicy::of(None, name),
+            policy: PullPolicy::for_image(None, name),
             credentials: credentials.into_iter().map(Result::unwrap).collect(),
         };
         let run = RunId::new(run, 0).unwrap();
-        if !self.home.run(&run).path().exists() {
-            self.home.run(&run).create(&RunSpec::default()).unwrap();
+        if !self.data_dir.run(&run).path().exists() {
+            self.data_dir.run(&run).create(&RunSpec::default()).unwrap();
         }
         let stop = CancellationToken::new();
         let pulled = self.store.pull(&wanted, &run, &|_| {}, &stop).await;
         pulled.map_err(|error| error.to_string())
     }
 
-    fn layers(&self) -> usize {
-        fs::read_dir(self.home.images().join("layers"))
+    fn layer_count(&self) -> usize {
+        fs::read_dir(self.data_dir.images().join("layers"))
             .unwrap()
             .count()
     }
@@ -209,7 +213,7 @@ async fn as_root_concurrent_pulls_download_once_and_check_credentials() {
     let (storage, lent) = server(move |path, _| stored.response(path)).await;
     let user = format!("Basic {}", STANDARD.encode("u:p"));
     let id = pushed.id.clone();
-    let (host, heard) = server(move |path, head| {
+    let (host, received) = server(move |path, head| {
         let own = head.to_lowercase();
         let own = own
             .lines()
@@ -267,38 +271,38 @@ async fn as_root_concurrent_pulls_download_once_and_check_credentials() {
             .iter()
             .any(|head| head.to_lowercase().contains("authorization"))
     );
-    let requests = heard.lock().unwrap().len();
+    let requests = received.lock().unwrap().len();
     fixture.pull("r4", &name, secret()).await.unwrap();
-    assert_eq!(heard.lock().unwrap().len(), requests);
+    assert_eq!(received.lock().unwrap().len(), requests);
     // The image is cached, but only for tasks with the same credentials.
-    let why = fixture.pull("r5", &name, None).await.unwrap_err();
+    let reason = fixture.pull("r5", &name, None).await.unwrap_err();
     assert!(
-        why.contains("denies it (401 Unauthorized)") && why.contains("imagePullSecrets"),
-        "{why}"
+        reason.contains("denies it (401 Unauthorized)") && reason.contains("imagePullSecrets"),
+        "{reason}"
     );
     for run in ["r1", "r2", "r3"] {
         fixture.store.release(&RunId::new(run, 0).unwrap());
     }
-    fixture.store.sweep(ImageGcPressure::Disk);
-    assert_eq!(fixture.layers(), 2, "r4 uses it");
+    fixture.store.collect_garbage(ImageGcPressure::Disk);
+    assert_eq!(fixture.layer_count(), 2, "r4 uses it");
     fixture.store.release(&RunId::new("r4", 0).unwrap());
-    fixture.store.sweep(ImageGcPressure::None);
-    assert_eq!(fixture.layers(), 2, "it was of use just now");
-    fixture.store.sweep(ImageGcPressure::Disk);
-    assert_eq!(fixture.layers(), 0);
+    fixture.store.collect_garbage(ImageGcPressure::None);
+    assert_eq!(fixture.layer_count(), 2, "it was of use just now");
+    fixture.store.collect_garbage(ImageGcPressure::Disk);
+    assert_eq!(fixture.layer_count(), 0);
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
 async fn as_root_a_failed_pull_reports_its_cause() {
     let pushed = TestImage::new("one");
-    let (host, heard) = server(move |path, _| match path {
+    let (host, received) = server(move |path, _| match path {
         path if path.contains("/busy/") => ("503 Service Unavailable", String::new(), vec![]),
         path if path.contains("/many/") => ("429 Too Many Requests", String::new(), vec![]),
         path if path.contains("/forged/blobs/") => ("200 OK", String::new(), b"{}".to_vec()),
         path if path.contains("/other/") => {
             let platform = json!({"os": "linux", "architecture": "pdp11"});
-            let index = json!({"manifests": [{"digest": Digest::of(b"").to_string(), "platform": platform}]});
+            let index = json!({"manifests": [{"digest": Digest::compute(b"").to_string(), "platform": platform}]});
             ("200 OK", String::new(), index.to_string().into_bytes())
         }
         path if path.contains("/page/") => ("200 OK", String::new(), b"<html>".to_vec()),
@@ -310,7 +314,7 @@ async fn as_root_a_failed_pull_reports_its_cause() {
     let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let closed = gone.local_addr().unwrap().to_string();
     drop(gone);
-    let pinned = format!("{host}/app@{}", Digest::of(b"other"));
+    let pinned = format!("{host}/app@{}", Digest::compute(b"other"));
     for (name, tries, part) in [
         (format!("{host}/none:1"), 1, "has no such image"),
         (format!("{host}/app:2"), 1, "has no such image"),
@@ -331,14 +335,14 @@ async fn as_root_a_failed_pull_reports_its_cause() {
         ),
         ("App".to_owned(), 0, "is not a valid image name"),
     ] {
-        let before = heard.lock().unwrap().len();
+        let before = received.lock().unwrap().len();
         let pulled = ImageFixture::new().pull("r", &name, None).await;
-        let why = pulled.unwrap_err();
-        assert!(why.contains(part), "{name}: {why}");
+        let reason = pulled.unwrap_err();
+        assert!(reason.contains(part), "{name}: {reason}");
         // The agent first checks whether the registry uses plain HTTP.
         let greeting = usize::from(tries > 0);
         assert_eq!(
-            heard.lock().unwrap().len() - before,
+            received.lock().unwrap().len() - before,
             tries + greeting,
             "{name}"
         );
@@ -352,7 +356,7 @@ async fn as_root_pulls_from_local_directories_and_archives() {
     let dir = fixture.root.path().join("layout");
     let blobs = dir.join("blobs/sha256");
     fs::create_dir_all(&blobs).unwrap();
-    let digest = Digest::of(&pushed.manifest);
+    let digest = Digest::compute(&pushed.manifest);
     let manifest = (digest.to_string(), pushed.manifest.clone());
     for (name, bytes) in pushed.parts.clone().into_iter().chain([manifest]) {
         fs::write(blobs.join(name.trim_start_matches("sha256:")), bytes).unwrap();
@@ -400,7 +404,7 @@ async fn as_root_pulls_from_local_directories_and_archives() {
     }
     found.dedup();
     assert_eq!(
-        (found.len(), fixture.layers()),
+        (found.len(), fixture.layer_count()),
         (1, 2),
         "all of them share their layers"
     );
@@ -410,8 +414,8 @@ async fn as_root_pulls_from_local_directories_and_archives() {
         (format!("oci-archive:{dir}"), "is not a file"),
         ("oci:/nowhere".to_owned(), "/nowhere has no such image"),
     ] {
-        let why = fixture.pull("r", &name, None).await.unwrap_err();
-        assert!(why.contains(part), "{name}: {why}");
+        let reason = fixture.pull("r", &name, None).await.unwrap_err();
+        assert!(reason.contains(part), "{name}: {reason}");
     }
 }
 
@@ -419,23 +423,23 @@ async fn as_root_pulls_from_local_directories_and_archives() {
 #[ignore = "needs root"]
 async fn as_root_a_restarted_agent_keeps_used_images_and_removes_partial_ones() {
     let pushed = TestImage::new("one");
-    let (host, _heard) = server(move |path, _| pushed.response(path)).await;
+    let (host, _received) = server(move |path, _| pushed.response(path)).await;
     let (fixture, name) = (ImageFixture::new(), format!("{host}/app:1"));
     for run in ["lives", "gone"] {
         let pulled = fixture.pull(run, &name, None).await;
         pulled.unwrap();
     }
-    let images = fixture.home.images();
+    let images = fixture.data_dir.images();
     fs::create_dir_all(images.join("drafts/7/etc")).unwrap();
-    fs::remove_dir_all(fixture.home.run(&RunId::new("gone", 0).unwrap()).path()).unwrap();
+    fs::remove_dir_all(fixture.data_dir.run(&RunId::new("gone", 0).unwrap()).path()).unwrap();
     let count = |path: &Path| fs::read_dir(path).unwrap().count();
-    let store = ImageFixture::open(&fixture.home);
+    let store = ImageFixture::open(&fixture.data_dir);
     assert_eq!(
         (count(&images.join("drafts")), count(&images.join("runs"))),
         (0, 1)
     );
-    store.sweep(ImageGcPressure::Disk);
-    assert_eq!(fixture.layers(), 2);
+    store.collect_garbage(ImageGcPressure::Disk);
+    assert_eq!(fixture.layer_count(), 2);
     // The config of an image in use is corrupt. Its layers are unknown, so no layer is collected.
     let config = fs::read_dir(images.join("configs"))
         .unwrap()
@@ -443,16 +447,16 @@ async fn as_root_a_restarted_agent_keeps_used_images_and_removes_partial_ones() 
         .unwrap()
         .unwrap();
     fs::write(config.path(), "{").unwrap();
-    store.sweep(ImageGcPressure::Disk);
-    assert_eq!(fixture.layers(), 2);
+    store.collect_garbage(ImageGcPressure::Disk);
+    assert_eq!(fixture.layer_count(), 2);
     // Pulling it again repairs it.
     let again = fixture.pull("lives", &name, None).await.unwrap();
     assert_eq!(again.layers.len(), 2);
     // The run has finished, but its images were never released.
-    let run = fixture.home.run(&RunId::new("lives", 0).unwrap());
+    let run = fixture.data_dir.run(&RunId::new("lives", 0).unwrap());
     fs::remove_dir_all(run.path()).unwrap();
-    store.sweep(ImageGcPressure::Disk);
-    assert_eq!(fixture.layers(), 0);
+    store.collect_garbage(ImageGcPressure::Disk);
+    assert_eq!(fixture.layer_count(), 0);
 }
 
 #[tokio::test]
@@ -469,7 +473,7 @@ async fn as_root_a_cancelled_pull_returns_at_once() {
     let reported = |_: String| stop.cancel();
     let pulled = fixture.store.pull(&wanted, &run, &reported, &stop).await;
     let error = pulled.unwrap_err();
-    assert!(error.is_stopped(), "{error}");
+    assert!(error.is_cancelled(), "{error}");
 }
 
 #[test]

@@ -19,16 +19,16 @@ pub(crate) fn now_us() -> i64 {
 /// valid across agent restarts.
 pub(crate) fn now_ms() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
-    let whole = |part| u64::try_from(part).unwrap_or(0);
-    whole(now.tv_sec) * 1_000 + whole(now.tv_nsec) / 1_000_000
+    let unsigned = |part| u64::try_from(part).unwrap_or(0);
+    unsigned(now.tv_sec) * 1_000 + unsigned(now.tv_nsec) / 1_000_000
 }
 
 /// Sleeps until the monotonic time `at_ms`, or forever if it is `None`.
-pub(crate) async fn until(at_ms: Option<u64>) {
+pub(crate) async fn sleep_until(at_ms: Option<u64>) {
     match at_ms {
         Some(at_ms) => {
-            let pause = at_ms.saturating_sub(now_ms());
-            tokio::time::sleep(Duration::from_millis(pause)).await;
+            let delay_ms = at_ms.saturating_sub(now_ms());
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         }
         None => std::future::pending().await,
     }

@@ -7,7 +7,7 @@ use tokio::net::{TcpSocket, TcpStream};
 
 /// Connects from the agent's network namespace. The task chooses the port, so the socket is marked
 /// to keep the Mesos and executor ports from treating it as a trusted local client.
-pub(crate) async fn for_task(address: SocketAddr) -> io::Result<TcpStream> {
+pub(crate) async fn connect_for_task(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4(),
         SocketAddr::V6(_) => TcpSocket::new_v6(),

@@ -11,10 +11,10 @@ use super::signals;
 ///
 /// `std` uses `execvp`, which passes anything the kernel rejects to `/bin/sh`, including a binary
 /// for another CPU architecture.
-pub(crate) fn exec(file: &CStr, words: &[CString], environment: &[CString]) -> io::Error {
+pub(crate) fn exec(file: &CStr, args: &[CString], environment: &[CString]) -> io::Error {
     if let Err(error) = signals::reset(&[]) {
         return error;
     }
-    let Err(error) = execve(file, words, environment);
+    let Err(error) = execve(file, args, environment);
     error.into()
 }

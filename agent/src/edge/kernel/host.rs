@@ -29,11 +29,11 @@ pub(crate) fn measure(data_dir: &Path) -> DetectedResources {
 /// Raises this process's soft file descriptor limit to the hard limit, since every run uses a
 /// descriptor. Returns the previous limit, which applies to commands.
 pub(crate) fn raise_nofile_limit() -> Option<u64> {
-    static BEFORE: OnceLock<Option<u64>> = OnceLock::new();
-    *BEFORE.get_or_init(|| {
+    static ORIGINAL: OnceLock<Option<u64>> = OnceLock::new();
+    *ORIGINAL.get_or_init(|| {
         let before = getrlimit(Resource::Nofile);
         let widest = Rlimit {
-            current: before.maximum.or(Some(DESCRIPTORS_MAX)),
+            current: before.maximum.or(Some(NR_OPEN_DEFAULT)),
             maximum: before.maximum,
         };
         if let Err(error) = setrlimit(Resource::Nofile, widest) {
@@ -44,20 +44,20 @@ pub(crate) fn raise_nofile_limit() -> Option<u64> {
 }
 
 /// Returns the isolation features that this host supports. They are detected once and cached.
-pub(crate) fn abilities() -> HostFeatures {
-    static TRIED: OnceLock<HostFeatures> = OnceLock::new();
-    let tried = TRIED.get_or_init(|| HostFeatures {
+pub(crate) fn features() -> HostFeatures {
+    static DETECTED: OnceLock<HostFeatures> = OnceLock::new();
+    let detected = DETECTED.get_or_init(|| HostFeatures {
         open_files_max: None,
         users: geteuid().is_root(),
         mounts: try_to_mount().is_ok(),
         overlay: fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).is_ok(),
-        filters: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
+        seccomp: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
         user_namespaces: has_user_namespaces(),
         namespace_user_ids: ["uid_map", "gid_map"].into_iter().all(maps_namespace_users),
     });
     HostFeatures {
         open_files_max: getrlimit(Resource::Nofile).maximum,
-        ..*tried
+        ..*detected
     }
 }
 
@@ -80,12 +80,12 @@ fn maps_namespace_users(file: &str) -> bool {
 }
 
 fn has_user_namespaces() -> bool {
-    let most = std::fs::read_to_string("/proc/sys/user/max_user_namespaces");
+    let max = std::fs::read_to_string("/proc/sys/user/max_user_namespaces");
     let system = rustix::system::uname();
     let release = system.release().to_string_lossy();
     let numbers = release.split(|c: char| !c.is_ascii_digit());
     let version = numbers.take(2).map(|part| part.parse().unwrap_or(0_u32));
-    most.is_ok_and(|most| most.trim() != "0") && version.ge([5, 19])
+    max.is_ok_and(|max| max.trim() != "0") && version.ge([5, 19])
 }
 
 /// Tests the new mount API by creating and modifying a detached tmpfs mount, which is gone on
@@ -99,11 +99,11 @@ fn try_to_mount() -> io::Result<()> {
         set: MountAttrFlags::MOUNT_ATTR_RDONLY.bits().into(),
         ..MountChange::default()
     };
-    raw::change_mount(&mount, change)
+    raw::mount_setattr(&mount, change)
 }
 
 /// The kernel's default for `fs.nr_open`, the per-process maximum.
-const DESCRIPTORS_MAX: u64 = 1 << 20;
+const NR_OPEN_DEFAULT: u64 = 1 << 20;
 
 /// Returns the hostname, used for the agent's advertised address.
 pub(crate) fn hostname() -> String {

@@ -94,7 +94,7 @@ impl FileWatcher {
     /// Returns when something may have changed since the previous call.
     pub(crate) async fn wait(&self) {
         if self.must_poll.load(Ordering::Relaxed) {
-            let _rung = timeout(POLL_INTERVAL, self.notify.notified()).await;
+            let _notified = timeout(POLL_INTERVAL, self.notify.notified()).await;
         } else {
             self.notify.notified().await;
         }
@@ -134,13 +134,13 @@ impl InotifyInstance {
         });
         let reader = Arc::clone(&instance);
         let builder = thread::Builder::new().name("inotify".to_owned());
-        builder.spawn(move || reader.read())?;
+        builder.spawn(move || reader.read_events())?;
         *shared = Some(Arc::clone(&instance));
         Ok(instance)
     }
 
     /// Reads events forever and wakes their waiters.
-    fn read(&self) {
+    fn read_events(&self) {
         let mut buffer = [const { MaybeUninit::uninit() }; 4_096];
         let mut events = Reader::new(&self.descriptor, &mut buffer);
         loop {
@@ -184,10 +184,10 @@ mod tests {
     use super::*;
 
     /// A timeout that even a slow host does not reach.
-    const BOUND: Duration = Duration::from_secs(60);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
     #[tokio::test]
-    async fn any_number_waits_for_the_same_file_and_each_hears() {
+    async fn every_watcher_of_a_file_is_notified() {
         let root = tempfile::tempdir().unwrap();
         let (file, other) = (root.path().join("file"), root.path().join("other"));
         fs::write(&file, "").unwrap();
@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(watches(&left[0]), watches(&stay[0]), "they share");
         fs::write(&file, "changed").unwrap();
         for changes in &all {
-            timeout(BOUND, changes.wait()).await.unwrap();
+            timeout(TEST_TIMEOUT, changes.wait()).await.unwrap();
         }
         let alone = FileWatcher::new();
         alone.add_file(&other).unwrap();
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_an_instance_whoever_waits_looks_again() {
+    async fn falls_back_to_polling_without_inotify() {
         let changes = FileWatcher {
             notify: Arc::default(),
             instance: None,
@@ -226,6 +226,6 @@ mod tests {
             must_poll: AtomicBool::new(true),
         };
         changes.add_file(Path::new("/")).unwrap();
-        timeout(BOUND, changes.wait()).await.unwrap();
+        timeout(TEST_TIMEOUT, changes.wait()).await.unwrap();
     }
 }

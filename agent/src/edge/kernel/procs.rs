@@ -13,7 +13,7 @@ pub(crate) struct ProcStat {
     pub(crate) session: i32,
     /// Start time in clock ticks since boot. Together with the PID, it identifies a process despite
     /// PID reuse.
-    pub(crate) ticks: u64,
+    pub(crate) start_ticks: u64,
     /// The process has exited but has not been reaped.
     pub(crate) is_zombie: bool,
 }
@@ -31,7 +31,7 @@ fn parse(line: &[u8]) -> Option<ProcStat> {
         pid: text(&line[..opens])?.parse().ok()?,
         parent: number(1)?,
         session: number(3)?,
-        ticks: fields.get(19)?.parse().ok()?,
+        start_ticks: fields.get(19)?.parse().ok()?,
         is_zombie: matches!(*fields.first()?, "Z" | "X"),
     })
 }
@@ -74,11 +74,11 @@ fn is_absent_or_hidden(error: &io::Error) -> bool {
 /// Returns true if the process with this PID and start time is alive.
 pub(crate) fn is_alive(pid: i32, ticks: u64) -> io::Result<bool> {
     let found = find(pid)?;
-    Ok(found.is_some_and(|stat| stat.ticks == ticks && !stat.is_zombie))
+    Ok(found.is_some_and(|stat| stat.start_ticks == ticks && !stat.is_zombie))
 }
 
 /// Lists all processes visible to the agent. Skips those that exit during the scan.
-pub(crate) fn all() -> io::Result<Vec<ProcStat>> {
+pub(crate) fn list() -> io::Result<Vec<ProcStat>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
@@ -101,16 +101,16 @@ pub(crate) fn first_child(parent: i32) -> Option<i32> {
         return children.split_whitespace().next()?.parse().ok();
     }
     // Not every kernel provides the `children` file.
-    let all = all().ok()?.into_iter();
+    let all = list().ok()?.into_iter();
     let children = all.filter(|process| process.parent == parent);
     children
-        .min_by_key(|child| child.ticks)
+        .min_by_key(|child| child.start_ticks)
         .map(|child| child.pid)
 }
 
 /// Returns true if the process's initial environment contains all these `NAME=value` entries. The
 /// environment of an exited process or of another user's process reads as empty.
-pub(crate) fn has_variables(pid: i32, wanted: &[String]) -> bool {
+pub(crate) fn has_env_vars(pid: i32, wanted: &[String]) -> bool {
     let environ = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     let mut wanted = wanted.iter().map(String::as_bytes);
     wanted.all(|variable| environ.split(|byte| *byte == 0).any(|one| one == variable))
@@ -121,13 +121,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_any_bytes() {
+    fn command_name_may_contain_any_bytes() {
         let rest = b" S 7 42 40 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 12345 1 2 3\n";
         let stat = ProcStat {
             pid: 42,
             parent: 7,
             session: 40,
-            ticks: 12345,
+            start_ticks: 12345,
             is_zombie: false,
         };
         let cut = "резервирование".as_bytes();
@@ -144,16 +144,18 @@ mod tests {
     fn this_process_is_alive_and_found() {
         let pid = i32::try_from(std::process::id()).unwrap();
         let me = stat(pid).unwrap();
-        assert!(is_alive(pid, me.ticks).unwrap() && !is_alive(pid, me.ticks + 1).unwrap());
+        assert!(
+            is_alive(pid, me.start_ticks).unwrap() && !is_alive(pid, me.start_ticks + 1).unwrap()
+        );
         assert_eq!(find(i32::MAX).unwrap(), None);
-        assert!(all().unwrap().iter().any(|stat| stat.pid == pid));
+        assert!(list().unwrap().iter().any(|stat| stat.pid == pid));
     }
 
     #[test]
-    fn a_thread_is_no_process() {
+    fn thread_id_is_not_found_as_a_process() {
         let look = || {
             let thread = rustix::thread::gettid().as_raw_nonzero().get();
-            let ticks = stat(thread).unwrap().ticks;
+            let ticks = stat(thread).unwrap().start_ticks;
             (find(thread).unwrap(), is_alive(thread, ticks).unwrap())
         };
         let found = std::thread::spawn(look).join().unwrap();

@@ -13,7 +13,7 @@ use rustix::thread::UnshareFlags;
 use crate::task::seccomp::BpfInstruction;
 
 /// Moves this process into new namespaces (`unshare`). The process must be single-threaded.
-pub(crate) fn unshare_namespaces(of: UnshareFlags) -> io::Result<()> {
+pub(crate) fn unshare_namespaces(flags: UnshareFlags) -> io::Result<()> {
     let namespaces = UnshareFlags::NEWNS
         | UnshareFlags::NEWIPC
         | UnshareFlags::NEWUTS
@@ -22,7 +22,7 @@ pub(crate) fn unshare_namespaces(of: UnshareFlags) -> io::Result<()> {
         | UnshareFlags::NEWNET;
     // SAFETY: the masked flags do not affect the file descriptor table. Unsharing that table
     // between threads is what makes this call unsafe.
-    unsafe { rustix::thread::unshare_unsafe(of & namespaces) }?;
+    unsafe { rustix::thread::unshare_unsafe(flags & namespaces) }?;
     Ok(())
 }
 
@@ -39,11 +39,11 @@ pub(crate) struct MountChange<'a> {
     pub(crate) recursive: bool,
     /// The user namespace of an ID-mapped mount: a file with on-disk UID N appears to belong to UID
     /// N of that namespace.
-    pub(crate) owners: Option<BorrowedFd<'a>>,
+    pub(crate) idmap_userns: Option<BorrowedFd<'a>>,
 }
 
 /// Calls `mount_setattr` on the mount rooted at this file descriptor, whether attached or detached.
-pub(crate) fn change_mount(mount: impl AsFd, change: MountChange<'_>) -> io::Result<()> {
+pub(crate) fn mount_setattr(mount: impl AsFd, change: MountChange<'_>) -> io::Result<()> {
     /// `struct mount_attr`.
     #[repr(C)]
     struct MountAttr {
@@ -52,7 +52,7 @@ pub(crate) fn change_mount(mount: impl AsFd, change: MountChange<'_>) -> io::Res
         propagation: u64,
         user_namespace: u64,
     }
-    let owners = change.owners.map(|namespace| namespace.as_raw_fd());
+    let owners = change.idmap_userns.map(|namespace| namespace.as_raw_fd());
     let attributes = MountAttr {
         set: change.set | owners.map_or(0, |_| MOUNT_ATTR_IDMAP),
         clear: change.clear,
@@ -71,7 +71,7 @@ pub(crate) fn change_mount(mount: impl AsFd, change: MountChange<'_>) -> io::Res
             size_of::<MountAttr>(),
         )
     };
-    done(result)
+    check_result(result)
 }
 
 /// Missing from the headers of some C libraries.
@@ -90,7 +90,7 @@ pub(crate) fn install_seccomp_filter(program: &[BpfInstruction]) -> io::Result<(
         length: program.len().try_into().map_err(io::Error::other)?,
         instructions: program.as_ptr(),
     };
-    // SAFETY: the kernel copies the program, and `Instruction` has the layout of `struct
+    // SAFETY: the kernel copies the program, and `BpfInstruction` has the layout of `struct
     // sock_filter`.
     let result = unsafe {
         libc::syscall(
@@ -100,11 +100,11 @@ pub(crate) fn install_seccomp_filter(program: &[BpfInstruction]) -> io::Result<(
             &raw const program,
         )
     };
-    done(result)
+    check_result(result)
 }
 
 /// Marks every file descriptor except stdin, stdout and stderr as close-on-exec.
-pub(crate) fn close_at_exec() -> io::Result<()> {
+pub(crate) fn set_cloexec_on_all() -> io::Result<()> {
     // SAFETY: this only sets flags and closes no descriptor.
     let result = unsafe {
         libc::syscall(
@@ -114,7 +114,7 @@ pub(crate) fn close_at_exec() -> io::Result<()> {
             libc::CLOSE_RANGE_CLOEXEC,
         )
     };
-    done(result)
+    check_result(result)
 }
 
 /// Restores the default action of a signal. The C library refuses that for the real-time signals that it reserves,
@@ -132,10 +132,10 @@ pub(crate) fn restore_default_action(signal: libc::c_int) -> io::Result<()> {
             size_of::<u64>(),
         )
     };
-    done(result)
+    check_result(result)
 }
 
-fn done(result: libc::c_long) -> io::Result<()> {
+fn check_result(result: libc::c_long) -> io::Result<()> {
     if result < 0 {
         return Err(io::Error::last_os_error());
     }

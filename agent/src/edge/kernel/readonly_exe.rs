@@ -14,7 +14,7 @@ use std::process::Command;
 use rustix::fs::{CWD, StatVfsMountFlags, statvfs};
 use rustix::mount::{MountAttrFlags, OpenTreeFlags, open_tree};
 
-use super::raw::{MountChange, change_mount};
+use super::raw::{MountChange, mount_setattr};
 
 /// An executable on a detached read-only mount.
 #[derive(Debug)]
@@ -28,7 +28,10 @@ impl ReadOnlyExe {
     /// Falls back to the plain path without permission to mount, in which case no containers can
     /// run either. A bare name is left for `PATH` lookup.
     pub(crate) fn new(program: &Path) -> Self {
-        let mount = program.is_absolute().then(|| mount(program).ok()).flatten();
+        let mount = program
+            .is_absolute()
+            .then(|| mount_read_only(program).ok())
+            .flatten();
         let path = mount.as_ref().map_or_else(
             || program.to_path_buf(),
             |mount| PathBuf::from(format!("/proc/self/fd/{}", mount.as_raw_fd())),
@@ -42,7 +45,7 @@ impl ReadOnlyExe {
     }
 }
 
-/// Environment variable that marks a process as re-executed by [`ensure`].
+/// Environment variable that marks a process as re-executed by [`ensure_read_only`].
 const REEXEC_ENV: &str = "STOA_STARTED_AGAIN";
 
 /// Re-executes this program with the same arguments from a read-only mount. Returns if it already
@@ -50,28 +53,28 @@ const REEXEC_ENV: &str = "STOA_STARTED_AGAIN";
 ///
 /// Call this before entering a container. An image can name `/proc/self/exe` as a script
 /// interpreter and thereby open the executable.
-pub(crate) fn ensure() {
+pub(crate) fn ensure_read_only() {
     let mine = Path::new("/proc/self/exe");
-    let is_closed = statvfs(mine).is_ok_and(|at| at.f_flag.contains(StatVfsMountFlags::RDONLY));
-    if is_closed || env::var_os(REEXEC_ENV).is_some() {
+    let is_read_only = statvfs(mine).is_ok_and(|at| at.f_flag.contains(StatVfsMountFlags::RDONLY));
+    if is_read_only || env::var_os(REEXEC_ENV).is_some() {
         return;
     }
     let program = ReadOnlyExe::new(mine);
-    let mut words = env::args_os();
-    if let (Some(_), Some(name)) = (&program.mount, words.next()) {
+    let mut args = env::args_os();
+    if let (Some(_), Some(name)) = (&program.mount, args.next()) {
         let mut again = Command::new(program.path());
-        let _stays_as_it_is = again.arg0(name).args(words).env(REEXEC_ENV, "").exec();
+        let _exec_error = again.arg0(name).args(args).env(REEXEC_ENV, "").exec();
     }
 }
 
-fn mount(program: &Path) -> std::io::Result<OwnedFd> {
+fn mount_read_only(program: &Path) -> std::io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let mount = open_tree(CWD, program, flags)?;
     let change = MountChange {
         set: MountAttrFlags::MOUNT_ATTR_RDONLY.bits().into(),
         ..MountChange::default()
     };
-    change_mount(&mount, change)?;
+    mount_setattr(&mount, change)?;
     Ok(mount)
 }
 
@@ -84,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_runs_from_where_nobody_writes() {
+    fn program_runs_from_a_read_only_mount() {
         let root = tempfile::tempdir().unwrap();
         let file = root.path().join("true");
         fs::copy("/bin/true", &file).unwrap();

@@ -50,25 +50,25 @@ pub(crate) struct SupervisorSignals(SignalFd);
 impl SupervisorSignals {
     /// Blocks these signals, so that they can be read from the signalfd. New threads and programs
     /// inherit the mask, so it must be reset before exec (`kernel/exec.rs`).
-    pub(crate) fn take() -> io::Result<Self> {
+    pub(crate) fn block() -> io::Result<Self> {
         // The kernel does not report child exits while SIGCHLD is ignored.
         set_sigchld_action(SigHandler::SigDfl)?;
-        let mut heeded = SigSet::empty();
+        let mut handled = SigSet::empty();
         for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD] {
-            heeded.add(signal);
+            handled.add(signal);
         }
-        heeded.thread_block()?;
+        handled.thread_block()?;
         let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
-        Ok(Self(SignalFd::with_flags(&heeded, flags)?))
+        Ok(Self(SignalFd::with_flags(&handled, flags)?))
     }
 
-    /// Waits for the next signal, up to `within` or indefinitely if that is `None`.
-    pub(crate) fn next(&self, within: Option<Duration>) -> io::Result<Option<SupervisorSignal>> {
-        let within = within.map(|time| Timespec {
+    /// Waits for the next signal, up to `timeout` or indefinitely if that is `None`.
+    pub(crate) fn next(&self, timeout: Option<Duration>) -> io::Result<Option<SupervisorSignal>> {
+        let timeout = timeout.map(|time| Timespec {
             tv_sec: i64::try_from(time.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: time.subsec_nanos().into(),
         });
-        match poll(&mut [PollFd::new(&self.0, PollFlags::IN)], within.as_ref()) {
+        match poll(&mut [PollFd::new(&self.0, PollFlags::IN)], timeout.as_ref()) {
             // EINTR: the process was stopped and continued. The caller rechecks its state and calls
             // again.
             Ok(_) | Err(Errno::INTR) => {}
@@ -116,7 +116,7 @@ pub(crate) struct SignalRelay(SignalFd);
 
 impl SignalRelay {
     /// Blocks all blockable signals, so that they can be read from the signalfd.
-    pub(crate) fn take() -> io::Result<Self> {
+    pub(crate) fn block() -> io::Result<Self> {
         let all = SigSet::all();
         all.thread_block()?;
         Ok(Self(SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC)?))

@@ -18,7 +18,7 @@ use crate::network::NetworkOptions;
 use crate::network::link::{self, InterfaceIndex, Mac};
 use crate::network::nftables::{self, DnatEntry};
 use crate::network::port::PublishedPort;
-use crate::network::subnet::{Leases, Subnet};
+use crate::network::subnet::{IpLeases, Subnet};
 use crate::task::RunId;
 
 /// The bridge and the runs connected to it.
@@ -26,7 +26,7 @@ use crate::task::RunId;
 pub(super) struct BridgeManager {
     options: NetworkOptions,
     /// The MAC address by which the agent distinguishes its bridge from those of other agents.
-    owner: Mac,
+    mac: Mac,
     device: Option<BridgeDevice>,
     endpoints: BTreeMap<RunId, BridgeEndpoint>,
 }
@@ -37,7 +37,7 @@ struct BridgeDevice {
     name: String,
     subnet: Subnet,
     index: InterfaceIndex,
-    leases: Leases,
+    leases: IpLeases,
 }
 
 /// A run connected to the bridge.
@@ -47,7 +47,7 @@ pub(super) struct BridgeEndpoint {
     pub(super) ports: Vec<PublishedPort>,
     /// Sockets bound to its host ports, so that no other program binds a port whose traffic it
     /// would never receive.
-    pub(super) held: Vec<OwnedFd>,
+    pub(super) reserved_ports: Vec<OwnedFd>,
 }
 
 /// A run's IP address lease and the bridge it belongs to.
@@ -60,10 +60,10 @@ pub(super) struct IpLease {
 }
 
 impl BridgeManager {
-    pub(super) fn new(options: NetworkOptions, owner: Mac) -> Self {
+    pub(super) fn new(options: NetworkOptions, mac: Mac) -> Self {
         Self {
             options,
-            owner,
+            mac,
             device: None,
             endpoints: BTreeMap::new(),
         }
@@ -82,12 +82,12 @@ impl BridgeManager {
                 .device
                 .as_ref()
                 .is_some_and(|device| device.name == *name);
-            let link = outer.find(name)?;
-            let Some(link) = link.filter(|link| !is_known && link.mac == Some(self.owner)) else {
+            let link = outer.find_link(name)?;
+            let Some(link) = link.filter(|link| !is_known && link.mac == Some(self.mac)) else {
                 continue;
             };
             let addresses = endpoints.values().map(|endpoint| endpoint.address);
-            let leases = Leases::new(*subnet, addresses);
+            let leases = IpLeases::new(*subnet, addresses);
             if self.device.is_some() || leases.is_idle() {
                 remove(name)?;
                 continue;
@@ -111,13 +111,13 @@ impl BridgeManager {
         &mut self,
         id: &RunId,
         ports: Vec<PublishedPort>,
-        held: Vec<OwnedFd>,
+        reserved_ports: Vec<OwnedFd>,
     ) -> io::Result<IpLease> {
         let outer = NetlinkSocket::route()?;
         // The bridge may have been deleted externally.
         let is_there = match &self.device {
             Some(device) => outer
-                .find(&device.name)?
+                .find_link(&device.name)?
                 .is_some_and(|link| link.index == device.index),
             None => false,
         };
@@ -126,7 +126,7 @@ impl BridgeManager {
             self.create_device(&outer)?;
         }
         let device = self.device.as_mut().ok_or(io::ErrorKind::NotFound)?;
-        let address = device.leases.take().ok_or_else(|| {
+        let address = device.leases.allocate().ok_or_else(|| {
             io::Error::other(format!("all addresses of {} are in use", device.subnet))
         })?;
         let lease = IpLease {
@@ -138,7 +138,7 @@ impl BridgeManager {
         let endpoint = BridgeEndpoint {
             address,
             ports,
-            held,
+            reserved_ports,
         };
         self.endpoints.insert(id.clone(), endpoint);
         Ok(lease)
@@ -146,7 +146,7 @@ impl BridgeManager {
 
     /// Creates the bridge with the first address block that is unused on this host.
     fn create_device(&mut self, outer: &NetlinkSocket) -> io::Result<()> {
-        let responses = outer.request(&link::addresses())?;
+        let responses = outer.request(&link::dump_addresses())?;
         let used: Vec<_> = responses
             .iter()
             .filter_map(|response| link::read_address(response))
@@ -156,32 +156,32 @@ impl BridgeManager {
             if used.iter().any(is_used) {
                 continue;
             }
-            match outer.request(&link::bridge(&name, self.owner)) {
+            match outer.request(&link::create_bridge(&name, self.mac)) {
                 // Another agent created this bridge first.
                 Err(error) if is_errno(&error, Errno::EXIST) => continue,
-                made => made?,
+                created => created?,
             };
             self.device = Some(BridgeDevice {
-                index: outer.index(&name)?,
-                leases: Leases::new(
+                index: outer.link_index(&name)?,
+                leases: IpLeases::new(
                     subnet,
                     self.endpoints.values().map(|endpoint| endpoint.address),
                 ),
                 name,
                 subnet,
             });
-            let furnished = self.configure(outer);
-            if furnished.is_err() {
+            let configured = self.configure(outer);
+            if configured.is_err() {
                 self.remove_device().ok();
             }
-            return furnished;
+            return configured;
         }
-        let why = format!(
+        let reason = format!(
             "all of {} is already in use on this host (see `ip address`); configure another \
              subnet for the agent",
             self.options.subnet
         );
-        Err(io::Error::other(why))
+        Err(io::Error::other(reason))
     }
 
     fn configure(&self, outer: &NetlinkSocket) -> io::Result<()> {
@@ -189,7 +189,7 @@ impl BridgeManager {
             return Ok(());
         };
         outer.request(&link::set_alias(device.index, "tasks of a Stoa agent"))?;
-        outer.request(&link::assign(
+        outer.request(&link::add_address(
             device.index,
             device.subnet.gateway(),
             device.subnet,
@@ -214,12 +214,15 @@ impl BridgeManager {
             return Ok(());
         }
         if let Err(error) =
-            NetlinkSocket::filter()?.request(&nftables::open(&device.name, &forwards))
+            NetlinkSocket::netfilter()?.request(&nftables::publish_ports(&device.name, &forwards))
         {
             warn!(%error, bridge = %device.name, "the nftables table was modified externally; recreating it");
             self.write_rules()?;
         }
-        endpoint.held.iter().for_each(ports::close_pending);
+        endpoint
+            .reserved_ports
+            .iter()
+            .for_each(ports::close_pending);
         if let Err(error) = flows::flush_conntrack(&endpoint.ports) {
             warn!(%error, run = %id, "cannot flush conntrack entries; existing UDP senders may not reach the task \
                  until their entries expire");
@@ -229,7 +232,7 @@ impl BridgeManager {
 
     /// Unpublishes a finished run's ports and frees its address. Removes the bridge after the last
     /// run.
-    pub(super) fn leave(&mut self, id: &RunId) -> io::Result<()> {
+    pub(super) fn release(&mut self, id: &RunId) -> io::Result<()> {
         let (Some(endpoint), Some(device)) = (self.endpoints.remove(id), self.device.as_mut())
         else {
             return Ok(());
@@ -242,7 +245,9 @@ impl BridgeManager {
         if forwards.is_empty() {
             return Ok(());
         }
-        match NetlinkSocket::filter()?.request(&nftables::close(&device.name, &forwards)) {
+        match NetlinkSocket::netfilter()?
+            .request(&nftables::unpublish_ports(&device.name, &forwards))
+        {
             Ok(_) => Ok(()),
             // A port was not published: the run's setup never completed, or the table was modified
             // externally.
@@ -268,8 +273,11 @@ impl BridgeManager {
         };
         let all = self.endpoints.values().flat_map(forwards);
         let all: Vec<_> = all.chain(self.executor_forward(device)).collect();
-        let written =
-            NetlinkSocket::filter()?.request(&nftables::replace(&device.name, device.subnet, &all));
+        let written = NetlinkSocket::netfilter()?.request(&nftables::replace_table(
+            &device.name,
+            device.subnet,
+            &all,
+        ));
         written.map(|_nothing| ()).map_err(|error| {
             io::Error::new(
                 error.kind(),
@@ -280,7 +288,7 @@ impl BridgeManager {
 
     /// Returns the port forward to the agent's executor API.
     fn executor_forward(&self, device: &BridgeDevice) -> Option<DnatEntry> {
-        let port = self.options.executors?;
+        let port = self.options.executor_port?;
         Some(DnatEntry::to_loopback(device.subnet.gateway(), port))
     }
 }
@@ -309,37 +317,37 @@ fn veth_name(bridge: &str, subnet: Subnet, address: Ipv4Addr) -> String {
 }
 
 /// Connects a new network namespace to the bridge with a veth pair.
-pub(super) fn connect(sides: &NamespaceHandles, lease: &IpLease) -> io::Result<()> {
+pub(super) fn connect(handles: &NamespaceHandles, lease: &IpLease) -> io::Result<()> {
     let name = veth_name(&lease.bridge, lease.subnet, lease.address);
     // Remove a stale interface that an earlier run left under this name.
-    sides.outer.remove(&name)?;
-    let namespace = u32::try_from(sides.namespace.as_raw_fd()).map_err(io::Error::other)?;
+    handles.outer.remove_link(&name)?;
+    let namespace = u32::try_from(handles.namespace.as_raw_fd()).map_err(io::Error::other)?;
     let mac = link::mac_for(lease.address);
-    sides
+    handles
         .outer
-        .request(&link::veth_pair(&name, lease.index, namespace, mac))?;
-    sides
+        .request(&link::create_veth_pair(&name, lease.index, namespace, mac))?;
+    handles
         .outer
-        .request(&link::hairpin(sides.outer.index(&name)?))?;
-    let inside = sides.inner.index(link::INSIDE)?;
-    sides.inner.request(&link::set_up(inside))?;
-    sides
+        .request(&link::enable_hairpin(handles.outer.link_index(&name)?))?;
+    let inside = handles.inner.link_index(link::CONTAINER_INTERFACE)?;
+    handles.inner.request(&link::set_up(inside))?;
+    handles
         .inner
-        .request(&link::assign(inside, lease.address, lease.subnet))?;
-    sides
+        .request(&link::add_address(inside, lease.address, lease.subnet))?;
+    handles
         .inner
-        .request(&link::default_route(inside, lease.subnet.gateway()))?;
+        .request(&link::add_default_route(inside, lease.subnet.gateway()))?;
     Ok(())
 }
 
 /// Deletes a run's veth pair. An exiting process may still keep the other end's namespace alive.
 pub(super) fn disconnect(veth: &str) -> io::Result<()> {
-    NetlinkSocket::route()?.remove(veth)
+    NetlinkSocket::route()?.remove_link(veth)
 }
 
 /// Removes a bridge and its nftables table. The bridge goes last, so that an agent that crashes in
 /// between finds it and finishes the cleanup.
 fn remove(bridge: &str) -> io::Result<()> {
-    NetlinkSocket::filter()?.request(&nftables::remove(bridge))?;
-    NetlinkSocket::route()?.remove(bridge)
+    NetlinkSocket::netfilter()?.request(&nftables::delete_table(bridge))?;
+    NetlinkSocket::route()?.remove_link(bridge)
 }

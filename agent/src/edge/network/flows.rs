@@ -20,10 +20,10 @@ pub(super) fn flush_conntrack(ports: &[PublishedPort]) -> io::Result<()> {
     if ports.peek().is_none() {
         return Ok(());
     }
-    let responses = NetlinkSocket::route()?.request(&link::addresses())?;
+    let responses = NetlinkSocket::route()?.request(&link::dump_addresses())?;
     let addresses = responses.iter().filter_map(|body| link::read_address(body));
     let addresses: Vec<Ipv4Addr> = addresses.map(|(address, _prefix)| address).collect();
-    let filter = NetlinkSocket::filter()?;
+    let filter = NetlinkSocket::netfilter()?;
     for port in ports {
         let is_own = |to: Ipv4Addr| match port.address {
             Some(address) => address == to,

@@ -14,7 +14,7 @@ use super::socket::NetlinkSocket;
 use crate::network::link::{LOOPBACK, set_up};
 
 /// The calling thread's network namespace.
-const OWN: &str = "/proc/thread-self/ns/net";
+const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
 
 /// As in Docker, unprivileged users may bind any port in their own namespace and use ping.
 const UNPRIVILEGED_SYSCTLS: [(&str, &str); 2] = [
@@ -45,17 +45,17 @@ pub(super) fn create(
         unshare(CloneFlags::CLONE_NEWNET)?;
         for (path, value) in UNPRIVILEGED_SYSCTLS {
             // If the sysctl is read-only, programs need capabilities instead.
-            let _closed = fs::write(path, value);
+            let _read_only = fs::write(path, value);
         }
-        let sides = NamespaceHandles {
+        let handles = NamespaceHandles {
             outer,
             inner: NetlinkSocket::route()?,
-            namespace: File::open(OWN)?,
+            namespace: File::open(THREAD_NETNS)?,
         };
         File::create(path)?;
-        mount_bind(OWN, path)?;
-        sides.inner.request(&set_up(LOOPBACK))?;
-        configure(&sides)
+        mount_bind(THREAD_NETNS, path)?;
+        handles.inner.request(&set_up(LOOPBACK))?;
+        configure(&handles)
     };
     thread::scope(|scope| {
         let thread = scope.spawn(work).join();

@@ -23,7 +23,7 @@ impl NetworkDir {
         self.0.join("namespace")
     }
 
-    fn record(&self) -> PathBuf {
+    fn record_path(&self) -> PathBuf {
         self.0.join("record.json")
     }
 
@@ -36,11 +36,11 @@ impl NetworkDir {
             .create(&self.0)?;
         let bytes = serde_json::to_vec(record)?;
         match record {
-            NetworkRecord::Cni { .. } => write_atomic(&self.record(), &bytes),
+            NetworkRecord::Cni { .. } => write_atomic(&self.record_path(), &bytes),
             NetworkRecord::LoopbackOnly | NetworkRecord::Bridged { .. } => {
-                let draft = self.0.join("record.draft");
-                fs::write(&draft, bytes)?;
-                fs::rename(draft, self.record())
+                let staging = self.0.join("record.draft");
+                fs::write(&staging, bytes)?;
+                fs::rename(staging, self.record_path())
             }
         }
     }
@@ -48,13 +48,13 @@ impl NetworkDir {
     /// Reads the record. Returns `None` if it is missing or corrupt, for example after a power
     /// loss.
     pub(super) fn read(&self) -> io::Result<Option<NetworkRecord>> {
-        let bytes = match fs::read(self.record()) {
+        let bytes = match fs::read(self.record_path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
         let record = serde_json::from_slice(&bytes);
         if let Err(error) = &record {
-            warn!(%error, "ignoring corrupt network record {}", self.record().display());
+            warn!(%error, "ignoring corrupt network record {}", self.record_path().display());
         }
         Ok(record.ok())
     }
@@ -66,12 +66,14 @@ impl NetworkDir {
         files: &[(&str, String)],
     ) -> io::Result<BTreeMap<String, PathBuf>> {
         let mut written = BTreeMap::new();
-        for (seen, text) in files {
-            let path = self.0.join(seen.rsplit('/').next().unwrap_or(seen));
+        for (container_path, text) in files {
+            let path = self
+                .0
+                .join(container_path.rsplit('/').next().unwrap_or(container_path));
             fs::write(&path, text)?;
             // Must be readable by any user that the run may have.
             fs::set_permissions(&path, Permissions::from_mode(0o644))?;
-            written.insert((*seen).to_owned(), path);
+            written.insert((*container_path).to_owned(), path);
         }
         Ok(written)
     }

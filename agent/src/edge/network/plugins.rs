@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::network_dir::NetworkDir;
 use crate::network::NetworkOptions;
 use crate::network::cni::{self, CniCommand, CniConfigList};
-use crate::network::link::INSIDE;
+use crate::network::link::CONTAINER_INTERFACE;
 use crate::network::port::PublishedPort;
 use crate::task::RunId;
 
@@ -27,13 +27,13 @@ const PLUGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// There is none. The message lists the available ones and any unreadable files.
 pub(super) fn find(options: &NetworkOptions, name: &str) -> Result<CniConfigList, String> {
     let dir = &options.cni_configs;
-    let (mut others, mut problems) = (Vec::new(), Vec::new());
-    for path in files(dir).unwrap_or_default() {
+    let (mut others, mut errors) = (Vec::new(), Vec::new());
+    for path in config_files(dir).unwrap_or_default() {
         let text = fs::read_to_string(&path).map_err(|e| format!("cannot be read: {e}"));
         match text.and_then(|text| CniConfigList::parse(&text)) {
             Ok(chain) if chain.name == name => return Ok(chain),
             Ok(chain) => others.push(chain.name),
-            Err(problem) => problems.push(format!("; {} {problem}", path.display())),
+            Err(error) => errors.push(format!("; {} {error}", path.display())),
         }
     }
     let others = if others.is_empty() {
@@ -45,18 +45,21 @@ pub(super) fn find(options: &NetworkOptions, name: &str) -> Result<CniConfigList
         "this agent has no network {name:?}. Networks are Host, None, Bridge, and the CNI configurations in {}: \
          {others}{}",
         dir.display(),
-        problems.concat()
+        errors.concat()
     ))
 }
 
 /// Lists the configuration files, sorted by name.
-fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let is_one = |path: &PathBuf| {
+fn config_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_config = |path: &PathBuf| {
         let ending = path.extension().and_then(|ending| ending.to_str());
         ending.is_some_and(|ending| ["conflist", "conf", "json"].contains(&ending))
     };
     let entries = fs::read_dir(dir)?.flatten();
-    let mut files: Vec<_> = entries.map(|entry| entry.path()).filter(is_one).collect();
+    let mut files: Vec<_> = entries
+        .map(|entry| entry.path())
+        .filter(is_config)
+        .collect();
     files.sort();
     Ok(files)
 }
@@ -77,7 +80,7 @@ impl CniAttachment<'_> {
         let mut result = None;
         for plugin in &self.chain.plugins {
             let request = self.chain.request(plugin, self.ports, result.as_ref());
-            let kind = cni::kind(plugin);
+            let kind = cni::plugin_type(plugin);
             let response = self.call(kind, CniCommand::Add, &request).await?;
             let response = serde_json::from_slice(&response)
                 .map_err(|e| format!("the CNI plugin {kind} returned invalid JSON: {e}"))?;
@@ -97,7 +100,7 @@ impl CniAttachment<'_> {
         }
         for plugin in &self.chain.plugins {
             let request = self.chain.request(plugin, self.ports, Some(result));
-            self.call(cni::kind(plugin), CniCommand::Check, &request)
+            self.call(cni::plugin_type(plugin), CniCommand::Check, &request)
                 .await?;
         }
         Ok(())
@@ -105,18 +108,18 @@ impl CniAttachment<'_> {
 
     /// Runs DEL on each plugin in reverse order. Continues after a failure.
     pub(super) async fn delete(&self, result: Option<&Value>) -> Result<(), String> {
-        let mut problems = Vec::new();
+        let mut errors = Vec::new();
         for plugin in self.chain.plugins.iter().rev() {
             let request = self.chain.request(plugin, self.ports, result);
             let deleted = self
-                .call(cni::kind(plugin), CniCommand::Del, &request)
+                .call(cni::plugin_type(plugin), CniCommand::Del, &request)
                 .await;
-            problems.extend(deleted.err());
+            errors.extend(deleted.err());
         }
-        if problems.is_empty() {
+        if errors.is_empty() {
             Ok(())
         } else {
-            Err(problems.join("; "))
+            Err(errors.join("; "))
         }
     }
 
@@ -132,7 +135,7 @@ impl CniAttachment<'_> {
                 looked.join(", ")
             ));
         };
-        let failed = |why: String| format!("the CNI plugin {kind} failed: {why}");
+        let failed = |reason: String| format!("the CNI plugin {kind} failed: {reason}");
         let output = timeout(PLUGIN_TIMEOUT, self.run(&program, verb, request)).await;
         let output = output
             .map_err(|_late| {
@@ -171,7 +174,7 @@ impl CniAttachment<'_> {
             .env("CNI_COMMAND", verb.as_str())
             .env("CNI_CONTAINERID", self.id.to_string())
             .env("CNI_NETNS", namespace)
-            .env("CNI_IFNAME", INSIDE)
+            .env("CNI_IFNAME", CONTAINER_INTERFACE)
             .env("CNI_PATH", path)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -13,19 +13,19 @@ use crate::network::port::{PortProtocol, PublishedPort};
 
 /// Bind attempts and their interval, since the task's previous run may be about to release its
 /// ports.
-const TRIES: u32 = 30;
+const BIND_TRIES: u32 = 30;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Binds these ports. They stay reserved until the returned sockets are dropped.
 ///
 /// # Errors
 /// Names the port that is in use.
-pub(super) async fn hold(ports: &[PublishedPort]) -> Result<Vec<OwnedFd>, String> {
+pub(super) async fn reserve(ports: &[PublishedPort]) -> Result<Vec<OwnedFd>, String> {
     let mut tries = 0;
     loop {
         let held = ports
             .iter()
-            .map(|port| listen(port).map_err(|error| (port, error)));
+            .map(|port| bind(port).map_err(|error| (port, error)));
         let (port, error) = match held.collect::<Result<Vec<_>, _>>() {
             Ok(held) => return Ok(held),
             Err(refused) => refused,
@@ -35,7 +35,7 @@ pub(super) async fn hold(ports: &[PublishedPort]) -> Result<Vec<OwnedFd>, String
             return Err(format!("cannot publish {}: {error}", describe(port)));
         }
         tries += 1;
-        if tries == TRIES {
+        if tries == BIND_TRIES {
             return Err(format!(
                 "cannot publish {}: it is in use by another task or program on this host. Choose \
                  another hostPort",
@@ -52,7 +52,7 @@ fn describe(port: &PublishedPort) -> String {
 
 /// Binds one port. Once the port is published the socket receives nothing, because nftables
 /// redirects the traffic to the run.
-pub(super) fn listen(port: &PublishedPort) -> io::Result<OwnedFd> {
+pub(super) fn bind(port: &PublishedPort) -> io::Result<OwnedFd> {
     let address = (port.address.unwrap_or(Ipv4Addr::UNSPECIFIED), port.outside);
     Ok(match port.protocol {
         PortProtocol::Tcp => {
@@ -78,14 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn early_callers_may_call_again() {
+    fn connections_made_before_publishing_are_closed() {
         let port = PublishedPort {
             protocol: PortProtocol::Tcp,
             address: Some(Ipv4Addr::LOCALHOST),
             outside: 0,
             inside: 1,
         };
-        let held = listen(&port).unwrap();
+        let held = bind(&port).unwrap();
         let listener = TcpListener::from(held.try_clone().unwrap());
         let mut caller = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let pause = Some(Duration::from_millis(100));

@@ -21,10 +21,10 @@ use crate::network::message::{NetlinkResponse, parse_responses};
 const RECV_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Larger than any netlink datagram that the kernel sends.
-const DATAGRAM_MAX: usize = 64 * 1_024;
+const DATAGRAM_BYTES_MAX: usize = 64 * 1_024;
 
 /// Messages up to this size fit in the default socket buffer.
-const USUAL_MAX: usize = 64 * 1_024;
+const DEFAULT_BUFFER_BYTES: usize = 64 * 1_024;
 
 /// A netlink socket. It belongs to the network namespace in which it was opened.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl NetlinkSocket {
     }
 
     /// Opens a NETLINK_NETFILTER socket, for nftables and conntrack.
-    pub(super) fn filter() -> io::Result<Self> {
+    pub(super) fn netfilter() -> io::Result<Self> {
         Self::open(Some(netlink::NETFILTER))
     }
 
@@ -50,16 +50,16 @@ impl NetlinkSocket {
 
     /// Sends a request and waits for its completion. Returns the bodies of the replies.
     pub(super) fn request(&self, message: &[u8]) -> io::Result<Vec<Vec<u8>>> {
-        if message.len() > USUAL_MAX {
+        if message.len() > DEFAULT_BUFFER_BYTES {
             // Doubled, because the kernel counts its own overhead against the buffer size.
             set_socket_send_buffer_size_force(&self.0, message.len() * 2)?;
             set_socket_recv_buffer_size_force(&self.0, message.len() * 2)?;
         }
         send(&self.0, message, SendFlags::empty())?;
-        let mut buffer = vec![0_u8; DATAGRAM_MAX];
+        let mut buffer = vec![0_u8; DATAGRAM_BYTES_MAX];
         let mut found = Vec::new();
         loop {
-            let (length, _whole) = match recv(&self.0, buffer.as_mut_slice(), RecvFlags::empty()) {
+            let (length, _full) = match recv(&self.0, buffer.as_mut_slice(), RecvFlags::empty()) {
                 Err(Errno::INTR) => continue,
                 received => received?,
             };
@@ -76,8 +76,8 @@ impl NetlinkSocket {
     }
 
     /// Looks up an interface by name.
-    pub(super) fn find(&self, name: &str) -> io::Result<Option<LinkInfo>> {
-        match self.request(&link::look_up(name)) {
+    pub(super) fn find_link(&self, name: &str) -> io::Result<Option<LinkInfo>> {
+        match self.request(&link::get_by_name(name)) {
             Ok(found) => Ok(found.first().and_then(|body| link::read_link(body))),
             Err(error) if is_errno(&error, Errno::NODEV) => Ok(None),
             Err(error) => Err(error),
@@ -85,8 +85,8 @@ impl NetlinkSocket {
     }
 
     /// Returns the index of a newly created interface.
-    pub(super) fn index(&self, name: &str) -> io::Result<link::InterfaceIndex> {
-        let found = self.find(name)?.map(|found| found.index);
+    pub(super) fn link_index(&self, name: &str) -> io::Result<link::InterfaceIndex> {
+        let found = self.find_link(name)?.map(|found| found.index);
         found.ok_or_else(|| {
             io::Error::new(
                 ErrorKind::NotFound,
@@ -96,8 +96,8 @@ impl NetlinkSocket {
     }
 
     /// Deletes an interface, if it exists.
-    pub(super) fn remove(&self, name: &str) -> io::Result<()> {
-        let Some(found) = self.find(name)? else {
+    pub(super) fn remove_link(&self, name: &str) -> io::Result<()> {
+        let Some(found) = self.find_link(name)? else {
             return Ok(());
         };
         match self.request(&link::delete(found.index)) {

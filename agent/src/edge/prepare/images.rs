@@ -28,7 +28,7 @@ const CONCURRENCY: usize = 4;
 impl RunPreparer {
     /// Pulls the image of each container that has one and returns the images by container name.
     /// Pulls are concurrent, subject to the agent-wide download limit.
-    pub(super) async fn images(
+    pub(super) async fn pull_images(
         &self,
         id: &RunId,
         pod: &RunContainers,
@@ -36,7 +36,7 @@ impl RunPreparer {
         stop: &CancellationToken,
     ) -> Result<BTreeMap<String, UnpackedImage>, ExitCause> {
         let wrong =
-            |words| prepare_failure(StartBlocker::Config, format!("imagePullSecrets: {words}"));
+            |message| prepare_failure(StartBlocker::Config, format!("imagePullSecrets: {message}"));
         let credentials = secrets.iter().map(|secret| DockerConfig::parse(secret));
         let credentials: Vec<DockerConfig> =
             credentials.collect::<Result<_, _>>().map_err(wrong)?;
@@ -47,12 +47,12 @@ impl RunPreparer {
                 pull_request(container, &credentials)?,
             ))
         });
-        self.pull(id, named.collect(), stop).await
+        self.pull_all(id, named.collect(), stop).await
     }
 
     /// Pulls the images of these containers. If one pull fails, cancels the others and waits for
     /// them, so that none is still running during [`Self::release`].
-    async fn pull(
+    async fn pull_all(
         &self,
         id: &RunId,
         named: Vec<(String, ImageRequest)>,
@@ -60,15 +60,17 @@ impl RunPreparer {
     ) -> Result<BTreeMap<String, UnpackedImage>, ExitCause> {
         let stop = &stop.child_token();
         let progress = &Mutex::new(BTreeMap::new());
-        let report = &self.reporter(id, |words| RunNote::Message(Some(words)));
+        let report = &self.reporter(id, |message| RunNote::Message(Some(message)));
         let pulls = named.into_iter().map(|(name, wanted)| async move {
-            let on_progress = |words: String| {
+            let on_progress = |message: String| {
                 let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
-                progress.insert(wanted.name.clone(), words);
+                progress.insert(wanted.name.clone(), message);
                 let all: Vec<&str> = progress.values().map(String::as_str).collect();
                 report(all.join("; "));
             };
-            let image = self.image(id, &wanted, &on_progress, stop).await;
+            let image = self
+                .pull_with_backoff(id, &wanted, &on_progress, stop)
+                .await;
             let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
             progress.remove(&wanted.name);
             (name, image)
@@ -92,16 +94,16 @@ impl RunPreparer {
     }
 
     /// Pulls one image. Retries transient errors until the run is cancelled.
-    async fn image(
+    async fn pull_with_backoff(
         &self,
         id: &RunId,
-        wanted: &ImageRequest,
+        request: &ImageRequest,
         on_progress: PullProgressFn<'_>,
         stop: &CancellationToken,
     ) -> Result<UnpackedImage, ExitCause> {
         let mut backoff = BACKOFF_INITIAL;
         loop {
-            let error = match self.images.pull(wanted, id, on_progress, stop).await {
+            let error = match self.images.pull(request, id, on_progress, stop).await {
                 Ok(image) => return Ok(image),
                 Err(error) => error,
             };
@@ -110,10 +112,10 @@ impl RunPreparer {
                 return Err(ExitCause::DiskFull { message });
             }
             if stop.is_cancelled() || !error.is_transient() {
-                return Err(prepare_failure(error.obstacle(), message));
+                return Err(prepare_failure(error.start_blocker(), message));
             }
-            let words = format!("{error}; retrying in {} s", backoff.as_secs());
-            self.note(id, RunNote::Blocked(StartBlocker::ImageBackOff, words))
+            let message = format!("{error}; retrying in {} s", backoff.as_secs());
+            self.send_note(id, RunNote::Blocked(StartBlocker::ImageBackOff, message))
                 .await;
             // After a cancellation, the next pull returns immediately.
             let _stopped = timeout(backoff, stop.cancelled()).await;
@@ -125,7 +127,7 @@ impl RunPreparer {
 fn pull_request(container: &Container, credentials: &[DockerConfig]) -> Option<ImageRequest> {
     let name = container.image.clone()?;
     Some(ImageRequest {
-        policy: PullPolicy::of(container.image_pull_policy.as_deref(), &name),
+        policy: PullPolicy::for_image(container.image_pull_policy.as_deref(), &name),
         credentials: credentials.to_vec(),
         name,
     })
@@ -144,12 +146,12 @@ mod tests {
     use crate::edge::files::data_dir::AgentDataDir;
 
     #[tokio::test]
-    async fn an_image_that_cannot_be_had_ends_the_wait_for_the_others() {
+    async fn failed_pull_cancels_the_other_pulls() {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
         let (events, _inbox) = mpsc::channel(64);
-        let gatherer = RunPreparer::open(home, events, PreparerConfig::default()).unwrap();
+        let gatherer = RunPreparer::open(data_dir, events, PreparerConfig::default()).unwrap();
         let slow = format!("{}/app:1", silent.local_addr().unwrap());
         let nowhere = format!("oci:{}/nowhere", root.path().display());
         let named = [slow, nowhere].map(|name| {
@@ -160,7 +162,7 @@ mod tests {
             (name, wanted)
         });
         let (id, stop) = (RunId::new("u", 0).unwrap(), CancellationToken::new());
-        let pulled = gatherer.pull(&id, named.into(), &stop);
+        let pulled = gatherer.pull_all(&id, named.into(), &stop);
         let pulled = timeout(Duration::from_secs(30), pulled).await.unwrap();
         let Err(ExitCause::NotProvisioned { message, .. }) = pulled else {
             panic!("{pulled:?}");

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::kernel::clock;
-use crate::edge::process::usage::of_cgroups;
+use crate::edge::process::usage::cgroup_usage;
 use crate::pressure::{PressureResource, RunPressureUsage, UsageAndRequest};
 use crate::task::{RunId, RunRequests};
 
@@ -24,36 +24,36 @@ pub(super) struct RunUsageMeter {
 
 #[derive(Debug)]
 struct MeteredRun {
-    groups: Vec<PathBuf>,
+    cgroups: Vec<PathBuf>,
     requested: RunRequests,
     /// Cumulative CPU time and the time of that reading, both in microseconds.
     cpu: Option<(u64, u64)>,
 }
 
 impl RunUsageMeter {
-    /// Returns each run's usage of the resources in `short`. Skips runs of releases before 224d170,
-    /// which did not record their requests.
+    /// Returns each run's usage of the resources in `under_pressure`. Skips runs of releases before
+    /// 224d170, which did not record their requests.
     ///
     /// # Errors
     /// The directory of runs cannot be read.
     pub(super) fn measure(
         &mut self,
-        home: &AgentDataDir,
-        short: &BTreeSet<PressureResource>,
+        data_dir: &AgentDataDir,
+        under_pressure: &BTreeSet<PressureResource>,
     ) -> io::Result<Vec<RunPressureUsage>> {
-        let living = running(home)?;
-        self.runs.retain(|id, _| living.contains(id));
-        for id in living {
+        let live = live_runs(data_dir)?;
+        self.runs.retain(|id, _| live.contains(id));
+        for id in live {
             if self.runs.contains_key(&id) {
                 continue;
             }
             // Skip a run whose record is corrupt or was just deleted.
-            let spec = home.run(&id).spec().ok().flatten();
-            if let Some((requested, groups)) =
+            let spec = data_dir.run(&id).spec().ok().flatten();
+            if let Some((requested, cgroups)) =
                 spec.and_then(|spec| Some((spec.requests?, spec.cgroups)))
             {
                 let run = MeteredRun {
-                    groups,
+                    cgroups,
                     requested,
                     cpu: None,
                 };
@@ -66,18 +66,18 @@ impl RunUsageMeter {
             // this skips measuring CPU for what may be thousands of runs.
             let may_pause = Some(run.requested.priority) < highest;
             let matters = |of: PressureResource| {
-                short.contains(&of) && (of != PressureResource::Cpu || may_pause)
+                under_pressure.contains(&of) && (of != PressureResource::Cpu || may_pause)
             };
-            run.usage(home, id, matters)
+            run.usage(data_dir, id, matters)
         });
         Ok(runs.collect())
     }
 }
 
 /// Lists the runs that have started and not exited.
-fn running(home: &AgentDataDir) -> io::Result<BTreeSet<RunId>> {
+fn live_runs(data_dir: &AgentDataDir) -> io::Result<BTreeSet<RunId>> {
     let mut found = BTreeSet::new();
-    for entry in fs::read_dir(home.root().join("tasks"))? {
+    for entry in fs::read_dir(data_dir.root().join("tasks"))? {
         let entry = entry?;
         let name = entry.file_name();
         let id = name.to_str().and_then(|name| name.parse::<RunId>().ok());
@@ -90,7 +90,7 @@ fn running(home: &AgentDataDir) -> io::Result<BTreeSet<RunId>> {
 impl MeteredRun {
     fn usage(
         &mut self,
-        home: &AgentDataDir,
+        data_dir: &AgentDataDir,
         id: &RunId,
         matters: impl Fn(PressureResource) -> bool,
     ) -> RunPressureUsage {
@@ -112,20 +112,20 @@ impl MeteredRun {
             cpu: share(cpu),
         };
         if matters(PressureResource::Memory) || matters(PressureResource::Cpu) {
-            let now = of_cgroups(&self.groups);
+            let now = cgroup_usage(&self.cgroups);
             usage.memory.used = now.memory_bytes;
-            usage.cpu.used = self.cpu_since(now.cpu_us, clock::now_ms() * 1_000);
+            usage.cpu.used = self.cpu_millicores(now.cpu_us, clock::now_ms() * 1_000);
         }
         if matters(PressureResource::Disk) {
-            let volumes = home.volumes().join(id.to_string());
-            let records = home.run(id).path().to_path_buf();
-            usage.disk.used = size(vec![records, volumes, home.sandbox(id)]);
+            let volumes = data_dir.volumes().join(id.to_string());
+            let records = data_dir.run(id).path().to_path_buf();
+            usage.disk.used = disk_usage(vec![records, volumes, data_dir.sandbox(id)]);
         }
         usage
     }
 
     /// Returns the average CPU usage in millicores since the previous call, or 0 on the first call.
-    fn cpu_since(&mut self, used_us: u64, now_us: u64) -> u64 {
+    fn cpu_millicores(&mut self, used_us: u64, now_us: u64) -> u64 {
         let Some((used, at)) = self.cpu.replace((used_us, now_us)) else {
             return 0;
         };
@@ -136,7 +136,7 @@ impl MeteredRun {
 
 /// Returns the disk usage of these directories, in bytes. Does not follow symlinks or cross into
 /// other mounts, which have their own size limit.
-fn size(mut dirs: Vec<PathBuf>) -> u64 {
+fn disk_usage(mut dirs: Vec<PathBuf>) -> u64 {
     let top = dirs.first().map(fs::symlink_metadata);
     let device = top.and_then(Result::ok).map(|top| top.dev());
     let (mut bytes, mut files) = (0_u64, 0);
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn cpu_usage_is_a_rate() {
         let mut run = MeteredRun {
-            groups: vec![],
+            cgroups: vec![],
             requested: RunRequests::default(),
             cpu: None,
         };
@@ -184,14 +184,14 @@ mod tests {
             (9_000_000, 8_000_000, 0),
             (9_000_000, 8_000_000, 0),
         ] {
-            assert_eq!(run.cpu_since(used_us, now_us), expected, "{now_us}");
+            assert_eq!(run.cpu_millicores(used_us, now_us), expected, "{now_us}");
         }
     }
 
     #[test]
     fn only_living_runs_are_measured() {
         let root = tempfile::tempdir().unwrap();
-        let home = AgentDataDir::open(root.path()).unwrap();
+        let data_dir = AgentDataDir::open(root.path()).unwrap();
         let requests = Some(RunRequests {
             priority: 3,
             disk: 7,
@@ -208,19 +208,19 @@ mod tests {
                 requests,
                 ..RunSpec::default()
             };
-            home.run(&id).create(&spec).unwrap();
+            data_dir.run(&id).create(&spec).unwrap();
             for name in records.split_whitespace() {
-                fs::write(home.run(&id).path().join(name), "").unwrap();
+                fs::write(data_dir.run(&id).path().join(name), "").unwrap();
             }
-            fs::create_dir(home.sandbox(&id)).unwrap();
-            let file = home.sandbox(&id).join("file");
+            fs::create_dir(data_dir.sandbox(&id)).unwrap();
+            let file = data_dir.sandbox(&id).join("file");
             fs::write(&file, vec![1; 100_000]).unwrap();
             // Some file systems only count blocks after writeback.
             File::open(&file).unwrap().sync_all().unwrap();
         }
         let mut meter = RunUsageMeter::default();
         let short = BTreeSet::from([PressureResource::Disk]);
-        let found = meter.measure(&home, &short).unwrap();
+        let found = meter.measure(&data_dir, &short).unwrap();
         let [usage] = found.as_slice() else {
             panic!("{found:?}");
         };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::chain;
+use client::error_chain;
 use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::{Method, Request};
 use http_body_util::{BodyExt, Empty, Full, Limited};
@@ -41,7 +41,7 @@ pub(super) struct ProbeEndpoint {
 impl ProbeEndpoint {
     /// Returns the endpoint for a run's own network, or for the host network if `network` is
     /// `None`.
-    pub(super) fn of(network: Option<&RunNetwork>) -> Self {
+    pub(super) fn from_network(network: Option<&RunNetwork>) -> Self {
         let own = network.and_then(|network| network.address);
         let inside = network.filter(|network| network.address.is_none());
         Self {
@@ -50,11 +50,11 @@ impl ProbeEndpoint {
         }
     }
 
-    async fn connect(&self, port: u16, within: Duration) -> Result<TcpStream, String> {
+    async fn connect(&self, port: u16, time_limit: Duration) -> Result<TcpStream, String> {
         let address = SocketAddr::new(self.address, port);
         let connected = match &self.namespace {
-            None => dial::for_task(address).await,
-            Some(namespace) => namespace::connect(namespace.clone(), address, within).await,
+            None => dial::connect_for_task(address).await,
+            Some(namespace) => namespace::connect(namespace.clone(), address, time_limit).await,
         };
         connected.map_err(|error| format!("cannot connect to {address}: {error}"))
     }
@@ -77,7 +77,7 @@ const OUTPUT_BYTES_MAX: usize = 1_024;
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Maximum characters of that output included in a message.
-const SHOWN_MAX: usize = 200;
+const MESSAGE_CHARS_MAX: usize = 200;
 
 /// Maximum size of a gRPC health response. A normal one has two bytes.
 const GRPC_RESPONSE_MAX: usize = 64 * 1_024;
@@ -90,49 +90,59 @@ impl ProbeTarget {
     ///
     /// # Errors
     /// Returns a message if the probe fails or times out.
-    pub(super) async fn probe(&self, check: &ProbeSpec) -> Result<(), String> {
-        let within = Duration::from_millis(check.timeout_ms);
-        let response = timeout(within, Box::pin(self.dispatch(&check.action, within))).await;
-        response
-            .unwrap_or_else(|_elapsed| Err(format!("no response within {} s", within.as_secs())))
+    pub(super) async fn probe(&self, spec: &ProbeSpec) -> Result<(), String> {
+        let time_limit = Duration::from_millis(spec.timeout_ms);
+        let response = timeout(
+            time_limit,
+            Box::pin(self.dispatch(&spec.action, time_limit)),
+        )
+        .await;
+        response.unwrap_or_else(|_elapsed| {
+            Err(format!("no response within {} s", time_limit.as_secs()))
+        })
     }
 
-    async fn dispatch(&self, handler: &ProbeAction, within: Duration) -> Result<(), String> {
+    async fn dispatch(&self, handler: &ProbeAction, time_limit: Duration) -> Result<(), String> {
         match handler {
             ProbeAction::Command(command) => {
-                let done = self.run(command).await;
+                let done = self.exec(command).await;
                 done.unwrap_or_else(|error| Err(format!("cannot run its command: {error}")))
             }
-            ProbeAction::Tcp(port) => self.endpoint.connect(*port, within).await.map(|_stream| ()),
+            ProbeAction::Tcp(port) => self
+                .endpoint
+                .connect(*port, time_limit)
+                .await
+                .map(|_stream| ()),
             ProbeAction::Http {
                 is_secure,
                 port,
                 path,
                 headers,
             } => {
-                let stream = self.endpoint.connect(*port, within).await?;
+                let stream = self.endpoint.connect(*port, time_limit).await?;
                 let host_port = SocketAddr::new(self.endpoint.address, *port).to_string();
                 if *is_secure {
                     let stream = tls::connect(stream, self.endpoint.address).await;
-                    let stream = stream
-                        .map_err(|error| format!("TLS handshake failed: {}", chain(&error)))?;
-                    get(stream, "https", &host_port, path, headers).await
+                    let stream = stream.map_err(|error| {
+                        format!("TLS handshake failed: {}", error_chain(&error))
+                    })?;
+                    http_get(stream, "https", &host_port, path, headers).await
                 } else {
-                    get(stream, "http", &host_port, path, headers).await
+                    http_get(stream, "http", &host_port, path, headers).await
                 }
             }
             ProbeAction::Grpc { port, service } => {
-                let stream = self.endpoint.connect(*port, within).await?;
+                let stream = self.endpoint.connect(*port, time_limit).await?;
                 let host_port = SocketAddr::new(self.endpoint.address, *port).to_string();
-                let response = health(stream, &host_port, service).await;
-                response.map_err(|why| format!("{why} (gRPC at {host_port})"))
+                let response = grpc_health(stream, &host_port, service).await;
+                response.map_err(|reason| format!("{reason} (gRPC at {host_port})"))
             }
-            ProbeAction::Invalid(why) => Err(why.clone()),
+            ProbeAction::Invalid(reason) => Err(reason.clone()),
         }
     }
 
     /// Runs a command in the process's container. Dropping the future terminates it.
-    pub(super) async fn run(&self, command: &[String]) -> io::Result<Result<(), String>> {
+    pub(super) async fn exec(&self, command: &[String]) -> io::Result<Result<(), String>> {
         let (out, writer) = io::pipe()?;
         let mut child = ExecProbeChild(self.command(command, writer)?.spawn()?);
         let mut out = pipe::Receiver::from_owned_fd(OwnedFd::from(out))?;
@@ -164,7 +174,7 @@ impl ProbeTarget {
         Ok(Err(format!("its command {how}{}", output_suffix(&output))))
     }
 
-    fn command(&self, words: &[String], output: PipeWriter) -> io::Result<Command> {
+    fn command(&self, args: &[String], output: PipeWriter) -> io::Result<Command> {
         let parts = self.supervisor.split_first();
         let (program, leading) =
             parts.ok_or_else(|| io::Error::other("no supervisor executable is configured"))?;
@@ -174,7 +184,7 @@ impl ProbeTarget {
             .args(["--enter", "--dir"])
             .arg(self.dir.path())
             .args(["--member", &self.name, "--"])
-            .args(words)
+            .args(args)
             .env_clear()
             .current_dir("/")
             .stdin(Stdio::null())
@@ -210,13 +220,13 @@ fn output_suffix(output: &[u8]) -> String {
     let output = String::from_utf8_lossy(output);
     let line = output.lines().map(str::trim).find(|line| !line.is_empty());
     line.map_or_else(String::new, |line| {
-        let line: String = line.chars().take(SHOWN_MAX).collect();
+        let line: String = line.chars().take(MESSAGE_CHARS_MAX).collect();
         format!(": {line}")
     })
 }
 
 /// Sends an HTTP GET. A redirect counts as success and is not followed.
-async fn get<S>(
+async fn http_get<S>(
     stream: S,
     scheme: &str,
     host_port: &str,
@@ -229,7 +239,7 @@ where
     let address = format!("{scheme}://{host_port}{path}");
     let broken = |error: &dyn std::fmt::Display| format!("no response from {address}: {error}");
     let connected = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = connected.map_err(|error| broken(&chain(&error)))?;
+    let (mut sender, connection) = connected.map_err(|error| broken(&error_chain(&error)))?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let mut request = Request::get(path);
     for (name, value) in [(HOST, host_port), (USER_AGENT, PROBE_USER_AGENT)] {
@@ -243,7 +253,9 @@ where
     let request = request.body(Empty::<Bytes>::new());
     let request = request.map_err(|error| format!("invalid request to {address}: {error}"))?;
     let response = sender.send_request(request).await;
-    let status = response.map_err(|error| broken(&chain(&error)))?.status();
+    let status = response
+        .map_err(|error| broken(&error_chain(&error)))?
+        .status();
     if status.is_success() || status.is_redirection() {
         Ok(())
     } else {
@@ -252,9 +264,9 @@ where
 }
 
 /// Calls the gRPC health service.
-async fn health(stream: TcpStream, host_port: &str, service: &str) -> Result<(), String> {
+async fn grpc_health(stream: TcpStream, host_port: &str, service: &str) -> Result<(), String> {
     let connected = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-    let (mut sender, connection) = connected.map_err(|error| chain(&error))?;
+    let (mut sender, connection) = connected.map_err(|error| error_chain(&error))?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let request = Request::builder()
         .method(Method::POST)
@@ -265,7 +277,7 @@ async fn health(stream: TcpStream, host_port: &str, service: &str) -> Result<(),
         .body(Full::new(Bytes::from(grpc::request(service))));
     let request = request.map_err(|error| error.to_string())?;
     let response = sender.send_request(request).await;
-    let (head, body) = response.map_err(|error| chain(&error))?.into_parts();
+    let (head, body) = response.map_err(|error| error_chain(&error))?.into_parts();
     let body = Limited::new(body, GRPC_RESPONSE_MAX).collect().await;
     let body = body.map_err(|error| error.to_string())?;
     // A response without a body has its status in the headers instead of the trailers.
@@ -276,7 +288,7 @@ async fn health(stream: TcpStream, host_port: &str, service: &str) -> Result<(),
     let status = status
         .and_then(|status| status.to_str().ok())
         .map(str::to_owned);
-    grpc::judge(status.as_deref(), &body.to_bytes())
+    grpc::check_response(status.as_deref(), &body.to_bytes())
 }
 
 #[cfg(test)]
@@ -294,14 +306,14 @@ mod tests {
     use crate::probe::spec::probe_specs;
 
     /// A fake supervisor that runs the command without entering a container.
-    const HERE: [&str; 4] = [
+    const FAKE_SUPERVISOR: [&str; 4] = [
         "/bin/sh",
         "-c",
         r#"while [ "$1" != -- ]; do shift; done; shift; exec "$@""#,
         "enter",
     ];
 
-    async fn reply(mut probe: Value) -> Result<(), String> {
+    async fn probe_result(mut probe: Value) -> Result<(), String> {
         if probe.get("timeoutSeconds").is_none() {
             // A timeout that even a slow host does not reach.
             probe["timeoutSeconds"] = json!(60);
@@ -309,10 +321,10 @@ mod tests {
         let container = json!({"name": "main", "livenessProbe": probe});
         let check = probe_specs(&serde_json::from_value(container).unwrap(), &[], true).remove(0);
         let requested = ProbeTarget {
-            endpoint: ProbeEndpoint::of(None),
+            endpoint: ProbeEndpoint::from_network(None),
             dir: RunDir::new("/run".into()),
             name: "main".to_owned(),
-            supervisor: HERE.map(str::to_owned).into(),
+            supervisor: FAKE_SUPERVISOR.map(str::to_owned).into(),
         };
         requested.probe(&check).await
     }
@@ -324,13 +336,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn by_a_command() {
-        let run = |script: &str| reply(json!({"exec": {"command": ["/bin/sh", "-c", script]}}));
+    async fn exec_probe() {
+        let run =
+            |script: &str| probe_result(json!({"exec": {"command": ["/bin/sh", "-c", script]}}));
         assert_eq!(run("echo fine").await, Ok(()));
-        let why = "its command exited with code 3: no disk";
+        let reason = "its command exited with code 3: no disk";
         assert_eq!(
             run("echo no disk >&2; echo more; exit 3").await,
-            Err(why.to_owned())
+            Err(reason.to_owned())
         );
         assert_eq!(
             run("seq 100000; exit 1").await.unwrap_err(),
@@ -339,24 +352,24 @@ mod tests {
         let slow =
             json!({"exec": {"command": ["/bin/sh", "-c", "exec sleep 100"]}, "timeoutSeconds": 1});
         let late = "no response within 1 s".to_owned();
-        assert_eq!(reply(slow).await, Err(late));
+        assert_eq!(probe_result(slow).await, Err(late));
     }
 
     #[tokio::test]
-    async fn by_a_connection() {
+    async fn tcp_probe() {
         let (listener, port) = listener().await;
-        let tcp = || reply(json!({"tcpSocket": {"port": port}}));
+        let tcp = || probe_result(json!({"tcpSocket": {"port": port}}));
         assert_eq!(tcp().await, Ok(()));
         drop(listener);
-        let why = tcp().await.unwrap_err();
+        let reason = tcp().await.unwrap_err();
         assert!(
-            why.starts_with(&format!("cannot connect to 127.0.0.1:{port}: ")),
-            "{why}"
+            reason.starts_with(&format!("cannot connect to 127.0.0.1:{port}: ")),
+            "{reason}"
         );
     }
 
     #[tokio::test]
-    async fn by_a_page() {
+    async fn http_probe() {
         let (listener, port) = listener().await;
         let server = tokio::spawn(async move {
             loop {
@@ -383,28 +396,33 @@ mod tests {
             }
         });
         let server = AbortOnDropHandle::new(server);
-        let get = |path: &str| reply(json!({"httpGet": {"port": port, "path": path}}));
+        let get = |path: &str| probe_result(json!({"httpGet": {"port": port, "path": path}}));
         assert_eq!(get("/200").await, Ok(()));
         assert_eq!(get("/302").await, Ok(()));
-        let why = format!("HTTP 503 from http://127.0.0.1:{port}/503");
-        assert_eq!(get("/503").await, Err(why));
+        let reason = format!("HTTP 503 from http://127.0.0.1:{port}/503");
+        assert_eq!(get("/503").await, Err(reason));
         let named = json!([{"name": "Host", "value": "other"}]);
         let other = json!({"httpGet": {"port": port, "path": "/200", "httpHeaders": named}});
-        assert!(reply(other).await.unwrap_err().starts_with("HTTP 418"));
+        assert!(
+            probe_result(other)
+                .await
+                .unwrap_err()
+                .starts_with("HTTP 418")
+        );
         drop(server);
     }
 
     #[tokio::test]
-    async fn by_the_health_service_of_grpc() {
+    async fn grpc_probe() {
         let (listener, port) = listener().await;
         let server = tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 let service = service_fn(|request: Request<Incoming>| async move {
                     assert_eq!(request.uri().path(), grpc::PATH);
-                    let question = request.into_body().collect().await.unwrap().to_bytes();
+                    let due_probe = request.into_body().collect().await.unwrap().to_bytes();
                     // Every service is healthy except the named one.
-                    let status = if question.len() > 5 { 2 } else { 1 };
+                    let status = if due_probe.len() > 5 { 2 } else { 1 };
                     let message = Bytes::from(vec![0, 0, 0, 0, 2, 8, status]);
                     let mut trailers = http::HeaderMap::new();
                     trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
@@ -421,10 +439,11 @@ mod tests {
             }
         });
         let server = AbortOnDropHandle::new(server);
-        let grpc = |service: &str| reply(json!({"grpc": {"port": port, "service": service}}));
+        let grpc =
+            |service: &str| probe_result(json!({"grpc": {"port": port, "service": service}}));
         assert_eq!(grpc("").await, Ok(()));
-        let why = format!("it is not serving (gRPC at 127.0.0.1:{port})");
-        assert_eq!(grpc("web").await, Err(why));
+        let reason = format!("it is not serving (gRPC at 127.0.0.1:{port})");
+        assert_eq!(grpc("web").await, Err(reason));
         drop(server);
     }
 }

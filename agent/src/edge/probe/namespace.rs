@@ -17,13 +17,13 @@ use tokio::sync::oneshot;
 pub(crate) async fn connect(
     namespace: PathBuf,
     address: SocketAddr,
-    within: Duration,
+    time_limit: Duration,
 ) -> io::Result<TcpStream> {
     let (sender, receiver) = oneshot::channel();
     let builder = thread::Builder::new().name("connect".to_owned());
     builder.spawn(move || {
         // The receiver is gone if the caller timed out.
-        let _late = sender.send(connect_in_namespace(&namespace, address, within));
+        let _late = sender.send(connect_in_namespace(&namespace, address, time_limit));
     })?;
     let stream = receiver.await.map_err(io::Error::other)??;
     TcpStream::from_std(stream)
@@ -32,11 +32,11 @@ pub(crate) async fn connect(
 fn connect_in_namespace(
     namespace: &Path,
     address: SocketAddr,
-    within: Duration,
+    time_limit: Duration,
 ) -> io::Result<net::TcpStream> {
     let namespace = File::open(namespace)?;
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
-    let stream = net::TcpStream::connect_timeout(&address, within)?;
+    let stream = net::TcpStream::connect_timeout(&address, time_limit)?;
     stream.set_nonblocking(true)?;
     Ok(stream)
 }

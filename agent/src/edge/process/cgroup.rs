@@ -26,7 +26,7 @@ pub(crate) struct CgroupMount {
 
 /// Finds the controllers in the content of `/proc/self/mounts`. A v1 mount takes precedence,
 /// because a controller mounted there is unavailable in v2.
-pub(crate) fn mounts(text: &str) -> Vec<CgroupMount> {
+pub(crate) fn parse_mounts(text: &str) -> Vec<CgroupMount> {
     let mut found: Vec<CgroupMount> = Vec::new();
     let lines = || text.lines().map(|line| line.split(' ').collect::<Vec<_>>());
     for fields in lines() {
@@ -70,46 +70,42 @@ pub(crate) fn mounts(text: &str) -> Vec<CgroupMount> {
 impl Cgroups {
     /// Creates `<mount>/stoa/<name>` for every controller.
     pub(crate) fn open(mounts: &[CgroupMount], name: &str) -> Self {
-        let mut groups = Self::default();
+        let mut cgroups = Self::default();
         for controller in CgroupController::ALL {
             let mount = mounts.iter().find(|mount| mount.controller == controller);
-            let home = mount
+            let parent = mount
                 .ok_or_else(|| io::Error::new(ErrorKind::NotFound, "the controller is not mounted"))
-                .and_then(|mount| Ok((mount.hierarchy, open(mount, name)?)));
-            match home {
-                Ok((hierarchy, home)) => groups.parents.push((controller, hierarchy, home)),
+                .and_then(|mount| Ok((mount.hierarchy, create_parent(mount, name)?)));
+            match parent {
+                Ok((hierarchy, parent)) => cgroups.parents.push((controller, hierarchy, parent)),
                 // Not reported: few runs use the devices controller, and those have no other device
                 // nodes anyway.
                 Err(_) if controller == CgroupController::Devices => {}
-                Err(e) => groups
+                Err(e) => cgroups
                     .not_enforced
                     .push(describe_unenforced(controller, &e)),
             }
         }
-        groups
+        cgroups
     }
 
     /// Creates a run's cgroups. Returns their directories and descriptions of the limits that could
     /// not be set.
-    pub(crate) fn prepare(
-        &self,
-        run: &str,
-        ceilings: &CgroupLimits,
-    ) -> (Vec<PathBuf>, Vec<String>) {
+    pub(crate) fn prepare(&self, run: &str, limits: &CgroupLimits) -> (Vec<PathBuf>, Vec<String>) {
         let (mut directories, mut not_enforced) = (Vec::new(), self.not_enforced.clone());
-        for (controller, hierarchy, home) in &self.parents {
-            if *controller == CgroupController::Devices && !ceilings.few_devices {
+        for (controller, hierarchy, parent) in &self.parents {
+            if *controller == CgroupController::Devices && !limits.few_devices {
                 continue;
             }
-            let directory = home.join(run);
-            match prepare(&directory, *controller, *hierarchy, ceilings) {
+            let directory = parent.join(run);
+            match create_cgroup(&directory, *controller, *hierarchy, limits) {
                 Ok(()) if directories.contains(&directory) => {}
                 Ok(()) => directories.push(directory),
                 Err(e) => {
                     not_enforced.push(describe_unenforced(*controller, &e));
                     if !directories.contains(&directory) {
                         // No process will join this cgroup, so no supervisor would remove it.
-                        let _never_made = fs::remove_dir(&directory);
+                        let _never_created = fs::remove_dir(&directory);
                     }
                 }
             }
@@ -119,27 +115,27 @@ impl Cgroups {
 
     /// Returns the agent's parent cgroup under the first controller.
     pub(super) fn parent(&self) -> Option<&Path> {
-        self.parents.first().map(|(_, _, home)| home.as_path())
+        self.parents.first().map(|(_, _, parent)| parent.as_path())
     }
 
     /// Removes the agent's parent cgroups if they are empty.
     pub(crate) fn close(&self) {
-        if let Some(home) = self.parent() {
-            super::freezer::clear(home);
+        if let Some(parent) = self.parent() {
+            super::freezer::remove_leftovers(parent);
         }
-        for (_, _, home) in &self.parents {
-            let _occupied = fs::remove_dir(home);
+        for (_, _, parent) in &self.parents {
+            let _occupied = fs::remove_dir(parent);
         }
     }
 
     /// Returns the leftover cgroups of runs for which `is_known` is false.
     pub(crate) fn orphans(&self, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf> {
         let mut found = Vec::new();
-        for (_, _, home) in &self.parents {
-            for entry in fs::read_dir(home).into_iter().flatten().flatten() {
-                let is_group = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        for (_, _, parent) in &self.parents {
+            for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+                let is_cgroup = entry.file_type().is_ok_and(|kind| kind.is_dir());
                 let name = entry.file_name();
-                if is_group && !is_known(&name.to_string_lossy()) && !found.contains(&entry.path())
+                if is_cgroup && !is_known(&name.to_string_lossy()) && !found.contains(&entry.path())
                 {
                     found.push(entry.path());
                 }
@@ -161,36 +157,36 @@ fn describe_unenforced(controller: CgroupController, error: &io::Error) -> Strin
     format!("{what} ({error})")
 }
 
-fn open(mount: &CgroupMount, name: &str) -> io::Result<PathBuf> {
-    let home = mount.path.join("stoa").join(name);
+fn create_parent(mount: &CgroupMount, name: &str) -> io::Result<PathBuf> {
+    let parent = mount.path.join("stoa").join(name);
     if mount.controller == CgroupController::Devices {
         // Created on demand, for the first run that needs it.
-        return Ok(home);
+        return Ok(parent);
     }
-    fs::create_dir_all(&home)?;
+    fs::create_dir_all(&parent)?;
     if mount.hierarchy == CgroupVersion::V2 {
         // Every ancestor of a cgroup must enable the controller for its children.
-        for level in [mount.path.clone(), mount.path.join("stoa"), home.clone()] {
+        for level in [mount.path.clone(), mount.path.join("stoa"), parent.clone()] {
             let enable = format!("+{}", mount.controller.name());
             fs::write(level.join("cgroup.subtree_control"), enable)?;
         }
     }
-    Ok(home)
+    Ok(parent)
 }
 
-fn prepare(
+fn create_cgroup(
     dir: &Path,
-    of: CgroupController,
+    controller: CgroupController,
     hierarchy: CgroupVersion,
-    to: &CgroupLimits,
+    limits: &CgroupLimits,
 ) -> io::Result<()> {
-    if of == CgroupController::Devices
-        && let Some(home) = dir.parent()
+    if controller == CgroupController::Devices
+        && let Some(parent) = dir.parent()
     {
-        fs::create_dir_all(home)?;
+        fs::create_dir_all(parent)?;
     }
     ensure_dir(dir)?;
-    for setting in settings(of, hierarchy, to) {
+    for setting in settings(controller, hierarchy, limits) {
         let written = fs::write(dir.join(setting.file), &setting.value);
         if setting.required {
             written?;
@@ -210,35 +206,35 @@ fn ensure_dir(path: &Path) -> io::Result<()> {
 ///
 /// Cgroup v1 can move just the calling thread, which is faster. Moving a whole process blocks every
 /// fork and exit on the host while the kernel waits milliseconds for all CPUs.
-pub(crate) fn join(group: &Path) -> io::Result<()> {
-    match File::options().write(true).open(group.join("tasks")) {
-        Err(e) if e.kind() == ErrorKind::NotFound => fs::write(group.join("cgroup.procs"), "0"),
+pub(crate) fn join(cgroup: &Path) -> io::Result<()> {
+    match File::options().write(true).open(cgroup.join("tasks")) {
+        Err(e) if e.kind() == ErrorKind::NotFound => fs::write(cgroup.join("cgroup.procs"), "0"),
         threads => threads?.write_all(b"0"),
     }
 }
 
 /// Returns the PIDs in a cgroup.
-pub(crate) fn pids(group: &Path) -> Vec<i32> {
-    let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+pub(crate) fn pids(cgroup: &Path) -> Vec<i32> {
+    let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
 /// Returns the cause, if the OOM killer killed a process in the cgroup.
-pub(crate) fn out_of_memory(group: &Path) -> Option<OomScope> {
-    let text = |file: &str| fs::read_to_string(group.join(file)).unwrap_or_default();
+pub(crate) fn oom_cause(cgroup: &Path) -> Option<OomScope> {
+    let text = |file: &str| fs::read_to_string(cgroup.join(file)).unwrap_or_default();
     let number = |file: &str| text(file).trim().parse::<u64>().unwrap_or(0);
     // With swap accounting, v1 hits the combined memory and swap limit first. Some kernels then
     // increment neither failcnt, but the peak usage shows that the limit was reached.
     let limit = number("memory.limit_in_bytes");
-    let is_reached = limit > 0 && number("memory.max_usage_in_bytes") + CHARGE_BYTES >= limit;
+    let is_reached = limit > 0 && number("memory.max_usage_in_bytes") + CHARGE_BATCH_BYTES >= limit;
     let hits = number("memory.failcnt") + number("memory.memsw.failcnt") + u64::from(is_reached);
     oom_scope(&text("memory.events"), 0).or_else(|| oom_scope(&text("memory.oom_control"), hits))
 }
 
 /// Returns the number of OOM kills in the cgroup.
-pub(crate) fn oom_kills(group: &Path) -> u64 {
+pub(crate) fn oom_kills(cgroup: &Path) -> u64 {
     let count = |file: &str| {
-        let text = fs::read_to_string(group.join(file)).ok()?;
+        let text = fs::read_to_string(cgroup.join(file)).ok()?;
         let mut lines = text.lines();
         lines.find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse::<u64>().ok())
     };
@@ -248,7 +244,7 @@ pub(crate) fn oom_kills(group: &Path) -> u64 {
 
 /// The kernel charges memory in batches of 64 pages, so the peak usage of a cgroup that hit its
 /// limit can be this much lower.
-const CHARGE_BYTES: u64 = 64 * 4_096;
+const CHARGE_BATCH_BYTES: u64 = 64 * 4_096;
 
 /// Attempts and interval for removing a busy cgroup. A killed process leaves its cgroup shortly
 /// after it is reaped.
@@ -257,13 +253,13 @@ const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Kills the remaining processes in these cgroups and removes them. A cgroup that stays busy is
 /// left until the agent restarts.
-pub(crate) fn clear(groups: &[PathBuf]) {
-    for group in groups {
+pub(crate) fn destroy(cgroups: &[PathBuf]) {
+    for cgroup in cgroups {
         for attempt in 0..REMOVE_TRIES {
-            super::kill::kill_all(&pids(group));
-            match fs::remove_dir(group) {
+            super::kill::kill_all(&pids(cgroup));
+            match fs::remove_dir(cgroup) {
                 Err(e) if e.kind() != ErrorKind::NotFound && attempt + 1 < REMOVE_TRIES => {
-                    clear_children(group);
+                    destroy_children(cgroup);
                     thread::sleep(REMOVE_RETRY_INTERVAL);
                 }
                 Ok(()) | Err(_) => break,
@@ -273,14 +269,14 @@ pub(crate) fn clear(groups: &[PathBuf]) {
 }
 
 /// Makes one attempt to kill and remove the child cgroups that the run created, deepest first.
-fn clear_children(group: &Path) {
-    let mut all = vec![group.to_path_buf()];
+fn destroy_children(cgroup: &Path) {
+    let mut all = vec![cgroup.to_path_buf()];
     let mut next = 0;
     while let Some(outer) = all.get(next) {
         let entries = fs::read_dir(outer).into_iter().flatten().flatten();
-        let groups = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        let groups: Vec<PathBuf> = groups.map(|entry| entry.path()).collect();
-        all.extend(groups);
+        let cgroups = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        let cgroups: Vec<PathBuf> = cgroups.map(|entry| entry.path()).collect();
+        all.extend(cgroups);
         next += 1;
     }
     for inner in all.iter().skip(1).rev() {
@@ -293,7 +289,7 @@ fn clear_children(group: &Path) {
 mod tests {
     use super::*;
 
-    const CEILINGS: CgroupLimits = CgroupLimits {
+    const LIMITS: CgroupLimits = CgroupLimits {
         cpu_request: 500,
         cpu_limit: Some(250),
         memory_bytes: Some(1 << 26),
@@ -306,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn controllers_are_found_in_both_generations() {
+    fn controllers_are_found_in_v1_and_v2() {
         let root = tempfile::tempdir().unwrap();
         let unified = root.path().join("unified");
         fs::create_dir(&unified).unwrap();
@@ -316,7 +312,7 @@ mod tests {
              cgroup /c/cpuset cgroup rw,cpuset 0 0\ncgroup2 {} cgroup2 rw 0 0\n",
             unified.display()
         );
-        let found = mounts(&text);
+        let found = parse_mounts(&text);
         let brief: Vec<_> = found.iter().map(|m| (m.controller, m.hierarchy)).collect();
         assert_eq!(
             brief,
@@ -325,9 +321,9 @@ mod tests {
                 (CgroupController::Pids, CgroupVersion::V2)
             ]
         );
-        let groups = Cgroups::open(&found[1..], "a1");
-        assert_eq!(groups.not_enforced.len(), 2, "{:?}", groups.not_enforced);
-        assert!(groups.not_enforced[0].starts_with("cpus:"));
+        let cgroups = Cgroups::open(&found[1..], "a1");
+        assert_eq!(cgroups.not_enforced.len(), 2, "{:?}", cgroups.not_enforced);
+        assert!(cgroups.not_enforced[0].starts_with("cpus:"));
     }
 
     #[test]
@@ -338,8 +334,8 @@ mod tests {
             hierarchy: CgroupVersion::V1,
             path: root.path().join(controller.name()),
         };
-        let groups = Cgroups::open(&CgroupController::ALL.map(mount), "a1");
-        let (directories, not_enforced) = groups.prepare("u.0", &CEILINGS);
+        let cgroups = Cgroups::open(&CgroupController::ALL.map(mount), "a1");
+        let (directories, not_enforced) = cgroups.prepare("u.0", &LIMITS);
         assert!(not_enforced.is_empty(), "{not_enforced:?}");
         assert_eq!(directories.len(), 3);
         assert_eq!(read(&directories[0].join("cpu.shares")), "512");
@@ -349,23 +345,23 @@ mod tests {
             "67108864"
         );
         assert_eq!(read(&directories[2].join("pids.max")), "64");
-        assert_eq!(groups.orphans(|name| name == "u.0"), Vec::<PathBuf>::new());
-        assert_eq!(groups.orphans(|_| false), directories);
+        assert_eq!(cgroups.orphans(|name| name == "u.0"), Vec::<PathBuf>::new());
+        assert_eq!(cgroups.orphans(|_| false), directories);
     }
 
     #[test]
-    fn groups_within_a_runs_own_go_with_it() {
+    fn child_cgroups_are_removed_with_the_run() {
         let root = tempfile::tempdir().unwrap();
-        let group = root.path().join("u.0");
+        let cgroup = root.path().join("u.0");
         for inner in ["a/b/c", "d"] {
-            fs::create_dir_all(group.join(inner)).unwrap();
+            fs::create_dir_all(cgroup.join(inner)).unwrap();
         }
-        clear(std::slice::from_ref(&group));
-        assert!(!group.exists());
+        destroy(std::slice::from_ref(&cgroup));
+        assert!(!cgroup.exists());
     }
 
     #[test]
-    fn v2_has_one_directory_and_passes_controllers_down() {
+    fn v2_has_one_directory_and_enables_subtree_controllers() {
         let root = tempfile::tempdir().unwrap();
         let mount = |controller| {
             let path = root.path().to_path_buf();
@@ -375,8 +371,8 @@ mod tests {
                 path,
             }
         };
-        let groups = Cgroups::open(&CgroupController::ALL.map(mount), "a1");
-        let (directories, not_enforced) = groups.prepare("u.0", &CEILINGS);
+        let cgroups = Cgroups::open(&CgroupController::ALL.map(mount), "a1");
+        let (directories, not_enforced) = cgroups.prepare("u.0", &LIMITS);
         assert_eq!((directories.len(), not_enforced.len()), (1, 0));
         assert_eq!(read(&directories[0].join("cpu.max")), "25000 100000");
         assert_eq!(read(&directories[0].join("memory.max")), "67108864");
@@ -389,7 +385,7 @@ mod tests {
             "low 0\noom 2\noom_kill 1\n",
         )
         .unwrap();
-        assert_eq!(out_of_memory(&directories[0]), Some(OomScope::Limit));
+        assert_eq!(oom_cause(&directories[0]), Some(OomScope::Limit));
         assert_eq!(oom_kills(&directories[0]), 1);
     }
 }

@@ -15,11 +15,11 @@ use crate::task::{ExitCause, IsolationStep, OomScope};
 #[derive(Debug)]
 pub(super) struct SupervisedContainer {
     pub(super) plan: ProcessPlan,
-    pub(super) progress: ProcessRecord,
+    pub(super) record: ProcessRecord,
     /// The current process, while it is alive.
     pub(super) process: Option<ContainerProcess>,
     /// How the last process terminated.
-    pub(super) end: Option<ContainerTermination>,
+    pub(super) termination: Option<ContainerTermination>,
 }
 
 /// A live process of a container.
@@ -30,7 +30,7 @@ pub(super) struct ContainerProcess {
     /// Time of the fork, in Unix microseconds.
     pub(super) started_us: i64,
     /// Open until the process has executed the command or reported a launch error.
-    pub(super) failure: Option<PipeReader>,
+    pub(super) error_pipe: Option<PipeReader>,
     /// The error message read from that pipe.
     pub(super) message: Vec<u8>,
     /// The pipe on which the init process reports the command's exit status.
@@ -65,14 +65,14 @@ impl SupervisedContainer {
     pub(super) fn new(plan: ProcessPlan) -> Self {
         Self {
             plan,
-            progress: ProcessRecord::default(),
+            record: ProcessRecord::default(),
             process: None,
-            end: None,
+            termination: None,
         }
     }
 
     /// Returns the cgroups that the container joins.
-    pub(super) fn groups(&self) -> impl Iterator<Item = &PathBuf> {
+    pub(super) fn cgroups(&self) -> impl Iterator<Item = &PathBuf> {
         self.plan.steps.iter().filter_map(|step| {
             if let IsolationStep::Cgroup { path } = step {
                 Some(path)
@@ -85,19 +85,19 @@ impl SupervisedContainer {
     /// Returns true if a process was OOM-killed because one of the container's cgroups reached its
     /// limit.
     pub(super) fn is_out_of_memory(&self) -> bool {
-        let mut groups = self.groups();
-        groups.any(|group| cgroup::out_of_memory(group) == Some(OomScope::Limit))
+        let mut groups = self.cgroups();
+        groups.any(|group| cgroup::oom_cause(group) == Some(OomScope::Limit))
     }
 
     /// Returns the number of OOM kills in the container's cgroups so far.
     pub(super) fn oom_kills(&self) -> u64 {
-        self.groups().map(|group| cgroup::oom_kills(group)).sum()
+        self.cgroups().map(|group| cgroup::oom_kills(group)).sum()
     }
 
     /// Sends the container's stop signal.
     pub(super) fn request_stop(&self) {
         let signal = Signal::from_named_raw(self.plan.stop_signal).unwrap_or(Signal::TERM);
-        let Some(command) = self.progress.running else {
+        let Some(command) = self.record.running else {
             return self.kill();
         };
         // In its own PID namespace, the command is responsible for its children, as in other
@@ -120,7 +120,7 @@ impl ContainerProcess {
     /// Reads the launch error pipe. Returns true at EOF, when the process has either executed the
     /// command or reported an error.
     pub(super) fn poll_launch(&mut self) -> bool {
-        let Some(failure) = &mut self.failure else {
+        let Some(failure) = &mut self.error_pipe else {
             return false;
         };
         let mut buffer = [0; 512];
@@ -133,7 +133,7 @@ impl ContainerProcess {
                 Err(_broken) => break,
             }
         }
-        self.failure = None;
+        self.error_pipe = None;
         true
     }
 
@@ -146,11 +146,11 @@ impl ContainerProcess {
         let status = reported.unwrap_or(status);
         match (self.start_error.take(), status) {
             (None, status) => ContainerTermination::Terminated(status),
-            (Some(why), ProcessExit::Exited(code)) if code != 0 => {
-                ContainerTermination::StartFailed(code, why)
+            (Some(reason), ProcessExit::Exited(code)) if code != 0 => {
+                ContainerTermination::StartFailed(code, reason)
             }
-            (Some(why), ProcessExit::Exited(_) | ProcessExit::Signaled(_)) => {
-                ContainerTermination::StartFailed(NOT_EXECUTABLE.into(), why)
+            (Some(reason), ProcessExit::Exited(_) | ProcessExit::Signaled(_)) => {
+                ContainerTermination::StartFailed(NOT_EXECUTABLE.into(), reason)
             }
         }
     }
@@ -180,7 +180,7 @@ impl ContainerTermination {
     /// Returns the error message if the process failed to start.
     pub(super) fn start_error(&self) -> Option<&str> {
         match self {
-            Self::SpawnFailed(why) | Self::StartFailed(_, why) => Some(why),
+            Self::SpawnFailed(reason) | Self::StartFailed(_, reason) => Some(reason),
             Self::Terminated(_) => None,
         }
     }
@@ -207,7 +207,7 @@ impl ContainerTermination {
     }
 
     /// Turns exit code 127 into a start error if the script file shows the actual cause.
-    pub(super) fn explained(self, plan: &ProcessPlan) -> Self {
+    pub(super) fn diagnosed(self, plan: &ProcessPlan) -> Self {
         if self != Self::Terminated(ProcessExit::Exited(NOT_FOUND.into())) {
             return self;
         }

@@ -12,7 +12,7 @@ use crate::edge::kernel::{clock, procs};
 use crate::task::DowntimeCause;
 
 /// File that holds the kernel's boot ID.
-const BOOT: &str = "boot";
+const BOOT_ID: &str = "boot";
 
 /// File that holds the start time of PID 1, which changes when the agent's container restarts.
 const INIT_START_TIME: &str = "first";
@@ -21,15 +21,15 @@ const INIT_START_TIME: &str = "first";
 const CLEAN_SHUTDOWN: &str = "left";
 
 /// Returns what happened since an agent last used this data directory.
-pub(crate) fn since(root: &Path) -> io::Result<DowntimeCause> {
-    let trace = |name: &str| fs::read_to_string(root.join(name)).ok();
+pub(crate) fn detect(root: &Path) -> io::Result<DowntimeCause> {
+    let marker = |name: &str| fs::read_to_string(root.join(name)).ok();
     // A missing marker means that no agent ran before or that its disk was full.
-    let differs = |name: &str, now: &str| trace(name).is_some_and(|then| then != now);
-    Ok(if differs(BOOT, &clock::boot_id()?) {
+    let differs = |name: &str, now: &str| marker(name).is_some_and(|then| then != now);
+    Ok(if differs(BOOT_ID, &clock::boot_id()?) {
         DowntimeCause::Rebooted
     } else if init_start_time().is_some_and(|first| differs(INIT_START_TIME, &first)) {
         DowntimeCause::Restarted
-    } else if trace(CLEAN_SHUTDOWN).is_some() {
+    } else if marker(CLEAN_SHUTDOWN).is_some() {
         DowntimeCause::Stopped
     } else {
         DowntimeCause::Crashed
@@ -38,7 +38,7 @@ pub(crate) fn since(root: &Path) -> io::Result<DowntimeCause> {
 
 /// Writes the markers of this agent process. Call it after recovering the runs.
 pub(crate) fn record_start(root: &Path) -> io::Result<()> {
-    write_marker(&root.join(BOOT), &clock::boot_id()?)?;
+    write_marker(&root.join(BOOT_ID), &clock::boot_id()?)?;
     if let Some(first) = init_start_time() {
         write_marker(&root.join(INIT_START_TIME), &first)?;
     }
@@ -73,7 +73,9 @@ fn remove(path: &Path) -> io::Result<()> {
 
 /// Returns the start time of PID 1, or `None` if it is hidden.
 fn init_start_time() -> Option<String> {
-    procs::stat(1).ok().map(|first| first.ticks.to_string())
+    procs::stat(1)
+        .ok()
+        .map(|first| first.start_ticks.to_string())
 }
 
 #[cfg(test)]
@@ -86,31 +88,31 @@ mod tests {
         let root = root.path();
         let spoil = |name: &str| fs::write(root.join(name), "another").unwrap();
         assert_eq!(
-            since(root).unwrap(),
+            detect(root).unwrap(),
             DowntimeCause::Crashed,
             "the first start"
         );
         record_start(root).unwrap();
-        assert_eq!(since(root).unwrap(), DowntimeCause::Crashed);
+        assert_eq!(detect(root).unwrap(), DowntimeCause::Crashed);
         record_shutdown(root);
-        assert_eq!(since(root).unwrap(), DowntimeCause::Stopped);
+        assert_eq!(detect(root).unwrap(), DowntimeCause::Stopped);
         spoil(INIT_START_TIME);
-        assert_eq!(since(root).unwrap(), DowntimeCause::Restarted);
-        spoil(BOOT);
-        assert_eq!(since(root).unwrap(), DowntimeCause::Rebooted);
+        assert_eq!(detect(root).unwrap(), DowntimeCause::Restarted);
+        spoil(BOOT_ID);
+        assert_eq!(detect(root).unwrap(), DowntimeCause::Rebooted);
         record_start(root).unwrap();
-        assert_eq!(since(root).unwrap(), DowntimeCause::Crashed);
+        assert_eq!(detect(root).unwrap(), DowntimeCause::Crashed);
     }
 
     #[test]
-    fn a_trace_that_cannot_be_written_is_none() {
+    fn unwritable_marker_is_removed() {
         let root = tempfile::tempdir().unwrap();
-        let boot = root.path().join(BOOT);
+        let boot = root.path().join(BOOT_ID);
         fs::write(&boot, "another").unwrap();
         // Makes the temporary file unwritable, as on a full disk.
         fs::create_dir(root.path().join("boot.draft")).unwrap();
         record_start(root.path()).unwrap();
         assert!(!boot.exists());
-        assert_eq!(since(root.path()).unwrap(), DowntimeCause::Crashed);
+        assert_eq!(detect(root.path()).unwrap(), DowntimeCause::Crashed);
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn enter(
     command: Vec<String>,
     single_threaded: SingleThreaded,
 ) -> io::Result<ExitCode> {
-    let mut exec = find(dir, container, command)?;
+    let mut exec = find_target(dir, container, command)?;
     if isatty(stdio::stdin()) {
         // Full-screen programs need TERM, and every current terminal is xterm-compatible.
         let kind = exec.plan.env.entry("TERM".to_owned());
@@ -63,10 +63,13 @@ pub(super) fn enter(
     exec.run(single_threaded)
 }
 
-fn find(dir: &RunDir, container: &str, command: Vec<String>) -> io::Result<ContainerExec> {
+fn find_target(dir: &RunDir, container: &str, command: Vec<String>) -> io::Result<ContainerExec> {
     let (plan, target) = if let Some(plans) = dir.plans()? {
         let plan = plans.into_iter().find(|plan| plan.name == container);
-        (plan, dir.progress(container)?.and_then(|now| now.running))
+        (
+            plan,
+            dir.process_record(container)?.and_then(|now| now.running),
+        )
     } else {
         let spec = dir.spec()?;
         let plan = spec.map(|spec| plain::plan(&spec)).transpose()?;
@@ -92,47 +95,49 @@ fn not_running(container: &str) -> io::Error {
 impl ContainerExec {
     /// Enters the container, runs the command and waits for it.
     pub(super) fn run(self, single_threaded: SingleThreaded) -> io::Result<ExitCode> {
-        let (number, ticks) = self.target;
+        let (pid, ticks) = self.target;
         let gone = || not_running(&self.plan.name);
         // Open the pidfd before checking the start time, so that it cannot refer to a process that
         // reused the PID.
-        let host = pidfd_open(Pid::from_raw(number).ok_or_else(gone)?, PidfdFlags::empty())?;
-        if !procs::is_alive(number, ticks)? {
+        let pidfd = pidfd_open(Pid::from_raw(pid).ok_or_else(gone)?, PidfdFlags::empty())?;
+        if !procs::is_alive(pid, ticks)? {
             return Err(gone());
         }
         // The user namespace is joined last, by a step of the plan, because the earlier steps need
         // root on the host.
         let has_users = self.plan.steps.contains(&IsolationStep::Users);
-        let users = has_users.then(|| UserNamespace::of(number)).transpose()?;
-        let spaces = NAMESPACES
+        let users = has_users
+            .then(|| UserNamespace::of_process(pid))
+            .transpose()?;
+        let namespaces = NAMESPACES
             .iter()
             .filter(|(name, _)| !has_users || *name != "user");
-        let spaces = spaces.filter(|(name, _)| has_other_namespace(number, name));
-        let spaces = spaces.fold(ThreadNameSpaceType::empty(), |all, one| all | one.1);
+        let namespaces = namespaces.filter(|(name, _)| has_other_namespace(pid, name));
+        let namespaces = namespaces.fold(ThreadNameSpaceType::empty(), |all, one| all | one.1);
         // A process that is exiting has no namespaces any more. The command must not run in the host's instead.
         let has_root = self
             .plan
             .steps
             .iter()
             .any(|step| matches!(step, IsolationStep::Root(_)));
-        if has_root && !spaces.contains(ThreadNameSpaceType::MOUNT) {
+        if has_root && !namespaces.contains(ThreadNameSpaceType::MOUNT) {
             return Err(gone());
         }
-        if has_other_namespace(number, "pid") {
-            move_into_thread_name_spaces(host.as_fd(), ThreadNameSpaceType::PROCESS_ID)?;
+        if has_other_namespace(pid, "pid") {
+            move_into_thread_name_spaces(pidfd.as_fd(), ThreadNameSpaceType::PROCESS_ID)?;
         }
-        let (parent, signals) = (ParentProcess::current()?, SupervisorSignals::take()?);
+        let (parent, signals) = (ParentProcess::current()?, SupervisorSignals::block()?);
         if let Some(command) = single_threaded.fork()? {
             return wait_for_command(command, &signals);
         }
         drop(signals);
         let join = || {
             parent.die_with_parent()?;
-            self.join(host.as_fd(), spaces, users.as_ref())?;
+            self.join(pidfd.as_fd(), namespaces, users.as_ref())?;
             launch::restore_death_signal(&parent)
         };
         let (code, message) = match join() {
-            Ok(()) => program::start(&self.plan),
+            Ok(()) => program::exec_plan(&self.plan),
             Err(e) => (NOT_EXECUTABLE, format!("cannot enter the container: {e}")),
         };
         let _nobody_listens = writeln!(io::stderr(), "{message}");
@@ -143,7 +148,7 @@ impl ContainerExec {
     fn join(
         &self,
         target: BorrowedFd<'_>,
-        spaces: ThreadNameSpaceType,
+        namespaces: ThreadNameSpaceType,
         users: Option<&UserNamespace>,
     ) -> io::Result<()> {
         // Join the cgroups first, because their paths are only valid in the host's mount namespace.
@@ -153,8 +158,8 @@ impl ContainerExec {
             }
         }
         launch::set_non_dumpable()?;
-        if !spaces.is_empty() {
-            move_into_thread_name_spaces(target, spaces)?;
+        if !namespaces.is_empty() {
+            move_into_thread_name_spaces(target, namespaces)?;
         }
         if self.plan.own_pids {
             steps::reopen_dev_null()?;

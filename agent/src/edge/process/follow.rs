@@ -20,7 +20,7 @@ use crate::edge::kernel::inotify::FileWatcher;
 use crate::edge::kernel::readonly_exe::ReadOnlyExe;
 use crate::edge::kernel::ready::PollableFd;
 use crate::edge::kernel::{clock, procs};
-use crate::task::{DowntimeCause, ExitCause, RunExit, RunSpec, Started, StopReason, lost};
+use crate::task::{DowntimeCause, ExitCause, RunExit, RunSpec, Started, StopReason, lost_exit};
 
 /// A supervisor started by this agent process.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Supervisor {
     /// Waits until the command is running or the supervisor has exited.
     pub(crate) async fn wait_for_start(&mut self) -> io::Result<()> {
         match self.started_pipe.take() {
-            Some(noted) => until_closed(noted).await,
+            Some(noted) => wait_until_closed(noted).await,
             None => Ok(()),
         }
     }
@@ -63,17 +63,17 @@ impl Supervisor {
     /// Waits until the supervisor has exited.
     pub(crate) async fn wait_for_exit(self) -> io::Result<()> {
         let mut child = match self.origin {
-            SupervisorOrigin::Pipe(over) => return until_closed(over).await,
+            SupervisorOrigin::Pipe(over) => return wait_until_closed(over).await,
             SupervisorOrigin::Child(child) => child,
         };
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| io::Error::other("the supervisor has an invalid PID"))?;
-        until_readable(pidfd_open(pid, PidfdFlags::empty())?).await?;
+        wait_until_readable(pidfd_open(pid, PidfdFlags::empty())?).await?;
         child.wait().map(|_status| ())
     }
 }
 
-async fn until_closed(pipe: OwnedFd) -> io::Result<()> {
+async fn wait_until_closed(pipe: OwnedFd) -> io::Result<()> {
     let mut receiver = pipe::Receiver::from_owned_fd(pipe)?;
     let mut rest = [0_u8; 16];
     while receiver.read(&mut rest).await? > 0 {}
@@ -82,10 +82,10 @@ async fn until_closed(pipe: OwnedFd) -> io::Result<()> {
 
 /// Spawns a supervisor by executing it, without the fork server.
 pub(crate) fn spawn(supervisor: &[String], dir: &RunDir) -> io::Result<Supervisor> {
-    let (program, leading) = program(supervisor)?;
+    let (program, leading) = split_program(supervisor)?;
     // The init process of every container is a fork of this executable.
-    let closed = ReadOnlyExe::new(Path::new(program));
-    let mut command = Command::new(closed.path());
+    let exe = ReadOnlyExe::new(Path::new(program));
+    let mut command = Command::new(exe.path());
     command
         .arg0(program)
         .args(leading)
@@ -96,7 +96,7 @@ pub(crate) fn spawn(supervisor: &[String], dir: &RunDir) -> io::Result<Superviso
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
-        .stderr(log(dir)?)
+        .stderr(open_log(dir)?)
         .spawn()?;
     Ok(Supervisor {
         started_pipe: child.stdout.take().map(OwnedFd::from),
@@ -105,38 +105,41 @@ pub(crate) fn spawn(supervisor: &[String], dir: &RunDir) -> io::Result<Superviso
 }
 
 /// Splits the supervisor command into the executable and its leading arguments.
-pub(super) fn program(supervisor: &[String]) -> io::Result<(&String, &[String])> {
+pub(super) fn split_program(supervisor: &[String]) -> io::Result<(&String, &[String])> {
     let missing = || io::Error::other("no supervisor executable is configured");
     supervisor.split_first().ok_or_else(missing)
 }
 
 /// Opens the run's `supervisor.log`, the supervisor's stderr.
-pub(super) fn log(dir: &RunDir) -> io::Result<File> {
+pub(super) fn open_log(dir: &RunDir) -> io::Result<File> {
     let mut options = File::options();
     let path = dir.path().join("supervisor.log");
     options.create(true).append(true).open(path)
 }
 
 /// Waits until the process that claimed the run has exited. Returns immediately if it already has.
-pub(crate) async fn until_claimant_ends(claim: &RunClaim) -> io::Result<()> {
-    let Some(descriptor) = claimant(claim)? else {
+pub(crate) async fn wait_for_claimant_exit(claim: &RunClaim) -> io::Result<()> {
+    let Some(descriptor) = claimant_pidfd(claim)? else {
         return Ok(());
     };
-    until_readable(descriptor).await
+    wait_until_readable(descriptor).await
 }
 
 /// Waits until the command is running and returns its process. Returns `None` if the supervisor
 /// exits first.
-pub(crate) async fn until_started(dir: &RunDir, claim: &RunClaim) -> io::Result<Option<Started>> {
+pub(crate) async fn wait_until_started(
+    dir: &RunDir,
+    claim: &RunClaim,
+) -> io::Result<Option<Started>> {
     if let Some(started) = dir.started()? {
         return Ok(Some(started));
     }
     let changes = FileWatcher::new();
     changes.add_dir(dir.path())?;
-    let Some(descriptor) = claimant(claim)? else {
+    let Some(descriptor) = claimant_pidfd(claim)? else {
         return dir.started();
     };
-    let end = until_readable(descriptor);
+    let end = wait_until_readable(descriptor);
     tokio::pin!(end);
     loop {
         if let Some(started) = dir.started()? {
@@ -155,7 +158,7 @@ pub(crate) async fn until_started(dir: &RunDir, claim: &RunClaim) -> io::Result<
 /// Opens a pidfd for the supervisor that claimed the run, if it is alive. The first liveness check
 /// skips PIDs that now belong to a thread or another user, for which `pidfd_open` fails. The second
 /// guards against PID reuse.
-fn claimant(claim: &RunClaim) -> io::Result<Option<OwnedFd>> {
+fn claimant_pidfd(claim: &RunClaim) -> io::Result<Option<OwnedFd>> {
     let Some(pid) = Pid::from_raw(claim.pid).filter(|_| !claim.forbids) else {
         return Ok(None);
     };
@@ -168,49 +171,49 @@ fn claimant(claim: &RunClaim) -> io::Result<Option<OwnedFd>> {
         // An error such as EMFILE does not mean that the supervisor has exited.
         Err(e) => return Err(e.into()),
     };
-    let lives = procs::is_alive(claim.pid, claim.ticks)?;
-    Ok(lives.then_some(descriptor))
+    let is_alive = procs::is_alive(claim.pid, claim.ticks)?;
+    Ok(is_alive.then_some(descriptor))
 }
 
 /// Returns true while the supervisor that claimed the run is alive.
 pub(crate) fn is_supervised(claim: &RunClaim) -> io::Result<bool> {
-    Ok(claimant(claim)?.is_some())
+    Ok(claimant_pidfd(claim)?.is_some())
 }
 
 /// Sends SIGKILL to the supervisor that claimed the run. Any process that it was launching dies
 /// with it.
 pub(crate) fn kill_claimant(claim: &RunClaim) -> io::Result<()> {
-    if let Some(descriptor) = claimant(claim)? {
+    if let Some(descriptor) = claimant_pidfd(claim)? {
         pidfd_send_signal(&descriptor, Signal::KILL)?;
     }
     Ok(())
 }
 
-async fn until_readable(descriptor: OwnedFd) -> io::Result<()> {
+async fn wait_until_readable(descriptor: OwnedFd) -> io::Result<()> {
     PollableFd::new(descriptor)?.readable().await
 }
 
 /// Returns a run's exit record, or `None` while its supervisor is alive. If the supervisor died
-/// without writing one, infers it from `absence`.
+/// without writing one, infers it from `downtime`.
 ///
 /// An inferred record is written to disk. If the disk is full it is only kept in memory, and a
 /// restarted agent infers the same result.
-pub(crate) fn conclude(dir: &RunDir, absence: DowntimeCause) -> io::Result<Option<RunExit>> {
-    let claim = dir.claimed()?;
+pub(crate) fn resolve_exit(dir: &RunDir, downtime: DowntimeCause) -> io::Result<Option<RunExit>> {
+    let claim = dir.read_claim()?;
     if claim.as_ref().map_or(Ok(false), is_supervised)? {
         return Ok(None);
     }
-    let spec = spec(dir)?;
-    if let Some(end) = dir.end()? {
+    let spec = spec_or_default(dir)?;
+    if let Some(end) = dir.exit()? {
         // A run that never started has no supervisor to remove its cgroups.
-        cgroup::clear(&spec.cgroups);
+        cgroup::destroy(&spec.cgroups);
         return Ok(Some(end));
     }
     let now_us = clock::now_us();
     let end = match claim {
         None => {
             let claimed = RunClaim::for_current_process(true).and_then(|claim| dir.claim(&claim));
-            if !unless_full(claimed, true)? {
+            if !unless_disk_full(claimed, true)? {
                 return Ok(None); // A supervisor claimed the run first.
             }
             let message =
@@ -227,23 +230,23 @@ pub(crate) fn conclude(dir: &RunDir, absence: DowntimeCause) -> io::Result<Optio
             let started = dir.started()?;
             // Kill any processes that the run left behind.
             freezer::resume(dir)?;
-            kill::orphans(started.as_ref(), &spec)?;
-            lost(absence, started, now_us)
+            kill::kill_orphans(started.as_ref(), &spec)?;
+            lost_exit(downtime, started, now_us)
         }
     };
-    cgroup::clear(&spec.cgroups);
-    unless_full(dir.write_end(&end), ())?;
+    cgroup::destroy(&spec.cgroups);
+    unless_disk_full(dir.write_exit(&end), ())?;
     Ok(Some(end))
 }
 
 /// Prevents a run from starting without writing to disk, by deleting the checkpoint that a
 /// supervisor needs. Returns false if a supervisor has already claimed it.
-pub(crate) fn forbid(dir: &RunDir) -> io::Result<bool> {
-    if dir.claimed()?.is_some_and(|claim| !claim.forbids) {
+pub(crate) fn forbid_start(dir: &RunDir) -> io::Result<bool> {
+    if dir.read_claim()?.is_some_and(|claim| !claim.forbids) {
         return Ok(false);
     }
-    let spec = spec(dir)?;
-    cgroup::clear(&spec.cgroups);
+    let spec = spec_or_default(dir)?;
+    cgroup::destroy(&spec.cgroups);
     match fs::remove_file(dir.path().join("spec.json")) {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
         Ok(()) | Err(_) => Ok(true),
@@ -251,12 +254,12 @@ pub(crate) fn forbid(dir: &RunDir) -> io::Result<bool> {
 }
 
 /// Reads a run's checkpointed spec. Returns an empty spec if it is missing or corrupt.
-pub(crate) fn spec(dir: &RunDir) -> io::Result<RunSpec> {
-    Ok(readable(dir.spec())?.flatten().unwrap_or_default())
+pub(crate) fn spec_or_default(dir: &RunDir) -> io::Result<RunSpec> {
+    Ok(unless_corrupt(dir.spec())?.flatten().unwrap_or_default())
 }
 
 /// Maps a corrupt record (from a power loss or a manual edit) to `None`.
-pub(crate) fn readable<T>(record: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn unless_corrupt<T>(record: io::Result<T>) -> io::Result<Option<T>> {
     match record {
         Ok(record) => Ok(Some(record)),
         Err(e) if matches!(e.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => Ok(None),
@@ -265,9 +268,9 @@ pub(crate) fn readable<T>(record: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// Returns the result of a write, or `otherwise` if the disk is full.
-pub(crate) fn unless_full<T>(written: io::Result<T>, otherwise: T) -> io::Result<T> {
+pub(crate) fn unless_disk_full<T>(written: io::Result<T>, otherwise: T) -> io::Result<T> {
     match written {
-        Err(error) if is_full(&error) => {
+        Err(error) if is_disk_full(&error) => {
             warn!(%error, "cannot write a run record");
             Ok(otherwise)
         }
@@ -276,7 +279,7 @@ pub(crate) fn unless_full<T>(written: io::Result<T>, otherwise: T) -> io::Result
 }
 
 /// Returns true if the disk is full or read-only, as it is after file system errors.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::ReadOnlyFilesystem
@@ -301,11 +304,10 @@ mod tests {
 
     /// The file descriptor limit is per process, so the test runs in its own process.
     #[test]
-    fn running_out_of_descriptors_is_not_taken_for_an_exit() {
+    fn fd_exhaustion_is_not_treated_as_an_exit() {
         const IS_CHILD: &str = "STOA_TEST_ALONE";
         if std::env::var_os(IS_CHILD).is_none() {
-            let path =
-                std::any::type_name_of_val(&running_out_of_descriptors_is_not_taken_for_an_exit);
+            let path = std::any::type_name_of_val(&fd_exhaustion_is_not_treated_as_an_exit);
             let (_crate, name) = path.split_once("::").unwrap();
             let mut child = Command::new(std::env::current_exe().unwrap());
             let output = child
@@ -324,21 +326,21 @@ mod tests {
             ..before
         };
         setrlimit(Resource::Nofile, none).unwrap();
-        let (attended, lives) = (
+        let (attended, is_alive) = (
             is_supervised(&claim),
             procs::is_alive(claim.pid, claim.ticks),
         );
         setrlimit(Resource::Nofile, before).unwrap();
         assert!(
-            attended.is_err() && lives.is_err(),
-            "{attended:?} {lives:?}"
+            attended.is_err() && is_alive.is_err(),
+            "{attended:?} {is_alive:?}"
         );
         assert!(is_supervised(&claim).unwrap());
     }
 
     /// PIDs start over in a restarted container.
     #[test]
-    fn a_supervisor_whose_number_is_a_thread_of_somebody_else_is_gone() {
+    fn supervisor_pid_reused_by_a_thread_counts_as_exited() {
         let (report, reported) = mpsc::channel();
         let (hold, held) = mpsc::channel::<()>();
         let thread = std::thread::spawn(move || {
@@ -349,20 +351,20 @@ mod tests {
         let pid = reported.recv().unwrap();
         let claim = RunClaim {
             pid,
-            ticks: procs::stat(pid).unwrap().ticks,
+            ticks: procs::stat(pid).unwrap().start_ticks,
             forbids: false,
         };
         let root = tempfile::tempdir().unwrap();
         let dir = new_dir(&root, &RunSpec::default());
         assert!(dir.claim(&claim).unwrap());
-        let end = conclude(&dir, DowntimeCause::Crashed).unwrap().unwrap();
+        let end = resolve_exit(&dir, DowntimeCause::Crashed).unwrap().unwrap();
         assert_eq!(end.cause, ExitCause::SupervisorLost);
         drop(hold);
         thread.join().unwrap();
     }
 
     #[test]
-    fn groups_of_a_run_that_was_never_started_are_removed() {
+    fn cgroups_of_a_run_that_never_started_are_removed() {
         let root = tempfile::tempdir().unwrap();
         let group = root.path().join("group");
         std::fs::create_dir(&group).unwrap();
@@ -374,7 +376,11 @@ mod tests {
         let stop = StopReason::Requested;
         let cause = ExitCause::KilledBeforeStart { stop };
         assert!(dir.abort_before_start(&spec, cause, 1).unwrap());
-        assert!(conclude(&dir, DowntimeCause::Crashed).unwrap().is_some());
+        assert!(
+            resolve_exit(&dir, DowntimeCause::Crashed)
+                .unwrap()
+                .is_some()
+        );
         assert!(!group.exists());
     }
 }

@@ -83,8 +83,8 @@ impl ForkServer {
     ///
     /// # Errors
     /// The fork server is not running and cannot be started.
-    pub(crate) fn supervisor(&self, dir: &RunDir) -> io::Result<Supervisor> {
-        let log = follow::log(dir)?;
+    pub(crate) fn fork_supervisor(&self, dir: &RunDir) -> io::Result<Supervisor> {
+        let log = follow::open_log(dir)?;
         let (started_pipe, stdout) = io::pipe()?;
         let (exit_pipe, held) = io::pipe()?;
         self.request(dir, &[stdout.as_fd(), log.as_fd(), held.as_fd()])?;
@@ -116,12 +116,12 @@ impl ForkServer {
     }
 
     fn start(&self) -> io::Result<ForkServerProcess> {
-        let (program, leading) = follow::program(&self.program)?;
+        let (program, leading) = follow::split_program(&self.program)?;
         // Every supervisor and every container's init process is a fork of this executable.
-        let closed = ReadOnlyExe::new(Path::new(program));
+        let exe = ReadOnlyExe::new(Path::new(program));
         let (kind, flags) = (SocketType::SEQPACKET, SocketFlags::CLOEXEC);
         let (socket, theirs) = socketpair(AddressFamily::UNIX, kind, flags, None)?;
-        let mut command = Command::new(closed.path());
+        let mut command = Command::new(exe.path());
         command
             .arg0(program)
             .args(leading)
@@ -179,12 +179,12 @@ pub(super) fn serve(single_threaded: SingleThreaded) -> io::Result<ExitCode> {
     match fork_loop(single_threaded)? {
         None => Ok(ExitCode::SUCCESS),
         Some(ForkRequest { dir, fds }) => {
-            let [stdout, stderr, over] = fds;
+            let [stdout, stderr, exit_pipe] = fds;
             stdio::dup2_stdout(stdout)?;
             stdio::dup2_stderr(stderr)?;
             Ok(supervise::run(
                 &RunDir::new(dir),
-                Some(over),
+                Some(exit_pipe),
                 single_threaded,
             ))
         }
@@ -231,7 +231,7 @@ fn receive(socket: &OwnedFd) -> io::Result<Option<ForkRequest>> {
             fds.extend(given);
         }
     }
-    let odd = |fds: Vec<OwnedFd>| {
+    let wrong_count = |fds: Vec<OwnedFd>| {
         let message = format!(
             "received {} file descriptors for a supervisor, expected 3",
             fds.len()
@@ -240,6 +240,6 @@ fn receive(socket: &OwnedFd) -> io::Result<Option<ForkRequest>> {
     };
     Ok(Some(ForkRequest {
         dir: PathBuf::from(OsString::from_vec(path)),
-        fds: fds.try_into().map_err(odd)?,
+        fds: fds.try_into().map_err(wrong_count)?,
     }))
 }

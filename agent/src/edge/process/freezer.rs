@@ -23,7 +23,7 @@ use crate::task::{RunId, RunSpec};
 
 /// Maximum passes to catch processes that were forked while others were being moved. Frozen
 /// processes cannot fork.
-const ROUNDS_MAX: u32 = 100;
+const PASSES_MAX: u32 = 100;
 
 /// Retry interval for removing the cgroup. A killed process leaves it shortly after being thawed.
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(1);
@@ -37,7 +37,7 @@ pub(crate) fn pause(dir: &RunDir, spec: &RunSpec) -> io::Result<()> {
     dir.write_paused(&paused)?;
     let done = freeze(&paused, spec);
     // A concurrent kill writes its record before it thaws, so one of the two always thaws the run.
-    if done.is_err() || dir.killing()?.is_some() || dir.is_over()? {
+    if done.is_err() || dir.kill_record()?.is_some() || dir.is_finished()? {
         resume(dir)?;
     }
     done
@@ -49,52 +49,52 @@ pub(crate) fn resume(dir: &RunDir) -> io::Result<()> {
         return Ok(());
     }
     // A partial record means that nothing was frozen yet.
-    if let Some(paused) = super::follow::readable(dir.paused())?.flatten() {
+    if let Some(paused) = super::follow::unless_corrupt(dir.paused())?.flatten() {
         thaw(&paused)?;
     }
     dir.clear_paused()
 }
 
 /// Thaws all frozen runs, since nothing else would while the agent is down.
-pub(crate) fn resume_all(home: &AgentDataDir) {
-    let entries = fs::read_dir(home.root().join("tasks"));
+pub(crate) fn resume_all(data_dir: &AgentDataDir) {
+    let entries = fs::read_dir(data_dir.root().join("tasks"));
     for entry in entries.into_iter().flatten().flatten() {
         let name = entry.file_name();
         let Some(id) = name.to_str().and_then(|name| name.parse::<RunId>().ok()) else {
             continue;
         };
-        if let Err(error) = resume(&home.run(&id)) {
+        if let Err(error) = resume(&data_dir.run(&id)) {
             warn!(run = %id, %error, "cannot resume a paused run");
         }
     }
 }
 
-/// Thaws and removes leftover v1 freezer cgroups. `home` is the agent's parent cgroup under any
+/// Thaws and removes leftover v1 freezer cgroups. `parent` is the agent's parent cgroup under any
 /// controller.
-pub(super) fn clear(home: &Path) {
+pub(super) fn remove_leftovers(parent: &Path) {
     let mounts = fs::read("/proc/self/mounts").unwrap_or_default();
-    let Some(twin) = freezer_path(&String::from_utf8_lossy(&mounts), home) else {
+    let Some(freezer) = freezer_path(&String::from_utf8_lossy(&mounts), parent) else {
         return;
     };
-    for entry in fs::read_dir(&twin.group).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(&freezer.group).into_iter().flatten().flatten() {
         if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             continue;
         }
         let left = FreezeRecord {
             group: entry.path(),
-            origin: Some(twin.mount.clone()),
+            origin: Some(freezer.mount.clone()),
         };
         if let Err(error) = thaw(&left) {
             warn!(%error, "cannot thaw cgroup {}", left.group.display());
         }
     }
-    let _not_there = fs::remove_dir(&twin.group);
+    let _not_there = fs::remove_dir(&freezer.group);
 }
 
 /// Chooses the cgroup in which to freeze a run.
 fn choose_cgroup(spec: &RunSpec) -> io::Result<FreezeRecord> {
     let mut groups = spec.cgroups.iter();
-    if let Some(group) = groups.find(|group| group.join(FREEZE).exists()) {
+    if let Some(group) = groups.find(|group| group.join(V2_FREEZE_FILE).exists()) {
         let group = group.clone();
         return Ok(FreezeRecord {
             group,
@@ -109,22 +109,22 @@ fn choose_cgroup(spec: &RunSpec) -> io::Result<FreezeRecord> {
     };
     let known = spec.cgroups.first().ok_or_else(unable)?;
     let mounts = fs::read("/proc/self/mounts")?;
-    let twin = freezer_path(&String::from_utf8_lossy(&mounts), known).ok_or_else(unable)?;
+    let freezer = freezer_path(&String::from_utf8_lossy(&mounts), known).ok_or_else(unable)?;
     let pid = *kill::pids(spec, None).first().ok_or_else(unable)?;
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
-    let origin = origin(&text, &twin.mount);
-    let origin = origin.filter(|origin| origin.is_dir() && *origin != twin.group);
+    let origin = current_freezer_cgroup(&text, &freezer.mount);
+    let origin = origin.filter(|origin| origin.is_dir() && *origin != freezer.group);
     Ok(FreezeRecord {
-        group: twin.group,
-        origin: Some(origin.unwrap_or(twin.mount)),
+        group: freezer.group,
+        origin: Some(origin.unwrap_or(freezer.mount)),
     })
 }
 
 /// The cgroup v2 control file. Writing 1 freezes the cgroup.
-const FREEZE: &str = "cgroup.freeze";
+const V2_FREEZE_FILE: &str = "cgroup.freeze";
 
 /// The cgroup v1 control file.
-const STATE: &str = "freezer.state";
+const V1_STATE_FILE: &str = "freezer.state";
 
 /// The location of a run's cgroup in the v1 freezer hierarchy.
 #[derive(Debug, PartialEq, Eq)]
@@ -156,7 +156,7 @@ fn freezer_path(mounts: &str, group: &Path) -> Option<FreezerPath> {
 
 /// Returns a process's cgroup in the freezer hierarchy, given the content of its
 /// `/proc/PID/cgroup`.
-fn origin(text: &str, mount: &Path) -> Option<PathBuf> {
+fn current_freezer_cgroup(text: &str, mount: &Path) -> Option<PathBuf> {
     text.lines().find_map(|line| {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
@@ -167,12 +167,12 @@ fn origin(text: &str, mount: &Path) -> Option<PathBuf> {
 
 fn freeze(paused: &FreezeRecord, spec: &RunSpec) -> io::Result<()> {
     if paused.origin.is_none() {
-        return fs::write(paused.group.join(FREEZE), "1");
+        return fs::write(paused.group.join(V2_FREEZE_FILE), "1");
     }
     fs::create_dir_all(&paused.group)?;
     // From now on, any process moved into the cgroup is frozen immediately.
-    fs::write(paused.group.join(STATE), "FROZEN")?;
-    for _ in 0..ROUNDS_MAX {
+    fs::write(paused.group.join(V1_STATE_FILE), "FROZEN")?;
+    for _ in 0..PASSES_MAX {
         let there: BTreeSet<i32> = cgroup::pids(&paused.group).into_iter().collect();
         let mut left = kill::pids(spec, None);
         left.retain(|pid| !there.contains(pid));
@@ -188,15 +188,15 @@ fn freeze(paused: &FreezeRecord, spec: &RunSpec) -> io::Result<()> {
 
 fn thaw(paused: &FreezeRecord) -> io::Result<()> {
     let Some(origin) = &paused.origin else {
-        return unless_gone(fs::write(paused.group.join(FREEZE), "0"));
+        return ignore_not_found(fs::write(paused.group.join(V2_FREEZE_FILE), "0"));
     };
-    unless_gone(fs::write(paused.group.join(STATE), "THAWED"))?;
-    for _ in 0..ROUNDS_MAX {
+    ignore_not_found(fs::write(paused.group.join(V1_STATE_FILE), "THAWED"))?;
+    for _ in 0..PASSES_MAX {
         move_to(origin, &cgroup::pids(&paused.group));
         match fs::remove_dir(&paused.group) {
             // A process was forked there in the meantime or is still exiting.
             Err(e) if e.kind() == ErrorKind::ResourceBusy => thread::sleep(REMOVE_RETRY_INTERVAL),
-            removed => return unless_gone(removed),
+            removed => return ignore_not_found(removed),
         }
     }
     // The processes are thawed, and a leftover cgroup is harmless.
@@ -209,7 +209,7 @@ fn move_to(group: &Path, pids: &[i32]) {
     }
 }
 
-fn unless_gone(done: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(done: io::Result<()>) -> io::Result<()> {
     match done {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
         Ok(()) | Err(_) => Ok(()),
@@ -224,7 +224,7 @@ mod tests {
         cgroup /c/freezer cgroup rw,nosuid,freezer 0 0\ncgroup2 /c/unified cgroup2 rw 0 0\n";
 
     #[test]
-    fn the_groups_place_is_the_same_at_every_controller() {
+    fn freezer_path_mirrors_the_path_under_other_controllers() {
         let group = Path::new("/c/pids/ci/stoa/a1/u.0");
         let found = FreezerPath {
             mount: "/c/freezer".into(),
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_returns_to_where_it_was() {
+    fn original_freezer_cgroup_is_read_from_proc() {
         let text = "8:pids:/stoa/u.0\n6:freezer:/docker/x\n0::/\n";
         for (text, expected) in [
             (text, Some("/m/docker/x")),
@@ -244,35 +244,35 @@ mod tests {
             ("0::/x\n", None),
             ("", None),
         ] {
-            let found = origin(text, Path::new("/m"));
+            let found = current_freezer_cgroup(text, Path::new("/m"));
             assert_eq!(found, expected.map(PathBuf::from), "{text}");
         }
     }
 
     /// Uses plain files in place of a cgroup v2 hierarchy.
     #[test]
-    fn a_run_is_paused_and_goes_on() {
+    fn run_is_frozen_and_thawed() {
         let root = tempfile::tempdir().unwrap();
-        let home = AgentDataDir::open(&root.path().join("data")).unwrap();
+        let data_dir = AgentDataDir::open(&root.path().join("data")).unwrap();
         let id = RunId::new("u", 0).unwrap();
-        let dir = home.run(&id);
+        let dir = data_dir.run(&id);
         let group = root.path().join("group");
         fs::create_dir(&group).unwrap();
-        let state = || fs::read_to_string(group.join(FREEZE)).unwrap();
+        let state = || fs::read_to_string(group.join(V2_FREEZE_FILE)).unwrap();
         let spec = RunSpec {
             cgroups: vec![group.clone()],
             ..RunSpec::default()
         };
         dir.create(&spec).unwrap();
-        fs::write(group.join(FREEZE), "0").unwrap();
+        fs::write(group.join(V2_FREEZE_FILE), "0").unwrap();
         pause(&dir, &spec).unwrap();
         assert_eq!((state().as_str(), dir.is_paused()), ("1", true));
-        resume_all(&home);
+        resume_all(&data_dir);
         assert_eq!((state().as_str(), dir.is_paused()), ("0", false));
         // A run that is being stopped must be able to receive the signal.
         let stop = crate::task::StopReason::Requested;
         let deadline_ms = 0;
-        dir.write_killing(&crate::task::Kill { deadline_ms, stop })
+        dir.write_kill(&crate::task::Kill { deadline_ms, stop })
             .unwrap();
         pause(&dir, &spec).unwrap();
         assert_eq!((state().as_str(), dir.is_paused()), ("0", false));

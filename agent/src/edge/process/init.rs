@@ -16,7 +16,7 @@ use crate::edge::kernel::signals::SignalRelay;
 /// Waits for the command and writes its exit status to `status_pipe`. When this process exits, the
 /// kernel kills the rest of the namespace.
 pub(super) fn run_init(command: Pid, status_pipe: Option<PipeWriter>) -> ExitCode {
-    let Ok(status) = until_end(command) else {
+    let Ok(status) = forward_signals_until_exit(command) else {
         return ExitCode::FAILURE;
     };
     if let Some(mut status_pipe) = status_pipe {
@@ -25,8 +25,8 @@ pub(super) fn run_init(command: Pid, status_pipe: Option<PipeWriter>) -> ExitCod
     ExitCode::from(status.exit_code())
 }
 
-fn until_end(command: Pid) -> io::Result<ProcessExit> {
-    let signals = SignalRelay::take()?;
+fn forward_signals_until_exit(command: Pid) -> io::Result<ProcessExit> {
+    let signals = SignalRelay::block()?;
     loop {
         if let Some(status) = reap(command)? {
             return Ok(status);

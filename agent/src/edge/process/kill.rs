@@ -22,38 +22,38 @@ pub(crate) fn request_stop(dir: &RunDir, started: &Started) -> io::Result<()> {
     if dir.has_plans() {
         let _has_ended = signal_leader(started, Signal::TERM);
     } else {
-        terminate(started, &follow::spec(dir)?);
+        terminate(started, &follow::spec_or_default(dir)?);
     }
     freezer::resume(dir)
 }
 
 /// Kills a run with SIGKILL. If the run's `pid` is its supervisor, that process is spared so that
 /// it can record the exit.
-pub(crate) fn force(dir: &RunDir, started: &Started) -> io::Result<()> {
-    let spec = follow::spec(dir)?;
+pub(crate) fn force_kill(dir: &RunDir, started: &Started) -> io::Result<()> {
+    let spec = follow::spec_or_default(dir)?;
     if dir.has_plans() {
-        let lives = procs::is_alive(started.pid, started.ticks)?;
-        let mut members = pids(&spec, lives.then_some(started));
+        let is_alive = procs::is_alive(started.pid, started.ticks)?;
+        let mut members = pids(&spec, is_alive.then_some(started));
         members.retain(|pid| *pid != started.pid);
         kill_all(&members);
     } else {
-        destroy(started, &spec);
+        kill_run(started, &spec);
     }
     freezer::resume(dir)
 }
 
 /// Sends SIGTERM to every process of a run whose command is alive.
 pub(crate) fn terminate(started: &Started, spec: &RunSpec) {
-    signal(started, spec, Signal::TERM);
+    signal_run(started, spec, Signal::TERM);
 }
 
 /// Sends SIGKILL to every process of a run. The supervisor kills any that are forked in the
 /// meantime.
-fn destroy(started: &Started, spec: &RunSpec) {
-    signal(started, spec, Signal::KILL);
+fn kill_run(started: &Started, spec: &RunSpec) {
+    signal_run(started, spec, Signal::KILL);
 }
 
-fn signal(started: &Started, spec: &RunSpec, signal: Signal) {
+fn signal_run(started: &Started, spec: &RunSpec, signal: Signal) {
     // The session ID is only known to belong to this run while the command is alive.
     let leader = signal_leader(started, signal).then_some(started);
     let mut members = pids(spec, leader);
@@ -73,11 +73,11 @@ pub(crate) fn pids(spec: &RunSpec, leader: Option<&Started>) -> Vec<i32> {
         .collect();
     if let Some(started) = leader.filter(|_| spec.cgroups.is_empty()) {
         // Children that started their own session are identified by their environment variables.
-        let marks = RunEnvMarkers::of(spec);
-        let all = procs::all().unwrap_or_default();
+        let markers = RunEnvMarkers::from_spec(spec);
+        let all = procs::list().unwrap_or_default();
         pids.extend(
             all.iter()
-                .filter(|p| p.session == started.pid || marks.match_process(p.pid))
+                .filter(|p| p.session == started.pid || markers.matches_process(p.pid))
                 .map(|p| p.pid),
         );
     }
@@ -93,15 +93,15 @@ fn signal_leader(started: &Started, signal: Signal) -> bool {
 
 /// Signals the process with this PID and start time. Opens a pidfd before checking the start time,
 /// which guards against PID reuse. Returns true if the process was alive.
-pub(crate) fn signal_process((number, ticks): (i32, u64), signal: Signal) -> bool {
-    let Some(pid) = Pid::from_raw(number) else {
+pub(crate) fn signal_process((raw_pid, ticks): (i32, u64), signal: Signal) -> bool {
+    let Some(pid) = Pid::from_raw(raw_pid) else {
         return false;
     };
     let Ok(descriptor) = pidfd_open(pid, PidfdFlags::empty()) else {
         return false;
     };
-    let lives = procs::is_alive(number, ticks);
-    lives.unwrap_or(false) && pidfd_send_signal(&descriptor, signal).is_ok()
+    let is_alive = procs::is_alive(raw_pid, ticks);
+    is_alive.unwrap_or(false) && pidfd_send_signal(&descriptor, signal).is_ok()
 }
 
 /// The environment variables that identify a run's processes in any session.
@@ -110,36 +110,36 @@ struct RunEnvMarkers(Vec<String>);
 impl RunEnvMarkers {
     const NAMES: [&str; 2] = ["STOA_TASK_UID", "STOA_ATTEMPT"];
 
-    fn of(spec: &RunSpec) -> Self {
+    fn from_spec(spec: &RunSpec) -> Self {
         let mark = |name: &str| Some(format!("{name}={}", spec.env.get(name)?));
         Self(Self::NAMES.into_iter().filter_map(mark).collect())
     }
 
     /// Returns false if the run's variables are unknown, so that no unrelated process is killed.
-    fn match_process(&self, pid: i32) -> bool {
-        self.0.len() == Self::NAMES.len() && procs::has_variables(pid, &self.0)
+    fn matches_process(&self, pid: i32) -> bool {
+        self.0.len() == Self::NAMES.len() && procs::has_env_vars(pid, &self.0)
     }
 }
 
 /// Maximum scans of `/proc`. Several are needed, because processes fork during a scan. Any that
 /// remain afterwards are stuck in the kernel or fork faster than the agent can kill them.
-const SWEEPS_MAX: u32 = 100;
+const SCANS_MAX: u32 = 100;
 
 /// Sends SIGKILL to the orphans of a dead supervisor: the command and every process with the run's
 /// variables. Once the command has exited, its session ID is not used, because PIDs are reused.
-pub(crate) fn orphans(started: Option<&Started>, spec: &RunSpec) -> io::Result<()> {
+pub(crate) fn kill_orphans(started: Option<&Started>, spec: &RunSpec) -> io::Result<()> {
     if let Some(started) = started {
-        destroy(started, spec);
+        kill_run(started, spec);
     }
-    let marks = RunEnvMarkers::of(spec);
-    for _ in 0..SWEEPS_MAX {
-        let mut left = procs::all()?;
-        left.retain(|process| !process.is_zombie && marks.match_process(process.pid));
+    let markers = RunEnvMarkers::from_spec(spec);
+    for _ in 0..SCANS_MAX {
+        let mut left = procs::list()?;
+        left.retain(|process| !process.is_zombie && markers.matches_process(process.pid));
         if left.is_empty() {
             break;
         }
         for process in &left {
-            kill_if_matching(process, &marks);
+            kill_if_matching(process, &markers);
         }
     }
     Ok(())
@@ -147,14 +147,14 @@ pub(crate) fn orphans(started: Option<&Started>, spec: &RunSpec) -> io::Result<(
 
 /// Kills a process through a pidfd and rechecks its identity after opening that, which guards
 /// against PID reuse.
-fn kill_if_matching(process: &procs::ProcStat, marks: &RunEnvMarkers) {
+fn kill_if_matching(process: &procs::ProcStat, markers: &RunEnvMarkers) {
     let Some(descriptor) =
         Pid::from_raw(process.pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
     else {
         return;
     };
-    let lives = procs::is_alive(process.pid, process.ticks).unwrap_or(false);
-    if lives && marks.match_process(process.pid) {
+    let is_alive = procs::is_alive(process.pid, process.start_ticks).unwrap_or(false);
+    if is_alive && markers.matches_process(process.pid) {
         let _already_gone = pidfd_send_signal(&descriptor, Signal::KILL);
     }
 }
@@ -178,7 +178,7 @@ mod tests {
 
     /// Starts a command that exits and leaves a child behind. Returns the command, the child's PID,
     /// and the child's stdout, which closes when it exits.
-    fn left_behind(child: &str, attempt: &str) -> (Started, i32, impl Read) {
+    fn spawn_orphan(child: &str, attempt: &str) -> (Started, i32, impl Read) {
         let mut command = Command::new("setsid");
         command.args(["sh", "-c", &format!("{child} & exit 0")]);
         command.envs(&spec(attempt).env).stdout(Stdio::piped());
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_run_is_known_by_its_variables_single_threaded() {
+    fn orphans_are_identified_only_by_environment_variables() {
         let same = "sh -c 'echo $$; exec sleep 1000'";
         let own = "setsid sh -c 'echo $$; exec sleep 1000'";
         let cleared = "env -i sh -c 'echo $$; exec sleep 1000'";
@@ -207,12 +207,12 @@ mod tests {
             (same, "another", false),
             (cleared, "sweep", false),
         ] {
-            let (started, pid, mut output) = left_behind(child, attempt);
+            let (started, pid, mut output) = spawn_orphan(child, attempt);
             let is_of_session = procs::stat(pid).unwrap().session == started.pid;
             assert_eq!(is_of_session, child != own, "{child}");
-            orphans(Some(&started), &RunSpec::default()).unwrap();
+            kill_orphans(Some(&started), &RunSpec::default()).unwrap();
             assert!(procs::find(pid).unwrap().is_some(), "unknown variables");
-            orphans(Some(&started), &spec("sweep")).unwrap();
+            kill_orphans(Some(&started), &spec("sweep")).unwrap();
             if !dies {
                 assert!(!procs::stat(pid).unwrap().is_zombie, "{child} {attempt}");
                 kill_all(&[pid]);
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_process_with_the_number_of_a_dead_session_is_left_single_threaded() {
+    fn process_that_reuses_a_dead_session_id_is_not_killed() {
         let mut command = Command::new("setsid");
         command.args(["sh", "-c", "echo up; exec sleep 1000"]);
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -236,10 +236,10 @@ mod tests {
             ticks,
             at_us: 0,
         };
-        orphans(Some(&started(stat.ticks - 1)), &spec("0")).unwrap();
-        assert!(procs::is_alive(pid, stat.ticks).unwrap());
+        kill_orphans(Some(&started(stat.start_ticks - 1)), &spec("0")).unwrap();
+        assert!(procs::is_alive(pid, stat.start_ticks).unwrap());
         assert_eq!(child.try_wait().unwrap(), None);
-        orphans(Some(&started(stat.ticks)), &spec("0")).unwrap();
+        kill_orphans(Some(&started(stat.start_ticks)), &spec("0")).unwrap();
         assert_eq!(child.wait().unwrap().signal(), Some(9));
     }
 }

@@ -29,11 +29,11 @@ pub(super) struct LaunchStage {
     /// The run's user namespace, if it has one.
     pub(super) users: Option<Rc<UserNamespace>>,
     /// Path of the stdin FIFO, which may not exist.
-    pub(super) input: PathBuf,
+    pub(super) stdin_fifo: PathBuf,
     /// The write ends of stdout and stderr.
     pub(super) outputs: [OwnedFd; 2],
     /// Receives the error message if the launch fails. A successful exec closes it.
-    pub(super) failure: PipeWriter,
+    pub(super) error_pipe: PipeWriter,
     /// Receives the command's exit status from the init process, if there is a PID namespace.
     pub(super) status_pipe: Option<PipeWriter>,
 }
@@ -43,7 +43,7 @@ impl LaunchStage {
     /// a PID namespace, returns when the command exits.
     pub(super) fn run(mut self) -> ExitCode {
         let (code, message) = match self.prepare() {
-            Ok(None) => program::start(&self.plan),
+            Ok(None) => program::exec_plan(&self.plan),
             Ok(Some(command)) => {
                 let status_pipe = self.status_pipe.take();
                 drop(self);
@@ -54,7 +54,7 @@ impl LaunchStage {
                 (NOT_EXECUTABLE, message)
             }
         };
-        let _nobody_listens = self.failure.write_all(message.as_bytes());
+        let _nobody_listens = self.error_pipe.write_all(message.as_bytes());
         ExitCode::from(code)
     }
 
@@ -89,7 +89,7 @@ impl LaunchStage {
             io::copy(&mut gate, &mut io::sink())?;
             apply_steps(&self.plan, users, IsolationStep::is_per_process)?;
         } else {
-            return self.confine_here().map(|()| None);
+            return self.apply_steps_in_place().map(|()| None);
         }
         chdir(&self.plan.working_dir)?;
         Ok(None)
@@ -99,7 +99,7 @@ impl LaunchStage {
     /// user, because the path may cross directories that the user cannot enter, such as a home
     /// directory. This does not apply to a namespace's user: its plan has no
     /// [`IsolationStep::Identity`], so it has dropped its privileges by then.
-    fn confine_here(&self) -> io::Result<()> {
+    fn apply_steps_in_place(&self) -> io::Result<()> {
         let steps = &self.plan.steps;
         let is_identity = |step: &IsolationStep| matches!(step, IsolationStep::Identity(_));
         let own = steps.iter().position(is_identity).unwrap_or(steps.len());
@@ -117,7 +117,11 @@ impl LaunchStage {
     /// Sets up stdin, stdout and stderr. This comes first, because their paths are on the host.
     fn connect_stdio(&self) -> io::Result<()> {
         // A FIFO opened read-write never reaches EOF, and opening it does not block.
-        let input = match File::options().read(true).write(true).open(&self.input) {
+        let input = match File::options()
+            .read(true)
+            .write(true)
+            .open(&self.stdin_fifo)
+        {
             Err(e) if e.kind() == ErrorKind::NotFound => File::open("/dev/null"),
             opened => opened,
         };
@@ -140,14 +144,14 @@ pub(super) fn set_non_dumpable() -> io::Result<()> {
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
-/// Applies the steps of a plan that match `fit`, in order.
+/// Applies the steps of a plan that match `filter`, in order.
 pub(super) fn apply_steps(
     plan: &ProcessPlan,
     users: Option<&UserNamespace>,
-    fit: impl Fn(&IsolationStep) -> bool,
+    filter: impl Fn(&IsolationStep) -> bool,
 ) -> io::Result<()> {
-    let mut fitting = plan.steps.iter().filter(|step| fit(step));
-    fitting.try_for_each(|step| steps::apply(step, users))
+    let mut matching = plan.steps.iter().filter(|step| filter(step));
+    matching.try_for_each(|step| steps::apply(step, users))
 }
 
 fn apply_all(all: &[IsolationStep]) -> io::Result<()> {

@@ -12,11 +12,11 @@ use crate::task::{NamespaceUser, RunId, RunSpec};
 
 /// Allocates the UID for a run that uses its namespace's user. If the agent cannot switch to such
 /// users, nothing is allocated and the run fails later, when its steps are planned.
-pub(super) fn allocate(home: &AgentDataDir, run: &RunId, spec: &mut RunSpec) -> io::Result<()> {
-    if spec.namespace_user.is_none() || !host::abilities().has_namespace_users() {
+pub(super) fn allocate(data_dir: &AgentDataDir, run: &RunId, spec: &mut RunSpec) -> io::Result<()> {
+    if spec.namespace_user.is_none() || !host::features().has_namespace_users() {
         return Ok(());
     }
-    let id = home.user_ids.of(&spec.namespace);
+    let id = data_dir.user_ids.get_or_allocate(&spec.namespace);
     let id = id.map_err(|e| {
         io::Error::new(
             e.kind(),
@@ -25,8 +25,8 @@ pub(super) fn allocate(home: &AgentDataDir, run: &RunId, spec: &mut RunSpec) -> 
     })?;
     spec.namespace_user = Some(NamespaceUser {
         id: Some(id),
-        hidden: outermost_closed(home.root()).to_path_buf(),
-        accounts: home.run(run).path().to_path_buf(),
+        hidden: outermost_private_dir(data_dir.root()).to_path_buf(),
+        accounts: data_dir.run(run).path().to_path_buf(),
     });
     if let Some(pod) = &mut spec.container_spec {
         pod.volume_group = Some(id);
@@ -37,12 +37,12 @@ pub(super) fn allocate(home: &AgentDataDir, run: &RunId, spec: &mut RunSpec) -> 
 /// Returns the outermost ancestor of the data directory that other users cannot enter, or else the
 /// data directory itself. Masking it hides nothing they could access, and makes the sandbox's path
 /// traversable.
-fn outermost_closed(data_dir: &Path) -> &Path {
-    let is_closed = |path: &&Path| {
+fn outermost_private_dir(data_dir: &Path) -> &Path {
+    let is_private = |path: &&Path| {
         fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o001 == 0)
     };
     let ancestors = data_dir.ancestors().filter(|path| path.parent().is_some());
-    ancestors.filter(is_closed).last().unwrap_or(data_dir)
+    ancestors.filter(is_private).last().unwrap_or(data_dir)
 }
 
 /// Chowns the new sandbox to the user and writes passwd and group files that include it. No process
@@ -66,9 +66,9 @@ pub(super) fn provision(spec: &RunSpec) -> io::Result<()> {
         // out.
         fs::set_permissions(sandbox, Permissions::from_mode(0o1777))?;
     }
-    let (name, home) = (NamespaceUser::name(&spec.namespace), sandbox.display());
+    let (name, home_dir) = (NamespaceUser::name(&spec.namespace), sandbox.display());
     let entries = [
-        format!("{name}:x:{id}:{id}::{home}:/bin/sh\n"),
+        format!("{name}:x:{id}:{id}::{home_dir}:/bin/sh\n"),
         format!("{name}:x:{id}:\n"),
     ];
     for (file, entry) in NamespaceUser::ACCOUNT_FILES.into_iter().zip(entries) {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::edge::files::segments::MAIN;
+use crate::edge::files::segments::MAIN_PROCESS;
 use crate::edge::kernel::host;
 use crate::task::RunSpec;
 use crate::task::container_spec::ProcessPlan;
@@ -15,12 +15,12 @@ use crate::task::isolate::command_steps;
 /// required ones.
 pub(super) fn plan(spec: &RunSpec) -> io::Result<ProcessPlan> {
     let steps = if spec.steps.is_empty() {
-        command_steps(spec, &host::abilities()).map_err(io::Error::other)?
+        command_steps(spec, &host::features()).map_err(io::Error::other)?
     } else {
         spec.steps.clone()
     };
     Ok(ProcessPlan {
-        name: MAIN.to_owned(),
+        name: MAIN_PROCESS.to_owned(),
         command: spec.command.clone(),
         env: spec.env.clone(),
         working_dir: spec.sandbox.clone(),

@@ -17,12 +17,12 @@ use crate::task::{RunId, RunSpec};
 /// # Errors
 /// The host cannot provide what the run needs. Nothing has been started.
 pub(crate) fn prepare(
-    home: &AgentDataDir,
+    data_dir: &AgentDataDir,
     id: &RunId,
     mut spec: RunSpec,
     cgroups: &Cgroups,
 ) -> io::Result<Vec<String>> {
-    let sandbox = home.sandbox(id);
+    let sandbox = data_dir.sandbox(id);
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -34,26 +34,26 @@ pub(crate) fn prepare(
             .mode(0o644)
             .open(sandbox.join(name))?;
     }
-    namespace_user::allocate(home, id, &mut spec)?;
-    spec.log_rotation = home.log_limits();
+    namespace_user::allocate(data_dir, id, &mut spec)?;
+    spec.log_rotation = data_dir.log_limits();
     let is_guarded = spec
         .container_spec
         .as_ref()
-        .is_some_and(|pod| pod.has_few_devices());
+        .is_some_and(|pod| pod.needs_only_standard_devices());
     spec.limits.few_devices = is_guarded;
     (spec.cgroups, spec.not_enforced) = cgroups.prepare(&id.to_string(), &spec.limits);
-    let planned = command_steps(&spec, &host::abilities()).map_err(io::Error::other);
+    let planned = command_steps(&spec, &host::features()).map_err(io::Error::other);
     let written = planned.and_then(|steps| {
         spec.steps = steps;
-        home.run(id).reserve()?;
+        data_dir.run(id).preallocate()?;
         namespace_user::provision(&spec)?;
         spec.container_spec
             .iter()
-            .try_for_each(|pod| home.run(id).create_stdin_fifos(pod))?;
-        home.run(id).create(&spec)
+            .try_for_each(|pod| data_dir.run(id).create_stdin_fifos(pod))?;
+        data_dir.run(id).create(&spec)
     });
     if written.is_err() {
-        cgroup::clear(&spec.cgroups);
+        cgroup::destroy(&spec.cgroups);
     }
     written.map(|()| spec.not_enforced)
 }
@@ -65,18 +65,18 @@ mod tests {
     #[test]
     fn run_that_the_host_cannot_confine_is_not_started() {
         let root = tempfile::tempdir().unwrap();
-        let home = AgentDataDir::open(root.path()).unwrap();
+        let data_dir = AgentDataDir::open(root.path()).unwrap();
         let id = RunId::new("u", 0).unwrap();
         let spec = RunSpec {
             open_files: Some(u64::MAX),
             ..RunSpec::default()
         };
-        let refused = prepare(&home, &id, spec, &Cgroups::default()).unwrap_err();
+        let refused = prepare(&data_dir, &id, spec, &Cgroups::default()).unwrap_err();
         let message = refused.to_string();
         assert!(
             message.contains("open files: this host allows"),
             "{message}"
         );
-        assert!(!home.run(&id).path().exists());
+        assert!(!data_dir.run(&id).path().exists());
     }
 }

@@ -1,18 +1,18 @@
 //! Runs the containers of one run inside the supervisor, from the first start to the last exit. The
 //! decisions come from a state machine in `crate::task`.
 
+mod exits;
 mod hooks;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
-use std::mem;
 use std::os::fd::AsFd;
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
 
 use rustix::io::{Errno, ioctl_fionbio};
-use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, wait};
+use rustix::process::{Pid, WaitOptions, wait};
 
 use self::hooks::HookProcess;
 use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
@@ -40,7 +40,7 @@ pub(super) struct SupervisedRun<'a> {
     dir: &'a RunDir,
     spec: &'a RunSpec,
     single_threaded: SingleThreaded,
-    me: Rc<ParentProcess>,
+    this_process: Rc<ParentProcess>,
     users: Option<Rc<UserNamespace>>,
     signals: SupervisorSignals,
     pub(super) pump: LogPump,
@@ -48,11 +48,11 @@ pub(super) struct SupervisedRun<'a> {
     pub(super) containers: Vec<SupervisedContainer>,
     /// False for a plain command, which has no per-process records and is signalled directly by the
     /// agent.
-    pub(super) is_planned: bool,
+    pub(super) has_plans: bool,
     /// The content of the run's `pid` file, once written.
     pub(super) started: Option<Started>,
     /// Whether the host or the agent's service is shutting down.
-    pub(super) is_stopped: bool,
+    pub(super) is_shutting_down: bool,
     /// When to send the stop signal to the processes after a shutdown began.
     stop_at_ms: Option<u64>,
     /// Hooks that are due to run.
@@ -93,17 +93,17 @@ impl<'a> SupervisedRun<'a> {
         signals: SupervisorSignals,
     ) -> io::Result<Self> {
         let planned = dir.plans()?;
-        let is_planned = planned.is_some();
+        let has_plans = planned.is_some();
         let mut plans = match planned {
             Some(plans) => plans,
             None => vec![plain::plan(spec)?],
         };
-        if is_planned {
+        if has_plans {
             dir.ensure_process_dir()?;
         }
         let mut pump = LogPump::default();
         for plan in &plans {
-            let outputs = LogSegments::of_process(&spec.sandbox, dir.path(), &plan.name);
+            let outputs = LogSegments::for_process(&spec.sandbox, dir.path(), &plan.name);
             pump.open(outputs, spec.log_rotation)?;
         }
         // Do this before leaving the host's network namespace, where runs reserve their ID ranges
@@ -117,21 +117,21 @@ impl<'a> SupervisedRun<'a> {
         let users = users.map_err(|e| {
             io::Error::new(e.kind(), format!("cannot create a user namespace: {e}"))
         })?;
-        steps::share(&mut plans)?;
+        steps::apply_shared(&mut plans)?;
         let lifecycle = ProcessSet::new(&plans, spec.grace_ms);
         Ok(Self {
             dir,
             spec,
             single_threaded,
-            me: Rc::new(ParentProcess::current()?),
+            this_process: Rc::new(ParentProcess::current()?),
             users: users.map(Rc::new),
             signals,
             pump,
             lifecycle,
             containers: plans.into_iter().map(SupervisedContainer::new).collect(),
-            is_planned,
+            has_plans,
             started: None,
-            is_stopped: false,
+            is_shutting_down: false,
             stop_at_ms: None,
             hooks: Vec::new(),
             oom_kills: 0,
@@ -142,12 +142,12 @@ impl<'a> SupervisedRun<'a> {
     /// so that unwinding closes the supervisor's file descriptors there.
     pub(super) fn run(&mut self) -> io::Result<Option<ForkedChild>> {
         loop {
-            let orders = self.lifecycle.actions(clock::now_ms());
+            let actions = self.lifecycle.take_actions(clock::now_ms());
             if self.lifecycle.is_over() {
                 return Ok(None);
             }
-            for order in &orders {
-                if let Some(child) = self.execute(*order) {
+            for action in &actions {
+                if let Some(child) = self.execute(*action) {
                     return Ok(Some(child));
                 }
             }
@@ -156,14 +156,14 @@ impl<'a> SupervisedRun<'a> {
                     return Ok(Some(child));
                 }
             }
-            if orders.is_empty() {
+            if actions.is_empty() {
                 self.wait()?;
             }
         }
     }
 
-    fn execute(&mut self, order: ProcessAction) -> Option<ForkedChild> {
-        match order {
+    fn execute(&mut self, action: ProcessAction) -> Option<ForkedChild> {
+        match action {
             ProcessAction::Start(index) => match self.start(index) {
                 Ok(stage) => return stage.map(|stage| ForkedChild::Command(Box::new(stage))),
                 Err(e) => {
@@ -198,20 +198,20 @@ impl<'a> SupervisedRun<'a> {
         };
         let Some(pid) = forked else {
             return Ok(Some(LaunchStage {
-                input: self.dir.stdin_fifo(&container.plan.name),
+                stdin_fifo: self.dir.stdin_fifo(&container.plan.name),
                 plan: container.plan.clone(),
                 single_threaded: self.single_threaded,
-                parent: Rc::clone(&self.me),
+                parent: Rc::clone(&self.this_process),
                 users: self.users.clone(),
                 outputs,
-                failure: failure_writer,
+                error_pipe: failure_writer,
                 status_pipe,
             }));
         };
         container.process = Some(ContainerProcess {
             pid,
             started_us,
-            failure: Some(failure),
+            error_pipe: Some(failure),
             message: Vec::new(),
             status_pipe: status_reader,
             hook: None,
@@ -225,14 +225,14 @@ impl<'a> SupervisedRun<'a> {
         let now_ms = clock::now_ms();
         let wake_ms = [self.lifecycle.wake_ms(), self.stop_at_ms];
         let wake_ms = wake_ms.into_iter().flatten().min();
-        let within = wake_ms.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms)));
+        let timeout = wake_ms.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms)));
         let processes = self
             .containers
             .iter()
             .filter_map(|one| one.process.as_ref());
-        let failures = processes.filter_map(|process| process.failure.as_ref());
+        let failures = processes.filter_map(|process| process.error_pipe.as_ref());
         let others = failures.map(AsFd::as_fd).chain([self.signals.as_fd()]);
-        self.pump.wait(&others.collect::<Vec<_>>(), within);
+        self.pump.wait(&others.collect::<Vec<_>>(), timeout);
         for index in 0..self.containers.len() {
             self.check_launch(index);
         }
@@ -277,29 +277,35 @@ impl<'a> SupervisedRun<'a> {
         let Some(process) = &container.process else {
             return Ok(());
         };
-        let (mine, at_us) = (process.pid.as_raw_nonzero().get(), process.started_us);
+        let (child_pid, at_us) = (process.pid.as_raw_nonzero().get(), process.started_us);
         let child = if container.plan.own_pids {
-            procs::first_child(mine)
+            procs::first_child(child_pid)
         } else {
             None
         };
         // A command that has already exited may be gone. Its init process is still visible, because
         // it has not been reaped.
         let command = child.and_then(|pid| procs::stat(pid).ok());
-        let command = command.map_or_else(|| procs::stat(mine), Ok)?;
-        container.progress.running = Some((command.pid, command.ticks));
-        container.progress.started_us = Some(at_us);
-        container.progress.refused = None;
-        if self.is_planned {
-            container.progress.restarts += u32::from(container.end.is_some());
+        let command = command.map_or_else(|| procs::stat(child_pid), Ok)?;
+        container.record.running = Some((command.pid, command.start_ticks));
+        container.record.started_us = Some(at_us);
+        container.record.refused = None;
+        if self.has_plans {
+            container.record.restarts += u32::from(container.termination.is_some());
             self.dir
-                .write_progress(&container.plan.name, &container.progress)?;
+                .write_process_record(&container.plan.name, &container.record)?;
         }
-        if self.is_planned {
+        if self.has_plans {
             self.record_supervisor_pid(at_us)?;
         } else {
-            let ProcStat { pid, ticks, .. } = command;
-            self.record_start(Started { pid, ticks, at_us })?;
+            let ProcStat {
+                pid, start_ticks, ..
+            } = command;
+            self.record_start(Started {
+                pid,
+                ticks: start_ticks,
+                at_us,
+            })?;
         }
         self.lifecycle.on_started(index);
         if self.containers[index].plan.hooks.started.is_some() {
@@ -328,8 +334,8 @@ impl<'a> SupervisedRun<'a> {
     /// Handles all pending signals. Returns true if a child has exited.
     pub(super) fn handle_signals(&mut self) -> io::Result<bool> {
         let mut has_ended = false;
-        while let Some(call) = self.signals.read()? {
-            match call {
+        while let Some(signal) = self.signals.read()? {
+            match signal {
                 SupervisorSignal::Child => has_ended = true,
                 SupervisorSignal::Stop => self.on_stop_signal(),
             }
@@ -340,18 +346,18 @@ impl<'a> SupervisedRun<'a> {
     /// Handles a stop signal. The agent writes a kill record before it signals, so a signal without
     /// one means a shutdown.
     fn on_stop_signal(&mut self) {
-        if self.is_planned
-            && let Ok(Some(kill)) = self.dir.killing()
+        if self.has_plans
+            && let Ok(Some(kill)) = self.dir.kill_record()
         {
             self.lifecycle.stop(kill.deadline_ms);
-        } else if !self.is_stopped {
-            self.is_stopped = true;
+        } else if !self.is_shutting_down {
+            self.is_shutting_down = true;
             self.stop_at_ms = Some(clock::now_ms() + SHUTDOWN_SIGNAL_DELAY_MS);
         }
     }
 
     fn stop_all(&mut self) {
-        if self.is_planned {
+        if self.has_plans {
             self.lifecycle.stop_gracefully(clock::now_ms());
         } else if let Some(started) = &self.started {
             kill::terminate(started, self.spec);
@@ -382,66 +388,6 @@ impl<'a> SupervisedRun<'a> {
             if process.pid == pid {
                 return self.on_container_exit(index, status);
             }
-        }
-    }
-
-    fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
-        // It may have reported a launch error just before exiting.
-        self.check_launch(index);
-        let container = &mut self.containers[index];
-        let Some(mut process) = container.process.take() else {
-            return;
-        };
-        if let Some((hook, _)) = process.hook {
-            kill::kill_all(&[hook.as_raw_nonzero().get()]);
-        }
-        if self.is_planned && !container.plan.own_pids {
-            // Leftover processes could hold a port that the next instance needs. A PID namespace is
-            // cleaned up by the kernel.
-            let _nothing_left = kill_process_group(process.pid, Signal::KILL);
-        }
-        let ending = process.termination(status);
-        let ending = if !self.is_planned {
-            ending.explained(&container.plan)
-        } else if fs::remove_file(self.dir.fault_marker(&container.plan.name)).is_ok()
-            && ending.is_success()
-        {
-            ContainerTermination::Terminated(ProcessExit::Signaled(container.plan.stop_signal))
-        } else {
-            ending
-        };
-        self.record_termination(index, ending);
-    }
-
-    /// Records a container's termination and passes it to the state machine.
-    fn record_termination(&mut self, index: usize, ending: ContainerTermination) {
-        let container = &mut self.containers[index];
-        container.progress.running = None;
-        container.progress.ended = Some((ending.code(), clock::now_us()));
-        container.progress.refused = ending.start_error().map(str::to_owned);
-        if self.is_planned {
-            // The cgroups are shared by the whole run, so only new OOM kills belong to this exit.
-            let oom_kills = container.oom_kills();
-            let has_new_kills = mem::replace(&mut self.oom_kills, oom_kills) < oom_kills;
-            let is_oom = has_new_kills && container.is_out_of_memory();
-            container.progress.out_of_memory = !ending.is_success() && is_oom;
-            let written = self
-                .dir
-                .write_progress(&container.plan.name, &container.progress);
-            if let Err(error) = written {
-                log_error(&format!("cannot record a process's exit: {error}"));
-            }
-        }
-        self.lifecycle
-            .on_exited(index, ending.is_success(), clock::now_ms());
-        container.end = Some(ending);
-        // A run whose process failed to launch and is waiting to retry must be stoppable in the
-        // meantime.
-        if self.is_planned
-            && self.lifecycle.wake_ms().is_some()
-            && let Err(error) = self.record_supervisor_pid(clock::now_us())
-        {
-            log_error(&format!("cannot record the supervisor's PID: {error}"));
         }
     }
 }

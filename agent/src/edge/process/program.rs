@@ -14,14 +14,14 @@ use crate::task::container_spec::ProcessPlan;
 use crate::task::program::{self, ExecFailure, NOT_EXECUTABLE};
 
 /// Bytes read from a file to determine its type.
-const HEAD_MAX: u64 = 4_096;
+const PREFIX_BYTES_MAX: u64 = 4_096;
 
 /// The interpreter for scripts without a shebang line.
 const SHELL: &str = "/bin/sh";
 
 /// Execs a plan's command in the current working directory. Only returns on failure, with an exit
 /// code and a message.
-pub(super) fn start(plan: &ProcessPlan) -> (u8, String) {
+pub(super) fn exec_plan(plan: &ProcessPlan) -> (u8, String) {
     let mut variables: Vec<String> = plan
         .env
         .iter()
@@ -29,27 +29,27 @@ pub(super) fn start(plan: &ProcessPlan) -> (u8, String) {
         .collect();
     // The image's `/etc/passwd` is only readable at this point.
     if plan.own_pids && !plan.env.contains_key("HOME") {
-        let home = steps::home().unwrap_or_else(|| "/".to_owned());
-        variables.push(format!("HOME={home}"));
+        let home_dir = steps::home_dir().unwrap_or_else(|| "/".to_owned());
+        variables.push(format!("HOME={home_dir}"));
     }
-    let strings = strings(plan.command.iter().cloned())
-        .and_then(|words| Ok((words, self::strings(variables.into_iter())?)));
-    let (words, environment) = match strings {
+    let strings = c_strings(plan.command.iter().cloned())
+        .and_then(|argv| Ok((argv, self::c_strings(variables.into_iter())?)));
+    let (argv, environment) = match strings {
         Ok(strings) => strings,
         Err(e) => return (NOT_EXECUTABLE, format!("cannot run the command: {e}")),
     };
-    let mut refused = None;
+    let mut failure = None;
     for file in candidates(plan) {
-        let error = attempt(&file, &words, &environment);
+        let error = try_exec(&file, &argv, &environment);
         // Ignore a `PATH` directory that this user cannot enter.
-        let is_there = name(plan).contains('/') || Path::new(&file).exists();
-        refused = refused.or_else(|| inspect(&file, &error).filter(|_| is_there));
+        let is_there = command_name(plan).contains('/') || Path::new(&file).exists();
+        failure = failure.or_else(|| inspect(&file, &error).filter(|_| is_there));
     }
     program::explain(
-        name(plan),
-        path(plan),
+        command_name(plan),
+        search_path(plan),
         &plan.working_dir.to_string_lossy(),
-        refused.as_ref(),
+        failure.as_ref(),
     )
 }
 
@@ -64,40 +64,44 @@ pub(super) fn diagnose_not_found(plan: &ProcessPlan) -> Option<String> {
     let mut files = candidates(plan).into_iter();
     // This process may have a different working directory than the command had.
     let file = files.find(|file| plan.working_dir.join(file).is_file())?;
-    program::windows_script(name(plan), &file, &head(&plan.working_dir.join(&file)))
+    program::crlf_script_error(
+        command_name(plan),
+        &file,
+        &read_prefix(&plan.working_dir.join(&file)),
+    )
 }
 
-fn name(plan: &ProcessPlan) -> &str {
+fn command_name(plan: &ProcessPlan) -> &str {
     plan.command.first().map_or("", String::as_str)
 }
 
-fn path(plan: &ProcessPlan) -> &str {
+fn search_path(plan: &ProcessPlan) -> &str {
     plan.env.get("PATH").map_or("", String::as_str)
 }
 
 fn candidates(plan: &ProcessPlan) -> Vec<String> {
-    program::candidates(name(plan), path(plan))
+    program::candidates(command_name(plan), search_path(plan))
 }
 
-fn strings(texts: impl Iterator<Item = String>) -> io::Result<Vec<CString>> {
+fn c_strings(texts: impl Iterator<Item = String>) -> io::Result<Vec<CString>> {
     texts.map(|text| Ok(CString::new(text)?)).collect()
 }
 
-fn attempt(file: &str, words: &[CString], environment: &[CString]) -> io::Error {
+fn try_exec(file: &str, argv: &[CString], environment: &[CString]) -> io::Error {
     let Ok(path) = CString::new(file) else {
         return ErrorKind::InvalidInput.into();
     };
-    let error = exec(&path, words, environment);
+    let error = exec(&path, argv, environment);
     let is_unknown = error.raw_os_error() == Some(Errno::NOEXEC.raw_os_error());
-    if !is_unknown || !program::is_plain_text(&head(Path::new(file))) {
+    if !is_unknown || !program::is_plain_text(&read_prefix(Path::new(file))) {
         return error;
     }
     let Ok(shell) = CString::new(SHELL) else {
         return error;
     };
-    let arguments = words.iter().skip(1).cloned();
-    let words: Vec<CString> = [shell.clone(), path].into_iter().chain(arguments).collect();
-    exec(&shell, &words, environment)
+    let arguments = argv.iter().skip(1).cloned();
+    let argv: Vec<CString> = [shell.clone(), path].into_iter().chain(arguments).collect();
+    exec(&shell, &argv, environment)
 }
 
 /// Inspects a file that could not be executed. Returns `None` if it does not exist.
@@ -113,21 +117,21 @@ fn inspect(file: &str, error: &io::Error) -> Option<ExecFailure> {
     Some(ExecFailure {
         file: file.to_owned(),
         error: error.to_string(),
-        is_part_missing: error.kind() == ErrorKind::NotFound,
+        is_interpreter_missing: error.kind() == ErrorKind::NotFound,
         is_directory: found.as_ref().is_some_and(fs::Metadata::is_dir),
         // A file that cannot be inspected may still be executable.
         is_executable: found.is_none_or(|found| found.permissions().mode() & 0o111 != 0),
-        head: head(Path::new(file)),
+        head: read_prefix(Path::new(file)),
     })
 }
 
-fn head(file: &Path) -> Vec<u8> {
+fn read_prefix(file: &Path) -> Vec<u8> {
     let mut head = Vec::new();
     // Opening a FIFO would block.
     if file.is_file()
         && let Ok(file) = File::open(file)
     {
-        let _unreadable = file.take(HEAD_MAX).read_to_end(&mut head);
+        let _unreadable = file.take(PREFIX_BYTES_MAX).read_to_end(&mut head);
     }
     head
 }

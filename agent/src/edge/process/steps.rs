@@ -26,7 +26,7 @@ use crate::task::container_spec::ProcessPlan;
 use crate::task::{IsolationStep, RlimitResource, UnsharedNamespace};
 
 pub(super) use self::devices::reopen_dev_null;
-pub(super) use self::identity::{drop_init_capabilities, home};
+pub(super) use self::identity::{drop_init_capabilities, home_dir};
 pub(super) use self::user_namespace::UserNamespace;
 
 /// Applies a step to this process. The effect is inherited across exec. `users` is the run's user
@@ -42,18 +42,18 @@ fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()
         IsolationStep::Limit {
             of: RlimitResource::CoreFile,
             to,
-        } => limit(Resource::Core, *to)?,
+        } => set_rlimit(Resource::Core, *to)?,
         IsolationStep::Limit {
             of: RlimitResource::OpenFiles,
             to,
-        } => limit(Resource::Nofile, *to)?,
+        } => set_rlimit(Resource::Nofile, *to)?,
         IsolationStep::Umask { mask } => _ = umask(Mode::from_raw_mode(*mask)),
         IsolationStep::Descriptors => {
             // Exec makes the command dumpable again.
             set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-            raw::close_at_exec()?;
+            raw::set_cloexec_on_all()?;
         }
-        IsolationStep::Namespaces { of } => raw::unshare_namespaces(kinds(of))?,
+        IsolationStep::Namespaces { of } => raw::unshare_namespaces(unshare_flags(of))?,
         IsolationStep::Network { path } => {
             let network = File::open(path)?;
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
@@ -64,10 +64,10 @@ fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()
         }
         IsolationStep::Root(tree) => root::enter(tree, users)?,
         IsolationStep::Users => users.ok_or(ErrorKind::NotFound)?.join()?,
-        IsolationStep::Identity(identity) => identity::assume(identity)?,
+        IsolationStep::Identity(identity) => identity::switch_to(identity)?,
         IsolationStep::NamespaceUser { id } => identity::become_unprivileged(*id)?,
         IsolationStep::NoNewPrivileges => set_no_new_privs(true)?,
-        IsolationStep::SystemCalls { profile } => raw::install_seccomp_filter(&profile.program())?,
+        IsolationStep::SystemCalls { profile } => raw::install_seccomp_filter(&profile.compile())?,
         IsolationStep::Unknown => return Err(ErrorKind::Unsupported.into()),
     }
     Ok(())
@@ -75,7 +75,7 @@ fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()
 
 /// Applies the steps that all containers of a run share to this process, from which they are
 /// forked, and removes those steps from their plans.
-pub(super) fn share(plans: &mut [ProcessPlan]) -> io::Result<()> {
+pub(super) fn apply_shared(plans: &mut [ProcessPlan]) -> io::Result<()> {
     let Some((first, others)) = plans.split_first() else {
         return Ok(());
     };
@@ -96,7 +96,7 @@ pub(super) fn share(plans: &mut [ProcessPlan]) -> io::Result<()> {
     Ok(())
 }
 
-fn limit(resource: Resource, to: u64) -> io::Result<()> {
+fn set_rlimit(resource: Resource, to: u64) -> io::Result<()> {
     let limit = Rlimit {
         current: Some(to),
         ..getrlimit(resource)
@@ -104,10 +104,10 @@ fn limit(resource: Resource, to: u64) -> io::Result<()> {
     Ok(setrlimit(resource, limit)?)
 }
 
-fn kinds(of: &[UnsharedNamespace]) -> UnshareFlags {
+fn unshare_flags(namespaces: &[UnsharedNamespace]) -> UnshareFlags {
     let kind = |namespace: &UnsharedNamespace| match namespace {
         UnsharedNamespace::Ipc => UnshareFlags::NEWIPC,
         UnsharedNamespace::Cgroup => UnshareFlags::NEWCGROUP,
     };
-    of.iter().map(kind).collect()
+    namespaces.iter().map(kind).collect()
 }

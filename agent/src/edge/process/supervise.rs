@@ -27,7 +27,7 @@ use crate::edge::kernel::{clock, procs, readonly_exe};
 use crate::task::{ExitCause, OomScope, RunExit, StopReason};
 
 /// Exit code if another supervisor has claimed the run.
-const CLAIMED: u8 = 75;
+const EXIT_ALREADY_CLAIMED: u8 = 75;
 
 /// Runs the hidden `supervise` subcommand, given the arguments after its name:
 ///
@@ -63,12 +63,17 @@ fn dispatch(args: &[OsString], single_threaded: SingleThreaded) -> io::Result<Ex
             Some("--"),
             ..,
         ] => {
-            readonly_exe::ensure();
+            readonly_exe::ensure_read_only();
             let command = args.iter().skip(6).cloned().map(OsString::into_string);
             let command: Result<Vec<String>, OsString> = command.collect();
-            let odd =
+            let not_utf8 =
                 |word: OsString| io::Error::other(format!("argument {word:?} is not valid UTF-8"));
-            enter::enter(&dir(2), container, command.map_err(odd)?, single_threaded)
+            enter::enter(
+                &dir(2),
+                container,
+                command.map_err(not_utf8)?,
+                single_threaded,
+            )
         }
         _ => {
             log_error("expected the arguments --dir RUN-DIRECTORY");
@@ -86,7 +91,7 @@ pub(super) fn run(
 ) -> ExitCode {
     match supervise_run(dir, exit_pipe, single_threaded) {
         Ok(SuperviseOutcome::Finished) => ExitCode::SUCCESS,
-        Ok(SuperviseOutcome::Claimed) => ExitCode::from(CLAIMED),
+        Ok(SuperviseOutcome::Claimed) => ExitCode::from(EXIT_ALREADY_CLAIMED),
         Ok(SuperviseOutcome::Forked(child)) => child.run(),
         Err(e) => {
             log_error(&format!("{}: {e}", dir.path().display()));
@@ -119,7 +124,7 @@ fn supervise_run(
     // `setsid` fails for a process group leader, which here already has its own session.
     let _already_leads = setsid();
     set_child_subreaper(Some(getpid()))?;
-    let signals = SupervisorSignals::take()?;
+    let signals = SupervisorSignals::block()?;
     let spec = dir
         .spec()?
         .ok_or_else(|| io::Error::other("spec.json is missing"))?;
@@ -151,12 +156,12 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
     let own = process_set
         .containers
         .iter()
-        .flat_map(|container| container.groups());
+        .flat_map(|container| container.cgroups());
     let own = own.filter(|group| !groups.contains(group)).cloned();
     let all: Vec<PathBuf> = own.chain(groups.iter().cloned()).collect();
-    kill_rest(&all);
-    let shortage = groups.iter().find_map(|group| cgroup::out_of_memory(group));
-    cgroup::clear(&all);
+    kill_descendants(&all);
+    let oom = groups.iter().find_map(|group| cgroup::oom_cause(group));
+    cgroup::destroy(&all);
     // A shutdown's SIGTERM may reach the supervisor slightly later than the command.
     let _all_have = process_set.handle_signals()?;
     let last = process_set
@@ -164,17 +169,19 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
         .deciding_process()
         .and_then(|index| process_set.containers.get(index));
     let is_limit = match last {
-        Some(last) if process_set.is_planned => last.progress.out_of_memory,
-        Some(_) | None => shortage == Some(OomScope::Limit),
+        Some(last) if process_set.has_plans => last.record.out_of_memory,
+        Some(_) | None => oom == Some(OomScope::Limit),
     };
-    let cause = last.and_then(|last| Some(last.end.as_ref()?.cause(is_limit)));
+    let cause = last.and_then(|last| Some(last.termination.as_ref()?.cause(is_limit)));
     let cause = cause.unwrap_or_else(|| ExitCause::NotPrepared {
         message: "the run has no main process".to_owned(),
     });
     let started_us = process_set.started.as_ref().map(|started| started.at_us);
     let end = RunExit {
-        stopped: process_set.is_stopped.then_some(StopReason::AgentStopped),
-        host_out_of_memory: shortage == Some(OomScope::Host),
+        stopped: process_set
+            .is_shutting_down
+            .then_some(StopReason::AgentStopped),
+        host_out_of_memory: oom == Some(OomScope::Host),
         ..RunExit::new(cause, started_us, clock::now_us())
     };
     process_set.pump.finish();
@@ -183,7 +190,7 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
 
 /// Kills processes until no descendant is left. This process is a subreaper and inherits all
 /// orphans, so having no children means having no descendants in any session or process group.
-fn kill_rest(cgroups: &[PathBuf]) {
+fn kill_descendants(cgroups: &[PathBuf]) {
     let me = getpid().as_raw_nonzero().get();
     loop {
         match wait(WaitOptions::NOHANG) {
@@ -191,7 +198,7 @@ fn kill_rest(cgroups: &[PathBuf]) {
             Ok(None) => {}
             Err(_no_child) => return,
         }
-        let Ok(all) = procs::all() else {
+        let Ok(all) = procs::list() else {
             // `/proc` cannot be scanned right now. A blocking wait without killing could hang
             // forever.
             thread::sleep(RETRY_INTERVAL);
@@ -213,14 +220,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum attempts at writing the exit record. On a full disk, the agent frees space in the
 /// meantime.
-const WRITES_MAX: u32 = 100;
+const WRITE_TRIES: u32 = 100;
 
 fn write_exit_record(dir: &RunDir, end: &RunExit) -> io::Result<()> {
-    for _ in 1..WRITES_MAX {
-        match dir.write_end(end) {
-            Err(e) if follow::is_full(&e) => thread::sleep(RETRY_INTERVAL),
+    for _ in 1..WRITE_TRIES {
+        match dir.write_exit(end) {
+            Err(e) if follow::is_disk_full(&e) => thread::sleep(RETRY_INTERVAL),
             other => return other,
         }
     }
-    dir.write_end(end)
+    dir.write_exit(end)
 }

@@ -12,12 +12,12 @@ use super::cgroup;
 const TICK_US: u64 = 10_000;
 
 /// Returns the usage of a run's cgroups.
-pub(crate) fn of_cgroups(groups: &[PathBuf]) -> ResourceUsageSample {
+pub(crate) fn cgroup_usage(groups: &[PathBuf]) -> ResourceUsageSample {
     let read = |file: &str| {
-        let mut texts = groups.iter().map(|group| text(&group.join(file)));
+        let mut texts = groups.iter().map(|group| read_or_empty(&group.join(file)));
         texts.find(|text| !text.is_empty()).unwrap_or_default()
     };
-    let mut usage = groups_usage(&read);
+    let mut usage = parse_cgroup_usage(&read);
     let Some(first) = groups.first() else {
         return usage;
     };
@@ -27,8 +27,9 @@ pub(crate) fn of_cgroups(groups: &[PathBuf]) -> ResourceUsageSample {
         return usage;
     }
     for pid in cgroup::pids(first) {
-        let process =
-            process(&|file: &str| text(&Path::new("/proc").join(pid.to_string()).join(file)));
+        let process = parse_process_usage(&|file: &str| {
+            read_or_empty(&Path::new("/proc").join(pid.to_string()).join(file))
+        });
         if !is_cpu_known {
             usage.cpu_us += process.cpu_us;
         }
@@ -41,7 +42,7 @@ pub(crate) fn of_cgroups(groups: &[PathBuf]) -> ResourceUsageSample {
 }
 
 /// Parses usage from cgroup v1 or v2 files.
-fn groups_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
+fn parse_cgroup_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     let number = |file: &str| read(file).trim().parse::<u64>().unwrap_or(0);
     let cpu_us = field(&read("cpu.stat"), "usage_usec");
     let memory = number("memory.current").max(number("memory.usage_in_bytes"));
@@ -64,7 +65,7 @@ fn groups_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
 
 /// Parses a process's usage from its `/proc` files. It includes the children that the process has
 /// reaped.
-fn process(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
+fn parse_process_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     let stat = read("stat");
     // The preceding command name may contain any character.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
@@ -80,11 +81,11 @@ fn process(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
 }
 
 /// Returns the usage of the whole host.
-pub(crate) fn of_host() -> ResourceUsageSample {
-    host(&text)
+pub(crate) fn host_usage() -> ResourceUsageSample {
+    parse_host_usage(&read_or_empty)
 }
 
-fn host(read: &impl Fn(&Path) -> String) -> ResourceUsageSample {
+fn parse_host_usage(read: &impl Fn(&Path) -> String) -> ResourceUsageSample {
     let stat = read(Path::new("/proc/stat"));
     let times = stat.lines().next().unwrap_or_default();
     let times = times.split_whitespace().skip(1);
@@ -93,7 +94,7 @@ fn host(read: &impl Fn(&Path) -> String) -> ResourceUsageSample {
     let busy = times
         .take(8)
         .enumerate()
-        .filter(|(place, _)| !matches!(place, 3 | 4));
+        .filter(|(index, _)| !matches!(index, 3 | 4));
     let ticks: u64 = busy.filter_map(|(_, time)| time.parse::<u64>().ok()).sum();
     let memory = read(Path::new("/proc/meminfo"));
     let total = field(&memory, "MemTotal:").unwrap_or(0);
@@ -115,7 +116,7 @@ fn field(text: &str, name: &str) -> Option<u64> {
     })
 }
 
-fn text(path: &Path) -> String {
+fn read_or_empty(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_of_both_generations() {
+    fn parses_cgroup_v1_and_v2_usage() {
         let second = files(&[
             ("cpu.stat", "usage_usec 1500\nuser_usec 1000\n"),
             ("memory.current", "5000\n"),
@@ -147,7 +148,7 @@ mod tests {
             read_bytes: 11,
             written_bytes: 22,
         };
-        assert_eq!(groups_usage(&second), expected);
+        assert_eq!(parse_cgroup_usage(&second), expected);
         let first = files(&[
             ("cpu.stat", "nr_periods 0\n"),
             ("cpuacct.usage", "1500000\n"),
@@ -159,12 +160,15 @@ mod tests {
             written_bytes: 0,
             ..expected
         };
-        assert_eq!(groups_usage(&first), expected);
-        assert_eq!(groups_usage(&files(&[])), ResourceUsageSample::default());
+        assert_eq!(parse_cgroup_usage(&first), expected);
+        assert_eq!(
+            parse_cgroup_usage(&files(&[])),
+            ResourceUsageSample::default()
+        );
     }
 
     #[test]
-    fn processes_and_the_host() {
+    fn parses_process_and_host_usage() {
         let one = files(&[
             (
                 "stat",
@@ -172,7 +176,7 @@ mod tests {
             ),
             ("io", "rchar: 9\nread_bytes: 4096\nwrite_bytes: 8192\n"),
         ]);
-        let usage = process(&one);
+        let usage = parse_process_usage(&one);
         assert_eq!(usage.cpu_us, 100_000);
         assert_eq!((usage.read_bytes, usage.written_bytes), (4_096, 8_192));
         let proc = files(&[
@@ -183,7 +187,7 @@ mod tests {
             ),
             ("/proc/vmstat", "pgpgin 3\npgpgout 4\n"),
         ]);
-        let usage = host(&|path: &Path| proc(path.to_str().unwrap()));
+        let usage = parse_host_usage(&|path: &Path| proc(path.to_str().unwrap()));
         let expected = ResourceUsageSample {
             cpu_us: 270_000,
             memory_bytes: 40 << 10,

@@ -26,7 +26,7 @@ use crate::task::{
 /// Executes the task manager's effects.
 #[derive(Clone, Debug)]
 pub(crate) struct EffectRunner {
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     cgroups: Arc<Cgroups>,
     supervisor: Arc<[String]>,
     fork_server: Arc<ForkServer>,
@@ -38,7 +38,7 @@ pub(crate) struct EffectRunner {
 }
 
 /// Delay before retrying a run after a host error such as EMFILE.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long reporting a run's exit waits for its resources to be released. Ports and addresses take
 /// less; a hung CNI plugin or a million files to delete must not delay the report.
@@ -46,7 +46,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl EffectRunner {
     pub(crate) fn new(
-        home: Arc<AgentDataDir>,
+        data_dir: Arc<AgentDataDir>,
         cgroups: Arc<Cgroups>,
         supervisor: &[String],
         events: mpsc::Sender<Event>,
@@ -54,12 +54,12 @@ impl EffectRunner {
         preparer: Arc<RunPreparer>,
     ) -> Self {
         let supervisor: Arc<[String]> = supervisor.into();
-        let fork_server = ForkServer::new(supervisor.clone(), home.root().to_path_buf());
-        let prober = Prober::new(home.clone(), &supervisor, events.clone());
+        let fork_server = ForkServer::new(supervisor.clone(), data_dir.root().to_path_buf());
+        let prober = Prober::new(data_dir.clone(), &supervisor, events.clone());
         Self {
             preparer,
             prober: Arc::new(prober),
-            home,
+            data_dir,
             cgroups,
             supervisor,
             fork_server: Arc::new(fork_server),
@@ -78,29 +78,34 @@ impl EffectRunner {
         // starts.
         if let Effect::Fetch(id) = &effect {
             self.preparer.fetcher.register(id, &stop);
-        } else if let Effect::Settle(id, ..) = &effect {
+        } else if let Effect::Abort(id, ..) = &effect {
             self.preparer.fetcher.stop(id);
         }
         tokio::spawn(async move {
             match effect {
                 Effect::Checkpoint(id, spec) => this.checkpoint(id, spec).await,
-                Effect::Fetch(id) => this.fetch(id, &stop).await,
+                Effect::Fetch(id) => this.prepare(id, &stop).await,
                 Effect::Spawn(id) => this.spawn(id).await,
-                Effect::Settle(id, spec, cause) => this.settle(id, spec, cause).await,
+                Effect::Abort(id, spec, cause) => this.abort_before_start(id, spec, cause).await,
                 Effect::Terminate(id, kill) => this.terminate(id, kill).await,
                 Effect::Destroy(id) => this.destroy(id).await,
                 Effect::MarkReported(id) => {
                     this.run_best_effort(
-                        BlockingJobKind::End,
+                        BlockingJobKind::Exit,
                         "mark as reported",
                         id,
-                        |home, id| home.run(id).mark_reported(),
+                        |data_dir, id| data_dir.run(id).mark_reported(),
                     )
                     .await;
                 }
                 Effect::Remove(id) => {
-                    this.run_best_effort(BlockingJobKind::Slow, "remove", id, AgentDataDir::remove)
-                        .await;
+                    this.run_best_effort(
+                        BlockingJobKind::Delete,
+                        "remove",
+                        id,
+                        AgentDataDir::remove,
+                    )
+                    .await;
                 }
             }
         });
@@ -110,8 +115,8 @@ impl EffectRunner {
     /// marker.
     pub(super) fn shut_down(&self) {
         self.preparer.fetcher.stop_all();
-        freezer::resume_all(&self.home);
-        downtime::record_shutdown(self.home.root());
+        freezer::resume_all(&self.data_dir);
+        downtime::record_shutdown(self.data_dir.root());
     }
 
     /// Resumes monitoring a run whose supervisor is alive.
@@ -119,7 +124,7 @@ impl EffectRunner {
         let this = self.clone();
         tokio::spawn(async move {
             this.prober.start(&id).await;
-            this.follow(id).await;
+            this.track(id).await;
         });
     }
 
@@ -130,8 +135,8 @@ impl EffectRunner {
         spec.open_files = host::raise_nofile_limit();
         let (run, cgroups) = (id.clone(), self.cgroups.clone());
         match self
-            .job(BlockingJobKind::Launch, move |home| {
-                prepare::prepare(home, &run, spec, &cgroups)
+            .run_blocking(BlockingJobKind::Launch, move |data_dir| {
+                prepare::prepare(data_dir, &run, spec, &cgroups)
             })
             .await
         {
@@ -144,11 +149,13 @@ impl EffectRunner {
         }
     }
 
-    async fn fetch(&self, id: RunId, stop: &CancellationToken) {
+    async fn prepare(&self, id: RunId, stop: &CancellationToken) {
         match self.preparer.prepare(&id, stop).await {
             PrepareOutcome::Ready => self.send(Event::Run(id, RunEvent::Fetched)).await,
             PrepareOutcome::Stopped => {}
-            PrepareOutcome::Failed(cause) => self.settle(id, RunSpec::default(), cause).await,
+            PrepareOutcome::Failed(cause) => {
+                self.abort_before_start(id, RunSpec::default(), cause).await
+            }
         }
     }
 
@@ -157,7 +164,7 @@ impl EffectRunner {
         for is_last in [false, true] {
             match self.supervise(&id, is_last).await {
                 Ok(used_fork_server) => {
-                    let claimed = self.home.run(&id).claimed();
+                    let claimed = self.data_dir.run(&id).read_claim();
                     if !used_fork_server || !matches!(claimed, Ok(None)) {
                         break;
                     }
@@ -165,11 +172,11 @@ impl EffectRunner {
                 }
                 Err(error) => {
                     let cause = start_failure("start the supervisor", &error);
-                    return self.settle(id, RunSpec::default(), cause).await;
+                    return self.abort_before_start(id, RunSpec::default(), cause).await;
                 }
             }
         }
-        self.follow(id).await;
+        self.track(id).await;
     }
 
     /// Starts a supervisor and waits for it to exit. Returns whether it was requested from the fork
@@ -181,8 +188,8 @@ impl EffectRunner {
             self.supervisor.clone(),
         );
         let cgroups = self.cgroups.clone();
-        let job = self.job(BlockingJobKind::Launch, move |home| {
-            let dir = home.run(&run);
+        let job = self.run_blocking(BlockingJobKind::Launch, move |data_dir| {
+            let dir = data_dir.run(&run);
             let spec = dir.spec()?.unwrap_or_default();
             if spec.cgroups.iter().any(|group| !group.exists()) {
                 // The host rebooted between the checkpoint and the start.
@@ -191,13 +198,13 @@ impl EffectRunner {
             if skip_fork_server {
                 return follow::spawn(&program, &dir);
             }
-            let made = fork_server.supervisor(&dir);
-            made.or_else(|_no_fork_server| follow::spawn(&program, &dir))
+            let created = fork_server.fork_supervisor(&dir);
+            created.or_else(|_no_fork_server| follow::spawn(&program, &dir))
         });
         let mut supervisor = job.await?;
         let used_fork_server = supervisor.is_from_fork_server();
         let noted = supervisor.wait_for_start().await;
-        if let (Ok(()), Ok(Some(started))) = (noted, self.home.run(id).started()) {
+        if let (Ok(()), Ok(Some(started))) = (noted, self.data_dir.run(id).started()) {
             self.prober.start(id).await;
             self.send(Event::Run(id.clone(), RunEvent::Started(started)))
                 .await;
@@ -209,40 +216,40 @@ impl EffectRunner {
     }
 
     /// Tracks a claimed run from any state until it finishes, retrying on host errors.
-    async fn follow(&self, id: RunId) {
-        let mut is_troubled = false;
+    async fn track(&self, id: RunId) {
+        let mut has_error = false;
         loop {
-            match self.wait_for_end(&id, &mut is_troubled).await {
+            match self.wait_for_exit(&id, &mut has_error).await {
                 Ok(end) => return self.finish(id, end).await,
                 Err(error) => {
                     warn!(run = %id, %error, "cannot monitor the run; retrying");
                     let message = format!("the agent cannot monitor the run: {error}; retrying");
-                    self.note(&id, Some(message)).await;
-                    is_troubled = true;
-                    tokio::time::sleep(RETRY).await;
+                    self.send_message(&id, Some(message)).await;
+                    has_error = true;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
     }
 
-    async fn wait_for_end(&self, id: &RunId, is_troubled: &mut bool) -> io::Result<RunExit> {
-        let dir = self.home.run(id);
+    async fn wait_for_exit(&self, id: &RunId, has_error: &mut bool) -> io::Result<RunExit> {
+        let dir = self.data_dir.run(id);
         loop {
-            if let Some(claim) = dir.claimed()?
+            if let Some(claim) = dir.read_claim()?
                 && follow::is_supervised(&claim)?
             {
-                if let Some(started) = follow::until_started(&dir, &claim).await? {
+                if let Some(started) = follow::wait_until_started(&dir, &claim).await? {
                     self.send(Event::Run(id.clone(), RunEvent::Started(started)))
                         .await;
                 }
-                if mem::take(is_troubled) {
-                    self.note(id, None).await;
+                if mem::take(has_error) {
+                    self.send_message(id, None).await;
                 }
-                follow::until_claimant_ends(&claim).await?;
+                follow::wait_for_claimant_exit(&claim).await?;
             }
             let run = dir.clone();
-            let end = self.job(BlockingJobKind::End, move |_| {
-                follow::conclude(&run, DowntimeCause::Crashed)
+            let end = self.run_blocking(BlockingJobKind::Exit, move |_| {
+                follow::resolve_exit(&run, DowntimeCause::Crashed)
             });
             if let Some(end) = end.await? {
                 return Ok(end);
@@ -261,35 +268,35 @@ impl EffectRunner {
         self.send(Event::Run(id, RunEvent::Ended(end))).await;
     }
 
-    async fn note(&self, id: &RunId, message: Option<String>) {
-        self.send(Event::Noted(id.clone(), RunNote::Message(message)))
+    async fn send_message(&self, id: &RunId, message: Option<String>) {
+        self.send(Event::Note(id.clone(), RunNote::Message(message)))
             .await;
     }
 
-    async fn settle(&self, id: RunId, spec: RunSpec, cause: ExitCause) {
+    async fn abort_before_start(&self, id: RunId, spec: RunSpec, cause: ExitCause) {
         let run = id.clone();
         let kind = if matches!(cause, ExitCause::KilledBeforeStart { .. }) {
             BlockingJobKind::Forbid
         } else {
-            BlockingJobKind::End
+            BlockingJobKind::Exit
         };
-        let settled = self
-            .job(kind, move |home| {
-                let (dir, now_us) = (home.run(&run), clock::now_us());
+        let aborted = self
+            .run_blocking(kind, move |data_dir| {
+                let (dir, now_us) = (data_dir.run(&run), clock::now_us());
                 let Err(error) = dir.abort_before_start(&spec, cause.clone(), now_us) else {
                     return Ok(None);
                 };
                 warn!(%run, %error, "cannot write the run's exit record");
-                let is_forbidden = follow::forbid(&dir)?;
+                let is_forbidden = follow::forbid_start(&dir)?;
                 Ok(is_forbidden.then(|| RunExit::without_start(cause, now_us)))
             })
             .await;
-        match settled {
+        match aborted {
             // The disk is full, so the exit is only recorded in memory.
             Ok(Some(end)) => self.finish(id, end).await,
             // Either the exit record is on disk, or a supervisor claimed the run first and must be
             // tracked.
-            Ok(None) | Err(_) => self.follow(id).await,
+            Ok(None) | Err(_) => self.track(id).await,
         }
     }
 
@@ -297,8 +304,8 @@ impl EffectRunner {
     /// be reported anyway.
     async fn terminate(&self, id: RunId, kill: Kill) {
         let (run, streams) = (id.clone(), self.streams.clone());
-        let signalled = self.job(BlockingJobKind::Kill, move |home| {
-            let dir = home.run(&run);
+        let signalled = self.run_blocking(BlockingJobKind::Kill, move |data_dir| {
+            let dir = data_dir.run(&run);
             let started = dir.started()?;
             if let Some(started) = &started
                 && !procs::is_alive(started.pid, started.ticks).unwrap_or(true)
@@ -306,7 +313,7 @@ impl EffectRunner {
                 return Ok(false);
             }
             // The kill proceeds on a full disk. It would only be forgotten by an agent restart.
-            if let Err(error) = dir.write_killing(&kill) {
+            if let Err(error) = dir.write_kill(&kill) {
                 warn!(%run, %error, "cannot write the run's kill record");
             }
             // A Mesos executor gets a SHUTDOWN event instead of a signal.
@@ -325,11 +332,11 @@ impl EffectRunner {
     }
 
     async fn destroy(&self, id: RunId) {
-        self.run_best_effort(BlockingJobKind::Kill, "kill", id, |home, id| {
-            let dir = home.run(id);
+        self.run_best_effort(BlockingJobKind::Kill, "kill", id, |data_dir, id| {
+            let dir = data_dir.run(id);
             if let Some(started) = dir.started()? {
-                kill::force(&dir, &started)?;
-            } else if let Some(claim) = dir.claimed()? {
+                kill::force_kill(&dir, &started)?;
+            } else if let Some(claim) = dir.read_claim()? {
                 follow::kill_claimant(&claim)?;
             }
             Ok(())
@@ -343,18 +350,21 @@ impl EffectRunner {
         F: FnOnce(&AgentDataDir, &RunId) -> io::Result<()> + Send + 'static,
     {
         let run = id.clone();
-        if let Err(error) = self.job(kind, move |home| job(home, &run)).await {
+        if let Err(error) = self
+            .run_blocking(kind, move |data_dir| job(data_dir, &run))
+            .await
+        {
             warn!(run = %id, %error, "cannot {what}");
         }
     }
 
-    async fn job<T, F>(&self, kind: BlockingJobKind, job: F) -> io::Result<T>
+    async fn run_blocking<T, F>(&self, kind: BlockingJobKind, job: F) -> io::Result<T>
     where
         T: Send + 'static,
         F: FnOnce(&AgentDataDir) -> io::Result<T> + Send + 'static,
     {
-        let home = self.home.clone();
-        self.slots.run(kind, move || job(&home)).await
+        let data_dir = self.data_dir.clone();
+        self.slots.run(kind, move || job(&data_dir)).await
     }
 
     async fn send(&self, event: Event) {
@@ -368,7 +378,7 @@ impl EffectRunner {
 /// fault.
 fn start_failure(what: &str, error: &io::Error) -> ExitCause {
     let message = format!("the agent cannot {what}: {error}");
-    if follow::is_full(error) {
+    if follow::is_disk_full(error) {
         ExitCause::DiskFull { message }
     } else {
         ExitCause::NotPrepared { message }
@@ -388,40 +398,41 @@ mod tests {
 
     /// A timeout that even a slow host does not reach. A kill that waited for a slot would block
     /// forever.
-    const BOUND: Duration = Duration::from_secs(60);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Occupies all slots of a kind until `gate` closes.
-    async fn fill(
+    async fn occupy_slots(
         runner: &EffectRunner,
         kind: BlockingJobKind,
         gate: &Arc<Mutex<threads::Receiver<()>>>,
     ) {
-        let (begun, mut begins) = mpsc::channel(kind.count());
-        for _ in 0..kind.count() {
-            let (runner, gate, begun) = (runner.clone(), gate.clone(), begun.clone());
+        let (started, mut begins) = mpsc::channel(kind.max_concurrent());
+        for _ in 0..kind.max_concurrent() {
+            let (runner, gate, started) = (runner.clone(), gate.clone(), started.clone());
             tokio::spawn(async move {
-                let job = runner.job(kind, move |_| {
-                    begun.blocking_send(()).unwrap();
+                let job = runner.run_blocking(kind, move |_| {
+                    started.blocking_send(()).unwrap();
                     let _hung_up = gate.lock().unwrap().recv();
                     Ok(())
                 });
                 job.await
             });
         }
-        for _ in 0..kind.count() {
+        for _ in 0..kind.max_concurrent() {
             begins.recv().await.unwrap();
         }
     }
 
     #[tokio::test]
-    async fn a_kill_waits_for_no_other_job_and_no_disk() {
+    async fn kill_is_not_blocked_by_other_jobs_or_a_full_disk() {
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
         let (events, _inbox) = mpsc::channel(64);
-        let preparer = RunPreparer::open(home.clone(), events.clone(), PreparerConfig::default());
+        let preparer =
+            RunPreparer::open(data_dir.clone(), events.clone(), PreparerConfig::default());
         let preparer = Arc::new(preparer.unwrap());
         let runner = EffectRunner::new(
-            home.clone(),
+            data_dir.clone(),
             Arc::default(),
             &[],
             events,
@@ -433,27 +444,27 @@ mod tests {
         for kind in [
             BlockingJobKind::Forbid,
             BlockingJobKind::Launch,
-            BlockingJobKind::End,
-            BlockingJobKind::Slow,
+            BlockingJobKind::Exit,
+            BlockingJobKind::Delete,
         ] {
-            fill(&runner, kind, &gate).await;
+            occupy_slots(&runner, kind, &gate).await;
         }
         let mut command = Command::new("sleep");
         let mut command = command.arg("1000").kill_on_drop(true).spawn().unwrap();
         let pid = i32::try_from(command.id().unwrap()).unwrap();
         let started = Started {
             pid,
-            ticks: procs::stat(pid).unwrap().ticks,
+            ticks: procs::stat(pid).unwrap().start_ticks,
             at_us: 0,
         };
         let id = RunId::new("u", 0).unwrap();
-        home.run(&id).create(&RunSpec::default()).unwrap();
-        home.run(&id).write_pid(&started).unwrap();
+        data_dir.run(&id).create(&RunSpec::default()).unwrap();
+        data_dir.run(&id).write_pid(&started).unwrap();
         // Makes the kill record unwritable, as on a full disk.
-        std::fs::create_dir(home.run(&id).path().join("killing.draft")).unwrap();
+        std::fs::create_dir(data_dir.run(&id).path().join("killing.draft")).unwrap();
         let (deadline_ms, stop) = (0, StopReason::Requested);
         runner.perform(Effect::Terminate(id, Kill { deadline_ms, stop }));
-        let end = tokio::time::timeout(BOUND, command.wait()).await;
+        let end = tokio::time::timeout(TEST_TIMEOUT, command.wait()).await;
         assert_eq!(end.unwrap().unwrap().signal(), Some(15));
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Backoff, SharedServerList, chain, random_u64};
+use client::{Backoff, SharedServerList, error_chain, random_u64};
 use http::{Request, header};
 use log_throttle::LogThrottle;
 use manifests::token::{JoinRole, JoinToken};
@@ -37,7 +37,7 @@ const RENEWAL_DELAY_MS: u64 = 5_000;
 /// The settings needed to obtain a certificate.
 #[derive(Debug)]
 pub(super) struct Enrolment {
-    pub(super) home: Arc<AgentDataDir>,
+    pub(super) data_dir: Arc<AgentDataDir>,
     pub(super) token: Option<String>,
     pub(super) name: String,
     pub(super) address: String,
@@ -50,14 +50,14 @@ impl Enrolment {
     pub(super) async fn ensure_identity(&self) -> Result<AgentIdentity, AgentRunError> {
         let present = self.load()?;
         let now_s = clock::now_us() / 1_000_000;
-        let problem = present
+        let error = present
             .as_ref()
-            .and_then(|present| present.clock_problem(now_s));
-        if let Some(problem) = &problem {
-            warn!("{problem}; with a join token the agent gets a new one");
+            .and_then(|present| present.validity_error(now_s));
+        if let Some(error) = &error {
+            warn!("{error}; with a join token the agent gets a new one");
         }
         match (present, &self.token) {
-            (Some(identity), _) if problem.is_none() => return Ok(identity),
+            (Some(identity), _) if error.is_none() => return Ok(identity),
             (Some(identity), None) => return Ok(identity),
             (None, None) => return Err(AgentRunError::NoToken),
             // No server accepts a certificate that is not currently valid, so nothing is lost by
@@ -65,7 +65,7 @@ impl Enrolment {
             (Some(identity), Some(token)) => match self.join(token).await {
                 Ok(()) => {}
                 Err(error) if identity.expires_s > now_s => {
-                    warn!(error = %chain(&error), "cannot renew the certificate yet");
+                    warn!(error = %error_chain(&error), "cannot renew the certificate yet");
                     return Ok(identity);
                 }
                 Err(error) => return Err(error),
@@ -89,11 +89,11 @@ impl Enrolment {
             Ok(Some(renewed)) => identity = renewed,
             Ok(None) => {}
             Err(error) => warn!(
-                error = %chain(&error),
+                error = %error_chain(&error),
                 "the servers accept neither this agent's certificate nor its join token: restart the agent with a fresh join token (`stoa token create`); it rejoins under its name and keeps its running tasks"
             ),
         }
-        let mut trouble = LogThrottle::new();
+        let mut log_throttle = LogThrottle::new();
         loop {
             let now_s = clock::now_us() / 1_000_000;
             let is_outdated = identity.is_outdated(&ca_version.borrow_and_update());
@@ -104,32 +104,32 @@ impl Enrolment {
                         // The servers count the agent as renewed from its first request with the
                         // new certificate. A heartbeat would also do.
                         is_accepted(&client).await;
-                        trouble.clear(Instant::now());
+                        log_throttle.clear(Instant::now());
                         let days = (identity.expires_s - now_s) / 86_400;
                         info!(days, "renewed the agent's certificate");
                     }
-                    Err(error) if trouble.observe((), Instant::now()).is_some() => {
+                    Err(error) if log_throttle.observe((), Instant::now()).is_some() => {
                         let days = (identity.expires_s - now_s) / 86_400;
-                        let error = chain(&*error);
+                        let error = error_chain(&*error);
                         warn!(
                             days,
                             error, "the certificate is due for renewal but cannot be renewed yet"
                         );
                     }
                     Err(error) => {
-                        debug!(error = %chain(&*error), "cannot renew the certificate yet")
+                        debug!(error = %error_chain(&*error), "cannot renew the certificate yet")
                     }
                 }
             }
-            let spread = Duration::from_millis(RENEWAL_DELAY_MS + random_u64() % RENEWAL_JITTER_MS);
+            let jitter = Duration::from_millis(RENEWAL_DELAY_MS + random_u64() % RENEWAL_JITTER_MS);
             // A rotation waits for this agent, so a failed renewal is retried soon.
             let interval = match identity.is_outdated(&ca_version.borrow()) {
-                true => spread,
+                true => jitter,
                 false => identity.check_interval(),
             };
             tokio::select! {
                 () = sleep(interval) => {}
-                Ok(()) = ca_version.changed() => sleep(spread).await,
+                Ok(()) = ca_version.changed() => sleep(jitter).await,
             }
         }
     }
@@ -150,7 +150,7 @@ impl Enrolment {
         let Some(token) = self.token.as_deref().filter(is_of_another_ca) else {
             return Ok(None);
         };
-        let mut backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
+        let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         // Try the certificate first, since it may be the token that is outdated, left over in a
         // unit file.
         while !is_accepted(client).await {
@@ -179,13 +179,13 @@ impl Enrolment {
         client: &kube::Client,
         tls_configs: &AgentTlsConfigs,
     ) -> Result<AgentIdentity, BoxError> {
-        match request_certificate(client, &self.request()?).await {
-            Ok(issued) => identity::store(&self.home.pki(), &issued)?,
+        match request_certificate(client, &self.join_request()?).await {
+            Ok(issued) => identity::store(&self.data_dir.pki(), &issued)?,
             Err(error) => {
                 let Some(token) = &self.token else {
                     return Err(error.into());
                 };
-                debug!(error = %chain(&error), "renewal with the current certificate failed; trying the join token");
+                debug!(error = %error_chain(&error), "renewal with the current certificate failed; trying the join token");
                 self.join_once(token).await?;
             }
         }
@@ -196,14 +196,14 @@ impl Enrolment {
 
     /// Joins as soon as a server responds, since an agent may start before its cluster.
     async fn join(&self, token: &str) -> Result<(), AgentRunError> {
-        let mut backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
-        let mut trouble = LogThrottle::new();
+        let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
+        let mut log_throttle = LogThrottle::new();
         loop {
             match self.join_once(token).await {
                 Err(AgentRunError::Join(error)) if error.is_transient() => {
-                    if trouble.observe((), Instant::now()).is_some() {
+                    if log_throttle.observe((), Instant::now()).is_some() {
                         let servers = self.servers.failure_summary();
-                        info!(servers, error = %chain(&error), "cannot join yet; retrying");
+                        info!(servers, error = %error_chain(&error), "cannot join yet; retrying");
                     }
                     backoff.sleep().await;
                 }
@@ -213,27 +213,27 @@ impl Enrolment {
     }
 
     async fn join_once(&self, token: &str) -> Result<(), AgentRunError> {
-        let request = self.request()?;
-        let server = self.servers.in_use();
+        let request = self.join_request()?;
+        let server = self.servers.current();
         match client::join(&server.url, token, &request, JOIN_TIMEOUT).await {
             Ok(issued) => {
                 self.servers.record_success(&server);
-                self.servers.learn(&issued.servers);
-                let stored = identity::store(&self.home.pki(), &issued);
+                self.servers.set_discovered(&issued.servers);
+                let stored = identity::store(&self.data_dir.pki(), &issued);
                 stored.map_err(|source| self.identity_error(source))?;
                 info!(server = server.url, "joined the cluster");
                 Ok(())
             }
             Err(error) => {
-                self.servers.fail_over(&server, &chain(&error));
+                self.servers.fail_over(&server, &error_chain(&error));
                 Err(AgentRunError::Join(error))
             }
         }
     }
 
-    fn request(&self) -> Result<JoinRequest, AgentRunError> {
-        let key = identity::ensure_key(&self.home.pki());
-        let csr = key.and_then(|key| identity::request(&key));
+    fn join_request(&self) -> Result<JoinRequest, AgentRunError> {
+        let key = identity::ensure_key(&self.data_dir.pki());
+        let csr = key.and_then(|key| identity::signing_request(&key));
         Ok(JoinRequest {
             role: JoinRole::Agent.as_str().to_owned(),
             name: self.name.clone(),
@@ -244,7 +244,7 @@ impl Enrolment {
     }
 
     fn load(&self) -> Result<Option<AgentIdentity>, AgentRunError> {
-        identity::load(&self.home.pki()).map_err(|source| self.identity_error(source))
+        identity::load(&self.data_dir.pki()).map_err(|source| self.identity_error(source))
     }
 
     /// Loads the identity that was just stored.
@@ -259,7 +259,7 @@ impl Enrolment {
 
     fn identity_error(&self, source: io::Error) -> AgentRunError {
         AgentRunError::Identity {
-            path: self.home.pki(),
+            path: self.data_dir.pki(),
             source,
         }
     }

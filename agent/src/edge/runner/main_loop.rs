@@ -16,7 +16,7 @@ use crate::task::{Event, StatusReport, TaskManager};
 const BURST_MAX: usize = 256;
 
 /// How long a stopping agent waits for its tasks beyond their grace period.
-const STOP_MAX: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until shutdown and, if `kill` is set, until the tasks have exited. Returns true if they all
 /// have and the servers were notified.
@@ -35,19 +35,19 @@ pub(super) async fn run_main_loop(
         tokio::select! {
             count = inbox.recv_many(&mut burst, BURST_MAX) => if count == 0 { return false },
             Some(query) = query.recv() => {
-                let known = if query.is_move { core.inventory() } else { core.known() };
+                let known = if query.for_new_cluster { core.inventory() } else { core.known_runs() };
                 let _gone = query.reply.send(known);
             }
-            () = clock::until(core.wake_ms()) => burst.push(Event::Tick),
+            () = clock::sleep_until(core.wake_ms()) => burst.push(Event::Tick),
             () = shutdown.cancelled(), if stopping.is_none() => {
                 runner.shut_down();
                 if !kill {
                     return false;
                 }
-                stopping = Some(clock::now_ms().saturating_add(stop_max_ms()));
+                stopping = Some(clock::now_ms().saturating_add(stop_timeout_ms()));
                 burst.push(Event::KillAll);
             }
-            () = clock::until(stopping), if stopping.is_some() => return false,
+            () = clock::sleep_until(stopping), if stopping.is_some() => return false,
         }
         for event in burst {
             for effect in core.handle(event, clock::now_ms()) {
@@ -64,6 +64,6 @@ pub(super) async fn run_main_loop(
     }
 }
 
-fn stop_max_ms() -> u64 {
-    u64::try_from(STOP_MAX.as_millis()).unwrap_or(u64::MAX)
+fn stop_timeout_ms() -> u64 {
+    u64::try_from(STOP_TIMEOUT.as_millis()).unwrap_or(u64::MAX)
 }

@@ -18,38 +18,39 @@ use crate::task::Event;
 
 impl Service {
     /// Creates the preparer, which provides runs with images, volumes and networks.
-    pub(super) fn preparer(
+    pub(super) fn open_preparer(
         &self,
         events: &mpsc::Sender<Event>,
         client: &LazyClient,
     ) -> Result<RunPreparer, AgentRunError> {
         let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
         let config = PreparerConfig {
-            min_free: DiskThreshold::of(self.options.keep_free_bytes),
-            plain_registries: self.options.plain_registries.clone(),
+            min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
+            insecure_registries: self.options.insecure_registries.clone(),
             networks: NetworkOptions {
-                executors: Some(self.endpoint.port),
+                executor_port: Some(self.endpoint.port),
                 ..self.options.networks.clone()
             },
             address: host.trim_matches(['[', ']']).parse().ok(),
             client: client.clone(),
         };
-        RunPreparer::open(self.home.clone(), events.clone(), config).map_err(AgentRunError::Recover)
+        RunPreparer::open(self.data_dir.clone(), events.clone(), config)
+            .map_err(AgentRunError::Recover)
     }
 
-    pub(super) fn cgroups(&self) -> Cgroups {
+    pub(super) fn open_cgroups(&self) -> Cgroups {
         // Mount paths are not necessarily valid UTF-8.
         let mounts = std::fs::read("/proc/self/mounts").unwrap_or_default();
         let mounts = String::from_utf8_lossy(&mounts);
         // Include a hash of the data directory, because agents of different clusters may share a
         // host and a name.
-        let root = self.home.root().as_os_str().as_encoded_bytes();
+        let root = self.data_dir.root().as_os_str().as_encoded_bytes();
         let name = format!(
             "{}.{}",
             self.options.name,
             &format!("{:x}", Sha256::digest(root))[..8]
         );
-        let mut mounts = cgroup::mounts(&mounts);
+        let mut mounts = cgroup::parse_mounts(&mounts);
         for mount in &mut mounts {
             mount.path.push(&self.options.cgroup_root);
         }
@@ -69,9 +70,9 @@ impl Service {
             port: self.endpoint.port,
             resources: self.resources.to_list(),
             attributes: self.options.attributes.clone(),
-            start: clock::uuid()?,
+            instance_id: clock::uuid()?,
             started_s: clock::now_us() / 1_000_000,
-            sandboxes: self.home.sandboxes().display().to_string(),
+            sandboxes_dir: self.data_dir.sandboxes().display().to_string(),
         })
     }
 }

@@ -1,5 +1,5 @@
 //! Concurrency limits for blocking disk and process jobs. Each kind of job has its own, so that a
-//! kill never waits for launches or slow jobs.
+//! kill never waits for launches or deletions.
 
 use std::io;
 
@@ -19,9 +19,9 @@ pub(super) enum BlockingJobKind {
     /// Writes a checkpoint or starts a supervisor.
     Launch,
     /// Determines or records how a run finished.
-    End,
+    Exit,
     /// Deletes files, which can take arbitrarily long.
-    Slow,
+    Delete,
 }
 
 /// One semaphore per kind of job.
@@ -30,18 +30,18 @@ pub(super) struct BlockingJobSlots {
     kill: Semaphore,
     forbid: Semaphore,
     launch: Semaphore,
-    end: Semaphore,
-    slow: Semaphore,
+    exit: Semaphore,
+    delete: Semaphore,
 }
 
 impl BlockingJobSlots {
     pub(super) const fn new() -> Self {
         Self {
-            kill: Semaphore::const_new(BlockingJobKind::Kill.count()),
-            forbid: Semaphore::const_new(BlockingJobKind::Forbid.count()),
-            launch: Semaphore::const_new(BlockingJobKind::Launch.count()),
-            end: Semaphore::const_new(BlockingJobKind::End.count()),
-            slow: Semaphore::const_new(BlockingJobKind::Slow.count()),
+            kill: Semaphore::const_new(BlockingJobKind::Kill.max_concurrent()),
+            forbid: Semaphore::const_new(BlockingJobKind::Forbid.max_concurrent()),
+            launch: Semaphore::const_new(BlockingJobKind::Launch.max_concurrent()),
+            exit: Semaphore::const_new(BlockingJobKind::Exit.max_concurrent()),
+            delete: Semaphore::const_new(BlockingJobKind::Delete.max_concurrent()),
         }
     }
 
@@ -55,8 +55,8 @@ impl BlockingJobSlots {
             BlockingJobKind::Kill => &self.kill,
             BlockingJobKind::Forbid => &self.forbid,
             BlockingJobKind::Launch => &self.launch,
-            BlockingJobKind::End => &self.end,
-            BlockingJobKind::Slow => &self.slow,
+            BlockingJobKind::Exit => &self.exit,
+            BlockingJobKind::Delete => &self.delete,
         };
         let _slot = slots.acquire().await.map_err(io::Error::other)?;
         spawn_blocking(job).await.map_err(io::Error::other)?
@@ -66,14 +66,14 @@ impl BlockingJobSlots {
 impl BlockingJobKind {
     /// Returns the concurrency limit of this kind. The total is far below the size of the runtime's
     /// blocking pool.
-    pub(super) const fn count(self) -> usize {
+    pub(super) const fn max_concurrent(self) -> usize {
         match self {
             // Enough for fsyncs to share a journal commit.
-            Self::Kill | Self::Forbid | Self::End => 8,
+            Self::Kill | Self::Forbid | Self::Exit => 8,
             // Matches the task manager's launch limit, so that no admitted launch waits here.
             Self::Launch => LAUNCHES_MAX,
-            // Slow jobs share one disk.
-            Self::Slow => 2,
+            // Deletions share one disk.
+            Self::Delete => 2,
         }
     }
 }

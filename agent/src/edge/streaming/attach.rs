@@ -40,22 +40,22 @@ pub(super) async fn run(
         _all = join_all(outputs) => {}
         () = forward_input(ws_reader, conn, input, None) => return None,
     }
-    let killing = session.dir.killing().ok().flatten();
+    let killing = session.dir.kill_record().ok().flatten();
     let stop = killing.map(|kill| kill.stop);
-    Some(match session.dir.end() {
-        Ok(end) => ending(end.as_ref(), stop),
+    Some(match session.dir.exit() {
+        Ok(end) => exec_result(end.as_ref(), stop),
         Err(error) => ExecResult::Failed(format!("cannot read the task's exit status: {error}")),
     })
 }
 
 /// Converts the run's exit record and stop reason into the final status. `end` is `None` if the
 /// run's records were already deleted.
-fn ending(end: Option<&RunExit>, stop: Option<StopReason>) -> ExecResult {
-    let verdict = end.map(|end| end.terminal_status(stop)).unwrap_or_default();
+fn exec_result(end: Option<&RunExit>, stop: Option<StopReason>) -> ExecResult {
+    let status = end.map(|end| end.terminal_status(stop)).unwrap_or_default();
     let unknown = || "the task's exit status is no longer available on this agent".to_owned();
-    match verdict.exit_code {
-        Some(code) if code != 0 || verdict.state != TaskState::Failed => ExecResult::Exit(code),
-        Some(_) | None => ExecResult::Failed(verdict.message.unwrap_or_else(unknown)),
+    match status.exit_code {
+        Some(code) if code != 0 || status.state != TaskState::Failed => ExecResult::Exit(code),
+        Some(_) | None => ExecResult::Failed(status.message.unwrap_or_else(unknown)),
     }
 }
 
@@ -65,7 +65,7 @@ async fn open(
 ) -> io::Result<(Option<StdinWriter>, Vec<(u8, LogStream)>)> {
     let process = session.process_name(streams.container.as_deref())?;
     let input = if streams.stdin {
-        Some(Box::new(input(&session.dir, &process)?) as StdinWriter)
+        Some(Box::new(open_stdin(&session.dir, &process)?) as StdinWriter)
     } else {
         None
     };
@@ -81,9 +81,9 @@ async fn open(
     let wanted: Vec<(u8, LogStreamSelector)> = wanted.collect();
     let (sandbox, dir) = (session.sandbox.clone(), session.dir.clone());
     let opened = spawn_blocking(move || {
-        let logs = wanted.into_iter().map(|(channel, which)| {
+        let logs = wanted.into_iter().map(|(channel, stream)| {
             let wanted = LogReadOptions {
-                which,
+                stream,
                 follow: true,
                 tail_lines: Some(0),
                 ..LogReadOptions::default()
@@ -99,7 +99,7 @@ async fn open(
 }
 
 /// Opens the process's stdin FIFO. This never blocks, because the process holds it open.
-fn input(dir: &RunDir, process: &str) -> io::Result<pipe::Sender> {
+fn open_stdin(dir: &RunDir, process: &str) -> io::Result<pipe::Sender> {
     let path = dir.stdin_fifo(process);
     if !fs::exists(&path)? {
         let message = format!("container {process:?} has no stdin; set `stdin: true` on it");
@@ -127,7 +127,7 @@ mod tests {
     use crate::task::ExitCause;
 
     #[test]
-    fn only_an_exit_code_is_one() {
+    fn only_a_real_exit_code_is_reported_as_an_exit() {
         let exited = |code| ExitCause::Exited {
             code,
             out_of_memory: false,
@@ -141,7 +141,7 @@ mod tests {
             (None, None, Err("no longer available")),
         ] {
             let end = cause.map(|cause| RunExit::without_start(cause, 0));
-            match (ending(end.as_ref(), stop), expected) {
+            match (exec_result(end.as_ref(), stop), expected) {
                 (ExecResult::Exit(code), Ok(expected)) => assert_eq!(code, expected),
                 (ExecResult::Failed(reported), Err(words)) => {
                     assert!(reported.contains(words), "{reported}")

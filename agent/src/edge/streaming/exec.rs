@@ -20,7 +20,7 @@ use super::terminal::Terminal;
 use super::{StreamingClient, StreamingSession};
 
 /// Read buffer size, in bytes.
-pub(super) const CHUNK: usize = 16 << 10;
+pub(super) const CHUNK_BYTES: usize = 16 << 10;
 
 /// After the command exits, its output is read until it has been silent this long. Background
 /// processes may hold the pipes open forever.
@@ -81,12 +81,12 @@ pub(super) async fn run(
         () = forward_input(ws_reader, conn, input, terminal.as_ref()) => return None,
     };
     Some(match status {
-        Ok(status) => ExecResult::Exit(code(status)),
+        Ok(status) => ExecResult::Exit(exit_code(status)),
         Err(error) => ExecResult::Failed(format!("cannot wait for the command: {error}")),
     })
 }
 
-fn code(status: std::process::ExitStatus) -> i32 {
+fn exit_code(status: std::process::ExitStatus) -> i32 {
     use std::os::unix::process::ExitStatusExt;
     let by_signal = status.signal().map(|signal| SIGNAL_BASE + signal);
     status.code().or(by_signal).unwrap_or(SIGNAL_BASE)
@@ -98,14 +98,14 @@ fn start(
     streams: &StdioOptions,
 ) -> io::Result<ExecProcess> {
     let container = session.process_name(streams.container.as_deref())?;
-    let mut enter = enter(session, &container, command)?;
+    let mut enter = enter_command(session, &container, command)?;
     if streams.tty {
         let process = session.process(&container)?;
         let (terminal, theirs) = Terminal::open(process.map(|(pid, _)| pid))?;
         let copy = |end: &OwnedFd| end.try_clone().map(Stdio::from);
         enter.stdin(copy(&theirs)?).stdout(copy(&theirs)?);
         let child = enter.stderr(theirs).spawn()?;
-        let (output, input) = terminal.halves()?;
+        let (output, input) = terminal.split()?;
         return Ok(ExecProcess {
             child,
             input: streams.stdin.then(|| Box::new(input) as StdinWriter),
@@ -138,7 +138,11 @@ fn start(
 }
 
 /// Builds the supervisor invocation that enters a run's container and execs `command`.
-fn enter(session: &StreamingSession, process: &str, command: &[String]) -> io::Result<Command> {
+fn enter_command(
+    session: &StreamingSession,
+    process: &str,
+    command: &[String],
+) -> io::Result<Command> {
     let program = session.supervisor.split_first();
     let (program, leading) =
         program.ok_or_else(|| io::Error::other("no supervisor executable is configured"))?;
@@ -163,7 +167,7 @@ async fn copy_output(
     conn: &StreamingClient,
     is_over: &CancellationToken,
 ) -> Option<()> {
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let count = tokio::select! {
             biased;
@@ -213,7 +217,7 @@ pub(super) async fn forward_input(
                 input = None;
             }
             ChannelFrame::Data(RESIZE, data) => {
-                if let (Some(terminal), Some(size)) = (terminal, channel::size(&data)) {
+                if let (Some(terminal), Some(size)) = (terminal, channel::parse_resize(&data)) {
                     // Fails harmlessly if the command has exited.
                     let _ended = terminal.resize(size);
                 }

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
 
-use super::exec::CHUNK;
+use super::exec::CHUNK_BYTES;
 use super::{StreamingClient, StreamingSession};
 use crate::edge::kernel::{dial, procs};
 use crate::edge::probe::namespace;
@@ -66,7 +66,7 @@ pub(super) async fn run(
 
 /// Copies data from a connection to the client.
 async fn copy_output(channel: u8, mut output: OwnedReadHalf, conn: &StreamingClient) -> Option<()> {
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         // A read error is treated as EOF.
         let count = output.read(&mut buffer).await.unwrap_or(0);
@@ -119,7 +119,7 @@ pub(super) async fn connect(session: &StreamingSession, port: u16) -> io::Result
         let (at, theirs) = (SocketAddr::new(host, port), theirs.clone());
         async move {
             if is_own {
-                return timeout(CONNECT_TIMEOUT, dial::for_task(at)).await?;
+                return timeout(CONNECT_TIMEOUT, dial::connect_for_task(at)).await?;
             }
             namespace::connect(theirs, at, CONNECT_TIMEOUT).await
         }

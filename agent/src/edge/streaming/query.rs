@@ -29,16 +29,16 @@ pub(super) struct StdioOptions {
 const PORTS_MAX: usize = 64;
 
 impl StreamRequest {
-    /// Parses the query of the subresource `what`.
+    /// Parses the query of a subresource request.
     ///
     /// # Errors
     /// A parameter is missing or invalid.
-    pub(super) fn read(what: &str, pairs: &[(String, String)]) -> Result<Self, String> {
+    pub(super) fn parse(subresource: &str, pairs: &[(String, String)]) -> Result<Self, String> {
         let all = |name: &str| -> Vec<String> {
             let of_name = pairs.iter().filter(|(key, _)| key == name);
             of_name.map(|(_, value)| value.clone()).collect()
         };
-        match what {
+        match subresource {
             "exec" => {
                 let command = all("command");
                 if command.first().is_none_or(String::is_empty) {
@@ -47,17 +47,17 @@ impl StreamRequest {
                 if command.iter().any(|word| word.contains('\0')) {
                     return Err("command: an argument must not contain a NUL byte".to_owned());
                 }
-                Ok(Self::Exec(command, StdioOptions::read(pairs)?))
+                Ok(Self::Exec(command, StdioOptions::parse(pairs)?))
             }
-            "attach" => Ok(Self::Attach(StdioOptions::read(pairs)?)),
-            "portforward" => ports(&all("ports")).map(Self::Forward),
-            _ => Err(format!("unknown subresource {what:?}")),
+            "attach" => Ok(Self::Attach(StdioOptions::parse(pairs)?)),
+            "portforward" => parse_ports(&all("ports")).map(Self::Forward),
+            _ => Err(format!("unknown subresource {subresource:?}")),
         }
     }
 }
 
 impl StdioOptions {
-    fn read(pairs: &[(String, String)]) -> Result<Self, String> {
+    fn parse(pairs: &[(String, String)]) -> Result<Self, String> {
         let find = |name: &str| pairs.iter().find(|(key, _)| key == name);
         let flag = |name: &str| match find(name).map(|(_, value)| value.as_str()) {
             None | Some("false" | "0") => Ok(false),
@@ -81,7 +81,7 @@ impl StdioOptions {
 }
 
 /// Parses the values of `ports=80,81&ports=82`.
-fn ports(words: &[String]) -> Result<Vec<u16>, String> {
+fn parse_ports(words: &[String]) -> Result<Vec<u16>, String> {
     let words = words.iter().flat_map(|word| word.split(','));
     let ports = words.map(|word| match word.parse::<u16>() {
         Ok(0) | Err(_) => Err(format!("ports: {word:?} is not a valid port")),
@@ -101,10 +101,10 @@ fn ports(words: &[String]) -> Result<Vec<u16>, String> {
 mod tests {
     use super::*;
 
-    fn read(what: &str, pairs: &[(&str, &str)]) -> Result<StreamRequest, String> {
+    fn parse(subresource: &str, pairs: &[(&str, &str)]) -> Result<StreamRequest, String> {
         let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
         let pairs: Vec<(String, String)> = pairs.iter().map(owned).collect();
-        StreamRequest::read(what, &pairs)
+        StreamRequest::parse(subresource, &pairs)
     }
 
     #[test]
@@ -127,20 +127,20 @@ mod tests {
         };
         let command = ["sh", "-c", "a b"].map(str::to_owned).to_vec();
         assert_eq!(
-            read("exec", &pairs),
+            parse("exec", &pairs),
             Ok(StreamRequest::Exec(command, streams.clone()))
         );
-        assert_eq!(read("attach", &pairs), Ok(StreamRequest::Attach(streams)));
+        assert_eq!(parse("attach", &pairs), Ok(StreamRequest::Attach(streams)));
         assert_eq!(
-            read("portforward", &[("ports", "80,81"), ("ports", "8080")]),
+            parse("portforward", &[("ports", "80,81"), ("ports", "8080")]),
             Ok(StreamRequest::Forward(vec![80, 81, 8080]))
         );
     }
 
     #[test]
-    fn what_is_not_understood() {
+    fn rejects_invalid_queries() {
         let many = vec!["1"; PORTS_MAX + 1].join(",");
-        for (what, pairs, words) in [
+        for (subresource, pairs, words) in [
             ("exec", &[("stdout", "true")][..], "must not be empty"),
             (
                 "exec",
@@ -169,8 +169,8 @@ mod tests {
             ("portforward", &[("ports", many.as_str())], "limit of 64"),
             ("top", &[], "unknown subresource \"top\""),
         ] {
-            let error = read(what, pairs).unwrap_err();
-            assert!(error.contains(words), "{what} {pairs:?}: {error}");
+            let error = parse(subresource, pairs).unwrap_err();
+            assert!(error.contains(words), "{subresource} {pairs:?}: {error}");
         }
     }
 }

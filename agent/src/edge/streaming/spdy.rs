@@ -18,16 +18,16 @@ const GOAWAY: u32 = 7;
 const HEADERS: u32 = 8;
 
 /// Size of a frame header. Its second word holds the flags and the payload length.
-const HEAD_BYTES: usize = 8;
+const HEADER_BYTES: usize = 8;
 
 /// Mask of the payload length in that word.
-const LENGTH: u32 = 0x00ff_ffff;
+const LENGTH_MASK: u32 = 0x00ff_ffff;
 
 /// Flag that marks the last frame of a stream.
 const FIN: u32 = 1 << 24;
 
 /// The RST_STREAM status REFUSED_STREAM.
-const REFUSED: u32 = 3;
+const REFUSED_STREAM: u32 = 3;
 
 /// Maximum control frame size. A port-forward stream has only three short headers.
 const CONTROL_BYTES_MAX: usize = 16 << 10;
@@ -45,10 +45,10 @@ const HEADERS_MAX: u32 = 32;
 const EMPTY_HEADER_BLOCK: [u8; 14] = [0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
 
 /// The zlib header (no dictionary) that precedes the first header block.
-const ZLIB: [u8; 2] = [0x78, 0x01];
+const ZLIB_HEADER: [u8; 2] = [0x78, 0x01];
 
 /// The length-prefixed words of the SPDY/3 compression dictionary.
-const WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
+const DICTIONARY_WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
     accept-ranges age allow authorization cache-control connection content-base content-encoding content-language \
     content-length content-location content-md5 content-range content-type date etag expect expires from host \
     if-match if-modified-since if-none-match if-range if-unmodified-since last-modified location max-forwards \
@@ -56,7 +56,7 @@ const WORDS: &str = "options head post put delete trace accept accept-charset ac
     upgrade user-agent vary via warning www-authenticate method get status";
 
 /// Further length-prefixed words, listed separately because one contains a space.
-const MORE_WORDS: [&str; 8] = [
+const DICTIONARY_MORE_WORDS: [&str; 8] = [
     "200 OK",
     "version",
     "HTTP/1.1",
@@ -68,7 +68,7 @@ const MORE_WORDS: [&str; 8] = [
 ];
 
 /// The rest of the dictionary.
-const REST: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
+const DICTIONARY_TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
     203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized\
     403 Forbidden404 Not Found500 Internal Server Error501 Not Implemented503 Service Unavailable\
     Jan Feb Mar Apr May Jun Jul Aug Sept Oct Nov Dec 00:00:00 Mon, Tue, Wed, Thu, Fri, Sat, Sun, GMT\
@@ -79,7 +79,7 @@ const REST: &str = "100101201202205206300302303304305306307402405406407408409410
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SpdyFrame {
     /// SYN_STREAM: a new stream and its headers.
-    Opened(u32, Vec<(String, String)>),
+    SynStream(u32, Vec<(String, String)>),
     /// Data for a stream, and whether FIN is set.
     Data(u32, Bytes, bool),
     /// RST_STREAM: the client aborts a stream.
@@ -120,7 +120,7 @@ impl SpdyDecoder {
     /// # Errors
     /// The frame is invalid. The connection cannot be used afterwards.
     pub(super) fn next(&mut self) -> Result<Option<SpdyFrame>, String> {
-        while let Some(frame) = self.frame()? {
+        while let Some(frame) = self.take_frame()? {
             let mut body = frame.clone();
             let (first, second) = (body.get_u32(), body.get_u32());
             let is_last = second & FIN != 0;
@@ -132,7 +132,7 @@ impl SpdyDecoder {
                     let stream = read_u32(&mut body)?;
                     // Skip the associated stream ID, the priority and the slot.
                     let rest = body.get(6..).ok_or("SYN_STREAM frame without headers")?;
-                    SpdyFrame::Opened(stream, self.headers(rest)?)
+                    SpdyFrame::SynStream(stream, self.decode_headers(rest)?)
                 }
                 RST_STREAM => SpdyFrame::Reset(read_u32(&mut body)?),
                 PING => SpdyFrame::Ping(frame),
@@ -141,7 +141,7 @@ impl SpdyDecoder {
                     // The headers are unused, but later blocks depend on the zlib state that they
                     // leave.
                     read_u32(&mut body)?;
-                    self.headers(&body)?;
+                    self.decode_headers(&body)?;
                     continue;
                 }
                 _ => continue,
@@ -152,7 +152,7 @@ impl SpdyDecoder {
     }
 
     /// Takes the next complete frame from the buffer.
-    fn frame(&mut self) -> Result<Option<Bytes>, String> {
+    fn take_frame(&mut self) -> Result<Option<Bytes>, String> {
         let mut head = &self.buffer[..];
         let (Ok(first), Ok(second)) = (head.try_get_u32(), head.try_get_u32()) else {
             return Ok(None);
@@ -161,30 +161,32 @@ impl SpdyDecoder {
         if is_control && first & 0xffff_0000 != CONTROL {
             return Err("unsupported SPDY version; expected 3".to_owned());
         }
-        let length = usize::try_from(second & LENGTH).unwrap_or(usize::MAX);
-        let most = if is_control {
+        let length = usize::try_from(second & LENGTH_MASK).unwrap_or(usize::MAX);
+        let max = if is_control {
             CONTROL_BYTES_MAX
         } else {
             DATA_BYTES_MAX
         };
-        if length > most {
+        if length > max {
             return Err(format!(
-                "frame of {length} bytes exceeds the limit of {most}"
+                "frame of {length} bytes exceeds the limit of {max}"
             ));
         }
-        let whole = HEAD_BYTES + length;
-        let is_here = self.buffer.len() >= whole;
-        Ok(is_here.then(|| self.buffer.split_to(whole).freeze()))
+        let total = HEADER_BYTES + length;
+        let is_complete = self.buffer.len() >= total;
+        Ok(is_complete.then(|| self.buffer.split_to(total).freeze()))
     }
 
-    fn headers(&mut self, mut packed: &[u8]) -> Result<Vec<(String, String)>, String> {
+    fn decode_headers(&mut self, mut compressed: &[u8]) -> Result<Vec<(String, String)>, String> {
         let broken = |error: &dyn std::fmt::Display| format!("invalid header block: {error}");
         if !self.has_zlib_header {
             // Skip the two-byte zlib header and, if present, the four-byte dictionary ID. SPDY has
             // only one dictionary.
-            let has_dictionary = packed.get(1).is_some_and(|flags| flags & 0x20 != 0);
+            let has_dictionary = compressed.get(1).is_some_and(|flags| flags & 0x20 != 0);
             let begin = if has_dictionary { 6 } else { 2 };
-            packed = packed.get(begin..).ok_or_else(|| broken(&"too short"))?;
+            compressed = compressed
+                .get(begin..)
+                .ok_or_else(|| broken(&"too short"))?;
             if has_dictionary {
                 let set = self.inflater.set_dictionary(&dictionary());
                 set.map_err(|error| broken(&error))?;
@@ -193,12 +195,12 @@ impl SpdyDecoder {
         }
         let mut plain = Vec::with_capacity(HEADERS_BYTES_MAX);
         let flush = FlushDecompress::Sync;
-        let unpacked = self.inflater.decompress_vec(packed, &mut plain, flush);
+        let unpacked = self.inflater.decompress_vec(compressed, &mut plain, flush);
         unpacked.map_err(|error| broken(&error))?;
         if plain.len() >= HEADERS_BYTES_MAX {
             return Err(broken(&"too long"));
         }
-        pairs(&plain)
+        parse_headers(&plain)
     }
 }
 
@@ -208,18 +210,18 @@ fn read_u32(body: &mut impl Buf) -> Result<u32, String> {
     number.map_err(|_short| "truncated frame".to_owned())
 }
 
-fn pairs(mut plain: &[u8]) -> Result<Vec<(String, String)>, String> {
+fn parse_headers(mut plain: &[u8]) -> Result<Vec<(String, String)>, String> {
     let count = read_u32(&mut plain)?;
     if count > HEADERS_MAX {
         return Err(format!("{count} headers exceed the limit of {HEADERS_MAX}"));
     }
     (0..count)
-        .map(|_| Ok((word(&mut plain)?, word(&mut plain)?)))
+        .map(|_| Ok((read_string(&mut plain)?, read_string(&mut plain)?)))
         .collect()
 }
 
 /// Reads a length-prefixed string.
-fn word(plain: &mut &[u8]) -> Result<String, String> {
+fn read_string(plain: &mut &[u8]) -> Result<String, String> {
     let length = usize::try_from(read_u32(plain)?).unwrap_or(usize::MAX);
     let (word, rest) = plain
         .split_at_checked(length)
@@ -231,45 +233,48 @@ fn word(plain: &mut &[u8]) -> Result<String, String> {
 /// Returns the header compression dictionary (draft-mbelshe-httpbis-spdy-00, section 2.6.10.1).
 fn dictionary() -> Vec<u8> {
     let mut all = Vec::new();
-    for word in WORDS.split_whitespace().chain(MORE_WORDS) {
+    for word in DICTIONARY_WORDS
+        .split_whitespace()
+        .chain(DICTIONARY_MORE_WORDS)
+    {
         all.put_u32(u32::try_from(word.len()).unwrap_or(u32::MAX));
         all.put_slice(word.as_bytes());
     }
-    all.put_slice(REST.as_bytes());
+    all.put_slice(DICTIONARY_TAIL.as_bytes());
     all
 }
 
 /// Builds a SYN_REPLY. All header blocks share one zlib stream, so only the first has the zlib
 /// header.
-pub(super) fn reply(stream: u32, is_first: bool) -> Bytes {
-    let begin: &[u8] = if is_first { &ZLIB } else { &[] };
-    control(
+pub(super) fn syn_reply(stream: u32, is_first: bool) -> Bytes {
+    let begin: &[u8] = if is_first { &ZLIB_HEADER } else { &[] };
+    control_frame(
         SYN_REPLY,
         &[&stream.to_be_bytes(), begin, &EMPTY_HEADER_BLOCK],
     )
 }
 
 /// Builds a RST_STREAM that refuses a stream.
-pub(super) fn refuse(stream: u32) -> Bytes {
-    let parts: [&[u8]; 2] = [&stream.to_be_bytes(), &REFUSED.to_be_bytes()];
-    control(RST_STREAM, &parts)
+pub(super) fn refuse_stream(stream: u32) -> Bytes {
+    let parts: [&[u8]; 2] = [&stream.to_be_bytes(), &REFUSED_STREAM.to_be_bytes()];
+    control_frame(RST_STREAM, &parts)
 }
 
 /// Builds a data frame.
-pub(super) fn data(stream: u32, bytes: &[u8], is_last: bool) -> Bytes {
-    frame(stream, if is_last { FIN } else { 0 }, &[bytes])
+pub(super) fn data_frame(stream: u32, bytes: &[u8], is_last: bool) -> Bytes {
+    build_frame(stream, if is_last { FIN } else { 0 }, &[bytes])
 }
 
-fn control(kind: u32, parts: &[&[u8]]) -> Bytes {
-    frame(CONTROL + kind, 0, parts)
+fn control_frame(kind: u32, parts: &[&[u8]]) -> Bytes {
+    build_frame(CONTROL + kind, 0, parts)
 }
 
-fn frame(first: u32, flags: u32, parts: &[&[u8]]) -> Bytes {
+fn build_frame(first: u32, flags: u32, parts: &[&[u8]]) -> Bytes {
     let length: usize = parts.iter().map(|part| part.len()).sum();
-    let mut frame = BytesMut::with_capacity(HEAD_BYTES + length);
+    let mut frame = BytesMut::with_capacity(HEADER_BYTES + length);
     frame.put_u32(first);
     // Payloads are far below the 16 MiB frame limit.
-    frame.put_u32(flags | (u32::try_from(length).unwrap_or(u32::MAX) & LENGTH));
+    frame.put_u32(flags | (u32::try_from(length).unwrap_or(u32::MAX) & LENGTH_MASK));
     parts.iter().for_each(|part| frame.put_slice(part));
     frame.freeze()
 }
@@ -280,59 +285,59 @@ mod tests {
 
     /// The header blocks of two streams, compressed consecutively by zlib: port 8080, requestid 0,
     /// and streamtype error and data.
-    const PACKED: [&[u8]; 2] = [
+    const HEADER_BLOCKS: [&[u8]; 2] = [
         b"\x78\xf9\xe3\xc6\xa7\xc2\x02\x25\x3a\x48\xf9\x5b\x04\x4e\xea\x16\x06\x16\x06\x40\x9a\xb3\x08\x12\x5f\x99\
           \xa0\x74\xcc\x68\x00\x4e\x89\x25\x45\xa9\x89\xb9\xd0\xc2\x86\x35\x15\x14\x15\x00\x00\x00\x00\xff\xff",
         b"\x22\x53\x33\xa8\xa4\x4a\x04\x00\x00\x00\xff\xff",
     ];
 
-    fn opening(stream: u32, packed: &[u8]) -> Bytes {
-        let parts: [&[u8]; 3] = [&stream.to_be_bytes(), &[0; 6], packed];
-        control(SYN_STREAM, &parts)
+    fn syn_stream_bytes(stream: u32, compressed: &[u8]) -> Bytes {
+        let parts: [&[u8]; 3] = [&stream.to_be_bytes(), &[0; 6], compressed];
+        control_frame(SYN_STREAM, &parts)
     }
 
-    fn opened(stream: u32, kind: &str) -> SpdyFrame {
+    fn syn_stream(stream: u32, kind: &str) -> SpdyFrame {
         let headers = [("port", "8080"), ("requestid", "0"), ("streamtype", kind)];
         let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        SpdyFrame::Opened(stream, headers.to_vec())
+        SpdyFrame::SynStream(stream, headers.to_vec())
     }
 
     #[test]
-    fn what_kubectl_says_is_understood_in_any_pieces() {
-        let ping = control(PING, &[&[0, 0, 0, 1]]);
+    fn decodes_kubectl_frames_split_at_any_point() {
+        let ping = control_frame(PING, &[&[0, 0, 0, 1]]);
         let frames = [
-            opening(1, PACKED[0]),
-            data(1, b"", true),
-            control(4, &[&[0; 4]]),
-            opening(3, PACKED[1]),
-            data(3, b"GET /", false),
+            syn_stream_bytes(1, HEADER_BLOCKS[0]),
+            data_frame(1, b"", true),
+            control_frame(4, &[&[0; 4]]),
+            syn_stream_bytes(3, HEADER_BLOCKS[1]),
+            data_frame(3, b"GET /", false),
             ping.clone(),
-            refuse(3),
-            control(GOAWAY, &[&[0; 8]]),
+            refuse_stream(3),
+            control_frame(GOAWAY, &[&[0; 8]]),
         ];
         let expected = [
-            opened(1, "error"),
+            syn_stream(1, "error"),
             SpdyFrame::Data(1, Bytes::new(), true),
-            opened(3, "data"),
+            syn_stream(3, "data"),
             SpdyFrame::Data(3, Bytes::from_static(b"GET /"), false),
             SpdyFrame::Ping(ping),
             SpdyFrame::Reset(3),
             SpdyFrame::GoAway,
         ];
         for size in [1, 7, 1_000] {
-            let (mut reader, mut said) = (SpdyDecoder::default(), Vec::new());
-            for piece in frames.concat().chunks(size) {
-                reader.push(piece);
+            let (mut reader, mut output) = (SpdyDecoder::default(), Vec::new());
+            for chunk in frames.concat().chunks(size) {
+                reader.push(chunk);
                 while let Some(one) = reader.next().unwrap() {
-                    said.push(one);
+                    output.push(one);
                 }
             }
-            assert_eq!(said, expected, "in pieces of {size}");
+            assert_eq!(output, expected, "in pieces of {size}");
         }
     }
 
     #[test]
-    fn what_is_no_frame_ends_it() {
+    fn invalid_frames_are_errors() {
         for (bytes, words) in [
             (
                 &b"\x80\x02\x00\x01\x00\x00\x00\x00"[..],
@@ -345,9 +350,9 @@ mod tests {
                 b"\x80\x03\x00\x01\x00\x00\x00\x04\x00\x00\x00\x01",
                 "without headers",
             ),
-            (&opening(1, b"\x78")[..], "invalid header block"),
+            (&syn_stream_bytes(1, b"\x78")[..], "invalid header block"),
             (
-                &opening(1, b"\x78\x01\xff\xff\xff\xff")[..],
+                &syn_stream_bytes(1, b"\x78\x01\xff\xff\xff\xff")[..],
                 "invalid header block",
             ),
         ] {
@@ -362,12 +367,12 @@ mod tests {
     fn replies_form_one_zlib_stream() {
         let mut client = SpdyDecoder::default();
         for (stream, is_first) in [(1, true), (3, false), (5, false)] {
-            let reply = reply(stream, is_first);
+            let reply = syn_reply(stream, is_first);
             assert_eq!(
                 reply[..8],
                 [0x80, 3, 0, 2, 0, 0, 0, if is_first { 20 } else { 18 }]
             );
-            assert_eq!(client.headers(&reply[12..]), Ok(Vec::new()));
+            assert_eq!(client.decode_headers(&reply[12..]), Ok(Vec::new()));
         }
     }
 }

@@ -26,16 +26,16 @@ impl Terminal {
     pub(super) fn open(process: Option<i32>) -> io::Result<(Self, OwnedFd)> {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let own = process.and_then(|pid| open_container_ptmx(pid).ok());
-        let ours = own.map_or_else(|| openpt(flags), Ok)?;
-        unlockpt(&ours)?;
+        let master = own.map_or_else(|| openpt(flags), Ok)?;
+        unlockpt(&master)?;
         // Use TIOCGPTPEER instead of the path, which differs if the container has its own devpts.
-        let command = ioctl_tiocgptpeer(&ours, flags)?;
-        if let Some(owner) = process.and_then(owner) {
+        let slave = ioctl_tiocgptpeer(&master, flags)?;
+        if let Some(owner) = process.and_then(process_uid) {
             // Programs reopen their terminal by name, and they run as a different user than the
             // agent.
-            let _already_is = fchown(&command, Some(owner), None);
+            let _already_is = fchown(&slave, Some(owner), None);
         }
-        Ok((Self(ours), command))
+        Ok((Self(master), slave))
     }
 
     /// Sets the terminal's window size.
@@ -51,7 +51,7 @@ impl Terminal {
 
     /// Returns async read and write halves. Tokio's pipe types accept any pollable file descriptor
     /// (see `kernel/ready.rs`).
-    pub(super) fn halves(&self) -> io::Result<(pipe::Receiver, pipe::Sender)> {
+    pub(super) fn split(&self) -> io::Result<(pipe::Receiver, pipe::Sender)> {
         let copy = || self.0.try_clone();
         let (read, write) = (copy()?, copy()?);
         rustix::io::ioctl_fionbio(&read, true)?;
@@ -63,7 +63,7 @@ impl Terminal {
 }
 
 /// Returns the UID of a process.
-fn owner(pid: i32) -> Option<Uid> {
+fn process_uid(pid: i32) -> Option<Uid> {
     let process = std::fs::metadata(format!("/proc/{pid}")).ok()?;
     Some(Uid::from_raw(process.uid()))
 }

@@ -12,9 +12,9 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::exec::CHUNK;
+use super::exec::CHUNK_BYTES;
 use super::forward::connect;
-use super::spdy::{SpdyDecoder, SpdyFrame, data, refuse, reply};
+use super::spdy::{SpdyDecoder, SpdyFrame, data_frame, refuse_stream, syn_reply};
 use super::{StreamingClient, StreamingSession};
 
 /// The WebSocket subprotocol name.
@@ -25,7 +25,7 @@ const CONNECTIONS_MAX: usize = 128;
 
 /// Chunks buffered for a port that reads slowly. When the queue is full, all of the client's
 /// connections wait.
-const QUEUE: usize = 1;
+const QUEUE_MAX: usize = 1;
 
 /// Forwards the client's connections to the run's ports until it disconnects.
 ///
@@ -36,7 +36,7 @@ pub(super) async fn run(
     conn: &StreamingClient,
     ws_reader: &mut WebSocketReader,
 ) -> Result<(), String> {
-    let (new_connections, pending) = mpsc::channel(QUEUE);
+    let (new_connections, pending) = mpsc::channel(QUEUE_MAX);
     let client = TunnelStreams {
         new_connections,
         conn,
@@ -45,7 +45,7 @@ pub(super) async fn run(
         has_replied: false,
     };
     tokio::select! {
-        result = client.listen(ws_reader) => result,
+        result = client.read_frames(ws_reader) => result,
         () = forward_all(session, conn, pending) => Ok(()),
     }
 }
@@ -64,7 +64,7 @@ struct TunnelStreams<'a> {
 /// The client-facing handle of a forwarded connection.
 struct ForwardHandle {
     /// `None` after the client has sent FIN.
-    to: Option<mpsc::Sender<Bytes>>,
+    sender: Option<mpsc::Sender<Bytes>>,
     cancelled: CancellationToken,
 }
 
@@ -79,11 +79,11 @@ struct ForwardConnection {
 }
 
 impl TunnelStreams<'_> {
-    async fn listen(mut self, ws_reader: &mut WebSocketReader) -> Result<(), String> {
+    async fn read_frames(mut self, ws_reader: &mut WebSocketReader) -> Result<(), String> {
         let mut reader = SpdyDecoder::default();
-        while let Some(piece) = ws_reader.bytes().await {
+        while let Some(chunk) = ws_reader.recv_bytes().await {
             self.conn.touch();
-            reader.push(&piece);
+            reader.push(&chunk);
             while let Some(frame) = reader.next()? {
                 if self.handle_frame(frame).await.is_none() {
                     return Ok(());
@@ -96,17 +96,17 @@ impl TunnelStreams<'_> {
     /// Handles one frame. Returns `None` if the client disconnected.
     async fn handle_frame(&mut self, received: SpdyFrame) -> Option<()> {
         match received {
-            SpdyFrame::Opened(stream, headers) => self.open(stream, &headers).await,
+            SpdyFrame::SynStream(stream, headers) => self.open(stream, &headers).await,
             SpdyFrame::Data(stream, bytes, is_last) => {
                 let handle = self.connections.get_mut(&stream);
-                if let Some(to) = handle.as_ref().and_then(|handle| handle.to.as_ref())
+                if let Some(to) = handle.as_ref().and_then(|handle| handle.sender.as_ref())
                     && !bytes.is_empty()
                 {
                     // The send fails if the task has closed the connection.
                     let _hung_up = to.send(bytes).await;
                 }
                 if let Some(handle) = handle.filter(|_| is_last) {
-                    handle.to = None;
+                    handle.sender = None;
                 }
                 Some(())
             }
@@ -130,23 +130,23 @@ impl TunnelStreams<'_> {
         // The client sends no frame for a connection that both sides have closed, so prune those
         // here.
         self.connections
-            .retain(|_, line| !line.cancelled.is_cancelled());
+            .retain(|_, handle| !handle.cancelled.is_cancelled());
         let request = find("requestid").to_owned();
         let port = find("port").parse::<u16>().ok().filter(|port| *port > 0);
         let has_capacity = self.connections.len().max(self.errors.len()) < CONNECTIONS_MAX;
         let Some(port) = port.filter(|_| has_capacity) else {
             // The matching error stream will never get its data stream.
             self.errors.remove(&request);
-            return self.conn.send(refuse(stream)).await;
+            return self.conn.send(refuse_stream(stream)).await;
         };
         match find("streamtype") {
             "error" => {
                 self.errors.insert(request, stream);
             }
             "data" => {
-                let (to, incoming) = mpsc::channel(QUEUE);
+                let (to, incoming) = mpsc::channel(QUEUE_MAX);
                 let cancelled = CancellationToken::new();
-                let call = ForwardConnection {
+                let connection = ForwardConnection {
                     port,
                     stream,
                     error: self.errors.remove(&request),
@@ -157,16 +157,16 @@ impl TunnelStreams<'_> {
                 if let Some(old) = self.connections.insert(
                     stream,
                     ForwardHandle {
-                        to: Some(to),
+                        sender: Some(to),
                         cancelled,
                     },
                 ) {
                     old.cancelled.cancel();
                 }
                 self.accept(stream).await?;
-                return self.new_connections.send(call).await.ok();
+                return self.new_connections.send(connection).await.ok();
             }
-            _ => return self.conn.send(refuse(stream)).await,
+            _ => return self.conn.send(refuse_stream(stream)).await,
         }
         self.accept(stream).await
     }
@@ -174,7 +174,7 @@ impl TunnelStreams<'_> {
     async fn accept(&mut self, stream: u32) -> Option<()> {
         let is_first = !self.has_replied;
         self.has_replied = true;
-        self.conn.send(reply(stream, is_first)).await
+        self.conn.send(syn_reply(stream, is_first)).await
     }
 }
 
@@ -182,14 +182,14 @@ impl TunnelStreams<'_> {
 async fn forward_all(
     session: &StreamingSession,
     conn: &StreamingClient,
-    mut begun: mpsc::Receiver<ForwardConnection>,
+    mut pending: mpsc::Receiver<ForwardConnection>,
 ) {
-    let mut calls = FuturesUnordered::new();
+    let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
             // Connections that the client has reset still count until they finish.
-            Some(call) = begun.recv(), if calls.len() < CONNECTIONS_MAX => calls.push(call.forward(session, conn)),
-            Some(_over) = calls.next() => {}
+            Some(connection) = pending.recv(), if connections.len() < CONNECTIONS_MAX => connections.push(connection.forward(session, conn)),
+            Some(_over) = connections.next() => {}
             else => return,
         }
     }
@@ -207,7 +207,7 @@ impl ForwardConnection {
         } = self;
         // Lets `TunnelStreams` prune this connection when it finishes.
         let _over = cancelled.clone().drop_guard();
-        let mut wrong = String::new();
+        let mut message = String::new();
         let connected = tokio::select! {
             connected = connect(session, port) => Some(connected),
             () = cancelled.cancelled() => None,
@@ -222,25 +222,26 @@ impl ForwardConnection {
                 }
             }
             Some(Err(error)) => {
-                wrong = format!("cannot connect to port {port} of the task: {error}");
+                message = format!("cannot connect to port {port} of the task: {error}");
             }
             None => {}
         }
         if let Some(error) = error {
-            conn.send(data(error, wrong.as_bytes(), true)).await?;
+            conn.send(data_frame(error, message.as_bytes(), true))
+                .await?;
         }
-        conn.send(data(stream, &[], true)).await
+        conn.send(data_frame(stream, &[], true)).await
     }
 }
 
 /// Copies data from a connection to the client until EOF.
 async fn copy_output(stream: u32, mut output: OwnedReadHalf, conn: &StreamingClient) -> Option<()> {
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         // A read error is treated as EOF.
         let count = output.read(&mut buffer).await.unwrap_or(0);
         match buffer.get(..count) {
-            Some(chunk) if !chunk.is_empty() => conn.send(data(stream, chunk, false)).await?,
+            Some(chunk) if !chunk.is_empty() => conn.send(data_frame(stream, chunk, false)).await?,
             Some(_) | None => return Some(()),
         }
     }

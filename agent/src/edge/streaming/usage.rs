@@ -12,17 +12,17 @@ use tokio::task::spawn_blocking;
 use super::StreamingState;
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::kernel::clock;
-use crate::edge::process::usage::{of_cgroups, of_host};
+use crate::edge::process::usage::{cgroup_usage, host_usage};
 use crate::task::RunId;
 
 /// Handles `GET /v1/usage`.
 pub(super) async fn handle(
     State(state): State<StreamingState>,
 ) -> Result<Json<AgentUsage>, (StatusCode, String)> {
-    let turn = Arc::clone(&state.measuring).lock_owned().await;
+    let guard = Arc::clone(&state.usage_lock).lock_owned().await;
     let measured = spawn_blocking(move || {
-        let _turn = turn;
-        measure(&state.home)
+        let _guard = guard;
+        measure(&state.data_dir)
     });
     let measured = measured.await;
     let failed = |error: String| (StatusCode::INTERNAL_SERVER_ERROR, error + "\n");
@@ -30,31 +30,31 @@ pub(super) async fn handle(
     usage.map(Json).map_err(|error| failed(error.to_string()))
 }
 
-fn measure(home: &AgentDataDir) -> std::io::Result<AgentUsage> {
+fn measure(data_dir: &AgentDataDir) -> std::io::Result<AgentUsage> {
     let mut tasks = Vec::new();
-    for entry in fs::read_dir(home.root().join("tasks"))? {
+    for entry in fs::read_dir(data_dir.root().join("tasks"))? {
         let name = entry?.file_name();
         let id = name.to_str().and_then(|name| name.parse::<RunId>().ok());
         // Skip runs that exit during the measurement.
-        tasks.extend(id.and_then(|id| task(home, &id)));
+        tasks.extend(id.and_then(|id| task_usage(data_dir, &id)));
     }
     Ok(AgentUsage {
         at_us: clock::now_us(),
-        host: of_host(),
+        host: host_usage(),
         tasks,
         ..AgentUsage::default()
     })
 }
 
 /// Returns a run's usage, or `None` if it is not running.
-fn task(home: &AgentDataDir, id: &RunId) -> Option<TaskUsage> {
-    let dir = home.run(id);
+fn task_usage(data_dir: &AgentDataDir, id: &RunId) -> Option<TaskUsage> {
+    let dir = data_dir.run(id);
     if dir.path().join("exit").exists() || !dir.path().join("pid").exists() {
         return None;
     }
     let spec = dir.spec().ok()??;
     Some(TaskUsage {
-        usage: of_cgroups(&spec.cgroups),
+        usage: cgroup_usage(&spec.cgroups),
         namespace: spec.namespace,
         name: spec.name,
         attempt: id.attempt(),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Backoff, chain};
+use client::{Backoff, error_chain};
 use jiff::Timestamp;
 use kube::api::{Api, Patch, PatchParams};
 use manifests::condition::{self, Condition};
@@ -36,7 +36,7 @@ const BACKOFF_MAX_MS: u64 = 5_000;
 /// The loop that monitors the agent's free disk space.
 #[derive(Debug)]
 pub(crate) struct DiskMonitor {
-    pub(crate) home: Arc<AgentDataDir>,
+    pub(crate) data_dir: Arc<AgentDataDir>,
     pub(crate) min_free: DiskThreshold,
     pub(crate) events: mpsc::Sender<Event>,
 }
@@ -47,7 +47,7 @@ impl DiskMonitor {
     pub(crate) async fn run(self, client: kube::Client, agent: String) {
         let (sender, receiver) = watch::channel(None);
         let pressure = PressureMonitor {
-            home: Arc::clone(&self.home),
+            data_dir: Arc::clone(&self.data_dir),
             min_free: self.min_free,
             events: self.events.clone(),
         };
@@ -61,17 +61,17 @@ impl DiskMonitor {
     async fn watch(&self, sender: &watch::Sender<Option<Condition>>) {
         let mut low_checks = 0_u32;
         loop {
-            match measure(self.home.root()) {
+            match measure(self.data_dir.root()) {
                 Ok(usage) => {
-                    let lack = shortage(usage, self.min_free, low_checks > 0);
-                    self.update_condition(lack, usage, sender);
-                    low_checks = lack.map_or(0, |_| low_checks.saturating_add(1));
+                    let disk_shortage = shortage(usage, self.min_free, low_checks > 0);
+                    self.update_condition(disk_shortage, usage, sender);
+                    low_checks = disk_shortage.map_or(0, |_| low_checks.saturating_add(1));
                 }
                 Err(error) => warn!(%error, "cannot measure the agent's free disk space"),
             }
             // The task manager first removes the files of deleted tasks. Other files are only
             // deleted if that was not enough.
-            if low_checks > 0 && self.events.send(Event::SpaceShort).await.is_err() {
+            if low_checks > 0 && self.events.send(Event::DiskPressure).await.is_err() {
                 return;
             }
             if low_checks > 1 {
@@ -85,18 +85,18 @@ impl DiskMonitor {
     /// constantly.
     fn update_condition(
         &self,
-        lack: Option<DiskShortage>,
+        disk_shortage: Option<DiskShortage>,
         usage: FilesystemStats,
         sender: &watch::Sender<Option<Condition>>,
     ) {
-        let place = self.home.root().display().to_string();
-        let now = pressure_condition(lack, usage, self.min_free, &place, Timestamp::now());
+        let path = self.data_dir.root().display().to_string();
+        let now = pressure_condition(disk_shortage, usage, self.min_free, &path, Timestamp::now());
         sender.send_if_modified(|present| {
             if present.as_ref().is_some_and(|old| old.reason == now.reason) {
                 return false;
             }
             let message = now.message.as_deref().unwrap_or_default();
-            match lack {
+            match disk_shortage {
                 Some(_) => warn!("{message}"),
                 None => info!("{message}"),
             }
@@ -106,12 +106,14 @@ impl DiskMonitor {
     }
 
     async fn reclaim_space(&self) {
-        let (home, min_free) = (Arc::clone(&self.home), self.min_free);
-        let made = spawn_blocking(move || {
+        let (data_dir, min_free) = (Arc::clone(&self.data_dir), self.min_free);
+        let reclaimed = spawn_blocking(move || {
             let has_space = |now| shortage(now, min_free, true).is_none();
-            reclaim(&home, || measure(home.root()).map_or(true, has_space));
+            reclaim(&data_dir, || {
+                measure(data_dir.root()).map_or(true, has_space)
+            });
         });
-        if let Err(error) = made.await {
+        if let Err(error) = reclaimed.await {
             warn!(%error, "reclaiming disk space failed");
         }
     }
@@ -125,26 +127,26 @@ async fn report_conditions(
 ) {
     loop {
         let current = receiver.borrow().clone();
-        let is_short = current.is_some_and(|word| word.status == "True");
-        let pause = if is_short {
+        let is_short = current.is_some_and(|current_condition| current_condition.status == "True");
+        let interval = if is_short {
             RESYNC_INTERVAL
         } else {
             Duration::MAX
         };
-        if let Ok(Err(_ended)) = tokio::time::timeout(pause, receiver.changed()).await {
+        if let Ok(Err(_ended)) = tokio::time::timeout(interval, receiver.changed()).await {
             return;
         }
-        let mut backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
+        let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         loop {
-            let Some(word) = receiver.borrow_and_update().clone() else {
+            let Some(current_condition) = receiver.borrow_and_update().clone() else {
                 break;
             };
-            match write_condition(client, agent, |_agent| word).await {
+            match write_condition(client, agent, |_agent| current_condition).await {
                 Ok(()) => break,
                 // The agent is still registering, or the write conflicted. Unreachable servers are
                 // logged by the heartbeat loop.
                 Err(error) => {
-                    debug!(error = %chain(&error), "cannot update the DiskPressure condition yet")
+                    debug!(error = %error_chain(&error), "cannot update the DiskPressure condition yet")
                 }
             }
             backoff.sleep().await;

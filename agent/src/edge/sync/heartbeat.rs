@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Backoff, RequestRouting, SharedServerList, chain, random_u64};
+use client::{Backoff, RequestRouting, SharedServerList, error_chain, random_u64};
 use http::Request;
 use log_throttle::LogThrottle;
 use manifests::wire::{Heartbeat, HeartbeatAck};
@@ -40,7 +40,7 @@ const CA_MISMATCHES: [&str; 4] = [
 /// State of the heartbeat loop.
 struct HeartbeatLoop {
     client: kube::Client,
-    facts: AgentRegistration,
+    registration: AgentRegistration,
     servers: SharedServerList,
     inventory: Arc<InventoryUploader>,
     /// The inventory upload in progress, if any.
@@ -62,17 +62,17 @@ struct HeartbeatLoop {
 
 /// Registers the agent, then sends heartbeats forever. Registers again if the Agent object is
 /// deleted.
-pub(crate) async fn beat(
+pub(crate) async fn run(
     client: kube::Client,
-    facts: AgentRegistration,
+    registration: AgentRegistration,
     servers: SharedServerList,
     inventory: Arc<InventoryUploader>,
     ca_version: watch::Sender<String>,
-    every_ms: u64,
+    interval_ms: u64,
 ) {
     let mut heartbeats = HeartbeatLoop {
         client,
-        facts,
+        registration,
         servers,
         inventory,
         inventory_upload: JoinSet::new(),
@@ -84,20 +84,20 @@ pub(crate) async fn beat(
         served_by: String::new(),
     };
     heartbeats.register().await;
-    let mut ticks = interval(Duration::from_millis(every_ms.max(1)));
+    let mut ticks = interval(Duration::from_millis(interval_ms.max(1)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        heartbeats.beat().await;
+        heartbeats.send_heartbeat().await;
     }
 }
 
 impl HeartbeatLoop {
-    async fn beat(&mut self) {
-        match send(&self.client, &self.facts, self.request_timeout).await {
+    async fn send_heartbeat(&mut self) {
+        match send(&self.client, &self.registration, self.request_timeout).await {
             Ok(ack) => {
                 self.on_success();
-                self.servers.learn(&ack.servers);
+                self.servers.set_discovered(&ack.servers);
                 self.ca_version.send_if_modified(|known| {
                     let is_new = *known != ack.ca_set_id;
                     known.clone_from(&ack.ca_set_id);
@@ -107,7 +107,7 @@ impl HeartbeatLoop {
                 self.fail_back().await;
             }
             Err(kube::Error::Api(status)) if status.code == 404 => {
-                let agent = &self.facts.name;
+                let agent = &self.registration.name;
                 warn!(
                     agent,
                     "this agent's object was deleted; registering again and stopping the tasks \
@@ -136,9 +136,9 @@ impl HeartbeatLoop {
     }
 
     async fn register(&mut self) {
-        let mut backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
+        let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         let synced_cluster = loop {
-            match ensure_registered(&self.client, &self.facts).await {
+            match ensure_registered(&self.client, &self.registration).await {
                 Ok(synced_cluster) => break synced_cluster,
                 // Conflict: the servers updated the object concurrently.
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
@@ -147,20 +147,20 @@ impl HeartbeatLoop {
             backoff.sleep().await;
         };
         self.inventory.reconcile_synced(&synced_cluster);
-        let AgentRegistration { name, address, .. } = &self.facts;
+        let AgentRegistration { name, address, .. } = &self.registration;
         info!(agent = name, address, "registered");
     }
 
     fn on_success(&mut self) {
         self.request_timeout = HEARTBEAT_TIMEOUT;
         self.is_locked_out = false;
-        let server = self.servers.in_use().url;
-        if let Some(lasted) = self.outage_log.clear(Instant::now()) {
-            let lasted_s = lasted.as_secs();
+        let server = self.servers.current().url;
+        if let Some(outage) = self.outage_log.clear(Instant::now()) {
+            let lasted_s = outage.as_secs();
             info!(server, lasted_s, "connection to the servers restored");
         } else if server != self.served_by {
-            let troubles = self.servers.failure_summary();
-            info!(server, troubles, "connected to a server");
+            let log_throttles = self.servers.failure_summary();
+            info!(server, log_throttles, "connected to a server");
         }
         self.served_by = server;
     }
@@ -169,13 +169,13 @@ impl HeartbeatLoop {
     /// reachable.
     fn on_failure(&mut self, error: &kube::Error) {
         let is_refused = matches!(error, kube::Error::Api(status) if status.code < 500);
-        let error = chain(error);
+        let error = error_chain(error);
         self.is_locked_out |= CA_MISMATCHES.iter().any(|text| error.contains(text));
         let cause = (is_refused, self.is_locked_out);
-        let Some(lasts) = self.outage_log.observe(cause, Instant::now()) else {
+        let Some(outage) = self.outage_log.observe(cause, Instant::now()) else {
             return;
         };
-        let lasts_s = lasts.as_secs();
+        let lasts_s = outage.as_secs();
         if self.is_locked_out && !is_refused {
             warn!(
                 lasts_s,
@@ -212,14 +212,14 @@ impl HeartbeatLoop {
         match self.check_readiness(&preferred).await {
             Ok(_checks) => self.servers.switch_to(&preferred),
             Err(error) => {
-                debug!(server = preferred, error = %chain(&error), "the preferred server is not ready yet");
+                debug!(server = preferred, error = %error_chain(&error), "the preferred server is not ready yet");
             }
         }
     }
 
     async fn check_readiness(&self, server: &str) -> kube::Result<String> {
         let request = Request::get("/readyz")
-            .extension(RequestRouting::To(server.to_owned(), HEARTBEAT_TIMEOUT))
+            .extension(RequestRouting::Pinned(server.to_owned(), HEARTBEAT_TIMEOUT))
             .body(Vec::new())
             .map_err(kube::Error::HttpError)?;
         self.client.request_text(request).await
@@ -229,16 +229,19 @@ impl HeartbeatLoop {
 /// Sends one heartbeat. Each server gets `request_timeout` to respond before the next one is tried.
 pub(super) async fn send(
     client: &kube::Client,
-    facts: &AgentRegistration,
+    registration: &AgentRegistration,
     request_timeout: Duration,
 ) -> kube::Result<HeartbeatAck> {
     let body = serde_json::to_vec(&Heartbeat {
-        boot_id: facts.boot_id.clone(),
+        boot_id: registration.boot_id.clone(),
     });
-    let request = Request::post(format!("/apis/stoa.dev/v1/agents/{}/heartbeat", facts.name))
-        .header(http::header::CONTENT_TYPE, "application/json")
-        .extension(RequestRouting::Quick(request_timeout))
-        .body(body.map_err(kube::Error::SerdeError)?)
-        .map_err(kube::Error::HttpError)?;
+    let request = Request::post(format!(
+        "/apis/stoa.dev/v1/agents/{}/heartbeat",
+        registration.name
+    ))
+    .header(http::header::CONTENT_TYPE, "application/json")
+    .extension(RequestRouting::FastFailover(request_timeout))
+    .body(body.map_err(kube::Error::SerdeError)?)
+    .map_err(kube::Error::HttpError)?;
     client.request(request).await
 }

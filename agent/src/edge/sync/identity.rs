@@ -26,7 +26,7 @@ pub(crate) struct AgentIdentity {
     /// sent none.
     pub(crate) ca_version: String,
     /// Start of the certificate's validity, in Unix seconds.
-    pub(crate) begins_s: i64,
+    pub(crate) not_before_s: i64,
     /// End of the certificate's validity, in Unix seconds.
     pub(crate) expires_s: i64,
 }
@@ -35,7 +35,7 @@ impl AgentIdentity {
     /// Returns true if less than a third of the certificate's lifetime remains, which leaves an
     /// operator time to act for any lifetime.
     pub(crate) const fn needs_renewal(&self, now_s: i64) -> bool {
-        self.expires_s - now_s < (self.expires_s - self.begins_s) / 3
+        self.expires_s - now_s < (self.expires_s - self.not_before_s) / 3
     }
 
     /// Returns true if the cluster's CAs have changed since the certificate was issued. `current`
@@ -47,18 +47,18 @@ impl AgentIdentity {
     /// Returns the interval between renewal checks: 1% of the certificate's lifetime, at most an
     /// hour.
     pub(crate) fn check_interval(&self) -> Duration {
-        let hundredth_s = (self.expires_s - self.begins_s) / 100;
+        let hundredth_s = (self.expires_s - self.not_before_s) / 100;
         Duration::from_secs(hundredth_s.clamp(1, 3_600).unsigned_abs())
     }
 
     /// Returns a message if the certificate is not valid at `now_s`, which may also mean that the
     /// clock is wrong.
-    pub(crate) fn clock_problem(&self, now_s: i64) -> Option<String> {
+    pub(crate) fn validity_error(&self, now_s: i64) -> Option<String> {
         let validity = Validity {
-            not_before_s: self.begins_s,
+            not_before_s: self.not_before_s,
             not_after_s: self.expires_s,
         };
-        validity.problem("the agent's", now_s)
+        validity.error_at("the agent's", now_s)
     }
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn load(pki: &Path) -> io::Result<Option<AgentIdentity>> {
     let issuer = CertificateDer::pem_slice_iter(&certificate).nth(1);
     let issuer = issuer.and_then(Result::ok).map(Sha256::digest);
     let certificate = CertificateDer::from_pem_slice(&certificate).map_err(|e| invalid_pem(&e))?;
-    let validity = Validity::of(&certificate);
+    let validity = Validity::from_certificate(&certificate);
     let validity =
         validity.ok_or_else(|| io::Error::other("agent.crt is not a valid certificate"))?;
     let ca_version = read(&pki.join("authority"))?.unwrap_or_default();
@@ -81,14 +81,14 @@ pub(crate) fn load(pki: &Path) -> io::Result<Option<AgentIdentity>> {
         issuer: issuer.map(|hash| format!("{hash:x}")).unwrap_or_default(),
         ca_version: String::from_utf8_lossy(&ca_version).into_owned(),
         key: PrivateKeyDer::from_pem_slice(&key?).map_err(|e| invalid_pem(&e))?,
-        ca: trusted(&ca?)?,
-        begins_s: validity.not_before_s,
+        ca: parse_ca_bundle(&ca?)?,
+        not_before_s: validity.not_before_s,
         expires_s: validity.not_after_s,
     }))
 }
 
 /// Parses all CA certificates in the file. There are two during a CA rotation.
-fn trusted(pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
+fn parse_ca_bundle(pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
     let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     let all = all.map_err(|e| invalid_pem(&e))?;
     if all.is_empty() {
@@ -110,7 +110,7 @@ pub(crate) fn ensure_key(pki: &Path) -> io::Result<KeyPair> {
 }
 
 /// Returns a PEM certificate signing request for this key.
-pub(crate) fn request(key: &KeyPair) -> io::Result<String> {
+pub(crate) fn signing_request(key: &KeyPair) -> io::Result<String> {
     let params = CertificateParams::new(["stoa-agent".to_owned()]);
     let request = params.and_then(|params| params.serialize_request(key)?.pem());
     request.map_err(io::Error::other)
@@ -149,7 +149,7 @@ mod tests {
             ca: Vec::new(),
             issuer: String::new(),
             ca_version: "first".to_owned(),
-            begins_s: 1_000,
+            not_before_s: 1_000,
             expires_s: 1_300,
         };
         for (now_s, due) in [(1_000, false), (1_200, false), (1_201, true), (1_400, true)] {

@@ -7,10 +7,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use client::{Backoff, chain};
+use client::{Backoff, error_chain};
 use http::Request;
 use log_throttle::LogThrottle;
-use manifests::wire::{self, INVENTORY_MAX, InventoryAck, KnownRun};
+use manifests::wire::{self, INVENTORY_RUNS_MAX, InventoryAck, KnownRun};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
@@ -24,7 +24,7 @@ use crate::edge::files::write_atomic;
 pub(crate) struct RunListQuery {
     /// True if the list is for a new cluster. No status is reported to that cluster until it has
     /// listed its tasks.
-    pub(crate) is_move: bool,
+    pub(crate) for_new_cluster: bool,
     /// The reply channel.
     pub(crate) reply: oneshot::Sender<Vec<KnownRun>>,
 }
@@ -35,7 +35,7 @@ const BACKOFF_MAX_MS: u64 = 2_000;
 /// Uploads the agent's runs once per cluster identity.
 #[derive(Debug)]
 pub(crate) struct InventoryUploader {
-    facts: AgentRegistration,
+    registration: AgentRegistration,
     run_queries: mpsc::Sender<RunListQuery>,
     /// File with the identity of the last synced cluster, so that a restart does not repeat the
     /// upload.
@@ -47,13 +47,13 @@ pub(crate) struct InventoryUploader {
 }
 
 impl InventoryUploader {
-    /// Creates the uploader. `home` is the agent's data directory.
+    /// Creates the uploader, which keeps its state in the agent's data directory.
     pub(crate) fn open(
-        home: &Path,
-        facts: AgentRegistration,
+        data_dir: &Path,
+        registration: AgentRegistration,
         run_queries: mpsc::Sender<RunListQuery>,
     ) -> Self {
-        let file = home.join("cluster");
+        let file = data_dir.join("cluster");
         let synced = fs::read_to_string(&file).unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
                 warn!(path = %file.display(), %error, "cannot read the last synced cluster identity; uploading the run inventory again");
@@ -61,7 +61,7 @@ impl InventoryUploader {
             String::new()
         });
         Self {
-            facts,
+            registration,
             run_queries,
             file,
             synced: watch::Sender::new(synced.trim().to_owned()),
@@ -93,16 +93,16 @@ impl InventoryUploader {
     /// # Errors
     /// 404 if the cluster does not know the agent, or any request error. The next call starts over.
     pub(crate) async fn upload(&self, client: &kube::Client, cluster: &str) -> kube::Result<()> {
-        let mut trouble = self.upload_lock.lock().await;
+        let mut log_throttle = self.upload_lock.lock().await;
         if cluster.is_empty() || self.synced.borrow().as_str() == cluster {
             return Ok(());
         }
         let result = self.upload_all(client, cluster).await;
         match &result {
-            Ok(()) => _ = trouble.clear(Instant::now()),
+            Ok(()) => _ = log_throttle.clear(Instant::now()),
             Err(error) => {
-                if let Some(lasts) = trouble.observe((), Instant::now()) {
-                    let (lasts_s, error) = (lasts.as_secs(), chain(error));
+                if let Some(elapsed) = log_throttle.observe((), Instant::now()) {
+                    let (lasts_s, error) = (elapsed.as_secs(), error_chain(error));
                     warn!(
                         lasts_s,
                         error,
@@ -119,7 +119,7 @@ impl InventoryUploader {
         let (reply, runs) = oneshot::channel();
         // There is no reply if the agent is shutting down.
         let query = RunListQuery {
-            is_move: true,
+            for_new_cluster: true,
             reply,
         };
         if self.run_queries.send(query).await.is_err() {
@@ -131,7 +131,7 @@ impl InventoryUploader {
         // An empty inventory is uploaded too.
         let mut parts: VecDeque<&[KnownRun]> = match runs.is_empty() {
             true => VecDeque::from([runs.as_slice()]),
-            false => runs.chunks(INVENTORY_MAX).collect(),
+            false => runs.chunks(INVENTORY_RUNS_MAX).collect(),
         };
         while let Some(part) = parts.pop_front() {
             match self.send(client, cluster, part, parts.is_empty()).await {
@@ -154,15 +154,16 @@ impl InventoryUploader {
     /// Returns once the current cluster has the inventory. Runs that are missing from a task list
     /// are stopped, so call this before acting on any list.
     pub(crate) async fn ensure_uploaded(&self, client: &kube::Client) {
-        let mut backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
+        let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         loop {
-            let result = match heartbeat::send(client, &self.facts, HEARTBEAT_TIMEOUT_MAX).await {
-                Ok(ack) => self.upload(client, &ack.cluster).await,
-                Err(error) => Err(error),
-            };
+            let result =
+                match heartbeat::send(client, &self.registration, HEARTBEAT_TIMEOUT_MAX).await {
+                    Ok(ack) => self.upload(client, &ack.cluster).await,
+                    Err(error) => Err(error),
+                };
             let Err(error) = result else { return };
             // Already logged by the heartbeat loop or by `upload`.
-            debug!(error = %chain(&error), "cannot upload the run inventory; retrying");
+            debug!(error = %error_chain(&error), "cannot upload the run inventory; retrying");
             backoff.sleep().await;
         }
     }
@@ -179,7 +180,10 @@ impl InventoryUploader {
             runs: runs.to_vec(),
             is_last,
         });
-        let path = format!("/apis/stoa.dev/v1/agents/{}/inventory", self.facts.name);
+        let path = format!(
+            "/apis/stoa.dev/v1/agents/{}/inventory",
+            self.registration.name
+        );
         let request = Request::post(path)
             .header(http::header::CONTENT_TYPE, "application/json")
             .body(body.map_err(kube::Error::SerdeError)?)
@@ -189,9 +193,9 @@ impl InventoryUploader {
 
     async fn persist(&self, cluster: &str) {
         let (file, text) = (self.file.clone(), cluster.to_owned());
-        let kept = spawn_blocking(move || write_atomic(&file, text.as_bytes())).await;
+        let written = spawn_blocking(move || write_atomic(&file, text.as_bytes())).await;
         // Harmless: after a restart the agent only repeats the upload.
-        if let Ok(Err(error)) = kept {
+        if let Ok(Err(error)) = written {
             warn!(path = %self.file.display(), %error, "cannot record the last synced cluster identity");
         }
     }
@@ -206,8 +210,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_agent_remembers_counts_only_if_its_object_says_it_too() {
-        for (remembered, said, reported) in [
+    fn synced_cluster_is_forgotten_unless_the_agent_object_agrees() {
+        for (remembered, output, reported) in [
             ("", "", ""),
             ("", "7", ""),
             ("7\n", "7", "7"),
@@ -215,9 +219,9 @@ mod tests {
             ("7", "", ""),
             ("7", "6", ""),
         ] {
-            let home = tempfile::tempdir().unwrap();
-            fs::write(home.path().join("cluster"), remembered).unwrap();
-            let facts = AgentRegistration {
+            let data_dir = tempfile::tempdir().unwrap();
+            fs::write(data_dir.path().join("cluster"), remembered).unwrap();
+            let registration = AgentRegistration {
                 name: "a1".to_owned(),
                 attributes: BTreeMap::new(),
                 reserved: Vec::new(),
@@ -227,10 +231,10 @@ mod tests {
                 not_enforced: Vec::new(),
             };
             let (run_queries, _requested) = mpsc::channel(1);
-            let inventory = InventoryUploader::open(home.path(), facts, run_queries);
-            inventory.reconcile_synced(said);
+            let inventory = InventoryUploader::open(data_dir.path(), registration, run_queries);
+            inventory.reconcile_synced(output);
             let now = inventory.subscribe_synced().borrow().clone();
-            assert_eq!(now, reported, "{remembered:?} {said:?}");
+            assert_eq!(now, reported, "{remembered:?} {output:?}");
         }
     }
 }

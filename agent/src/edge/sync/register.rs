@@ -27,80 +27,86 @@ pub(crate) struct AgentRegistration {
 /// inventory, or an empty string.
 pub(crate) async fn ensure_registered(
     client: &kube::Client,
-    facts: &AgentRegistration,
+    registration: &AgentRegistration,
 ) -> kube::Result<String> {
     let agents: Api<Agent> = Api::all(client.clone());
-    let present = match agents.get_opt(&facts.name).await? {
+    let present = match agents.get_opt(&registration.name).await? {
         Some(present) => present,
         None => {
             let spec = AgentSpec {
-                attributes: facts.attributes.clone(),
-                reserved: facts.reserved.clone(),
+                attributes: registration.attributes.clone(),
+                reserved: registration.reserved.clone(),
                 ..AgentSpec::default()
             };
             agents
-                .create(&PostParams::default(), &Agent::new(&facts.name, spec))
+                .create(
+                    &PostParams::default(),
+                    &Agent::new(&registration.name, spec),
+                )
                 .await?
         }
     };
     let params = PatchParams::default();
-    if present.spec.attributes != facts.attributes {
-        let wanted = facts
+    if present.spec.attributes != registration.attributes {
+        let wanted = registration
             .attributes
             .iter()
             .map(|(name, value)| (name.clone(), json!(value)));
-        let attributes = replacing(present.spec.attributes.keys(), wanted.collect());
+        let attributes = replace_map_patch(present.spec.attributes.keys(), wanted.collect());
         let patch = Patch::Merge(json!({"spec": {"attributes": attributes}}));
-        agents.patch(&facts.name, &params, &patch).await?;
+        agents.patch(&registration.name, &params, &patch).await?;
     }
-    if present.spec.reserved != facts.reserved {
-        let patch = Patch::Merge(json!({"spec": {"reserved": facts.reserved}}));
-        agents.patch(&facts.name, &params, &patch).await?;
+    if present.spec.reserved != registration.reserved {
+        let patch = Patch::Merge(json!({"spec": {"reserved": registration.reserved}}));
+        agents.patch(&registration.name, &params, &patch).await?;
     }
-    let status = json!({"status": status(&present, facts)});
+    let status = json!({"status": status_patch(&present, registration)});
     agents
-        .patch_status(&facts.name, &params, &Patch::Merge(status))
+        .patch_status(&registration.name, &params, &Patch::Merge(status))
         .await?;
     if shutdown_notice::is_present(&present) {
-        shutdown_notice::clear(client, &facts.name).await?;
+        shutdown_notice::clear(client, &registration.name).await?;
     }
     let synced_cluster = present.status.and_then(|status| status.cluster);
     Ok(synced_cluster.unwrap_or_default())
 }
 
-fn status(present: &Agent, facts: &AgentRegistration) -> Value {
+fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
     let empty = ResourceList::default();
-    let before = present.status.as_ref();
+    let before = current.status.as_ref();
     let (capacity, allocatable) = before.map_or((&empty, &empty), |status| {
         (&status.capacity, &status.allocatable)
     });
-    let wanted = facts.resources.to_list();
-    let not_enforced = if facts.not_enforced.is_empty() {
+    let wanted = registration.resources.to_list();
+    let not_enforced = if registration.not_enforced.is_empty() {
         Value::Null
     } else {
-        json!(facts.not_enforced)
+        json!(registration.not_enforced)
     };
     json!({
-        "capacity": amounts(capacity, &wanted),
-        "allocatable": amounts(allocatable, &wanted),
-        "address": facts.address,
+        "capacity": resources_patch(capacity, &wanted),
+        "allocatable": resources_patch(allocatable, &wanted),
+        "address": registration.address,
         "version": env!("CARGO_PKG_VERSION"),
-        "bootId": facts.boot_id,
+        "bootId": registration.boot_id,
         "notEnforced": not_enforced,
-        "abilities": host::abilities().reported(),
+        "abilities": host::features().abilities(),
     })
 }
 
-fn amounts(before: &ResourceList, wanted: &ResourceList) -> Value {
+fn resources_patch(before: &ResourceList, wanted: &ResourceList) -> Value {
     let wanted = wanted
         .iter()
         .map(|(name, amount)| (name.to_owned(), json!(amount)));
     let names: Vec<String> = before.iter().map(|(name, _)| name.to_owned()).collect();
-    replacing(names.iter(), wanted.collect())
+    replace_map_patch(names.iter(), wanted.collect())
 }
 
 /// Builds a merge patch that replaces a map with the keys `before` by exactly `wanted`.
-fn replacing<'a>(before: impl Iterator<Item = &'a String>, wanted: Map<String, Value>) -> Value {
+fn replace_map_patch<'a>(
+    before: impl Iterator<Item = &'a String>,
+    wanted: Map<String, Value>,
+) -> Value {
     let mut patch: Map<String, Value> = before.map(|key| (key.clone(), Value::Null)).collect();
     patch.extend(wanted);
     Value::Object(patch)
@@ -111,11 +117,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_patch_takes_away_what_is_no_more() {
+    fn patch_removes_obsolete_keys() {
         let before = ["a".to_owned(), "b".to_owned()];
         let wanted = Map::from_iter([("b".to_owned(), json!("2"))]);
         assert_eq!(
-            replacing(before.iter(), wanted),
+            replace_map_patch(before.iter(), wanted),
             json!({"a": null, "b": "2"})
         );
     }

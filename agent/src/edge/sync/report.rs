@@ -1,7 +1,7 @@
 //! Reports task statuses to the servers, one transaction per batch.
 
 use client::transaction::{PATH, UnresolvedTransaction};
-use client::{Backoff, TransactionOutcome, chain, submit};
+use client::{Backoff, TransactionOutcome, error_chain, submit};
 use manifests::bundle::{
     Transaction, TransactionOperation, TransactionResult, TransactionTarget, TransactionVerb,
 };
@@ -17,11 +17,11 @@ const BACKOFF_MAX_MS: u64 = 2_000;
 
 /// Maximum attempts for a batch while the servers respond that they are busy. If that outlasts an
 /// election, a single status may be the cause, and it must not block the others.
-const BUSY_MAX: u32 = 5;
+const BUSY_TRIES: u32 = 5;
 
 /// Sends batches until the channel closes, and returns each report's result as an event. The task
 /// manager retries rejected reports with backoff.
-pub(crate) async fn report(
+pub(crate) async fn run(
     client: kube::Client,
     mut batches: mpsc::Receiver<Vec<StatusReport>>,
     events: mpsc::Sender<Event>,
@@ -52,7 +52,7 @@ pub(crate) async fn submit_batch<S: StatusUpdate>(
     batch: Vec<S>,
 ) -> Vec<(S, ReportResponse)> {
     let mut responses = Vec::with_capacity(batch.len());
-    let (mut parts, mut busy_max) = (vec![batch], BUSY_MAX);
+    let (mut parts, mut busy_max) = (vec![batch], BUSY_TRIES);
     while let Some(mut part) = parts.pop() {
         match send(client, &part, busy_max).await {
             Ok(versions) => {
@@ -61,7 +61,7 @@ pub(crate) async fn submit_batch<S: StatusUpdate>(
                     .map(|version| ReportResponse::Stored { version });
                 responses.extend(part.into_iter().zip(taken));
             }
-            Err(_spoiled) if part.len() > 1 => {
+            Err(_rejected) if part.len() > 1 => {
                 let rest = part.split_off(part.len() / 2);
                 parts.extend([rest, part]);
                 busy_max = 1;
@@ -83,18 +83,19 @@ async fn send<S: StatusUpdate>(
 ) -> Result<Vec<u64>, ReportResponse> {
     let operations = batch.iter().map(S::operation).collect();
     let transaction = Transaction::new(Vec::new(), operations);
-    let backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
-    let go_on = |doubt: &UnresolvedTransaction| {
+    let backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
+    let should_retry = |unresolved: &UnresolvedTransaction| {
         // Unreachable servers are logged by the heartbeat loop.
-        debug!(error = %chain(&doubt.last), "cannot report task statuses; retrying");
-        doubt.responses < busy_max
+        debug!(error = %error_chain(&unresolved.last_error), "cannot report task statuses; retrying");
+        unresolved.responses < busy_max
     };
-    let (code, message) = match submit(client, PATH, transaction, backoff, go_on).await {
-        TransactionOutcome::Applied(result) => return versions(&result, batch.len()),
-        TransactionOutcome::Refused(denial) => (denial.code, denial.message),
-        TransactionOutcome::Unknown(doubt) => {
-            (doubt.last.code().unwrap_or(0), doubt.last.to_string())
-        }
+    let (code, message) = match submit(client, PATH, transaction, backoff, should_retry).await {
+        TransactionOutcome::Applied(result) => return resource_versions(&result, batch.len()),
+        TransactionOutcome::Rejected(denial) => (denial.code, denial.message),
+        TransactionOutcome::Unknown(unresolved) => (
+            unresolved.last_error.code().unwrap_or(0),
+            unresolved.last_error.to_string(),
+        ),
     };
     let statuses = batch.len();
     info!(code, message, statuses, "a status report was rejected");
@@ -105,7 +106,10 @@ async fn send<S: StatusUpdate>(
     })
 }
 
-fn versions(result: &TransactionResult, wanted: usize) -> Result<Vec<u64>, ReportResponse> {
+fn resource_versions(
+    result: &TransactionResult,
+    wanted: usize,
+) -> Result<Vec<u64>, ReportResponse> {
     let version = |object: &Value| {
         object
             .get("metadata")?
@@ -124,7 +128,7 @@ fn versions(result: &TransactionResult, wanted: usize) -> Result<Vec<u64>, Repor
 
 impl StatusUpdate for StatusReport {
     fn operation(&self) -> TransactionOperation {
-        patch(
+        status_patch(
             &self.namespace,
             &self.name,
             &self.id,
@@ -136,7 +140,7 @@ impl StatusUpdate for StatusReport {
 
 /// Builds a merge patch of a task's status. The UID and resourceVersion are preconditions, so that
 /// one run's status is never written to another.
-pub(crate) fn patch(
+pub(crate) fn status_patch(
     namespace: &str,
     name: &str,
     run: &RunId,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use client::{Backoff, chain};
+use client::{Backoff, error_chain};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::condition::Condition;
@@ -23,13 +23,13 @@ const STOPPED: &str = "Stopped";
 pub(crate) async fn send(client: &kube::Client, agent: &str) {
     let stopped = |_agent: &Agent| {
         let text = "the agent was stopped, along with its tasks";
-        ready("False", STOPPED, text)
+        ready_condition("False", STOPPED, text)
     };
     let reported = async {
-        let mut backoff = Backoff::doubling(20, 200);
+        let mut backoff = Backoff::exponential(20, 200);
         // Retry, because the servers may update the object concurrently.
         while let Err(error) = write_condition(client, agent, stopped).await {
-            debug!(error = %chain(&error), "cannot report the agent's shutdown");
+            debug!(error = %error_chain(&error), "cannot report the agent's shutdown");
             backoff.sleep().await;
         }
     };
@@ -52,12 +52,12 @@ pub(crate) async fn clear(client: &kube::Client, agent: &str) -> kube::Result<()
         let phase = agent.status.as_ref().map(|status| status.phase);
         let is_ready = phase == Some(AgentPhase::Ready);
         let status = if is_ready { "True" } else { "Unknown" };
-        ready(status, "Started", "the agent has restarted")
+        ready_condition(status, "Started", "the agent has restarted")
     };
     write_condition(client, agent, started).await
 }
 
-fn ready(status: &str, reason: &str, message: &str) -> Condition {
+fn ready_condition(status: &str, reason: &str, message: &str) -> Condition {
     Condition {
         kind: "Ready".to_owned(),
         status: status.to_owned(),

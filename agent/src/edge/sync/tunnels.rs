@@ -81,15 +81,16 @@ impl TunnelDialer {
     /// Keeps an idle tunnel open to every known server, forever.
     pub(crate) async fn run(self, servers: SharedServerList) {
         let mut tasks = JoinSet::new();
-        let mut kept: BTreeMap<String, AbortHandle> = BTreeMap::new();
+        let mut running: BTreeMap<String, AbortHandle> = BTreeMap::new();
         loop {
             let all = servers.all();
-            for (_, left) in kept.extract_if(.., |server, _| !all.contains(server)) {
+            for (_, left) in running.extract_if(.., |server, _| !all.contains(server)) {
                 left.abort();
             }
             for server in all {
                 let tunnels = self.clone();
-                kept.entry(server.clone())
+                running
+                    .entry(server.clone())
                     .or_insert_with(|| tasks.spawn(tunnels.run_for_server(server)));
             }
             sleep(SERVER_POLL_INTERVAL).await;
@@ -98,7 +99,7 @@ impl TunnelDialer {
 
     /// Keeps an idle tunnel open to this server.
     async fn run_for_server(self, server: String) {
-        let mut backoff = Backoff::doubling(100, BACKOFF_MAX_MS);
+        let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         let mut busy = JoinSet::new();
         while let Ok(permit) = Arc::clone(&self.slots).acquire_owned().await {
             while busy.try_join_next().is_some() {}
@@ -138,7 +139,7 @@ impl TunnelDialer {
         let host_port = server_host_port(server);
         let stream = TcpStream::connect(&host_port).await?;
         stream.set_nodelay(true)?;
-        keep_alive(&stream)?;
+        set_keepalive(&stream)?;
         let connector = TlsConnector::from(Arc::clone(&self.tls.borrow()));
         let stream = connector.connect(pin::server_name(), stream).await?;
         let handshake = http1_client::handshake(TokioIo::new(stream)).await;
@@ -190,7 +191,7 @@ async fn serve_tunnel(
     drop(permit);
 }
 
-fn keep_alive(stream: &TcpStream) -> io::Result<()> {
+fn set_keepalive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, chain};
+use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
 use kube::api::Api;
 use manifests::kinds::Task;
 use tokio::sync::mpsc;
@@ -24,13 +24,13 @@ pub(crate) struct TaskSubscribers {
 }
 
 /// One version of a task, converted for each subscriber that needs it.
-struct WatchedTask {
+struct MeasuredTask {
     run: Option<ObservedTask>,
     object: Option<MesosTaskVersion>,
 }
 
-impl WatchedTask {
-    fn of(task: Task) -> Self {
+impl MeasuredTask {
+    fn from_task(task: Task) -> Self {
         if !MesosTaskVersion::is_relevant(&task) {
             return Self {
                 run: ObservedTask::new(task),
@@ -60,21 +60,21 @@ impl TaskSubscribers {
         }
     }
 
-    async fn seen(&self, task: WatchedTask) -> bool {
-        let run = task.run.map(|seen| Event::Seen(Box::new(seen)));
-        self.notify(run, task.object.map(executor::Event::Seen))
+    async fn notify_seen(&self, task: MeasuredTask) -> bool {
+        let run = task.run.map(|seen| Event::Observed(Box::new(seen)));
+        self.notify(run, task.object.map(executor::Event::Observed))
             .await
     }
 
-    async fn gone(&self, task: Task) -> bool {
-        let run = task.metadata.uid.clone().map(Event::Gone);
+    async fn notify_gone(&self, task: Task) -> bool {
+        let run = task.metadata.uid.clone().map(Event::Deleted);
         let object =
             MesosTaskVersion::is_relevant(&task).then(|| MesosTaskVersion::from_watch(task));
-        let object = object.flatten().map(executor::Event::Gone);
+        let object = object.flatten().map(executor::Event::Deleted);
         self.notify(run, object).await
     }
 
-    async fn synced(&self, all: Vec<WatchedTask>) -> bool {
+    async fn notify_synced(&self, all: Vec<MeasuredTask>) -> bool {
         let (mut runs, mut objects) = (Vec::new(), Vec::new());
         for task in all {
             runs.extend(task.run);
@@ -88,29 +88,29 @@ impl TaskSubscribers {
 
 /// Delivers every version of every task of this agent, forever. A list is only delivered once its
 /// cluster has the run inventory, because a restored cluster does not list all runs.
-pub(crate) async fn follow(
+pub(crate) async fn run(
     client: kube::Client,
     agent: String,
     subscribers: TaskSubscribers,
     inventory: Arc<InventoryUploader>,
 ) {
-    let begin = || {
+    let new_watcher = || {
         let tasks = Api::all(client.clone());
         let tasks = ObjectSource::<Task>::with_field_selector(tasks, format!("spec.agent={agent}"));
-        ListWatcher::new(tasks, Backoff::doubling(100, BACKOFF_MAX_MS))
+        ListWatcher::new(tasks, Backoff::exponential(100, BACKOFF_MAX_MS))
     };
     let mut synced_cluster = inventory.subscribe_synced();
-    let mut follow = begin();
+    let mut watcher = new_watcher();
     // The items of the list in progress. `None` once the list is complete.
     let mut listed = Some(Vec::new());
     loop {
         let next = tokio::select! {
             biased;
             _another = synced_cluster.changed() => None,
-            next = follow.next() => Some(next),
+            next = watcher.next() => Some(next),
         };
         let Some(next) = next else {
-            (follow, listed) = (begin(), Some(Vec::new()));
+            (watcher, listed) = (new_watcher(), Some(Vec::new()));
             continue;
         };
         let is_delivered = match next {
@@ -120,12 +120,12 @@ pub(crate) async fn follow(
             }
             Ok(ListWatchUpdate::Item(task)) => match &mut listed {
                 Some(listed) => {
-                    listed.push(WatchedTask::of(task));
+                    listed.push(MeasuredTask::from_task(task));
                     true
                 }
-                None => subscribers.seen(WatchedTask::of(task)).await,
+                None => subscribers.notify_seen(MeasuredTask::from_task(task)).await,
             },
-            Ok(ListWatchUpdate::Deleted(task)) => subscribers.gone(task).await,
+            Ok(ListWatchUpdate::Deleted(task)) => subscribers.notify_gone(task).await,
             Ok(ListWatchUpdate::Synced(version)) => {
                 inventory.ensure_uploaded(&client).await;
                 if synced_cluster.has_changed().unwrap_or(false) {
@@ -133,15 +133,15 @@ pub(crate) async fn follow(
                 }
                 let all = listed.take().unwrap_or_default();
                 info!(tasks = all.len(), version, "synchronised");
-                subscribers.synced(all).await
+                subscribers.notify_synced(all).await
             }
             // Unreachable servers are logged by the heartbeat loop.
             Err(error) if listed.is_some() && !error.is_transient() => {
-                warn!(error = %chain(&error), "cannot list tasks; retrying");
+                warn!(error = %error_chain(&error), "cannot list tasks; retrying");
                 true
             }
             Err(error) => {
-                debug!(error = %chain(&error), "the task watch failed; retrying");
+                debug!(error = %error_chain(&error), "the task watch failed; retrying");
                 true
             }
         };

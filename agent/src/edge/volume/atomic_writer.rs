@@ -26,10 +26,10 @@ use crate::edge::kernel::clock;
 use crate::volume::{VolumeFile, VolumeFiles};
 
 /// The symlink to the current files.
-const DATA: &str = "..data";
+const DATA_LINK: &str = "..data";
 
 /// The temporary name of the new symlink, before it is renamed.
-const DRAFT: &str = "..data_tmp";
+const TEMP_LINK: &str = "..data_tmp";
 
 const DIR_FLAGS: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
@@ -48,28 +48,28 @@ const DIR_MODE: Mode = Mode::RWXU
 ///
 /// If `group` is set, the files belong to that group and are readable by it.
 pub(super) fn write_files(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> io::Result<()> {
-    let (sum, note) = (sum(files, group), checksum_path(dir));
-    let is_there = dir.join(DATA).exists();
-    if is_there && fs::read_to_string(&note).is_ok_and(|noted| noted == sum) {
+    let (sum, checksum_file) = (checksum(files, group), checksum_path(dir));
+    let is_there = dir.join(DATA_LINK).exists();
+    if is_there && fs::read_to_string(&checksum_file).is_ok_and(|noted| noted == sum) {
         return Ok(());
     }
-    let top = open(dir, DIR_FLAGS, Mode::empty())?;
-    let name = create_data_dir(&top)?;
-    let data = openat(&top, &name, DIR_FLAGS, Mode::empty())?;
+    let root = open(dir, DIR_FLAGS, Mode::empty())?;
+    let name = create_data_dir(&root)?;
+    let data = openat(&root, &name, DIR_FLAGS, Mode::empty())?;
     fchmod(&data, DIR_MODE)?;
     for (path, file) in files {
-        write(&data, path, file, group)?;
+        write_file(&data, path, file, group)?;
     }
-    unlink_if_exists(&top, DRAFT)?;
-    symlinkat(&name, &top, DRAFT)?;
-    renameat(&top, DRAFT, &top, DATA)?;
+    unlink_if_exists(&root, TEMP_LINK)?;
+    symlinkat(&name, &root, TEMP_LINK)?;
+    renameat(&root, TEMP_LINK, &root, DATA_LINK)?;
     let shown = files.keys().filter_map(|path| path.split('/').next());
     let shown: BTreeSet<&str> = shown.collect();
     for name in &shown {
-        link_top_level(&top, name)?;
+        link_root_level(&root, name)?;
     }
-    clean(&top, dir, &name, &shown)?;
-    fs::write(note, sum)
+    remove_stale(&root, dir, &name, &shown)?;
+    fs::write(checksum_file, sum)
 }
 
 /// Returns the path of a volume's checksum file, which is next to the volume so that tasks cannot
@@ -78,7 +78,7 @@ fn checksum_path(dir: &Path) -> PathBuf {
     dir.with_extension("sum")
 }
 
-fn sum(files: &VolumeFiles, group: Option<u32>) -> String {
+fn checksum(files: &VolumeFiles, group: Option<u32>) -> String {
     let mut sum = Sha256::new();
     sum.update(format!("{group:?}"));
     for (path, file) in files {
@@ -90,19 +90,19 @@ fn sum(files: &VolumeFiles, group: Option<u32>) -> String {
 }
 
 /// Creates a new, uniquely named data directory.
-fn create_data_dir(top: &OwnedFd) -> io::Result<String> {
-    let mut stamp = clock::now_us();
+fn create_data_dir(root: &OwnedFd) -> io::Result<String> {
+    let mut timestamp = clock::now_us();
     loop {
-        let name = format!("..{stamp}");
-        match mkdirat(top, &name, Mode::RWXU) {
-            Err(Errno::EXIST) => stamp += 1,
+        let name = format!("..{timestamp}");
+        match mkdirat(root, &name, Mode::RWXU) {
+            Err(Errno::EXIST) => timestamp += 1,
             Err(error) => return Err(error.into()),
             Ok(()) => return Ok(name),
         }
     }
 }
 
-fn write(data: &OwnedFd, path: &str, file: &VolumeFile, group: Option<u32>) -> io::Result<()> {
+fn write_file(data: &OwnedFd, path: &str, file: &VolumeFile, group: Option<u32>) -> io::Result<()> {
     let (dirs, name) = path.rsplit_once('/').unwrap_or(("", path));
     let mut here = data.try_clone()?;
     for part in dirs.split('/').filter(|part| !part.is_empty()) {
@@ -114,54 +114,59 @@ fn write(data: &OwnedFd, path: &str, file: &VolumeFile, group: Option<u32>) -> i
         fchmod(&here, DIR_MODE)?;
     }
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let mut made = Handle::from(openat(&here, name, flags, Mode::RUSR | Mode::WUSR)?);
-    made.write_all(&file.bytes)?;
+    let mut output = Handle::from(openat(&here, name, flags, Mode::RUSR | Mode::WUSR)?);
+    output.write_all(&file.bytes)?;
     let mut mode = Mode::from_raw_mode(file.mode);
     if let Some(group) = group {
-        fchown(&made, None, Some(Gid::from_raw(group)))?;
+        fchown(&output, None, Some(Gid::from_raw(group)))?;
         mode |= Mode::RUSR | Mode::RGRP;
     }
-    Ok(fchmod(&made, mode)?)
+    Ok(fchmod(&output, mode)?)
 }
 
 /// Creates the top-level symlink for `name`.
-fn link_top_level(top: &OwnedFd, name: &str) -> io::Result<()> {
-    let target = format!("{DATA}/{name}");
-    if readlinkat(top, name, Vec::new()).is_ok_and(|found| found.to_bytes() == target.as_bytes()) {
+fn link_root_level(root: &OwnedFd, name: &str) -> io::Result<()> {
+    let target = format!("{DATA_LINK}/{name}");
+    if readlinkat(root, name, Vec::new()).is_ok_and(|found| found.to_bytes() == target.as_bytes()) {
         return Ok(());
     }
-    unlink_if_exists(top, name)?;
-    Ok(symlinkat(&target, top, name)?)
+    unlink_if_exists(root, name)?;
+    Ok(symlinkat(&target, root, name)?)
 }
 
 /// Removes old data directories and the symlinks of deleted files.
-fn clean(top: &OwnedFd, dir: &Path, present: &str, shown: &BTreeSet<&str>) -> io::Result<()> {
+fn remove_stale(
+    root: &OwnedFd,
+    dir: &Path,
+    current: &str,
+    visible: &BTreeSet<&str>,
+) -> io::Result<()> {
     let mut names: Vec<CString> = Vec::new();
-    for entry in Dir::read_from(top)? {
+    for entry in Dir::read_from(root)? {
         names.push(entry?.file_name().to_owned());
     }
     for name in &names {
         let Ok(text) = name.to_str() else { continue };
-        if matches!(text, "." | ".." | DATA) || text == present || shown.contains(text) {
+        if matches!(text, "." | ".." | DATA_LINK) || text == current || visible.contains(text) {
             continue;
         }
         if text.starts_with("..") {
             tree::remove(&dir.join(text))?;
-        } else if is_ours(top, name) {
-            unlink_if_exists(top, text)?;
+        } else if is_data_link(root, name) {
+            unlink_if_exists(root, text)?;
         }
     }
     Ok(())
 }
 
-fn is_ours(top: &OwnedFd, name: &CStr) -> bool {
-    let target = readlinkat(top, name, Vec::new());
+fn is_data_link(root: &OwnedFd, name: &CStr) -> bool {
+    let target = readlinkat(root, name, Vec::new());
     target.is_ok_and(|target| target.to_bytes().starts_with(b"..data/"))
 }
 
 /// Removes a file or symlink, if it exists.
-fn unlink_if_exists(top: &OwnedFd, name: &str) -> io::Result<()> {
-    match unlinkat(top, name, AtFlags::empty()) {
+fn unlink_if_exists(root: &OwnedFd, name: &str) -> io::Result<()> {
+    match unlinkat(root, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -185,7 +190,7 @@ mod tests {
         let entries = fs::read_dir(dir).unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         let mut names: Vec<String> = names
-            .filter(|name| name == DATA || !name.starts_with(".."))
+            .filter(|name| name == DATA_LINK || !name.starts_with(".."))
             .collect();
         names.sort();
         names
@@ -203,12 +208,12 @@ mod tests {
         assert_eq!((read("a"), read("deep/b")), ("1".into(), "2".into()));
         let found = fs::metadata(dir.join("deep/b")).unwrap().permissions();
         assert_eq!(found.mode() & 0o777, 0o400);
-        let before = fs::read_link(dir.join(DATA)).unwrap();
+        let before = fs::read_link(dir.join(DATA_LINK)).unwrap();
         // A reader still has an old file or its directory open.
         let held = fs::File::open(dir.join("a")).unwrap();
 
         write_files(&dir, &first, None).unwrap();
-        assert_eq!(fs::read_link(dir.join(DATA)).unwrap(), before);
+        assert_eq!(fs::read_link(dir.join(DATA_LINK)).unwrap(), before);
 
         write_files(&dir, &files(&[("a", 0o644, "3"), ("c", 0o600, "")]), None).unwrap();
         assert_eq!(names(&dir), ["..data", "a", "c"]);
@@ -221,14 +226,14 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_off_change_is_mended_and_no_link_is_followed() {
+    fn interrupted_update_is_repaired_without_following_symlinks() {
         let root = tempfile::tempdir().unwrap();
         let (dir, beside) = (root.path().join("volume"), root.path().join("beside"));
         for path in [&dir.join("..1/x"), &beside] {
             fs::create_dir_all(path).unwrap();
         }
         fs::write(beside.join("file"), "kept").unwrap();
-        symlink("..1", dir.join(DRAFT)).unwrap();
+        symlink("..1", dir.join(TEMP_LINK)).unwrap();
         symlink(&beside, dir.join("own")).unwrap();
         symlink(&beside, dir.join("a")).unwrap();
         write_files(&dir, &files(&[("a", 0o644, "1")]), None).unwrap();

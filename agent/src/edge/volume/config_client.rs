@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use client::chain;
+use client::error_chain;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use manifests::wire::{ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
@@ -67,7 +67,7 @@ impl ConfigClient {
         let task_ref = task_ref.clone();
         self.waiting()
             .push(PendingConfigRequest { task_ref, reply });
-        let _turn = self.send_lock.lock().await;
+        let _guard = self.send_lock.lock().await;
         loop {
             match receiver.try_recv() {
                 Ok(receiver) => return receiver,
@@ -133,7 +133,7 @@ impl ConfigClient {
         let client = self.client.get().ok_or("this agent has not joined yet")?;
         let response = timeout(REQUEST_TIMEOUT, client.request(request)).await;
         let response = response.map_err(|_late| "no server responded".to_owned())?;
-        response.map_err(|error| chain(&error))
+        response.map_err(|error| error_chain(&error))
     }
 
     fn waiting(&self) -> MutexGuard<'_, Vec<PendingConfigRequest>> {
@@ -179,8 +179,8 @@ pub(super) fn task_config(
     }
 }
 
-fn unavailable(why: &str) -> VolumeConfigError {
+fn unavailable(reason: &str) -> VolumeConfigError {
     VolumeConfigError::Missing(format!(
-        "its ConfigMaps and Secrets from the servers ({why})"
+        "its ConfigMaps and Secrets from the servers ({reason})"
     ))
 }

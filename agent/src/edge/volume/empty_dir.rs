@@ -30,10 +30,10 @@ const LOOP_FS_BYTES_MIN: u64 = 4 << 20;
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Memory limit for the paths of directories that are queued for measuring.
-const NAMES_MAX: usize = 64 << 20;
+const PATH_MEMORY_MAX: usize = 64 << 20;
 
 /// Minimum number of bytes charged per file, even an empty one.
-const FILE_MIN: u64 = 512;
+const FILE_BYTES_MIN: u64 = 512;
 
 /// World-writable, as in the kubelet, so that it works for any user in the task.
 const ALL_WRITE: u32 = 0o777;
@@ -51,7 +51,7 @@ const DIR_FLAGS: OFlags = OFlags::RDONLY
 #[derive(Debug, Default)]
 pub(super) struct EmptyDirProvisioner {
     /// Set once a loop mount has failed on this host.
-    has_no_loops: AtomicBool,
+    loop_mount_failed: AtomicBool,
 }
 
 /// The settings of the run that owns an emptyDir.
@@ -69,17 +69,17 @@ impl EmptyDirProvisioner {
     ///
     /// # Errors
     /// Returns a message if the volume cannot be created.
-    pub(super) fn make(
+    pub(super) fn create(
         &self,
         path: &Path,
-        wanted: &EmptyDirVolumeSource,
+        source: &EmptyDirVolumeSource,
         owner: EmptyDirOwner,
     ) -> Result<Option<u64>, String> {
-        let limit = limit(wanted)?;
+        let limit = size_limit(source)?;
         let failed = |error: io::Error| format!("cannot create the emptyDir: {error}");
         let is_new = create_dir(path, 0o700).map_err(failed)?;
         let is_ready = !is_new && is_mounted(path).map_err(failed)?;
-        let watched = match wanted.medium.as_deref() {
+        let measured = match source.medium.as_deref() {
             Some("Memory") if is_ready => None,
             Some("Memory") => {
                 let bytes = limit.into_iter().chain(owner.memory_bytes).min();
@@ -97,30 +97,32 @@ impl EmptyDirProvisioner {
             }
         };
         set_permissions(path, owner.group).map_err(failed)?;
-        Ok(watched)
+        Ok(measured)
     }
 
     /// Mounts a loop file system of this size. Returns false if that is not possible.
-    fn mount_loop_fs(&self, place: &Path, bytes: u64) -> bool {
-        if bytes < LOOP_FS_BYTES_MIN || self.has_no_loops.load(Ordering::Relaxed) {
+    fn mount_loop_fs(&self, path: &Path, bytes: u64) -> bool {
+        if bytes < LOOP_FS_BYTES_MIN || self.loop_mount_failed.load(Ordering::Relaxed) {
             return false;
         }
         // If the disk fills up, a sparse loop file silently loses writes, whereas a plain directory
         // rejects them.
         let fits = |metrics: FilesystemStats| bytes <= metrics.free_bytes;
-        if !measure(place).is_ok_and(fits) {
+        if !measure(path).is_ok_and(fits) {
             return false;
         }
-        let image = place.with_extension("img");
+        let image = path.with_extension("img");
         let done = create_fs_image(&image, bytes).and_then(|()| {
-            let mounted = attach(&image, place);
+            let mounted = loop_mount(&image, path);
             if mounted.is_err() {
-                self.has_no_loops.store(true, Ordering::Relaxed);
+                self.loop_mount_failed.store(true, Ordering::Relaxed);
             }
             mounted
         });
-        let Err(why) = done else { return true };
-        info!("emptyDir size limits on disk are enforced by measuring, not by the kernel: {why}");
+        let Err(reason) = done else { return true };
+        info!(
+            "emptyDir size limits on disk are enforced by measuring, not by the kernel: {reason}"
+        );
         if let Err(error) = fs::remove_file(&image) {
             warn!(%error, "cannot remove {}", image.display());
         }
@@ -129,14 +131,14 @@ impl EmptyDirProvisioner {
 }
 
 /// Returns the size limit of an existing emptyDir, if the agent must enforce it by measuring.
-pub(super) fn watched(place: &Path, wanted: &EmptyDirVolumeSource) -> Option<u64> {
-    let is_on_disk = wanted.medium.as_deref().unwrap_or_default().is_empty();
-    let is_free = is_on_disk && place.is_dir() && is_mounted(place).is_ok_and(|mounted| !mounted);
-    limit(wanted).ok().flatten().filter(|_| is_free)
+pub(super) fn measured_limit(path: &Path, source: &EmptyDirVolumeSource) -> Option<u64> {
+    let is_on_disk = source.medium.as_deref().unwrap_or_default().is_empty();
+    let is_free = is_on_disk && path.is_dir() && is_mounted(path).is_ok_and(|mounted| !mounted);
+    size_limit(source).ok().flatten().filter(|_| is_free)
 }
 
-fn limit(wanted: &EmptyDirVolumeSource) -> Result<Option<u64>, String> {
-    let Some(size) = &wanted.size_limit else {
+fn size_limit(source: &EmptyDirVolumeSource) -> Result<Option<u64>, String> {
+    let Some(size) = &source.size_limit else {
         return Ok(None);
     };
     let size: Result<Milli, _> = size.0.parse();
@@ -146,14 +148,14 @@ fn limit(wanted: &EmptyDirVolumeSource) -> Result<Option<u64>, String> {
 
 /// Returns a directory's disk usage in bytes, stopping once it exceeds `limit`. Returns `u64::MAX`
 /// for a tree that is too deep or too wide to measure.
-pub(super) fn size(top: &Path, limit: u64) -> u64 {
-    let Ok(top) = open(top, DIR_FLAGS, Mode::empty()) else {
+pub(super) fn disk_usage(root: &Path, limit: u64) -> u64 {
+    let Ok(root) = open(root, DIR_FLAGS, Mode::empty()) else {
         return 0;
     };
-    let (mut bytes, mut left, mut names) = (0_u64, vec![PathBuf::from(".")], 0_usize);
-    while let Some(path) = left.pop() {
+    let (mut bytes, mut pending, mut names) = (0_u64, vec![PathBuf::from(".")], 0_usize);
+    while let Some(path) = pending.pop() {
         names = names.saturating_sub(path.as_os_str().len());
-        let dir = match open_beneath(&top, &path) {
+        let dir = match open_beneath(&root, &path) {
             Ok(dir) => dir,
             Err(Errno::NAMETOOLONG) => return u64::MAX,
             // It was deleted or replaced by a symlink in the meantime.
@@ -173,16 +175,16 @@ pub(super) fn size(top: &Path, limit: u64) -> u64 {
                 found.nlink().max(1)
             };
             let own = found.blocks().saturating_mul(512) / links;
-            bytes = bytes.saturating_add(own.max(FILE_MIN));
+            bytes = bytes.saturating_add(own.max(FILE_BYTES_MIN));
             if bytes > limit {
                 return bytes;
             }
             if found.is_dir() {
                 let inner = path.join(entry.file_name());
                 names += inner.as_os_str().len();
-                left.push(inner);
+                pending.push(inner);
             }
-            if names > NAMES_MAX {
+            if names > PATH_MEMORY_MAX {
                 return u64::MAX;
             }
         }
@@ -190,46 +192,46 @@ pub(super) fn size(top: &Path, limit: u64) -> u64 {
     bytes
 }
 
-/// Opens a directory beneath `top` without following symlinks, which the task could point at any
+/// Opens a directory beneath `root` without following symlinks, which the task could point at any
 /// host path at any time.
-fn open_beneath(top: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
-    let stay = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    match openat2(top, path, DIR_FLAGS, Mode::empty(), stay) {
+fn open_beneath(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    match openat2(root, path, DIR_FLAGS, Mode::empty(), resolve) {
         // Kernels before 5.6 lack `openat2`, and some container runtimes block it.
-        Err(Errno::NOSYS | Errno::PERM) => openat(top, path, DIR_FLAGS, Mode::empty()),
+        Err(Errno::NOSYS | Errno::PERM) => openat(root, path, DIR_FLAGS, Mode::empty()),
         found => found,
     }
 }
 
-fn mount_tmpfs(place: &Path, bytes: Option<u64>) -> io::Result<()> {
+fn mount_tmpfs(path: &Path, bytes: Option<u64>) -> io::Result<()> {
     let size = bytes.map_or_else(String::new, |bytes| format!(",size={bytes}"));
     let data = CString::new(format!("mode=0777{size}"))?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
-    Ok(mount("stoa", place, "tmpfs", flags, data.as_c_str())?)
+    Ok(mount("stoa", path, "tmpfs", flags, data.as_c_str())?)
 }
 
-fn set_permissions(place: &Path, group: Option<u32>) -> io::Result<()> {
+fn set_permissions(path: &Path, group: Option<u32>) -> io::Result<()> {
     let Some(group) = group else {
-        return fs::set_permissions(place, Permissions::from_mode(ALL_WRITE));
+        return fs::set_permissions(path, Permissions::from_mode(ALL_WRITE));
     };
-    chown(place, None, Some(Gid::from_raw(group)))?;
-    fs::set_permissions(place, Permissions::from_mode(ALL_WRITE | SETGID))
+    chown(path, None, Some(Gid::from_raw(group)))?;
+    fs::set_permissions(path, Permissions::from_mode(ALL_WRITE | SETGID))
 }
 
 /// Creates an ext4 file system in a sparse file.
 fn create_fs_image(image: &Path, bytes: u64) -> Result<(), String> {
-    let made = File::create(image).and_then(|file| file.set_len(bytes));
-    made.map_err(|error| error.to_string())?;
+    let created = File::create(image).and_then(|file| file.set_len(bytes));
+    created.map_err(|error| error.to_string())?;
     let options = "nodiscard,lazy_itable_init=1,root_owner=0:0";
     let words = ["-q", "-F", "-m", "0", "-O", "^has_journal", "-E", options];
     run(Command::new("mkfs.ext4").args(words).arg(image))
 }
 
-fn attach(image: &Path, place: &Path) -> Result<(), String> {
+fn loop_mount(image: &Path, path: &Path) -> Result<(), String> {
     let words = ["-t", "ext4", "-o", "loop,nosuid,nodev"];
-    run(Command::new("mount").args(words).arg(image).arg(place))?;
+    run(Command::new("mount").args(words).arg(image).arg(path))?;
     // The volume must be empty, and only fsck uses this directory.
-    let _not_there = fs::remove_dir(place.join("lost+found"));
+    let _not_there = fs::remove_dir(path.join("lost+found"));
     Ok(())
 }
 
@@ -253,49 +255,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dirs_on_disk() {
+    fn creates_disk_backed_empty_dirs() {
         let root = tempfile::tempdir().unwrap();
-        let place = root.path().join("v");
+        let path = root.path().join("v");
         let scratch = EmptyDirProvisioner::default();
-        let wanted = |medium: Option<&str>, size: Option<&str>| EmptyDirVolumeSource {
+        let source = |medium: Option<&str>, size: Option<&str>| EmptyDirVolumeSource {
             medium: medium.map(str::to_owned),
             size_limit: size.map(|size| Quantity(size.to_owned())),
         };
-        let make = |wanted| scratch.make(&place, &wanted, EmptyDirOwner::default());
-        assert_eq!(make(wanted(None, None)), Ok(None));
-        fs::write(place.join("file"), "kept").unwrap();
+        let make = |source| scratch.create(&path, &source, EmptyDirOwner::default());
+        assert_eq!(make(source(None, None)), Ok(None));
+        fs::write(path.join("file"), "kept").unwrap();
         // Too small for a loop file system, and it already exists.
-        assert_eq!(make(wanted(Some(""), Some("1Mi"))), Ok(Some(1 << 20)));
-        assert_eq!(fs::read_to_string(place.join("file")).unwrap(), "kept");
-        let found = fs::metadata(&place).unwrap().permissions();
+        assert_eq!(make(source(Some(""), Some("1Mi"))), Ok(Some(1 << 20)));
+        assert_eq!(fs::read_to_string(path.join("file")).unwrap(), "kept");
+        let found = fs::metadata(&path).unwrap().permissions();
         assert_eq!(found.mode() & 0o7777, 0o777);
-        for (wanted, expected) in [
-            (wanted(Some("HugePages"), None), "medium"),
-            (wanted(None, Some("much")), "sizeLimit"),
+        for (source, expected) in [
+            (source(Some("HugePages"), None), "medium"),
+            (source(None, Some("much")), "sizeLimit"),
         ] {
-            assert!(make(wanted).unwrap_err().contains(expected), "{expected}");
+            assert!(make(source).unwrap_err().contains(expected), "{expected}");
         }
     }
 
     #[test]
-    fn sizes_follow_no_link() {
+    fn disk_usage_does_not_follow_symlinks() {
         let root = tempfile::tempdir().unwrap();
-        let place = root.path().join("v");
-        fs::create_dir_all(place.join("a/b")).unwrap();
-        let all = |place: &Path| size(place, u64::MAX);
-        let empty = all(&place);
+        let path = root.path().join("v");
+        fs::create_dir_all(path.join("a/b")).unwrap();
+        let all = |path: &Path| disk_usage(path, u64::MAX);
+        let empty = all(&path);
         fs::write(root.path().join("beside"), vec![1; 1 << 20]).unwrap();
-        std::os::unix::fs::symlink(root.path(), place.join("link")).unwrap();
-        fs::write(place.join("a/b/file"), vec![1; 100_000]).unwrap();
-        let file = File::open(place.join("a/b/file")).unwrap();
+        std::os::unix::fs::symlink(root.path(), path.join("link")).unwrap();
+        fs::write(path.join("a/b/file"), vec![1; 100_000]).unwrap();
+        let file = File::open(path.join("a/b/file")).unwrap();
         // Some file systems only count blocks after writeback.
         file.sync_all().unwrap();
-        fs::hard_link(place.join("a/b/file"), place.join("twin")).unwrap();
-        let grown = all(&place) - empty;
+        fs::hard_link(path.join("a/b/file"), path.join("twin")).unwrap();
+        let grown = all(&path) - empty;
         assert!((100_000..200_000).contains(&grown), "{grown}");
         assert_eq!(all(&root.path().join("missing")), 0);
         // Measuring stops before it reaches the large nested file.
-        let found = size(&place, 1);
+        let found = disk_usage(&path, 1);
         assert!((2..100_000).contains(&found), "{found}");
     }
 }

@@ -14,14 +14,17 @@ type FileTypePredicate = fn(&FileType) -> bool;
 ///
 /// # Errors
 /// Returns a message if the path is invalid, missing or of another type.
-pub(super) fn find(source: &HostPathVolumeSource) -> Result<PathBuf, String> {
+pub(super) fn resolve(source: &HostPathVolumeSource) -> Result<PathBuf, String> {
     let path = Path::new(&source.path);
     let is_upward = path.components().any(|part| part == Component::ParentDir);
     if !path.is_absolute() || is_upward {
         let text = format!("hostPath.path {path:?} must be an absolute path without \"..\"");
         return Err(text);
     }
-    let (what, is_it, is_made): (&str, FileTypePredicate, bool) = match source.type_.as_deref() {
+    let (what, has_type, should_create): (&str, FileTypePredicate, bool) = match source
+        .type_
+        .as_deref()
+    {
         None | Some("") => return stat(path).map(|_found| path.to_owned()),
         Some("Directory") => ("directory", FileType::is_dir, false),
         Some("DirectoryOrCreate") => ("directory", FileType::is_dir, true),
@@ -37,27 +40,29 @@ pub(super) fn find(source: &HostPathVolumeSource) -> Result<PathBuf, String> {
             ));
         }
     };
-    if is_made {
-        make(path, what).map_err(|error| {
-            let place = path.display();
-            format!("hostPath: cannot create the {what} {place} on the host: {error}")
+    if should_create {
+        create(path, what).map_err(|error| {
+            let display_path = path.display();
+            format!("hostPath: cannot create the {what} {display_path} on the host: {error}")
         })?;
     }
-    if is_it(&stat(path)?.file_type()) {
+    if has_type(&stat(path)?.file_type()) {
         return Ok(path.to_owned());
     }
-    let place = path.display();
-    Err(format!("hostPath: {place} is not a {what} on this host"))
+    let display_path = path.display();
+    Err(format!(
+        "hostPath: {display_path} is not a {what} on this host"
+    ))
 }
 
 fn stat(path: &Path) -> Result<Metadata, String> {
     fs::metadata(path).map_err(|error| {
-        let place = path.display();
-        format!("hostPath: cannot access {place} on this host: {error}")
+        let display_path = path.display();
+        format!("hostPath: cannot access {display_path} on this host: {error}")
     })
 }
 
-fn make(path: &Path, what: &str) -> io::Result<()> {
+fn create(path: &Path, what: &str) -> io::Result<()> {
     if what == "directory" {
         return fs::create_dir_all(path);
     }
@@ -72,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types() {
+    fn validates_and_creates_each_host_path_type() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         fs::create_dir(root.join("dir")).unwrap();
@@ -104,7 +109,7 @@ mod tests {
                 path: root.join(path).to_str().unwrap().to_owned(),
                 type_: Some(type_.to_owned()),
             };
-            match find(&source) {
+            match resolve(&source) {
                 Ok(found) => assert!(expected.is_empty() && found.exists(), "{path} {type_}"),
                 Err(text) => {
                     let fits = !expected.is_empty() && text.contains(expected);
@@ -117,8 +122,8 @@ mod tests {
             path: "/dev/null".into(),
             type_: Some("CharDevice".into()),
         };
-        assert_eq!(find(&device).unwrap(), Path::new("/dev/null"));
+        assert_eq!(resolve(&device).unwrap(), Path::new("/dev/null"));
         let relative = HostPathVolumeSource::default();
-        assert!(find(&relative).unwrap_err().contains("absolute path"));
+        assert!(resolve(&relative).unwrap_err().contains("absolute path"));
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct VolumeProvisioner {
     empty_dirs: EmptyDirProvisioner,
     /// Held while a volume's files are updated. A concurrent update would delete the new files as
     /// stale.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 impl MeasuredVolume {
@@ -42,7 +42,7 @@ impl MeasuredVolume {
         let Self {
             volume, bytes_max, ..
         } = self;
-        let bytes = empty_dir::size(&self.path, *bytes_max);
+        let bytes = empty_dir::disk_usage(&self.path, *bytes_max);
         (bytes > *bytes_max)
             .then(|| format!("the volume \"{volume}\" exceeds its sizeLimit of {bytes_max} bytes"))
     }
@@ -51,52 +51,52 @@ impl MeasuredVolume {
 type ProvisionedVolumes = (BTreeMap<String, PathBuf>, Vec<MeasuredVolume>);
 
 impl VolumeProvisioner {
-    pub(super) fn new(home: Arc<AgentDataDir>) -> Self {
+    pub(super) fn new(data_dir: Arc<AgentDataDir>) -> Self {
         Self {
-            dirs: VolumeDirs::new(home),
+            dirs: VolumeDirs::new(data_dir),
             empty_dirs: EmptyDirProvisioner::default(),
-            writing: Mutex::new(()),
+            write_lock: Mutex::new(()),
         }
     }
 
     /// Creates all volumes of a run.
-    pub(super) fn make(
+    pub(super) fn provision(
         &self,
         id: &RunId,
         pod: &RunContainers,
         files: &BTreeMap<String, VolumeFiles>,
         memory_bytes: Option<u64>,
     ) -> Result<ProvisionedVolumes, String> {
-        let (mut volumes, mut watched) = (BTreeMap::new(), Vec::new());
-        let whose = EmptyDirOwner {
-            group: group(pod),
+        let (mut volumes, mut measured) = (BTreeMap::new(), Vec::new());
+        let owner = EmptyDirOwner {
+            group: volume_gid(pod),
             memory_bytes,
         };
         for volume in &pod.volumes {
             let name = &volume.name;
             let wrong = |text: String| format!("the volume \"{name}\": {text}");
-            let place = if let Some(files) = files.get(name) {
-                self.write(id, volume, files, whose.group)
+            let path = if let Some(files) = files.get(name) {
+                self.write_projected(id, volume, files, owner.group)
             } else if let Some(source) = &volume.host_path {
-                host_path::find(source)
+                host_path::resolve(source)
             } else {
-                let wanted = volume.empty_dir.clone().unwrap_or_default();
-                let made = self.empty(id, name, &wanted, whose);
-                made.map(|(place, bytes_max)| {
-                    watched.extend(bytes_max.map(|bytes_max| MeasuredVolume {
+                let source = volume.empty_dir.clone().unwrap_or_default();
+                let created = self.create_empty_dir(id, name, &source, owner);
+                created.map(|(path, bytes_max)| {
+                    measured.extend(bytes_max.map(|bytes_max| MeasuredVolume {
                         volume: name.clone(),
-                        path: place.clone(),
+                        path: path.clone(),
                         bytes_max,
                     }));
-                    place
+                    path
                 })
             };
-            volumes.insert(name.clone(), place.map_err(wrong)?);
+            volumes.insert(name.clone(), path.map_err(wrong)?);
         }
-        Ok((volumes, watched))
+        Ok((volumes, measured))
     }
 
-    fn write(
+    fn write_projected(
         &self,
         id: &RunId,
         volume: &Volume,
@@ -104,31 +104,37 @@ impl VolumeProvisioner {
         group: Option<u32>,
     ) -> Result<PathBuf, String> {
         let name = validate_name(&volume.name)?;
-        let _one_at_a_time = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let top = if volume::is_secret(volume) {
-            self.dirs.in_memory(id)
+        let _guard = self
+            .write_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let root = if volume::is_secret(volume) {
+            self.dirs.ensure_tmpfs_dir(id)
         } else {
-            self.dirs.on_disk(id)
+            self.dirs.ensure_disk_dir(id)
         };
-        let written = top.and_then(|top| {
-            let place = top.join(name);
-            create_dir(&place, VOLUME_DIR_MODE)?;
-            atomic_writer::write_files(&place, files, group).map(|()| place)
+        let written = root.and_then(|root| {
+            let path = root.join(name);
+            create_dir(&path, VOLUME_DIR_MODE)?;
+            atomic_writer::write_files(&path, files, group).map(|()| path)
         });
         written.map_err(|error| format!("cannot write its files: {error}"))
     }
 
-    fn empty(
+    fn create_empty_dir(
         &self,
         id: &RunId,
         name: &str,
-        wanted: &EmptyDirVolumeSource,
-        whose: EmptyDirOwner,
+        source: &EmptyDirVolumeSource,
+        owner: EmptyDirOwner,
     ) -> Result<(PathBuf, Option<u64>), String> {
-        let top = self.dirs.on_disk(id).map_err(|error| error.to_string())?;
-        let place = top.join(validate_name(name)?);
-        let bytes_max = self.empty_dirs.make(&place, wanted, whose)?;
-        Ok((place, bytes_max))
+        let root = self
+            .dirs
+            .ensure_disk_dir(id)
+            .map_err(|error| error.to_string())?;
+        let path = root.join(validate_name(name)?);
+        let bytes_max = self.empty_dirs.create(&path, source, owner)?;
+        Ok((path, bytes_max))
     }
 
     /// Updates a run's projected files. A volume whose source is now missing is left unchanged.
@@ -136,15 +142,15 @@ impl VolumeProvisioner {
         &self,
         id: &RunId,
         pod: &RunContainers,
-        known: &ConfigSources,
+        sources: &ConfigSources,
     ) -> Result<(), String> {
         for volume in pod
             .volumes
             .iter()
             .filter(|volume| volume::is_generated(volume))
         {
-            match volume::files(volume, pod, known) {
-                Ok(files) => _ = self.write(id, volume, &files, group(pod))?,
+            match volume::files(volume, pod, sources) {
+                Ok(files) => _ = self.write_projected(id, volume, &files, volume_gid(pod))?,
                 Err(VolumeConfigError::Missing(text) | VolumeConfigError::Invalid(text)) => {
                     let name = &volume.name;
                     info!(run = %id, "the volume \"{name}\" is not updated; unavailable: {text}");
@@ -155,11 +161,11 @@ impl VolumeProvisioner {
     }
 
     /// Returns a recovered run's emptyDir volumes whose size must be measured.
-    pub(super) fn watched(&self, id: &RunId, pod: &RunContainers) -> Vec<MeasuredVolume> {
-        let top = self.dirs.disk(id);
+    pub(super) fn measured_volumes(&self, id: &RunId, pod: &RunContainers) -> Vec<MeasuredVolume> {
+        let root = self.dirs.disk_dir(id);
         let found = pod.volumes.iter().filter_map(|volume| {
-            let path = top.join(validate_name(&volume.name).ok()?);
-            let bytes_max = empty_dir::watched(&path, volume.empty_dir.as_ref()?)?;
+            let path = root.join(validate_name(&volume.name).ok()?);
+            let bytes_max = empty_dir::measured_limit(&path, volume.empty_dir.as_ref()?)?;
             Some(MeasuredVolume {
                 volume: volume.name.clone(),
                 path,
@@ -170,7 +176,7 @@ impl VolumeProvisioner {
     }
 }
 
-fn group(pod: &RunContainers) -> Option<u32> {
+fn volume_gid(pod: &RunContainers) -> Option<u32> {
     pod.security
         .fs_group
         .and_then(|group| u32::try_from(group).ok())

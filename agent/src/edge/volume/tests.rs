@@ -64,7 +64,7 @@ fn put(store: &FakeConfigStore, name: &str, text: &str) {
 
 /// Creates a run on disk with these volumes.
 fn run(
-    home: &AgentDataDir,
+    data_dir: &AgentDataDir,
     uid: &str,
     volumes: Value,
     env_from: Value,
@@ -91,18 +91,18 @@ fn run(
         ..RunSpec::default()
     };
     let id = RunId::new(uid, 0).unwrap();
-    home.run(&id).create(&spec).unwrap();
+    data_dir.run(&id).create(&spec).unwrap();
     (id, spec, pod)
 }
 
 #[tokio::test]
-async fn a_run_waits_for_what_is_missing_and_follows_its_changes() {
+async fn run_waits_for_missing_objects_and_receives_updates() {
     let root = tempfile::tempdir().unwrap();
-    let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+    let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
     let store = FakeConfigStore::default();
-    let volumes = VolumeManager::new(Arc::clone(&home), client(&store));
+    let volumes = VolumeManager::new(Arc::clone(&data_dir), client(&store));
     let (id, spec, pod) = run(
-        &home,
+        &data_dir,
         "u",
         json!([{"name": "v", "configMap": {"name": "c"}}, {"name": "e"}]),
         json!([{"configMapRef": {"name": "c"}}]),
@@ -142,12 +142,12 @@ async fn a_run_waits_for_what_is_missing_and_follows_its_changes() {
 }
 
 #[tokio::test]
-async fn a_stop_ends_the_wait() {
+async fn cancellation_ends_the_wait_for_missing_objects() {
     let root = tempfile::tempdir().unwrap();
-    let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
-    let volumes = VolumeManager::new(Arc::clone(&home), client(&FakeConfigStore::default()));
+    let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
+    let volumes = VolumeManager::new(Arc::clone(&data_dir), client(&FakeConfigStore::default()));
     let missing = json!([{"name": "v", "configMap": {"name": "c"}}]);
-    let (id, spec, pod) = run(&home, "u", missing, json!([]));
+    let (id, spec, pod) = run(&data_dir, "u", missing, json!([]));
     let stop = CancellationToken::new();
     let report = |_: String| stop.cancel();
     let prepared = volumes.prepare(&id, &spec, &pod, &report, &stop).await;
@@ -155,10 +155,10 @@ async fn a_stop_ends_the_wait() {
 }
 
 #[tokio::test]
-async fn wrong_volumes_are_refused_in_words() {
+async fn invalid_volumes_are_rejected_with_a_message() {
     let root = tempfile::tempdir().unwrap();
-    let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
-    let volumes = VolumeManager::new(Arc::clone(&home), client(&FakeConfigStore::default()));
+    let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
+    let volumes = VolumeManager::new(Arc::clone(&data_dir), client(&FakeConfigStore::default()));
     for (n, (volume, expected)) in [
         (json!({"name": "../v"}), "letters, digits"),
         (json!({"name": "v", "emptyDir": {"medium": "Floppy"}}), "medium"),
@@ -171,7 +171,7 @@ async fn wrong_volumes_are_refused_in_words() {
     .into_iter()
     .enumerate()
     {
-        let (id, spec, pod) = run(&home, &format!("u{n}"), json!([volume]), json!([]));
+        let (id, spec, pod) = run(&data_dir, &format!("u{n}"), json!([volume]), json!([]));
         let stop = CancellationToken::new();
         let prepared = volumes.prepare(&id, &spec, &pod, &|_| {}, &stop).await;
         let text = prepared.err().unwrap();
@@ -180,22 +180,22 @@ async fn wrong_volumes_are_refused_in_words() {
 }
 
 #[tokio::test]
-async fn a_run_that_fills_a_dir_is_ended() {
+async fn run_that_exceeds_an_empty_dir_limit_is_evicted() {
     let root = tempfile::tempdir().unwrap();
-    let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
-    let (events, mut heard) = mpsc::channel(4);
-    let volumes = VolumeManager::new(Arc::clone(&home), client(&FakeConfigStore::default()))
+    let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
+    let (events, mut received) = mpsc::channel(4);
+    let volumes = VolumeManager::new(Arc::clone(&data_dir), client(&FakeConfigStore::default()))
         .with_events(events);
     // Too small for a loop file system, so the agent measures it on every host.
     let bounded = json!([{"name": "v", "emptyDir": {"sizeLimit": "1Mi"}}]);
-    let (id, spec, pod) = run(&home, "u", bounded, json!([]));
+    let (id, spec, pod) = run(&data_dir, "u", bounded, json!([]));
     let stop = CancellationToken::new();
     let prepared = volumes.prepare(&id, &spec, &pod, &|_| {}, &stop).await;
-    let place = prepared.unwrap_or_else(|text| panic!("{text}")).volumes["v"].clone();
+    let path = prepared.unwrap_or_else(|text| panic!("{text}")).volumes["v"].clone();
     volumes.enforce_size_limits().await;
-    assert!(heard.try_recv().is_err());
-    fs::write(place.join("file"), vec![1; 2 << 20]).unwrap();
-    fs::File::open(place.join("file"))
+    assert!(received.try_recv().is_err());
+    fs::write(path.join("file"), vec![1; 2 << 20]).unwrap();
+    fs::File::open(path.join("file"))
         .unwrap()
         .sync_all()
         .unwrap();
@@ -203,41 +203,41 @@ async fn a_run_that_fills_a_dir_is_ended() {
     volumes.tracked().clear();
     volumes.sweep();
     volumes.enforce_size_limits().await;
-    let Ok(Event::Failing(failing, fault)) = heard.try_recv() else {
+    let Ok(Event::Failing(failing, error)) = received.try_recv() else {
         panic!("no word on it");
     };
-    assert_eq!((failing, fault.stop), (id, StopReason::Evicted));
-    let text = fault.message;
+    assert_eq!((failing, error.stop), (id, StopReason::Evicted));
+    let text = error.message;
     assert!(text.contains("sizeLimit of 1048576"), "{text}");
     volumes.enforce_size_limits().await;
-    assert!(heard.try_recv().is_err(), "once is enough");
+    assert!(received.try_recv().is_err(), "once is enough");
 }
 
 #[tokio::test]
-async fn what_a_crash_has_left_goes_and_the_rest_is_taken_up() {
+async fn restart_removes_leftover_volumes_and_recovers_live_ones() {
     let root = tempfile::tempdir().unwrap();
-    let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
+    let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
     let store = FakeConfigStore::default();
     put(&store, "c", "1");
     let map = json!([{"name": "v", "configMap": {"name": "c"}}]);
-    let mut places = Vec::new();
-    let first = VolumeManager::new(Arc::clone(&home), client(&store));
+    let mut paths = Vec::new();
+    let first = VolumeManager::new(Arc::clone(&data_dir), client(&store));
     for uid in ["living", "over", "gone"] {
-        let (id, spec, pod) = run(&home, uid, map.clone(), json!([]));
+        let (id, spec, pod) = run(&data_dir, uid, map.clone(), json!([]));
         let stop = CancellationToken::new();
         let prepared = first.prepare(&id, &spec, &pod, &|_| {}, &stop).await;
         let prepared = prepared.unwrap_or_else(|text| panic!("{text}"));
-        places.push((id, prepared.volumes["v"].join("k")));
+        paths.push((id, prepared.volumes["v"].join("k")));
     }
     let end = RunExit::without_start(ExitCause::Forgotten, 1);
-    home.run(&places[1].0).write_end(&end).unwrap();
-    home.remove(&places[2].0).unwrap();
+    data_dir.run(&paths[1].0).write_exit(&end).unwrap();
+    data_dir.remove(&paths[2].0).unwrap();
 
-    let next = VolumeManager::new(Arc::clone(&home), client(&store));
+    let next = VolumeManager::new(Arc::clone(&data_dir), client(&store));
     next.sweep();
-    let there: Vec<bool> = places.iter().map(|(_, file)| file.exists()).collect();
+    let there: Vec<bool> = paths.iter().map(|(_, file)| file.exists()).collect();
     assert_eq!(there, [true, false, false]);
     put(&store, "c", "2");
     next.refresh().await;
-    assert_eq!(fs::read_to_string(&places[0].1).unwrap(), "2");
+    assert_eq!(fs::read_to_string(&paths[0].1).unwrap(), "2");
 }

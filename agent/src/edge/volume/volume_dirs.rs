@@ -16,7 +16,7 @@ use crate::task::RunId;
 use crate::volume::mounts_below;
 
 /// `TMPFS_MAGIC` of statfs(2).
-const TMPFS: u32 = 0x0102_1994;
+const TMPFS_MAGIC: u32 = 0x0102_1994;
 
 /// Maximum number of unmounts when removing a run's volumes. A task that may mount could otherwise
 /// keep this going forever.
@@ -25,66 +25,72 @@ const MOUNTS_MAX: u32 = 1_024;
 /// The volume directories of all runs.
 #[derive(Debug)]
 pub(super) struct VolumeDirs {
-    home: Arc<AgentDataDir>,
+    data_dir: Arc<AgentDataDir>,
     /// Held while the shared tmpfs is mounted or unmounted.
-    memory: Mutex<()>,
+    tmpfs_lock: Mutex<()>,
 }
 
 impl VolumeDirs {
-    pub(super) const fn new(home: Arc<AgentDataDir>) -> Self {
+    pub(super) const fn new(data_dir: Arc<AgentDataDir>) -> Self {
         Self {
-            home,
-            memory: Mutex::new(()),
+            data_dir,
+            tmpfs_lock: Mutex::new(()),
         }
     }
 
     /// Returns the directory of a run's disk-backed volumes, which may not exist.
-    pub(super) fn disk(&self, id: &RunId) -> PathBuf {
-        self.home.volumes().join(id.to_string())
+    pub(super) fn disk_dir(&self, id: &RunId) -> PathBuf {
+        self.data_dir.volumes().join(id.to_string())
     }
 
-    /// Like [`Self::disk`], but creates the directory if it is missing.
-    pub(super) fn on_disk(&self, id: &RunId) -> io::Result<PathBuf> {
-        create_dir(&self.home.volumes(), 0o700)?;
-        let own = self.disk(id);
+    /// Like [`Self::disk_dir`], but creates the directory if it is missing.
+    pub(super) fn ensure_disk_dir(&self, id: &RunId) -> io::Result<PathBuf> {
+        create_dir(&self.data_dir.volumes(), 0o700)?;
+        let own = self.disk_dir(id);
         create_dir(&own, 0o700).map(|_new| own)
     }
 
     /// Creates the directory of a run's tmpfs volumes. If mounting is not permitted, it is on disk
     /// and only accessible to the agent.
-    pub(super) fn in_memory(&self, id: &RunId) -> io::Result<PathBuf> {
-        let _one_at_a_time = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
-        let top = self.home.memory();
-        create_dir(&top, 0o700)?;
-        if !is_memory(&top)? {
+    pub(super) fn ensure_tmpfs_dir(&self, id: &RunId) -> io::Result<PathBuf> {
+        let _guard = self
+            .tmpfs_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let root = self.data_dir.secret_volumes();
+        create_dir(&root, 0o700)?;
+        if !is_tmpfs(&root)? {
             let flags = MountFlags::NOSUID | MountFlags::NODEV;
-            if let Err(error) = mount("stoa", &top, "tmpfs", flags, c"mode=0700") {
-                let place = top.display();
-                warn!(%error, "cannot mount a tmpfs at {place}; Secrets are stored on disk");
+            if let Err(error) = mount("stoa", &root, "tmpfs", flags, c"mode=0700") {
+                let path = root.display();
+                warn!(%error, "cannot mount a tmpfs at {path}; Secrets are stored on disk");
             }
         }
-        let own = top.join(id.to_string());
+        let own = root.join(id.to_string());
         create_dir(&own, 0o700).map(|_new| own)
     }
 
     /// Removes a run's volumes after unmounting everything in them. Idempotent.
     pub(super) fn remove(&self, id: &RunId) -> io::Result<()> {
-        remove(&self.disk(id))?;
-        let _one_at_a_time = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
-        let top = self.home.memory();
-        remove(&top.join(id.to_string()))?;
-        let is_empty = fs::read_dir(&top).is_ok_and(|mut all| all.next().is_none());
+        unmount_and_remove(&self.disk_dir(id))?;
+        let _guard = self
+            .tmpfs_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let root = self.data_dir.secret_volumes();
+        unmount_and_remove(&root.join(id.to_string()))?;
+        let is_empty = fs::read_dir(&root).is_ok_and(|mut all| all.next().is_none());
         if is_empty {
             // Fails harmlessly if it is not mounted. The next run mounts it again.
-            let _not_mounted = unmount(&top, UnmountFlags::NOFOLLOW);
+            let _not_mounted = unmount(&root, UnmountFlags::NOFOLLOW);
         }
         Ok(())
     }
 
     /// Lists the runs that have volumes.
-    pub(super) fn runs(&self) -> Vec<RunId> {
-        let tops = [self.home.volumes(), self.home.memory()];
-        let entries = tops.iter().filter_map(|top| fs::read_dir(top).ok());
+    pub(super) fn list_runs(&self) -> Vec<RunId> {
+        let roots = [self.data_dir.volumes(), self.data_dir.secret_volumes()];
+        let entries = roots.iter().filter_map(|root| fs::read_dir(root).ok());
         let names = entries.flatten().filter_map(Result::ok);
         let runs = names.filter_map(|entry| entry.file_name().to_str()?.parse::<RunId>().ok());
         let mut runs: Vec<RunId> = runs.collect();
@@ -120,14 +126,14 @@ pub(super) fn is_mounted(path: &Path) -> io::Result<bool> {
     Ok(mounts_below(&table, path).iter().any(|point| point == path))
 }
 
-fn is_memory(path: &Path) -> io::Result<bool> {
+fn is_tmpfs(path: &Path) -> io::Result<bool> {
     let found = rustix::fs::statfs(path)?;
-    Ok(u32::try_from(found.f_type).is_ok_and(|kind| kind == TMPFS))
+    Ok(u32::try_from(found.f_type).is_ok_and(|kind| kind == TMPFS_MAGIC))
 }
 
 /// Removes a directory tree. Unmounts everything in it first, so that mounted host files are not
 /// deleted.
-fn remove(dir: &Path) -> io::Result<()> {
+fn unmount_and_remove(dir: &Path) -> io::Result<()> {
     match fs::symlink_metadata(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         found => _ = found?,
@@ -148,26 +154,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_are_found_and_go_without_a_trace() {
+    fn lists_runs_and_removes_their_volumes_completely() {
         let root = tempfile::tempdir().unwrap();
-        let home = Arc::new(AgentDataDir::open(root.path()).unwrap());
-        let places = VolumeDirs::new(Arc::clone(&home));
-        assert!(places.runs().is_empty());
+        let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let paths = VolumeDirs::new(Arc::clone(&data_dir));
+        assert!(paths.list_runs().is_empty());
         let id = RunId::new("u", 1).unwrap();
-        let disk = places.on_disk(&id).unwrap();
+        let disk = paths.ensure_disk_dir(&id).unwrap();
         let beside = root.path().join("beside");
         fs::create_dir(&beside).unwrap();
         fs::write(beside.join("file"), "kept").unwrap();
         std::os::unix::fs::symlink(&beside, disk.join("link")).unwrap();
-        let memory = places.in_memory(&id).unwrap();
+        let memory = paths.ensure_tmpfs_dir(&id).unwrap();
         fs::write(memory.join("secret"), "text").unwrap();
-        assert_eq!(places.runs(), std::slice::from_ref(&id));
+        assert_eq!(paths.list_runs(), std::slice::from_ref(&id));
         for _ in 0..2 {
-            places.remove(&id).unwrap();
-            assert!(places.runs().is_empty());
+            paths.remove(&id).unwrap();
+            assert!(paths.list_runs().is_empty());
         }
         assert!(!memory.exists() && !disk.exists());
-        assert!(!is_mounted(&home.memory()).unwrap());
+        assert!(!is_mounted(&data_dir.secret_volumes()).unwrap());
         assert_eq!(fs::read_to_string(beside.join("file")).unwrap(), "kept");
     }
 }

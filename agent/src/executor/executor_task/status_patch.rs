@@ -10,18 +10,18 @@ use crate::executor::context::EventTime;
 use crate::executor::status::{self, InferredTransition, exited};
 
 /// A task and its executor are bound in one write, but may arrive this far apart.
-const EXECUTOR_ARRIVAL_MS: u64 = 10_000;
+const EXECUTOR_ARRIVAL_TIMEOUT_MS: u64 = 10_000;
 
 impl ExecutorTask {
     /// Returns the status patch to write, if any.
-    pub(in crate::executor) fn due(
+    pub(in crate::executor) fn next_patch(
         &self,
         liveness: &ExecutorLiveness,
         agent: &str,
         now: EventTime,
     ) -> WriteDue<Value> {
-        let shown = self.object.status();
-        if shown.state.is_terminal() {
+        let current = self.object.status();
+        if current.state.is_terminal() {
             return WriteDue::Nothing;
         }
         if let Some(at_ms) = self.backoff.blocked_until(self.object.version, now.ms) {
@@ -36,15 +36,16 @@ impl ExecutorTask {
                 .pending
                 .back()
                 .is_some_and(|last| is_terminal_status(&last.status));
-            return if status::has_space(&shown.updates, next.bytes, is_ending, self.budget_bytes) {
-                WriteDue::Now(status::patch_from_update(shown, agent, &next.status, now))
+            return if status::has_space(&current.updates, next.bytes, is_ending, self.budget_bytes)
+            {
+                WriteDue::Now(status::patch_from_update(current, agent, &next.status, now))
             } else {
                 WriteDue::Nothing
             };
         }
-        match self.ending(liveness, now.ms) {
+        match self.infer_transition(liveness, now.ms) {
             WriteDue::Now(ending) => {
-                WriteDue::Now(status::patch_from_transition(shown, agent, &ending, now))
+                WriteDue::Now(status::patch_from_transition(current, agent, &ending, now))
             }
             WriteDue::Later(at_ms) => WriteDue::Later(at_ms),
             WriteDue::Nothing => WriteDue::Nothing,
@@ -52,9 +53,13 @@ impl ExecutorTask {
     }
 
     /// Derives the task's state change from the state of its executor.
-    fn ending(&self, liveness: &ExecutorLiveness, now_ms: u64) -> WriteDue<InferredTransition> {
+    fn infer_transition(
+        &self,
+        liveness: &ExecutorLiveness,
+        now_ms: u64,
+    ) -> WriteDue<InferredTransition> {
         let is_stopped = self.object.should_stop();
-        if let Some(ending) = self.unknown(is_stopped) {
+        if let Some(ending) = self.transition_if_unknown(is_stopped) {
             return WriteDue::Now(ending);
         }
         let how = match liveness {
@@ -79,7 +84,7 @@ impl ExecutorTask {
             ExecutorLiveness::Missing => "there is no such executor on this agent",
         };
         let message = format!("its executor has ended: {how}");
-        let at_ms = self.since_ms + EXECUTOR_ARRIVAL_MS;
+        let at_ms = self.first_seen_ms + EXECUTOR_ARRIVAL_TIMEOUT_MS;
         let event = if self.is_launched {
             exited(Some(1), is_stopped)
         } else if now_ms < at_ms {
@@ -95,7 +100,7 @@ impl ExecutorTask {
     }
 
     /// Returns the terminal state of a task that its executor does not know and will not be sent.
-    fn unknown(&self, is_stopped: bool) -> Option<InferredTransition> {
+    fn transition_if_unknown(&self, is_stopped: bool) -> Option<InferredTransition> {
         let killed = exited(None, true);
         if is_stopped && !self.is_launched {
             let message = "stopped on request before it was sent to its executor";

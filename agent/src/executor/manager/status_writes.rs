@@ -25,9 +25,9 @@ impl ExecutorManager {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < BATCH_MAX
             && bytes < BATCH_BYTES_MAX
-            && let Some(target) = self.marked.pop()
+            && let Some(target) = self.dirty.pop()
         {
-            match self.due(&target, now) {
+            match self.next_write(&target, now) {
                 WriteDue::Now(write) => {
                     bytes += write.status.to_string().len();
                     batch.push(write);
@@ -40,8 +40,8 @@ impl ExecutorManager {
         self.in_flight.then_some(batch)
     }
 
-    fn due(&self, target: &ExecutorTarget, now: EventTime) -> WriteDue<ExecutorStatusWrite> {
-        let Some(host) = self.executors.get(&target.executor) else {
+    fn next_write(&self, target: &ExecutorTarget, now: EventTime) -> WriteDue<ExecutorStatusWrite> {
+        let Some(instance) = self.executors.get(&target.executor) else {
             return WriteDue::Nothing;
         };
         let write = |object: &MesosTaskVersion, status: Value, last_message: Option<String>| {
@@ -55,7 +55,7 @@ impl ExecutorManager {
             })
         };
         let Some(id) = &target.task_id else {
-            return match (host.due(now), host.object()) {
+            return match (instance.next_patch(now), instance.object()) {
                 (WriteDue::Now((status, last_message)), Some(object)) => {
                     write(object, status, last_message)
                 }
@@ -63,10 +63,10 @@ impl ExecutorManager {
                 (WriteDue::Now(_) | WriteDue::Nothing, _) => WriteDue::Nothing,
             };
         };
-        let Some(executor_task) = host.executor_tasks.get(id) else {
+        let Some(executor_task) = instance.executor_tasks.get(id) else {
             return WriteDue::Nothing;
         };
-        match executor_task.due(&host.liveness(), &self.agent_info.agent, now) {
+        match executor_task.next_patch(&instance.liveness(), &self.agent_info.agent, now) {
             WriteDue::Now(status) => write(&executor_task.object, status, None),
             WriteDue::Later(at_ms) => WriteDue::Later(at_ms),
             WriteDue::Nothing => WriteDue::Nothing,
@@ -80,16 +80,16 @@ impl ExecutorManager {
     ) {
         self.in_flight = false;
         for (write, response) in responses {
-            if let Some(host) = self.executors.get_mut(&write.target.executor) {
+            if let Some(instance) = self.executors.get_mut(&write.target.executor) {
                 match &write.target.task_id {
-                    None => host.on_response(
+                    None => instance.on_response(
                         write.version,
                         write.last_message.as_deref(),
                         &response,
                         now,
                     ),
                     Some(id) => {
-                        if let Some(executor_task) = host.executor_tasks.get_mut(id) {
+                        if let Some(executor_task) = instance.executor_tasks.get_mut(id) {
                             executor_task
                                 .backoff
                                 .on_response(write.version, &response, now.ms);
@@ -97,7 +97,7 @@ impl ExecutorManager {
                     }
                 }
             }
-            self.marked.push(write.target);
+            self.dirty.push(write.target);
         }
     }
 }

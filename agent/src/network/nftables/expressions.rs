@@ -4,14 +4,14 @@
 //! Expressions read and write registers. Only the lookups with a concatenated key use more than the
 //! first.
 
-use crate::network::message::{attribute, nest, number, text};
+use crate::network::message::{attribute, nest, string, u32_be};
 use crate::network::subnet::Subnet;
 
 /// `NFT_REG_1`, the first 16-byte register.
-const FIRST: u32 = 1;
+const REG_1: u32 = 1;
 /// Its second and third 32-bit words.
-const SECOND: u32 = 9;
-const THIRD: u32 = 10;
+const REG32_01: u32 = 9;
+const REG32_02: u32 = 10;
 
 /// Payload bases: the network and transport headers.
 const NETWORK: u32 = 1;
@@ -23,7 +23,7 @@ const NAME_SIZE: usize = 16;
 type Expressions = Vec<Vec<u8>>;
 
 fn expression(name: &str, parts: &[Vec<u8>]) -> Vec<u8> {
-    nest(1, &[text(1, name), nest(2, parts)])
+    nest(1, &[string(1, name), nest(2, parts)])
 }
 
 /// Encodes an `NFTA_DATA_VALUE` attribute.
@@ -31,74 +31,78 @@ pub(super) fn value(kind: u16, value: &[u8]) -> Vec<u8> {
     nest(kind, &[attribute(1, value)])
 }
 
-/// `cmp`: matches if the first register equals this value, or with `is` false, if it differs.
-fn compare(is: bool, to: &[u8]) -> Vec<u8> {
-    let operator = u32::from(!is);
+/// `cmp`: matches if the first register equals this value, or with `is_equal` false, if it differs.
+fn compare(is_equal: bool, to: &[u8]) -> Vec<u8> {
+    let operator = u32::from(!is_equal);
     expression(
         "cmp",
-        &[number(1, FIRST), number(2, operator), value(3, to)],
+        &[u32_be(1, REG_1), u32_be(2, operator), value(3, to)],
     )
 }
 
 /// `meta`: loads packet metadata into a register.
 fn meta(key: u32, to: u32) -> Vec<u8> {
-    expression("meta", &[number(1, to), number(2, key)])
+    expression("meta", &[u32_be(1, to), u32_be(2, key)])
 }
 
 /// `payload`: loads packet bytes into a register.
 fn payload(base: u32, offset: u32, length: u32, to: u32) -> Vec<u8> {
     let parts = [
-        number(1, to),
-        number(2, base),
-        number(3, offset),
-        number(4, length),
+        u32_be(1, to),
+        u32_be(2, base),
+        u32_be(3, offset),
+        u32_be(4, length),
     ];
     expression("payload", &parts)
 }
 
 /// `ct`: loads a conntrack field into the first register.
 fn ct(key: u32) -> Vec<u8> {
-    expression("ct", &[number(1, FIRST), number(2, key)])
+    expression("ct", &[u32_be(1, REG_1), u32_be(2, key)])
 }
 
 /// `bitwise`: masks the first register.
 fn mask(bits: [u8; 4]) -> Vec<u8> {
     let parts = [
-        number(1, FIRST),
-        number(2, FIRST),
-        number(3, 4),
+        u32_be(1, REG_1),
+        u32_be(2, REG_1),
+        u32_be(3, 4),
         value(4, &bits),
         value(5, &[0; 4]),
     ];
     expression("bitwise", &parts)
 }
 
-fn interface(key: u32, name: &str, is: bool) -> Expressions {
+fn interface(key: u32, name: &str, is_equal: bool) -> Expressions {
     let mut padded = name.as_bytes().to_vec();
     padded.resize(NAME_SIZE, 0);
-    vec![meta(key, FIRST), compare(is, &padded)]
+    vec![meta(key, REG_1), compare(is_equal, &padded)]
 }
 
-/// `iifname`: matches the input interface, or with `is` false, any other.
-pub(super) fn iifname(name: &str, is: bool) -> Expressions {
-    interface(6, name, is)
+/// `iifname`: matches the input interface, or with `is_equal` false, any other.
+pub(super) fn iifname(name: &str, is_equal: bool) -> Expressions {
+    interface(6, name, is_equal)
 }
 
-/// `oifname`: matches the output interface, or with `is` false, any other.
-pub(super) fn oifname(name: &str, is: bool) -> Expressions {
-    interface(7, name, is)
+/// `oifname`: matches the output interface, or with `is_equal` false, any other.
+pub(super) fn oifname(name: &str, is_equal: bool) -> Expressions {
+    interface(7, name, is_equal)
 }
 
 /// `ip daddr 127.0.0.0/8`.
 pub(super) fn daddr_loopback() -> Expressions {
-    vec![payload(NETWORK, 16, 1, FIRST), compare(true, &[127])]
+    vec![payload(NETWORK, 16, 1, REG_1), compare(true, &[127])]
 }
 
 /// `ct state ! established,related`.
 pub(super) fn ct_not_established() -> Expressions {
     /// `established` and `related`.
-    const KNOWN: u32 = 2 | 4;
-    vec![ct(0), mask(KNOWN.to_ne_bytes()), compare(true, &[0; 4])]
+    const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
+    vec![
+        ct(0),
+        mask(ESTABLISHED_OR_RELATED.to_ne_bytes()),
+        compare(true, &[0; 4]),
+    ]
 }
 
 /// `ct status dnat`: the connection was redirected by [`dnat_by_port`].
@@ -123,13 +127,13 @@ fn ct_status_dnat(is_negated: bool) -> Expressions {
 
 /// `ip saddr 127.0.0.0/8`.
 pub(super) fn saddr_loopback() -> Expressions {
-    vec![payload(NETWORK, 12, 1, FIRST), compare(true, &[127])]
+    vec![payload(NETWORK, 12, 1, REG_1), compare(true, &[127])]
 }
 
 /// `ip saddr` in this subnet.
 pub(super) fn saddr_in(subnet: Subnet) -> Expressions {
     vec![
-        payload(NETWORK, 12, 4, FIRST),
+        payload(NETWORK, 12, 4, REG_1),
         mask(subnet.mask().octets()),
         compare(true, &subnet.network().octets()),
     ]
@@ -141,25 +145,25 @@ pub(super) fn daddr_local() -> Expressions {
     const ADDRTYPE: u32 = 3;
     const DADDR: u32 = 2;
     const LOCAL: u32 = 2;
-    let look = expression(
+    let lookup = expression(
         "fib",
-        &[number(1, FIRST), number(2, ADDRTYPE), number(3, DADDR)],
+        &[u32_be(1, REG_1), u32_be(2, ADDRTYPE), u32_be(3, DADDR)],
     );
-    vec![look, compare(true, &LOCAL.to_ne_bytes())]
+    vec![lookup, compare(true, &LOCAL.to_ne_bytes())]
 }
 
 /// Applies DNAT to the target that the map has for the protocol and destination port, if any.
 pub(super) fn dnat_by_port(map: &str) -> Expressions {
-    let fields = vec![meta(16, FIRST), payload(TRANSPORT, 2, 2, SECOND)];
+    let fields = vec![meta(16, REG_1), payload(TRANSPORT, 2, 2, REG32_01)];
     [fields, lookup_and_dnat(map)].concat()
 }
 
 /// Like [`dnat_by_port`], but the key also includes the destination address.
 pub(super) fn dnat_by_address(map: &str) -> Expressions {
     let fields = vec![
-        payload(NETWORK, 16, 4, FIRST),
-        meta(16, SECOND),
-        payload(TRANSPORT, 2, 2, THIRD),
+        payload(NETWORK, 16, 4, REG_1),
+        meta(16, REG32_01),
+        payload(TRANSPORT, 2, 2, REG32_02),
     ];
     [fields, lookup_and_dnat(map)].concat()
 }
@@ -167,14 +171,14 @@ pub(super) fn dnat_by_address(map: &str) -> Expressions {
 fn lookup_and_dnat(map: &str) -> Expressions {
     const DESTINATION: u32 = 1;
     const IPV4: u32 = 2;
-    let look = [text(1, map), number(2, FIRST), number(3, FIRST)];
+    let lookup = [string(1, map), u32_be(2, REG_1), u32_be(3, REG_1)];
     let to = [
-        number(1, DESTINATION),
-        number(2, IPV4),
-        number(3, FIRST),
-        number(5, SECOND),
+        u32_be(1, DESTINATION),
+        u32_be(2, IPV4),
+        u32_be(3, REG_1),
+        u32_be(5, REG32_01),
     ];
-    vec![expression("lookup", &look), expression("nat", &to)]
+    vec![expression("lookup", &lookup), expression("nat", &to)]
 }
 
 /// The `drop` verdict.
@@ -190,8 +194,8 @@ pub(super) fn accept() -> Expressions {
 fn immediate_verdict(verdict: u32) -> Expressions {
     /// `NFT_REG_VERDICT`.
     const VERDICT: u32 = 0;
-    let verdict = nest(2, &[nest(2, &[number(1, verdict)])]);
-    vec![expression("immediate", &[number(1, VERDICT), verdict])]
+    let verdict = nest(2, &[nest(2, &[u32_be(1, verdict)])]);
+    vec![expression("immediate", &[u32_be(1, VERDICT), verdict])]
 }
 
 /// `masquerade`: rewrites the source to the host's address.

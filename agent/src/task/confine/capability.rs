@@ -68,8 +68,8 @@ pub(crate) const DEFAULT: u64 = 1 << 0 // CHOWN
 pub(crate) fn bit(name: &str) -> Option<u64> {
     let name = name.to_ascii_uppercase();
     let name = name.strip_prefix("CAP_").unwrap_or(&name);
-    let place = NAMES.iter().position(|known| *known == name)?;
-    Some(1 << place)
+    let index = NAMES.iter().position(|known| *known == name)?;
+    Some(1 << index)
 }
 
 /// Applies `add` and `drop` to a set. `ALL` is applied first, so individual names still take
@@ -77,15 +77,15 @@ pub(crate) fn bit(name: &str) -> Option<u64> {
 ///
 /// # Errors
 /// A capability name is unknown.
-pub(crate) fn change(set: u64, add: &[String], drop: &[String]) -> Result<u64, String> {
-    let (add_all, add) = read(add)?;
-    let (drop_all, drop) = read(drop)?;
+pub(crate) fn apply_changes(set: u64, add: &[String], drop: &[String]) -> Result<u64, String> {
+    let (add_all, add) = parse_names(add)?;
+    let (drop_all, drop) = parse_names(drop)?;
     let set = if add_all { ALL } else { set };
     let set = if drop_all { 0 } else { set };
     Ok((set | add) & !drop)
 }
 
-fn read(names: &[String]) -> Result<(bool, u64), String> {
+fn parse_names(names: &[String]) -> Result<(bool, u64), String> {
     let is_all = |name: &&String| name.eq_ignore_ascii_case("ALL");
     let mut bits = 0;
     for name in names.iter().filter(|name| !is_all(name)) {
@@ -102,7 +102,7 @@ pub(crate) fn format_names(set: u64) -> String {
     let held = NAMES
         .iter()
         .enumerate()
-        .filter(|(place, _)| set & (1 << place) != 0);
+        .filter(|(index, _)| set & (1 << index) != 0);
     held.map(|(_, name)| *name).collect::<Vec<_>>().join(",")
 }
 
@@ -129,10 +129,10 @@ mod tests {
         };
         let set = bit("CHOWN").unwrap() | bit("CAP_KILL").unwrap();
         for (add, drop, wanted) in table {
-            let found = change(set, &names(add), &names(drop)).unwrap();
+            let found = apply_changes(set, &names(add), &names(drop)).unwrap();
             assert_eq!(format_names(found), wanted, "{add:?} {drop:?}");
         }
-        let refused = change(set, &names(&["FLY"]), &[]).unwrap_err();
+        let refused = apply_changes(set, &names(&["FLY"]), &[]).unwrap_err();
         assert_eq!(refused, "there is no capability \"FLY\"");
     }
 

@@ -118,7 +118,7 @@ pub struct BindMount {
 impl BindMount {
     /// Creates a writable bind mount of a whole file or directory.
     #[must_use]
-    pub fn of(path: &Path) -> Self {
+    pub fn from_path(path: &Path) -> Self {
         Self {
             path: path.to_path_buf(),
             ..Self::default()
@@ -129,7 +129,7 @@ impl BindMount {
 impl MountTree {
     /// Creates the root of an image, without mounts.
     #[must_use]
-    pub(crate) fn of_layers(layers: Vec<PathBuf>, changes: PathBuf) -> Self {
+    pub(crate) fn from_layers(layers: Vec<PathBuf>, changes: PathBuf) -> Self {
         Self {
             base: RootfsBase::Layers { layers, changes },
             ..Self::default()

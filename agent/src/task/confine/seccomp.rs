@@ -90,7 +90,7 @@ pub(crate) fn number(name: &str) -> Option<u32> {
 }
 
 /// Maximum conditions per case, limited by the range of BPF's conditional jumps.
-pub(crate) const CHECKS_MAX: usize = 32;
+pub(crate) const CONDITIONS_MAX: usize = 32;
 
 impl SyscallCase {
     /// Creates an unconditional case.
@@ -135,9 +135,9 @@ pub struct BpfInstruction {
     /// The opcode.
     pub code: u16,
     /// `jt`: how many instructions to skip if the comparison is true.
-    pub yes: u8,
+    pub jump_true: u8,
     /// `jf`: how many to skip if it is false.
-    pub no: u8,
+    pub jump_false: u8,
     /// `k`: the operand.
     pub value: u32,
 }
@@ -177,10 +177,12 @@ const NEXT_CASE: u8 = u8::MAX;
 impl SeccompPolicy {
     /// Compiles the profile to a BPF program.
     #[must_use]
-    pub fn program(&self) -> Vec<BpfInstruction> {
+    pub fn compile(&self) -> Vec<BpfInstruction> {
         match self {
-            Self::Default { capabilities } => program(&syscalls::default(*capabilities)),
-            Self::Local(filter) => program(filter),
+            Self::Default { capabilities } => {
+                compile_filter(&syscalls::default_filter(*capabilities))
+            }
+            Self::Local(filter) => compile_filter(filter),
         }
     }
 }
@@ -191,70 +193,74 @@ struct SyscallRange {
     body: Vec<BpfInstruction>,
 }
 
-fn program(filter: &SeccompFilter) -> Vec<BpfInstruction> {
+fn compile_filter(filter: &SeccompFilter) -> Vec<BpfInstruction> {
     let otherwise = vec![return_action(filter.otherwise)];
     let mut calls: Vec<&SyscallRule> = filter.calls.iter().collect();
     calls.sort_by_key(|call| call.number);
-    let mut parts = vec![SyscallRange {
+    let mut ranges = vec![SyscallRange {
         from: 0,
         body: otherwise.clone(),
     }];
     for call in calls {
-        put(&mut parts, call.number, body(call, filter.otherwise));
-        put(&mut parts, call.number.saturating_add(1), otherwise.clone());
+        push_range(&mut ranges, call.number, emit_rule(call, filter.otherwise));
+        push_range(
+            &mut ranges,
+            call.number.saturating_add(1),
+            otherwise.clone(),
+        );
     }
     // Block x32, or a denylist profile could be bypassed with a syscall's x32 number.
     if cfg!(target_arch = "x86_64") {
-        put(
-            &mut parts,
+        push_range(
+            &mut ranges,
             X32_SYSCALL_BIT,
             vec![return_action(SeccompAction::Refuse(ENOSYS))],
         );
     }
     let mut program = vec![
-        plain(LOAD, ARCH),
+        statement(LOAD, ARCH),
         branch(IF_EQUAL, NATIVE_ARCH, 1, 0),
         return_action(SeccompAction::Kill),
-        plain(LOAD, NUMBER),
+        statement(LOAD, NUMBER),
     ];
-    program.extend(search(&parts));
+    program.extend(emit_search(&ranges));
     program
 }
 
 /// Appends a range, merging it into the previous one if their code is the same.
-fn put(parts: &mut Vec<SyscallRange>, from: u32, body: Vec<BpfInstruction>) {
-    while parts.last().is_some_and(|part| part.from >= from) {
-        parts.pop();
+fn push_range(ranges: &mut Vec<SyscallRange>, from: u32, body: Vec<BpfInstruction>) {
+    while ranges.last().is_some_and(|range| range.from >= from) {
+        ranges.pop();
     }
-    if parts.last().is_none_or(|part| part.body != body) {
-        parts.push(SyscallRange { from, body });
+    if ranges.last().is_none_or(|range| range.body != body) {
+        ranges.push(SyscallRange { from, body });
     }
 }
 
 /// Emits a binary search for the range of the loaded syscall number. Every body returns.
-fn search(parts: &[SyscallRange]) -> Vec<BpfInstruction> {
-    let (low, high) = parts.split_at(parts.len() / 2);
+fn emit_search(ranges: &[SyscallRange]) -> Vec<BpfInstruction> {
+    let (low, high) = ranges.split_at(ranges.len() / 2);
     let Some(middle) = high.first() else {
         return vec![];
     };
     if low.is_empty() {
         return middle.body.clone();
     }
-    let low = search(low);
+    let low = emit_search(low);
     let distance = u32::try_from(low.len()).unwrap_or(u32::MAX);
     let mut code = vec![
         branch(IF_AT_LEAST, middle.from, 0, 1),
-        plain(JUMP, distance),
+        statement(JUMP, distance),
     ];
     code.extend(low);
-    code.extend(search(high));
+    code.extend(emit_search(high));
     code
 }
 
-fn body(call: &SyscallRule, otherwise: SeccompAction) -> Vec<BpfInstruction> {
+fn emit_rule(call: &SyscallRule, otherwise: SeccompAction) -> Vec<BpfInstruction> {
     let mut code = Vec::new();
     for case in &call.cases {
-        code.extend(case.code());
+        code.extend(case.emit());
         if case.checks.is_empty() {
             return code;
         }
@@ -264,14 +270,14 @@ fn body(call: &SyscallRule, otherwise: SeccompAction) -> Vec<BpfInstruction> {
 }
 
 impl SyscallCase {
-    fn code(&self) -> Vec<BpfInstruction> {
-        let checks = self.checks.iter().take(CHECKS_MAX);
-        let mut code: Vec<BpfInstruction> = checks.flat_map(|check| check.code()).collect();
+    fn emit(&self) -> Vec<BpfInstruction> {
+        let checks = self.checks.iter().take(CONDITIONS_MAX);
+        let mut code: Vec<BpfInstruction> = checks.flat_map(|check| check.emit()).collect();
         code.push(return_action(self.verdict));
         let length = code.len();
-        for (place, instruction) in code.iter_mut().enumerate() {
-            let rest = u8::try_from(length - place - 1).unwrap_or(NEXT_CASE);
-            for distance in [&mut instruction.yes, &mut instruction.no] {
+        for (index, instruction) in code.iter_mut().enumerate() {
+            let rest = u8::try_from(length - index - 1).unwrap_or(NEXT_CASE);
+            for distance in [&mut instruction.jump_true, &mut instruction.jump_false] {
                 if *distance == NEXT_CASE {
                     *distance = rest;
                 }
@@ -283,7 +289,7 @@ impl SyscallCase {
 
 impl SyscallArgCondition {
     /// Emits code that falls through if the condition holds. BPF compares 32 bits at a time.
-    fn code(&self) -> [BpfInstruction; 6] {
+    fn emit(&self) -> [BpfInstruction; 6] {
         let at = ARGUMENTS + 8 * u32::from(self.argument);
         let [high, low] = halves(self.value);
         let [high_mask, low_mask] = halves(self.mask);
@@ -295,11 +301,11 @@ impl SyscallArgCondition {
             (3, NEXT_CASE, 0)
         };
         [
-            plain(LOAD, at + 4),
-            plain(AND, high_mask),
+            statement(LOAD, at + 4),
+            statement(AND, high_mask),
             branch(IF_EQUAL, high, 0, differs),
-            plain(LOAD, at),
-            plain(AND, low_mask),
+            statement(LOAD, at),
+            statement(AND, low_mask),
             branch(IF_EQUAL, low, same, other),
         ]
     }
@@ -314,15 +320,15 @@ fn halves(value: u64) -> [u32; 2] {
     ]
 }
 
-const fn plain(code: u16, value: u32) -> BpfInstruction {
+const fn statement(code: u16, value: u32) -> BpfInstruction {
     branch(code, value, 0, 0)
 }
 
-const fn branch(code: u16, value: u32, yes: u8, no: u8) -> BpfInstruction {
+const fn branch(code: u16, value: u32, jump_true: u8, jump_false: u8) -> BpfInstruction {
     BpfInstruction {
         code,
-        yes,
-        no,
+        jump_true,
+        jump_false,
         value,
     }
 }
@@ -335,7 +341,7 @@ fn return_action(verdict: SeccompAction) -> BpfInstruction {
         SeccompAction::Trap => 0x0003_0000,
         SeccompAction::Kill => 0x8000_0000,
     };
-    plain(RETURN, value)
+    statement(RETURN, value)
 }
 
 #[cfg(test)]
@@ -348,19 +354,19 @@ mod tests {
         for _ in 0..program.len() {
             let BpfInstruction {
                 code,
-                yes,
-                no,
+                jump_true,
+                jump_false,
                 value,
             } = program[at];
-            let skip = |holds: bool| usize::from(if holds { yes } else { no });
+            let skip = |holds: bool| usize::from(if holds { jump_true } else { jump_false });
             at += 1;
             match code {
                 LOAD if value == NUMBER => held = number,
                 LOAD if value == ARCH => held = arch,
                 LOAD => {
-                    let place = value - ARGUMENTS;
-                    let [high, low] = halves(arguments[place as usize / 8]);
-                    held = if place.is_multiple_of(8) { low } else { high };
+                    let index = value - ARGUMENTS;
+                    let [high, low] = halves(arguments[index as usize / 8]);
+                    held = if index.is_multiple_of(8) { low } else { high };
                 }
                 AND => held &= value,
                 JUMP => at += value as usize,
@@ -378,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_decides_as_its_filter_says() {
+    fn the_compiled_program_matches_its_filter() {
         let case = |checks: &[SyscallArgCondition], verdict| SyscallCase {
             checks: checks.to_vec(),
             verdict,
@@ -417,7 +423,7 @@ mod tests {
                 ),
             ],
         };
-        let program = program(&filter);
+        let program = compile_filter(&filter);
         let result = |verdict| return_action(verdict).value;
         let missing = SeccompAction::Refuse(38);
         for (number, first, second, wanted) in [
@@ -441,12 +447,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_profile_forbids_has_no_other_number() {
+    fn a_denied_syscall_is_not_reachable_through_another_abi() {
         let refused = SyscallRule {
             number: 165,
             cases: vec![SyscallCase::always(SeccompAction::Refuse(1))],
         };
-        let program = program(&SeccompFilter {
+        let program = compile_filter(&SeccompFilter {
             otherwise: SeccompAction::Allow,
             calls: vec![refused],
         });
@@ -463,8 +469,8 @@ mod tests {
 
     #[test]
     fn the_default_filter_agrees_with_its_table_for_every_call() {
-        let filter = syscalls::default(capability::DEFAULT);
-        let program = program(&filter);
+        let filter = syscalls::default_filter(capability::DEFAULT);
+        let program = compile_filter(&filter);
         // The kernel's limit is 4,096 instructions.
         assert!(program.len() < 1_000, "{}", program.len());
         for call in &filter.calls {

@@ -74,7 +74,7 @@ const COMMON: &[(&str, libc::c_long)] = numbers![
 /// Legacy syscalls that newer architectures lack.
 #[cfg(target_arch = "x86_64")]
 #[rustfmt::skip]
-const OLDER: &[(&str, libc::c_long)] = numbers![
+const LEGACY: &[(&str, libc::c_long)] = numbers![
     SYS__sysctl SYS_access SYS_afs_syscall SYS_alarm SYS_arch_prctl SYS_chmod SYS_chown SYS_creat
     SYS_dup2 SYS_epoll_create SYS_epoll_ctl_old SYS_epoll_wait SYS_epoll_wait_old SYS_eventfd
     SYS_fchmodat2 SYS_fork SYS_futimesat SYS_get_thread_area SYS_getdents SYS_getpgrp SYS_getpmsg
@@ -90,7 +90,7 @@ const OLDER: &[(&str, libc::c_long)] = &[];
 
 /// Syscalls that modify or inspect the host, each group with the capabilities of which any one
 /// allows it.
-const GUARDED: &[(&[&str], &[&str])] = &[
+const CAPABILITY_GATED: &[(&[&str], &[&str])] = &[
     (&["DAC_READ_SEARCH"], &["open_by_handle_at"]),
     (&["SYS_ADMIN", "BPF"], &["bpf"]),
     (&["SYS_ADMIN", "PERFMON"], &["perf_event_open"]),
@@ -186,7 +186,7 @@ pub(super) fn number(name: &str) -> Option<u32> {
 }
 
 fn all() -> impl Iterator<Item = (&'static str, u32)> {
-    let known = COMMON.iter().chain(OLDER);
+    let known = COMMON.iter().chain(LEGACY);
     known.filter_map(|(name, number)| {
         Some((name.strip_prefix("SYS_")?, u32::try_from(*number).ok()?))
     })
@@ -194,22 +194,22 @@ fn all() -> impl Iterator<Item = (&'static str, u32)> {
 
 /// Builds the default filter for a process in an image that keeps these capabilities. Unknown
 /// syscalls fail with ENOSYS, so that programs fall back to older ones.
-pub(super) fn default(capabilities: u64) -> SeccompFilter {
+pub(super) fn default_filter(capabilities: u64) -> SeccompFilter {
     let calls = all().map(|(name, number)| SyscallRule {
         number,
         cases: cases(name, capabilities),
     });
     SeccompFilter {
-        otherwise: SeccompAction::Refuse(missing()),
+        otherwise: SeccompAction::Refuse(enosys()),
         calls: calls.collect(),
     }
 }
 
-fn missing() -> u16 {
+fn enosys() -> u16 {
     u16::try_from(libc::ENOSYS).unwrap_or(u16::MAX)
 }
 
-fn forbidden() -> u16 {
+fn eperm() -> u16 {
     u16::try_from(libc::EPERM).unwrap_or(u16::MAX)
 }
 
@@ -220,18 +220,20 @@ fn cases(name: &str, capabilities: u64) -> Vec<SyscallCase> {
         checks: vec![check],
         verdict: SeccompAction::Allow,
     };
-    let guards = GUARDED.iter().find(|(_, calls)| calls.contains(&name));
+    let guards = CAPABILITY_GATED
+        .iter()
+        .find(|(_, calls)| calls.contains(&name));
     match name {
         "clone" if !holds(&"SYS_ADMIN") => vec![
             allow_if(SyscallArgCondition {
                 mask: NEW_NAMESPACES,
                 ..SyscallArgCondition::equal(0, 0)
             }),
-            refuse(forbidden()),
+            refuse(eperm()),
         ],
         // `clone3` passes its flags in memory, which seccomp cannot inspect. Programs fall back to
         // `clone`.
-        "clone3" if !holds(&"SYS_ADMIN") => vec![refuse(missing())],
+        "clone3" if !holds(&"SYS_ADMIN") => vec![refuse(enosys())],
         "socket" => vec![
             // The kernel reads only the low 32 bits of this argument.
             allow_if(SyscallArgCondition {
@@ -239,15 +241,15 @@ fn cases(name: &str, capabilities: u64) -> Vec<SyscallCase> {
                 is_equal: false,
                 ..SyscallArgCondition::equal(0, AF_VSOCK)
             }),
-            refuse(forbidden()),
+            refuse(eperm()),
         ],
         "personality" => {
             let known = PERSONALITIES.map(|value| allow_if(SyscallArgCondition::equal(0, value)));
-            known.into_iter().chain([refuse(forbidden())]).collect()
+            known.into_iter().chain([refuse(eperm())]).collect()
         }
-        _ if DENIED.contains(&name) => vec![refuse(forbidden())],
+        _ if DENIED.contains(&name) => vec![refuse(eperm())],
         _ if guards.is_some_and(|(guards, _)| !guards.iter().any(holds)) => {
-            vec![refuse(forbidden())]
+            vec![refuse(eperm())]
         }
         _ => vec![SyscallCase::always(SeccompAction::Allow)],
     }
@@ -259,21 +261,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_in_the_tables_is_a_call() {
-        let guarded = GUARDED.iter().flat_map(|(_, calls)| calls.iter());
+    fn every_name_in_the_tables_is_a_syscall() {
+        let guarded = CAPABILITY_GATED.iter().flat_map(|(_, calls)| calls.iter());
         for name in guarded.chain(DENIED) {
             let is_older = cfg!(not(target_arch = "x86_64"));
             assert!(number(name).is_some() || is_older, "{name}");
         }
-        for guard in GUARDED.iter().flat_map(|(guards, _)| guards.iter()) {
+        for guard in CAPABILITY_GATED
+            .iter()
+            .flat_map(|(guards, _)| guards.iter())
+        {
             assert!(bit(guard).is_some(), "{guard}");
         }
     }
 
     #[test]
-    fn capabilities_open_calls() {
+    fn capabilities_allow_gated_syscalls() {
         let verdict = |name, capabilities| cases(name, capabilities)[0].verdict;
-        let refused = SeccompAction::Refuse(forbidden());
+        let refused = SeccompAction::Refuse(eperm());
         let admin = bit("SYS_ADMIN").unwrap();
         for (name, capabilities, wanted) in [
             ("read", 0, SeccompAction::Allow),
@@ -283,7 +288,7 @@ mod tests {
             (
                 "clone3",
                 capability::DEFAULT,
-                SeccompAction::Refuse(missing()),
+                SeccompAction::Refuse(enosys()),
             ),
             ("clone3", admin, SeccompAction::Allow),
             ("keyctl", capability::ALL, refused),

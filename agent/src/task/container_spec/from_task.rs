@@ -18,13 +18,13 @@ const HOSTNAME_MAX: usize = 63;
 impl RunContainers {
     /// Returns the task's container settings, or `None` for a plain command.
     #[must_use]
-    pub fn of(task: &Task) -> Option<Self> {
+    pub fn from_task(task: &Task) -> Option<Self> {
         let spec = &task.spec;
         if is_plain(spec) {
             return None;
         }
         let wanted = spec.network.clone().unwrap_or_default();
-        let network = NetworkMode::of(&wanted.mode);
+        let network = NetworkMode::from_mode(&wanted.mode);
         let hostname = wanted.hostname.or_else(|| {
             let name = task.metadata.name.as_deref()?;
             (network != NetworkMode::Host).then(|| hostname(name))
@@ -51,7 +51,7 @@ impl RunContainers {
 }
 
 impl NetworkMode {
-    fn of(mode: &str) -> Self {
+    fn from_mode(mode: &str) -> Self {
         match mode {
             "" | "Host" => Self::Host,
             "None" => Self::None,
@@ -65,24 +65,24 @@ impl NetworkMode {
 fn is_plain(spec: &TaskSpec) -> bool {
     let has_processes = !spec.containers.is_empty() || !spec.init_containers.is_empty();
     let has_files = !spec.volumes.is_empty() || !spec.volume_mounts.is_empty();
-    let has_checks = spec.startup_probe.is_some()
+    let has_probes = spec.startup_probe.is_some()
         || spec.readiness_probe.is_some()
         || spec.liveness_probe.is_some();
-    let is_changed = spec.image.is_some()
+    let has_overrides = spec.image.is_some()
         || !spec.args.is_empty()
         || !spec.env_from.is_empty()
         || spec.working_dir.is_some()
         || spec.user.is_some()
         || spec.security_context.is_some()
         || spec.lifecycle.is_some();
-    let is_reached = spec.network.is_some() || !spec.ports.is_empty();
-    let is_bounded = spec.max_run_time.is_some();
+    let has_network = spec.network.is_some() || !spec.ports.is_empty();
+    let has_deadline = spec.max_run_time.is_some();
     // Mesos executors manage their devices themselves.
     let mesos = spec.mesos.as_ref();
     let is_executor = mesos.is_some_and(|mesos| mesos.executor.is_some());
     let has_gpus = spec.resources.get(GPUS).is_some() && !is_executor;
-    let has_more = has_processes || has_files || has_checks || has_gpus;
-    !(has_more || is_changed || is_reached || is_bounded)
+    let has_more = has_processes || has_files || has_probes || has_gpus;
+    !(has_more || has_overrides || has_network || has_deadline)
 }
 
 fn containers(spec: &TaskSpec) -> Vec<RunContainer> {
@@ -92,8 +92,8 @@ fn containers(spec: &TaskSpec) -> Vec<RunContainer> {
         user: spec.user.clone(),
     };
     let first = spec.init_containers.iter().map(|container| {
-        let stays = container.restart_policy.as_deref() == Some("Always");
-        let role = if stays {
+        let is_sidecar = container.restart_policy.as_deref() == Some("Always");
+        let role = if is_sidecar {
             ContainerRole::Sidecar
         } else {
             ContainerRole::Init
@@ -102,7 +102,7 @@ fn containers(spec: &TaskSpec) -> Vec<RunContainer> {
     });
     let mut containers: Vec<RunContainer> = first.collect();
     if spec.containers.is_empty() {
-        containers.push(with_role(ContainerRole::Main, command(spec)));
+        containers.push(with_role(ContainerRole::Main, main_container(spec)));
     } else {
         let all = spec.containers.iter().cloned();
         containers.extend(all.map(|container| with_role(ContainerRole::Main, container)));
@@ -111,7 +111,7 @@ fn containers(spec: &TaskSpec) -> Vec<RunContainer> {
 }
 
 /// Builds the single container of a task that has `command` or only an image.
-fn command(spec: &TaskSpec) -> Container {
+fn main_container(spec: &TaskSpec) -> Container {
     let variable = |(name, value): (&String, &String)| EnvVar {
         name: name.clone(),
         value: Some(value.clone()),
@@ -122,13 +122,13 @@ fn command(spec: &TaskSpec) -> Container {
         name: MAIN.to_owned(),
         image: spec.image.clone(),
         image_pull_policy: spec.image_pull_policy.clone(),
-        command: filled(&spec.command),
-        args: filled(&spec.args),
+        command: non_empty(&spec.command),
+        args: non_empty(&spec.args),
         working_dir: spec.working_dir.clone(),
-        env: filled(&env),
-        env_from: filled(&spec.env_from),
-        ports: filled(&spec.ports),
-        volume_mounts: filled(&spec.volume_mounts),
+        env: non_empty(&env),
+        env_from: non_empty(&spec.env_from),
+        ports: non_empty(&spec.ports),
+        volume_mounts: non_empty(&spec.volume_mounts),
         startup_probe: spec.startup_probe.as_deref().cloned(),
         readiness_probe: spec.readiness_probe.as_deref().cloned(),
         liveness_probe: spec.liveness_probe.as_deref().cloned(),
@@ -142,7 +142,7 @@ fn command(spec: &TaskSpec) -> Container {
     }
 }
 
-fn filled<T: Clone>(list: &[T]) -> Option<Vec<T>> {
+fn non_empty<T: Clone>(list: &[T]) -> Option<Vec<T>> {
     (!list.is_empty()).then(|| list.to_vec())
 }
 
@@ -182,7 +182,7 @@ mod tests {
         for (key, value) in spec.as_object().unwrap() {
             task["spec"][key] = value.clone();
         }
-        RunContainers::of(&serde_json::from_value(task).unwrap())
+        RunContainers::from_task(&serde_json::from_value(task).unwrap())
     }
 
     #[test]
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_a_process_like_those_of_a_list() {
+    fn a_command_becomes_a_single_main_container() {
         let spec = json!({
             "image": "app", "user": "7:8", "maxRunTime": "2s", "network": {"mode": "Bridge"},
             "imagePullSecrets": [{"name": "s"}],
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_named_after_its_task_as_far_as_the_kernel_allows() {
+    fn the_hostname_is_the_truncated_task_name() {
         assert_eq!(hostname("web.0"), "web.0");
         let long = format!("{}.rest", "x".repeat(62));
         assert_eq!(hostname(&long), "x".repeat(62));

@@ -3,8 +3,8 @@
 /// A resolved user: uid, gid and home.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResolvedUser {
-    pub(crate) user: u32,
-    pub(crate) group: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
     /// The supplementary groups that list the user.
     pub(crate) groups: Vec<u32>,
     /// The home directory. `None` for a uid without an entry.
@@ -26,23 +26,23 @@ pub(crate) fn find(wanted: &str, passwd: &str, group: &str) -> Result<ResolvedUs
         .parse::<u32>()
         .ok()
         .filter(|number| *number != INVALID_ID);
-    let line = lines(passwd).find(|line| {
+    let line = entries(passwd).find(|line| {
         let is_named = line.first() == Some(&user);
-        is_named || (number.is_some() && field(line, 2) == number)
+        is_named || (number.is_some() && id_field(line, 2) == number)
     });
     let missing = || format!("there is no user {user:?} in the /etc/passwd that it would see");
-    let known = line.as_ref().and_then(|line| field(line, 2));
+    let known = line.as_ref().and_then(|line| id_field(line, 2));
     let user_id = known.or(number).ok_or_else(missing)?;
-    let own_group = line.as_ref().and_then(|line| field(line, 3));
+    let own_group = line.as_ref().and_then(|line| id_field(line, 3));
     let name = line.as_ref().and_then(|line| line.first().copied());
     let home = line.as_ref().and_then(|line| line.get(5).copied());
     let (group_id, groups) = match wanted_group {
-        Some(wanted) => (group_named(wanted, group)?, vec![]),
-        None => (own_group.unwrap_or(0), memberships(name, group)),
+        Some(wanted) => (resolve_group(wanted, group)?, vec![]),
+        None => (own_group.unwrap_or(0), supplementary_groups(name, group)),
     };
     Ok(ResolvedUser {
-        user: user_id,
-        group: group_id,
+        uid: user_id,
+        gid: group_id,
         groups,
         home: home.filter(|home| !home.is_empty()).map(str::to_owned),
     })
@@ -51,18 +51,18 @@ pub(crate) fn find(wanted: &str, passwd: &str, group: &str) -> Result<ResolvedUs
 /// The ID -1, which means "no change" to the kernel and so is not a valid ID.
 const INVALID_ID: u32 = u32::MAX;
 
-fn lines(text: &str) -> impl Iterator<Item = Vec<&str>> {
+fn entries(text: &str) -> impl Iterator<Item = Vec<&str>> {
     text.lines().map(|line| line.split(':').collect())
 }
 
-fn field(line: &[&str], place: usize) -> Option<u32> {
-    let number = line.get(place)?.parse::<u32>().ok();
+fn id_field(line: &[&str], index: usize) -> Option<u32> {
+    let number = line.get(index)?.parse::<u32>().ok();
     number.filter(|number| *number != INVALID_ID)
 }
 
-fn group_named(wanted: &str, group: &str) -> Result<u32, String> {
-    let found = lines(group).find(|line| line.first() == Some(&wanted));
-    let found = found.and_then(|line| field(&line, 2));
+fn resolve_group(wanted: &str, group: &str) -> Result<u32, String> {
+    let found = entries(group).find(|line| line.first() == Some(&wanted));
+    let found = found.and_then(|line| id_field(&line, 2));
     let missing = || format!("there is no group {wanted:?} in the /etc/group that it would see");
     let number = || {
         wanted
@@ -73,7 +73,7 @@ fn group_named(wanted: &str, group: &str) -> Result<u32, String> {
     found.or_else(number).ok_or_else(missing)
 }
 
-fn memberships(user: Option<&str>, group: &str) -> Vec<u32> {
+fn supplementary_groups(user: Option<&str>, group: &str) -> Vec<u32> {
     let Some(user) = user else {
         return vec![];
     };
@@ -81,8 +81,8 @@ fn memberships(user: Option<&str>, group: &str) -> Vec<u32> {
         let members = line.get(3).copied().unwrap_or_default();
         members.split(',').any(|member| member == user)
     };
-    let listing = lines(group).filter(lists);
-    listing.filter_map(|line| field(&line, 2)).collect()
+    let listing = entries(group).filter(lists);
+    listing.filter_map(|line| id_field(&line, 2)).collect()
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
     type AccountCase<'a> = (&'a str, u32, u32, &'a [u32], Option<&'a str>);
 
     #[test]
-    fn users_are_found_as_docker_finds_them() {
+    fn users_are_resolved_as_in_docker() {
         let table: [AccountCase<'_>; 9] = [
             ("", 0, 0, &[], Some("/root")),
             ("root", 0, 0, &[], Some("/root")),
@@ -110,10 +110,10 @@ mod tests {
             ("1000:1000", 1_000, 1_000, &[], None),
             ("web:", 33, 34, &[50], Some("/srv")),
         ];
-        for (wanted, user, group, groups, home) in table {
+        for (wanted, uid, gid, groups, home) in table {
             let account = ResolvedUser {
-                user,
-                group,
+                uid,
+                gid,
                 groups: groups.to_vec(),
                 home: home.map(str::to_owned),
             };
@@ -129,7 +129,7 @@ mod tests {
             assert!(refused.contains(word), "{refused}");
         }
         assert_eq!(
-            find("12", "", "").unwrap().user,
+            find("12", "", "").unwrap().uid,
             12,
             "an image without these files"
         );

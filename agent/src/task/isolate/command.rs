@@ -10,7 +10,7 @@ use super::expand::expand;
 use super::files::SANDBOX;
 
 /// The default stop signal.
-pub(super) const TERM: i32 = 15;
+pub(super) const SIGTERM: i32 = 15;
 
 /// The kernel's size limit for one argument.
 const ARG_BYTES_MAX: usize = 128 << 10;
@@ -20,7 +20,7 @@ const ARG_BYTES_MAX: usize = 128 << 10;
 const ARGS_BYTES_MAX: usize = 6 << 20;
 
 /// The default `PATH` for an image that sets none.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns a variable per named port, such as `PORT_WEB` for `web`. Its value is the port at which
 /// others reach the task.
@@ -85,7 +85,7 @@ impl PlanContext<'_> {
         let mut env = BTreeMap::new();
         match self.image {
             Some(image) => {
-                env.insert("PATH".to_owned(), PATH.to_owned());
+                env.insert("PATH".to_owned(), DEFAULT_PATH.to_owned());
                 env.extend(image.config.env.iter().cloned());
             }
             None => {
@@ -103,18 +103,18 @@ impl PlanContext<'_> {
         env.extend(port_variables(&self.prepared.ports));
         match self.prepared.env.get(&self.container.spec.name) {
             Some(prepared) => env.extend(prepared.clone()),
-            None => env.extend(self.own_env()),
+            None => env.extend(self.literal_env()),
         }
-        let facts = self.spec.env.iter();
-        let facts = facts.filter(|(name, _)| name.starts_with("STOA_"));
-        env.extend(facts.map(|(name, value)| (name.clone(), value.clone())));
+        let stoa_env = self.spec.env.iter();
+        let stoa_env = stoa_env.filter(|(name, _)| name.starts_with("STOA_"));
+        env.extend(stoa_env.map(|(name, value)| (name.clone(), value.clone())));
         let sandbox = self.sandbox().display().to_string();
         env.insert("STOA_SANDBOX".to_owned(), sandbox);
         env
     }
 
     /// Returns the container's literal variables. Used if no environment was prepared.
-    fn own_env(&self) -> BTreeMap<String, String> {
+    fn literal_env(&self) -> BTreeMap<String, String> {
         let named = self.container.spec.env.iter().flatten();
         let plain = named.filter_map(|variable| {
             let value = variable.value.clone()?;
@@ -145,10 +145,10 @@ impl PlanContext<'_> {
     pub(super) fn stop_signal(&self) -> Result<i32, String> {
         let lifecycle = self.container.spec.lifecycle.as_ref();
         let own = lifecycle.and_then(|lifecycle| lifecycle.stop_signal.as_deref());
-        let of_image = self.image.map(|image| image.config.stop_signal.as_str());
-        let named = own.or(of_image).filter(|name| !name.is_empty());
-        named.map_or(Ok(TERM), |name| {
-            signal(name).ok_or_else(|| format!("there is no signal {name:?}"))
+        let from_image = self.image.map(|image| image.config.stop_signal.as_str());
+        let named = own.or(from_image).filter(|name| !name.is_empty());
+        named.map_or(Ok(SIGTERM), |name| {
+            parse_signal(name).ok_or_else(|| format!("there is no signal {name:?}"))
         })
     }
 }
@@ -163,7 +163,7 @@ const SIGNALS: [(&str, i32); 15] = [
     ("USR1", 10),
     ("USR2", 12),
     ("ALRM", 14),
-    ("TERM", TERM),
+    ("TERM", SIGTERM),
     ("CONT", 18),
     ("TSTP", 20),
     ("WINCH", 28),
@@ -172,8 +172,8 @@ const SIGNALS: [(&str, i32); 15] = [
     ("RTMAX", 64),
 ];
 
-/// Parses a signal such as `SIGTERM`, `TERM`, `15` or `SIGRTMIN+3`.
-fn signal(name: &str) -> Option<i32> {
+/// Parses a signal such as `TERM`, `TERM`, `15` or `SIGRTMIN+3`.
+fn parse_signal(name: &str) -> Option<i32> {
     if let Ok(number) = name.parse::<i32>() {
         return (1..=64).contains(&number).then_some(number);
     }
@@ -213,7 +213,7 @@ mod tests {
             ("RTMAX--2147483648", None),
             ("STOP IT", None),
         ] {
-            assert_eq!(signal(name), wanted, "{name}");
+            assert_eq!(parse_signal(name), wanted, "{name}");
         }
     }
 }

@@ -3,7 +3,7 @@
 
 /// The kernel's size limit for one variable or argument. It also keeps nested references from
 /// exhausting memory.
-const TEXT_MAX: usize = 128 << 10;
+const EXPANDED_BYTES_MAX: usize = 128 << 10;
 
 /// Replaces each `$(NAME)` with its value. Unknown names are left unchanged, and `$$` is a dollar
 /// sign. Returns `None` if the result is too long to pass to a process.
@@ -25,12 +25,12 @@ pub(crate) fn expand<'a>(text: &str, value: impl Fn(&str) -> Option<&'a str>) ->
             out.push('$');
             from
         };
-        if out.len() > TEXT_MAX {
+        if out.len() > EXPANDED_BYTES_MAX {
             return None;
         }
     }
     out.push_str(rest);
-    (out.len() <= TEXT_MAX).then_some(out)
+    (out.len() <= EXPANDED_BYTES_MAX).then_some(out)
 }
 
 #[cfg(test)]
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_in_brackets_stand_for_values() {
+    fn variable_references_are_expanded() {
         let value = |name: &str| match name {
             "A" => Some("a"),
             "" => Some("nothing"),
@@ -66,8 +66,8 @@ mod tests {
     }
 
     #[test]
-    fn no_value_is_longer_than_the_kernel_takes() {
-        let long = "x".repeat(TEXT_MAX / 2);
+    fn expansion_is_capped_at_the_kernel_limit() {
+        let long = "x".repeat(EXPANDED_BYTES_MAX / 2);
         let value = |_: &str| Some(long.as_str());
         assert!(expand("$(A)$(A)", value).is_some());
         assert!(expand("$(A)$(A)$(A)", value).is_none());

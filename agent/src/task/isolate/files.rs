@@ -42,11 +42,11 @@ const NETWORK_FILES: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.co
 
 /// Size of the tmpfs that hides the agent's data directory. It only holds the sandbox's parent
 /// directories.
-const COVER_BYTES: u64 = 64 << 10;
+const MASK_TMPFS_BYTES: u64 = 64 << 10;
 
 impl PlanContext<'_> {
     /// Returns the root file system, or `None` if the process uses the host's unchanged.
-    pub(super) fn tree(
+    pub(super) fn mount_tree(
         &self,
         privileges: &ContainerPrivileges,
         working_dir: &Path,
@@ -61,7 +61,7 @@ impl PlanContext<'_> {
             let is_other = is_named || self.namespace_user().is_some();
             let is_plain =
                 volumes.is_empty() && files.is_empty() && !privileges.read_only && !is_other;
-            let mut mounts = self.cover();
+            let mut mounts = self.mask_data_dir();
             mounts.extend(files.into_iter().chain(volumes));
             return Ok((!is_plain).then(|| MountTree {
                 base: RootfsBase::Host,
@@ -83,19 +83,22 @@ impl PlanContext<'_> {
             mounts,
             dirs: vec![working_dir.to_path_buf()],
             read_only: privileges.read_only,
-            ..MountTree::of_layers(image.layers.clone(), changes)
+            ..MountTree::from_layers(image.layers.clone(), changes)
         }))
     }
 
     /// Hides the rest of the agent's data directory, such as its keys and other tasks' files. This
     /// also makes the path to the sandbox traversable for every user.
-    fn cover(&self) -> Vec<RootfsMount> {
+    fn mask_data_dir(&self) -> Vec<RootfsMount> {
         let sandbox = &self.spec.sandbox;
         if let Some(user) = self.namespace_user() {
             return namespace_user::mounts(user, sandbox);
         }
-        let home = sandbox.parent().and_then(Path::parent);
-        cover(home.filter(|home| home.parent().is_some()), sandbox)
+        let data_dir = sandbox.parent().and_then(Path::parent);
+        mask_except_sandbox(
+            data_dir.filter(|data_dir| data_dir.parent().is_some()),
+            sandbox,
+        )
     }
 
     /// Returns the mounts of `/proc`, `/dev` and `/sys`.
@@ -104,7 +107,7 @@ impl PlanContext<'_> {
         let devices = if privileges.privileged {
             MountSource::Bind(BindMount {
                 devices: true,
-                ..BindMount::of(Path::new("/dev"))
+                ..BindMount::from_path(Path::new("/dev"))
             })
         } else {
             MountSource::Devices {
@@ -131,7 +134,7 @@ impl PlanContext<'_> {
             let source = BindMount {
                 read_only: optional,
                 optional,
-                ..BindMount::of(path)
+                ..BindMount::from_path(path)
             };
             mount(at, MountSource::Bind(source))
         };
@@ -192,13 +195,14 @@ impl PlanContext<'_> {
             Some(other) => return Err(format!("mountPropagation: {other} is not supported")),
         };
         let mut volumes = self.pod.volumes.iter();
-        let is_kept = volumes.any(|volume| volume.name == wanted.name && is_agent_managed(volume));
+        let is_managed =
+            volumes.any(|volume| volume.name == wanted.name && is_agent_managed(volume));
         let source = BindMount {
             inner,
-            read_only: is_kept || wanted.read_only.unwrap_or(false),
+            read_only: is_managed || wanted.read_only.unwrap_or(false),
             follows,
             devices: privileges.privileged,
-            ..BindMount::of(path)
+            ..BindMount::from_path(path)
         };
         // A relative mount path is relative to the sandbox, as in Mesos.
         let at = self.sandbox().join(&wanted.mount_path);
@@ -216,8 +220,15 @@ fn is_agent_managed(volume: &Volume) -> bool {
 }
 
 /// Hides everything in `hidden` but the sandbox.
-pub(super) fn cover(hidden: Option<&Path>, sandbox: &Path) -> Vec<RootfsMount> {
-    let cover = hidden.map(|hidden| mount(hidden, MountSource::Tmpfs { bytes: COVER_BYTES }));
+pub(super) fn mask_except_sandbox(hidden: Option<&Path>, sandbox: &Path) -> Vec<RootfsMount> {
+    let cover = hidden.map(|hidden| {
+        mount(
+            hidden,
+            MountSource::Tmpfs {
+                bytes: MASK_TMPFS_BYTES,
+            },
+        )
+    });
     cover
         .into_iter()
         .chain([mount(sandbox, writable(sandbox))])
@@ -232,5 +243,5 @@ pub(super) fn mount(at: impl Into<PathBuf>, source: MountSource) -> RootfsMount 
 }
 
 fn writable(path: &Path) -> MountSource {
-    MountSource::Bind(BindMount::of(path))
+    MountSource::Bind(BindMount::from_path(path))
 }

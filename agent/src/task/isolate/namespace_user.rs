@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::files::{cover, mount};
+use super::files::{mask_except_sandbox, mount};
 use crate::task::confine::rootfs::{BindMount, MountSource, MountTree, RootfsMount};
 use crate::task::confine::{self, HostFeatures, IsolationStep};
 use crate::task::spec::{NamespaceUser, RunSpec};
@@ -13,12 +13,12 @@ use crate::task::spec::{NamespaceUser, RunSpec};
 /// The host does not support them.
 pub(crate) fn command_steps(
     spec: &RunSpec,
-    can: &HostFeatures,
+    features: &HostFeatures,
 ) -> Result<Vec<IsolationStep>, String> {
-    let mut steps = spec.plan(can)?;
+    let mut steps = spec.plan(features)?;
     if let Some(user) = &spec.namespace_user {
-        if !can.has_namespace_users() {
-            return Err(confine::NAMESPACE_USER.to_owned());
+        if !features.has_namespace_users() {
+            return Err(confine::NAMESPACE_USER_UNSUPPORTED.to_owned());
         }
         let tree = MountTree {
             mounts: mounts(user, &spec.sandbox),
@@ -48,11 +48,11 @@ pub(super) fn mounts(user: &NamespaceUser, sandbox: &Path) -> Vec<RootfsMount> {
         let copy = BindMount {
             read_only: true,
             optional: true,
-            ..BindMount::of(&user.accounts.join(name))
+            ..BindMount::from_path(&user.accounts.join(name))
         };
         mount(Path::new("/etc").join(name), MountSource::Bind(copy))
     });
-    let mut mounts = cover(Some(&user.hidden), sandbox);
+    let mut mounts = mask_except_sandbox(Some(&user.hidden), sandbox);
     mounts.push(mount("/proc", MountSource::ProcHidePid));
     mounts.extend(accounts);
     mounts
@@ -68,15 +68,15 @@ mod tests {
             namespace_user: Some(NamespaceUser::default()),
             ..RunSpec::default()
         };
-        let can = HostFeatures {
+        let features = HostFeatures {
             mounts: true,
             namespace_user_ids: true,
             ..HostFeatures::default()
         };
-        assert!(!can.reported().contains(&"NamespaceUser"));
+        assert!(!features.abilities().contains(&"NamespaceUser"));
         assert_eq!(
-            command_steps(&spec, &can).unwrap_err(),
-            confine::NAMESPACE_USER
+            command_steps(&spec, &features).unwrap_err(),
+            confine::NAMESPACE_USER_UNSUPPORTED
         );
     }
 }

@@ -40,26 +40,29 @@ impl ContainerPrivileges {
 
 impl PlanContext<'_> {
     pub(super) fn privileges(&self) -> Result<ContainerPrivileges, String> {
-        let whole = &self.pod.security;
+        let task_context = &self.pod.security;
         let none = SecurityContext::default();
         let own = self.container.spec.security_context.as_ref();
         let own = own.unwrap_or(&none);
-        let privileged = own.privileged.or(whole.privileged).unwrap_or(false);
-        let changes = own.capabilities.as_ref().or(whole.capabilities.as_ref());
+        let privileged = own.privileged.or(task_context.privileged).unwrap_or(false);
+        let changes = own
+            .capabilities
+            .as_ref()
+            .or(task_context.capabilities.as_ref());
         let capabilities = self.capabilities(privileged, changes)?;
         let read_only = own.read_only_root_filesystem;
-        let read_only = read_only.or(whole.read_only_root_filesystem);
-        let gains = own.allow_privilege_escalation;
-        let gains = gains.or(whole.allow_privilege_escalation);
+        let read_only = read_only.or(task_context.read_only_root_filesystem);
+        let escalation = own.allow_privilege_escalation;
+        let escalation = escalation.or(task_context.allow_privilege_escalation);
         let wanted = own.seccomp_profile.as_ref();
-        let wanted = wanted.or(whole.seccomp_profile.as_ref());
+        let wanted = wanted.or(task_context.seccomp_profile.as_ref());
         let identity = self.identity(own, capabilities)?;
         if let Some(user) = self.namespace_user() {
             let names_ids = identity.is_some_and(|who| {
                 who.user.is_some() || who.group.is_some() || !who.groups.is_empty()
             });
             let adds = changes.is_some_and(|changes| changes.add.iter().flatten().next().is_some());
-            if privileged || names_ids || adds || gains == Some(true) {
+            if privileged || names_ids || adds || escalation == Some(true) {
                 return Err("namespaceUser: a command without an image cannot choose its user, groups or privileges".to_owned());
             }
             return Ok(ContainerPrivileges {
@@ -67,7 +70,7 @@ impl PlanContext<'_> {
                 read_only: read_only.unwrap_or(false),
                 identity: None,
                 namespace_user: Some(namespace_user::step(user)?),
-                filter: self.filter(false, Some(0), wanted)?,
+                filter: self.seccomp_policy(false, Some(0), wanted)?,
                 allows_escalation: false,
             });
         }
@@ -76,8 +79,8 @@ impl PlanContext<'_> {
             read_only: read_only.unwrap_or(false),
             identity,
             namespace_user: None,
-            filter: self.filter(privileged, capabilities, wanted)?,
-            allows_escalation: gains.unwrap_or(true),
+            filter: self.seccomp_policy(privileged, capabilities, wanted)?,
+            allows_escalation: escalation.unwrap_or(true),
         })
     }
 
@@ -90,14 +93,15 @@ impl PlanContext<'_> {
         if privileged || (self.image.is_none() && changes.is_none()) {
             return Ok(None);
         }
-        let usual = if self.image.is_some() {
+        let default = if self.image.is_some() {
             capability::DEFAULT
         } else {
             capability::ALL
         };
         let add = changes.and_then(|changes| changes.add.as_deref());
         let drop = changes.and_then(|changes| changes.drop.as_deref());
-        let set = capability::change(usual, add.unwrap_or_default(), drop.unwrap_or_default());
+        let set =
+            capability::apply_changes(default, add.unwrap_or_default(), drop.unwrap_or_default());
         set.map(Some)
             .map_err(|problem| format!("securityContext.capabilities: {problem}"))
     }
@@ -107,23 +111,28 @@ impl PlanContext<'_> {
         own: &SecurityContext,
         capabilities: Option<u64>,
     ) -> Result<Option<ProcessIdentity>, String> {
-        let whole = &self.pod.security;
-        let number = own.run_as_user.or(whole.run_as_user);
-        let of_image = self.image.map(|image| match image.config.user.as_str() {
+        let task_context = &self.pod.security;
+        let number = own.run_as_user.or(task_context.run_as_user);
+        let from_image = self.image.map(|image| match image.config.user.as_str() {
             "" => "0".to_owned(),
             user => user.to_owned(),
         });
         let user = match number {
-            Some(number) => Some(id("runAsUser", number)?.to_string()),
-            None => self.container.user.clone().or(of_image),
+            Some(number) => Some(validate_id("runAsUser", number)?.to_string()),
+            None => self.container.user.clone().or(from_image),
         };
-        let group = own.run_as_group.or(whole.run_as_group);
-        let group = group.map(|group| id("runAsGroup", group)).transpose()?;
-        let groups = whole.supplemental_groups.iter().chain(&whole.fs_group);
+        let group = own.run_as_group.or(task_context.run_as_group);
+        let group = group
+            .map(|group| validate_id("runAsGroup", group))
+            .transpose()?;
+        let groups = task_context
+            .supplemental_groups
+            .iter()
+            .chain(&task_context.fs_group);
         let groups: Result<Vec<u32>, String> = groups
-            .map(|group| id("supplementalGroups", *group))
+            .map(|group| validate_id("supplementalGroups", *group))
             .collect();
-        let not_root = own.run_as_non_root.or(whole.run_as_non_root);
+        let not_root = own.run_as_non_root.or(task_context.run_as_non_root);
         let identity = ProcessIdentity {
             user,
             group,
@@ -145,7 +154,7 @@ impl PlanContext<'_> {
         }))
     }
 
-    fn filter(
+    fn seccomp_policy(
         &self,
         privileged: bool,
         capabilities: Option<u64>,
@@ -156,19 +165,19 @@ impl PlanContext<'_> {
             return Ok(None);
         }
         let capabilities = capabilities.unwrap_or(capability::ALL);
-        let usual = SeccompPolicy::Default { capabilities };
+        let default = SeccompPolicy::Default { capabilities };
         let Some(wanted) = wanted else {
-            return Ok(self.image.map(|_| usual));
+            return Ok(self.image.map(|_| default));
         };
         let name = wanted.localhost_profile.as_deref().unwrap_or_default();
         match wanted.type_.as_str() {
             "Unconfined" => Ok(None),
-            "RuntimeDefault" => Ok(Some(usual)),
+            "RuntimeDefault" => Ok(Some(default)),
             "Localhost" => {
                 let text = self.prepared.profiles.get(name);
                 let text =
                     text.ok_or_else(|| format!("there is no seccomp profile {name:?} here"))?;
-                let filter = profile::read(text, capabilities);
+                let filter = profile::parse(text, capabilities);
                 filter
                     .map(|filter| Some(SeccompPolicy::Local(filter)))
                     .map_err(|problem| format!("the seccomp profile {name:?}: {problem}"))
@@ -181,7 +190,7 @@ impl PlanContext<'_> {
 }
 
 /// Validates a uid or gid. The highest value is reserved.
-fn id(field: &str, number: i64) -> Result<u32, String> {
+fn validate_id(field: &str, number: i64) -> Result<u32, String> {
     let fits = u32::try_from(number).ok().filter(|id| *id != u32::MAX);
     fits.ok_or_else(|| format!("securityContext.{field}: {number} is not a valid uid or gid"))
 }

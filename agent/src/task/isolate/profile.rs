@@ -6,7 +6,8 @@ use serde::Deserialize;
 
 use crate::task::confine::capability::bit;
 use crate::task::confine::seccomp::{
-    CHECKS_MAX, SeccompAction, SeccompFilter, SyscallArgCondition, SyscallCase, SyscallRule, number,
+    CONDITIONS_MAX, SeccompAction, SeccompFilter, SyscallArgCondition, SyscallCase, SyscallRule,
+    number,
 };
 
 /// A seccomp profile file. Fields that this release does not use are ignored.
@@ -60,14 +61,14 @@ struct SeccompFileCondition {
 ///
 /// # Errors
 /// The profile is malformed or uses an unsupported feature.
-pub(super) fn read(text: &str, capabilities: u64) -> Result<SeccompFilter, String> {
+pub(super) fn parse(text: &str, capabilities: u64) -> Result<SeccompFilter, String> {
     let file: SeccompFile = serde_json::from_str(text).map_err(|e| e.to_string())?;
     let mut calls: BTreeMap<u32, Vec<SyscallCase>> = BTreeMap::new();
     for rule in file.syscalls {
         if !rule.applies(capabilities) {
             continue;
         }
-        let case = rule.case()?;
+        let case = rule.to_case()?;
         // Skip unknown names, which belong to another architecture or a newer kernel.
         for number in rule
             .names
@@ -84,7 +85,7 @@ pub(super) fn read(text: &str, capabilities: u64) -> Result<SeccompFilter, Strin
         SyscallRule { number, cases }
     };
     Ok(SeccompFilter {
-        otherwise: verdict(&file.default_action, file.default_errno_ret)?,
+        otherwise: parse_action(&file.default_action, file.default_errno_ret)?,
         calls: calls.into_iter().map(call).collect(),
     })
 }
@@ -94,34 +95,42 @@ impl SeccompFileRule {
         let holds = |name: &String| bit(name).is_some_and(|bit| capabilities & bit != 0);
         let included = self.includes.as_ref().is_none_or(|only| {
             let mut caps = only.caps.iter().flatten();
-            caps.all(holds) && only.arches.as_ref().is_none_or(|list| is_here(list))
+            caps.all(holds)
+                && only
+                    .arches
+                    .as_ref()
+                    .is_none_or(|list| includes_native_arch(list))
         });
         let excluded = self.excludes.as_ref().is_some_and(|not| {
             let mut caps = not.caps.iter().flatten();
-            caps.any(holds) || not.arches.as_ref().is_some_and(|list| is_here(list))
+            caps.any(holds)
+                || not
+                    .arches
+                    .as_ref()
+                    .is_some_and(|list| includes_native_arch(list))
         });
         included && !excluded
     }
 
-    fn case(&self) -> Result<SyscallCase, String> {
+    fn to_case(&self) -> Result<SyscallCase, String> {
         let arguments = self.args.as_deref().unwrap_or_default();
-        if arguments.len() > CHECKS_MAX {
+        if arguments.len() > CONDITIONS_MAX {
             return Err(format!(
-                "more than {CHECKS_MAX} conditions for {:?}",
+                "more than {CONDITIONS_MAX} conditions for {:?}",
                 self.names
             ));
         }
         let checks: Result<Vec<SyscallArgCondition>, String> =
-            arguments.iter().map(SeccompFileArg::check).collect();
+            arguments.iter().map(SeccompFileArg::to_condition).collect();
         Ok(SyscallCase {
             checks: checks?,
-            verdict: verdict(&self.action, self.errno_ret)?,
+            verdict: parse_action(&self.action, self.errno_ret)?,
         })
     }
 }
 
 /// Whether the list contains Docker's name for this architecture.
-fn is_here(arches: &[String]) -> bool {
+fn includes_native_arch(arches: &[String]) -> bool {
     let here = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -131,7 +140,7 @@ fn is_here(arches: &[String]) -> bool {
 }
 
 impl SeccompFileArg {
-    fn check(&self) -> Result<SyscallArgCondition, String> {
+    fn to_condition(&self) -> Result<SyscallArgCondition, String> {
         if self.index > 5 {
             return Err(format!("a call has no argument {}", self.index));
         }
@@ -155,7 +164,7 @@ impl SeccompFileArg {
     }
 }
 
-fn verdict(action: &str, error: Option<u16>) -> Result<SeccompAction, String> {
+fn parse_action(action: &str, error: Option<u16>) -> Result<SeccompAction, String> {
     match action {
         "SCMP_ACT_ALLOW" => Ok(SeccompAction::Allow),
         "SCMP_ACT_LOG" => Ok(SeccompAction::Log),
@@ -174,14 +183,14 @@ mod tests {
     use super::*;
 
     fn cases(text: &str, capabilities: u64, name: &str) -> Vec<SyscallCase> {
-        let filter = read(text, capabilities).unwrap();
+        let filter = parse(text, capabilities).unwrap();
         let wanted = number(name).unwrap();
         let call = filter.calls.into_iter().find(|call| call.number == wanted);
         call.map(|call| call.cases).unwrap_or_default()
     }
 
     #[test]
-    fn a_profile_reads_as_docker_means_it() {
+    fn profiles_are_interpreted_as_in_docker() {
         let text = r#"{"defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": 38, "archMap": [], "syscalls": [
             {"names": ["read", "no_such_call"], "action": "SCMP_ACT_ALLOW"},
             {"names": ["mount"], "action": "SCMP_ACT_ALLOW", "includes": {"caps": ["CAP_SYS_ADMIN"]}},
@@ -202,11 +211,11 @@ mod tests {
         };
         let wanted = [first, SyscallCase::always(SeccompAction::Refuse(1))];
         assert_eq!(cases(text, 0, "clone"), wanted);
-        assert_eq!(read(text, 0).unwrap().otherwise, SeccompAction::Refuse(38));
+        assert_eq!(parse(text, 0).unwrap().otherwise, SeccompAction::Refuse(38));
     }
 
     #[test]
-    fn what_cannot_be_done_is_said() {
+    fn unsupported_profile_features_are_reported() {
         let rule = |rest: &str| {
             format!(
                 r#"{{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{{"names": ["read"], {rest}}}]}}"#
@@ -225,7 +234,7 @@ mod tests {
             (argument(0, "SCMP_CMP_GT"), "SCMP_CMP_GT is not"),
             (argument(6, "SCMP_CMP_EQ"), "no argument 6"),
         ] {
-            let refused = read(&text, 0).unwrap_err();
+            let refused = parse(&text, 0).unwrap_err();
             assert!(refused.contains(words), "{refused}");
         }
     }

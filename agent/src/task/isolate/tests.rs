@@ -15,12 +15,12 @@ use crate::task::confine::rootfs::{BindMount, MountSource, MountTree, RootfsBase
 use crate::task::confine::seccomp::SeccompPolicy;
 use crate::task::container_spec::{ImageConfig, RunNetwork};
 
-const CAN: HostFeatures = HostFeatures {
+const FEATURES: HostFeatures = HostFeatures {
     open_files_max: None,
     users: true,
     mounts: true,
     overlay: true,
-    filters: true,
+    seccomp: true,
     user_namespaces: true,
     namespace_user_ids: true,
 };
@@ -106,17 +106,17 @@ impl IsolationFixture {
         self
     }
 
-    fn try_plan(mut self, can: &HostFeatures) -> Result<ProcessPlan, String> {
+    fn try_plan(mut self, features: &HostFeatures) -> Result<ProcessPlan, String> {
         self.pod.containers.push(RunContainer {
             spec: self.container,
             ..RunContainer::default()
         });
         self.spec.container_spec = Some(self.pod);
-        plans(&self.spec, &self.prepared, can).map(|mut plans| plans.remove(0))
+        plans(&self.spec, &self.prepared, features).map(|mut plans| plans.remove(0))
     }
 
     fn plan(self) -> ProcessPlan {
-        self.try_plan(&CAN).unwrap()
+        self.try_plan(&FEATURES).unwrap()
     }
 }
 
@@ -171,12 +171,12 @@ fn commands_replace_entry_points_as_in_kubernetes() {
             .images
             .insert("main".to_owned(), UnpackedImage::default());
     });
-    let refused = empty.try_plan(&CAN).unwrap_err();
+    let refused = empty.try_plan(&FEATURES).unwrap_err();
     assert!(refused.contains("names no command"), "{refused}");
 }
 
 #[test]
-fn variables_make_no_command_that_is_too_long_for_the_kernel() {
+fn a_command_that_is_too_long_after_expansion_is_rejected() {
     let case = |args: Vec<String>| {
         IsolationFixture::image().with(|case| {
             case.container.args = Some(args);
@@ -188,15 +188,15 @@ fn variables_make_no_command_that_is_too_long_for_the_kernel() {
         })
     };
     let long = "$(LONG)".to_owned();
-    assert!(case(vec![long.clone(); 60]).try_plan(&CAN).is_ok());
+    assert!(case(vec![long.clone(); 60]).try_plan(&FEATURES).is_ok());
     for args in [vec![long.clone(); 100_000], vec![long.repeat(100_000)]] {
-        let refused = case(args).try_plan(&CAN).unwrap_err();
+        let refused = case(args).try_plan(&FEATURES).unwrap_err();
         assert!(refused.contains("is too long"), "{refused}");
     }
 }
 
 #[test]
-fn environments_add_up() {
+fn environment_sources_are_merged() {
     let case = IsolationFixture::image().with(|case| {
         case.pod.hostname = Some("web-0".to_owned());
         case.prepared.ports.push(ContainerPort {
@@ -245,7 +245,7 @@ fn an_image_sets_the_working_dir_signal_and_pid_namespace() {
 #[test]
 fn a_plain_command_gets_only_the_default_steps() {
     let case = IsolationFixture::host();
-    let mut usual = case.spec.plan(&CAN).unwrap();
+    let mut usual = case.spec.plan(&FEATURES).unwrap();
     usual.push(IsolationStep::Descriptors);
     // None of it needs root.
     assert_eq!(
@@ -255,7 +255,7 @@ fn a_plain_command_gets_only_the_default_steps() {
 }
 
 /// Returns the positions of the root, identity, no-new-privileges and seccomp steps.
-fn places(plan: &ProcessPlan) -> [Option<usize>; 4] {
+fn step_positions(plan: &ProcessPlan) -> [Option<usize>; 4] {
     let place = |is: fn(&IsolationStep) -> bool| plan.steps.iter().position(is);
     [
         place(|step| matches!(step, IsolationStep::Root(_))),
@@ -267,7 +267,7 @@ fn places(plan: &ProcessPlan) -> [Option<usize>; 4] {
 
 #[test]
 fn privileges_are_dropped_in_a_valid_order() {
-    let [root, identity, privileges, calls] = places(&IsolationFixture::image().plan());
+    let [root, identity, privileges, calls] = step_positions(&IsolationFixture::image().plan());
     assert!(
         root < calls && calls < identity,
         "{root:?} {calls:?} {identity:?}"
@@ -276,7 +276,7 @@ fn privileges_are_dropped_in_a_valid_order() {
     let strict = IsolationFixture::image().with(|case| {
         case.pod.security.allow_privilege_escalation = Some(false);
     });
-    let strict = places(&strict.plan());
+    let strict = step_positions(&strict.plan());
     assert!(strict.is_sorted() && strict[0].is_some(), "{strict:?}");
 }
 
@@ -332,7 +332,7 @@ fn privileged_processes_are_not_confined() {
 }
 
 #[test]
-fn mounts_come_in_an_order_that_hides_none() {
+fn parent_mounts_come_before_their_children() {
     let case = IsolationFixture::image().with(|case| {
         let mut inner = mounted("v", "/data/inner");
         inner.sub_path = Some("a/b".to_owned());
@@ -358,7 +358,7 @@ fn mounts_come_in_an_order_that_hides_none() {
     let inner = BindMount {
         inner: "a/b".into(),
         read_only: true,
-        ..BindMount::of(Path::new("/volumes/v"))
+        ..BindMount::from_path(Path::new("/volumes/v"))
     };
     assert_eq!(last[1].source, MountSource::Bind(inner));
 }
@@ -383,7 +383,7 @@ fn a_volume_over_the_sandbox_keeps_its_owner() {
 }
 
 #[test]
-fn only_the_agent_writes_to_files_that_it_brings_up_to_date() {
+fn agent_managed_volumes_are_read_only() {
     let case = |volume: Volume| {
         IsolationFixture::image().with(|case| {
             case.prepared.volumes.insert("v".to_owned(), "/v".into());
@@ -400,7 +400,7 @@ fn only_the_agent_writes_to_files_that_it_brings_up_to_date() {
         let plan = case(volume).plan();
         let bind = BindMount {
             read_only: wanted,
-            ..BindMount::of(Path::new("/v"))
+            ..BindMount::from_path(Path::new("/v"))
         };
         assert_eq!(
             source(tree(&plan).unwrap(), "/v"),
@@ -410,7 +410,7 @@ fn only_the_agent_writes_to_files_that_it_brings_up_to_date() {
 }
 
 #[test]
-fn a_command_on_the_host_root_can_have_a_user_and_a_private_sandbox() {
+fn a_host_command_may_have_a_user_and_a_private_sandbox() {
     let mut case = IsolationFixture::host();
     case.pod.security.run_as_user = Some(1_000);
     let plan = case.plan();
@@ -421,7 +421,7 @@ fn a_command_on_the_host_root_can_have_a_user_and_a_private_sandbox() {
         Some(MountSource::Tmpfs { .. })
     ));
     let sandbox = Path::new("/agent/sandboxes/u.0");
-    let own = MountSource::Bind(BindMount::of(sandbox));
+    let own = MountSource::Bind(BindMount::from_path(sandbox));
     assert_eq!(source(tree, "/agent/sandboxes/u.0"), Some(&own));
     let who = identity(&plan).unwrap();
     assert_eq!(who.sandbox.as_deref(), Some(sandbox));
@@ -429,7 +429,7 @@ fn a_command_on_the_host_root_can_have_a_user_and_a_private_sandbox() {
 }
 
 #[test]
-fn networks_bring_their_files() {
+fn network_files_are_mounted() {
     let case = IsolationFixture::image().with(|case| {
         let files = [("/etc/hosts".to_owned(), "/n/hosts".into())];
         case.prepared.network = Some(RunNetwork {
@@ -445,12 +445,14 @@ fn networks_bring_their_files() {
     let hosts = source(tree(&plan).unwrap(), "/etc/hosts");
     assert_eq!(
         hosts,
-        Some(&MountSource::Bind(BindMount::of(Path::new("/n/hosts"))))
+        Some(&MountSource::Bind(BindMount::from_path(Path::new(
+            "/n/hosts"
+        ))))
     );
 }
 
 #[test]
-fn processes_of_one_run_share_what_those_of_a_pod_do() {
+fn containers_share_namespaces_as_in_a_pod() {
     let mut case = IsolationFixture::image();
     case.pod.hostname = Some("web-0".to_owned());
     case.prepared.images.insert("side".to_owned(), image());
@@ -465,7 +467,7 @@ fn processes_of_one_run_share_what_those_of_a_pod_do() {
         });
     }
     case.spec.container_spec = Some(case.pod);
-    let plans = plans(&case.spec, &case.prepared, &CAN).unwrap();
+    let plans = plans(&case.spec, &case.prepared, &FEATURES).unwrap();
     let shared = |plan: &ProcessPlan| {
         let steps = plan.steps.iter().filter(|step| step.is_per_run());
         steps.cloned().collect::<Vec<_>>()
@@ -479,7 +481,7 @@ fn processes_of_one_run_share_what_those_of_a_pod_do() {
 }
 
 #[test]
-fn what_cannot_be_had_is_said() {
+fn unsupported_settings_are_reported() {
     type Change = fn(&mut IsolationFixture);
     let table: [(Change, &str); 8] = [
         (
@@ -531,14 +533,14 @@ fn what_cannot_be_had_is_said() {
             "side: spec.command: names no program",
         ),
     ];
-    let can = HostFeatures {
+    let features = HostFeatures {
         open_files_max: Some(9),
-        ..CAN
+        ..FEATURES
     };
     for (change, words) in table {
         let refused = IsolationFixture::image()
             .with(change)
-            .try_plan(&can)
+            .try_plan(&features)
             .unwrap_err();
         assert!(refused.contains(words), "{refused}");
     }
@@ -552,7 +554,7 @@ fn what_cannot_be_had_is_said() {
 }
 
 #[test]
-fn profiles_stay_in_their_dir() {
+fn seccomp_profile_names_cannot_escape_their_dir() {
     let profile = |name: &str| {
         Some(SeccompProfile {
             type_: "Localhost".to_owned(),
@@ -576,13 +578,13 @@ fn profiles_stay_in_their_dir() {
     };
     pod.security.seccomp_profile = profile("e.json");
     assert_eq!(
-        pod.profiles().into_iter().collect::<Vec<_>>(),
+        pod.seccomp_profiles().into_iter().collect::<Vec<_>>(),
         ["a/b.json", "e.json"]
     );
 }
 
 #[test]
-fn a_plan_is_read_as_it_was_written() {
+fn a_plan_round_trips_through_json() {
     let plan = IsolationFixture::image().plan();
     let written = serde_json::to_string(&plan).unwrap();
     assert_eq!(serde_json::from_str::<ProcessPlan>(&written).unwrap(), plan);

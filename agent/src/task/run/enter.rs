@@ -6,7 +6,7 @@ use crate::task::stop::{Kill, KillStage, StopReason};
 
 /// A launch normally takes milliseconds. After this long it counts as hung, for example on an
 /// unresponsive file system.
-pub(in crate::task) const HANGS_MS: u64 = 5_000;
+pub(in crate::task) const LAUNCH_TIMEOUT_MS: u64 = 5_000;
 
 /// Interval between SIGKILLs. A process that survives one is stuck in the kernel, so retrying
 /// sooner is pointless.
@@ -29,9 +29,9 @@ pub(super) fn launch(now_ms: u64) -> (RunState, Vec<RunAction>) {
     )
 }
 
-pub(super) fn settle(stop: StopReason) -> (RunState, Vec<RunAction>) {
+pub(super) fn abort(stop: StopReason) -> (RunState, Vec<RunAction>) {
     let cause = ExitCause::KilledBeforeStart { stop };
-    (RunState::Settling { stop }, vec![RunAction::Settle(cause)])
+    (RunState::Aborting { stop }, vec![RunAction::Abort(cause)])
 }
 
 pub(super) fn terminate(started: Started, kill: Kill) -> (RunState, Vec<RunAction>) {
@@ -48,7 +48,7 @@ pub(super) fn terminate(started: Started, kill: Kill) -> (RunState, Vec<RunActio
 }
 
 /// Sends SIGKILL now and schedules the next attempt.
-pub(super) fn force(kill: Kill, now_ms: u64) -> (Kill, Vec<RunAction>) {
+pub(super) fn force_kill(kill: Kill, now_ms: u64) -> (Kill, Vec<RunAction>) {
     let deadline_ms = now_ms.saturating_add(KILL_RETRY_MS);
     let actions = vec![RunAction::Destroy, RunAction::WakeAt(deadline_ms)];
     (

@@ -4,7 +4,7 @@ use super::{RunAction, RunState};
 use crate::task::exit::ExitCause;
 
 impl RunState {
-    pub(super) fn acknowledged(self) -> (Self, Vec<RunAction>) {
+    pub(super) fn on_acknowledged(self) -> (Self, Vec<RunAction>) {
         match self {
             // Ended → Reported
             Self::Ended { end, killed } => {
@@ -20,25 +20,25 @@ impl RunState {
             | Self::Held
             | Self::Fetching { .. }
             | Self::Launching { .. }
-            | Self::Settling { .. }
+            | Self::Aborting { .. }
             | Self::Running { .. }
             | Self::Killing { .. }
             | Self::Reported { .. } => (self, vec![]),
         }
     }
 
-    pub(super) fn reopened(self) -> (Self, Vec<RunAction>) {
+    pub(super) fn on_reopened(self) -> (Self, Vec<RunAction>) {
         match self {
             // Reported → Ended
             Self::Reported {
                 end: Some(end),
                 killed,
             } => (Self::Ended { end, killed }, vec![]),
-            // Reported → Settling: an exit must be on disk before it is reported.
+            // Reported → Aborting: an exit must be on disk before it is reported.
             Self::Reported { end: None, killed } => {
                 let stop = killed.unwrap_or_default();
-                let settle = RunAction::Settle(ExitCause::Forgotten);
-                (Self::Settling { stop }, vec![settle])
+                let abort = RunAction::Abort(ExitCause::Forgotten);
+                (Self::Aborting { stop }, vec![abort])
             }
             // No terminal status has been reported.
             Self::Waiting { .. }
@@ -46,7 +46,7 @@ impl RunState {
             | Self::Held
             | Self::Fetching { .. }
             | Self::Launching { .. }
-            | Self::Settling { .. }
+            | Self::Aborting { .. }
             | Self::Running { .. }
             | Self::Killing { .. }
             | Self::Ended { .. } => (self, vec![]),

@@ -15,12 +15,12 @@ impl TaskManager {
         self.runs
             .values_mut()
             .for_each(RunEntry::reset_for_new_cluster);
-        self.known()
+        self.known_runs()
     }
 
     /// Returns the latest run of each task.
     #[must_use]
-    pub(crate) fn known(&self) -> Vec<KnownRun> {
+    pub(crate) fn known_runs(&self) -> Vec<KnownRun> {
         let mut known: Vec<KnownRun> = Vec::new();
         for (id, entry) in &self.runs {
             // The checkpoint, and with it the task's name, was lost in a power failure.
@@ -66,6 +66,6 @@ fn started_us(run: &RunState) -> Option<i64> {
         | RunState::Held
         | RunState::Fetching { .. }
         | RunState::Launching { .. }
-        | RunState::Settling { .. } => None,
+        | RunState::Aborting { .. } => None,
     }
 }

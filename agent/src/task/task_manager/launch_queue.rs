@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{Effect, TaskManager};
 use crate::task::id::RunId;
-use crate::task::run::{HANGS_MS, RunEvent, RunState};
+use crate::task::run::{LAUNCH_TIMEOUT_MS, RunEvent, RunState};
 
 /// Maximum concurrent launches, counted from the checkpoint to the command's start. Launches are
 /// CPU-bound, so more would only make each one slower.
@@ -25,10 +25,10 @@ impl TaskManager {
     /// Queues a run, unless an earlier attempt is still active. That one may be in its grace period
     /// and still using the task's resources and ports.
     pub(super) fn enqueue(&mut self, id: &RunId) {
-        let is_left = |other: &RunId| {
+        let is_active = |other: &RunId| {
             other.attempt() < id.attempt() && self.run(other).is_some_and(|run| !run.is_over())
         };
-        if !self.runs_of(id.uid()).iter().any(is_left) {
+        if !self.runs_of(id.uid()).iter().any(is_active) {
             self.launch_queue.waiting.push_back(id.clone());
         }
     }
@@ -43,39 +43,40 @@ impl TaskManager {
             RunState::Waiting { .. } => self.enqueue(id),
             RunState::Held
             | RunState::Fetching { .. }
-            | RunState::Settling { .. }
+            | RunState::Aborting { .. }
             | RunState::Running { .. }
             | RunState::Killing { .. }
             | RunState::Ended { .. }
             | RunState::Reported { .. } => {
                 if let Some(since_ms) = self.launch_queue.launching.remove(id) {
-                    self.timers.remove(&(since_ms + HANGS_MS, id.clone()));
+                    self.timers
+                        .remove(&(since_ms + LAUNCH_TIMEOUT_MS, id.clone()));
                 }
             }
         }
         if is_over && !was_over {
             for later in self.runs_of(id.uid()) {
-                if later.attempt() > id.attempt() && self.waits(&later) {
+                if later.attempt() > id.attempt() && self.is_waiting(&later) {
                     self.enqueue(&later);
                 }
             }
         }
     }
 
-    fn waits(&self, id: &RunId) -> bool {
+    fn is_waiting(&self, id: &RunId) -> bool {
         matches!(self.run(id), Some(RunState::Waiting { .. }))
     }
 
     /// Gives each free slot to the next waiting run.
     pub(super) fn fill_launch_slots(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
         let launching = &mut self.launch_queue.launching;
-        launching.retain(|_, since_ms| now_ms < *since_ms + HANGS_MS);
+        launching.retain(|_, since_ms| now_ms < *since_ms + LAUNCH_TIMEOUT_MS);
         while self.launch_queue.launching.len() < LAUNCHES_MAX
             && let Some(id) = self.launch_queue.waiting.pop_front()
         {
-            if self.waits(&id) {
+            if self.is_waiting(&id) {
                 self.launch_queue.launching.insert(id.clone(), now_ms);
-                self.timers.insert((now_ms + HANGS_MS, id.clone()));
+                self.timers.insert((now_ms + LAUNCH_TIMEOUT_MS, id.clone()));
                 self.apply(&id, RunEvent::SlotGranted, now_ms, effects);
             }
         }

@@ -18,13 +18,13 @@ impl TaskManager {
         }
         let mut batch = Vec::new();
         while batch.len() < BATCH_MAX
-            && let Some(id) = self.marked.pop_front()
+            && let Some(id) = self.dirty.pop_front()
         {
             let Some(entry) = self.runs.get_mut(&id) else {
                 continue;
             };
-            entry.is_marked = false;
-            match entry.report(&id, &self.settings.agent, now_ms) {
+            entry.is_dirty = false;
+            match entry.next_report(&id, &self.settings.agent, now_ms) {
                 ReportDue::Now(report) => batch.push(*report),
                 ReportDue::Later(at_ms) => _ = self.timers.insert((at_ms, id)),
                 ReportDue::Nothing => {}
@@ -36,12 +36,12 @@ impl TaskManager {
 
     /// Queues the run for the next batch. The queue is FIFO, so a run whose status changes
     /// constantly cannot starve others.
-    pub(super) fn mark(&mut self, id: &RunId) {
+    pub(super) fn mark_dirty(&mut self, id: &RunId) {
         if let Some(entry) = self.runs.get_mut(id)
-            && !entry.is_marked
+            && !entry.is_dirty
         {
-            entry.is_marked = true;
-            self.marked.push_back(id.clone());
+            entry.is_dirty = true;
+            self.dirty.push_back(id.clone());
         }
     }
 
@@ -54,7 +54,7 @@ impl TaskManager {
         self.in_flight = false;
         for (report, response) in responses {
             let (id, state) = (report.id.clone(), report.state());
-            self.mark(&id);
+            self.mark_dirty(&id);
             let Some(entry) = self.runs.get_mut(&id) else {
                 continue;
             };

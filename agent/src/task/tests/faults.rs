@@ -17,7 +17,7 @@ fn next_report(fixture: &mut ManagerFixture, version: u64) -> Value {
     let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
     let status = batch[0].status.clone();
     let taken = |report| (report, ReportResponse::Stored { version });
-    fixture.after(Event::ReportResponses(
+    fixture.handle(Event::ReportResponses(
         batch.into_iter().map(taken).collect(),
     ));
     status
@@ -38,13 +38,13 @@ fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {
 }
 
 #[test]
-fn a_run_that_fails_its_checks_is_running_until_it_has_failed() {
+fn a_run_stopped_for_a_probe_stays_running_until_it_fails() {
     let mut fixture = ManagerFixture::running();
-    assert_eq!(fixture.after(unhealthy()), "terminate 0 by 4000");
-    assert_eq!(fixture.after(unhealthy()), "", "it is being stopped");
+    assert_eq!(fixture.handle(unhealthy()), "terminate 0 by 4000");
+    assert_eq!(fixture.handle(unhealthy()), "", "it is being stopped");
     assert_eq!(fixture.report(13), "", "that is no other state");
     fixture.now_ms += 1_000;
-    fixture.after(Event::Tick);
+    fixture.handle(Event::Tick);
     let status = next_report(&mut fixture, 13);
     assert_eq!(
         (&status["state"], &status["reason"], &status["message"]),
@@ -62,9 +62,11 @@ fn a_run_that_fails_its_checks_is_running_until_it_has_failed() {
 #[test]
 fn a_user_request_takes_precedence_over_a_failure() {
     let mut fixture = ManagerFixture::running();
-    fixture.after(unhealthy());
+    fixture.handle(unhealthy());
     let killed = json!({"spec": {"killed": true}});
-    fixture.after(Event::Seen(Box::new(seen(0, 13, "Running", &killed))));
+    fixture.handle(Event::Observed(Box::new(observed_task(
+        0, 13, "Running", &killed,
+    ))));
     assert_eq!(next_report(&mut fixture, 14)["state"], "Killing");
     fixture.run(0, RunEvent::Ended(exited(3)));
     let status = next_report(&mut fixture, 15);
@@ -76,7 +78,7 @@ fn a_user_request_takes_precedence_over_a_failure() {
 
 /// The servers reject a failure for a task that is Killing.
 #[test]
-fn a_fault_fits_what_the_servers_know() {
+fn a_failure_is_not_reported_for_a_killing_task() {
     for (state, wanted) in [
         ("Running", "Failed Unhealthy"),
         ("Killing", "Killed AgentStopped"),
@@ -95,7 +97,12 @@ fn a_fault_fits_what_the_servers_know() {
         fixture
             .manager
             .adopt(&id(), RunSpec::default(), evidence, 1_000);
-        fixture.after(Event::Seen(Box::new(seen(0, 20, state, &json!({})))));
+        fixture.handle(Event::Observed(Box::new(observed_task(
+            0,
+            20,
+            state,
+            &json!({}),
+        ))));
         let status = next_report(&mut fixture, 21);
         let found = format!("{} {}", status["state"], status["reason"]).replace('"', "");
         assert_eq!(found, wanted, "{state}");
@@ -106,16 +113,16 @@ fn a_fault_fits_what_the_servers_know() {
 fn a_task_pulls_its_image_first_and_reports_what_it_waits_for() {
     let mut fixture = ManagerFixture::new();
     let image = json!({"spec": {"image": "app", "command": []}});
-    let bound = Event::Seen(Box::new(seen(0, 10, "Staging", &image)));
-    assert_eq!(fixture.after(bound), "checkpoint 0");
+    let bound = Event::Observed(Box::new(observed_task(0, 10, "Staging", &image)));
+    assert_eq!(fixture.handle(bound), "checkpoint 0");
     assert_eq!(fixture.prepared(0), "fetch 0");
-    let why = "no registry responds".to_owned();
-    fixture.after(Event::Noted(
+    let reason = "no registry responds".to_owned();
+    fixture.handle(Event::Note(
         id(),
-        RunNote::Blocked(StartBlocker::ImageBackOff, why),
+        RunNote::Blocked(StartBlocker::ImageBackOff, reason),
     ));
     fixture.now_ms += 200;
-    fixture.after(Event::Tick);
+    fixture.handle(Event::Tick);
     let status = next_report(&mut fixture, 11);
     assert_eq!(
         (&status["state"], &status["reason"], &status["message"]),
@@ -125,11 +132,11 @@ fn a_task_pulls_its_image_first_and_reports_what_it_waits_for() {
             &json!("no registry responds")
         )
     );
-    fixture.after(Event::Noted(id(), message("pulling app: 1 of 2 MB")));
-    fixture.after(Event::Tick);
+    fixture.handle(Event::Note(id(), message("pulling app: 1 of 2 MB")));
+    fixture.handle(Event::Tick);
     assert_eq!(fixture.report(12), "");
     fixture.now_ms += 1_000;
-    fixture.after(Event::Tick);
+    fixture.handle(Event::Tick);
     assert_eq!(
         next_report(&mut fixture, 12)["reason"],
         json!(null),
@@ -138,12 +145,12 @@ fn a_task_pulls_its_image_first_and_reports_what_it_waits_for() {
 }
 
 #[test]
-fn how_the_processes_stand_is_a_part_of_the_status() {
+fn container_statuses_are_reported() {
     let mut fixture = ManagerFixture::running();
     let containers_report = |is_ready| ContainersReport {
         ready: Some(Readiness {
             is_ready,
-            why: None,
+            reason: None,
             since_us: 9_000_000,
         }),
         address: Some([10, 0, 0, 2].into()),
@@ -153,10 +160,10 @@ fn how_the_processes_stand_is_a_part_of_the_status() {
         }],
     };
     let note = RunNote::Containers(Arc::new(containers_report(true)));
-    fixture.after(Event::Noted(id(), note));
+    fixture.handle(Event::Note(id(), note));
     assert_eq!(fixture.report(13), "", "it waits for more");
     fixture.now_ms += 1_000;
-    fixture.after(Event::Tick);
+    fixture.handle(Event::Tick);
     let status = next_report(&mut fixture, 13);
     assert_eq!(
         (&status["ready"], &status["address"]),
@@ -175,21 +182,21 @@ fn how_the_processes_stand_is_a_part_of_the_status() {
 }
 
 #[test]
-fn a_paused_run_is_running_and_says_why() {
+fn a_frozen_run_is_running_with_a_reason() {
     let mut fixture = ManagerFixture::running();
-    for (why, reason, version) in [
+    for (message, reason, version) in [
         (Some("no memory"), json!("Paused"), 13),
         (None, Value::Null, 14),
     ] {
-        let note = RunNote::Paused(why.map(str::to_owned));
-        fixture.after(Event::Noted(id(), note));
+        let note = RunNote::Paused(message.map(str::to_owned));
+        fixture.handle(Event::Note(id(), note));
         assert_eq!(fixture.report(version), "", "that is no other state");
         fixture.now_ms += 1_000;
-        fixture.after(Event::Tick);
+        fixture.handle(Event::Tick);
         let status = next_report(&mut fixture, version);
         assert_eq!(
             (&status["state"], &status["reason"], &status["message"]),
-            (&json!("Running"), &reason, &json!(why))
+            (&json!("Running"), &reason, &json!(message))
         );
     }
 }

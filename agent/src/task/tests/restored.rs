@@ -15,7 +15,7 @@ impl ManagerFixture {
     }
 
     fn synced(&mut self, all: Vec<ObservedTask>) -> String {
-        self.after(Event::Synced(all))
+        self.handle(Event::Synced(all))
     }
 
     /// Creates a first attempt that exited with 0, stored in version 13.
@@ -28,12 +28,12 @@ impl ManagerFixture {
 }
 
 #[test]
-fn an_end_that_the_snapshot_lacks_is_reported_again() {
+fn an_exit_missing_from_the_snapshot_is_reported_again() {
     for state in ["Staging", "Starting", "Running", "Killing", "Unreachable"] {
         let mut fixture = ManagerFixture::finished();
         assert_eq!(fixture.inventory(), "n/t 0 over");
         // A replica that lost its last writes may reuse resourceVersions.
-        let shown = seen(0, 12, state, &json!({}));
+        let shown = observed_task(0, 12, state, &json!({}));
         assert_eq!(fixture.synced(vec![shown]), "", "{state}");
         assert_eq!(fixture.report(20), "0 Finished; mark 0", "{state}");
         assert_eq!(fixture.report(21), "", "{state}");
@@ -47,7 +47,7 @@ fn a_restarted_agent_reports_an_end_again_too() {
         claimed: true,
         started: Some(STARTED),
         end: Some(exited(3)),
-        kill: Some(by(9)),
+        kill: Some(kill_by(9)),
         reported: true,
         ..RunDiskState::default()
     };
@@ -58,14 +58,14 @@ fn a_restarted_agent_reports_an_end_again_too() {
     };
     let id = RunId::new("u", 0).unwrap();
     fixture.manager.adopt(&id, spec, evidence, 1_000);
-    let shown = seen(0, 50, "Running", &json!({}));
+    let shown = observed_task(0, 50, "Running", &json!({}));
     assert_eq!(fixture.synced(vec![shown]), "");
     // A user stopped it, so no further run follows.
     assert_eq!(fixture.report(51), "0 Killed; mark 0");
 }
 
 #[test]
-fn a_run_goes_on_when_the_new_cluster_has_its_task() {
+fn a_run_continues_if_the_new_cluster_has_its_task() {
     let mut fixture = ManagerFixture::running();
     assert_eq!(fixture.inventory(), "n/t 0");
     assert_eq!(
@@ -73,31 +73,33 @@ fn a_run_goes_on_when_the_new_cluster_has_its_task() {
         "",
         "nothing is said before the task is shown"
     );
-    let shown = seen(0, 9, "Staging", &json!({}));
+    let shown = observed_task(0, 9, "Staging", &json!({}));
     assert_eq!(fixture.synced(vec![shown]), "");
     assert_eq!(fixture.report(14), "0 Running; ");
 }
 
 #[test]
-fn a_run_that_the_new_cluster_does_not_know_has_its_own_grace() {
+fn a_run_unknown_to_the_new_cluster_gets_its_full_grace_period() {
     let mut fixture = ManagerFixture::running();
     let patient = json!({"spec": {"killPolicy": {"gracePeriod": "30s"}}});
-    fixture.after(Event::Seen(Box::new(seen(0, 13, "Running", &patient))));
+    fixture.handle(Event::Observed(Box::new(observed_task(
+        0, 13, "Running", &patient,
+    ))));
     assert_eq!(fixture.inventory(), "n/t 0");
     assert_eq!(fixture.synced(vec![]), "terminate 0 by 31000");
 }
 
 #[test]
-fn an_earlier_attempt_takes_the_place_of_one_that_was_not_adopted() {
+fn an_earlier_attempt_replaces_one_that_was_not_adopted() {
     let mut fixture = ManagerFixture::running();
     fixture.run(0, RunEvent::Ended(exited(1)));
     fixture.report(13);
-    assert_eq!(fixture.seen(2, 20, "Staging"), "checkpoint 2");
+    assert_eq!(fixture.observe(2, 20, "Staging"), "checkpoint 2");
     assert_eq!(fixture.prepared(2), "spawn 2");
     fixture.run(2, RunEvent::Started(STARTED));
-    assert_eq!(fixture.seen(1, 19, "Staging"), "", "late word");
+    assert_eq!(fixture.observe(1, 19, "Staging"), "", "late word");
     assert_eq!(fixture.inventory(), "n/t 2");
-    let shown = seen(1, 30, "Staging", &json!({}));
+    let shown = observed_task(1, 30, "Staging", &json!({}));
     assert_eq!(
         fixture.synced(vec![shown]),
         "terminate 2 by 4000, checkpoint 1"

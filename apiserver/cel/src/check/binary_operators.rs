@@ -1,6 +1,6 @@
 //! Type rules of the binary operators: equality, ordering, `in` and arithmetic.
 
-use super::{CompileIssues, mismatch};
+use super::{CompileIssues, report_no_overload};
 use crate::ast::BinaryOperator;
 use crate::types::CelType;
 
@@ -9,7 +9,7 @@ fn is_number(kind: &CelType<'_>) -> bool {
 }
 
 pub(super) fn binary<'s>(
-    place: usize,
+    offset: usize,
     operator: BinaryOperator,
     left: CelType<'s>,
     right: CelType<'s>,
@@ -26,11 +26,11 @@ pub(super) fn binary<'s>(
         | BinaryOperator::LessEqual
         | BinaryOperator::Greater
         | BinaryOperator::GreaterEqual
-            if unknown || ordered(&left, &right) =>
+            if unknown || are_comparable(&left, &right) =>
         {
             Some(CelType::Bool)
         }
-        BinaryOperator::In => within(&left, &right).then_some(CelType::Bool),
+        BinaryOperator::In => may_contain(&left, &right).then_some(CelType::Bool),
         BinaryOperator::Add
         | BinaryOperator::Subtract
         | BinaryOperator::Multiply
@@ -43,10 +43,12 @@ pub(super) fn binary<'s>(
         | BinaryOperator::Greater
         | BinaryOperator::GreaterEqual => None,
     };
-    given.unwrap_or_else(|| mismatch(place, operator.name(), &[left, right], false, problems))
+    given.unwrap_or_else(|| {
+        report_no_overload(offset, operator.name(), &[left, right], false, problems)
+    })
 }
 
-fn ordered(left: &CelType<'_>, right: &CelType<'_>) -> bool {
+fn are_comparable(left: &CelType<'_>, right: &CelType<'_>) -> bool {
     let orderly = matches!(
         left,
         CelType::Bool | CelType::String | CelType::Bytes | CelType::Timestamp | CelType::Duration
@@ -54,7 +56,7 @@ fn ordered(left: &CelType<'_>, right: &CelType<'_>) -> bool {
     (is_number(left) && is_number(right)) || (orderly && left == right)
 }
 
-fn within(left: &CelType<'_>, right: &CelType<'_>) -> bool {
+fn may_contain(left: &CelType<'_>, right: &CelType<'_>) -> bool {
     match right {
         CelType::Dyn => true,
         CelType::List(item) => left.is_assignable_to(item, &mut Vec::new()),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use manifests::names;
 
-use super::{FunctionResult, text_of};
+use super::{FunctionResult, string_value};
 use crate::eval::{CostMeter, Error};
 use crate::kinds::ExtensionValue;
 use crate::kinds::authz::{AuthzValue, CelAuthorizer, CelAuthzDecision, CelResourceAttributes};
@@ -19,14 +19,16 @@ pub(super) fn method<'a>(
     args: &[Value<'a>],
     meter: &CostMeter,
 ) -> Option<FunctionResult<'a>> {
-    let [Value::Special(own), rest @ ..] = args else {
+    let [Value::Extension(own), rest @ ..] = args else {
         return None;
     };
     let ExtensionValue::Authz(own) = &**own else {
         return None;
     };
     match (own, rest) {
-        (AuthzValue::Authorizer(subject), [Value::String(word)]) => of_subject(name, subject, word),
+        (AuthzValue::Authorizer(subject), [Value::String(word)]) => {
+            authorizer_method(name, subject, word)
+        }
         (AuthzValue::Authorizer(subject), [Value::String(namespace), Value::String(account)]) => {
             (name == "serviceAccount").then(|| service_account(&**subject, namespace, account))
         }
@@ -34,27 +36,27 @@ pub(super) fn method<'a>(
             (name == "resource").then(|| resource(subject, group, word))
         }
         (AuthzValue::ResourceCheck(subject, attributes), [Value::String(word)]) => match name {
-            "check" => Some(checked(meter, || subject.check(attributes, word))),
-            _ => narrowed(name, attributes, word).map(|attributes| {
+            "check" => Some(run_check(meter, || subject.check(attributes, word))),
+            _ => with_attribute(name, attributes, word).map(|attributes| {
                 Ok(AuthzValue::ResourceCheck(Arc::clone(subject), Arc::new(attributes)).into())
             }),
         },
         (AuthzValue::PathCheck(subject, path), [Value::String(verb)]) => {
-            (name == "check").then(|| checked(meter, || subject.check_path(path, verb)))
+            (name == "check").then(|| run_check(meter, || subject.check_path(path, verb)))
         }
-        (AuthzValue::Decision(decision), []) => of_decision(name, decision).map(Ok),
+        (AuthzValue::Decision(decision), []) => decision_method(name, decision).map(Ok),
         _ => None,
     }
 }
 
-fn of_subject<'a>(
+fn authorizer_method<'a>(
     name: &str,
     subject: &Arc<dyn CelAuthorizer>,
     word: &str,
 ) -> Option<FunctionResult<'a>> {
     let subject = Arc::clone(subject);
     Some(match name {
-        "path" if word.trim().is_empty() => Err(Error::text("path must not be empty")),
+        "path" if word.trim().is_empty() => Err(Error::other("path must not be empty")),
         "path" => Ok(AuthzValue::PathCheck(subject, word.into()).into()),
         "group" => Ok(AuthzValue::GroupCheck(subject, word.into()).into()),
         _ => return None,
@@ -67,10 +69,10 @@ fn service_account<'a>(
     name: &str,
 ) -> FunctionResult<'a> {
     if names::dns_subdomain(name).is_some() {
-        return Err(Error::text("Invalid service account name"));
+        return Err(Error::other("Invalid service account name"));
     }
     if names::dns_label(namespace).is_some() {
-        return Err(Error::text("Invalid service account namespace"));
+        return Err(Error::other("Invalid service account namespace"));
     }
     let account = subject.service_account(namespace, name);
     Ok(AuthzValue::Authorizer(account).into())
@@ -78,7 +80,7 @@ fn service_account<'a>(
 
 fn resource<'a>(subject: &Arc<dyn CelAuthorizer>, group: &str, plural: &str) -> FunctionResult<'a> {
     if plural.trim().is_empty() {
-        return Err(Error::text("resource must not be empty"));
+        return Err(Error::other("resource must not be empty"));
     }
     let attributes = CelResourceAttributes {
         group: group.to_owned(),
@@ -89,7 +91,7 @@ fn resource<'a>(subject: &Arc<dyn CelAuthorizer>, group: &str, plural: &str) -> 
 }
 
 /// Returns the attributes with one more field set, or `None` for an unknown method.
-fn narrowed(
+fn with_attribute(
     name: &str,
     attributes: &CelResourceAttributes,
     word: &str,
@@ -106,17 +108,20 @@ fn narrowed(
     Some(attributes)
 }
 
-fn checked<'a>(meter: &CostMeter, decide: impl FnOnce() -> CelAuthzDecision) -> FunctionResult<'a> {
+fn run_check<'a>(
+    meter: &CostMeter,
+    decide: impl FnOnce() -> CelAuthzDecision,
+) -> FunctionResult<'a> {
     meter.charge(CHECK_COST)?;
     Ok(AuthzValue::Decision(decide()).into())
 }
 
-fn of_decision<'a>(name: &str, decision: &CelAuthzDecision) -> Option<Value<'a>> {
+fn decision_method<'a>(name: &str, decision: &CelAuthzDecision) -> Option<Value<'a>> {
     Some(match name {
         "allowed" => Value::Bool(decision.allowed),
-        "reason" => text_of(&decision.reason),
+        "reason" => string_value(&decision.reason),
         "errored" => Value::Bool(false),
-        "error" => text_of(""),
+        "error" => string_value(""),
         _ => return None,
     })
 }

@@ -28,17 +28,17 @@ const NAMES: [&str; 13] = [
 
 /// Dispatches the `format.*` functions.
 pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
-    let made = |name: &'static str| Value::Special(Arc::new(ExtensionValue::Format(name)));
+    let result = |name: &'static str| Value::Extension(Arc::new(ExtensionValue::Format(name)));
     match (name, args) {
         ("format.named", [Value::String(name)]) => {
             let known = NAMES.iter().find(|own| ***own == **name);
-            let format = known.map(|name| Arc::new(made(name)));
+            let format = known.map(|name| Arc::new(result(name)));
             Some(Ok(Value::Optional(format)))
         }
         (name, []) => {
             let name = name.strip_prefix("format.")?;
             let known = NAMES.iter().find(|own| **own == name)?;
-            Some(Ok(made(known)))
+            Some(Ok(result(known)))
         }
         _ => None,
     }
@@ -46,13 +46,13 @@ pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionRes
 
 /// Dispatches the `validate` method.
 pub(super) fn call<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
-    let ("validate", [Value::Special(special), Value::String(text)]) = (name, args) else {
+    let ("validate", [Value::Extension(special), Value::String(text)]) = (name, args) else {
         return None;
     };
     let ExtensionValue::Format(format) = &**special else {
         return None;
     };
-    let problem = problem(format, text);
+    let problem = format_error(format, text);
     let list = problem.map(|problem| {
         let problem: Value<'a> = problem.into();
         Arc::new(Value::from(vec![problem]))
@@ -60,19 +60,20 @@ pub(super) fn call<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<
     Some(Ok(Value::Optional(list)))
 }
 
-fn problem(format: &str, text: &str) -> Option<String> {
+fn format_error(format: &str, text: &str) -> Option<String> {
     use manifests::schema::has_format;
-    let other = |format: &str, says: &str| (!has_format(format, text)).then(|| says.to_owned());
+    let other =
+        |format: &str, message: &str| (!has_format(format, text)).then(|| message.to_owned());
     match format {
         "dns1123Label" => names::dns_label(text),
         "dns1123Subdomain" => names::dns_subdomain(text),
         "dns1035Label" => names::dns1035_label(text),
-        "dns1123LabelPrefix" => names::dns_label(&masked(text)),
-        "dns1123SubdomainPrefix" => names::dns_subdomain(&masked(text)),
-        "dns1035LabelPrefix" => names::dns1035_label(&masked(text)),
+        "dns1123LabelPrefix" => names::dns_label(&mask_trailing_dash(text)),
+        "dns1123SubdomainPrefix" => names::dns_subdomain(&mask_trailing_dash(text)),
+        "dns1035LabelPrefix" => names::dns1035_label(&mask_trailing_dash(text)),
         "qualifiedName" => names::label_key(text),
         "labelValue" => names::label_value(text),
-        "uri" => url::check_request(text).err(),
+        "uri" => url::validate_request_uri(text).err(),
         "uuid" => other("uuid", "does not match the UUID format"),
         "byte" => other("byte", "invalid base64"),
         "date" => other("date", "invalid date"),
@@ -82,7 +83,7 @@ fn problem(format: &str, text: &str) -> Option<String> {
 }
 
 /// Replaces a trailing dash, which is valid in a name prefix because a suffix follows.
-fn masked(text: &str) -> String {
+fn mask_trailing_dash(text: &str) -> String {
     match text.strip_suffix('-') {
         Some(rest) if text.len() > 1 => format!("{rest}a"),
         Some(_) | None => text.to_owned(),

@@ -20,8 +20,8 @@ pub(super) fn call<'a>(
     Some(match (name, rest) {
         ("isSorted", []) => is_sorted(list),
         ("sum", []) => sum(list, meter),
-        ("min", []) => extreme(list, Ordering::Less, "min"),
-        ("max", []) => extreme(list, Ordering::Greater, "max"),
+        ("min", []) => min_or_max(list, Ordering::Less, "min"),
+        ("max", []) => min_or_max(list, Ordering::Greater, "max"),
         ("indexOf", [value]) => index_of(list, value, meter, false),
         ("lastIndexOf", [value]) => index_of(list, value, meter, true),
         ("slice", [Value::Int(start), Value::Int(end)]) => slice(list, *start, *end),
@@ -30,7 +30,7 @@ pub(super) fn call<'a>(
         ("sort", []) => {
             let items: Vec<Value<'a>> = list.iter().collect();
             let keys = items.clone();
-            sorted(items, &keys)
+            sort_by_keys(items, &keys)
         }
         ("distinct", []) => distinct(list, meter),
         ("reverse", []) => {
@@ -61,10 +61,10 @@ pub(super) fn function<'a>(
             })
         }
         ("sets.contains", [Value::List(a), Value::List(b)]) => {
-            holds_all(a, b, meter).map(Value::Bool)
+            contains_all(a, b, meter).map(Value::Bool)
         }
-        ("sets.equivalent", [Value::List(a), Value::List(b)]) => holds_all(a, b, meter)
-            .and_then(|holds| Ok(Value::Bool(holds && holds_all(b, a, meter)?))),
+        ("sets.equivalent", [Value::List(a), Value::List(b)]) => contains_all(a, b, meter)
+            .and_then(|holds| Ok(Value::Bool(holds && contains_all(b, a, meter)?))),
         ("sets.intersects", [Value::List(a), Value::List(b)]) => intersects(a, b, meter),
         _ => return None,
     })
@@ -74,7 +74,11 @@ fn optional<'a>(item: Option<Value<'a>>) -> Value<'a> {
     Value::Optional(item.map(std::sync::Arc::new))
 }
 
-fn holds_all(list: &CelList<'_>, wanted: &CelList<'_>, meter: &CostMeter) -> Result<bool, Error> {
+fn contains_all(
+    list: &CelList<'_>,
+    wanted: &CelList<'_>,
+    meter: &CostMeter,
+) -> Result<bool, Error> {
     for item in wanted.iter() {
         if !list_has(list, &item, meter)? {
             return Ok(false);
@@ -114,7 +118,7 @@ fn sum<'a>(list: &CelList<'a>, meter: &CostMeter) -> FunctionResult<'a> {
         total,
         Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::Duration(_)
     ) {
-        return Err(Error::Overload);
+        return Err(Error::NoSuchOverload);
     }
     for item in items {
         total = apply(BinaryOperator::Add, &total, &item, meter)?;
@@ -122,10 +126,10 @@ fn sum<'a>(list: &CelList<'a>, meter: &CostMeter) -> FunctionResult<'a> {
     Ok(total)
 }
 
-fn extreme<'a>(list: &CelList<'a>, wanted: Ordering, name: &str) -> FunctionResult<'a> {
+fn min_or_max<'a>(list: &CelList<'a>, wanted: Ordering, name: &str) -> FunctionResult<'a> {
     let mut items = list.iter();
     let first = items.next();
-    let mut best = first.ok_or_else(|| Error::text(format!("{name} called on empty list")))?;
+    let mut best = first.ok_or_else(|| Error::other(format!("{name} called on empty list")))?;
     for item in items {
         if compare(&item, &best)? == Some(wanted) {
             best = item;
@@ -153,7 +157,7 @@ fn index_of<'a>(
 }
 
 fn slice<'a>(list: &CelList<'a>, start: i64, end: i64) -> FunctionResult<'a> {
-    let cannot = |why: &str| Error::text(format!("cannot slice({start}, {end}), {why}"));
+    let cannot = |reason: &str| Error::other(format!("cannot slice({start}, {end}), {reason}"));
     let (Ok(first), Ok(last)) = (usize::try_from(start), usize::try_from(end)) else {
         return Err(cannot("negative indexes not supported"));
     };
@@ -171,7 +175,7 @@ fn slice<'a>(list: &CelList<'a>, start: i64, end: i64) -> FunctionResult<'a> {
 
 fn flatten<'a>(list: &CelList<'a>, depth: i64, meter: &CostMeter) -> FunctionResult<'a> {
     if depth < 0 {
-        return Err(Error::text("level must be non-negative"));
+        return Err(Error::other("level must be non-negative"));
     }
     let mut out = Vec::new();
     flatten_into(list, depth, &mut out, meter)?;
@@ -209,19 +213,19 @@ fn distinct<'a>(list: &CelList<'a>, meter: &CostMeter) -> FunctionResult<'a> {
 }
 
 /// Sorts `items` by the corresponding `keys`.
-pub(crate) fn sorted<'a>(items: Vec<Value<'a>>, keys: &[Value<'a>]) -> FunctionResult<'a> {
+pub(crate) fn sort_by_keys<'a>(items: Vec<Value<'a>>, keys: &[Value<'a>]) -> FunctionResult<'a> {
     let mut pairs: Vec<(&Value<'a>, Value<'a>)> = keys.iter().zip(items).collect();
     let mut failed = None;
     if let Some((first, _)) = pairs.first() {
         let name = first.type_name();
         if pairs.iter().any(|(key, _)| key.type_name() != name) {
-            return Err(Error::text("list elements must have the same type"));
+            return Err(Error::other("list elements must have the same type"));
         }
     }
     pairs.sort_by(|(a, _), (b, _)| match compare(a, b) {
         Ok(order) => order.unwrap_or(Ordering::Equal),
         Err(_) => {
-            failed = Some(Error::text("list elements must be comparable"));
+            failed = Some(Error::other("list elements must be comparable"));
             Ordering::Equal
         }
     });

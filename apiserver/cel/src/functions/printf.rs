@@ -28,10 +28,10 @@ pub(super) fn format<'a>(
         }
         let (precision, after) = precision(rest)?;
         let verb = after.chars().next();
-        let verb = verb.ok_or_else(|| Error::text("unexpected end of string"))?;
+        let verb = verb.ok_or_else(|| Error::other("unexpected end of string"))?;
         rest = &after[verb.len_utf8()..];
         let value = values.get(next);
-        let value = value.ok_or_else(|| Error::text(format!("index {next} out of range")))?;
+        let value = value.ok_or_else(|| Error::other(format!("index {next} out of range")))?;
         next += 1;
         let before = out.len();
         clause(verb, precision, &value, &mut out, meter)?;
@@ -49,13 +49,13 @@ fn precision(text: &str) -> Result<(Option<usize>, &str), Error> {
         .find(|c: char| !c.is_ascii_digit())
         .unwrap_or(rest.len());
     let wrong = || {
-        Error::text("error while parsing precision: error while converting precision to integer")
+        Error::other("error while parsing precision: error while converting precision to integer")
     };
-    let precision: usize = rest[..end].parse().map_err(|_odd| wrong())?;
+    let precision: usize = rest[..end].parse().map_err(|_error| wrong())?;
     if precision > PRECISION_MAX {
         let text =
             format!("precision {precision} exceeds maximum allowed precision {PRECISION_MAX}");
-        return Err(Error::text(text));
+        return Err(Error::other(text));
     }
     Ok((Some(precision), &rest[end..]))
 }
@@ -99,13 +99,13 @@ fn clause(
             let kind = value.type_name();
             let text =
                 std::format!("error during formatting: no formatting function for type {kind}");
-            return Err(Error::text(text));
+            return Err(Error::other(text));
         }
         _ => {
             let text = std::format!(
                 "could not parse formatting clause: unrecognized formatting clause \"{verb}\""
             );
-            return Err(Error::text(text));
+            return Err(Error::other(text));
         }
     };
     Ok(())
@@ -116,7 +116,7 @@ fn number(value: &Value<'_>) -> Result<f64, Error> {
         Value::Double(n) => Ok(*n),
         Value::Int(n) => Ok(*n as f64),
         Value::Uint(n) => Ok(*n as f64),
-        _ => Err(Error::text(
+        _ => Err(Error::other(
             "error during formatting: fixed-point clause can only be used on doubles",
         )),
     }
@@ -139,7 +139,7 @@ fn hex(bytes: &[u8], out: &mut String, upper: bool) -> std::fmt::Result {
 
 /// Formats any value for `%s`: lists as `[a, b]`, maps as `{k: v}`.
 fn write_value(value: &Value<'_>, out: &mut String, meter: &CostMeter) -> Result<(), Error> {
-    meter.charge(1 + value.weight())?;
+    meter.charge(1 + value.cost_size())?;
     match value {
         Value::List(list) => {
             out.push('[');

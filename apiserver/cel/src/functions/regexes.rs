@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use manifests::pattern;
 use regex::Regex;
 
-use super::{FunctionResult, text_of};
+use super::{FunctionResult, string_value};
 use crate::eval::{CostMeter, Error};
 use crate::value::Value;
 
@@ -33,21 +33,23 @@ pub(super) fn call<'a>(
     };
     let text: &str = text;
     Some(match (name, rest) {
-        ("matches", []) => with(pattern, meter, |regex| Value::Bool(regex.is_match(text))),
-        ("find", []) => with(pattern, meter, |regex| {
-            text_of(regex.find(text).map_or("", |found| found.as_str()))
+        ("matches", []) => with_compiled(pattern, meter, |regex| Value::Bool(regex.is_match(text))),
+        ("find", []) => with_compiled(pattern, meter, |regex| {
+            string_value(regex.find(text).map_or("", |found| found.as_str()))
         }),
-        ("findAll", []) => with(pattern, meter, |regex| all(regex, text, -1)),
-        ("findAll", [Value::Int(limit)]) => with(pattern, meter, |regex| all(regex, text, *limit)),
+        ("findAll", []) => with_compiled(pattern, meter, |regex| find_all(regex, text, -1)),
+        ("findAll", [Value::Int(limit)]) => {
+            with_compiled(pattern, meter, |regex| find_all(regex, text, *limit))
+        }
         _ => return None,
     })
 }
 
-fn all<'a>(regex: &Regex, text: &str, limit: i64) -> Value<'a> {
+fn find_all<'a>(regex: &Regex, text: &str, limit: i64) -> Value<'a> {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let found = regex.find_iter(text).take(limit);
     found
-        .map(|one| text_of(one.as_str()))
+        .map(|one| string_value(one.as_str()))
         .collect::<Vec<_>>()
         .into()
 }
@@ -56,18 +58,18 @@ fn all<'a>(regex: &Regex, text: &str, limit: i64) -> Value<'a> {
 ///
 /// # Errors
 /// The pattern is invalid. The message uses Go's wording.
-pub fn compiles(pattern: &str) -> Result<(), String> {
+pub fn validate_schema_pattern(pattern: &str) -> Result<(), String> {
     let compiled = pattern::compile(pattern, pattern::BYTES_MAX);
     compiled.map(|_| ()).map_err(|error| error.to_string())
 }
 
 /// Validates a literal pattern in a rule.
-pub(crate) fn check(pattern: &str) -> Result<(), String> {
+pub(crate) fn validate_rule_pattern(pattern: &str) -> Result<(), String> {
     let compiled = pattern::compile(pattern, COMPILED_BYTES_MAX);
     compiled.map(|_| ()).map_err(|error| error.to_string())
 }
 
-fn with<'a>(
+fn with_compiled<'a>(
     pattern: &str,
     meter: &CostMeter,
     run: impl FnOnce(&Regex) -> Value<'a>,
@@ -86,7 +88,7 @@ fn with<'a>(
             let own = own.size_limit(COMPILED_BYTES_MAX).build();
             own.map_err(|_unused| error)
         });
-        let regex = compiled.map_err(|error| Error::text(error.to_string()))?;
+        let regex = compiled.map_err(|error| Error::other(error.to_string()))?;
         if patterns.len() >= PATTERNS_MAX {
             patterns.clear();
         }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::{FunctionResult, text_of};
+use super::{FunctionResult, string_value};
 use crate::eval::Error;
 use crate::kinds::{CelUrl, Cidr, ExtensionValue, Quantity, Semver, parse_cidr, parse_ip};
 use crate::value::{CelMapKey, Value};
 
-fn special<'a>(value: ExtensionValue) -> Value<'a> {
-    Value::Special(Arc::new(value))
+fn extension_value<'a>(value: ExtensionValue) -> Value<'a> {
+    Value::Extension(Arc::new(value))
 }
 
 /// Dispatches the constructors of these types and their `is*` tests.
@@ -27,30 +27,30 @@ pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionRes
     let version = || Semver::parse(text, normalize);
     Some(match name {
         "quantity" => match Quantity::parse(text) {
-            Some(quantity) => Ok(special(ExtensionValue::Quantity(quantity))),
-            None => Err(Error::text(
+            Some(quantity) => Ok(extension_value(ExtensionValue::Quantity(quantity))),
+            None => Err(Error::other(
                 "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'",
             )),
         },
         "isQuantity" => Ok(Value::Bool(Quantity::parse(text).is_some())),
         "url" => CelUrl::parse(text)
-            .map(|url| special(ExtensionValue::Url(url)))
-            .map_err(Error::text),
+            .map(|url| extension_value(ExtensionValue::Url(url)))
+            .map_err(Error::other),
         "isURL" => Ok(Value::Bool(CelUrl::is_valid(text))),
         "ip" => parse_ip(text)
-            .map(|ip| special(ExtensionValue::Ip(ip)))
-            .map_err(Error::text),
+            .map(|ip| extension_value(ExtensionValue::Ip(ip)))
+            .map_err(Error::other),
         "isIP" => Ok(Value::Bool(parse_ip(text).is_ok())),
         "ip.isCanonical" => parse_ip(text)
             .map(|ip| Value::Bool(ip.to_string() == **text))
-            .map_err(Error::text),
+            .map_err(Error::other),
         "cidr" => parse_cidr(text)
-            .map(|net| special(ExtensionValue::Cidr(net)))
-            .map_err(Error::text),
+            .map(|net| extension_value(ExtensionValue::Cidr(net)))
+            .map_err(Error::other),
         "isCIDR" => Ok(Value::Bool(parse_cidr(text).is_ok())),
         "semver" => match version() {
-            Some(version) => Ok(special(ExtensionValue::Semver(version))),
-            None => Err(Error::text("No Major.Minor.Patch elements found")),
+            Some(version) => Ok(extension_value(ExtensionValue::Semver(version))),
+            None => Err(Error::other("No Major.Minor.Patch elements found")),
         },
         "isSemver" => Ok(Value::Bool(version().is_some())),
         _ => return None,
@@ -59,10 +59,10 @@ pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionRes
 
 /// Dispatches the methods of these types.
 pub(super) fn method<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
-    let [Value::Special(own), rest @ ..] = args else {
+    let [Value::Extension(own), rest @ ..] = args else {
         return None;
     };
-    if let [Value::Special(other)] = rest
+    if let [Value::Extension(other)] = rest
         && let Some(order) = own.compare(other)
     {
         match name {
@@ -73,39 +73,39 @@ pub(super) fn method<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResul
         }
     }
     match &**own {
-        ExtensionValue::Quantity(quantity) => of_quantity(name, *quantity, rest),
-        ExtensionValue::Url(url) => of_url(name, url, rest),
-        ExtensionValue::Ip(ip) => of_ip(name, *ip, rest),
-        ExtensionValue::Cidr(cidr) => of_cidr(name, *cidr, rest),
-        ExtensionValue::Semver(version) => of_semver(name, version, rest),
+        ExtensionValue::Quantity(quantity) => quantity_method(name, *quantity, rest),
+        ExtensionValue::Url(url) => url_method(name, url, rest),
+        ExtensionValue::Ip(ip) => ip_method(name, *ip, rest),
+        ExtensionValue::Cidr(cidr) => cidr_method(name, *cidr, rest),
+        ExtensionValue::Semver(version) => semver_method(name, version, rest),
         ExtensionValue::Format(_) | ExtensionValue::Authz(_) => None,
     }
 }
 
-fn of_quantity<'a>(
+fn quantity_method<'a>(
     name: &str,
     quantity: Quantity,
     rest: &[Value<'a>],
 ) -> Option<FunctionResult<'a>> {
     let other = match rest {
         [] => None,
-        [Value::Int(n)] => Some(Quantity::of_int(*n)),
-        [Value::Special(other)] => match **other {
+        [Value::Int(n)] => Some(Quantity::from_int(*n)),
+        [Value::Extension(other)] => match **other {
             ExtensionValue::Quantity(other) => Some(other),
             _ => return None,
         },
         _ => return None,
     };
     let sum = |sum: Option<Quantity>| match sum {
-        Some(sum) => Ok(special(ExtensionValue::Quantity(sum))),
-        None => Err(Error::text("quantity overflow")),
+        Some(sum) => Ok(extension_value(ExtensionValue::Quantity(sum))),
+        None => Err(Error::other("quantity overflow")),
     };
     Some(match (name, other) {
         ("sign", None) => Ok(Value::Int(quantity.sign())),
         ("isInteger", None) => Ok(Value::Bool(quantity.is_integer())),
         ("asInteger", None) => {
             let whole = quantity.as_integer().map(Value::Int);
-            whole.ok_or_else(|| Error::text("cannot convert value to integer"))
+            whole.ok_or_else(|| Error::other("cannot convert value to integer"))
         }
         ("asApproximateFloat", None) => Ok(Value::Double(quantity.as_double())),
         ("add", Some(other)) => sum(quantity.add(other)),
@@ -114,20 +114,20 @@ fn of_quantity<'a>(
     })
 }
 
-fn of_url<'a>(name: &str, url: &CelUrl, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
+fn url_method<'a>(name: &str, url: &CelUrl, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     if !rest.is_empty() {
         return None;
     }
     let url = &url.parts;
     Some(Ok(match name {
-        "getScheme" => text_of(&url.scheme),
-        "getHost" => text_of(&url.host),
-        "getHostname" => text_of(url.hostname()),
-        "getPort" => text_of(url.port()),
-        "getEscapedPath" => text_of(&url.path),
+        "getScheme" => string_value(&url.scheme),
+        "getHost" => string_value(&url.host),
+        "getHostname" => string_value(url.hostname()),
+        "getPort" => string_value(url.port()),
+        "getEscapedPath" => string_value(&url.path),
         "getQuery" => {
             let mut query: BTreeMap<CelMapKey, Vec<Value<'a>>> = BTreeMap::new();
-            for (name, value) in url.pairs() {
+            for (name, value) in url.query_pairs() {
                 let values = query.entry(CelMapKey::String(name.into())).or_default();
                 values.push(value.into());
             }
@@ -140,7 +140,7 @@ fn of_url<'a>(name: &str, url: &CelUrl, rest: &[Value<'a>]) -> Option<FunctionRe
     }))
 }
 
-fn of_ip<'a>(name: &str, ip: IpAddr, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
+fn ip_method<'a>(name: &str, ip: IpAddr, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     if !rest.is_empty() {
         return None;
     }
@@ -167,18 +167,18 @@ fn of_ip<'a>(name: &str, ip: IpAddr, rest: &[Value<'a>]) -> Option<FunctionResul
     }))
 }
 
-fn of_cidr<'a>(name: &str, cidr: Cidr, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
+fn cidr_method<'a>(name: &str, cidr: Cidr, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     Some(match (name, rest) {
-        ("ip", []) => Ok(special(ExtensionValue::Ip(cidr.ip))),
-        ("masked", []) => Ok(special(ExtensionValue::Cidr(cidr.masked()))),
+        ("ip", []) => Ok(extension_value(ExtensionValue::Ip(cidr.ip))),
+        ("masked", []) => Ok(extension_value(ExtensionValue::Cidr(cidr.masked()))),
         ("prefixLength", []) => Ok(Value::Int(cidr.bits.into())),
         ("containsIP", [Value::String(text)]) => parse_ip(text)
             .map(|ip| Value::Bool(cidr.contains_ip(ip)))
-            .map_err(Error::text),
+            .map_err(Error::other),
         ("containsCIDR", [Value::String(text)]) => parse_cidr(text)
             .map(|net| Value::Bool(cidr.contains(net)))
-            .map_err(Error::text),
-        (_, [Value::Special(other)]) => match (name, &**other) {
+            .map_err(Error::other),
+        (_, [Value::Extension(other)]) => match (name, &**other) {
             ("containsIP", ExtensionValue::Ip(ip)) => Ok(Value::Bool(cidr.contains_ip(*ip))),
             ("containsCIDR", ExtensionValue::Cidr(net)) => Ok(Value::Bool(cidr.contains(*net))),
             _ => return None,
@@ -187,13 +187,17 @@ fn of_cidr<'a>(name: &str, cidr: Cidr, rest: &[Value<'a>]) -> Option<FunctionRes
     })
 }
 
-fn of_semver<'a>(name: &str, version: &Semver, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
-    let place = match (name, rest) {
+fn semver_method<'a>(
+    name: &str,
+    version: &Semver,
+    rest: &[Value<'a>],
+) -> Option<FunctionResult<'a>> {
+    let index = match (name, rest) {
         ("major", []) => 0,
         ("minor", []) => 1,
         ("patch", []) => 2,
         _ => return None,
     };
-    let number = i64::try_from(version.numbers[place]).unwrap_or(i64::MAX);
+    let number = i64::try_from(version.numbers[index]).unwrap_or(i64::MAX);
     Some(Ok(Value::Int(number)))
 }

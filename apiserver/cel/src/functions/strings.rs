@@ -1,6 +1,6 @@
 //! `ext.Strings` version 2 and the standard string methods. Indexes count characters, not bytes.
 
-use super::{FunctionResult, text_of};
+use super::{FunctionResult, string_value};
 use crate::eval::{CostMeter, Error};
 use crate::value::{CelList, Value};
 
@@ -23,7 +23,7 @@ pub(super) fn call<'a>(
         ("contains", [Value::String(other)]) => Ok(Value::Bool(text.contains(&**other))),
         ("lowerAscii", []) => Ok(text.to_ascii_lowercase().into()),
         ("upperAscii", []) => Ok(text.to_ascii_uppercase().into()),
-        ("trim", []) => Ok(text_of(text.trim())),
+        ("trim", []) => Ok(string_value(text.trim())),
         ("reverse", []) => Ok(text.chars().rev().collect::<String>().into()),
         ("charAt", [Value::Int(n)]) => char_at(text, *n),
         ("indexOf", [Value::String(other)]) => index_of(text, other, 0),
@@ -79,34 +79,34 @@ fn quoted(text: &str) -> String {
     out
 }
 
-fn range(n: i64) -> Error {
-    Error::text(format!("index out of range: {n}"))
+fn out_of_range(n: i64) -> Error {
+    Error::other(format!("index out of range: {n}"))
 }
 
-fn place(n: usize) -> Value<'static> {
+fn index_value(n: usize) -> Value<'static> {
     Value::Int(i64::try_from(n).unwrap_or(i64::MAX))
 }
 
 fn char_at<'a>(text: &str, n: i64) -> FunctionResult<'a> {
-    let index = usize::try_from(n).map_err(|_odd| range(n))?;
+    let index = usize::try_from(n).map_err(|_error| out_of_range(n))?;
     match text.chars().nth(index) {
         Some(c) => Ok(c.to_string().into()),
-        None if index == text.chars().count() => Ok(text_of("")),
-        None => Err(range(n)),
+        None if index == text.chars().count() => Ok(string_value("")),
+        None => Err(out_of_range(n)),
     }
 }
 
 /// Returns the byte offset of the `n`th character, or of the end of the string.
-fn byte_of(text: &str, n: i64) -> Option<usize> {
+fn byte_offset(text: &str, n: i64) -> Option<usize> {
     let n = usize::try_from(n).ok()?;
     let ends = text.char_indices().map(|(at, _)| at).chain([text.len()]);
     ends.into_iter().nth(n)
 }
 
 fn index_of<'a>(text: &str, other: &str, from: i64) -> FunctionResult<'a> {
-    let start = byte_of(text, from).ok_or_else(|| range(from))?;
+    let start = byte_offset(text, from).ok_or_else(|| out_of_range(from))?;
     Ok(match text[start..].find(other) {
-        Some(at) => place(text[..start + at].chars().count()),
+        Some(at) => index_value(text[..start + at].chars().count()),
         None => Value::Int(-1),
     })
 }
@@ -114,7 +114,7 @@ fn index_of<'a>(text: &str, other: &str, from: i64) -> FunctionResult<'a> {
 fn last_index_of<'a>(text: &str, other: &str, from: Option<i64>) -> FunctionResult<'a> {
     let mut end = text.len();
     if let Some(from) = from {
-        let start = byte_of(text, from).ok_or_else(|| range(from))?;
+        let start = byte_offset(text, from).ok_or_else(|| out_of_range(from))?;
         end = (start + other.len()).min(text.len());
     }
     // If the end is inside a character, no match can end there.
@@ -122,7 +122,7 @@ fn last_index_of<'a>(text: &str, other: &str, from: Option<i64>) -> FunctionResu
         end -= 1;
     }
     Ok(match text[..end].rfind(other) {
-        Some(at) => place(text[..at].chars().count()),
+        Some(at) => index_value(text[..at].chars().count()),
         None => Value::Int(-1),
     })
 }
@@ -130,11 +130,11 @@ fn last_index_of<'a>(text: &str, other: &str, from: Option<i64>) -> FunctionResu
 fn substring<'a>(text: &str, start: i64, end: i64) -> FunctionResult<'a> {
     if start > end {
         let text = format!("invalid substring range. start: {start}, end: {end}");
-        return Err(Error::text(text));
+        return Err(Error::other(text));
     }
-    let first = byte_of(text, start).ok_or_else(|| range(start))?;
-    let last = byte_of(text, end).ok_or_else(|| range(end))?;
-    Ok(text_of(&text[first..last]))
+    let first = byte_offset(text, start).ok_or_else(|| out_of_range(start))?;
+    let last = byte_offset(text, end).ok_or_else(|| out_of_range(end))?;
+    Ok(string_value(&text[first..last]))
 }
 
 /// Replaces substrings. The result's cost is charged before it is built.
@@ -151,8 +151,8 @@ fn replace<'a>(
     } else {
         text.matches(old).count()
     };
-    let made = count.min(limit).saturating_mul(new.len());
-    meter.charge((made / 10).saturating_add(count / 10))?;
+    let result = count.min(limit).saturating_mul(new.len());
+    meter.charge((result / 10).saturating_add(count / 10))?;
     Ok(text.replacen(old, new, limit).into())
 }
 
@@ -163,7 +163,7 @@ fn split<'a>(text: &str, by: &str, limit: i64, meter: &CostMeter) -> FunctionRes
         (_, 0) => Vec::new(),
         ("", _) if text.is_empty() => Vec::new(),
         ("", _) => characters(text, limit),
-        _ => text.splitn(limit, by).map(text_of).collect(),
+        _ => text.splitn(limit, by).map(string_value).collect(),
     };
     Ok(parts.into())
 }
@@ -176,11 +176,11 @@ fn characters<'a>(text: &str, limit: usize) -> Vec<Value<'a>> {
             break;
         }
         let (head, tail) = rest.split_at(c.len_utf8());
-        parts.push(text_of(head));
+        parts.push(string_value(head));
         rest = tail;
     }
     if !rest.is_empty() {
-        parts.push(text_of(rest));
+        parts.push(string_value(rest));
     }
     parts
 }
@@ -189,13 +189,13 @@ fn join<'a>(list: &CelList<'a>, rest: &[Value<'a>], meter: &CostMeter) -> Functi
     let by = match rest {
         [] => "",
         [Value::String(by)] => by,
-        _ => return Err(Error::Overload),
+        _ => return Err(Error::NoSuchOverload),
     };
     let mut out = String::new();
     for (n, item) in list.iter().enumerate() {
         let Value::String(text) = &item else {
             let shown = item.display();
-            return Err(Error::text(format!("join: invalid input: {shown}")));
+            return Err(Error::other(format!("join: invalid input: {shown}")));
         };
         meter.charge(1 + (by.len() + text.len()) / 10)?;
         if n > 0 {

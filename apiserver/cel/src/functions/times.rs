@@ -13,20 +13,20 @@ use crate::value::Value;
 /// Dispatches the timestamp and duration methods.
 pub(super) fn call<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     match args {
-        [Value::Duration(nanos)] => of_duration(name, *nanos).map(|n| Ok(Value::Int(n))),
+        [Value::Duration(nanos)] => duration_part(name, *nanos).map(|n| Ok(Value::Int(n))),
         [Value::Timestamp(time)] => {
-            of_time(name, &time.to_zoned(TimeZone::UTC)).map(|n| Ok(Value::Int(n)))
+            timestamp_part(name, &time.to_zoned(TimeZone::UTC)).map(|n| Ok(Value::Int(n)))
         }
-        [Value::Timestamp(time), Value::String(place)] => Some(
-            in_zone(*time, place)
-                .and_then(|time| of_time(name, &time).ok_or(Error::Overload))
+        [Value::Timestamp(time), Value::String(zone_name)] => Some(
+            in_zone(*time, zone_name)
+                .and_then(|time| timestamp_part(name, &time).ok_or(Error::NoSuchOverload))
                 .map(Value::Int),
         ),
         _ => None,
     }
 }
 
-fn of_duration(name: &str, nanos: i64) -> Option<i64> {
+fn duration_part(name: &str, nanos: i64) -> Option<i64> {
     Some(match name {
         "getHours" => nanos / 3_600_000_000_000,
         "getMinutes" => nanos / 60_000_000_000,
@@ -36,7 +36,7 @@ fn of_duration(name: &str, nanos: i64) -> Option<i64> {
     })
 }
 
-fn of_time(name: &str, time: &Zoned) -> Option<i64> {
+fn timestamp_part(name: &str, time: &Zoned) -> Option<i64> {
     Some(match name {
         "getFullYear" => time.year().into(),
         "getMonth" => i64::from(time.month()) - 1,
@@ -54,24 +54,24 @@ fn of_time(name: &str, time: &Zoned) -> Option<i64> {
 
 /// Converts a timestamp to a time zone, given as a case-sensitive IANA name or as an offset of any
 /// size, such as `+02:00` (cel-go's `timestamp.go`, Go's `time.LoadLocation`).
-fn in_zone(time: Timestamp, place: &str) -> Result<Zoned, Error> {
-    let Some((hours, minutes)) = place.split_once(':') else {
-        return named(place).map(|zone| time.to_zoned(zone));
+fn in_zone(time: Timestamp, zone_name: &str) -> Result<Zoned, Error> {
+    let Some((hours, minutes)) = zone_name.split_once(':') else {
+        return zone_by_name(zone_name).map(|zone| time.to_zoned(zone));
     };
-    let (hours, minutes) = (number(hours)?, number(minutes)?);
-    let minutes = match place.starts_with('-') {
+    let (hours, minutes) = (parse_i32(hours)?, parse_i32(minutes)?);
+    let minutes = match zone_name.starts_with('-') {
         true => hours * 60 - minutes,
         false => hours * 60 + minutes,
     };
     let shifted = time.checked_add(SignedDuration::from_secs(minutes * 60));
-    let shifted = shifted.map_err(|_odd| Error::text("timestamp overflow"))?;
+    let shifted = shifted.map_err(|_error| Error::other("timestamp overflow"))?;
     Ok(shifted.to_zoned(TimeZone::UTC))
 }
 
-fn named(name: &str) -> Result<TimeZone, Error> {
+fn zone_by_name(name: &str) -> Result<TimeZone, Error> {
     static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
     if name.contains("..") || name.starts_with(['/', '\\']) {
-        return Err(Error::text("time: invalid location name"));
+        return Err(Error::other("time: invalid location name"));
     }
     // A cluster has no local time zone.
     if matches!(name, "" | "UTC" | "Local") {
@@ -79,18 +79,18 @@ fn named(name: &str) -> Result<TimeZone, Error> {
     }
     let found = ZONES.get(name).ok();
     let found = found.filter(|zone| zone.iana_name() == Some(name) && !zone.is_unknown());
-    found.ok_or_else(|| Error::text(format!("unknown time zone {name}")))
+    found.ok_or_else(|| Error::other(format!("unknown time zone {name}")))
 }
 
 /// Parses a 32-bit integer, so that the offset arithmetic cannot overflow.
-fn number(text: &str) -> Result<i64, Error> {
+fn parse_i32(text: &str) -> Result<i64, Error> {
     let parsed = text.parse::<i32>().map(i64::from);
     parsed.map_err(|error| {
-        let why = match error.kind() {
+        let reason = match error.kind() {
             IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "value out of range",
             _ => "invalid syntax",
         };
-        Error::text(format!("strconv.Atoi: parsing {text:?}: {why}"))
+        Error::other(format!("strconv.Atoi: parsing {text:?}: {reason}"))
     })
 }
 
@@ -99,9 +99,9 @@ mod tests {
     use super::*;
     use crate::value::CelString;
 
-    fn get(method: &str, time: &str, place: &str) -> Result<i64, String> {
+    fn get(method: &str, time: &str, zone_name: &str) -> Result<i64, String> {
         let time = Value::Timestamp(time.parse().unwrap());
-        let args = [time, Value::String(CelString::Shared(place.into()))];
+        let args = [time, Value::String(CelString::Shared(zone_name.into()))];
         match call(method, &args)
             .unwrap()
             .map_err(|error| error.to_string())?
@@ -112,9 +112,9 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_a_time_somewhere() {
+    fn timestamp_accessors_use_the_time_zone() {
         let (winter, summer) = ("2026-01-15T23:45:10.5Z", "2026-07-15T23:45:10Z");
-        for (method, time, place, expected) in [
+        for (method, time, zone_name, expected) in [
             ("getHours", winter, "America/New_York", 18),
             ("getHours", summer, "America/New_York", 19),
             ("getHours", summer, "US/Pacific", 16),
@@ -139,16 +139,16 @@ mod tests {
             ("getMinutes", "1850-01-01T00:00:00Z", "America/New_York", 3),
         ] {
             assert_eq!(
-                get(method, time, place),
+                get(method, time, zone_name),
                 Ok(expected),
-                "{method} {time} {place}"
+                "{method} {time} {zone_name}"
             );
         }
     }
 
     #[test]
-    fn places_that_are_none() {
-        for (place, problem) in [
+    fn invalid_time_zones_are_rejected() {
+        for (zone_name, problem) in [
             ("Mars/Phobos", "unknown time zone Mars/Phobos"),
             ("america/new_york", "unknown time zone america/new_york"),
             ("utc", "unknown time zone utc"),
@@ -165,8 +165,8 @@ mod tests {
             ),
             ("2000000000:00", "timestamp overflow"),
         ] {
-            let found = get("getHours", "2026-01-15T23:45:10Z", place);
-            assert_eq!(found, Err(problem.to_owned()), "{place}");
+            let found = get("getHours", "2026-01-15T23:45:10Z", zone_name);
+            assert_eq!(found, Err(problem.to_owned()), "{zone_name}");
         }
     }
 }

@@ -99,8 +99,8 @@ impl Value<'_> {
 }
 
 impl From<AuthzValue> for Value<'_> {
-    fn from(right: AuthzValue) -> Self {
-        Self::Special(Arc::new(ExtensionValue::Authz(right)))
+    fn from(authz: AuthzValue) -> Self {
+        Self::Extension(Arc::new(ExtensionValue::Authz(authz)))
     }
 }
 

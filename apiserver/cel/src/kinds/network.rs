@@ -14,7 +14,7 @@ pub struct Cidr {
 pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, String> {
     let ip: IpAddr = text
         .parse()
-        .map_err(|_odd| format!("IP Address {text:?} parse error during conversion from string: ParseAddr({text:?}): unable to parse IP"))?;
+        .map_err(|_error| format!("IP Address {text:?} parse error during conversion from string: ParseAddr({text:?}): unable to parse IP"))?;
     match ip {
         IpAddr::V6(v6) if v6.to_ipv4_mapped().is_some() => {
             Err(format!("IPv4-mapped IPv6 address {text:?} is not allowed"))
@@ -45,7 +45,7 @@ fn width(ip: IpAddr) -> u8 {
     if ip.is_ipv4() { 32 } else { 128 }
 }
 
-fn number(ip: IpAddr) -> u128 {
+fn to_bits(ip: IpAddr) -> u128 {
     match ip {
         IpAddr::V4(v4) => u128::from(v4.to_bits()) << 96,
         IpAddr::V6(v6) => v6.to_bits(),
@@ -58,7 +58,7 @@ fn mask(bits: u8) -> u128 {
 
 impl Cidr {
     pub(crate) fn contains_ip(self, ip: IpAddr) -> bool {
-        self.ip.is_ipv4() == ip.is_ipv4() && (number(self.ip) ^ number(ip)) & mask(self.bits) == 0
+        self.ip.is_ipv4() == ip.is_ipv4() && (to_bits(self.ip) ^ to_bits(ip)) & mask(self.bits) == 0
     }
 
     pub(crate) fn contains(self, other: Self) -> bool {
@@ -66,7 +66,7 @@ impl Cidr {
     }
 
     pub(crate) fn masked(self) -> Self {
-        let masked = number(self.ip) & mask(self.bits);
+        let masked = to_bits(self.ip) & mask(self.bits);
         let ip = match self.ip {
             IpAddr::V4(_) => {
                 let bits = u32::try_from(masked >> 96).unwrap_or_default();

@@ -7,10 +7,10 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Quantity(i128);
 
-const ONE: i128 = 1_000_000_000;
+const NANOS_PER_UNIT: i128 = 1_000_000_000;
 
 /// Decimal suffixes and their powers of ten, relative to 10^-9.
-const DECIMAL: [(&str, u32); 10] = [
+const DECIMAL_SUFFIXES: [(&str, u32); 10] = [
     ("n", 0),
     ("u", 3),
     ("m", 6),
@@ -23,7 +23,7 @@ const DECIMAL: [(&str, u32); 10] = [
     ("E", 27),
 ];
 
-const BINARY: [(&str, u32); 6] = [
+const BINARY_SUFFIXES: [(&str, u32); 6] = [
     ("Ki", 1),
     ("Mi", 2),
     ("Gi", 3),
@@ -47,12 +47,12 @@ impl Quantity {
         if number.len() > DIGITS_MAX {
             return None;
         }
-        let nanos = scaled(whole, fraction, suffix)?;
+        let nanos = to_nanos(whole, fraction, suffix)?;
         Some(Self(if text.starts_with('-') { -nanos } else { nanos }))
     }
 
-    pub(crate) fn of_int(n: i64) -> Self {
-        Self(i128::from(n) * ONE)
+    pub(crate) fn from_int(n: i64) -> Self {
+        Self(i128::from(n) * NANOS_PER_UNIT)
     }
 
     pub(crate) fn sign(self) -> i64 {
@@ -60,17 +60,17 @@ impl Quantity {
     }
 
     pub(crate) fn is_integer(self) -> bool {
-        self.0 % ONE == 0 && i64::try_from(self.0 / ONE).is_ok()
+        self.0 % NANOS_PER_UNIT == 0 && i64::try_from(self.0 / NANOS_PER_UNIT).is_ok()
     }
 
     pub(crate) fn as_integer(self) -> Option<i64> {
-        i64::try_from(self.0 / ONE)
+        i64::try_from(self.0 / NANOS_PER_UNIT)
             .ok()
             .filter(|_| self.is_integer())
     }
 
     pub(crate) fn as_double(self) -> f64 {
-        self.0 as f64 / ONE as f64
+        self.0 as f64 / NANOS_PER_UNIT as f64
     }
 
     pub(crate) fn add(self, other: Self) -> Option<Self> {
@@ -82,16 +82,16 @@ impl Quantity {
     }
 }
 
-fn scaled(whole: &str, fraction: &str, suffix: &str) -> Option<i128> {
+fn to_nanos(whole: &str, fraction: &str, suffix: &str) -> Option<i128> {
     let digits: i128 = format!("0{whole}{fraction}").parse().ok()?;
     let places = u32::try_from(fraction.len()).ok()?;
-    if let Some((_, power)) = BINARY.iter().find(|(name, _)| *name == suffix) {
+    if let Some((_, power)) = BINARY_SUFFIXES.iter().find(|(name, _)| *name == suffix) {
         let scaled = digits
             .checked_mul(1024_i128.pow(*power))?
-            .checked_mul(ONE)?;
-        return Some(rounded_up(scaled, 10_i128.checked_pow(places)?));
+            .checked_mul(NANOS_PER_UNIT)?;
+        return Some(div_round_up(scaled, 10_i128.checked_pow(places)?));
     }
-    let power = match DECIMAL.iter().find(|(name, _)| *name == suffix) {
+    let power = match DECIMAL_SUFFIXES.iter().find(|(name, _)| *name == suffix) {
         Some((_, power)) => i64::from(*power),
         None => 9 + suffix.strip_prefix(['e', 'E'])?.parse::<i64>().ok()?,
     };
@@ -100,18 +100,18 @@ fn scaled(whole: &str, fraction: &str, suffix: &str) -> Option<i128> {
         Ok(power) => digits.checked_mul(10_i128.checked_pow(power)?),
         Err(_) => {
             let divisor = 10_i128.checked_pow(u32::try_from(-power).ok()?)?;
-            Some(rounded_up(digits, divisor))
+            Some(div_round_up(digits, divisor))
         }
     }
 }
 
-fn rounded_up(amount: i128, divisor: i128) -> i128 {
+fn div_round_up(amount: i128, divisor: i128) -> i128 {
     amount / divisor + i128::from(amount % divisor != 0)
 }
 
 impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scale = DECIMAL
+        let scale = DECIMAL_SUFFIXES
             .iter()
             .rev()
             .find(|(_, power)| self.0 % 10_i128.pow(*power) == 0);
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(parse("1.5k"), parse("1500"));
         assert_eq!(parse("100m"), parse("0.1"));
         assert_eq!(parse("1e3"), parse("1k"));
-        assert_eq!(parse("-2"), Quantity::of_int(-2));
+        assert_eq!(parse("-2"), Quantity::from_int(-2));
         assert_eq!(parse("1500").to_string(), "1500");
         assert!(!parse("0.5").is_integer());
         for bad in ["", "Mi", "1Zi", "1.2.3", "e3", "1e999999999", "200 K"] {

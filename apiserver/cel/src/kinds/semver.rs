@@ -35,8 +35,8 @@ impl Semver {
             .unwrap_or_default();
         let sound = prerelease
             .iter()
-            .all(|word| is_word(word) && !has_leading_zero(word));
-        let built = build.is_none_or(|build| build.split('.').all(is_word));
+            .all(|word| is_identifier(word) && !has_leading_zero(word));
+        let built = build.is_none_or(|build| build.split('.').all(is_identifier));
         (sound && built).then(|| Self {
             numbers,
             prerelease,
@@ -83,7 +83,7 @@ fn has_leading_zero(text: &str) -> bool {
     text.len() > 1 && text.starts_with('0') && text.bytes().all(|b| b.is_ascii_digit())
 }
 
-fn is_word(text: &str) -> bool {
+fn is_identifier(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
 

@@ -12,7 +12,7 @@ pub struct CelUrl {
 impl CelUrl {
     /// Parses a URL twice, as Kubernetes does: first as a request URI, then with its fragment.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let parts = url::check_request(text).and_then(|()| url::GoUrl::parse(text));
+        let parts = url::validate_request_uri(text).and_then(|()| url::GoUrl::parse(text));
         let parts = parts.map_err(|problem| {
             format!("URL parse error during conversion from string: {problem}")
         })?;
@@ -21,6 +21,6 @@ impl CelUrl {
     }
 
     pub(crate) fn is_valid(text: &str) -> bool {
-        url::check_request(text).is_ok()
+        url::validate_request_uri(text).is_ok()
     }
 }

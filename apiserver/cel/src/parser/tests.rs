@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn what_does_not_parse_is_placed() {
+fn syntax_errors_have_a_position() {
     for (text, at, part) in [
         ("", 0, "mismatched input '<EOF>'"),
         ("self.", 5, "expecting IDENTIFIER"),
@@ -19,8 +19,8 @@ fn what_does_not_parse_is_placed() {
         ("'\\q'", 1, "invalid escape sequence"),
     ] {
         let problem = parse(text).unwrap_err();
-        assert_eq!(problem.at, at, "{text}: {problem:?}");
-        assert!(problem.text.contains(part), "{text}: {problem:?}");
+        assert_eq!(problem.offset, at, "{text}: {problem:?}");
+        assert!(problem.message.contains(part), "{text}: {problem:?}");
     }
 }
 
@@ -37,7 +37,7 @@ fn depth_and_length_are_bounded() {
         "x".repeat(LENGTH_MAX + 1),
     ] {
         let problem = parse(&text).unwrap_err();
-        assert!(problem.text.contains("exceed"), "{problem:?}");
+        assert!(problem.message.contains("exceed"), "{problem:?}");
     }
     let flat = "a || ".repeat(5_000) + "b";
     assert!(matches!(parse(&flat).unwrap().kind, ExprKind::Or(terms) if terms.len() == 5_001));

@@ -19,7 +19,7 @@ fn evaluate(text: &str) -> Result<Json, String> {
 }
 
 /// Expressions that must all evaluate to true.
-const TRUTHS: &str = r#"
+const TRUE_EXPRESSIONS: &str = r#"
 o.name == 'web-1' && o.n == 5 && o.ratio == 0.5 && o.on && o.none == null
 1 + 2 * 3 - 4 / 2 % 3 == 5
 7u + 1u == 8u && 1 == dyn(1.0) && 1 < 1.5 && 2u > 1
@@ -79,7 +79,7 @@ jsonpatch.escapeKey('a/b~c') == 'a~1b~0c'
 #[test]
 fn the_language_and_its_libraries() {
     let mut wrong = Vec::new();
-    for line in TRUTHS.lines().filter(|line| !line.is_empty()) {
+    for line in TRUE_EXPRESSIONS.lines().filter(|line| !line.is_empty()) {
         let found = evaluate(line);
         if found != Ok(json!(true)) {
             wrong.push(format!("{line}\n{found:?}"));
@@ -89,7 +89,7 @@ fn the_language_and_its_libraries() {
 }
 
 #[test]
-fn what_goes_wrong_is_said() {
+fn errors_have_the_expected_messages() {
     for (text, part) in [
         ("o.missing", "no such key: missing"),
         ("o.list[9]", "index out of bounds: 9"),
@@ -143,12 +143,12 @@ fn a_broken_pattern_is_found_before_it_runs() {
         ("o.name.findAll('(?=a)', 2).size() > 0", true),
     ] {
         let program = CelProgram::compile(text, &["o"]).unwrap();
-        assert_eq!(program.broken_pattern().is_some(), broken, "{text}");
+        assert_eq!(program.pattern_error().is_some(), broken, "{text}");
     }
 }
 
 #[test]
-fn nothing_hangs_or_fills_the_memory() {
+fn the_cost_budget_bounds_time_and_memory() {
     let wide = "[1,2,3,4,5,6,7,8,9,10]";
     let nested = (0..9).fold("true".to_owned(), |inner, n| {
         format!("{wide}.all(x{n}, {inner})")

@@ -4,7 +4,7 @@ use crate::backoff::Backoff;
 
 /// Returns a new random UUID.
 #[must_use]
-pub(crate) fn fresh_id() -> String {
+pub(crate) fn new_uuid() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 

@@ -24,7 +24,7 @@ use tower::{BoxError, Service};
 use super::ambient::now_s;
 use super::servers::SharedServerList;
 use crate::clock::{Validity, explain_validity_error};
-use crate::error::chain;
+use crate::error::error_chain;
 use crate::pin;
 use response_body::FailoverBody;
 use timeout_connector::TimeoutConnector;
@@ -45,10 +45,10 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum RequestRouting {
     /// Fails over to the next server if the response has not started within this time. Only for
     /// idempotent requests.
-    Quick(Duration),
+    FastFailover(Duration),
     /// Sends the request to this server only, with this timeout for the response headers. The
     /// outcome does not affect other requests.
-    To(String, Duration),
+    Pinned(String, Duration),
 }
 
 /// Sends each request to the current server, and fails over if that server is unavailable.
@@ -64,14 +64,14 @@ struct TlsConnectionPool {
     client: HyperClient<TimeoutConnector, Body>,
     tls: Arc<rustls::ClientConfig>,
     /// Validity period of the client certificate.
-    own: Option<Validity>,
+    cert_validity: Option<Validity>,
 }
 
 /// A connection failed because a certificate has expired or is not yet valid.
 #[derive(Debug, thiserror::Error)]
-#[error("{words}")]
+#[error("{message}")]
 struct CertValidityError {
-    words: String,
+    message: String,
     source: legacy::Error,
 }
 
@@ -129,14 +129,14 @@ impl TlsConnectionPool {
             .build(TimeoutConnector(connector));
         Self {
             client,
-            own: Validity::of_client(&*tls.client_auth_cert_resolver),
+            cert_validity: Validity::from_client_cert(&*tls.client_auth_cert_resolver),
             tls,
         }
     }
 
     fn explain_error(&self, source: legacy::Error) -> BoxError {
-        match explain_validity_error(&source, self.own, Some(now_s())) {
-            Some(words) => CertValidityError { words, source }.into(),
+        match explain_validity_error(&source, self.cert_validity, Some(now_s())) {
+            Some(message) => CertValidityError { message, source }.into(),
             None => source.into(),
         }
     }
@@ -168,17 +168,18 @@ impl FailoverTransport {
     async fn send(&self, request: Request<Body>) -> Result<Response<FailoverBody>, BoxError> {
         let (parts, body) = request.into_parts();
         let pool = self.pool();
-        let way = parts.extensions.get::<RequestRouting>().cloned();
-        match way {
-            Some(RequestRouting::To(server, limit)) => {
-                let request = addressed(&server, parts, body)?;
-                let response = timeout(limit, pool.client.request(request)).await;
-                let response = response.map_err(|_elapsed| RequestAbandoned::Timeout(limit))?;
+        let routing = parts.extensions.get::<RequestRouting>().cloned();
+        match routing {
+            Some(RequestRouting::Pinned(server, time_limit)) => {
+                let request = request_to(&server, parts, body)?;
+                let response = timeout(time_limit, pool.client.request(request)).await;
+                let response =
+                    response.map_err(|_elapsed| RequestAbandoned::Timeout(time_limit))?;
                 let response = response.map_err(|error| pool.explain_error(error))?;
                 Ok(response.map(FailoverBody::detached))
             }
-            Some(RequestRouting::Quick(limit)) => {
-                self.try_all(&pool, parts, body, limit, true).await
+            Some(RequestRouting::FastFailover(time_limit)) => {
+                self.try_all(&pool, parts, body, time_limit, true).await
             }
             None => {
                 self.try_all(&pool, parts, body, RESPONSE_TIMEOUT, false)
@@ -187,24 +188,24 @@ impl FailoverTransport {
         }
     }
 
-    /// Tries every server once. A request that may have been received is only resent if `repeats`
-    /// is set, because only the caller knows whether that is safe.
+    /// Tries every server once. A request that may have been received is only resent if
+    /// `idempotent` is set, because only the caller knows whether that is safe.
     async fn try_all(
         &self,
         pool: &TlsConnectionPool,
         parts: Parts,
         body: Body,
-        limit: Duration,
-        repeats: bool,
+        time_limit: Duration,
+        idempotent: bool,
     ) -> Result<Response<FailoverBody>, BoxError> {
         let mut last = None;
         for _ in 0..self.servers.count() {
-            let server = self.servers.in_use();
+            let server = self.servers.current();
             let body = body
                 .try_clone()
                 .ok_or("a streamed body cannot be sent twice")?;
-            let request = addressed(&server.url, parts.clone(), body)?;
-            match self.send_to(pool, &server.url, request, limit).await {
+            let request = request_to(&server.url, parts.clone(), body)?;
+            match self.send_to(pool, &server.url, request, time_limit).await {
                 Ok(response) if response.status() != StatusCode::SERVICE_UNAVAILABLE => {
                     self.servers.record_success(&server);
                     let servers = self.servers.clone();
@@ -216,8 +217,8 @@ impl FailoverTransport {
                     last = Some(Ok(response.map(FailoverBody::detached)));
                 }
                 Err(SendFailure { error, is_sent }) => {
-                    self.servers.fail_over(&server, &chain(&*error));
-                    if is_sent && !repeats {
+                    self.servers.fail_over(&server, &error_chain(&*error));
+                    if is_sent && !idempotent {
                         return Err(error);
                     }
                     // Prefer a server's response over another server's connection error.
@@ -239,11 +240,11 @@ impl FailoverTransport {
         request: Request<Body>,
         limit: Duration,
     ) -> Result<Response<Incoming>, SendFailure> {
-        let given_up = |why: RequestAbandoned| SendFailure {
-            error: why.into(),
+        let abandoned = |reason: RequestAbandoned| SendFailure {
+            error: reason.into(),
             is_sent: true,
         };
-        let left = Box::pin(self.servers.clone().failed_over_from(server.to_owned()));
+        let failed_over = Box::pin(self.servers.clone().failed_over_from(server.to_owned()));
         tokio::select! {
             biased;
             response = timeout(limit, pool.client.request(request)) => match response {
@@ -251,9 +252,9 @@ impl FailoverTransport {
                     is_sent: !error.is_connect(),
                     error: pool.explain_error(error),
                 }),
-                Err(_elapsed) => Err(given_up(RequestAbandoned::Timeout(limit))),
+                Err(_elapsed) => Err(abandoned(RequestAbandoned::Timeout(limit))),
             },
-            () = left => Err(given_up(RequestAbandoned::FailedOver)),
+            () = failed_over => Err(abandoned(RequestAbandoned::FailedOver)),
         }
     }
 
@@ -268,13 +269,13 @@ impl FailoverTransport {
     }
 }
 
-fn addressed(server: &str, parts: Parts, body: Body) -> Result<Request<Body>, http::Error> {
+fn request_to(server: &str, parts: Parts, body: Body) -> Result<Request<Body>, http::Error> {
     let mut request = Request::from_parts(parts, body);
-    *request.uri_mut() = absolute(server, request.uri().path_and_query())?;
+    *request.uri_mut() = absolute_uri(server, request.uri().path_and_query())?;
     Ok(request)
 }
 
-fn absolute(server: &str, path: Option<&PathAndQuery>) -> Result<Uri, http::Error> {
+fn absolute_uri(server: &str, path: Option<&PathAndQuery>) -> Result<Uri, http::Error> {
     let mut parts = server.parse::<Uri>()?.into_parts();
     parts.scheme.get_or_insert(Scheme::HTTPS);
     let root = || PathAndQuery::from_static("/");
@@ -287,11 +288,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_go_to_the_server_in_use() {
+    fn requests_go_to_the_current_server() {
         let path = PathAndQuery::from_static("/apis?x=y");
         for server in ["https://a:1", "a:1"] {
             assert_eq!(
-                absolute(server, Some(&path)).unwrap(),
+                absolute_uri(server, Some(&path)).unwrap(),
                 "https://a:1/apis?x=y"
             );
         }

@@ -20,15 +20,15 @@ pub async fn open(
         return Ok(response);
     }
     let code = response.status().as_u16();
-    let body = read(response).await?;
-    Err(FailureStatus::read(code, &body).into())
+    let body = read_body(response).await?;
+    Err(FailureStatus::from_response(code, &body).into())
 }
 
 /// Reads a whole body.
 ///
 /// # Errors
 /// The connection broke.
-pub async fn read(response: Response<Body>) -> Result<Bytes, ApiRequestError> {
+pub async fn read_body(response: Response<Body>) -> Result<Bytes, ApiRequestError> {
     let body = response.into_body().collect().await;
     Ok(body?.to_bytes())
 }

@@ -98,8 +98,8 @@ impl LazyServerClient {
         let client = match self.client.get() {
             Some(client) => client.clone(),
             None => {
-                let made = self.endpoint.client()?;
-                self.client.get_or_init(|| made).clone()
+                let created = self.endpoint.client()?;
+                self.client.get_or_init(|| created).clone()
             }
         };
         client.send(request).await
@@ -131,44 +131,44 @@ impl Service<Request<Body>> for Failover {
 impl Failover {
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (parts, body) = request.into_parts();
-        let is_harmless = is_idempotent(&parts);
+        let idempotent = is_idempotent(&parts);
         let count = self.servers.len();
         let first = self.current.load(Ordering::Relaxed);
-        let turns = self.servers.iter().enumerate().cycle().skip(first);
-        let (mut said, mut tried, mut last) = (None, Vec::new(), None);
-        for (turn, (place, server)) in turns.take(count).enumerate() {
+        let order = self.servers.iter().enumerate().cycle().skip(first);
+        let (mut unavailable, mut tried, mut last) = (None, Vec::new(), None);
+        for (attempt, (index, server)) in order.take(count).enumerate() {
             let body = body
                 .try_clone()
                 .ok_or("a streamed body cannot be sent twice")?;
             let sending = server.send(Request::from_parts(parts.clone(), body));
-            let limit = (is_harmless && turn + 1 < count).then_some(RESPONSE_TIMEOUT);
-            let refused = match within(limit, sending).await {
+            let limit = (idempotent && attempt + 1 < count).then_some(RESPONSE_TIMEOUT);
+            let refused = match with_timeout(limit, sending).await {
                 Ok(response) if response.status() != StatusCode::SERVICE_UNAVAILABLE => {
-                    self.current.store(place, Ordering::Relaxed);
+                    self.current.store(index, Ordering::Relaxed);
                     return Ok(response);
                 }
                 Ok(response) => {
-                    said = Some(response);
+                    unavailable = Some(response);
                     continue;
                 }
                 Err(error) => ApiRequestError::from(error),
             };
-            let is_open = refused.was_sent() && !is_harmless;
+            let outcome_unknown = refused.was_sent() && !idempotent;
             let url = server.endpoint.config.cluster_url.to_string();
             tried.push(format!(
                 "{}: {}",
                 url.trim_end_matches('/'),
-                reason(&refused)
+                root_cause(&refused)
             ));
             last = Some(refused);
-            if is_open {
+            if outcome_unknown {
                 // The caller can look up the outcome on another server.
-                self.current.store((place + 1) % count, Ordering::Relaxed);
-                said = None;
+                self.current.store((index + 1) % count, Ordering::Relaxed);
+                unavailable = None;
                 break;
             }
         }
-        match (said, last) {
+        match (unavailable, last) {
             // Prefer a server's response over connection errors from the others.
             (Some(response), _) => Ok(response),
             (None, Some(source)) => Err(NoServerResponded { tried, source }.into()),
@@ -177,7 +177,7 @@ impl Failover {
     }
 }
 
-async fn within(
+async fn with_timeout(
     limit: Option<Duration>,
     sending: impl Future<Output = Result<Response<Body>, kube::Error>>,
 ) -> Result<Response<Body>, kube::Error> {
@@ -202,8 +202,8 @@ fn is_idempotent(parts: &Parts) -> bool {
 }
 
 /// Returns the root cause, which is the one that a user can act on.
-fn reason(refused: &ApiRequestError) -> String {
-    let innermost = causes(refused).last();
+fn root_cause(error: &ApiRequestError) -> String {
+    let innermost = causes(error).last();
     innermost.map_or_else(String::new, ToString::to_string)
 }
 

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use crate::error::{FailureStatus, chain};
+use crate::error::{FailureStatus, error_chain};
 use crate::pin;
 
 /// Path of the join endpoint.
@@ -31,14 +31,14 @@ pub enum JoinError {
     #[error("the join token cannot be read")]
     Token(#[from] TokenError),
     /// The token is for the other role.
-    #[error("{}", wrong_role(*.0))]
+    #[error("{}", wrong_role_message(*.0))]
     Role(JoinRole),
     /// TLS cannot be set up.
     #[error("cannot set up TLS")]
     Tls(#[from] rustls::Error),
     /// The server rejected the request, permanently or temporarily.
-    #[error("{}", refusal(.server, .failure))]
-    Refused {
+    #[error("{}", rejection_message(.server, .failure))]
+    Rejected {
         /// The server's address.
         server: String,
         /// The server's error response.
@@ -46,7 +46,7 @@ pub enum JoinError {
     },
     /// The server did not respond properly. Another server or a retry may succeed.
     #[error("{server}: {message}")]
-    Unreached {
+    Unreachable {
         /// The server's address.
         server: String,
         /// What went wrong.
@@ -59,8 +59,8 @@ impl JoinError {
     #[must_use]
     pub const fn is_transient(&self) -> bool {
         match self {
-            Self::Unreached { .. } => true,
-            Self::Refused { failure, .. } => is_busy(failure),
+            Self::Unreachable { .. } => true,
+            Self::Rejected { failure, .. } => is_busy(failure),
             Self::Token(_) | Self::Role(_) | Self::Tls(_) => false,
         }
     }
@@ -70,7 +70,7 @@ const fn is_busy(failure: &FailureStatus) -> bool {
     failure.code >= 500 || failure.code == 429
 }
 
-fn refusal(server: &str, failure: &FailureStatus) -> String {
+fn rejection_message(server: &str, failure: &FailureStatus) -> String {
     if is_busy(failure) {
         format!("{server}: {failure}")
     } else {
@@ -78,8 +78,8 @@ fn refusal(server: &str, failure: &FailureStatus) -> String {
     }
 }
 
-fn wrong_role(of_token: JoinRole) -> &'static str {
-    match of_token {
+fn wrong_role_message(token_role: JoinRole) -> &'static str {
+    match token_role {
         JoinRole::Server => "this is a server join token; an agent needs an agent join token",
         JoinRole::Agent => "this is an agent join token; a server needs a server join token",
     }
@@ -101,20 +101,20 @@ pub async fn join(
     if Some(parsed.role) != JoinRole::parse(&request.role) {
         return Err(JoinError::Role(parsed.role));
     }
-    let tls = TlsConnector::from(Arc::new(pin::by_hash(&parsed.ca_hash)?));
-    let unreached = |message: String| JoinError::Unreached {
+    let tls = TlsConnector::from(Arc::new(pin::config_from_ca_hash(&parsed.ca_hash)?));
+    let unreachable = |message: String| JoinError::Unreachable {
         server: server.to_owned(),
         message,
     };
     let exchange = timeout(time_limit, post(server, token, request, tls)).await;
-    let exchange = exchange.map_err(|_elapsed| unreached("no response".to_owned()))?;
-    let (code, body) = exchange.map_err(|error| unreached(chain(&error)))?;
+    let exchange = exchange.map_err(|_elapsed| unreachable("no response".to_owned()))?;
+    let (code, body) = exchange.map_err(|error| unreachable(error_chain(&error)))?;
     if code == 200 {
-        return serde_json::from_slice(&body).map_err(|error| unreached(error.to_string()));
+        return serde_json::from_slice(&body).map_err(|error| unreachable(error.to_string()));
     }
-    Err(JoinError::Refused {
+    Err(JoinError::Rejected {
         server: server.to_owned(),
-        failure: FailureStatus::read(code, &body),
+        failure: FailureStatus::from_response(code, &body),
     })
 }
 

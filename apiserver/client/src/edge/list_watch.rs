@@ -9,12 +9,12 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::ambient::random_u64;
 use crate::backoff::Backoff;
-use crate::error::{ApiRequestError, chain};
+use crate::error::{ApiRequestError, error_chain};
 use crate::list_watch::{Event, ListWatchCursor, ListWatchUpdate, ListedPage};
 
 /// Client-side watch timeout, slightly longer than the server-side one. It detects a dead server
 /// even where pings do not get through.
-const WATCH_MAX: Duration = Duration::from_secs(290);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(290);
 
 /// A watch that ends sooner than this is reopened only after a backoff.
 const SHORT_WATCH: Duration = Duration::from_secs(1);
@@ -49,14 +49,14 @@ pub struct ListWatcher<S: ListWatchSource> {
     source: S,
     cursor: ListWatchCursor,
     /// Changes received but not yet returned.
-    ready: VecDeque<ListWatchUpdate<S::Item>>,
+    buffered: VecDeque<ListWatchUpdate<S::Item>>,
     watch: Option<ActiveWatch<S::Item>>,
     backoff: Backoff,
     /// Number of consecutive failed requests.
     failures: u32,
     /// No request is sent before this time.
     not_before: Option<Instant>,
-    watch_max: Duration,
+    watch_timeout: Duration,
 }
 
 /// An open watch.
@@ -79,12 +79,12 @@ impl<S: ListWatchSource> ListWatcher<S> {
         Self {
             source,
             cursor: ListWatchCursor::default(),
-            ready: VecDeque::new(),
+            buffered: VecDeque::new(),
             watch: None,
             backoff,
             failures: 0,
             not_before: None,
-            watch_max: WATCH_MAX,
+            watch_timeout: WATCH_TIMEOUT,
         }
     }
 
@@ -94,23 +94,23 @@ impl<S: ListWatchSource> ListWatcher<S> {
     /// The list or watch failed. The next call retries after a backoff.
     pub async fn next(&mut self) -> Result<ListWatchUpdate<S::Item>, ApiRequestError> {
         loop {
-            if let Some(change) = self.ready.pop_front() {
+            if let Some(change) = self.buffered.pop_front() {
                 return Ok(change);
             }
             if let Some(at) = self.not_before {
                 sleep_until(at).await;
                 self.not_before = None;
             }
-            if let Err(refused) = self.step().await {
+            if let Err(failure) = self.step().await {
                 self.watch = None;
                 self.failures += 1;
-                self.cursor.failed(&refused);
+                self.cursor.on_error(&failure);
                 self.back_off();
-                let (name, error) = (self.source.name(), chain(&refused));
+                let (name, error) = (self.source.name(), error_chain(&failure));
                 tracing::debug!(name, error, "list or watch failed; will retry");
                 // An expired resourceVersion is not reported: the relist recovers from it.
-                if !refused.is_expired() {
-                    return Err(refused);
+                if !failure.is_expired() {
+                    return Err(failure);
                 }
             }
         }
@@ -123,25 +123,25 @@ impl<S: ListWatchSource> ListWatcher<S> {
     }
 
     /// Returns a change that has already arrived, without waiting.
-    pub fn ready(&mut self) -> Option<ListWatchUpdate<S::Item>> {
-        while self.ready.is_empty() {
+    pub fn try_next(&mut self) -> Option<ListWatchUpdate<S::Item>> {
+        while self.buffered.is_empty() {
             let watch = self.watch.as_mut()?;
             match watch.events.next().now_or_never()? {
-                Some(Ok(event)) => self.take(event),
+                Some(Ok(event)) => self.on_event(event),
                 // A persistent error recurs when the watch is reopened.
-                Some(Err(_)) | None => self.ended(),
+                Some(Err(_)) | None => self.on_watch_closed(),
             }
         }
-        self.ready.pop_front()
+        self.buffered.pop_front()
     }
 
     /// Reads one page, opens the watch, or reads one event.
     async fn step(&mut self) -> Result<(), ApiRequestError> {
         if let Some(watch) = &mut self.watch {
-            let event = timeout_at(watch.started + self.watch_max, watch.events.next()).await;
+            let event = timeout_at(watch.started + self.watch_timeout, watch.events.next()).await;
             match event {
-                Ok(Some(event)) => self.take(event?),
-                Ok(None) | Err(_) => self.ended(),
+                Ok(Some(event)) => self.on_event(event?),
+                Ok(None) | Err(_) => self.on_watch_closed(),
             }
             return Ok(());
         }
@@ -159,18 +159,18 @@ impl<S: ListWatchSource> ListWatcher<S> {
         let page = self.source.list(token).await?;
         self.failures = 0;
         self.backoff.reset();
-        self.ready.extend(self.cursor.paged(page));
+        self.buffered.extend(self.cursor.on_page(page));
         Ok(())
     }
 
-    fn take(&mut self, event: Event<S::Item>) {
+    fn on_event(&mut self, event: Event<S::Item>) {
         self.backoff.reset();
         self.cursor.advance(event.version);
-        self.ready.extend(event.change);
+        self.buffered.extend(event.change);
     }
 
     /// Backs off if the server closed the watch immediately, to avoid a hot loop.
-    fn ended(&mut self) {
+    fn on_watch_closed(&mut self) {
         let watch = self.watch.take();
         if watch.is_some_and(|watch| watch.started.elapsed() < SHORT_WATCH) {
             self.back_off();

@@ -13,23 +13,26 @@ use crate::error::{ApiRequestError, FailureStatus};
 use crate::list_watch::{Event, ListWatchUpdate, ListedPage};
 
 /// Page size of a list. A page of 500 tasks is about a megabyte.
-const PAGE: u32 = 500;
+const PAGE_SIZE: u32 = 500;
 
 /// Server-side timeout requested for a watch.
-pub const WATCH_S: u32 = 280;
+pub const WATCH_TIMEOUT_S: u32 = 280;
 
 /// Full objects of one kind.
 #[derive(Clone, Debug)]
 pub struct ObjectSource<K> {
     api: Api<K>,
-    fields: Option<String>,
+    field_selector: Option<String>,
 }
 
 impl<K> ObjectSource<K> {
     /// Selects all objects in the scope of `api`.
     #[must_use]
     pub const fn all(api: Api<K>) -> Self {
-        Self { api, fields: None }
+        Self {
+            api,
+            field_selector: None,
+        }
     }
 
     /// Selects the objects that match a field selector, such as `spec.agent=a1`.
@@ -37,7 +40,7 @@ impl<K> ObjectSource<K> {
     pub const fn with_field_selector(api: Api<K>, fields: String) -> Self {
         Self {
             api,
-            fields: Some(fields),
+            field_selector: Some(fields),
         }
     }
 }
@@ -53,15 +56,15 @@ where
     }
 
     async fn list(&self, token: Option<&str>) -> Result<ListedPage<K>, ApiRequestError> {
-        let mut params = listing(token);
-        params.field_selector.clone_from(&self.fields);
-        Ok(page(self.api.list(&params).await?))
+        let mut params = list_params(token);
+        params.field_selector.clone_from(&self.field_selector);
+        Ok(to_page(self.api.list(&params).await?))
     }
 
     async fn watch(&self, version: &str) -> Result<WatchEventStream<K>, ApiRequestError> {
-        let mut params = WatchParams::default().timeout(WATCH_S);
-        params.field_selector.clone_from(&self.fields);
-        Ok(events(self.api.watch(&params, version).await?))
+        let mut params = WatchParams::default().timeout(WATCH_TIMEOUT_S);
+        params.field_selector.clone_from(&self.field_selector);
+        Ok(to_event_stream(self.api.watch(&params, version).await?))
     }
 }
 
@@ -77,24 +80,26 @@ impl ListWatchSource for MetadataSource {
     }
 
     async fn list(&self, token: Option<&str>) -> Result<ListedPage<Self::Item>, ApiRequestError> {
-        Ok(page(self.0.list_metadata(&listing(token)).await?))
+        Ok(to_page(self.0.list_metadata(&list_params(token)).await?))
     }
 
     async fn watch(&self, version: &str) -> Result<WatchEventStream<Self::Item>, ApiRequestError> {
-        let params = WatchParams::default().timeout(WATCH_S);
-        Ok(events(self.0.watch_metadata(&params, version).await?))
+        let params = WatchParams::default().timeout(WATCH_TIMEOUT_S);
+        Ok(to_event_stream(
+            self.0.watch_metadata(&params, version).await?,
+        ))
     }
 }
 
-fn listing(token: Option<&str>) -> ListParams {
-    let params = ListParams::default().limit(PAGE);
+fn list_params(token: Option<&str>) -> ListParams {
+    let params = ListParams::default().limit(PAGE_SIZE);
     match token {
         Some(token) => params.continue_token(token),
         None => params,
     }
 }
 
-fn page<K: Clone>(list: ObjectList<K>) -> ListedPage<K> {
+fn to_page<K: Clone>(list: ObjectList<K>) -> ListedPage<K> {
     let metadata = list.metadata;
     ListedPage {
         items: list.items,
@@ -103,14 +108,14 @@ fn page<K: Clone>(list: ObjectList<K>) -> ListedPage<K> {
     }
 }
 
-fn events<K: ResourceExt + Send + 'static>(
+fn to_event_stream<K: ResourceExt + Send + 'static>(
     changes: impl Stream<Item = kube::Result<WatchEvent<K>>> + Send + 'static,
 ) -> WatchEventStream<K> {
     let events = changes.map(|event| match event? {
         WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-            Ok(changed(object, ListWatchUpdate::Item))
+            Ok(to_event(object, ListWatchUpdate::Item))
         }
-        WatchEvent::Deleted(object) => Ok(changed(object, ListWatchUpdate::Deleted)),
+        WatchEvent::Deleted(object) => Ok(to_event(object, ListWatchUpdate::Deleted)),
         WatchEvent::Bookmark(bookmark) => Ok(Event {
             change: None,
             version: bookmark.metadata.resource_version,
@@ -120,7 +125,7 @@ fn events<K: ResourceExt + Send + 'static>(
     events.boxed()
 }
 
-fn changed<K: ResourceExt>(object: K, change: fn(K) -> ListWatchUpdate<K>) -> Event<K> {
+fn to_event<K: ResourceExt>(object: K, change: fn(K) -> ListWatchUpdate<K>) -> Event<K> {
     Event {
         version: object.resource_version().unwrap_or_default(),
         change: Some(change(object)),

@@ -29,14 +29,14 @@ use crate::proxy::{Proxy, ProxyEnv, ProxyProtocol};
 use connection::{ProxiedConnection, ProxyStream};
 
 /// Default timeout for connecting through the proxy.
-const LIMIT: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why connecting through a proxy failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyConnectError {
     /// The proxy is unreachable, or the connection to it broke.
     #[error("the proxy {0} is unreachable")]
-    Unreached(Proxy, #[source] io::Error),
+    Unreachable(Proxy, #[source] io::Error),
     /// The proxy refused to open a tunnel.
     #[error("the proxy {0} refused: {1}")]
     Refused(Proxy, String),
@@ -47,7 +47,7 @@ pub enum ProxyConnectError {
 
 /// Returns the proxy that the environment variables select for a server.
 #[must_use]
-pub fn of_environment(server: &Uri) -> Option<Proxy> {
+pub fn from_env(server: &Uri) -> Option<Proxy> {
     ProxyEnv::read(|name| std::env::var(name).ok()).proxy_for(server)
 }
 
@@ -65,9 +65,9 @@ pub fn client(mut config: kube::Config, proxy: Proxy) -> Result<kube::Client, ku
         let name = HeaderName::from_static("proxy-authorization");
         config.headers.push((name, header));
     }
-    let dialer = ProxyConnector(Arc::new(Route {
-        tls: tls(&config, &proxy)?,
-        limit: config.connect_timeout.unwrap_or(LIMIT),
+    let dialer = ProxyConnector(Arc::new(ProxyRoute {
+        tls: tls_connector(&config, &proxy)?,
+        timeout: config.connect_timeout.unwrap_or(CONNECT_TIMEOUT),
         proxy,
     }));
     let connector = config.rustls_https_connector_with_connector(dialer)?;
@@ -83,7 +83,10 @@ pub fn client(mut config: kube::Config, proxy: Proxy) -> Result<kube::Client, ku
 
 /// Returns the TLS connector for an HTTPS proxy. Like kubectl, it trusts the cluster's CAs, or the
 /// system roots if the cluster has none. No client certificate is sent.
-fn tls(config: &kube::Config, proxy: &Proxy) -> Result<Option<TlsConnector>, kube::Error> {
+fn tls_connector(
+    config: &kube::Config,
+    proxy: &Proxy,
+) -> Result<Option<TlsConnector>, kube::Error> {
     if proxy.protocol != ProxyProtocol::Https {
         return Ok(None);
     }
@@ -101,15 +104,15 @@ fn authorization(proxy: &Proxy) -> Option<HeaderValue> {
     Some(value)
 }
 
-struct Route {
+struct ProxyRoute {
     proxy: Proxy,
     tls: Option<TlsConnector>,
-    limit: Duration,
+    timeout: Duration,
 }
 
 /// Opens connections to servers.
 #[derive(Clone)]
-struct ProxyConnector(Arc<Route>);
+struct ProxyConnector(Arc<ProxyRoute>);
 
 impl Service<Uri> for ProxyConnector {
     type Response = ProxiedConnection;
@@ -123,7 +126,7 @@ impl Service<Uri> for ProxyConnector {
     fn call(&mut self, server: Uri) -> Self::Future {
         let route = Arc::clone(&self.0);
         Box::pin(async move {
-            let limit = route.limit;
+            let limit = route.timeout;
             let opened = tokio::time::timeout(limit, route.open(&server)).await;
             opened.unwrap_or_else(|_elapsed| {
                 Err(ProxyConnectError::Timeout(route.proxy.clone(), limit))
@@ -132,7 +135,7 @@ impl Service<Uri> for ProxyConnector {
     }
 }
 
-impl Route {
+impl ProxyRoute {
     async fn open(&self, server: &Uri) -> Result<ProxiedConnection, ProxyConnectError> {
         let is_plain = server.scheme_str() == Some("http");
         match self.proxy.protocol {
@@ -148,8 +151,8 @@ impl Route {
                 }
             }
             ProxyProtocol::Http | ProxyProtocol::Https if is_plain => {
-                let wire = self.dial().await.map_err(|error| self.unreached(error))?;
-                Ok(ProxiedConnection::forwarding(wire))
+                let stream = self.dial().await.map_err(|error| self.unreachable(error))?;
+                Ok(ProxiedConnection::forwarding(stream))
             }
             ProxyProtocol::Http | ProxyProtocol::Https => {
                 let mut tunnel = Tunnel::new(Uri::default(), self.connector().await?);
@@ -196,8 +199,8 @@ impl Route {
         > + use<>,
         ProxyConnectError,
     > {
-        let wire = self.dial().await.map_err(|error| self.unreached(error))?;
-        let mut connection = Some(ProxiedConnection::through(wire));
+        let stream = self.dial().await.map_err(|error| self.unreachable(error))?;
+        let mut connection = Some(ProxiedConnection::tunnel(stream));
         Ok(service_fn(move |_proxy| {
             ready(
                 connection
@@ -208,7 +211,7 @@ impl Route {
     }
 
     fn refused(&self, error: &(dyn std::error::Error + 'static)) -> ProxyConnectError {
-        ProxyConnectError::Refused(self.proxy.clone(), crate::chain(error))
+        ProxyConnectError::Refused(self.proxy.clone(), crate::error_chain(error))
     }
 
     /// Connects to the proxy itself.
@@ -223,7 +226,7 @@ impl Route {
         Ok(Box::new(tls.connect(name, stream).await?))
     }
 
-    fn unreached(&self, error: io::Error) -> ProxyConnectError {
-        ProxyConnectError::Unreached(self.proxy.clone(), error)
+    fn unreachable(&self, error: io::Error) -> ProxyConnectError {
+        ProxyConnectError::Unreachable(self.proxy.clone(), error)
     }
 }

@@ -11,7 +11,7 @@ use crate::servers::{CurrentServer, ServerList};
 /// Grace period before responses from a previous server are aborted. While all servers are
 /// unavailable, clients cycle through them within milliseconds, which should not restart every
 /// watch.
-const LINGER: Duration = Duration::from_millis(500);
+const FAILOVER_GRACE: Duration = Duration::from_millis(500);
 
 /// The known servers and the current one. Clones share this state.
 #[derive(Clone, Debug)]
@@ -29,8 +29,8 @@ impl SharedServerList {
 
     /// Returns the current server.
     #[must_use]
-    pub fn in_use(&self) -> CurrentServer {
-        self.0.borrow().in_use().clone()
+    pub fn current(&self) -> CurrentServer {
+        self.0.borrow().current().clone()
     }
 
     /// Returns all known servers as `https://host:port`.
@@ -46,30 +46,35 @@ impl SharedServerList {
     }
 
     /// Fails over to the next server, unless another request already has.
-    pub fn fail_over(&self, left: &CurrentServer, why: &str) {
-        let is_moved = self
+    pub fn fail_over(&self, failed: &CurrentServer, reason: &str) {
+        let switched = self
             .0
-            .send_if_modified(|roster| roster.fail_over(left, why));
-        if is_moved {
-            tracing::debug!(server = left.url, why, "failing over to another server");
+            .send_if_modified(|list| list.fail_over(failed, reason));
+        if switched {
+            tracing::debug!(
+                server = failed.url,
+                reason,
+                "failing over to another server"
+            );
         }
     }
 
     /// Records a successful response from the server.
-    pub fn record_success(&self, by: &CurrentServer) {
+    pub fn record_success(&self, server: &CurrentServer) {
         // Usually nothing changes, so check under the read lock first.
-        let is_doubted = self.0.borrow().has_failed(by);
-        if is_doubted {
-            self.0.send_if_modified(|roster| {
-                roster.record_success(by);
+        let has_failed = self.0.borrow().has_failed(server);
+        if has_failed {
+            self.0.send_if_modified(|list| {
+                list.record_success(server);
                 false
             });
         }
     }
 
     /// Updates the list with the cluster's current servers.
-    pub fn learn(&self, learned: &[String]) {
-        self.0.send_if_modified(|roster| roster.learn(learned));
+    pub fn set_discovered(&self, discovered: &[String]) {
+        self.0
+            .send_if_modified(|list| list.set_discovered(discovered));
     }
 
     /// Returns the preferred server, unless it is the current one.
@@ -80,15 +85,17 @@ impl SharedServerList {
 
     /// Makes this server the current one.
     pub fn switch_to(&self, url: &str) {
-        self.0.send_if_modified(|roster| roster.switch_to(url));
+        self.0.send_if_modified(|list| list.switch_to(url));
     }
 
     /// Formats the servers whose last request failed, with the reasons, for logging.
     #[must_use]
     pub fn failure_summary(&self) -> String {
-        let roster = self.0.borrow();
-        let failures = roster.failed_servers().into_iter();
-        let failures: Vec<String> = failures.map(|(url, why)| format!("{url}: {why}")).collect();
+        let list = self.0.borrow();
+        let failures = list.failed_servers().into_iter();
+        let failures: Vec<String> = failures
+            .map(|(url, reason)| format!("{url}: {reason}"))
+            .collect();
         failures.join("; ")
     }
 
@@ -101,14 +108,16 @@ impl SharedServerList {
     /// Completes once the client has failed over from this server and has not returned within the
     /// grace period.
     pub(crate) async fn failed_over_from(self, url: String) {
-        let mut moves = self.subscribe();
+        let mut changes = self.subscribe();
         loop {
-            let is_elsewhere = |roster: &ServerList| roster.in_use().url != url;
-            if moves.wait_for(is_elsewhere).await.is_err() {
+            let is_elsewhere = |list: &ServerList| list.current().url != url;
+            if changes.wait_for(is_elsewhere).await.is_err() {
                 return;
             }
-            let is_back = |roster: &ServerList| roster.in_use().url == url;
-            let returned = timeout(LINGER, moves.wait_for(is_back)).await.is_ok();
+            let is_back = |list: &ServerList| list.current().url == url;
+            let returned = timeout(FAILOVER_GRACE, changes.wait_for(is_back))
+                .await
+                .is_ok();
             if !returned {
                 return;
             }
@@ -123,16 +132,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn responses_of_an_abandoned_server_end() {
+    async fn responses_are_aborted_after_failover() {
         let urls = ["https://a:1", "https://b:1"].map(str::to_owned);
         let servers = SharedServerList::new("a1", &urls);
-        let first = servers.in_use();
+        let first = servers.current();
         let mut left = Box::pin(servers.clone().failed_over_from(first.url.clone()));
         servers.fail_over(&first, "busy");
         assert!((&mut left).now_or_never().is_none(), "it may be back soon");
         servers.switch_to(&first.url);
         assert!((&mut left).now_or_never().is_none(), "it is in use");
-        servers.fail_over(&servers.in_use(), "gone");
+        servers.fail_over(&servers.current(), "gone");
         let ended = timeout(Duration::from_secs(30), left).await;
         assert!(ended.is_ok());
     }

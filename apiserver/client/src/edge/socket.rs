@@ -21,7 +21,7 @@ use crate::channel::{ChannelFrame, PROTOCOLS};
 use crate::error::{ApiRequestError, FailureStatus};
 
 /// Maximum message size. Clients send one read buffer per message, which is tens of kilobytes.
-const MESSAGE_BYTES: usize = 1 << 20;
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Read and write buffer size. The default of 128 KiB would dominate the memory of an idle stream.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -51,14 +51,14 @@ pub async fn dial(
     client: &kube::Client,
     path: &str,
 ) -> Result<(WebSocketWriter, WebSocketReader), ApiRequestError> {
-    dial_as(client, path, &PROTOCOLS.join(", ")).await
+    dial_with_protocols(client, path, &PROTOCOLS.join(", ")).await
 }
 
 /// Opens a WebSocket. `protocols` is the value of the `Sec-WebSocket-Protocol` header.
 ///
 /// # Errors
 /// The server rejects the request or does not respond.
-pub async fn dial_as(
+pub async fn dial_with_protocols(
     client: &kube::Client,
     path: &str,
     protocols: &str,
@@ -74,35 +74,35 @@ pub async fn dial_as(
         .map_err(kube::Error::HttpError)?;
     let response = client.send(request).await?;
     let status = response.status();
-    let is_agreed = response
+    let accept_key_matches = response
         .headers()
         .get(header::SEC_WEBSOCKET_ACCEPT)
         .map(HeaderValue::as_bytes)
         == Some(derive_accept_key(key.as_bytes()).as_bytes());
     if status != StatusCode::SWITCHING_PROTOCOLS {
-        let body = exchange::read(response).await?;
-        return Err(FailureStatus::read(status.as_u16(), &body).into());
+        let body = exchange::read_body(response).await?;
+        return Err(FailureStatus::from_response(status.as_u16(), &body).into());
     }
-    if !is_agreed {
+    if !accept_key_matches {
         let message = b"invalid Sec-WebSocket-Accept header: a proxy may be intercepting WebSocket connections";
-        return Err(FailureStatus::read(502, message).into());
+        return Err(FailureStatus::from_response(502, message).into());
     }
     let upgraded = hyper::upgrade::on(response).await;
     let upgraded = upgraded.map_err(kube::Error::HyperError)?;
-    Ok(halves(upgraded, Role::Client).await)
+    Ok(split_socket(upgraded, Role::Client).await)
 }
 
 /// Returns the server end of a WebSocket after the handshake.
 pub async fn serve(upgraded: Upgraded) -> (WebSocketWriter, WebSocketReader) {
-    halves(upgraded, Role::Server).await
+    split_socket(upgraded, Role::Server).await
 }
 
-async fn halves(upgraded: Upgraded, role: Role) -> (WebSocketWriter, WebSocketReader) {
+async fn split_socket(upgraded: Upgraded, role: Role) -> (WebSocketWriter, WebSocketReader) {
     let config = WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(BUFFER_BYTES)
-        .max_message_size(Some(MESSAGE_BYTES))
-        .max_frame_size(Some(MESSAGE_BYTES));
+        .max_message_size(Some(MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(MESSAGE_BYTES_MAX));
     let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), role, Some(config)).await;
     let (writer, socket) = socket.split();
     let peeked = None;
@@ -113,7 +113,7 @@ impl WebSocketWriter {
     /// Sends a frame, waiting while the peer is not reading. Returns `None` if the connection is
     /// closed.
     pub async fn send_frame(&mut self, frame: &ChannelFrame) -> Option<()> {
-        self.send(frame.write()).await
+        self.send(frame.encode()).await
     }
 
     /// Sends a raw message, for protocols without channels. Returns `None` if the connection is
@@ -132,7 +132,7 @@ impl WebSocketReader {
     /// Returns the next frame, or `None` if the connection is closed.
     pub async fn recv_frame(&mut self) -> Option<ChannelFrame> {
         loop {
-            if let Some(frame) = self.bytes().await.map(ChannelFrame::read)? {
+            if let Some(frame) = self.recv_bytes().await.map(ChannelFrame::parse)? {
                 return Some(frame);
             }
         }
@@ -140,9 +140,9 @@ impl WebSocketReader {
 
     /// Returns the next raw message, for protocols without channels, or `None` if the connection is
     /// closed.
-    pub async fn bytes(&mut self) -> Option<Bytes> {
+    pub async fn recv_bytes(&mut self) -> Option<Bytes> {
         loop {
-            match self.message().await? {
+            match self.recv_message().await? {
                 Message::Binary(bytes) => return Some(bytes),
                 Message::Text(text) => return Some(text.into()),
                 Message::Ping(_) | Message::Pong(_) | Message::Frame(_) | Message::Close(_) => {}
@@ -153,12 +153,12 @@ impl WebSocketReader {
     /// Waits for any message from the peer, such as a pong. Returns `None` if the connection is
     /// closed.
     pub async fn wait_for_activity(&mut self) -> Option<()> {
-        let message = self.message().await?;
+        let message = self.recv_message().await?;
         self.peeked = Some(message);
         Some(())
     }
 
-    async fn message(&mut self) -> Option<Message> {
+    async fn recv_message(&mut self) -> Option<Message> {
         if let Some(early) = self.peeked.take() {
             return Some(early);
         }

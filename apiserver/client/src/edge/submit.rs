@@ -6,10 +6,10 @@ use kube::client::Body;
 use manifests::bundle::{Transaction, TransactionResult};
 use tokio::time::Instant;
 
-use super::ambient::fresh_id;
-use super::exchange::{open, read};
+use super::ambient::new_uuid;
+use super::exchange::{open, read_body};
 use crate::backoff::Backoff;
-use crate::error::{ApiRequestError, FailureStatus, chain};
+use crate::error::{ApiRequestError, FailureStatus, error_chain};
 use crate::transaction::{TransactionAttempts, TransactionOutcome, UnresolvedTransaction};
 
 /// Posts a transaction to `path` (`transaction::PATH`, with an optional query) until a server
@@ -22,30 +22,30 @@ pub async fn submit(
     mut backoff: Backoff,
     should_retry: impl Fn(&UnresolvedTransaction) -> bool + Send,
 ) -> TransactionOutcome {
-    transaction.request_id.get_or_insert_with(fresh_id);
+    transaction.request_id.get_or_insert_with(new_uuid);
     let body = match serde_json::to_vec(&transaction) {
         Ok(body) => Bytes::from(body),
         Err(error) => {
-            return TransactionOutcome::Refused(FailureStatus::read(
+            return TransactionOutcome::Rejected(FailureStatus::from_response(
                 400,
                 error.to_string().as_bytes(),
             ));
         }
     };
-    let (mut attempts, began) = (TransactionAttempts::default(), Instant::now());
+    let (mut attempts, started) = (TransactionAttempts::default(), Instant::now());
     loop {
-        let refused = match post(client, path, body.clone()).await {
+        let failure = match post(client, path, body.clone()).await {
             Ok(result) => return TransactionOutcome::Applied(result),
-            Err(refused) => refused,
+            Err(failure) => failure,
         };
-        let doubt = match attempts.failed(refused, began.elapsed()) {
-            Ok(doubt) => doubt,
-            Err(judgement) => return TransactionOutcome::Refused(judgement),
+        let unresolved = match attempts.record_failure(failure, started.elapsed()) {
+            Ok(unresolved) => unresolved,
+            Err(rejection) => return TransactionOutcome::Rejected(rejection),
         };
-        if !should_retry(&doubt) {
-            return TransactionOutcome::Unknown(doubt);
+        if !should_retry(&unresolved) {
+            return TransactionOutcome::Unknown(unresolved);
         }
-        tracing::debug!(error = %chain(&doubt.last), "transaction outcome unknown; retrying");
+        tracing::debug!(error = %error_chain(&unresolved.last_error), "transaction outcome unknown; retrying");
         backoff.sleep().await;
     }
 }
@@ -59,7 +59,7 @@ async fn post(
         .header(header::CONTENT_TYPE, "application/json")
         .body(Body::from(body))
         .map_err(kube::Error::HttpError)?;
-    let response = read(open(client, request).await?).await?;
+    let response = read_body(open(client, request).await?).await?;
     Ok(serde_json::from_slice(&response).map_err(kube::Error::SerdeError)?)
 }
 

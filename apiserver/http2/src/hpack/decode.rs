@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::huffman;
-use super::table::{HpackDynamicTable, HpackField, SIZE};
+use super::table::{DYNAMIC_TABLE_SIZE, HpackDynamicTable, HpackField};
 
 /// A header block is malformed. No later block of the connection can be decoded either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,18 +29,18 @@ impl HpackDecoder {
         while let Some(&byte) = block.first() {
             let rest = &mut block;
             match byte {
-                0x80.. => each(self.indexed(number(rest, 7)?)?),
+                0x80.. => each(self.indexed(decode_integer(rest, 7)?)?),
                 0x40..0x80 => {
                     let field = self.literal(rest, 6)?;
                     each(&field);
                     self.table.insert(field);
                 }
                 0x20..0x40 if is_first => {
-                    let size = number(rest, 5)?;
-                    if size > SIZE {
+                    let size = decode_integer(rest, 5)?;
+                    if size > DYNAMIC_TABLE_SIZE {
                         return Err(HpackError);
                     }
-                    self.table.limit(size);
+                    self.table.set_limit(size);
                     continue;
                 }
                 0x20..0x40 => return Err(HpackError),
@@ -57,26 +57,26 @@ impl HpackDecoder {
 
     /// Decodes a field with a literal value. Its name is indexed or literal.
     fn literal(&self, rest: &mut &[u8], prefix: u32) -> Result<HpackField, HpackError> {
-        Ok(match number(rest, prefix)? {
+        Ok(match decode_integer(rest, prefix)? {
             0 => {
-                let name = text(rest)?;
-                HpackField::new(&name, text(rest)?)
+                let name = decode_string(rest)?;
+                HpackField::new(&name, decode_string(rest)?)
             }
-            index => self.indexed(index)?.with_value(text(rest)?),
+            index => self.indexed(index)?.with_value(decode_string(rest)?),
         })
     }
 }
 
 /// Decodes an integer that starts in the low `prefix` bits of the next byte.
-fn number(rest: &mut &[u8], prefix: u32) -> Result<usize, HpackError> {
+fn decode_integer(rest: &mut &[u8], prefix: u32) -> Result<usize, HpackError> {
     let full = (1_usize << prefix) - 1;
-    let mut found = usize::from(byte(rest)?) & full;
+    let mut found = usize::from(read_byte(rest)?) & full;
     if found < full {
         return Ok(found);
     }
     // Four more bytes are enough for any block length.
     for shift in [0, 7, 14, 21] {
-        let byte = byte(rest)?;
+        let byte = read_byte(rest)?;
         found += usize::from(byte & 0x7f) << shift;
         if byte < 0x80 {
             return Ok(found);
@@ -85,18 +85,18 @@ fn number(rest: &mut &[u8], prefix: u32) -> Result<usize, HpackError> {
     Err(HpackError)
 }
 
-fn byte(rest: &mut &[u8]) -> Result<u8, HpackError> {
+fn read_byte(rest: &mut &[u8]) -> Result<u8, HpackError> {
     let (&byte, after) = rest.split_first().ok_or(HpackError)?;
     *rest = after;
     Ok(byte)
 }
 
-fn text(rest: &mut &[u8]) -> Result<Bytes, HpackError> {
-    let is_packed = rest.first().is_some_and(|byte| byte & 0x80 != 0);
-    let length = number(rest, 7)?;
+fn decode_string(rest: &mut &[u8]) -> Result<Bytes, HpackError> {
+    let is_huffman_coded = rest.first().is_some_and(|byte| byte & 0x80 != 0);
+    let length = decode_integer(rest, 7)?;
     let (text, after) = rest.split_at_checked(length).ok_or(HpackError)?;
     *rest = after;
-    if !is_packed {
+    if !is_huffman_coded {
         return Ok(Bytes::copy_from_slice(text));
     }
     let mut out = Vec::with_capacity(text.len() + text.len() / 2);
@@ -118,7 +118,7 @@ mod tests {
         digits.chunks(2).map(byte).collect()
     }
 
-    fn unpack(decoder: &mut HpackDecoder, block: &[u8]) -> Result<String, HpackError> {
+    fn decode_block(decoder: &mut HpackDecoder, block: &[u8]) -> Result<String, HpackError> {
         let mut lines = Vec::new();
         decoder.decode(block, |field| {
             let name = match &field.name {
@@ -138,7 +138,7 @@ mod tests {
     /// RFC 7541, Appendix C.3 and C.4: three requests on one connection, without and with Huffman
     /// code.
     #[test]
-    fn the_standards_examples() {
+    fn rfc_7541_examples_decode() {
         let get = ":method GET; :scheme http; :path /; :authority www.example.com";
         let expected = [
             get.to_owned(),
@@ -161,37 +161,47 @@ mod tests {
         ] {
             let mut decoder = HpackDecoder::default();
             for (block, expected) in blocks.iter().zip(&expected) {
-                let found = unpack(&mut decoder, &unhex(block));
+                let found = decode_block(&mut decoder, &unhex(block));
                 assert_eq!(found.as_ref(), Ok(expected), "{block}");
             }
         }
     }
 
     #[test]
-    fn the_table_forgets_the_oldest() {
+    fn the_dynamic_table_evicts_the_oldest_entry() {
         let mut decoder = HpackDecoder::default();
         // Space for two entries of 32 + 1 + 1 bytes.
         let block = unhex("3f25 40 0161 0131 40 0162 0132");
-        assert_eq!(unpack(&mut decoder, &block).as_deref(), Ok("a 1; b 2"));
         assert_eq!(
-            unpack(&mut decoder, &[0xbe, 0xbf]).as_deref(),
+            decode_block(&mut decoder, &block).as_deref(),
+            Ok("a 1; b 2")
+        );
+        assert_eq!(
+            decode_block(&mut decoder, &[0xbe, 0xbf]).as_deref(),
             Ok("b 2; a 1")
         );
         let third = unhex("40 0163 0133 be bf");
-        assert_eq!(unpack(&mut decoder, &third).as_deref(), Ok("c 3; c 3; b 2"));
-        assert_eq!(unpack(&mut decoder, &[0xc0]), Err(HpackError), "a is gone");
+        assert_eq!(
+            decode_block(&mut decoder, &third).as_deref(),
+            Ok("c 3; c 3; b 2")
+        );
+        assert_eq!(
+            decode_block(&mut decoder, &[0xc0]),
+            Err(HpackError),
+            "a is gone"
+        );
         let mut large = unhex("40 0164 7f21");
         large.extend([b'x'; 0xa0]);
-        unpack(&mut decoder, &large).unwrap();
+        decode_block(&mut decoder, &large).unwrap();
         assert_eq!(
-            unpack(&mut decoder, &[0xbe]),
+            decode_block(&mut decoder, &[0xbe]),
             Err(HpackError),
             "larger than all: it empties the table"
         );
     }
 
     #[test]
-    fn what_cannot_be_unpacked() {
+    fn malformed_blocks_are_rejected() {
         for (what, hex) in [
             ("number zero", "80"),
             ("an entry that is not there", "be"),
@@ -203,13 +213,13 @@ mod tests {
             ("a broken code", "00 0161 81ff"),
         ] {
             assert_eq!(
-                unpack(&mut HpackDecoder::default(), &unhex(hex)),
+                decode_block(&mut HpackDecoder::default(), &unhex(hex)),
                 Err(HpackError),
                 "{what}"
             );
         }
         for unlawful in ["00 0141 0131", "00 00 0131", "00 0161 010a"] {
-            let found = unpack(&mut HpackDecoder::default(), &unhex(unlawful)).unwrap();
+            let found = decode_block(&mut HpackDecoder::default(), &unhex(unlawful)).unwrap();
             assert!(found.starts_with('?'), "{unlawful}: {found}");
         }
     }

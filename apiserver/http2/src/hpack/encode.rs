@@ -9,7 +9,7 @@ use super::table::STATIC_TABLE;
 const NO_TABLE: u8 = 0x20;
 
 /// The index of `:status` 200. Other common codes follow it.
-const STATUS: usize = 8;
+const STATUS_200_INDEX: usize = 8;
 
 /// Appends the header block of a response.
 pub(crate) fn response(out: &mut Vec<u8>, status: StatusCode, headers: &HeaderMap) {
@@ -24,48 +24,48 @@ pub(crate) fn response(out: &mut Vec<u8>, status: StatusCode, headers: &HeaderMa
             continue;
         }
         put_name(out, name.as_str());
-        put_text(out, value.as_bytes());
+        put_string(out, value.as_bytes());
     }
 }
 
 fn put_status(out: &mut Vec<u8>, status: StatusCode) {
     let text = status.as_str();
-    let usual = &STATIC_TABLE[STATUS - 1..STATUS + 6];
-    if let Some(place) = usual.iter().position(|(_, value)| *value == text) {
-        indexed(out, STATUS + place);
+    let usual = &STATIC_TABLE[STATUS_200_INDEX - 1..STATUS_200_INDEX + 6];
+    if let Some(index) = usual.iter().position(|(_, value)| *value == text) {
+        indexed(out, STATUS_200_INDEX + index);
     } else {
-        literal(out, STATUS, text.as_bytes());
+        literal(out, STATUS_200_INDEX, text.as_bytes());
     }
 }
 
 /// Appends a name. The value follows and is not added to a table.
 fn put_name(out: &mut Vec<u8>, name: &str) {
     match STATIC_TABLE.iter().position(|(known, _)| *known == name) {
-        Some(place) => put_number(out, 0, 4, place + 1),
+        Some(index) => put_integer(out, 0, 4, index + 1),
         None => {
             out.push(0);
-            put_text(out, name.as_bytes());
+            put_string(out, name.as_bytes());
         }
     }
 }
 
 /// Appends a field whose name and value are both in the static table.
 pub fn indexed(out: &mut Vec<u8>, number: usize) {
-    put_number(out, 0x80, 7, number);
+    put_integer(out, 0x80, 7, number);
 }
 
 /// Appends a field whose name is in the static table. The value is not added to a table.
 pub fn literal(out: &mut Vec<u8>, name: usize, value: &[u8]) {
-    put_number(out, 0, 4, name);
-    put_text(out, value);
+    put_integer(out, 0, 4, name);
+    put_string(out, value);
 }
 
-fn put_text(out: &mut Vec<u8>, text: &[u8]) {
-    put_number(out, 0, 7, text.len());
+fn put_string(out: &mut Vec<u8>, text: &[u8]) {
+    put_integer(out, 0, 7, text.len());
     out.extend_from_slice(text);
 }
 
-fn put_number(out: &mut Vec<u8>, first: u8, prefix: u32, number: usize) {
+fn put_integer(out: &mut Vec<u8>, first: u8, prefix: u32, number: usize) {
     let full = (1_usize << prefix) - 1;
     let low = |number: usize| u8::try_from(number & 0x7f).unwrap_or(0);
     if number < full {
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn heads() {
+    fn response_headers_are_encoded() {
         let mut headers = HeaderMap::new();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("a/b"));
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers() {
+    fn integers_are_encoded() {
         for (prefix, number, expected) in [
             (5, 10, &[10][..]),
             (5, 1_337, &[31, 154, 10]),
@@ -116,7 +116,7 @@ mod tests {
             (7, 255, &[127, 128, 1]),
         ] {
             let mut out = Vec::new();
-            put_number(&mut out, 0, prefix, number);
+            put_integer(&mut out, 0, prefix, number);
             assert_eq!(out, expected, "{number}");
         }
     }

@@ -26,27 +26,27 @@ const LONGEST: usize = 30;
 struct HuffmanTable {
     /// For each length the first code, and the index of its symbol.
     first: [u32; LONGEST + 1],
-    place: [u16; LONGEST + 1],
+    index: [u16; LONGEST + 1],
     /// For each length one more than the last code. Equal to the first code if the length has none.
-    last: [u32; LONGEST + 1],
+    end: [u32; LONGEST + 1],
     /// All symbols, ordered by length and number.
     symbols: [u16; 257],
 }
 
-static CODE: HuffmanTable = code();
+static TABLE: HuffmanTable = build_table();
 
-const fn code() -> HuffmanTable {
+const fn build_table() -> HuffmanTable {
     let mut code = HuffmanTable {
         first: [0; LONGEST + 1],
-        place: [0; LONGEST + 1],
-        last: [0; LONGEST + 1],
+        index: [0; LONGEST + 1],
+        end: [0; LONGEST + 1],
         symbols: [0; 257],
     };
     let (mut next, mut placed, mut length) = (0, 0, SHORTEST);
     while length <= LONGEST {
         next <<= 1;
         code.first[length] = next;
-        code.place[length] = placed;
+        code.index[length] = placed;
         let mut symbol = 0;
         while symbol < LENGTHS.len() {
             if LENGTHS[symbol] as usize == length {
@@ -56,17 +56,17 @@ const fn code() -> HuffmanTable {
             }
             symbol += 1;
         }
-        code.last[length] = next;
+        code.end[length] = next;
         length += 1;
     }
     code
 }
 
 /// Decodes a string and appends it to `out`.
-pub(crate) fn decode(packed: &[u8], out: &mut Vec<u8>) -> Result<(), HuffmanError> {
+pub(crate) fn decode(encoded: &[u8], out: &mut Vec<u8>) -> Result<(), HuffmanError> {
     // The next bits to decode are the highest ones.
     let (mut bits, mut count) = (0_u64, 0_usize);
-    let mut rest = packed.iter();
+    let mut rest = encoded.iter();
     loop {
         while count <= 56
             && let Some(byte) = rest.next()
@@ -74,7 +74,7 @@ pub(crate) fn decode(packed: &[u8], out: &mut Vec<u8>) -> Result<(), HuffmanErro
             bits |= u64::from(*byte) << (56 - count);
             count += 8;
         }
-        match symbol(bits) {
+        match next_symbol(bits) {
             Some((symbol, length)) if length <= count => {
                 // Only EOS does not fit into a byte, and it must not occur.
                 out.push(u8::try_from(symbol).map_err(|_end| HuffmanError)?);
@@ -89,15 +89,15 @@ pub(crate) fn decode(packed: &[u8], out: &mut Vec<u8>) -> Result<(), HuffmanErro
 }
 
 /// Returns the symbol in the highest bits, and its code length.
-fn symbol(bits: u64) -> Option<(u16, usize)> {
+fn next_symbol(bits: u64) -> Option<(u16, usize)> {
     (SHORTEST..=LONGEST).find_map(|length| {
         let word = u32::try_from(bits >> (64 - length)).ok()?;
-        if word >= CODE.last[length] {
+        if word >= TABLE.end[length] {
             return None;
         }
-        let place =
-            usize::from(CODE.place[length]) + usize::try_from(word - CODE.first[length]).ok()?;
-        Some((CODE.symbols[place], length))
+        let index =
+            usize::from(TABLE.index[length]) + usize::try_from(word - TABLE.first[length]).ok()?;
+        Some((TABLE.symbols[index], length))
     })
 }
 
@@ -105,15 +105,15 @@ fn symbol(bits: u64) -> Option<(u16, usize)> {
 mod tests {
     use super::*;
 
-    fn unpack(packed: &[u8]) -> Result<String, HuffmanError> {
+    fn decode_text(encoded: &[u8]) -> Result<String, HuffmanError> {
         let mut out = Vec::new();
-        decode(packed, &mut out)?;
+        decode(encoded, &mut out)?;
         Ok(String::from_utf8_lossy(&out).into_owned())
     }
 
     /// RFC 7541, Appendix C.4 and C.6.
     #[test]
-    fn the_standards_examples() {
+    fn rfc_7541_examples_decode() {
         for (hex, text) in [
             ("f1e3c2e5f23a6ba0ab90f4ff", "www.example.com"),
             ("a8eb10649cbf", "no-cache"),
@@ -131,43 +131,43 @@ mod tests {
             ),
             ("", ""),
         ] {
-            let packed: Vec<u8> = (0..hex.len())
+            let encoded: Vec<u8> = (0..hex.len())
                 .step_by(2)
                 .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
                 .collect();
-            assert_eq!(unpack(&packed).as_deref(), Ok(text), "{hex}");
+            assert_eq!(decode_text(&encoded).as_deref(), Ok(text), "{hex}");
         }
     }
 
     #[test]
-    fn every_symbol_comes_back() {
+    fn every_symbol_round_trips() {
         for wanted in 0..=255_u8 {
-            let place = CODE
+            let index = TABLE
                 .symbols
                 .iter()
                 .position(|&symbol| symbol == u16::from(wanted))
                 .unwrap();
             let length = usize::from(LENGTHS[usize::from(wanted)]);
-            let number =
-                CODE.first[length] + u32::try_from(place).unwrap() - u32::from(CODE.place[length]);
+            let number = TABLE.first[length] + u32::try_from(index).unwrap()
+                - u32::from(TABLE.index[length]);
             let padded = (u64::MAX >> length) | (u64::from(number) << (64 - length));
-            let packed = padded.to_be_bytes();
+            let encoded = padded.to_be_bytes();
             let mut out = Vec::new();
-            decode(&packed[..length.div_ceil(8)], &mut out).unwrap();
+            decode(&encoded[..length.div_ceil(8)], &mut out).unwrap();
             assert_eq!(out, [wanted]);
         }
     }
 
     #[test]
-    fn what_is_no_text() {
+    fn invalid_codes_and_padding_are_rejected() {
         // EOS itself, padding of a whole byte, padding of zeroes.
-        for packed in [
+        for encoded in [
             &[0xff, 0xff, 0xff, 0xff][..],
             &[0xff],
             &[0xa8, 0xeb, 0x10, 0x64, 0x9c, 0xbf, 0xff],
             &[0x00],
         ] {
-            assert_eq!(unpack(packed), Err(HuffmanError), "{packed:x?}");
+            assert_eq!(decode_text(encoded), Err(HuffmanError), "{encoded:x?}");
         }
     }
 }

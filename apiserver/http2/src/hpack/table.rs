@@ -9,7 +9,7 @@ use http::{HeaderName, HeaderValue};
 
 /// The default size of the dynamic table, in bytes as the RFC counts them. This server never
 /// changes it.
-pub(crate) const SIZE: usize = 4 << 10;
+pub(crate) const DYNAMIC_TABLE_SIZE: usize = 4 << 10;
 
 /// The per-entry overhead that the RFC adds to an entry's size.
 const OVERHEAD: usize = 32;
@@ -45,7 +45,7 @@ pub struct HpackField {
 }
 
 impl HpackName {
-    fn read(name: &[u8]) -> Self {
+    fn parse(name: &[u8]) -> Self {
         match name {
             b":method" => Self::Method,
             b":scheme" => Self::Scheme,
@@ -59,7 +59,7 @@ impl HpackName {
 
 impl HpackField {
     pub(crate) fn new(name: &[u8], value: Bytes) -> Self {
-        Self::validated(HpackName::read(name), name.len(), value)
+        Self::validated(HpackName::parse(name), name.len(), value)
     }
 
     /// Returns a field with the same name and another value.
@@ -71,7 +71,7 @@ impl HpackField {
         let value_bytes = value.len();
         let (name, value) = match HeaderValue::from_maybe_shared(value) {
             Ok(value) => (name, value),
-            Err(_letters) => (HpackName::Invalid, HeaderValue::from_static("")),
+            Err(_invalid) => (HpackName::Invalid, HeaderValue::from_static("")),
         };
         Self {
             name,
@@ -83,7 +83,7 @@ impl HpackField {
 
     /// Returns its size as the RFC counts it, for the table and for the header list limit.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub fn size(&self) -> usize {
         self.name_bytes + self.value_bytes + OVERHEAD
     }
 }
@@ -153,7 +153,7 @@ pub(super) const STATIC_TABLE: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-static FIELDS: LazyLock<Vec<HpackField>> = LazyLock::new(|| {
+static STATIC_FIELDS: LazyLock<Vec<HpackField>> = LazyLock::new(|| {
     let field = |(name, value): &(&str, &'static str)| {
         HpackField::new(name.as_bytes(), Bytes::from_static(value.as_bytes()))
     };
@@ -173,7 +173,7 @@ impl Default for HpackDynamicTable {
         Self {
             entries: VecDeque::new(),
             bytes: 0,
-            limit: SIZE,
+            limit: DYNAMIC_TABLE_SIZE,
         }
     }
 }
@@ -181,17 +181,17 @@ impl Default for HpackDynamicTable {
 impl HpackDynamicTable {
     /// The field at this index, if there is one.
     pub(crate) fn get(&self, number: usize) -> Option<&HpackField> {
-        let place = number.checked_sub(1)?;
-        match FIELDS.get(place) {
+        let index = number.checked_sub(1)?;
+        match STATIC_FIELDS.get(index) {
             Some(known) => Some(known),
-            None => self.entries.get(place - FIELDS.len()),
+            None => self.entries.get(index - STATIC_FIELDS.len()),
         }
     }
 
     /// Inserts a field, evicting the oldest entries as needed. A field larger than the table
     /// empties it.
     pub(crate) fn insert(&mut self, field: HpackField) {
-        let bytes = field.bytes();
+        let bytes = field.size();
         self.shrink_to(self.limit.saturating_sub(bytes));
         if bytes <= self.limit {
             self.bytes += bytes;
@@ -200,7 +200,7 @@ impl HpackDynamicTable {
     }
 
     /// Applies a dynamic table size update from the peer. The caller checks it against the limit.
-    pub(crate) fn limit(&mut self, bytes: usize) {
+    pub(crate) fn set_limit(&mut self, bytes: usize) {
         self.limit = bytes;
         self.shrink_to(bytes);
     }
@@ -209,7 +209,7 @@ impl HpackDynamicTable {
         while self.bytes > bytes
             && let Some(oldest) = self.entries.pop_back()
         {
-            self.bytes -= oldest.bytes();
+            self.bytes -= oldest.size();
         }
     }
 }

@@ -18,22 +18,22 @@ impl Http2Session {
         if self.is_unknown(head.stream) {
             return Err(Http2ErrorCode::Protocol);
         }
-        self.receive_window.spend(payload.len())?;
+        self.receive_window.record_received(payload.len())?;
         let data = frame::unpadded(head, payload)?;
-        let ends = head.has(frame::END_STREAM);
-        if data.is_empty() && !ends {
+        let end_stream = head.has(frame::END_STREAM);
+        if data.is_empty() && !end_stream {
             self.charge_abuse()?;
         }
-        let Some(flow) = self.streams.get_mut(head.stream) else {
+        let Some(stream_state) = self.streams.get_mut(head.stream) else {
             // The peer sent it before it learned that the stream was closed.
             self.release_capacity(0, payload.len(), out);
             return Ok(None);
         };
-        if let Err(reason) = flow.receive(payload.len(), data.len() as u64, ends) {
+        if let Err(reason) = stream_state.receive(payload.len(), data.len() as u64, end_stream) {
             self.release_capacity(0, payload.len(), out);
             return Ok(Some(self.stream_error(head.stream, reason, out)));
         }
-        if flow.is_over() {
+        if stream_state.is_closed() {
             self.streams.remove(head.stream);
         }
         // The padding counts as consumed at once.
@@ -41,7 +41,7 @@ impl Http2Session {
         Ok(Some(Event::Data {
             stream: head.stream,
             data: Bytes::copy_from_slice(data),
-            ends,
+            end_stream,
         }))
     }
 
@@ -52,7 +52,7 @@ impl Http2Session {
         out: &mut Vec<u8>,
     ) -> Event {
         self.streams.remove(stream);
-        frame::reset(out, stream, reason);
+        frame::write_rst_stream(out, stream, reason);
         Event::Reset { stream }
     }
 
@@ -61,14 +61,14 @@ impl Http2Session {
         head: Http2FrameHeader,
         payload: &[u8],
     ) -> Result<Option<Event>, Http2ErrorCode> {
-        frame::number(payload)?;
+        frame::parse_u32(payload)?;
         if self.is_unknown(head.stream) {
             return Err(Http2ErrorCode::Protocol);
         }
-        let Some(flow) = self.streams.remove(head.stream) else {
+        let Some(stream_state) = self.streams.remove(head.stream) else {
             return Ok(None);
         };
-        if !flow.has_sent_headers {
+        if !stream_state.has_sent_headers {
             self.charge_abuse()?;
         }
         Ok(Some(Event::Reset {
@@ -76,7 +76,7 @@ impl Http2Session {
         }))
     }
 
-    pub(super) fn settings(
+    pub(super) fn on_settings(
         &mut self,
         head: Http2FrameHeader,
         payload: &[u8],
@@ -97,28 +97,28 @@ impl Http2Session {
             match (u16::from_be_bytes([*a, *b]), value) {
                 (2, 2..) => return Err(Http2ErrorCode::Protocol),
                 (4, _) => event = Some(self.set_initial_window(value)?),
-                (5, 16_384..=16_777_215) => self.payload = PAYLOAD_MAX.min(value as usize),
+                (5, 16_384..=16_777_215) => self.payload_max = PAYLOAD_MAX.min(value as usize),
                 (5, _) => return Err(Http2ErrorCode::Protocol),
                 // Other settings do not matter, since this server uses no dynamic table, opens no
                 // streams, and sends small header blocks.
                 _ => {}
             }
         }
-        if self.stage == Http2Phase::Settings {
-            self.stage = Http2Phase::Open;
+        if self.phase == Http2Phase::Settings {
+            self.phase = Http2Phase::Open;
         }
-        frame::frame(out, frame::SETTINGS, frame::ACK, 0, &[]);
+        frame::write(out, frame::SETTINGS, frame::ACK, 0, &[]);
         Ok(event)
     }
 
     /// Changes the initial window of new streams. Open streams change by the difference.
-    pub(super) fn set_initial_window(&mut self, first: u32) -> Result<Event, Http2ErrorCode> {
-        if first > frame::MAX {
+    pub(super) fn set_initial_window(&mut self, initial: u32) -> Result<Event, Http2ErrorCode> {
+        if initial > frame::U31_MAX {
             return Err(Http2ErrorCode::FlowControl);
         }
-        let more = i64::from(first) - i64::from(mem::replace(&mut self.initial_window, first));
-        for (_, flow) in self.streams.iter_mut() {
-            grow(&mut flow.window, more)?;
+        let more = i64::from(initial) - i64::from(mem::replace(&mut self.initial_window, initial));
+        for (_, stream_state) in self.streams.iter_mut() {
+            grow(&mut stream_state.send_window, more)?;
         }
         Ok(Event::WindowUpdate { stream: None })
     }
@@ -133,11 +133,11 @@ impl Http2Session {
             .try_into()
             .map_err(|_length| Http2ErrorCode::FrameSize)?;
         if !head.has(frame::ACK) {
-            frame::frame(out, frame::PING, frame::ACK, 0, &payload);
-        } else if payload == GOAWAY_PING && self.stage == Http2Phase::GoAwaySent {
+            frame::write(out, frame::PING, frame::ACK, 0, &payload);
+        } else if payload == GOAWAY_PING && self.phase == Http2Phase::GoAwaySent {
             // GoAwaySent → Draining
-            self.stage = Http2Phase::Draining;
-            frame::goaway(out, self.last, Http2ErrorCode::None);
+            self.phase = Http2Phase::Draining;
+            frame::write_goaway(out, self.last_stream, Http2ErrorCode::None);
         }
         Ok(None)
     }
@@ -148,23 +148,23 @@ impl Http2Session {
         payload: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Option<Event>, Http2ErrorCode> {
-        let more = i64::from(frame::number(payload)? & frame::MAX);
+        let more = i64::from(frame::parse_u32(payload)? & frame::U31_MAX);
         if head.stream == 0 {
             if more == 0 {
                 return Err(Http2ErrorCode::Protocol);
             }
-            grow(&mut self.window, more)?;
+            grow(&mut self.send_window, more)?;
             return Ok(Some(Event::WindowUpdate { stream: None }));
         }
         if self.is_unknown(head.stream) {
             return Err(Http2ErrorCode::Protocol);
         }
-        let Some(flow) = self.streams.get_mut(head.stream) else {
+        let Some(stream_state) = self.streams.get_mut(head.stream) else {
             return Ok(None);
         };
         let grown = match more {
             0 => Err(Http2ErrorCode::Protocol),
-            more => grow(&mut flow.window, more),
+            more => grow(&mut stream_state.send_window, more),
         };
         Ok(Some(match grown {
             Ok(()) => Event::WindowUpdate {

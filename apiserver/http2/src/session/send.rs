@@ -4,7 +4,8 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 
 use super::{
-    ABUSE_BUDGET, GOAWAY_PING, Http2Phase, Http2Session, INITIAL_WINDOW, KEEPALIVE_PING, WINDOW,
+    ABUSE_BUDGET, GOAWAY_PING, Http2Phase, Http2Session, INITIAL_WINDOW, KEEPALIVE_PING,
+    RECEIVE_WINDOW,
 };
 use crate::frame::{self, Http2ErrorCode};
 use crate::hpack::encode;
@@ -18,61 +19,61 @@ impl Http2Session {
         ends: bool,
         out: &mut Vec<u8>,
     ) {
-        let Some(flow) = self.streams.get_mut(stream) else {
+        let Some(stream_state) = self.streams.get_mut(stream) else {
             return;
         };
-        flow.has_sent_headers = true;
+        stream_state.has_sent_headers = true;
         let end = if ends { frame::END_STREAM } else { 0 };
-        frame::headers(out, (stream, end), self.payload, |out| {
+        frame::write_header_block(out, (stream, end), self.payload_max, |out| {
             encode::response(out, status, headers);
         });
         if ends {
-            self.end(stream);
+            self.end_response(stream);
         }
     }
 
     /// Returns how many body bytes may be sent now in one frame.
     #[must_use]
     pub fn send_capacity(&self, stream: u32) -> usize {
-        let Some(flow) = self.streams.get(stream) else {
+        let Some(stream_state) = self.streams.get(stream) else {
             return 0;
         };
-        let open = usize::try_from(self.window.min(flow.window)).unwrap_or(0);
-        open.min(self.payload)
+        let open = usize::try_from(self.send_window.min(stream_state.send_window)).unwrap_or(0);
+        open.min(self.payload_max)
     }
 
     /// Sends as much of `piece` as the windows allow, and leaves the rest in it.
-    pub fn data(&mut self, stream: u32, piece: &mut Bytes, ends: bool, out: &mut Vec<u8>) {
-        let bytes = self.send_capacity(stream).min(piece.len());
-        let Some(flow) = self.streams.get_mut(stream) else {
-            piece.clear();
+    pub fn send_data(&mut self, stream: u32, chunk: &mut Bytes, ends: bool, out: &mut Vec<u8>) {
+        let bytes = self.send_capacity(stream).min(chunk.len());
+        let Some(stream_state) = self.streams.get_mut(stream) else {
+            chunk.clear();
             return;
         };
-        let is_last = ends && bytes == piece.len();
+        let is_last = ends && bytes == chunk.len();
         if bytes == 0 && !is_last {
             return;
         }
-        flow.window -= bytes as i64;
-        self.window -= bytes as i64;
+        stream_state.send_window -= bytes as i64;
+        self.send_window -= bytes as i64;
         let end = if is_last { frame::END_STREAM } else { 0 };
-        frame::frame(out, frame::DATA, end, stream, &piece[..bytes]);
+        frame::write(out, frame::DATA, end, stream, &chunk[..bytes]);
         // An empty slice would keep the whole original buffer alive.
-        match bytes == piece.len() {
-            true => *piece = Bytes::new(),
-            false => *piece = piece.slice(bytes..),
+        match bytes == chunk.len() {
+            true => *chunk = Bytes::new(),
+            false => *chunk = chunk.slice(bytes..),
         }
         if is_last {
-            self.end(stream);
+            self.end_response(stream);
         }
     }
 
-    fn end(&mut self, stream: u32) {
+    fn end_response(&mut self, stream: u32) {
         self.abuse_budget = ABUSE_BUDGET.min(self.abuse_budget + 1);
-        let Some(flow) = self.streams.get_mut(stream) else {
+        let Some(stream_state) = self.streams.get_mut(stream) else {
             return;
         };
-        flow.is_sent = true;
-        if flow.is_over() {
+        stream_state.response_ended = true;
+        if stream_state.is_closed() {
             self.streams.remove(stream);
         }
     }
@@ -85,15 +86,18 @@ impl Http2Session {
 
     /// Whether little of the request body is outstanding, or its length is unknown.
     #[must_use]
-    pub fn is_short(&self, stream: u32) -> bool {
-        let length = self.streams.get(stream).and_then(|flow| flow.length);
+    pub fn has_little_body_left(&self, stream: u32) -> bool {
+        let length = self
+            .streams
+            .get(stream)
+            .and_then(|stream_state| stream_state.body_remaining);
         length.is_none_or(|length| length <= u64::from(INITIAL_WINDOW))
     }
 
     /// Resets a stream.
     pub fn reset(&mut self, stream: u32, reason: Http2ErrorCode, out: &mut Vec<u8>) {
         if self.streams.remove(stream).is_some() {
-            frame::reset(out, stream, reason);
+            frame::write_rst_stream(out, stream, reason);
         }
     }
 
@@ -103,36 +107,41 @@ impl Http2Session {
         if bytes == 0 {
             return;
         }
-        if let Some(granted) = self.receive_window.grant(bytes, WINDOW) {
-            frame::window(out, 0, granted);
+        if let Some(granted) = self.receive_window.release(bytes, RECEIVE_WINDOW) {
+            frame::write_window_update(out, 0, granted);
         }
-        let flow = self.streams.get_mut(stream).filter(|flow| !flow.has_ended);
-        if let Some(granted) = flow.and_then(|flow| flow.receive_window.grant(bytes, WINDOW)) {
-            frame::window(out, stream, granted);
+        let stream_state = self
+            .streams
+            .get_mut(stream)
+            .filter(|stream_state| !stream_state.request_ended);
+        if let Some(granted) = stream_state
+            .and_then(|stream_state| stream_state.receive_window.release(bytes, RECEIVE_WINDOW))
+        {
+            frame::write_window_update(out, stream, granted);
         }
     }
 
     /// Sends a keepalive ping.
     pub fn ping(&self, out: &mut Vec<u8>) {
-        if self.stage != Http2Phase::Preface {
-            frame::frame(out, frame::PING, 0, 0, &KEEPALIVE_PING);
+        if self.phase != Http2Phase::Preface {
+            frame::write(out, frame::PING, 0, 0, &KEEPALIVE_PING);
         }
     }
 
     /// Starts a graceful shutdown with GOAWAY. Streams that the peer opens before reading it are
     /// still served.
     pub fn go_away(&mut self, out: &mut Vec<u8>) {
-        match self.stage {
+        match self.phase {
             // Open → GoAwaySent
             Http2Phase::Open => {
-                self.stage = Http2Phase::GoAwaySent;
-                frame::goaway(out, frame::MAX, Http2ErrorCode::None);
-                frame::frame(out, frame::PING, 0, 0, &GOAWAY_PING);
+                self.phase = Http2Phase::GoAwaySent;
+                frame::write_goaway(out, frame::U31_MAX, Http2ErrorCode::None);
+                frame::write(out, frame::PING, 0, 0, &GOAWAY_PING);
             }
             // Preface | Settings → Draining
             Http2Phase::Preface | Http2Phase::Settings => {
-                self.stage = Http2Phase::Draining;
-                frame::goaway(out, self.last, Http2ErrorCode::None);
+                self.phase = Http2Phase::Draining;
+                frame::write_goaway(out, self.last_stream, Http2ErrorCode::None);
             }
             Http2Phase::GoAwaySent | Http2Phase::Draining => {}
         }
@@ -140,8 +149,8 @@ impl Http2Session {
 
     /// True if the connection can be closed.
     #[must_use]
-    pub fn is_over(&self) -> bool {
-        matches!(self.stage, Http2Phase::Draining) && self.streams.is_empty()
+    pub fn is_drained(&self) -> bool {
+        matches!(self.phase, Http2Phase::Draining) && self.streams.is_empty()
     }
 
     /// True if no stream is open.
@@ -152,12 +161,12 @@ impl Http2Session {
 
     /// Returns the highest stream ID so far. It grows with every request.
     #[must_use]
-    pub fn last(&self) -> u32 {
-        self.last
+    pub fn last_stream(&self) -> u32 {
+        self.last_stream
     }
 
     /// Sends GOAWAY with the error that closes the connection.
     pub fn fail(&self, reason: Http2ErrorCode, out: &mut Vec<u8>) {
-        frame::goaway(out, self.last, reason);
+        frame::write_goaway(out, self.last_stream, reason);
     }
 }

@@ -9,7 +9,7 @@ use kube::Client;
 use super::credentials::Credentials;
 use super::verifier::Verifier;
 use super::{CallerIdentity, LOCAL_USER};
-use crate::context::{Authorize, MasterContext};
+use crate::context::{AuthorizeFn, MasterContext};
 
 /// Interval at which a stream's credentials and permissions are rechecked.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -24,7 +24,7 @@ pub struct MesosCaller {
     /// An API client with the caller's permissions.
     pub client: Client,
     identity: CallerIdentity,
-    authorize: Authorize,
+    authorize: AuthorizeFn,
     credentials: Option<(Arc<Verifier>, Credentials)>,
 }
 
@@ -56,8 +56,8 @@ impl MesosCaller {
         }
     }
 
-    pub(super) fn verified_by(mut self, verifier: Arc<Verifier>, shown: Credentials) -> Self {
-        self.credentials = Some((verifier, shown));
+    pub(super) fn verified_by(mut self, verifier: Arc<Verifier>, credentials: Credentials) -> Self {
+        self.credentials = Some((verifier, credentials));
         self
     }
 
@@ -131,12 +131,12 @@ impl MesosCaller {
     }
 
     async fn credentials_ended(&self) {
-        let Some((verifier, shown)) = &self.credentials else {
+        let Some((verifier, credentials)) = &self.credentials else {
             return std::future::pending().await;
         };
         loop {
             tokio::time::sleep(RECHECK_INTERVAL).await;
-            let verified = verifier.identify(shown).await;
+            let verified = verifier.identify(credentials).await;
             if verified.is_ok_and(|identity| identity.as_ref() != Some(&self.identity)) {
                 return;
             }

@@ -27,7 +27,7 @@ impl std::fmt::Debug for Credentials {
 
 impl Credentials {
     /// Parses the header. Returns `None` if it is missing, malformed or empty.
-    pub(super) fn of(header: Option<&str>) -> Option<Self> {
+    pub(super) fn from_header(header: Option<&str>) -> Option<Self> {
         let (scheme, value) = header?.trim().split_once(' ')?;
         let value = value.trim();
         if scheme.eq_ignore_ascii_case("bearer") {
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_are_read_in_all_forms() {
+    fn basic_and_bearer_headers_are_parsed() {
         let basic = |name: &str, secret: &str| {
             Some(Credentials::Basic {
                 name: name.to_owned(),
@@ -95,12 +95,15 @@ mod tests {
             ),
         ];
         for (header, credentials) in table {
-            assert!(Credentials::of(header) == credentials, "{header:?}");
+            assert!(
+                Credentials::from_header(header) == credentials,
+                "{header:?}"
+            );
         }
     }
 
     #[test]
-    fn only_a_signed_token_is_taken_for_one() {
+    fn only_a_jwt_password_counts_as_a_token() {
         for (secret, is_token) in [("eyJh.eyJz.c2ln", true), ("secret", false), ("ey.a", false)] {
             let shown = Credentials::Basic {
                 name: "a".to_owned(),

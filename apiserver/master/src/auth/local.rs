@@ -1,8 +1,8 @@
 //! Trust in local programs: they need no credentials if they run as the server's user.
 //!
 //! A web page in that user's browser is not trusted, although its requests also come from this
-//! host. Its headers identify it: `ConnectionOrigin` names the page's site, and so does `Host` in a
-//! DNS rebinding attack.
+//! host. Its headers identify it: `Origin` names the page's site, and so does `Host` in a DNS
+//! rebinding attack.
 //!
 //! A local proxy that serves other clients is not trusted either. Proxies identify themselves in
 //! forwarding headers.
@@ -40,9 +40,9 @@ impl LocalTrustPolicy {
     }
 
     /// Returns why this request needs credentials, or `None` if it needs none.
-    pub(super) fn problem(&self, request: &MesosRequest) -> Option<&'static str> {
-        let is_here = |address: IpAddr| address.to_canonical().is_loopback();
-        if !is_here(request.peer.ip()) || !is_here(request.local.ip()) {
+    pub(super) fn distrust_reason(&self, request: &MesosRequest) -> Option<&'static str> {
+        let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
+        if !is_loopback(request.peer.ip()) || !is_loopback(request.local.ip()) {
             return Some(
                 "only programs on the same host that connect over loopback may omit credentials",
             );
@@ -89,7 +89,7 @@ impl LocalTrustPolicy {
             value.map(|value| value.to_str().unwrap_or("?"))
         };
         let host = header("host");
-        if host.is_some_and(|host| !self.is_own(host)) {
+        if host.is_some_and(|host| !self.is_local_host(host)) {
             return true;
         }
         let origin = header("origin");
@@ -98,13 +98,13 @@ impl LocalTrustPolicy {
             return true;
         }
         // Allow cross-site navigation, but not loading the response as a script or an image.
-        let is_part = header("sec-fetch-mode").is_some_and(|mode| mode != "navigate");
-        is_part && matches!(header("sec-fetch-site"), Some("cross-site" | "same-site"))
+        let is_subresource = header("sec-fetch-mode").is_some_and(|mode| mode != "navigate");
+        is_subresource && matches!(header("sec-fetch-site"), Some("cross-site" | "same-site"))
     }
 
     /// Returns true if `host` or `host:port` can only refer to this host or its local network.
     /// Public site names contain a dot.
-    fn is_own(&self, host_port: &str) -> bool {
+    fn is_local_host(&self, host_port: &str) -> bool {
         let host = match host_port.rsplit_once(':') {
             Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
             Some(_) | None => host_port,
@@ -156,16 +156,16 @@ mod tests {
         }
     }
 
-    fn passes(request: &MesosRequest) -> bool {
+    fn is_trusted(request: &MesosRequest) -> bool {
         let local = LocalTrustPolicy {
             uid: Some(UID),
             host: "node1".to_owned(),
         };
-        local.problem(request).is_none()
+        local.distrust_reason(request).is_none()
     }
 
     #[test]
-    fn only_own_programs_on_loopback_need_no_credentials() {
+    fn only_programs_of_the_servers_user_on_loopback_are_trusted() {
         let table = [
             ("127.0.0.1:1", Some(UID), true),
             ("127.0.0.1:1", Some(ROOT), true),
@@ -176,12 +176,12 @@ mod tests {
             ("192.0.2.1:1", Some(UID), false),
         ];
         for (peer, uid, may) in table {
-            assert_eq!(passes(&request(peer, uid, &[])), may, "{peer} {uid:?}");
+            assert_eq!(is_trusted(&request(peer, uid, &[])), may, "{peer} {uid:?}");
         }
     }
 
     #[test]
-    fn whatever_may_be_a_task_needs_credentials() {
+    fn a_possible_task_needs_credentials() {
         for origin in [
             ConnectionOrigin::Task,
             ConnectionOrigin::Agent,
@@ -193,26 +193,26 @@ mod tests {
                     origin,
                     ..SocketOwner::new(uid, 1)
                 });
-                assert!(!passes(&requested), "{origin:?} {uid}");
+                assert!(!is_trusted(&requested), "{origin:?} {uid}");
             }
         }
     }
 
     #[test]
-    fn a_proxy_speaks_for_others() {
+    fn proxied_requests_need_credentials() {
         for name in FORWARDING_HEADERS {
             let headers = [("host", "127.0.0.1:5050"), (name, "192.0.2.1")];
             let requested = request("127.0.0.1:1", Some(ROOT), &headers);
-            assert!(!passes(&requested), "{name}");
+            assert!(!is_trusted(&requested), "{name}");
         }
     }
 
     #[test]
-    fn pages_of_other_sites_are_no_programs() {
-        const HERE: (&str, &str) = ("host", "127.0.0.1:5050");
-        const PART: (&str, &str) = ("sec-fetch-mode", "no-cors");
+    fn cross_site_requests_need_credentials() {
+        const LOCAL_HOST: (&str, &str) = ("host", "127.0.0.1:5050");
+        const SUBRESOURCE: (&str, &str) = ("sec-fetch-mode", "no-cors");
         let table: [(&[(&str, &str)], bool); 20] = [
-            (&[HERE], true),
+            (&[LOCAL_HOST], true),
             (&[("host", "[::1]:5050")], true),
             (&[("host", "[::1]")], true),
             (&[("host", "localhost:5050")], true),
@@ -221,18 +221,27 @@ mod tests {
             (&[("host", "node1.example.com:5050")], true),
             (&[("host", "node10.example.com:5050")], false),
             (&[("host", "example.com:5050")], false),
-            (&[HERE, ("origin", "http://127.0.0.1:5050")], true),
-            (&[HERE, ("origin", "http://127.0.0.1:8080")], false),
-            (&[HERE, ("origin", "http://192.0.2.1")], false),
-            (&[HERE, ("origin", "https://example.com")], false),
-            (&[HERE, ("origin", "null")], false),
+            (&[LOCAL_HOST, ("origin", "http://127.0.0.1:5050")], true),
+            (&[LOCAL_HOST, ("origin", "http://127.0.0.1:8080")], false),
+            (&[LOCAL_HOST, ("origin", "http://192.0.2.1")], false),
+            (&[LOCAL_HOST, ("origin", "https://example.com")], false),
+            (&[LOCAL_HOST, ("origin", "null")], false),
             (&[("origin", "https://example.com")], false),
-            (&[HERE, PART, ("sec-fetch-site", "cross-site")], false),
-            (&[HERE, PART, ("sec-fetch-site", "same-site")], false),
-            (&[HERE, PART, ("sec-fetch-site", "same-origin")], true),
+            (
+                &[LOCAL_HOST, SUBRESOURCE, ("sec-fetch-site", "cross-site")],
+                false,
+            ),
+            (
+                &[LOCAL_HOST, SUBRESOURCE, ("sec-fetch-site", "same-site")],
+                false,
+            ),
+            (
+                &[LOCAL_HOST, SUBRESOURCE, ("sec-fetch-site", "same-origin")],
+                true,
+            ),
             (
                 &[
-                    HERE,
+                    LOCAL_HOST,
                     ("sec-fetch-mode", "navigate"),
                     ("sec-fetch-site", "cross-site"),
                 ],
@@ -240,7 +249,7 @@ mod tests {
             ),
             (
                 &[
-                    HERE,
+                    LOCAL_HOST,
                     ("sec-fetch-mode", "navigate"),
                     ("sec-fetch-site", "none"),
                 ],
@@ -249,7 +258,7 @@ mod tests {
         ];
         for (headers, may) in table {
             let requested = request("127.0.0.1:1", Some(UID), headers);
-            assert_eq!(passes(&requested), may, "{headers:?}");
+            assert_eq!(is_trusted(&requested), may, "{headers:?}");
         }
     }
 }

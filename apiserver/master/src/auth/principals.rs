@@ -9,11 +9,11 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 
 /// The type of the Secrets that can define principals.
-pub(super) const TYPE: &str = "kubernetes.io/basic-auth";
+pub(super) const SECRET_TYPE: &str = "kubernetes.io/basic-auth";
 
 /// The annotation that names the ServiceAccount. Secrets without it, such as Git credentials, are
 /// ignored.
-pub(super) const ACCOUNT: &str = "kubernetes.io/service-account.name";
+pub(super) const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 
 /// The annotation in which the server records the uid of the account.
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
@@ -43,10 +43,10 @@ pub(super) struct PrincipalAccount {
 /// All principals, keyed by the namespace and name of their Secret.
 #[derive(Default)]
 pub(super) struct Principals {
-    known: BTreeMap<(String, String), Principal>,
+    by_secret: BTreeMap<(String, String), Principal>,
     /// During a relist, the keys seen so far.
     listing: Option<BTreeSet<(String, String)>>,
-    is_listed: bool,
+    is_synced: bool,
     /// Hashes of the names and passwords of changed or deleted logins, newest first.
     former: VecDeque<u64>,
     hasher: RandomState,
@@ -60,8 +60,8 @@ struct Principal {
 
 impl Principals {
     /// Returns true once the initial list of Secrets is complete.
-    pub(super) fn is_listed(&self) -> bool {
-        self.is_listed
+    pub(super) fn is_synced(&self) -> bool {
+        self.is_synced
     }
 
     /// Applies a change to a Secret.
@@ -73,34 +73,34 @@ impl Principals {
                 if let Some(listing) = &mut self.listing {
                     listing.insert(key.clone());
                 }
-                let replaced = match principal(secret) {
-                    Some(principal) => self.known.insert(key, principal),
-                    None => self.known.remove(&key),
+                let replaced = match parse_principal(secret) {
+                    Some(principal) => self.by_secret.insert(key, principal),
+                    None => self.by_secret.remove(&key),
                 };
-                self.retire(replaced);
+                self.remember_former(replaced);
             }
             ListWatchUpdate::Deleted(secret) => {
-                let removed = self.known.remove(&secret_key(&secret));
-                self.retire(removed);
+                let removed = self.by_secret.remove(&secret_key(&secret));
+                self.remember_former(removed);
             }
             ListWatchUpdate::Synced(_) => {
                 if let Some(listing) = self.listing.take() {
-                    self.known.retain(|key, _| listing.contains(key));
+                    self.by_secret.retain(|key, _| listing.contains(key));
                 }
-                self.is_listed = true;
+                self.is_synced = true;
             }
         }
     }
 
     /// Returns true if a principal with this name exists.
-    pub(super) fn has(&self, name: &str) -> bool {
-        let mut known = self.known.values();
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        let mut known = self.by_secret.values();
         known.any(|known| known.name == name.as_bytes())
     }
 
     /// Returns true if this server saw a login with this name and password being changed or
     /// deleted.
-    pub(super) fn had(&self, name: &str, secret: &str) -> bool {
+    pub(super) fn is_former_login(&self, name: &str, secret: &str) -> bool {
         let digest = self.hasher.hash_one((name.as_bytes(), secret.as_bytes()));
         self.former.contains(&digest)
     }
@@ -110,7 +110,7 @@ impl Principals {
     /// same, only the namespace that had it first counts.
     pub(super) fn find(&self, name: &str, secret: &str) -> Vec<PrincipalLogin> {
         let named = self
-            .known
+            .by_secret
             .values()
             .filter(|known| known.name == name.as_bytes());
         let matching = named.filter(|known| constant_time_eq(&known.secret, secret.as_bytes()));
@@ -121,7 +121,7 @@ impl Principals {
         logins
     }
 
-    fn retire(&mut self, principal: Option<Principal>) {
+    fn remember_former(&mut self, principal: Option<Principal>) {
         if let Some(Principal { name, secret, .. }) = principal {
             self.former.truncate(FORMER_MAX - 1);
             self.former
@@ -137,12 +137,12 @@ fn secret_key(secret: &Secret) -> (String, String) {
 }
 
 /// Parses a Secret into a principal. Returns `None` if the name, password or account is missing.
-fn principal(secret: Secret) -> Option<Principal> {
+fn parse_principal(secret: Secret) -> Option<Principal> {
     let mut annotations = secret.metadata.annotations?;
     let account = PrincipalAccount {
         namespace: secret.metadata.namespace?,
         name: annotations
-            .remove(ACCOUNT)
+            .remove(ACCOUNT_NAME)
             .filter(|name| !name.is_empty())?,
     };
     // Logins stored by releases up to cc235a3 lack the annotation.
@@ -166,10 +166,10 @@ fn principal(secret: Secret) -> Option<Principal> {
 }
 
 /// Compares passwords in constant time.
-fn constant_time_eq(known: &[u8], shown: &[u8]) -> bool {
-    let pairs = known.iter().zip(shown);
+fn constant_time_eq(expected: &[u8], presented: &[u8]) -> bool {
+    let pairs = expected.iter().zip(presented);
     let differences = pairs.fold(0, |differences, (a, b)| black_box(differences | (a ^ b)));
-    known.len() == shown.len() && differences == 0
+    expected.len() == presented.len() && differences == 0
 }
 
 #[cfg(test)]
@@ -180,8 +180,8 @@ mod tests {
 
     fn secret(namespace: &str, name: &str, password: &str, account: &str) -> Secret {
         serde_json::from_value(json!({
-            "metadata": {"namespace": namespace, "name": name, "annotations": {ACCOUNT: account}},
-            "type": TYPE,
+            "metadata": {"namespace": namespace, "name": name, "annotations": {ACCOUNT_NAME: account}},
+            "type": SECRET_TYPE,
             // "spark" in both.
             "data": {"username": "c3Bhcms=", "password": password},
         }))
@@ -207,9 +207,9 @@ mod tests {
         known.apply(ListWatchUpdate::Item(secret("a", "s", "b25l", "first")));
         known.apply(ListWatchUpdate::Item(secret("b", "s", "dHdv", "second")));
         known.apply(ListWatchUpdate::Item(secret("c", "s", "", "third")));
-        assert!(!known.is_listed());
+        assert!(!known.is_synced());
         known.apply(ListWatchUpdate::Synced("1".to_owned()));
-        assert!(known.is_listed());
+        assert!(known.is_synced());
         let table = [
             ("spark", "one", Some(account("a", "first"))),
             ("spark", "two", Some(account("b", "second"))),
@@ -221,11 +221,11 @@ mod tests {
         for (name, secret, found) in table {
             assert_eq!(found_in(&known, name, secret), found, "{name} {secret}");
         }
-        assert!(known.has("spark") && !known.has("flink"));
+        assert!(known.has_name("spark") && !known.has_name("flink"));
     }
 
     #[test]
-    fn changes_hold_at_once() {
+    fn secret_changes_apply_immediately() {
         let mut known = Principals::default();
         let old = secret("a", "s", "b25l", "first");
         known.apply(ListWatchUpdate::Item(old.clone()));

@@ -15,20 +15,20 @@ type RevokedUsers = BTreeMap<String, (String, i64)>;
 #[derive(Default)]
 pub(super) struct Revocations {
     /// `None` until the initial list is complete.
-    known: Option<RevokedUsers>,
+    synced: Option<RevokedUsers>,
     /// The list in progress.
     listing: Option<RevokedUsers>,
 }
 
 impl Revocations {
     /// Returns true once the initial list is complete.
-    pub(super) fn is_listed(&self) -> bool {
-        self.known.is_some()
+    pub(super) fn is_synced(&self) -> bool {
+        self.synced.is_some()
     }
 
     /// Applies a change.
     pub(super) fn apply(&mut self, change: ListWatchUpdate<Revocation>) {
-        let entries = self.listing.as_mut().or(self.known.as_mut());
+        let entries = self.listing.as_mut().or(self.synced.as_mut());
         match change {
             ListWatchUpdate::Reset => self.listing = Some(RevokedUsers::new()),
             ListWatchUpdate::Item(revocation) => {
@@ -49,14 +49,14 @@ impl Revocations {
                     entries.remove(&revocation.name_any());
                 }
             }
-            ListWatchUpdate::Synced(_) => self.known = self.listing.take().or(self.known.take()),
+            ListWatchUpdate::Synced(_) => self.synced = self.listing.take().or(self.synced.take()),
         }
     }
 
     /// Returns true if a credential is revoked. As with tokens, this includes one issued in the
     /// same second as the Revocation.
-    pub(super) fn covers(&self, user: &str, issued_at: Timestamp) -> bool {
-        let mut entries = self.known.iter().flat_map(RevokedUsers::values);
+    pub(super) fn is_revoked(&self, user: &str, issued_at: Timestamp) -> bool {
+        let mut entries = self.synced.iter().flat_map(RevokedUsers::values);
         entries.any(|(revoked, until_s)| revoked == user && issued_at.as_second() <= *until_s)
     }
 }

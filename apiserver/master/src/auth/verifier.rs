@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, chain};
+use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
 use kube::api::{GetParams, ListParams, PostParams};
@@ -33,7 +33,7 @@ pub(super) struct Unavailable(pub(super) String);
 
 impl From<kube::Error> for Unavailable {
     fn from(error: kube::Error) -> Self {
-        Self(chain(&error))
+        Self(error_chain(&error))
     }
 }
 
@@ -42,20 +42,20 @@ pub(super) struct Verifier {
     client: Client,
     principals: watch::Receiver<Principals>,
     revocations: watch::Receiver<Revocations>,
-    known: ClearOnFullCache<Credentials, (Instant, CallerIdentity)>,
+    cache: ClearOnFullCache<Credentials, (Instant, CallerIdentity)>,
 }
 
 impl Verifier {
     /// Creates a verifier that watches logins and Revocations until it is dropped.
     pub(super) fn new(client: &Client) -> Self {
-        let logins = format!("type={}", principals::TYPE);
+        let logins = format!("type={}", principals::SECRET_TYPE);
         let logins = ObjectSource::with_field_selector(Api::<Secret>::all(client.clone()), logins);
         let revocations = ObjectSource::all(Api::<Revocation>::all(client.clone()));
         Self {
             client: client.clone(),
             principals: spawn_cache(logins, Principals::apply),
             revocations: spawn_cache(revocations, Revocations::apply),
-            known: ClearOnFullCache::default(),
+            cache: ClearOnFullCache::default(),
         }
     }
 
@@ -63,18 +63,18 @@ impl Verifier {
     /// tenant namespace. These must not fall back to the local identity: a framework whose login
     /// was revoked would end up in another namespace, find none of its tasks there and launch them
     /// again.
-    pub(super) async fn may_be_real_credentials(&self, shown: Option<&Credentials>) -> bool {
-        let Some(shown) = shown else {
+    pub(super) async fn may_be_real_credentials(&self, credentials: Option<&Credentials>) -> bool {
+        let Some(credentials) = credentials else {
             return false;
         };
-        let is_principal = match shown {
+        let is_principal = match credentials {
             Credentials::Basic { name, secret } => {
                 let principals = self.principals.borrow();
-                principals.has(name) || principals.had(name, secret)
+                principals.has_name(name) || principals.is_former_login(name, secret)
             }
             Credentials::Bearer(_) => false,
         };
-        is_principal || shown.token().is_some() || self.has_tenants().await
+        is_principal || credentials.token().is_some() || self.has_tenants().await
     }
 
     /// Returns true if a namespace other than `default` and `kube-*` exists, and false if that is
@@ -94,22 +94,22 @@ impl Verifier {
     /// Returns the identity for the credentials, or `None` if they are invalid.
     pub(super) async fn identify(
         &self,
-        shown: &Credentials,
+        credentials: &Credentials,
     ) -> Result<Option<CallerIdentity>, Unavailable> {
-        let before = self.known.get(shown);
+        let before = self.cache.get(credentials);
         if let Some((since, identity)) = &before
             && since.elapsed() < CACHE_TTL
         {
             return Ok(Some(identity.clone()));
         }
         let now = Instant::now();
-        match (self.verify(shown).await, before) {
+        match (self.verify(credentials).await, before) {
             (Ok(Some(identity)), _) => {
-                self.known.put(shown.clone(), (now, identity.clone()));
+                self.cache.put(credentials.clone(), (now, identity.clone()));
                 Ok(Some(identity))
             }
             (Ok(None), _) => {
-                self.known.remove(shown);
+                self.cache.remove(credentials);
                 Ok(None)
             }
             // Use the cached identity, so that a leader election does not disconnect frameworks.
@@ -118,29 +118,32 @@ impl Verifier {
         }
     }
 
-    async fn verify(&self, shown: &Credentials) -> Result<Option<CallerIdentity>, Unavailable> {
-        let (name, secret) = match shown {
-            Credentials::Bearer(token) => return review(&self.client, token).await,
+    async fn verify(
+        &self,
+        credentials: &Credentials,
+    ) -> Result<Option<CallerIdentity>, Unavailable> {
+        let (name, secret) = match credentials {
+            Credentials::Bearer(token) => return review_token(&self.client, token).await,
             Credentials::Basic { name, secret } => (name, secret),
         };
-        listed(&self.principals, Principals::is_listed).await?;
-        listed(&self.revocations, Revocations::is_listed).await?;
+        wait_until_synced(&self.principals, Principals::is_synced).await?;
+        wait_until_synced(&self.revocations, Revocations::is_synced).await?;
         let logins = self.principals.borrow().find(name, secret);
         for login in logins {
             let identity = CallerIdentity::account(name, login.account.clone(), login.issued_at);
             let is_revoked = self
                 .revocations
                 .borrow()
-                .covers(&identity.user, login.issued_at);
+                .is_revoked(&identity.user, login.issued_at);
             if !is_revoked && account_exists(&self.client, &login).await? {
                 return Ok(Some(identity));
             }
         }
-        let Some(token) = shown.token() else {
+        let Some(token) = credentials.token() else {
             return Ok(None);
         };
-        let reviewed = review(&self.client, token).await?;
-        Ok(reviewed.and_then(|identity| identity.named(name)))
+        let reviewed = review_token(&self.client, token).await?;
+        Ok(reviewed.and_then(|identity| identity.filter_by_name(name)))
     }
 }
 
@@ -163,7 +166,7 @@ async fn account_exists(client: &Client, login: &PrincipalLogin) -> Result<bool,
 }
 
 /// Runs a TokenReview. Returns `None` if the token is invalid.
-async fn review(client: &Client, token: &str) -> Result<Option<CallerIdentity>, Unavailable> {
+async fn review_token(client: &Client, token: &str) -> Result<Option<CallerIdentity>, Unavailable> {
     let review = TokenReview {
         spec: TokenReviewSpec {
             token: token.to_owned(),
@@ -184,12 +187,12 @@ async fn review(client: &Client, token: &str) -> Result<Option<CallerIdentity>, 
 }
 
 /// Waits for a cache's initial list.
-async fn listed<T>(
+async fn wait_until_synced<T>(
     cache: &watch::Receiver<T>,
-    is_listed: fn(&T) -> bool,
+    is_synced: fn(&T) -> bool,
 ) -> Result<(), Unavailable> {
     let mut cache = cache.clone();
-    match tokio::time::timeout(LIST_TIMEOUT, cache.wait_for(is_listed)).await {
+    match tokio::time::timeout(LIST_TIMEOUT, cache.wait_for(is_synced)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) | Err(_) => Err(Unavailable(
             "the logins have not been loaded yet".to_owned(),
@@ -200,21 +203,21 @@ async fn listed<T>(
 /// Returns a cache of these objects, which is updated until it is dropped.
 fn spawn_cache<K, T>(
     objects: ObjectSource<K>,
-    take: fn(&mut T, ListWatchUpdate<K>),
+    apply: fn(&mut T, ListWatchUpdate<K>),
 ) -> watch::Receiver<T>
 where
     K: Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
     T: Default + Send + Sync + 'static,
 {
     let (cache, receiver) = watch::channel(T::default());
-    let mut changes = ListWatcher::new(objects, Backoff::doubling(20, BACKOFF_MAX_MS));
+    let mut changes = ListWatcher::new(objects, Backoff::exponential(20, BACKOFF_MAX_MS));
     tokio::spawn(async move {
         loop {
             tokio::select! {
                 () = cache.closed() => return,
                 change = changes.next() => match change {
-                    Ok(change) => cache.send_modify(|known| take(known, change)),
-                    Err(error) => tracing::debug!(error = %chain(&error), "cannot watch logins or revocations"),
+                    Ok(change) => cache.send_modify(|known| apply(known, change)),
+                    Err(error) => tracing::debug!(error = %error_chain(&error), "cannot watch logins or revocations"),
                 }
             }
         }

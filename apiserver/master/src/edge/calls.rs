@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use super::framework_stream::{self, FrameworkStream};
 use super::scheduler::SchedulerApiState;
-use super::subresources::{SubresourceClient, code};
+use super::subresources::{SubresourceClient, status_code};
 use super::{now_ms, now_s, subscribe};
 use crate::auth::MesosCaller;
 use crate::scheduler::{check, framework};
@@ -30,7 +30,7 @@ pub(super) const CONCURRENCY: usize = 32;
 
 /// Maximum attempts to append to an inbox. Conflicts occur because the agent removes messages
 /// concurrently.
-const TRIES: u32 = 64;
+const ATTEMPTS_MAX: u32 = 64;
 
 /// The context of one scheduler call.
 pub(super) struct SchedulerCallContext<'a> {
@@ -47,7 +47,7 @@ pub(super) async fn perform(
     framework_stream: &FrameworkStream,
     call: &Value,
 ) -> MesosResponse {
-    let at = SchedulerCallContext {
+    let context = SchedulerCallContext {
         state,
         caller,
         stream: framework_stream,
@@ -59,26 +59,30 @@ pub(super) async fn perform(
         "TEARDOWN" => caller.require("delete", "frameworks", &framework_stream.framework),
         _ => Ok(()),
     };
-    if let Err(why) = permitted {
-        return text(StatusCode::FORBIDDEN, why);
+    if let Err(reason) = permitted {
+        return text(StatusCode::FORBIDDEN, reason);
     }
     let done = match check::kind(call) {
-        "ACCEPT" => at.accept(body).await,
-        "DECLINE" => at.decline(&ids(&body["offer_ids"]), seconds(body)).await,
-        "REVIVE" => return at.revive_or_suppress(body, false).await,
-        "SUPPRESS" => return at.revive_or_suppress(body, true).await,
-        "KILL" => at.kill(body).await,
-        "SHUTDOWN" => at.shutdown(body).await,
+        "ACCEPT" => context.accept(body).await,
+        "DECLINE" => {
+            context
+                .decline(&ids(&body["offer_ids"]), parse_refuse_seconds(body))
+                .await
+        }
+        "REVIVE" => return context.revive_or_suppress(body, false).await,
+        "SUPPRESS" => return context.revive_or_suppress(body, true).await,
+        "KILL" => context.kill(body).await,
+        "SHUTDOWN" => context.shutdown(body).await,
         "ACKNOWLEDGE" => {
-            at.acknowledge(body);
+            context.acknowledge(body);
             Ok(())
         }
-        "RECONCILE" => at.reconcile(body).await,
-        "MESSAGE" => at.message(body).await,
-        "TEARDOWN" => at.teardown().await,
+        "RECONCILE" => context.reconcile(body).await,
+        "MESSAGE" => context.send_message(body).await,
+        "TEARDOWN" => context.teardown().await,
         "UPDATE_FRAMEWORK" => return subscribe::update(caller, &state.context, call).await,
         "ACCEPT_INVERSE_OFFERS" | "DECLINE_INVERSE_OFFERS" => {
-            at.resolve_inverse_offers(body);
+            context.resolve_inverse_offers(body);
             Ok(())
         }
         // REQUEST and operation calls are accepted and ignored, as by Mesos's own allocator.
@@ -87,8 +91,8 @@ pub(super) async fn perform(
     match done {
         Ok(()) => text(StatusCode::ACCEPTED, ""),
         Err(error) => {
-            let status =
-                StatusCode::from_u16(code(&error)).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
+            let status = StatusCode::from_u16(status_code(&error))
+                .unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
             text(status, error.to_string())
         }
     }
@@ -96,10 +100,12 @@ pub(super) async fn perform(
 
 pub(super) fn ids(list: &Value) -> Vec<String> {
     let list = list.as_array().into_iter().flatten();
-    list.filter_map(check::text).map(str::to_owned).collect()
+    list.filter_map(check::id_value)
+        .map(str::to_owned)
+        .collect()
 }
 
-pub(super) fn seconds(body: &Value) -> Option<f64> {
+pub(super) fn parse_refuse_seconds(body: &Value) -> Option<f64> {
     body["filters"]["refuse_seconds"].as_f64()
 }
 
@@ -117,7 +123,7 @@ impl SchedulerCallContext<'_> {
         offers: &[String],
         refuse_seconds: Option<f64>,
     ) -> kube::Result<()> {
-        self.stream.act(|session| {
+        self.stream.update_session(|session| {
             session.resolve_offers(offers.iter().map(String::as_str));
             None
         });
@@ -131,11 +137,11 @@ impl SchedulerCallContext<'_> {
     /// both are advisory.
     fn resolve_inverse_offers(&self, body: &Value) {
         let responded = ids(&body["inverse_offer_ids"]).into_iter().collect();
-        let refuse_for =
-            seconds(body).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+        let refuse_for = parse_refuse_seconds(body)
+            .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
         let refuse_ms =
             refuse_for.map(|refuse_for| u64::try_from(refuse_for.as_millis()).unwrap_or(u64::MAX));
-        self.stream.act(|session| {
+        self.stream.update_session(|session| {
             session.resolve_inverse_offers(&responded, refuse_ms, super::now_ms());
             None
         });
@@ -146,7 +152,7 @@ impl SchedulerCallContext<'_> {
         match self.subresources().decline(&offer, &refusal).await {
             Ok(_) => Ok(()),
             // The offer is already gone.
-            Err(error) if matches!(code(&error), 404 | 409) => Ok(()),
+            Err(error) if matches!(status_code(&error), 404 | 409) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -156,22 +162,22 @@ impl SchedulerCallContext<'_> {
         let roles = body["roles"].as_array().into_iter().flatten();
         let roles: Vec<String> = roles.filter_map(Value::as_str).map(str::to_owned).collect();
         let revived = i64::try_from(now_ms()).unwrap_or(0);
-        let changed = subscribe::change(self.caller, &self.stream.framework, |spec| {
+        let changed = subscribe::modify_spec(self.caller, &self.stream.framework, |spec| {
             framework::revive_or_suppress(spec, &roles, suppress, revived);
             Ok(())
         });
         match changed.await {
             Ok(()) => text(StatusCode::ACCEPTED, ""),
-            Err((status, why)) => text(status, why),
+            Err((status, reason)) => text(status, reason),
         }
     }
 
     /// Handles KILL. For a terminal or unknown task, it responds as for reconciliation.
     async fn kill(&self, body: &Value) -> kube::Result<()> {
-        let id = check::text(&body["task_id"]).unwrap_or_default();
+        let id = check::id_value(&body["task_id"]).unwrap_or_default();
         let known = self
             .stream
-            .with_session(|session| session.name_of(id).map(str::to_owned));
+            .with_session(|session| session.task_name(id).map(str::to_owned));
         // The session may not have seen a task that was just launched.
         let name = known.unwrap_or_else(|| names::task(&self.stream.framework, id));
         let mut patch = json!({"spec": {"killed": true}});
@@ -179,11 +185,15 @@ impl SchedulerCallContext<'_> {
             patch["spec"]["killPolicy"] = serde_json::to_value(policy).unwrap_or_default();
         }
         match framework_stream::kill(&self.tasks(), &name, &patch).await {
-            Ok(()) if !self.stream.with_session(|session| session.has_ended(&name)) => {
+            Ok(())
+                if !self
+                    .stream
+                    .with_session(|session| session.is_terminal(&name)) =>
+            {
                 return Ok(());
             }
             Ok(()) => {}
-            Err(error) if code(&error) == 404 => {}
+            Err(error) if status_code(&error) == 404 => {}
             Err(error) => return Err(error),
         }
         let request =
@@ -192,8 +202,8 @@ impl SchedulerCallContext<'_> {
     }
 
     async fn shutdown(&self, body: &Value) -> kube::Result<()> {
-        self.stream.listed().await;
-        match self.executor(body) {
+        self.stream.wait_for_task_list().await;
+        match self.executor_task_name(body) {
             Some(name) => {
                 framework_stream::kill(&self.tasks(), &name, &json!({"spec": {"killed": true}}))
                     .await
@@ -203,21 +213,21 @@ impl SchedulerCallContext<'_> {
     }
 
     /// Returns the Task name of the executor that a call refers to.
-    fn executor(&self, body: &Value) -> Option<String> {
+    fn executor_task_name(&self, body: &Value) -> Option<String> {
         let (agent, id) = (
-            check::text(&body["agent_id"])?,
-            check::text(&body["executor_id"])?,
+            check::id_value(&body["agent_id"])?,
+            check::id_value(&body["executor_id"])?,
         );
         self.stream
-            .with_session(|session| session.executor(agent, id).map(str::to_owned))
+            .with_session(|session| session.executor_task_name(agent, id).map(str::to_owned))
     }
 
     fn acknowledge(&self, body: &Value) {
-        let id = check::text(&body["task_id"]).unwrap_or_default();
+        let id = check::id_value(&body["task_id"]).unwrap_or_default();
         let uuid = body["uuid"].as_str().unwrap_or_default();
         if let Some(name) = self
             .stream
-            .with_session(|session| session.name_of(id).map(str::to_owned))
+            .with_session(|session| session.task_name(id).map(str::to_owned))
         {
             self.stream.acknowledge(name, uuid.to_owned());
         }
@@ -225,45 +235,49 @@ impl SchedulerCallContext<'_> {
 
     async fn reconcile(&self, body: &Value) -> kube::Result<()> {
         let requested = body["tasks"].as_array().cloned().unwrap_or_default();
-        self.stream.listed().await;
+        self.stream.wait_for_task_list().await;
         let unknown: Vec<(String, Option<String>)> = self.stream.with_session(|session| {
             let ids = requested.iter().filter_map(|one| {
-                let id = check::text(&one["task_id"])?;
-                Some((id, check::text(&one["agent_id"])))
+                let id = check::id_value(&one["task_id"])?;
+                Some((id, check::id_value(&one["agent_id"])))
             });
-            let unknown = ids.filter(|(id, _)| session.name_of(id).is_none());
+            let unknown = ids.filter(|(id, _)| session.task_name(id).is_none());
             let owned = unknown.map(|(id, agent)| (id.to_owned(), agent.map(str::to_owned)));
             owned.collect()
         });
-        let found = stream::iter(unknown).map(|(id, agent)| self.look_up(id, agent));
+        let found = stream::iter(unknown).map(|(id, agent)| self.look_up_status(id, agent));
         let others: BTreeMap<String, Value> =
             found.buffer_unordered(CONCURRENCY).try_collect().await?;
         self.stream
-            .act(|session| session.reconcile(&requested, &others));
+            .update_session(|session| session.reconcile(&requested, &others));
         Ok(())
     }
 
     /// Looks up the status of a task that the session does not know, which may have just been
     /// launched.
-    async fn look_up(&self, id: String, agent: Option<String>) -> kube::Result<(String, Value)> {
+    async fn look_up_status(
+        &self,
+        id: String,
+        agent: Option<String>,
+    ) -> kube::Result<(String, Value)> {
         let name = names::task(&self.stream.framework, &id);
         if let Some(task) = self.tasks().get_opt(&name).await? {
-            let status = status::reconciled(status::of(&task, &id));
+            let status = status::reconciled(status::from_task(&task, &id));
             return Ok((id, status));
         }
         let agents: Api<Agent> = Api::all(self.state.context.client.clone());
-        let there = match agent.as_deref().filter(|name| names::is_object_name(name)) {
+        let agent_exists = match agent.as_deref().filter(|name| names::is_object_name(name)) {
             Some(agent) => agents.get_metadata_opt(agent).await?.is_some(),
             None => false,
         };
-        let status = status::unknown(&id, agent.as_deref(), there, now_s());
+        let status = status::unknown(&id, agent.as_deref(), agent_exists, now_s());
         Ok((id, status))
     }
 
     /// Appends a framework message to the executor's inbox.
-    async fn message(&self, body: &Value) -> kube::Result<()> {
-        self.stream.listed().await;
-        let Some(name) = self.executor(body) else {
+    async fn send_message(&self, body: &Value) -> kube::Result<()> {
+        self.stream.wait_for_task_list().await;
+        let Some(name) = self.executor_task_name(body) else {
             return Ok(());
         };
         let message = Letter {
@@ -272,7 +286,7 @@ impl SchedulerCallContext<'_> {
         };
         let tasks: Api<Task> =
             Api::namespaced(self.state.context.client.clone(), &self.caller.namespace);
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let Some(mut task) = tasks.get_opt(&name).await? else {
                 return Ok(());
             };
@@ -291,7 +305,7 @@ impl SchedulerCallContext<'_> {
                 .patch_status(&name, &PatchParams::default(), &Patch::Merge(&patch))
                 .await
             {
-                Err(error) if code(&error) == 409 => {}
+                Err(error) if status_code(&error) == 409 => {}
                 done => return done.map(drop),
             }
         }
@@ -311,7 +325,7 @@ impl SchedulerCallContext<'_> {
             .await
         {
             Ok(_) => {}
-            Err(error) if code(&error) == 404 => {}
+            Err(error) if status_code(&error) == 404 => {}
             Err(error) => return Err(error),
         }
         self.stream.close();

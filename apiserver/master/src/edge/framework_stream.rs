@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, chain};
+use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kube::api::{GetParams, Patch, PatchParams};
@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use super::subresources::{SubresourceClient, code};
+use super::subresources::{SubresourceClient, status_code};
 use super::{now_ms, subscribe};
 use crate::auth::MesosCaller;
 use crate::scheduler::events;
@@ -38,7 +38,7 @@ const ERROR_LINGER: Duration = Duration::from_secs(3);
 
 /// After a resubscription, status updates are held back until the first offer, for at most this
 /// long.
-const OFFERS_FIRST: Duration = Duration::from_secs(2);
+const FIRST_OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum backoff between watch attempts.
 const BACKOFF_MAX_MS: u64 = 1_000;
@@ -59,7 +59,7 @@ pub(crate) struct FrameworkStream {
     sender: RecordSender,
     writes: mpsc::Sender<SessionWrite>,
     /// Cancelled once the session has seen the initial list of tasks.
-    listed: CancellationToken,
+    tasks_synced: CancellationToken,
     /// Cancelled once the last event has been sent.
     ended: CancellationToken,
 }
@@ -93,35 +93,35 @@ pub(super) struct FrameworkStreamParams {
 
 impl FrameworkStream {
     pub(super) fn new(
-        opening: FrameworkStreamParams,
+        params: FrameworkStreamParams,
         sender: RecordSender,
     ) -> (Arc<Self>, mpsc::Receiver<SessionWrite>) {
         let (writes, waiting) = mpsc::channel(QUEUED_WRITES_MAX);
         let stream = Self {
-            session: Mutex::new(SchedulerSession::new(&opening.stream, &opening.info)),
-            namespace: opening.namespace,
-            framework: opening.framework,
-            stream: opening.stream,
-            caller: opening.caller,
-            format: opening.format,
+            session: Mutex::new(SchedulerSession::new(&params.stream, &params.info)),
+            namespace: params.namespace,
+            framework: params.framework,
+            stream: params.stream,
+            caller: params.caller,
+            format: params.format,
             sender,
             writes,
-            listed: CancellationToken::new(),
+            tasks_synced: CancellationToken::new(),
             ended: CancellationToken::new(),
         };
         (Arc::new(stream), waiting)
     }
 
     /// Calls `update` on the session and executes the resulting effects.
-    pub(crate) fn act<O: IntoIterator<Item = SessionEffect>>(
+    pub(crate) fn update_session<O: IntoIterator<Item = SessionEffect>>(
         &self,
         update: impl FnOnce(&mut SchedulerSession) -> O,
     ) {
         // Hold the lock while sending, so that events go out in the order in which they were
         // produced.
         let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
-        for out in update(&mut session) {
-            self.perform(out);
+        for effect in update(&mut session) {
+            self.execute_effect(effect);
         }
     }
 
@@ -130,8 +130,8 @@ impl FrameworkStream {
         read(&self.session.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn perform(&self, out: SessionEffect) {
-        let write = match out {
+    fn execute_effect(&self, effect: SessionEffect) {
+        let write = match effect {
             SessionEffect::Send(event) => return self.send_event(&event),
             SessionEffect::End(event) => {
                 self.send_event(&event);
@@ -150,12 +150,12 @@ impl FrameworkStream {
                 version,
             },
         };
-        self.put(write);
+        self.queue_write(write);
     }
 
     /// Records that the framework has acknowledged this status update.
     pub(crate) fn acknowledge(&self, task: String, uuid: String) {
-        self.put(SessionWrite::Dequeue {
+        self.queue_write(SessionWrite::Dequeue {
             task,
             list: "updates",
             field: "uuid",
@@ -163,7 +163,7 @@ impl FrameworkStream {
         });
     }
 
-    fn put(&self, write: SessionWrite) {
+    fn queue_write(&self, write: SessionWrite) {
         if let Err(error) = self.writes.try_send(write) {
             tracing::warn!(framework = self.framework, %error, "cannot queue a write; it will be retried later");
         }
@@ -187,7 +187,7 @@ impl FrameworkStream {
     }
 
     /// Ends the stream with an ERROR event, for example when a new subscription replaces it.
-    pub(crate) fn end(&self, message: &str) {
+    pub(crate) fn end_with_error(&self, message: &str) {
         self.send_event(&events::error(message));
         self.ended.cancel();
     }
@@ -201,37 +201,39 @@ impl FrameworkStream {
 
     /// Waits for the initial list of the framework's tasks. A resubscribing framework reconciles
     /// immediately, and would relaunch any task reported as lost.
-    pub(crate) async fn listed(&self) {
+    pub(crate) async fn wait_for_task_list(&self) {
         tokio::select! {
-            () = self.listed.cancelled() => {}
+            () = self.tasks_synced.cancelled() => {}
             () = self.ended.cancelled() => {}
         }
     }
 
     /// Handles a list-watch update for the framework's tasks.
-    fn task(&self, change: ListWatchUpdate<Task>) {
+    fn on_task_change(&self, change: ListWatchUpdate<Task>) {
         match change {
-            ListWatchUpdate::Reset => self.act(|session| {
+            ListWatchUpdate::Reset => self.update_session(|session| {
                 session.start_task_list();
                 None
             }),
-            ListWatchUpdate::Item(task) => self.act(|session| session.task(&task, now_ms())),
+            ListWatchUpdate::Item(task) => {
+                self.update_session(|session| session.on_task(&task, now_ms()))
+            }
             ListWatchUpdate::Deleted(task) => {
                 let name = task.metadata.name.unwrap_or_default();
-                self.act(|session| session.task_gone(&name));
+                self.update_session(|session| session.on_task_deleted(&name));
             }
             ListWatchUpdate::Synced(_) => {
-                self.act(SchedulerSession::finish_task_list);
-                self.listed.cancel();
+                self.update_session(SchedulerSession::finish_task_list);
+                self.tasks_synced.cancel();
             }
         }
     }
 
     /// Called once per second.
     fn tick(&self, windows: &MaintenanceWindowsByAgent) {
-        self.act(|session| session.tick(now_ms()));
+        self.update_session(|session| session.tick(now_ms()));
         let framework = json!({"value": self.framework});
-        self.act(|session| session.update_inverse_offers(&framework, windows, now_ms()));
+        self.update_session(|session| session.update_inverse_offers(&framework, windows, now_ms()));
     }
 
     /// Returns true until the stream has ended.
@@ -281,18 +283,16 @@ async fn watch_objects(
 ) {
     let (namespace, framework) = (&stream.namespace, &stream.framework);
     let own = format!("spec.framework={framework}");
-    let backoff = Backoff::doubling(20, BACKOFF_MAX_MS);
-    let tasks = ObjectSource::with_field_selector(
-        Api::<Task>::namespaced(client.clone(), namespace),
-        own.clone(),
-    );
+    let backoff = Backoff::exponential(20, BACKOFF_MAX_MS);
+    let tasks = Api::<Task>::namespaced(client.clone(), namespace);
+    let tasks = ObjectSource::with_field_selector(tasks, own.clone());
     let mut tasks = ListWatcher::new(tasks, backoff);
     let offers =
         ObjectSource::with_field_selector(Api::<Offer>::namespaced(client.clone(), namespace), own);
     let mut offers = ListWatcher::new(offers, backoff);
-    let itself = Api::<Framework>::namespaced(client.clone(), namespace);
-    let mut itself = ListWatcher::new(
-        ObjectSource::with_field_selector(itself, format!("metadata.name={framework}")),
+    let framework_watch = Api::<Framework>::namespaced(client.clone(), namespace);
+    let mut framework_watch = ListWatcher::new(
+        ObjectSource::with_field_selector(framework_watch, format!("metadata.name={framework}")),
         backoff,
     );
     let mut addresses = AgentAddressCache::new(client.clone());
@@ -300,31 +300,32 @@ async fn watch_objects(
     let mut exists = false;
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut beat = tokio::time::interval(Duration::from_secs(u64::from(events::HEARTBEAT_S)));
-    let mut quiet = std::pin::pin!(tokio::time::sleep(OFFERS_FIRST));
-    let mut is_quiet = true;
+    let mut heartbeat =
+        tokio::time::interval(Duration::from_secs(u64::from(events::HEARTBEAT_INTERVAL_S)));
+    let mut hold_timer = std::pin::pin!(tokio::time::sleep(FIRST_OFFER_TIMEOUT));
+    let mut holds_updates = true;
     loop {
         tokio::select! {
             () = stream.ended.cancelled() => return,
-            () = &mut quiet, if is_quiet => {
-                is_quiet = false;
-                stream.act(|session| session.release_updates(now_ms()));
+            () = &mut hold_timer, if holds_updates => {
+                holds_updates = false;
+                stream.update_session(|session| session.release_updates(now_ms()));
             }
-            _ = beat.tick() => stream.send_event(&events::heartbeat()),
+            _ = heartbeat.tick() => stream.send_event(&events::heartbeat()),
             _ = tick.tick() => stream.tick(&windows.borrow()),
-            change = itself.next() => match change {
+            change = framework_watch.next() => match change {
                 Ok(ListWatchUpdate::Reset) => exists = false,
                 Ok(ListWatchUpdate::Item(framework)) => {
                     exists = true;
-                    stream.act(|session| session.framework(&framework));
+                    stream.update_session(|session| session.on_framework(&framework));
                 }
                 Ok(ListWatchUpdate::Synced(_)) if exists => {}
-                Ok(ListWatchUpdate::Synced(_) | ListWatchUpdate::Deleted(_)) => stream.end("Framework has been removed"),
-                Err(error) => tracing::debug!(error = %chain(&error), "cannot watch a framework"),
+                Ok(ListWatchUpdate::Synced(_) | ListWatchUpdate::Deleted(_)) => stream.end_with_error("Framework has been removed"),
+                Err(error) => tracing::debug!(error = %error_chain(&error), "cannot watch a framework"),
             },
             change = tasks.next() => match change {
-                Ok(change) => stream.task(change),
-                Err(error) => tracing::debug!(error = %chain(&error), "cannot watch a framework's tasks"),
+                Ok(change) => stream.on_task_change(change),
+                Err(error) => tracing::debug!(error = %error_chain(&error), "cannot watch a framework's tasks"),
             },
             change = offers.next() => match change {
                 Ok(ListWatchUpdate::Reset) => listed = Some(BTreeSet::new()),
@@ -332,18 +333,18 @@ async fn watch_objects(
                     if let Some(listed) = &mut listed {
                         listed.extend(offer.metadata.name.clone());
                     }
-                    let address = addresses.of(&offer.spec.agent).await;
-                    stream.act(|session| session.offer(&offer, &address));
-                    stream.act(|session| session.release_updates(now_ms()));
+                    let address = addresses.get(&offer.spec.agent).await;
+                    stream.update_session(|session| session.on_offer(&offer, &address));
+                    stream.update_session(|session| session.release_updates(now_ms()));
                 }
                 Ok(ListWatchUpdate::Deleted(offer)) => {
                     let name = offer.metadata.name.unwrap_or_default();
-                    stream.act(|session| session.offer_gone(&name));
+                    stream.update_session(|session| session.on_offer_removed(&name));
                 }
                 Ok(ListWatchUpdate::Synced(_)) => if let Some(listed) = listed.take() {
-                    stream.act(|session| session.offers_listed(&listed));
+                    stream.update_session(|session| session.on_offers_listed(&listed));
                 },
-                Err(error) => tracing::debug!(error = %chain(&error), "cannot watch a framework's offers"),
+                Err(error) => tracing::debug!(error = %error_chain(&error), "cannot watch a framework's offers"),
             },
         }
     }
@@ -366,7 +367,7 @@ impl AgentAddressCache {
         }
     }
 
-    async fn of(&mut self, agent: &str) -> String {
+    async fn get(&mut self, agent: &str) -> String {
         if let Some((at, address)) = self.known.get(agent)
             && at.elapsed() < Self::TTL
         {
@@ -396,7 +397,7 @@ async fn run_writes(
     loop {
         tokio::select! {
             write = writes.recv(), if running.len() < WRITE_CONCURRENCY => match write {
-                Some(write) => running.push(perform(&subresources, &tasks, &frameworks, write)),
+                Some(write) => running.push(execute_write(&subresources, &tasks, &frameworks, write)),
                 None => break,
             },
             Some(()) = running.next() => {}
@@ -405,7 +406,7 @@ async fn run_writes(
     while running.next().await.is_some() {}
 }
 
-async fn perform(
+async fn execute_write(
     subresources: &SubresourceClient,
     tasks: &Api<Task>,
     frameworks: &Api<Framework>,
@@ -431,7 +432,7 @@ async fn perform(
     match done {
         Ok(()) => {}
         // The object is gone, or the update was already acknowledged.
-        Err(error) if matches!(code(&error), 404 | 422) => {}
+        Err(error) if matches!(status_code(&error), 404 | 422) => {}
         Err(error) => {
             tracing::debug!(%error, ?write, "a task write failed; it will be retried")
         }

@@ -13,16 +13,16 @@ use manifests::kinds::{API_VERSION, Acceptance, AcceptedTask, Offer, OfferSpec, 
 use mesos::{launch, names};
 use serde_json::{Value, json};
 
-use super::calls::{SchedulerCallContext, ids, seconds};
+use super::calls::{SchedulerCallContext, ids, parse_refuse_seconds};
 use super::now_s;
-use super::subresources::code;
+use super::subresources::status_code;
 use crate::operator;
 use crate::scheduler::accept::{self, AcceptPlan, ResolvedExecutor};
-use crate::scheduler::session::{GROUP, SchedulerSession};
+use crate::scheduler::session::{GROUP_LABEL, SchedulerSession};
 use crate::scheduler::{check, events};
 
 /// Maximum attempts to accept. Each one leaves out the tasks that were rejected before.
-const TRIES: usize = 16;
+const ATTEMPTS_MAX: usize = 16;
 
 /// How long to retry a launch whose outcome is unknown. Some clients wait no longer for a response.
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(8);
@@ -32,25 +32,25 @@ impl SchedulerCallContext<'_> {
         let mut offers = ids(&body["offer_ids"]);
         let operations = body["operations"].as_array().cloned().unwrap_or_default();
         if operations.is_empty() {
-            return self.decline(&offers, seconds(body)).await;
+            return self.decline(&offers, parse_refuse_seconds(body)).await;
         }
-        self.stream.act(|session| {
+        self.stream.update_session(|session| {
             session.resolve_offers(offers.iter().map(String::as_str));
             None
         });
         let mut specs = match self.outstanding_offers(&offers).await? {
             Ok(specs) => specs,
-            Err(why) => {
-                self.invalid_offers(&accept::infos(&operations), &why);
+            Err(reason) => {
+                self.report_invalid_offers(&accept::task_infos(&operations), &reason);
                 return self.decline(&offers, Some(0.0)).await;
             }
         };
         // Some schedulers (Fenzo, and so Flink) merge the offers of all agents on one host. Use the
         // agent that the tasks name.
-        let infos = accept::infos(&operations);
+        let infos = accept::task_infos(&operations);
         let named = infos
             .first()
-            .and_then(|info| check::text(&info["agent_id"]));
+            .and_then(|info| check::id_value(&info["agent_id"]));
         if let Some(named) = named.filter(|named| specs.iter().any(|spec| spec.agent == *named)) {
             let all = std::mem::take(&mut offers).into_iter().zip(specs);
             let (own, others): (Vec<_>, Vec<_>) = all.partition(|(_, spec)| spec.agent == named);
@@ -60,17 +60,21 @@ impl SchedulerCallContext<'_> {
         }
         let id = &self.stream.framework;
         let agent = specs.first().map_or("", |spec| spec.agent.as_str());
-        let hosts = self.resolve_executors(agent, &operations).await?;
+        let executors = self.resolve_executors(agent, &operations).await?;
         let info = self.stream.with_session(|session| session.info().clone());
         let framework = accept::LaunchingFramework { id, info: &info };
-        let plan = accept::plan(framework, &specs, &operations, &hosts, now_s());
-        for event in &plan.refused {
+        let plan = accept::plan(framework, &specs, &operations, &executors, now_s());
+        for event in &plan.rejections {
             self.stream.send_event(event);
         }
-        let reserves = operations.iter().any(accept::reserves);
+        let reserves = operations.iter().any(accept::is_reservation);
         // Do not filter the resources: the framework expects newly reserved ones to be offered
         // immediately.
-        let refuse_seconds = if reserves { Some(0.0) } else { seconds(body) };
+        let refuse_seconds = if reserves {
+            Some(0.0)
+        } else {
+            parse_refuse_seconds(body)
+        };
         if plan.tasks.is_empty() {
             self.decline(&offers, refuse_seconds).await?;
         } else {
@@ -105,8 +109,8 @@ impl SchedulerCallContext<'_> {
             if let Some(first) = specs.first()
                 && first.pool != offer.spec.pool
             {
-                let why = "Offers must be allocated to one role";
-                return Ok(Err(why.to_owned()));
+                let reason = "Offers must be allocated to one role";
+                return Ok(Err(reason.to_owned()));
             }
             specs.push(offer.spec);
         }
@@ -117,10 +121,10 @@ impl SchedulerCallContext<'_> {
     }
 
     /// Sends TASK_DROPPED for tasks whose offers are invalid.
-    fn invalid_offers(&self, infos: &[Value], why: &str) {
+    fn report_invalid_offers(&self, infos: &[Value], reason: &str) {
         for info in infos {
-            let message = format!("Task launched with invalid offers: {why}");
-            let status = accept::status(
+            let message = format!("Task launched with invalid offers: {reason}");
+            let status = accept::master_status(
                 info,
                 "TASK_DROPPED",
                 "REASON_INVALID_OFFERS",
@@ -133,8 +137,8 @@ impl SchedulerCallContext<'_> {
 
     /// Sends a status update generated by the master, adapted to the framework's capabilities.
     fn send_status(&self, status: &Value) {
-        let can = self.stream.with_session(SchedulerSession::capabilities);
-        if let Some(status) = mesos::status::for_framework(status, can) {
+        let capabilities = self.stream.with_session(SchedulerSession::capabilities);
+        if let Some(status) = mesos::status::for_framework(status, capabilities) {
             self.stream.send_event(&events::update(&status));
         }
     }
@@ -145,12 +149,12 @@ impl SchedulerCallContext<'_> {
         agent: &str,
         operations: &[Value],
     ) -> kube::Result<BTreeMap<String, ResolvedExecutor>> {
-        let mut hosts = BTreeMap::new();
+        let mut executors = BTreeMap::new();
         for (executor, _) in accept::executors(&self.stream.framework, operations) {
-            let host = self.resolve_executor(agent, &executor).await?;
-            hosts.insert(executor, host);
+            let resolved = self.resolve_executor(agent, &executor).await?;
+            executors.insert(executor, resolved);
         }
-        Ok(hosts)
+        Ok(executors)
     }
 
     /// Finds a running executor, or the name for a new one. Terminated executors are garbage
@@ -161,14 +165,19 @@ impl SchedulerCallContext<'_> {
         executor: &str,
     ) -> kube::Result<ResolvedExecutor> {
         let numbered = |run| names::executor(&self.stream.framework, agent, executor, run);
-        self.stream.listed().await;
-        let running = self
-            .stream
-            .with_session(|session| session.executor(agent, executor).map(str::to_owned));
+        self.stream.wait_for_task_list().await;
+        let running = self.stream.with_session(|session| {
+            session
+                .executor_task_name(agent, executor)
+                .map(str::to_owned)
+        });
         let mut name = running.unwrap_or_else(|| numbered(0));
         let (tasks, mut run) = (self.tasks(), 0);
         loop {
-            if !self.stream.with_session(|session| session.has_ended(&name)) {
+            if !self
+                .stream
+                .with_session(|session| session.is_terminal(&name))
+            {
                 let Some(task) = tasks.get_opt(&name).await? else {
                     return Ok(ResolvedExecutor::New { name });
                 };
@@ -202,14 +211,14 @@ impl SchedulerCallContext<'_> {
         };
         let mut infos = plan.infos;
         // Each name conflict uses up one attempt.
-        for _ in 0..TRIES + acceptance.tasks.len() {
+        for _ in 0..ATTEMPTS_MAX + acceptance.tasks.len() {
             let failure = match self.submit(first, &acceptance).await {
                 TransactionOutcome::Applied(_) => return Ok(()),
-                TransactionOutcome::Refused(failure) => failure,
+                TransactionOutcome::Rejected(failure) => failure,
                 // Launched tasks will get status updates. The framework reconciles the rest, as
                 // after a lost call.
-                TransactionOutcome::Unknown(doubt) => {
-                    let error = client::chain(&doubt.last);
+                TransactionOutcome::Unknown(unresolved) => {
+                    let error = client::error_chain(&unresolved.last_error);
                     tracing::warn!(
                         framework = self.stream.framework,
                         error,
@@ -229,29 +238,29 @@ impl SchedulerCallContext<'_> {
                 404 | 409 | 422 => rejected_tasks(&failure, &acceptance.tasks),
                 // Forbidden or too large. As in Mesos, each task gets its own error.
                 _ => {
-                    let names = acceptance.tasks.iter().map(name);
+                    let names = acceptance.tasks.iter().map(task_name);
                     let each = names.map(|name| (name.to_owned(), failure.message.clone()));
                     each.collect()
                 }
             };
             if refused.is_empty() {
-                self.invalid_offers(&infos, &failure.message);
+                self.report_invalid_offers(&infos, &failure.message);
                 return self.decline(offers, refuse_seconds).await;
             }
-            refuse_groups(&mut refused, &acceptance.tasks);
+            reject_whole_groups(&mut refused, &acceptance.tasks);
             self.report_rejected(&refused, &infos);
             infos.retain(|info| {
-                let name = names::task(&self.stream.framework, launch::id(info));
+                let name = names::task(&self.stream.framework, launch::task_id(info));
                 !refused.contains_key(&name)
             });
             acceptance
                 .tasks
-                .retain(|task| !refused.contains_key(name(task)));
+                .retain(|task| !refused.contains_key(task_name(task)));
             if acceptance.tasks.is_empty() {
                 return self.decline(offers, refuse_seconds).await;
             }
         }
-        self.invalid_offers(
+        self.report_invalid_offers(
             &infos,
             "too many conflicts with concurrent changes to the same tasks",
         );
@@ -274,7 +283,7 @@ impl SchedulerCallContext<'_> {
             body: serde_json::to_value(acceptance).unwrap_or_default(),
         };
         let transaction = Transaction::new(Vec::new(), vec![operation]);
-        let backoff = Backoff::doubling(50, 1_000);
+        let backoff = Backoff::exponential(50, 1_000);
         let should_retry = |unresolved: &UnresolvedTransaction| unresolved.elapsed < LAUNCH_TIMEOUT;
         client::submit(
             &self.caller.client,
@@ -289,7 +298,7 @@ impl SchedulerCallContext<'_> {
     /// Executes RESERVE and UNRESERVE like the operator API calls. The resources are reserved once
     /// the offers have released them.
     async fn reserve(&self, agent: &str, operations: &[Value]) {
-        for operation in operations.iter().filter(|one| accept::reserves(one)) {
+        for operation in operations.iter().filter(|one| accept::is_reservation(one)) {
             let kind = operation["type"].as_str().unwrap_or_default();
             let resources = &operation[kind.to_ascii_lowercase()]["resources"];
             let body = json!({"agent_id": {"value": agent}, "resources": resources});
@@ -308,10 +317,10 @@ impl SchedulerCallContext<'_> {
     /// Sends TASK_ERROR for the rejected tasks. `refused` maps Task names to reasons.
     fn report_rejected(&self, refused: &BTreeMap<String, String>, infos: &[Value]) {
         for info in infos {
-            let name = names::task(&self.stream.framework, launch::id(info));
-            if let Some(why) = refused.get(&name) {
-                let message = format!("{why}: {}", launch::id(info));
-                self.send_status(&accept::status(
+            let name = names::task(&self.stream.framework, launch::task_id(info));
+            if let Some(reason) = refused.get(&name) {
+                let message = format!("{reason}: {}", launch::task_id(info));
+                self.send_status(&accept::master_status(
                     info,
                     "TASK_ERROR",
                     "REASON_TASK_INVALID",
@@ -333,7 +342,7 @@ impl SchedulerCallContext<'_> {
         }
         match tasks.delete(name, &DeleteParams::default()).await {
             Ok(_) => Ok(tasks.get_metadata_opt(name).await?.is_none()),
-            Err(error) if code(&error) == 404 => Ok(true),
+            Err(error) if status_code(&error) == 404 => Ok(true),
             Err(error) => Err(error),
         }
     }
@@ -348,7 +357,7 @@ fn is_usable(task: &Task) -> bool {
 }
 
 /// Returns the object name of a task to launch.
-fn name(task: &AcceptedTask) -> &str {
+fn task_name(task: &AcceptedTask) -> &str {
     let metadata = task.metadata.as_ref();
     metadata
         .and_then(|own| own.name.as_deref())
@@ -356,23 +365,23 @@ fn name(task: &AcceptedTask) -> &str {
 }
 
 /// Extends `refused` to whole task groups, because a group is launched atomically.
-fn refuse_groups(refused: &mut BTreeMap<String, String>, tasks: &[AcceptedTask]) {
+fn reject_whole_groups(refused: &mut BTreeMap<String, String>, tasks: &[AcceptedTask]) {
     let broken = tasks.iter().filter_map(|task| {
-        let why = refused.get(name(task))?;
-        Some((group(task)?.to_owned(), why.clone()))
+        let reason = refused.get(task_name(task))?;
+        Some((task_group(task)?.to_owned(), reason.clone()))
     });
     let broken: BTreeMap<String, String> = broken.collect();
     for task in tasks {
-        if let Some(why) = group(task).and_then(|group| broken.get(group)) {
-            let own = refused.entry(name(task).to_owned());
-            own.or_insert_with(|| why.clone());
+        if let Some(reason) = task_group(task).and_then(|group| broken.get(group)) {
+            let own = refused.entry(task_name(task).to_owned());
+            own.or_insert_with(|| reason.clone());
         }
     }
 }
 
-fn group(task: &AcceptedTask) -> Option<&str> {
+fn task_group(task: &AcceptedTask) -> Option<&str> {
     let labels = task.metadata.as_ref()?.labels.as_ref()?;
-    labels.get(GROUP).map(String::as_str)
+    labels.get(GROUP_LABEL).map(String::as_str)
 }
 
 /// Returns the conflicting name if the server rejected the request with "already exists".
@@ -391,7 +400,7 @@ fn rejected_tasks(failure: &FailureStatus, tasks: &[AcceptedTask]) -> BTreeMap<S
     });
     let found = numbers.filter_map(|number| tasks.get(number));
     found
-        .map(|task| (name(task).to_owned(), failure.message.clone()))
+        .map(|task| (task_name(task).to_owned(), failure.message.clone()))
         .collect()
 }
 
@@ -400,20 +409,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_task_takes_its_group_with_it() {
+    fn rejecting_a_task_rejects_its_group() {
         let task = |name: &str, labels: Value| -> AcceptedTask {
             serde_json::from_value(json!({"metadata": {"name": name, "labels": labels}})).unwrap()
         };
         let tasks = [
-            task("a", json!({GROUP: "1"})),
-            task("b", json!({GROUP: "1"})),
-            task("c", json!({GROUP: "2"})),
+            task("a", json!({GROUP_LABEL: "1"})),
+            task("b", json!({GROUP_LABEL: "1"})),
+            task("c", json!({GROUP_LABEL: "2"})),
             task("d", Value::Null),
             task("e", Value::Null),
         ];
         let refuse = |name: &str| (name.to_owned(), "no".to_owned());
         let mut refused = BTreeMap::from(["b", "d"].map(refuse));
-        refuse_groups(&mut refused, &tasks);
+        reject_whole_groups(&mut refused, &tasks);
         assert!(refused.keys().eq(["a", "b", "d"]), "{refused:?}");
     }
 }

@@ -10,14 +10,14 @@ use manifests::kinds::Framework;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::subresources::code;
+use super::subresources::status_code;
 use crate::context::MasterContext;
 
 /// Namespace of the Leases.
 pub(crate) const NAMESPACE: &str = "kube-system";
 
 /// The annotation that holds a server's Mesos address.
-const ADDRESS: &str = "mesos.stoa.dev/address";
+const ADDRESS_ANNOTATION: &str = "mesos.stoa.dev/address";
 
 /// Interval between renewals.
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ pub(super) async fn addresses(context: &MasterContext) -> Vec<String> {
     let all = all.map(|list| list.items).unwrap_or_default();
     let others = all
         .into_iter()
-        .filter_map(|lease| lease.metadata.annotations?.remove(ADDRESS));
+        .filter_map(|lease| lease.metadata.annotations?.remove(ADDRESS_ANNOTATION));
     let others = others.filter(|address| *address != own && !is_wildcard(address));
     std::iter::once(own.clone()).chain(others).collect()
 }
@@ -49,7 +49,7 @@ pub(super) async fn addresses(context: &MasterContext) -> Vec<String> {
 pub(super) async fn address(context: &MasterContext, server: &str) -> Option<String> {
     let leases: Api<Lease> = Api::namespaced(context.client.clone(), NAMESPACE);
     let lease = leases.get_opt(&lease_name(server)).await.ok().flatten()?;
-    let address = lease.metadata.annotations?.remove(ADDRESS)?;
+    let address = lease.metadata.annotations?.remove(ADDRESS_ANNOTATION)?;
     (!is_wildcard(&address)).then_some(address)
 }
 
@@ -86,7 +86,7 @@ pub(super) async fn clear_stale_connections(context: &MasterContext) -> kube::Re
                 {
                     Ok(_) => {}
                     // The framework has changed, and may have subscribed to another server.
-                    Err(error) if matches!(code(&error), 404 | 409) => done = false,
+                    Err(error) if matches!(status_code(&error), 404 | 409) => done = false,
                     Err(error) => return Err(error),
                 }
             }
@@ -109,7 +109,7 @@ pub(super) async fn renew(context: MasterContext, stop: CancellationToken) {
     while !stop.is_cancelled() {
         let lease = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-            "metadata": {"name": name, "annotations": {ADDRESS: context.address.to_string()}},
+            "metadata": {"name": name, "annotations": {ADDRESS_ANNOTATION: context.address.to_string()}},
             "spec": {"holderIdentity": context.server, "leaseDurationSeconds": DURATION_S, "renewTime": now()},
         });
         if let Err(error) = leases.patch(&name, &params, &Patch::Apply(&lease)).await {
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_sent_to_itself() {
+    fn wildcard_addresses_are_recognized() {
         for (address, here) in [
             ("0.0.0.0:5050", true),
             ("[::]:5050", true),

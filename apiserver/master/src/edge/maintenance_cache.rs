@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, chain};
+use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
 use kube::{Api, Client, ResourceExt};
 use manifests::kinds::Agent;
 use tokio::sync::watch;
@@ -22,19 +22,19 @@ impl MaintenanceCache {
         client: &Client,
         stop: &CancellationToken,
     ) -> watch::Receiver<Arc<MaintenanceWindowsByAgent>> {
-        let begin = || {
+        let start = || {
             let (sender, receiver) = watch::channel(Arc::default());
             let following = watch_windows(client.clone(), sender);
             tokio::spawn(stop.clone().run_until_cancelled_owned(following));
             receiver
         };
-        self.0.get_or_init(begin).clone()
+        self.0.get_or_init(start).clone()
     }
 }
 
 async fn watch_windows(client: Client, known: watch::Sender<Arc<MaintenanceWindowsByAgent>>) {
     let agents = ObjectSource::all(Api::<Agent>::all(client));
-    let mut agents = ListWatcher::new(agents, Backoff::doubling(20, 1_000));
+    let mut agents = ListWatcher::new(agents, Backoff::exponential(20, 1_000));
     // The list in progress. Streams keep seeing the last complete one until it is done.
     let mut listed: Option<MaintenanceWindowsByAgent> = None;
     loop {
@@ -50,11 +50,11 @@ async fn watch_windows(client: Client, known: watch::Sender<Arc<MaintenanceWindo
                 continue;
             }
             Err(error) => {
-                tracing::debug!(error = %chain(&error), "cannot watch the maintenance windows of agents");
+                tracing::debug!(error = %error_chain(&error), "cannot watch the maintenance windows of agents");
                 continue;
             }
         };
-        let note = |all: &mut MaintenanceWindowsByAgent| {
+        let apply = |all: &mut MaintenanceWindowsByAgent| {
             if windows.is_empty() {
                 all.remove(&name);
             } else {
@@ -62,8 +62,8 @@ async fn watch_windows(client: Client, known: watch::Sender<Arc<MaintenanceWindo
             }
         };
         match &mut listed {
-            Some(all) => note(all),
-            None => known.send_modify(|all| note(Arc::make_mut(all))),
+            Some(all) => apply(all),
+            None => known.send_modify(|all| apply(Arc::make_mut(all))),
         }
     }
 }

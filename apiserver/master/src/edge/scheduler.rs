@@ -21,7 +21,7 @@ use crate::scheduler::check;
 const REALM: &str = "mesos-master-scheduler";
 
 /// The header that identifies a subscription.
-const STREAM: &str = "Mesos-Stream-Id";
+const STREAM_ID_HEADER: &str = "Mesos-Stream-Id";
 
 /// Shared state of the scheduler API, including the frameworks connected to this server.
 #[derive(Debug)]
@@ -82,7 +82,7 @@ impl SchedulerApiState {
         }
     }
 
-    fn stream_of(&self, namespace: &str, framework: &str) -> Option<Arc<FrameworkStream>> {
+    fn find_stream(&self, namespace: &str, framework: &str) -> Option<Arc<FrameworkStream>> {
         let key = (namespace.to_owned(), framework.to_owned());
         self.streams().get(&key).cloned()
     }
@@ -101,36 +101,36 @@ pub(super) async fn handle(
         Ok(caller) => caller,
         Err(refused) => return refused,
     };
-    let (call, format) = match read(request, MesosMessageType::SchedulerCall) {
+    let (call, format) = match decode_call(request, MesosMessageType::SchedulerCall) {
         Ok(read) => read,
         Err(refused) => return refused,
     };
-    if let Some(why) = check::problem(&call, caller.principal.as_deref()) {
-        let why = format!("Failed to validate scheduler::Call: {why}");
-        return text(StatusCode::BAD_REQUEST, why);
+    if let Some(reason) = check::validation_error(&call, caller.principal.as_deref()) {
+        let reason = format!("Failed to validate scheduler::Call: {reason}");
+        return text(StatusCode::BAD_REQUEST, reason);
     }
     let kind = check::kind(&call);
     if matches!(kind, "SUBSCRIBE" | "RECONCILE_OPERATIONS")
-        && MesosWireFormat::accepted(request.header("accept")).is_none()
+        && MesosWireFormat::from_accept(request.header("accept")).is_none()
     {
-        let why = "Expecting 'Accept' to allow 'application/json' or 'application/x-protobuf'";
-        return text(StatusCode::NOT_ACCEPTABLE, why);
+        let reason = "Expecting 'Accept' to allow 'application/json' or 'application/x-protobuf'";
+        return text(StatusCode::NOT_ACCEPTABLE, reason);
     }
     if kind != "SUBSCRIBE" {
         return handle_call(state, &caller, request, &call).await;
     }
-    if request.header(STREAM).is_some() {
+    if request.header(STREAM_ID_HEADER).is_some() {
         return text(
             StatusCode::BAD_REQUEST,
             "Subscribe calls should not include the 'Mesos-Stream-Id' header",
         );
     }
-    let stream = MesosWireFormat::accepted(request.header("accept")).unwrap_or(format);
+    let stream = MesosWireFormat::from_accept(request.header("accept")).unwrap_or(format);
     subscribe::subscribe(state, caller, request, &call, stream).await
 }
 
 /// Decodes the call in a request, or returns the error response.
-pub(crate) fn read(
+pub(crate) fn decode_call(
     request: &MesosRequest,
     message: MesosMessageType,
 ) -> Result<(Value, MesosWireFormat), MesosResponse> {
@@ -150,15 +150,15 @@ pub(crate) fn read(
             "Expecting 'Content-Type' to be present",
         ));
     };
-    let Some(format) = MesosWireFormat::of(media) else {
-        let why = "Expecting 'Content-Type' of application/json or application/x-protobuf";
-        return Err(text(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
+    let Some(format) = MesosWireFormat::from_content_type(media) else {
+        let reason = "Expecting 'Content-Type' of application/json or application/x-protobuf";
+        return Err(text(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason));
     };
     match wire::decode(message, format, &request.body) {
         Ok(call) => Ok((call, format)),
-        Err(why) => Err(text(
+        Err(reason) => Err(text(
             StatusCode::BAD_REQUEST,
-            format!("Failed to parse body into Call: {why}"),
+            format!("Failed to parse body into Call: {reason}"),
         )),
     }
 }
@@ -170,30 +170,30 @@ async fn handle_call(
     request: &MesosRequest,
     call: &Value,
 ) -> MesosResponse {
-    let id = check::framework(call).unwrap_or_default();
-    if let Err(why) = subscribe::authorize(caller, id) {
-        return text(StatusCode::FORBIDDEN, why);
+    let id = check::framework_id(call).unwrap_or_default();
+    if let Err(reason) = subscribe::authorize(caller, id) {
+        return text(StatusCode::FORBIDDEN, reason);
     }
-    let framework_stream = state.stream_of(&caller.namespace, id);
+    let framework_stream = state.find_stream(&caller.namespace, id);
     let Some(framework_stream) =
         framework_stream.filter(|framework_stream| framework_stream.is_open())
     else {
-        return not_connected(state, caller, id).await;
+        return not_connected_response(state, caller, id).await;
     };
     if framework_stream.caller.principal != caller.principal {
-        let why = format!("Authenticated principal does not match that of framework {id}");
-        return text(StatusCode::BAD_REQUEST, why);
+        let reason = format!("Authenticated principal does not match that of framework {id}");
+        return text(StatusCode::BAD_REQUEST, reason);
     }
-    match request.header(STREAM) {
+    match request.header(STREAM_ID_HEADER) {
         None => {
-            let why = "All non-subscribe calls should include the 'Mesos-Stream-Id' header";
-            return text(StatusCode::BAD_REQUEST, why);
+            let reason = "All non-subscribe calls should include the 'Mesos-Stream-Id' header";
+            return text(StatusCode::BAD_REQUEST, reason);
         }
         Some(stream) if stream != framework_stream.stream => {
-            let why = format!(
+            let reason = format!(
                 "The stream ID '{stream}' included in this request didn't match the stream ID currently associated with framework ID '{id}'"
             );
-            return text(StatusCode::BAD_REQUEST, why);
+            return text(StatusCode::BAD_REQUEST, reason);
         }
         Some(_) => {}
     }
@@ -207,7 +207,11 @@ async fn handle_call(
 }
 
 /// Returns the response for a framework that is not connected to this server.
-async fn not_connected(state: &SchedulerApiState, caller: &MesosCaller, id: &str) -> MesosResponse {
+async fn not_connected_response(
+    state: &SchedulerApiState,
+    caller: &MesosCaller,
+    id: &str,
+) -> MesosResponse {
     if !mesos::names::is_object_name(id) {
         return text(StatusCode::BAD_REQUEST, "Framework cannot be found");
     }

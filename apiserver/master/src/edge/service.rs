@@ -17,14 +17,14 @@ use tokio_util::sync::CancellationToken;
 use super::lease;
 use super::scheduler::{self, SchedulerApiState};
 use crate::auth::MesosAuthenticator;
-use crate::context::{Authorize, ImpersonateFn, MasterContext};
+use crate::context::{AuthorizeFn, ImpersonateFn, MasterContext};
 use crate::operator;
 
 /// Authentication realm of everything except the scheduler API.
 const REALM: &str = "mesos-master-readwrite";
 
 /// Path of the scheduler API. Some clients add a trailing slash.
-const SCHEDULER: &str = "/api/v1/scheduler";
+const SCHEDULER_PATH: &str = "/api/v1/scheduler";
 
 /// Retry interval while the API is not available yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,7 +36,7 @@ pub struct Options {
     /// Creates clients that impersonate users.
     pub impersonate: ImpersonateFn,
     /// The API's authorizer.
-    pub authorize: Authorize,
+    pub authorize: AuthorizeFn,
     /// Name of this server.
     pub server: String,
     /// The advertised address, if it differs from the listen address.
@@ -59,7 +59,7 @@ impl std::fmt::Debug for Options {
 /// a `.json` suffix. `/quota/` is followed by a role name.
 #[must_use]
 pub fn paths() -> Vec<&'static str> {
-    let paths: BTreeSet<_> = operator::paths().chain([SCHEDULER]).collect();
+    let paths: BTreeSet<_> = operator::paths().chain([SCHEDULER_PATH]).collect();
     paths.into_iter().collect()
 }
 
@@ -141,7 +141,7 @@ struct MasterRouter {
 impl Service for MasterRouter {
     fn handle(self: Arc<Self>, request: MesosRequest) -> BoxFuture<'static, MesosResponse> {
         async move {
-            if request.path.trim_end_matches('/') == SCHEDULER {
+            if request.path.trim_end_matches('/') == SCHEDULER_PATH {
                 return scheduler::handle(&self.state, &self.authenticator, &request).await;
             }
             match self

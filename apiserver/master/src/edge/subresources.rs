@@ -87,7 +87,7 @@ impl SubresourceClient {
 
 /// Returns the HTTP status code of an error, or 0 if there was no response.
 #[must_use]
-pub fn code(error: &Error) -> u16 {
+pub fn status_code(error: &Error) -> u16 {
     if let Error::Api(status) = error {
         status.code
     } else {

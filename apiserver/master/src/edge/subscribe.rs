@@ -17,10 +17,10 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-pub(super) use self::update_framework::{change, update};
+pub(super) use self::update_framework::{modify_spec, update};
 use super::framework_stream::{self, FrameworkStream, FrameworkStreamParams};
 use super::scheduler::SchedulerApiState;
-use super::subresources::code;
+use super::subresources::status_code;
 use super::{lease, now_ms};
 use crate::auth::MesosCaller;
 use crate::context::MasterContext;
@@ -36,10 +36,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The header that lists all servers, so that a client can fail over. Stoa's own `libmesos.so`
 /// reads it.
-const MASTERS: &str = "Stoa-Masters";
+const MASTERS_HEADER: &str = "Stoa-Masters";
 
 /// Maximum attempts to write a Framework after conflicts.
-const TRIES: u32 = 8;
+const ATTEMPTS_MAX: u32 = 8;
 
 /// Why a subscription failed.
 enum SubscribeError {
@@ -51,7 +51,7 @@ enum SubscribeError {
 
 impl From<kube::Error> for SubscribeError {
     fn from(error: kube::Error) -> Self {
-        match code(&error) {
+        match status_code(&error) {
             // Many clients give up after an ERROR event, so transient failures must not produce
             // one.
             0 | 409 | 429 | 500..=599 => Self::Unavailable(error.to_string()),
@@ -77,11 +77,11 @@ pub(super) async fn subscribe(
         info["principal"] = principal.as_str().into();
     }
     let stream = Uuid::new_v4().to_string();
-    let entered = match check::info_problem(&info) {
-        Some(why) => Err(SubscribeError::Rejected(why)),
+    let registered = match check::framework_info_error(&info) {
+        Some(reason) => Err(SubscribeError::Rejected(reason)),
         None => register(&state.context, &caller, &mut info, body, &stream).await,
     };
-    match entered {
+    match registered {
         Ok(id) => {
             let params = FrameworkStreamParams {
                 namespace: caller.namespace.clone(),
@@ -93,19 +93,19 @@ pub(super) async fn subscribe(
             };
             tracing::info!(framework = params.framework, peer = %request.peer, "a framework has subscribed");
             let context = state.context.for_local_address(request.local);
-            let mut response = open(state, params, &context.master_info());
+            let mut response = open_stream(state, params, &context.master_info());
             let masters = lease::addresses(&context).await.join(",");
             if let Ok(masters) = http::HeaderValue::from_str(&masters) {
-                response.headers_mut().insert(MASTERS, masters);
+                response.headers_mut().insert(MASTERS_HEADER, masters);
             }
             response
         }
-        Err(SubscribeError::Rejected(why)) => {
-            tracing::info!(why, peer = %request.peer, "rejected a framework subscription");
-            error_stream(&why, format, &stream)
+        Err(SubscribeError::Rejected(reason)) => {
+            tracing::info!(reason, peer = %request.peer, "rejected a framework subscription");
+            error_stream(&reason, format, &stream)
         }
-        Err(SubscribeError::Unavailable(why)) => {
-            tracing::debug!(why, "cannot subscribe a framework right now");
+        Err(SubscribeError::Unavailable(reason)) => {
+            tracing::debug!(reason, "cannot subscribe a framework right now");
             tokio::time::sleep(FAILURE_DELAY).await;
             mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, "No leader elected")
         }
@@ -130,7 +130,7 @@ async fn register(
     body: &Value,
     stream: &str,
 ) -> Result<String, SubscribeError> {
-    let options = OfferOptions::of(body).map_err(SubscribeError::Rejected)?;
+    let options = OfferOptions::from_call(body).map_err(SubscribeError::Rejected)?;
     let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);
     let revived = i64::try_from(now_ms()).unwrap_or(0);
     let known = check::non_empty_id(&info["id"]).map(str::to_owned);
@@ -143,8 +143,9 @@ async fn register(
             "Framework ID '{id}' is not valid in this cluster: omit it to get a new one"
         )));
     }
-    authorize(caller, &id)
-        .map_err(|why| SubscribeError::Rejected(format!("Not authorized to subscribe: {why}")))?;
+    authorize(caller, &id).map_err(|reason| {
+        SubscribeError::Rejected(format!("Not authorized to subscribe: {reason}"))
+    })?;
     info["id"] = json!({"value": id});
     let mut tries = 0;
     loop {
@@ -157,7 +158,7 @@ async fn register(
                     .await
             }
             Some(mut known) => {
-                check_known(&known, info)?;
+                check_resubscribe(&known, info)?;
                 known.spec = framework::spec(info, &options, Some(&known.spec), revived);
                 frameworks
                     .replace(&id, &PostParams::default(), &known)
@@ -166,7 +167,7 @@ async fn register(
         };
         match written {
             Ok(_) => break,
-            Err(error) if code(&error) == 409 && tries < TRIES => {}
+            Err(error) if status_code(&error) == 409 && tries < ATTEMPTS_MAX => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -174,11 +175,11 @@ async fn register(
     for pool in framework::pools(&check::roles(info)) {
         ensure_pool(context, caller, &pool).await?;
     }
-    connect(context, &caller.namespace, &id, stream, true).await?;
+    record_connection(context, &caller.namespace, &id, stream, true).await?;
     Ok(id)
 }
 
-fn check_known(known: &Framework, info: &Value) -> Result<(), SubscribeError> {
+fn check_resubscribe(known: &Framework, info: &Value) -> Result<(), SubscribeError> {
     let status = known.status.clone().unwrap_or_default();
     if status.ended_at.is_some() || known.metadata.deletion_timestamp.is_some() {
         return Err(SubscribeError::Rejected(
@@ -245,7 +246,7 @@ async fn ensure_pool(
             .await
         {
             Ok(_) => {}
-            Err(error) if code(&error) == 409 => {}
+            Err(error) if status_code(&error) == 409 => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -253,7 +254,7 @@ async fn ensure_pool(
 }
 
 /// Records the framework's stream and whether it is connected.
-pub(super) async fn connect(
+pub(super) async fn record_connection(
     context: &MasterContext,
     namespace: &str,
     framework: &str,
@@ -277,7 +278,7 @@ pub(super) async fn connect(
 /// Marks the framework as disconnected, unless another stream has replaced this one. Retries until
 /// the write succeeds: while this server is alive nothing else would notice, and the tasks of a
 /// framework that never returns would run forever.
-async fn disconnect(
+async fn record_disconnect(
     context: &MasterContext,
     framework_stream: &FrameworkStream,
     stop: &CancellationToken,
@@ -294,7 +295,7 @@ async fn disconnect(
             Ok(Some(known)) => known,
             Ok(None) => return,
             // The controllers detect from the Lease that this server has stopped. See `lease.rs`.
-            Err(_) if stop.is_cancelled() && tries >= TRIES => return,
+            Err(_) if stop.is_cancelled() && tries >= ATTEMPTS_MAX => return,
             Err(_) => continue,
         };
         let connection = known
@@ -315,13 +316,13 @@ async fn disconnect(
             .await
         {
             Ok(_) => return,
-            Err(_) if stop.is_cancelled() && tries >= TRIES => return,
+            Err(_) if stop.is_cancelled() && tries >= ATTEMPTS_MAX => return,
             Err(error) => tracing::debug!(%error, "cannot mark a framework as disconnected yet"),
         }
     }
 }
 
-fn open(
+fn open_stream(
     state: &Arc<SchedulerApiState>,
     params: FrameworkStreamParams,
     master: &Value,
@@ -333,7 +334,7 @@ fn open(
     let (framework_stream, writes) = FrameworkStream::new(params, sender);
     framework_stream.send_event(&events::subscribed(&id, master));
     if let Some(earlier) = state.register(Arc::clone(&framework_stream)) {
-        earlier.end("Framework failed over");
+        earlier.end_with_error("Framework failed over");
     }
     let state = Arc::clone(state);
     tokio::spawn(async move {
@@ -352,17 +353,17 @@ fn open(
             framework = framework_stream.framework,
             "a framework's stream has ended"
         );
-        disconnect(&state.context, &framework_stream, &state.stop).await;
+        record_disconnect(&state.context, &framework_stream, &state.stop).await;
     });
-    streaming(body, format, &stream)
+    stream_response(body, format, &stream)
 }
 
-fn streaming(body: MesosBody, format: MesosWireFormat, stream: &str) -> MesosResponse {
+fn stream_response(body: MesosBody, format: MesosWireFormat, stream: &str) -> MesosResponse {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(
         http::header::CONTENT_TYPE,
-        http::HeaderValue::from_static(format.media()),
+        http::HeaderValue::from_static(format.media_type()),
     );
     if let Ok(stream) = http::HeaderValue::from_str(stream) {
         headers.insert("Mesos-Stream-Id", stream);
@@ -372,12 +373,12 @@ fn streaming(body: MesosBody, format: MesosWireFormat, stream: &str) -> MesosRes
 
 /// Returns a stream with a single ERROR event. It stays open briefly, because some clients
 /// reconnect immediately.
-fn error_stream(why: &str, format: MesosWireFormat, stream: &str) -> MesosResponse {
+fn error_stream(reason: &str, format: MesosWireFormat, stream: &str) -> MesosResponse {
     let (sender, body) = record_stream(RecordStreamLimits::default());
     let event = wire::encode(
         MesosMessageType::SchedulerEvent,
         format,
-        &events::error(why),
+        &events::error(reason),
     );
     _ = sender.send(Bytes::from(wire::record(&event)));
     tokio::spawn(async move {
@@ -386,5 +387,5 @@ fn error_stream(why: &str, format: MesosWireFormat, stream: &str) -> MesosRespon
             () = tokio::time::sleep(FAILURE_DELAY) => {}
         }
     });
-    streaming(body, format, stream)
+    stream_response(body, format, stream)
 }

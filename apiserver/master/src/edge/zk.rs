@@ -26,8 +26,8 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves `zk://` clients until `stop`, directing each to this server's Mesos endpoint.
 pub(crate) async fn serve(listener: TcpListener, context: MasterContext, stop: CancellationToken) {
-    let session = move |reached: SocketAddr| {
-        let context = context.for_local_address(reached);
+    let session = move |local_address: SocketAddr| {
+        let context = context.for_local_address(local_address);
         ZkSession::new(context.address, &context.master_info())
     };
     listen(listener, session, stop).await;
@@ -73,17 +73,17 @@ async fn serve_client(mut stream: TcpStream, mut session: ZkSession) -> io::Resu
     stream.set_nodelay(true)?;
     loop {
         let session_timeout = Duration::from_millis(session.timeout_ms());
-        let frame = timeout(session_timeout, frame(&mut stream)).await??;
+        let frame = timeout(session_timeout, read_frame(&mut stream)).await??;
         let reply = session.handle(&frame).map_err(io::Error::other)?;
         timeout(session_timeout, stream.write_all(&reply.frame)).await??;
-        if reply.last {
+        if reply.closes_connection {
             return Ok(());
         }
     }
 }
 
 /// Reads a length-prefixed frame. The buffer grows only as data arrives.
-async fn frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+async fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = u64::from(stream.read_u32().await?);
     if length > FRAME_MAX {
         return Err(io::Error::other(
@@ -125,8 +125,8 @@ mod tests {
 
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(&[HELLO, CHILDREN].concat()).await.unwrap();
-        assert_eq!(frame(&mut client).await.unwrap().len(), 36);
-        let children = frame(&mut client).await.unwrap();
+        assert_eq!(read_frame(&mut client).await.unwrap().len(), 36);
+        let children = read_frame(&mut client).await.unwrap();
         assert!(String::from_utf8_lossy(&children).contains("json.info_"));
 
         stop.cancel();

@@ -12,7 +12,10 @@ use super::error::OperatorError;
 
 /// Returns the error for an unauthenticated cross-site browser request, or `None` if the request is
 /// allowed.
-pub(crate) fn refuse(principal: Option<&str>, request: &MesosRequest) -> Option<OperatorError> {
+pub(crate) fn check_cross_site(
+    principal: Option<&str>,
+    request: &MesosRequest,
+) -> Option<OperatorError> {
     let site = request.header("sec-fetch-site");
     let origin = request.header("origin");
     // Only browsers send these headers, and a foreign page has no credentials.
@@ -24,11 +27,11 @@ pub(crate) fn refuse(principal: Option<&str>, request: &MesosRequest) -> Option<
     let is_own = |origin: &str| {
         origin
             .split_once("://")
-            .is_some_and(|(_, own)| name(own) == name(host))
+            .is_some_and(|(_, own)| host_name(own) == host_name(host))
     };
     let foreign = site == Some("cross-site") || origin.is_some_and(|origin| !is_own(origin));
     // With DNS rebinding, a foreign name resolves to this host and counts as the same site.
-    (foreign || !is_here(name(host))).then(|| {
+    (foreign || !is_ip_or_localhost(host_name(host))).then(|| {
         OperatorError::forbidden(
             "Cross-site requests require credentials: open this address directly, or send a \
              principal and its secret",
@@ -37,7 +40,7 @@ pub(crate) fn refuse(principal: Option<&str>, request: &MesosRequest) -> Option<
 }
 
 /// Returns the host without port and brackets.
-fn name(host: &str) -> &str {
+fn host_name(host: &str) -> &str {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => name,
         Some(_) | None => host,
@@ -46,7 +49,7 @@ fn name(host: &str) -> &str {
 }
 
 /// Returns true for an IP address or `localhost`.
-fn is_here(name: &str) -> bool {
+fn is_ip_or_localhost(name: &str) -> bool {
     name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
 }
 
@@ -79,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_other_sites_are_refused() {
+    fn cross_site_requests_are_rejected() {
         let (host, site, origin) = ("host", "sec-fetch-site", "origin");
         for (headers, refused) in [
             (&[(host, "cluster.example:5050")][..], false),
@@ -109,8 +112,12 @@ mod tests {
             (&[(host, "example.com:5050"), (site, "same-origin")], true),
         ] {
             let requested = request(headers);
-            assert_eq!(refuse(None, &requested).is_some(), refused, "{headers:?}");
-            assert_eq!(refuse(Some("p"), &requested), None, "{headers:?}");
+            assert_eq!(
+                check_cross_site(None, &requested).is_some(),
+                refused,
+                "{headers:?}"
+            );
+            assert_eq!(check_cross_site(Some("p"), &requested), None, "{headers:?}");
         }
     }
 }

@@ -15,13 +15,13 @@ use super::error::OperatorError;
 use super::master_details::MasterDetails;
 use super::metrics;
 use super::read::{self, OperatorView};
-use super::response::{ResponseEncoding, encoded_response, not_allowed};
+use super::response::{ResponseEncoding, encoded_response, method_not_allowed};
 use super::writer::ResponseWriter;
 use crate::auth::MesosCaller;
 use crate::operator::OperatorContext;
 
 /// Calls that require a body field of the same name.
-const WITH_BODY: [&str; 22] = [
+const CALLS_WITH_BODY: [&str; 22] = [
     "GET_METRICS",
     "SET_LOGGING_LEVEL",
     "LIST_FILES",
@@ -50,7 +50,7 @@ const WITH_BODY: [&str; 22] = [
 type WriteResponseFn = fn(&OperatorView<'_>, &MasterDetails, &mut ResponseWriter);
 
 /// Calls that read the cluster.
-const READS: [(&str, WriteResponseFn); 12] = [
+const READ_CALLS: [(&str, WriteResponseFn); 12] = [
     ("GET_STATE", |view, _, writer| read::state(view, writer)),
     ("GET_TASKS", |view, _, writer| read::tasks(view, writer)),
     ("GET_EXECUTORS", |view, _, writer| {
@@ -86,7 +86,7 @@ const SUBSCRIBE: &str = "SUBSCRIBE";
 type FixedBody = fn(&MasterDetails) -> Value;
 
 /// Calls whose responses do not depend on the cluster.
-const FIXED: [(&str, FixedBody); 5] = [
+const FIXED_CALLS: [(&str, FixedBody); 5] = [
     ("GET_HEALTH", |_| json!({"healthy": true})),
     (
         "GET_VERSION",
@@ -104,11 +104,11 @@ const FIXED: [(&str, FixedBody); 5] = [
 /// Returns the types of all operator API calls.
 #[must_use]
 pub fn operator_calls() -> Vec<String> {
-    let reads = READS
+    let reads = READ_CALLS
         .map(|(kind, _)| kind)
         .into_iter()
-        .chain(FIXED.map(|(kind, _)| kind));
-    let all: BTreeSet<&str> = reads.chain(WITH_BODY).chain([SUBSCRIBE]).collect();
+        .chain(FIXED_CALLS.map(|(kind, _)| kind));
+    let all: BTreeSet<&str> = reads.chain(CALLS_WITH_BODY).chain([SUBSCRIBE]).collect();
     all.into_iter().map(str::to_owned).collect()
 }
 
@@ -119,10 +119,10 @@ pub(crate) async fn handle(
     request: &MesosRequest,
 ) -> Result<MesosResponse, OperatorError> {
     if request.method != Method::POST {
-        return Ok(not_allowed("POST", request));
+        return Ok(method_not_allowed("POST", request));
     }
     let call = decode_call(request.header("content-type"), &request.body)?;
-    let format = MesosWireFormat::accepted(request.header("accept")).ok_or_else(|| {
+    let format = MesosWireFormat::from_accept(request.header("accept")).ok_or_else(|| {
         let message = "Expecting 'Accept' to allow 'application/x-protobuf' or 'application/json'";
         OperatorError::new(StatusCode::NOT_ACCEPTABLE, message)
     })?;
@@ -132,38 +132,39 @@ pub(crate) async fn handle(
         return subscribe(context, caller, format).await;
     }
     let master_details = details(context);
-    if let Some(value) = fixed(kind, &master_details) {
+    if let Some(value) = fixed_response(kind, &master_details) {
         let bytes = wire::encode(MesosMessageType::MasterResponse, format, &value);
         return Ok(encoded_response(
-            format.media(),
+            format.media_type(),
             ResponseEncoding::Plain,
             bytes.into(),
         ));
     }
-    if let Some((kind, write)) = READS.iter().find(|(own, _)| *own == kind).copied() {
-        let coding = ResponseEncoding::of(request);
+    if let Some((kind, write)) = READ_CALLS.iter().find(|(own, _)| *own == kind).copied() {
+        let coding = ResponseEncoding::from_request(request);
         let name = format!("{kind} {format:?} {coding:?}");
-        let page = context
-            .cache
-            .page(&context.master.client, caller, &name, move |snapshot| {
-                let mut writer = ResponseWriter::new(MesosMessageType::MasterResponse, format);
-                writer.field("type", &kind.into());
-                write(&OperatorView::new(snapshot), &master_details, &mut writer);
-                coding.encode(writer.finish())
-            });
-        return Ok(encoded_response(format.media(), coding, page.await?));
+        let page =
+            context
+                .cache
+                .render_cached(&context.master.client, caller, &name, move |snapshot| {
+                    let mut writer = ResponseWriter::new(MesosMessageType::MasterResponse, format);
+                    writer.field("type", &kind.into());
+                    write(&OperatorView::new(snapshot), &master_details, &mut writer);
+                    coding.encode(writer.finish())
+                });
+        return Ok(encoded_response(format.media_type(), coding, page.await?));
     }
-    change(context, caller, kind, body).await
+    execute_mutation(context, caller, kind, body).await
 }
 
 /// Executes a mutating call.
-pub(crate) async fn change(
+pub(crate) async fn execute_mutation(
     context: &OperatorContext,
     caller: &MesosCaller,
     kind: &str,
     body: &Value,
 ) -> Result<MesosResponse, OperatorError> {
-    if let Some(error) = unsupported(kind, body) {
+    if let Some(error) = unsupported_error(kind, body) {
         return Err(error);
     }
     let code = perform(context, caller, kind, body).await?;
@@ -174,25 +175,25 @@ pub(crate) async fn change(
 pub(crate) fn decode_call(content_type: Option<&str>, body: &[u8]) -> Result<Value, OperatorError> {
     let media = content_type
         .ok_or_else(|| OperatorError::bad_request("Expecting 'Content-Type' to be present"))?;
-    let format = MesosWireFormat::of(media).ok_or_else(|| {
+    let format = MesosWireFormat::from_content_type(media).ok_or_else(|| {
         let message = "Expecting 'Content-Type' of application/json or application/x-protobuf";
         OperatorError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message)
     })?;
-    let call = wire::decode(MesosMessageType::MasterCall, format, body).map_err(|why| {
-        OperatorError::bad_request(format!("Failed to parse body into Call: {why}"))
+    let call = wire::decode(MesosMessageType::MasterCall, format, body).map_err(|reason| {
+        OperatorError::bad_request(format!("Failed to parse body into Call: {reason}"))
     })?;
     let kind = call["type"].as_str().unwrap_or("type");
     let field = kind.to_ascii_lowercase();
-    let lacks = match kind {
+    let is_missing = match kind {
         "type" => true,
         "UNKNOWN" => {
             return Err(OperatorError::not_implemented(
                 "Calls of type UNKNOWN are not implemented",
             ));
         }
-        kind => WITH_BODY.contains(&kind) && !call[&field].is_object(),
+        kind => CALLS_WITH_BODY.contains(&kind) && !call[&field].is_object(),
     };
-    if lacks {
+    if is_missing {
         let message = format!("Failed to validate master::Call: Expecting '{field}' to be present");
         return Err(OperatorError::bad_request(message));
     }
@@ -200,14 +201,14 @@ pub(crate) fn decode_call(content_type: Option<&str>, body: &[u8]) -> Result<Val
 }
 
 /// Returns the response to a call that does not depend on the cluster.
-fn fixed(kind: &str, details: &MasterDetails) -> Option<Value> {
-    let (_, body) = FIXED.iter().find(|(own, _)| *own == kind)?;
+fn fixed_response(kind: &str, details: &MasterDetails) -> Option<Value> {
+    let (_, body) = FIXED_CALLS.iter().find(|(own, _)| *own == kind)?;
     let body = body(details);
     Some(json!({"type": kind, kind.to_ascii_lowercase(): body}))
 }
 
 /// Returns an error, with an alternative if there is one, for calls that Stoa does not support.
-fn unsupported(kind: &str, body: &Value) -> Option<OperatorError> {
+fn unsupported_error(kind: &str, body: &Value) -> Option<OperatorError> {
     Some(match kind {
         "CREATE_VOLUMES" | "DESTROY_VOLUMES" | "GROW_VOLUME" | "SHRINK_VOLUME" => {
             OperatorError::bad_request(format!(
@@ -229,7 +230,7 @@ fn unsupported(kind: &str, body: &Value) -> Option<OperatorError> {
 }
 
 fn get_metrics(view: &OperatorView<'_>, details: &MasterDetails, writer: &mut ResponseWriter) {
-    let values = metrics::all(view, details);
+    let values = metrics::collect(view, details);
     writer.enter("get_metrics");
     let values = values
         .iter()

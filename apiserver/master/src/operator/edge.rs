@@ -21,7 +21,7 @@ pub(crate) fn details(context: &OperatorContext) -> MasterDetails {
         server: context.master.server.clone(),
         started: context.master.started,
         now: now(),
-        listeners: context.cache.listeners(),
+        subscribers: context.cache.subscriber_count(),
     }
 }
 

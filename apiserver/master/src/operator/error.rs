@@ -70,7 +70,7 @@ impl From<UnresolvedTransaction> for OperatorError {
         } else {
             "and nothing was changed"
         };
-        let error = client::chain(&unresolved.last);
+        let error = client::error_chain(&unresolved.last_error);
         Self::unavailable(format!("The change was not confirmed, {outcome}: {error}"))
     }
 }
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_go_well_later_says_so() {
+    fn transient_failures_map_to_503() {
         for (code, expected) in [
             (403, 403),
             (404, 404),

@@ -38,7 +38,7 @@ pub(crate) fn task(
     }
     Some(json!({"type": "TASK_UPDATED", "task_updated": {
         "framework_id": {"value": after.framework_id},
-        "status": message::parsed(&after.status),
+        "status": message::parse_json(&after.status),
         "state": state(after.state),
     }}))
 }

@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use super::master_details::MasterDetails;
 use super::message;
 use super::query::Query;
-use super::read::{OperatorView, pools};
+use super::read::{OperatorView, pool_names};
 use super::task_summary::MesosTaskList;
 use super::totals::UsageTotals;
 use super::writer::ResponseWriter;
 
 /// Default `limit` of `/tasks`.
-const TASKS: usize = 100;
+const DEFAULT_TASK_LIMIT: usize = 100;
 
 /// Renders an endpoint.
 pub(crate) type WriteEndpointFn =
@@ -37,7 +37,7 @@ pub(crate) fn state(
         .values()
         .map(|agent| (message::phase(agent), agent.spec.unschedulable));
     let count = |wanted: fn(&(AgentPhase, bool)) -> bool| phases.clone().filter(wanted).count();
-    writer.fields(&details.master());
+    writer.fields(&details.state_fields());
     writer.fields(&json!({
         "activated_slaves": count(|(phase, cordoned)| *phase == AgentPhase::Ready && !cordoned),
         "deactivated_slaves": count(|(phase, cordoned)| *phase == AgentPhase::Ready && *cordoned),
@@ -56,22 +56,22 @@ pub(crate) fn summary(
     query: &Query,
     writer: &mut ResponseWriter,
 ) {
-    writer.fields(&json!({"hostname": details.host(), "cluster": details.name()}));
+    writer.fields(&json!({"hostname": details.host(), "cluster": details.cluster_name()}));
     agents(view, query, writer, |_, _, sum, writer| {
-        writer.fields(&item::counts(sum));
+        writer.fields(&item::state_counts(sum));
         writer.fields(&json!({"framework_ids": sum.peers}));
     });
-    let nothing = UsageTotals::default();
+    let empty = UsageTotals::default();
     let all = view.snapshot.frameworks.iter();
     let live = all.filter(|(_, framework)| !message::has_ended(framework));
-    writer.rows("frameworks", live, |writer, (key, framework)| {
+    writer.object_list("frameworks", live, |writer, (key, framework)| {
         let sum = view
             .totals
             .frameworks
             .get(&(key.0.as_str(), key.1.as_str()));
-        let sum = sum.unwrap_or(&nothing);
+        let sum = sum.unwrap_or(&empty);
         writer.fields(&item::framework(key, framework, sum));
-        writer.fields(&item::counts(sum));
+        writer.fields(&item::state_counts(sum));
         writer.fields(&json!({"slave_ids": sum.peers}));
     });
 }
@@ -95,7 +95,7 @@ fn agents(
     writer: &mut ResponseWriter,
     more: fn(&str, &Agent, &UsageTotals<'_>, &mut ResponseWriter),
 ) {
-    let nothing = UsageTotals::default();
+    let empty = UsageTotals::default();
     let wanted = query.get("slave_id");
     let all = || {
         let all = view
@@ -106,15 +106,15 @@ fn agents(
         all.filter(move |(name, _)| wanted.is_none_or(|wanted| wanted == *name))
     };
     let ready = |(_, agent): &(&str, &Agent)| message::phase(agent) == AgentPhase::Ready;
-    writer.rows("slaves", all().filter(ready), |writer, (name, agent)| {
-        let sum = view.totals.agents.get(name).unwrap_or(&nothing);
+    writer.object_list("slaves", all().filter(ready), |writer, (name, agent)| {
+        let sum = view.totals.agents.get(name).unwrap_or(&empty);
         writer.fields(&item::agent(name, agent, sum));
         more(name, agent, sum, writer);
     });
-    let silent = all().filter(|one| !ready(one));
+    let not_ready = all().filter(|one| !ready(one));
     writer.list(
         "recovered_slaves",
-        silent.map(|(name, agent)| item::agent_identity(name, agent)),
+        not_ready.map(|(name, agent)| item::agent_identity(name, agent)),
     );
 }
 
@@ -125,28 +125,28 @@ pub(crate) fn frameworks(
     query: &Query,
     writer: &mut ResponseWriter,
 ) {
-    let nothing = UsageTotals::default();
+    let empty = UsageTotals::default();
     let wanted = query.get("framework_id");
     // Sort by framework id, so that each framework's tasks can be found by binary search.
     let mut tasks: Vec<_> = view.summaries().collect();
     tasks.sort_by(|(_, a), (_, b)| a.framework_id.cmp(&b.framework_id));
-    for (name, over) in [("frameworks", false), ("completed_frameworks", true)] {
+    for (name, ended) in [("frameworks", false), ("completed_frameworks", true)] {
         let all = view
             .snapshot
             .frameworks
             .iter()
             .filter_map(|(key, framework)| {
-                let id = super::snapshot::id_of(key, framework);
-                let is_request = wanted.is_none_or(|wanted| wanted == id);
-                let is_seen = message::has_ended(framework) == over;
-                (is_request && is_seen).then_some((id, key, framework))
+                let id = super::snapshot::mesos_framework_id(key, framework);
+                let is_requested = wanted.is_none_or(|wanted| wanted == id);
+                let is_in_list = message::has_ended(framework) == ended;
+                (is_requested && is_in_list).then_some((id, key, framework))
             });
-        writer.rows(name, all, |writer, (id, key, framework)| {
+        writer.object_list(name, all, |writer, (id, key, framework)| {
             let sum = view
                 .totals
                 .frameworks
                 .get(&(key.0.as_str(), key.1.as_str()));
-            let sum = sum.unwrap_or(&nothing);
+            let sum = sum.unwrap_or(&empty);
             writer.fields(&item::framework(key, framework, sum));
             writer.fields(&item::framework_details(key, framework, sum));
             let first = tasks.partition_point(|(_, summary)| summary.framework_id < id);
@@ -163,7 +163,7 @@ pub(crate) fn frameworks(
             ] {
                 let staged = own
                     .clone()
-                    .filter(|(_, summary)| summary.is_task() && summary.stage(over) == stage);
+                    .filter(|(_, summary)| summary.is_task() && summary.task_list(ended) == stage);
                 writer.list(
                     name,
                     staged.map(|(key, summary)| item::task(summary, &view.role(key, summary))),
@@ -206,13 +206,13 @@ pub(crate) fn tasks(
         Some("asc") => |a, b| a.total_cmp(&b),
         Some(_) | None => |a, b| b.total_cmp(&a),
     };
-    all.sort_by(|(_, a), (_, b)| by_time(a.at_s, b.at_s));
+    all.sort_by(|(_, a), (_, b)| by_time(a.timestamp_s, b.timestamp_s));
     // -1 means no limit, as in the Mesos CLI.
-    let number = |name: &str, usual: usize| match query.get(name).map(str::parse::<i64>) {
+    let number = |name: &str, default: usize| match query.get(name).map(str::parse::<i64>) {
         Some(Ok(number)) => usize::try_from(number).unwrap_or(usize::MAX),
-        Some(Err(_)) | None => usual,
+        Some(Err(_)) | None => default,
     };
-    let (offset, limit) = (number("offset", 0), number("limit", TASKS));
+    let (offset, limit) = (number("offset", 0), number("limit", DEFAULT_TASK_LIMIT));
     let some = all.into_iter().skip(offset).take(limit);
     writer.list(
         "tasks",
@@ -227,11 +227,11 @@ pub(crate) fn roles(
     _: &Query,
     writer: &mut ResponseWriter,
 ) {
-    let nothing = UsageTotals::default();
-    let roles = pools(view).into_iter().map(|name| {
+    let empty = UsageTotals::default();
+    let roles = pool_names(view).into_iter().map(|name| {
         let role = names::role(name);
         let pool = view.snapshot.pools.get(&(String::new(), name.to_owned()));
-        let sum = view.totals.pools.get(name).unwrap_or(&nothing);
+        let sum = view.totals.pools.get(name).unwrap_or(&empty);
         let quota = pool
             .and_then(|pool| pool.spec.quota.clone())
             .unwrap_or_default();
@@ -257,6 +257,6 @@ pub(crate) fn roles(
 fn amounts(exact: &manifests::resources::Resources) -> Value {
     let scalars = exact.scalars();
     let scalars =
-        scalars.map(|(name, n)| (name.to_owned(), json!(mesos::amounts::number(name, n))));
+        scalars.map(|(name, n)| (name.to_owned(), json!(mesos::amounts::to_scalar(name, n))));
     scalars.collect::<serde_json::Map<_, _>>().into()
 }

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use super::message::seconds;
+use super::message::unix_seconds;
 
 /// This server's identity and uptime at one point in time.
 #[derive(Clone, Debug)]
@@ -17,12 +17,12 @@ pub(crate) struct MasterDetails {
     /// The current time.
     pub(crate) now: Timestamp,
     /// Number of event stream subscribers.
-    pub(crate) listeners: usize,
+    pub(crate) subscribers: usize,
 }
 
 impl MasterDetails {
     /// Returns the cluster name that user interfaces show.
-    pub(crate) const fn name(&self) -> &'static str {
+    pub(crate) const fn cluster_name(&self) -> &'static str {
         "stoa"
     }
 
@@ -33,7 +33,7 @@ impl MasterDetails {
 
     /// Returns the seconds since the server started serving.
     pub(crate) fn uptime_s(&self) -> f64 {
-        seconds(self.now) - seconds(self.started)
+        unix_seconds(self.now) - unix_seconds(self.started)
     }
 
     /// Returns `VersionInfo` with the emulated Mesos version, not Stoa's own.
@@ -43,8 +43,8 @@ impl MasterDetails {
 
     /// Returns the top-level fields of `/state`. Every server can serve the whole cluster, so each
     /// reports itself as the leader.
-    pub(crate) fn master(&self) -> Value {
-        let (info, started) = (&self.info, seconds(self.started));
+    pub(crate) fn state_fields(&self) -> Value {
+        let (info, started) = (&self.info, unix_seconds(self.started));
         let types = info["capabilities"].as_array().into_iter().flatten();
         let types: Vec<&Value> = types.map(|capability| &capability["type"]).collect();
         let leader = json!({
@@ -53,7 +53,7 @@ impl MasterDetails {
         json!({
             "version": crate::VERSION, "start_time": started, "elected_time": started, "id": info["id"], "pid": info["pid"],
             "hostname": info["hostname"], "capabilities": types, "leader": info["pid"],
-            "leader_info": leader, "cluster": self.name(),
+            "leader_info": leader, "cluster": self.cluster_name(),
         })
     }
 
@@ -66,7 +66,7 @@ impl MasterDetails {
                 .map_or_else(|| value.to_string(), str::to_owned)
         };
         let flags = [
-            ("cluster", self.name().to_owned()),
+            ("cluster", self.cluster_name().to_owned()),
             ("hostname", self.host().to_owned()),
             ("ip", text(&address["ip"])),
             ("port", text(&address["port"])),
@@ -80,7 +80,7 @@ impl MasterDetails {
 
     /// `GetMaster`.
     pub(crate) fn get_master(&self) -> Value {
-        let started = seconds(self.started);
+        let started = unix_seconds(self.started);
         json!({"master_info": self.info, "start_time": started, "elected_time": started})
     }
 }

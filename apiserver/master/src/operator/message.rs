@@ -7,12 +7,12 @@ use mesos::status::{FrameworkCapabilities, state};
 use mesos::{amounts, names, offer};
 use serde_json::{Value, json};
 
-use super::snapshot::{SnapshotKey, id_of};
+use super::snapshot::{SnapshotKey, mesos_framework_id};
 use super::task_summary::MesosTaskSummary;
 use super::totals::UsageTotals;
 
 /// The annotation that holds the `DrainConfig` of an agent drained by DRAIN_AGENT.
-pub(crate) const DRAIN: &str = "mesos.stoa.dev/drain";
+pub(crate) const DRAIN_ANNOTATION: &str = "mesos.stoa.dev/drain";
 
 /// The Mesos capabilities of Stoa's agents.
 pub(crate) const AGENT_CAPABILITIES: [&str; 5] = [
@@ -24,7 +24,7 @@ pub(crate) const AGENT_CAPABILITIES: [&str; 5] = [
 ];
 
 /// Parses JSON that this crate serialized.
-pub(crate) fn parsed(text: &str) -> Value {
+pub(crate) fn parse_json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_default()
 }
 
@@ -34,20 +34,20 @@ pub(crate) fn id(value: &Value) -> &str {
 }
 
 /// Converts a time to Unix seconds, the format of the legacy endpoints.
-pub(crate) fn seconds(at: Timestamp) -> f64 {
+pub(crate) fn unix_seconds(at: Timestamp) -> f64 {
     at.as_duration().as_secs_f64()
 }
 
 /// `Task`.
 pub(crate) fn task(summary: &MesosTaskSummary, role: &str) -> Value {
-    let mut task = parsed(&summary.details);
+    let mut task = parse_json(&summary.details);
     task["name"] = summary.name.as_str().into();
     task["task_id"] = json!({"value": summary.id});
     task["framework_id"] = json!({"value": summary.framework_id});
     task["agent_id"] = json!({"value": summary.agent});
     task["state"] = state(summary.state).into();
     task["resources"] = allocated(&summary.resources, role).into();
-    task["statuses"] = json!([parsed(&summary.status)]);
+    task["statuses"] = json!([parse_json(&summary.status)]);
     if let Some(executor) = &summary.executor {
         task["executor_id"] = json!({"value": executor});
     }
@@ -56,7 +56,7 @@ pub(crate) fn task(summary: &MesosTaskSummary, role: &str) -> Value {
 
 /// Returns an executor's `ExecutorInfo` and agent id.
 pub(crate) fn executor(summary: &MesosTaskSummary) -> Value {
-    json!({"executor_info": parsed(&summary.details), "agent_id": {"value": summary.agent}})
+    json!({"executor_info": parse_json(&summary.details), "agent_id": {"value": summary.agent}})
 }
 
 /// Converts resources that are allocated to a role.
@@ -69,7 +69,7 @@ fn allocated(resources: &Resources, role: &str) -> Vec<Value> {
 }
 
 /// Converts resources without a role.
-pub(crate) fn plain(resources: &Resources) -> Vec<Value> {
+pub(crate) fn resources_without_role(resources: &Resources) -> Vec<Value> {
     amounts::to_mesos(&resources.to_list(), "*", false)
 }
 
@@ -102,49 +102,49 @@ pub(crate) fn framework_info(key: &SnapshotKey, framework: &Framework) -> Value 
             "capabilities": [{"type": "MULTI_ROLE"}, {"type": "PARTITION_AWARE"}],
         })
     });
-    info["id"] = json!({"value": id_of(key, framework)});
+    info["id"] = json!({"value": mesos_framework_id(key, framework)});
     info
 }
 
 /// `GetFrameworks.Framework`.
 pub(crate) fn framework(key: &SnapshotKey, framework: &Framework, sum: &UsageTotals<'_>) -> Value {
     let connected = is_connected(framework);
-    let mut shown = json!({
+    let mut output = json!({
         "framework_info": framework_info(key, framework),
         "active": connected, "connected": connected, "recovered": false,
     });
     if let Some(created) = &framework.metadata.creation_timestamp {
-        shown["registered_time"] = time(created.0);
+        output["registered_time"] = time_info(created.0);
     }
     let status = framework.status.as_ref();
     let connection = status.and_then(|status| status.connection.as_ref());
     let since = connection.and_then(|connection| connection.since.as_ref());
     if let Some(since) = since.filter(|_| connected) {
-        shown["reregistered_time"] = time(since.0);
+        output["reregistered_time"] = time_info(since.0);
     }
     if let Some(ended) = status.and_then(|status| status.ended_at.as_ref()) {
-        shown["unregistered_time"] = time(ended.0);
+        output["unregistered_time"] = time_info(ended.0);
     }
     if !sum.used.is_zero() {
-        shown["allocated_resources"] = plain(&sum.used).into();
+        output["allocated_resources"] = resources_without_role(&sum.used).into();
     }
     if !sum.offers.is_empty() {
-        let can = FrameworkCapabilities {
+        let capabilities = FrameworkCapabilities {
             multi_role: true,
             ..FrameworkCapabilities::default()
         };
         let offers = sum.offers.iter().map(|(name, one)| {
             let role = names::role(&one.spec.pool);
-            offer::of(name, &one.spec, &role, "", can)
+            offer::to_mesos(name, &one.spec, &role, "", capabilities)
         });
-        shown["offers"] = offers.collect();
-        shown["offered_resources"] = plain(&sum.offered).into();
+        output["offers"] = offers.collect();
+        output["offered_resources"] = resources_without_role(&sum.offered).into();
     }
-    shown
+    output
 }
 
 /// `TimeInfo`.
-fn time(at: Timestamp) -> Value {
+fn time_info(at: Timestamp) -> Value {
     json!({"nanoseconds": i64::try_from(at.as_nanosecond()).unwrap_or_default()})
 }
 
@@ -172,7 +172,7 @@ pub(crate) fn host_and_port<'a>(name: &'a str, agent: &'a Agent) -> (&'a str, u1
         .status
         .as_ref()
         .and_then(|status| status.address.as_deref());
-    offer::split(address.unwrap_or_default(), name)
+    offer::split_address(address.unwrap_or_default(), name)
 }
 
 /// `AgentInfo`.
@@ -183,7 +183,7 @@ pub(crate) fn agent_info(name: &str, agent: &Agent) -> Value {
         .map(|(name, value)| json!({"name": name, "type": "TEXT", "text": {"value": value}}));
     let mut info = json!({
         "id": {"value": name}, "hostname": hostname, "port": port,
-        "resources": plain(&allocatable(agent)), "attributes": attributes.collect::<Vec<_>>(),
+        "resources": resources_without_role(&allocatable(agent)), "attributes": attributes.collect::<Vec<_>>(),
     });
     if let Some(domain) = domain(agent) {
         info["domain"] = domain;
@@ -199,8 +199,8 @@ pub(crate) fn domain(agent: &Agent) -> Option<Value> {
 }
 
 /// Returns the agent's total resources, split into unreserved and reserved by role.
-pub(crate) fn total(agent: &Agent, sum: &UsageTotals<'_>) -> Vec<Value> {
-    let mut list = plain(&unreserved(agent, sum));
+pub(crate) fn total_resources(agent: &Agent, sum: &UsageTotals<'_>) -> Vec<Value> {
+    let mut list = resources_without_role(&unreserved(agent, sum));
     for (pool, held) in &sum.reserved {
         list.extend(amounts::to_mesos(&held.to_list(), &names::role(pool), true));
     }
@@ -217,27 +217,27 @@ pub(crate) fn unreserved(agent: &Agent, sum: &UsageTotals<'_>) -> Resources {
 pub(crate) fn agent(name: &str, agent: &Agent, sum: &UsageTotals<'_>) -> Value {
     let capabilities = AGENT_CAPABILITIES.map(|capability| json!({"type": capability}));
     let deactivated = agent.spec.unschedulable;
-    let mut shown = json!({
+    let mut output = json!({
         "agent_info": agent_info(name, agent),
         "active": phase(agent) == AgentPhase::Ready && !deactivated, "deactivated": deactivated,
         "version": crate::VERSION, "pid": pid(name, agent),
-        "total_resources": total(agent, sum), "allocated_resources": plain(&sum.used),
-        "offered_resources": plain(&sum.offered), "capabilities": capabilities,
+        "total_resources": total_resources(agent, sum), "allocated_resources": resources_without_role(&sum.used),
+        "offered_resources": resources_without_role(&sum.offered), "capabilities": capabilities,
     });
     if let Some(created) = &agent.metadata.creation_timestamp {
-        shown["registered_time"] = time(created.0);
+        output["registered_time"] = time_info(created.0);
     }
     let since = agent
         .status
         .as_ref()
         .and_then(|status| status.since.as_ref());
     if let Some(since) = since {
-        shown["reregistered_time"] = time(since.0);
+        output["reregistered_time"] = time_info(since.0);
     }
     if let Some(drain) = drain_info(agent, sum) {
-        shown["drain_info"] = drain;
+        output["drain_info"] = drain;
     }
-    shown
+    output
 }
 
 /// Returns an agent's address as a libprocess PID.
@@ -256,10 +256,10 @@ pub(crate) fn drain_info(agent: &Agent, sum: &UsageTotals<'_>) -> Option<Value> 
     if !agent.spec.unschedulable {
         return None;
     }
-    let config = agent.metadata.annotations.as_ref()?.get(DRAIN)?;
+    let config = agent.metadata.annotations.as_ref()?.get(DRAIN_ANNOTATION)?;
     let state = if sum.is_busy() { "DRAINING" } else { "DRAINED" };
     // Users can edit the annotation, so it may be malformed.
-    let config = parsed(config).as_object().cloned().unwrap_or_default();
+    let config = parse_json(config).as_object().cloned().unwrap_or_default();
     Some(json!({"state": state, "config": config}))
 }
 
@@ -270,6 +270,6 @@ pub(crate) fn role(name: &str, pool: Option<&ResourcePool>, sum: &UsageTotals<'_
     let frameworks = sum.framework_ids.iter().map(|id| json!({"value": id}));
     json!({
         "name": name, "weight": pool.map_or(1.0, |pool| pool.spec.weight),
-        "frameworks": frameworks.collect::<Vec<_>>(), "resources": plain(&taken),
+        "frameworks": frameworks.collect::<Vec<_>>(), "resources": resources_without_role(&taken),
     })
 }

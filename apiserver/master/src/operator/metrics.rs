@@ -13,14 +13,14 @@ use super::master_details::MasterDetails;
 use super::message;
 use super::quota::capacity;
 use super::read::OperatorView;
-use super::snapshot::id_of;
+use super::snapshot::mesos_framework_id;
 use super::totals::UsageTotals;
 
 /// Metric values by name.
 pub(crate) type MesosMetricValues = BTreeMap<String, f64>;
 
 /// Returns all metrics.
-pub(crate) fn all(view: &OperatorView<'_>, details: &MasterDetails) -> MesosMetricValues {
+pub(crate) fn collect(view: &OperatorView<'_>, details: &MasterDetails) -> MesosMetricValues {
     let mut values = MesosMetricValues::new();
     let mut set = |name: &str, value: f64| {
         values.insert(name.to_owned(), value);
@@ -29,20 +29,20 @@ pub(crate) fn all(view: &OperatorView<'_>, details: &MasterDetails) -> MesosMetr
     set("master/uptime_secs", details.uptime_s());
     set(
         "master/operator_event_stream_subscribers",
-        float(details.listeners),
+        usize_to_f64(details.subscribers),
     );
     set(
         "master/outstanding_offers",
-        float(view.totals.all.offers.len()),
+        usize_to_f64(view.totals.all.offers.len()),
     );
     for known in TaskState::ALL
         .into_iter()
         .filter(|known| *known != TaskState::Pending)
     {
-        let name = word(known);
+        let name = state_label(known);
         set(
             &format!("master/tasks_{name}"),
-            count(view.totals.all.in_state(known)),
+            u64_to_f64(view.totals.all.in_state(known)),
         );
     }
     resources(view, &mut set);
@@ -53,11 +53,13 @@ pub(crate) fn all(view: &OperatorView<'_>, details: &MasterDetails) -> MesosMetr
 }
 
 /// Converts `TASK_RUNNING` to `running`.
-fn word(of: TaskState) -> String {
-    state(of).trim_start_matches("TASK_").to_ascii_lowercase()
+fn state_label(task_state: TaskState) -> String {
+    state(task_state)
+        .trim_start_matches("TASK_")
+        .to_ascii_lowercase()
 }
 
-fn count(n: u64) -> f64 {
+fn u64_to_f64(n: u64) -> f64 {
     #[expect(
         clippy::cast_precision_loss,
         reason = "no cluster has 2^53 of anything"
@@ -66,13 +68,13 @@ fn count(n: u64) -> f64 {
     float
 }
 
-fn float(n: usize) -> f64 {
-    count(u64::try_from(n).unwrap_or(u64::MAX))
+fn usize_to_f64(n: usize) -> f64 {
+    u64_to_f64(u64::try_from(n).unwrap_or(u64::MAX))
 }
 
 fn resources(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
     let (total, sum) = (capacity(view.snapshot), &view.totals.all);
-    let amount = |of: &Resources, name: &str| amounts::number(name, of.get(name));
+    let amount = |of: &Resources, name: &str| amounts::to_scalar(name, of.get(name));
     for name in [CPUS, MEM, DISK, GPUS] {
         let (all, used) = (amount(&total, name), amount(&sum.used, name));
         let taken = used + amount(&sum.offered, name);
@@ -103,22 +105,22 @@ fn agents(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
             AgentPhase::Registering => {}
         }
     }
-    set("master/slaves_active", count(active));
-    set("master/slaves_inactive", count(inactive));
-    set("master/slaves_connected", count(active + inactive));
+    set("master/slaves_active", u64_to_f64(active));
+    set("master/slaves_inactive", u64_to_f64(inactive));
+    set("master/slaves_connected", u64_to_f64(active + inactive));
     set("master/slaves_disconnected", 0.0);
-    set("master/slaves_unreachable", count(unreachable));
+    set("master/slaves_unreachable", u64_to_f64(unreachable));
 }
 
 fn frameworks(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
     let (mut connected, mut disconnected) = (0, 0);
-    let nothing = UsageTotals::default();
+    let empty = UsageTotals::default();
     for (key, framework) in view.snapshot.frameworks.iter() {
         if message::has_ended(framework) {
             continue;
         }
-        let is_there = message::is_connected(framework);
-        if is_there {
+        let is_connected = message::is_connected(framework);
+        if is_connected {
             connected += 1;
         } else {
             disconnected += 1;
@@ -129,20 +131,20 @@ fn frameworks(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
         let prefix = format!(
             "master/frameworks/{}/{}",
             name.replace('/', "%2F"),
-            id_of(key, framework)
+            mesos_framework_id(key, framework)
         );
         set(
             &format!("{prefix}/subscribed"),
-            f64::from(u8::from(is_there)),
+            f64::from(u8::from(is_connected)),
         );
         let sum = view
             .totals
             .frameworks
             .get(&(key.0.as_str(), key.1.as_str()));
-        let sum = sum.unwrap_or(&nothing);
+        let sum = sum.unwrap_or(&empty);
         set(
             &format!("{prefix}/offers/outstanding"),
-            float(sum.offers.len()),
+            usize_to_f64(sum.offers.len()),
         );
         for (known, n) in &sum.states {
             let category = if known.is_terminal() {
@@ -151,15 +153,15 @@ fn frameworks(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
                 "active"
             };
             set(
-                &format!("{prefix}/tasks/{category}/{}", word(*known)),
-                count(*n),
+                &format!("{prefix}/tasks/{category}/{}", state_label(*known)),
+                u64_to_f64(*n),
             );
         }
     }
-    set("master/frameworks_active", count(connected));
-    set("master/frameworks_inactive", count(disconnected));
-    set("master/frameworks_connected", count(connected));
-    set("master/frameworks_disconnected", count(disconnected));
+    set("master/frameworks_active", u64_to_f64(connected));
+    set("master/frameworks_inactive", u64_to_f64(disconnected));
+    set("master/frameworks_connected", u64_to_f64(connected));
+    set("master/frameworks_disconnected", u64_to_f64(disconnected));
 }
 
 fn pools(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
@@ -184,7 +186,7 @@ fn pools(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
         for (suffix, list) in [("guarantee", &quota.guarantees), ("limit", &quota.limits)] {
             let exact = list.exact().unwrap_or_default();
             for (resource, amount) in exact.scalars() {
-                let amount = amounts::number(resource, amount);
+                let amount = amounts::to_scalar(resource, amount);
                 set(&format!("{prefix}/{resource}/{suffix}"), amount);
             }
         }

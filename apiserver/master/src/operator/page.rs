@@ -5,7 +5,7 @@ use http::{HeaderValue, Method, StatusCode};
 use mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::{Value, json};
 
-use super::call::change;
+use super::call::execute_mutation;
 use super::change::maintenance;
 use super::edge::details;
 use super::error::OperatorError;
@@ -14,7 +14,7 @@ use super::master_details::MasterDetails;
 use super::metrics;
 use super::query::Query;
 use super::read::{self, OperatorView};
-use super::response::{ResponseEncoding, encoded_response, not_allowed};
+use super::response::{ResponseEncoding, encoded_response, method_not_allowed};
 use super::snapshot::OperatorSnapshot;
 use super::writer::ResponseWriter;
 use crate::auth::MesosCaller;
@@ -23,15 +23,15 @@ use crate::operator::OperatorContext;
 const JSON: &str = "application/json";
 
 /// Media type of JSONP responses.
-const SCRIPT: &str = "text/javascript";
+const JAVASCRIPT: &str = "text/javascript";
 
 /// The text served at `/`.
-const WELCOME: &str = "This is Stoa, serving the Apache Mesos API.\n\nFrameworks: POST \
+const INDEX_TEXT: &str = "This is Stoa, serving the Apache Mesos API.\n\nFrameworks: POST \
      /api/v1/scheduler\nOperators:  POST /api/v1\nPages:      /state /state-summary /slaves \
      /frameworks /tasks /roles /metrics/snapshot\n";
 
 /// Endpoints that render cluster state.
-const PAGES: [(&str, legacy::WriteEndpointFn); 8] = [
+const STATE_ENDPOINTS: [(&str, legacy::WriteEndpointFn); 8] = [
     ("/state", legacy::state),
     ("/state-summary", legacy::summary),
     ("/slaves", legacy::slaves),
@@ -42,13 +42,13 @@ const PAGES: [(&str, legacy::WriteEndpointFn); 8] = [
         writer.fields(&read::quotas(view.snapshot))
     }),
     ("/metrics/snapshot", |view, details, _, writer| {
-        writer.fields(&json!(metrics::all(view, details)));
+        writer.fields(&json!(metrics::collect(view, details)));
     }),
 ];
 
 /// The response of a small, uncached endpoint.
 #[derive(Clone, Copy)]
-enum ShortPage {
+enum SmallEndpoint {
     Text(&'static str),
     Redirect,
     Server(fn(&MasterDetails) -> Value),
@@ -56,36 +56,39 @@ enum ShortPage {
     File,
 }
 
-const SHORT_PAGES: [(&str, ShortPage); 12] = [
-    ("/", ShortPage::Text(WELCOME)),
-    ("/health", ShortPage::Text("")),
-    ("/redirect", ShortPage::Redirect),
-    ("/version", ShortPage::Server(|_| MasterDetails::version())),
+const SMALL_ENDPOINTS: [(&str, SmallEndpoint); 12] = [
+    ("/", SmallEndpoint::Text(INDEX_TEXT)),
+    ("/health", SmallEndpoint::Text("")),
+    ("/redirect", SmallEndpoint::Redirect),
+    (
+        "/version",
+        SmallEndpoint::Server(|_| MasterDetails::version()),
+    ),
     (
         "/flags",
-        ShortPage::Server(|details| json!({"flags": details.flags()})),
+        SmallEndpoint::Server(|details| json!({"flags": details.flags()})),
     ),
     (
         "/weights",
-        ShortPage::Cluster(|snapshot, _| read::weights(snapshot).into()),
+        SmallEndpoint::Cluster(|snapshot, _| read::weights(snapshot).into()),
     ),
     (
         "/maintenance/schedule",
-        ShortPage::Cluster(|snapshot, _| maintenance::schedule(snapshot)),
+        SmallEndpoint::Cluster(|snapshot, _| maintenance::schedule(snapshot)),
     ),
     (
         "/maintenance/status",
-        ShortPage::Cluster(|snapshot, details| maintenance::status(snapshot, details.now)),
+        SmallEndpoint::Cluster(|snapshot, details| maintenance::status(snapshot, details.now)),
     ),
-    ("/files/debug", ShortPage::Server(|_| json!({}))),
-    ("/files/browse", ShortPage::File),
-    ("/files/read", ShortPage::File),
-    ("/files/download", ShortPage::File),
+    ("/files/debug", SmallEndpoint::Server(|_| json!({}))),
+    ("/files/browse", SmallEndpoint::File),
+    ("/files/read", SmallEndpoint::File),
+    ("/files/download", SmallEndpoint::File),
 ];
 
 /// Where a legacy request carries the arguments of its call.
 #[derive(Clone, Copy)]
-enum FormBody {
+enum LegacyCallArguments {
     Empty,
     FrameworkId,
     /// Form parameters: an agent id, and a list under this name.
@@ -98,77 +101,97 @@ enum FormBody {
 }
 
 /// Mutating legacy requests: method, path and the equivalent v1 call.
-const FORMS: [(&str, &str, &str, FormBody); 13] = [
-    ("POST", "/teardown", "TEARDOWN", FormBody::FrameworkId),
+const LEGACY_CALLS: [(&str, &str, &str, LegacyCallArguments); 13] = [
+    (
+        "POST",
+        "/teardown",
+        "TEARDOWN",
+        LegacyCallArguments::FrameworkId,
+    ),
     (
         "POST",
         "/reserve",
         "RESERVE_RESOURCES",
-        FormBody::Resources("resources"),
+        LegacyCallArguments::Resources("resources"),
     ),
     (
         "POST",
         "/unreserve",
         "UNRESERVE_RESOURCES",
-        FormBody::Resources("resources"),
+        LegacyCallArguments::Resources("resources"),
     ),
     (
         "POST",
         "/create-volumes",
         "CREATE_VOLUMES",
-        FormBody::Resources("volumes"),
+        LegacyCallArguments::Resources("volumes"),
     ),
     (
         "POST",
         "/destroy-volumes",
         "DESTROY_VOLUMES",
-        FormBody::Resources("volumes"),
+        LegacyCallArguments::Resources("volumes"),
     ),
     (
         "PUT",
         "/weights",
         "UPDATE_WEIGHTS",
-        FormBody::JsonField("weight_infos"),
+        LegacyCallArguments::JsonField("weight_infos"),
     ),
     (
         "POST",
         "/quota",
         "SET_QUOTA",
-        FormBody::JsonField("quota_request"),
+        LegacyCallArguments::JsonField("quota_request"),
     ),
-    ("DELETE", "/quota/", "REMOVE_QUOTA", FormBody::RoleInPath),
+    (
+        "DELETE",
+        "/quota/",
+        "REMOVE_QUOTA",
+        LegacyCallArguments::RoleInPath,
+    ),
     (
         "POST",
         "/maintenance/schedule",
         "UPDATE_MAINTENANCE_SCHEDULE",
-        FormBody::JsonField("schedule"),
+        LegacyCallArguments::JsonField("schedule"),
     ),
-    ("POST", "/machine/down", "START_MAINTENANCE", FormBody::Json),
-    ("POST", "/machine/up", "STOP_MAINTENANCE", FormBody::Json),
+    (
+        "POST",
+        "/machine/down",
+        "START_MAINTENANCE",
+        LegacyCallArguments::Json,
+    ),
+    (
+        "POST",
+        "/machine/up",
+        "STOP_MAINTENANCE",
+        LegacyCallArguments::Json,
+    ),
     (
         "POST",
         "/logging/toggle",
         "SET_LOGGING_LEVEL",
-        FormBody::Empty,
+        LegacyCallArguments::Empty,
     ),
     (
         "GET",
         "/logging/toggle",
         "SET_LOGGING_LEVEL",
-        FormBody::Empty,
+        LegacyCallArguments::Empty,
     ),
 ];
 
 /// Returns the paths of all legacy endpoints.
 pub(crate) fn paths() -> impl Iterator<Item = &'static str> {
-    let pages = PAGES.map(|(path, _)| path).into_iter();
+    let pages = STATE_ENDPOINTS.map(|(path, _)| path).into_iter();
     pages
-        .chain(SHORT_PAGES.map(|(path, _)| path))
-        .chain(FORMS.map(|(_, path, ..)| path))
+        .chain(SMALL_ENDPOINTS.map(|(path, _)| path))
+        .chain(LEGACY_CALLS.map(|(_, path, ..)| path))
 }
 
 /// Returns true if `path`, without outer slashes, matches the path of a table row.
-pub(crate) fn is_at(row: &str, path: &str) -> bool {
+pub(crate) fn matches_path(row: &str, path: &str) -> bool {
     row.strip_prefix('/') == Some(path)
 }
 
@@ -179,66 +202,74 @@ pub(crate) async fn handle(
     request: &MesosRequest,
     path: &str,
 ) -> Result<MesosResponse, OperatorError> {
-    let query = Query::read(request.query.as_deref().unwrap_or_default());
-    if let Some((kind, body)) = form(&request.method, path, &request.body) {
-        return change(context, caller, kind, &body?).await;
+    let query = Query::parse(request.query.as_deref().unwrap_or_default());
+    if let Some((kind, body)) = translate_call(&request.method, path, &request.body) {
+        return execute_mutation(context, caller, kind, &body?).await;
     }
-    if let Some((name, write)) = PAGES.iter().find(|(own, _)| is_at(own, path)).copied() {
+    if let Some((name, write)) = STATE_ENDPOINTS
+        .iter()
+        .find(|(own, _)| matches_path(own, path))
+        .copied()
+    {
         if request.method != Method::GET {
-            return Ok(not_allowed(methods(path), request));
+            return Ok(method_not_allowed(allowed_methods(path), request));
         }
-        let coding = ResponseEncoding::of(request);
+        let coding = ResponseEncoding::from_request(request);
         let name = format!("{name} {query:?} {coding:?}");
         let (master_details, params) = (details(context), query.clone());
-        let page = context
-            .cache
-            .page(&context.master.client, caller, &name, move |snapshot| {
-                let mut writer = ResponseWriter::page();
-                write(
-                    &OperatorView::new(snapshot),
-                    &master_details,
-                    &params,
-                    &mut writer,
-                );
-                coding.encode(wrap_jsonp(&params, writer.finish()))
-            });
-        return Ok(encoded_response(media(&query), coding, page.await?));
+        let page =
+            context
+                .cache
+                .render_cached(&context.master.client, caller, &name, move |snapshot| {
+                    let mut writer = ResponseWriter::legacy_json();
+                    write(
+                        &OperatorView::new(snapshot),
+                        &master_details,
+                        &params,
+                        &mut writer,
+                    );
+                    coding.encode(wrap_jsonp(&params, writer.finish()))
+                });
+        return Ok(encoded_response(media_type(&query), coding, page.await?));
     }
-    let Some((_, page)) = SHORT_PAGES.into_iter().find(|(own, _)| is_at(own, path)) else {
+    let Some((_, page)) = SMALL_ENDPOINTS
+        .into_iter()
+        .find(|(own, _)| matches_path(own, path))
+    else {
         let message = format!("No page '{}' here", request.path);
         return Err(OperatorError::new(StatusCode::NOT_FOUND, message));
     };
-    let shown = match page {
-        ShortPage::Text(words) => return Ok(text(StatusCode::OK, words)),
-        ShortPage::Redirect => return Ok(redirect(context, request)),
-        ShortPage::Server(show) => show(&details(context)),
-        ShortPage::Cluster(show) => {
+    let output = match page {
+        SmallEndpoint::Text(words) => return Ok(text(StatusCode::OK, words)),
+        SmallEndpoint::Redirect => return Ok(redirect(context, request)),
+        SmallEndpoint::Server(show) => show(&details(context)),
+        SmallEndpoint::Cluster(show) => {
             let snapshot = context
                 .cache
-                .visible(&context.master.client, caller)
+                .visible_snapshot(&context.master.client, caller)
                 .await?;
             show(&snapshot, &details(context))
         }
-        ShortPage::File => {
+        SmallEndpoint::File => {
             let file = query.get("path").filter(|path| !path.is_empty());
             let file = file
                 .ok_or_else(|| OperatorError::bad_request("Expecting 'path=value' in query.\n"))?;
-            return change(context, caller, "READ_FILE", &json!({"path": file})).await;
+            return execute_mutation(context, caller, "READ_FILE", &json!({"path": file})).await;
         }
     };
     if request.method != Method::GET {
-        return Ok(not_allowed(methods(path), request));
+        return Ok(method_not_allowed(allowed_methods(path), request));
     }
-    let bytes = wrap_jsonp(&query, shown.to_string().into_bytes());
+    let bytes = wrap_jsonp(&query, output.to_string().into_bytes());
     Ok(encoded_response(
-        media(&query),
+        media_type(&query),
         ResponseEncoding::Plain,
         bytes.into(),
     ))
 }
 
 /// Returns the methods that an endpoint allows.
-fn methods(path: &str) -> &'static str {
+fn allowed_methods(path: &str) -> &'static str {
     match path {
         "quota" => "GET, POST, DELETE",
         "weights" => "GET, PUT",
@@ -247,13 +278,13 @@ fn methods(path: &str) -> &'static str {
     }
 }
 
-fn media(query: &Query) -> &'static str {
-    query.callback().map_or(JSON, |_| SCRIPT)
+fn media_type(query: &Query) -> &'static str {
+    query.jsonp_callback().map_or(JSON, |_| JAVASCRIPT)
 }
 
 /// Wraps the body in the JSONP callback, if the client named one.
 fn wrap_jsonp(query: &Query, page: Vec<u8>) -> Vec<u8> {
-    match query.callback() {
+    match query.jsonp_callback() {
         Some(name) => [name.as_bytes(), b"(", page.as_slice(), b");"].concat(),
         None => page,
     }
@@ -262,10 +293,10 @@ fn wrap_jsonp(query: &Query, page: Vec<u8>) -> Vec<u8> {
 /// Redirects to the host that the client used, because every server acts as the leader.
 fn redirect(context: &OperatorContext, request: &MesosRequest) -> MesosResponse {
     let host = request.header("host").filter(|host| !host.is_empty());
-    let place = host.map_or_else(|| context.master.address.to_string(), str::to_owned);
+    let location = host.map_or_else(|| context.master.address.to_string(), str::to_owned);
     let mut response = text(StatusCode::TEMPORARY_REDIRECT, "");
-    if let Ok(place) = HeaderValue::try_from(format!("//{place}")) {
-        response.headers_mut().insert(LOCATION, place);
+    if let Ok(location) = HeaderValue::try_from(format!("//{location}")) {
+        response.headers_mut().insert(LOCATION, location);
     }
     response
 }
@@ -274,14 +305,14 @@ fn redirect(context: &OperatorContext, request: &MesosRequest) -> MesosResponse 
 type TranslatedCall = (&'static str, Result<Value, OperatorError>);
 
 /// Translates a mutating legacy request to a v1 call.
-fn form(method: &Method, path: &str, body: &[u8]) -> Option<TranslatedCall> {
-    let whole = || {
+fn translate_call(method: &Method, path: &str, body: &[u8]) -> Option<TranslatedCall> {
+    let parse_body = || {
         let read = serde_json::from_slice::<Value>(body);
         read.map_err(|error| {
             OperatorError::bad_request(format!("Failed to parse the body as JSON: {error}"))
         })
     };
-    let fields = Query::read(&String::from_utf8_lossy(body));
+    let fields = Query::parse(&String::from_utf8_lossy(body));
     let field = |name: &str| {
         let found = fields.get(name).map(str::to_owned);
         found.ok_or_else(|| {
@@ -297,20 +328,22 @@ fn form(method: &Method, path: &str, body: &[u8]) -> Option<TranslatedCall> {
         })?;
         Ok(json!({"agent_id": {"value": agent}, "resources": list}))
     };
-    let mut forms = FORMS
+    let mut forms = LEGACY_CALLS
         .into_iter()
         .filter(|(own, ..)| method.as_str() == *own);
     forms.find_map(|(_, own, kind, arguments)| {
         let call = match arguments {
-            FormBody::RoleInPath => Ok(json!({"role": path.strip_prefix(own.strip_prefix('/')?)?})),
-            _ if !is_at(own, path) => return None,
-            FormBody::Empty => Ok(json!({})),
-            FormBody::FrameworkId => {
+            LegacyCallArguments::RoleInPath => {
+                Ok(json!({"role": path.strip_prefix(own.strip_prefix('/')?)?}))
+            }
+            _ if !matches_path(own, path) => return None,
+            LegacyCallArguments::Empty => Ok(json!({})),
+            LegacyCallArguments::FrameworkId => {
                 field("frameworkId").map(|id| json!({"framework_id": {"value": id}}))
             }
-            FormBody::Resources(name) => resources(name),
-            FormBody::Json => whole(),
-            FormBody::JsonField(name) => whole().map(|value| json!({name: value})),
+            LegacyCallArguments::Resources(name) => resources(name),
+            LegacyCallArguments::Json => parse_body(),
+            LegacyCallArguments::JsonField(name) => parse_body().map(|value| json!({name: value})),
         };
         Some((kind, call))
     })

@@ -26,7 +26,7 @@ pub(crate) fn scalars(list: &ResourceList) -> Value {
     let exact = list.exact().unwrap_or_default();
     let names = list.iter().map(|(name, _)| canonical(name));
     let scalars = names.filter(|name| *name != PORTS).map(|name| {
-        let value = amounts::number(name, exact.get(name));
+        let value = amounts::to_scalar(name, exact.get(name));
         (name.to_owned(), json!({"value": value}))
     });
     scalars.collect::<Map<_, _>>().into()
@@ -41,26 +41,26 @@ pub(crate) fn resources(list: &ResourceList) -> Vec<Value> {
 ///
 /// # Errors
 /// The call is invalid.
-pub(crate) fn update(body: &Value) -> Result<Vec<RoleQuotaRequest>, String> {
+pub(crate) fn parse_update(body: &Value) -> Result<Vec<RoleQuotaRequest>, String> {
     let configs = body["quota_configs"].as_array().into_iter().flatten();
     let read = configs.map(|config| {
         let quota = Quota {
-            guarantees: amounts_of(&config["guarantees"])?,
-            limits: amounts_of(&config["limits"])?,
+            guarantees: parse_amounts(&config["guarantees"])?,
+            limits: parse_amounts(&config["limits"])?,
             force: body["force"] == true,
             ..Quota::default()
         };
-        wanted(&config["role"], quota)
+        validated_request(&config["role"], quota)
     });
     read.collect::<Result<_, _>>()
-        .map_err(|why| format!("Invalid QuotaConfig: {why}"))
+        .map_err(|reason| format!("Invalid QuotaConfig: {reason}"))
 }
 
 /// Parses `SET_QUOTA`, whose guarantee is also the limit.
 ///
 /// # Errors
 /// The call is invalid.
-pub(crate) fn set(
+pub(crate) fn parse_set(
     request: &Value,
     snapshot: &OperatorSnapshot,
 ) -> Result<RoleQuotaRequest, String> {
@@ -78,8 +78,8 @@ pub(crate) fn set(
             force: request["force"] == true,
             ..Quota::default()
         };
-        let wanted = wanted(&request["role"], quota)?;
-        if present(snapshot, &wanted.pool).is_some() {
+        let wanted = validated_request(&request["role"], quota)?;
+        if current_quota(snapshot, &wanted.pool).is_some() {
             let role = &wanted.role;
             return Err(format!(
                 "Cannot set quota for role '{role}' which already has quota: use UPDATE_QUOTA"
@@ -87,7 +87,7 @@ pub(crate) fn set(
         }
         Ok(wanted)
     });
-    read.map_err(|why| format!("Failed to validate set quota request: {why}"))
+    read.map_err(|reason| format!("Failed to validate set quota request: {reason}"))
 }
 
 const NO_PORTS: &str = "ports cannot have a quota: only scalar resources can";
@@ -96,28 +96,28 @@ const NO_PORTS: &str = "ports cannot have a quota: only scalar resources can";
 ///
 /// # Errors
 /// The call is invalid.
-pub(crate) fn remove(
+pub(crate) fn parse_remove(
     role: &Value,
     snapshot: &OperatorSnapshot,
 ) -> Result<RoleQuotaRequest, String> {
-    let none = wanted(role, Quota::default());
+    let none = validated_request(role, Quota::default());
     let read = none.and_then(|none| {
-        let there = present(snapshot, &none.pool).is_some();
+        let there = current_quota(snapshot, &none.pool).is_some();
         let role = &none.role;
         let missing = format!("Role '{role}' has no quota set");
         there.then_some(none).ok_or(missing)
     });
-    read.map_err(|why| format!("Failed to remove quota: {why}"))
+    read.map_err(|reason| format!("Failed to remove quota: {reason}"))
 }
 
 /// Returns a pool's current quota.
-fn present<'a>(snapshot: &'a OperatorSnapshot, pool: &str) -> Option<&'a Quota> {
+fn current_quota<'a>(snapshot: &'a OperatorSnapshot, pool: &str) -> Option<&'a Quota> {
     let pool = snapshot.pools.get(&(String::new(), pool.to_owned()))?;
     let quota = pool.spec.quota.as_ref()?;
     (!quota.guarantees.is_empty() || !quota.limits.is_empty()).then_some(quota)
 }
 
-fn wanted(role: &Value, quota: Quota) -> Result<RoleQuotaRequest, String> {
+fn validated_request(role: &Value, quota: Quota) -> Result<RoleQuotaRequest, String> {
     let role = role.as_str().unwrap_or_default();
     if role == "*" {
         return Err("the default role '*' cannot have a quota".to_owned());
@@ -140,7 +140,7 @@ fn wanted(role: &Value, quota: Quota) -> Result<RoleQuotaRequest, String> {
 }
 
 /// Parses `{cpus: {value: 2}}`. An amount of 0 is kept, because a limit of 0 forbids the resource.
-fn amounts_of(map: &Value) -> Result<ResourceList, String> {
+fn parse_amounts(map: &Value) -> Result<ResourceList, String> {
     let mut list = ResourceList::default();
     for (name, amount) in map.as_object().into_iter().flatten() {
         if name == PORTS {
@@ -170,7 +170,7 @@ pub(crate) fn check(
     snapshot: &OperatorSnapshot,
     wanted: &[RoleQuotaRequest],
 ) -> Option<QuotaCheckFailure> {
-    let totals = SnapshotTotals::of(snapshot);
+    let totals = SnapshotTotals::from_snapshot(snapshot);
     for one in wanted {
         let limits = one.quota.limits.exact().unwrap_or_default();
         let Some(sum) = totals.pools.get(one.pool.as_str()) else {
@@ -189,7 +189,7 @@ pub(crate) fn check(
         }
     }
     let capacity = capacity(snapshot);
-    let guaranteed = guaranteed(snapshot, wanted);
+    let guaranteed = total_guarantees(snapshot, wanted);
     (!capacity.contains(&guaranteed)).then(|| {
         QuotaCheckFailure::Overcommitted(format!(
             "total quota guarantees '{guaranteed}' exceed cluster capacity '{capacity}' \
@@ -212,7 +212,7 @@ pub(crate) fn capacity(snapshot: &OperatorSnapshot) -> Resources {
 
 /// Returns the total guarantees after the change. A pool's guarantees include those of its
 /// descendants.
-fn guaranteed(snapshot: &OperatorSnapshot, wanted: &[RoleQuotaRequest]) -> Resources {
+fn total_guarantees(snapshot: &OperatorSnapshot, wanted: &[RoleQuotaRequest]) -> Resources {
     let mut all: BTreeMap<&str, &ResourceList> = BTreeMap::new();
     for ((_, name), pool) in snapshot.pools.iter() {
         if let Some(quota) = &pool.spec.quota {

@@ -23,7 +23,7 @@ pub(crate) struct OperatorView<'a> {
 impl<'a> OperatorView<'a> {
     /// Computes the totals for a filtered snapshot.
     pub(crate) fn new(snapshot: &'a OperatorSnapshot) -> Self {
-        let totals = SnapshotTotals::of(snapshot);
+        let totals = SnapshotTotals::from_snapshot(snapshot);
         Self { snapshot, totals }
     }
 
@@ -44,7 +44,7 @@ impl<'a> OperatorView<'a> {
     ) -> impl Iterator<Item = (&'a SnapshotKey, &'a MesosTaskSummary)> {
         let tasks = self.summaries().filter(|(_, summary)| summary.is_task());
         tasks.filter(move |(key, summary)| {
-            summary.stage(self.totals.framework_has_ended(&key.0, summary)) == stage
+            summary.task_list(self.totals.framework_has_ended(&key.0, summary)) == stage
         })
     }
 
@@ -101,18 +101,18 @@ pub(crate) fn executors(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
 /// `GET_FRAMEWORKS`.
 pub(crate) fn frameworks(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
     writer.enter("get_frameworks");
-    let nothing = UsageTotals::default();
-    for (name, over) in [("frameworks", false), ("completed_frameworks", true)] {
+    let empty = UsageTotals::default();
+    for (name, ended) in [("frameworks", false), ("completed_frameworks", true)] {
         let all = view.snapshot.frameworks.iter();
-        let seen = all.filter(|(_, framework)| message::has_ended(framework) == over);
-        let shown = seen.map(|(key, framework)| {
+        let seen = all.filter(|(_, framework)| message::has_ended(framework) == ended);
+        let output = seen.map(|(key, framework)| {
             let sum = view
                 .totals
                 .frameworks
                 .get(&(key.0.as_str(), key.1.as_str()));
-            message::framework(key, framework, sum.unwrap_or(&nothing))
+            message::framework(key, framework, sum.unwrap_or(&empty))
         });
-        writer.list(name, shown);
+        writer.list(name, output);
     }
     writer.leave();
 }
@@ -120,27 +120,27 @@ pub(crate) fn frameworks(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
 /// `GET_AGENTS`. Agents that are not ready are listed as recovered.
 pub(crate) fn agents(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
     writer.enter("get_agents");
-    let nothing = UsageTotals::default();
+    let empty = UsageTotals::default();
     let all = || view.snapshot.agents.iter();
     let ready = all().filter(|(_, agent)| message::phase(agent) == AgentPhase::Ready);
     let ready = ready.map(|((_, name), agent)| {
         let sum = view.totals.agents.get(name.as_str());
-        message::agent(name, agent, sum.unwrap_or(&nothing))
+        message::agent(name, agent, sum.unwrap_or(&empty))
     });
     writer.list("agents", ready);
-    let silent = all().filter(|(_, agent)| message::phase(agent) != AgentPhase::Ready);
-    let silent = silent.map(|((_, name), agent)| message::agent_info(name, agent));
-    writer.list("recovered_agents", silent);
+    let not_ready = all().filter(|(_, agent)| message::phase(agent) != AgentPhase::Ready);
+    let not_ready = not_ready.map(|((_, name), agent)| message::agent_info(name, agent));
+    writer.list("recovered_agents", not_ready);
     writer.leave();
 }
 
 /// `GET_ROLES`: all existing pools and all pools that frameworks refer to.
 pub(crate) fn roles(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
     writer.enter("get_roles");
-    let nothing = UsageTotals::default();
-    let roles = pools(view).into_iter().map(|name| {
+    let empty = UsageTotals::default();
+    let roles = pool_names(view).into_iter().map(|name| {
         let pool = view.snapshot.pools.get(&(String::new(), name.to_owned()));
-        let sum = view.totals.pools.get(name).unwrap_or(&nothing);
+        let sum = view.totals.pools.get(name).unwrap_or(&empty);
         message::role(&names::role(name), pool.map(|pool| &**pool), sum)
     });
     writer.list("roles", roles);
@@ -148,7 +148,7 @@ pub(crate) fn roles(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
 }
 
 /// Returns the names of all pools.
-pub(crate) fn pools<'a>(view: &OperatorView<'a>) -> std::collections::BTreeSet<&'a str> {
+pub(crate) fn pool_names<'a>(view: &OperatorView<'a>) -> std::collections::BTreeSet<&'a str> {
     let made = view.snapshot.pools.keys().map(|(_, name)| name.as_str());
     made.chain(view.totals.pools.keys().copied()).collect()
 }

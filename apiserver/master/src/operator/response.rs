@@ -20,14 +20,14 @@ pub(crate) enum ResponseEncoding {
 
 impl ResponseEncoding {
     /// Chooses the encoding from `Accept-Encoding`.
-    pub(crate) fn of(request: &MesosRequest) -> Self {
+    pub(crate) fn from_request(request: &MesosRequest) -> Self {
         let accepted = request.header("accept-encoding").unwrap_or_default();
-        let takes = |part: &str| {
+        let accepts_gzip = |part: &str| {
             let (name, quality) = part.split_once(';').unwrap_or((part, ""));
             let refused = matches!(quality.trim(), "q=0" | "q=0.0" | "q=0.00" | "q=0.000");
             name.trim().eq_ignore_ascii_case("gzip") && !refused
         };
-        if accepted.split(',').any(takes) {
+        if accepted.split(',').any(accepts_gzip) {
             Self::Gzip
         } else {
             Self::Plain
@@ -67,7 +67,7 @@ pub(crate) fn encoded_response(
 }
 
 /// Returns a 405 that lists the allowed methods.
-pub(crate) fn not_allowed(methods: &'static str, request: &MesosRequest) -> MesosResponse {
+pub(crate) fn method_not_allowed(methods: &'static str, request: &MesosRequest) -> MesosResponse {
     let message = format!(
         "Expecting one of {{ {methods} }}, but received '{}'",
         request.method
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_packed_can_be_unpacked() {
+    fn gzip_round_trips() {
         let text = b"{}".repeat(100);
         assert_eq!(ResponseEncoding::Plain.encode(text.clone()), text);
         let packed = ResponseEncoding::Gzip.encode(text.clone());

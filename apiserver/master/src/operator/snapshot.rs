@@ -125,7 +125,7 @@ impl OperatorSnapshot {
 }
 
 /// Returns the Mesos id of a framework.
-pub(crate) fn id_of((namespace, name): &SnapshotKey, framework: &Framework) -> String {
+pub(crate) fn mesos_framework_id((namespace, name): &SnapshotKey, framework: &Framework) -> String {
     super::task_summary::framework_id(namespace, name, framework.spec.mesos.is_some())
 }
 
@@ -176,7 +176,7 @@ impl SnapshotKind for Task {
     const PLURAL: &'static str = "tasks";
 
     fn into_cached(self) -> Option<MesosTaskSummary> {
-        MesosTaskSummary::of(&self)
+        MesosTaskSummary::from_task(&self)
     }
 
     fn index(snapshot: &mut OperatorSnapshot) -> &mut Arc<SnapshotIndex<MesosTaskSummary>> {

@@ -7,7 +7,7 @@ use manifests::resources::Resources;
 use serde_json::{Map, Value, json};
 
 /// Fields that Mesos's `Task` copies from `TaskInfo`.
-const SHARED: [&str; 6] = [
+const TASK_INFO_FIELDS: [&str; 6] = [
     "labels",
     "discovery",
     "container",
@@ -60,7 +60,7 @@ pub(crate) struct MesosTaskSummary {
     /// The resources that it is charged for.
     pub(crate) resources: Resources,
     /// Unix time of its last status. Lists are sorted by this.
-    pub(crate) at_s: f64,
+    pub(crate) timestamp_s: f64,
     /// True once its framework has acknowledged all status updates.
     pub(crate) acknowledged: bool,
     /// Its `TaskStatus` as JSON text, which takes a fraction of the memory of a `Value`.
@@ -71,7 +71,7 @@ pub(crate) struct MesosTaskSummary {
 
 impl MesosTaskSummary {
     /// Summarizes a task. Returns `None` for an unbound task, because Mesos has no pending tasks.
-    pub(crate) fn of(task: &Task) -> Option<Self> {
+    pub(crate) fn from_task(task: &Task) -> Option<Self> {
         let status = task.status.as_ref()?;
         if status.state == TaskState::Pending {
             return None;
@@ -85,22 +85,22 @@ impl MesosTaskSummary {
         let (role, id, name) = match (info, executor) {
             (Some(info), _) => (
                 MesosTaskRole::Task,
-                text(info, "/task_id/value"),
-                text(info, "/name"),
+                non_empty_text(info, "/task_id/value"),
+                non_empty_text(info, "/name"),
             ),
             (None, Some(info)) => {
-                let id = text(info, "/executor_id/value");
-                (MesosTaskRole::Executor, id, text(info, "/name"))
+                let id = non_empty_text(info, "/executor_id/value");
+                (MesosTaskRole::Executor, id, non_empty_text(info, "/name"))
             }
             (None, None) => (MesosTaskRole::Task, None, None),
         };
         let id = id.unwrap_or(own);
-        let mesos_status = mesos::status::of(task, id);
+        let mesos_status = mesos::status::from_task(task, id);
         let details = match (role, executor) {
             (MesosTaskRole::Executor, Some(info)) => executor_info(info),
             (MesosTaskRole::Executor | MesosTaskRole::Task, _) => details(task, info),
         };
-        let runs_it = info.and_then(|info| text(info, "/executor/executor_id/value"));
+        let executor_id = info.and_then(|info| non_empty_text(info, "/executor/executor_id/value"));
         Some(Self {
             role,
             id: id.to_owned(),
@@ -109,10 +109,10 @@ impl MesosTaskSummary {
             framework_id: framework_id(namespace, &task.spec.framework, mesos.is_some()),
             agent: agent.clone(),
             pool: task.spec.pool.clone(),
-            executor: runs_it.map(str::to_owned),
+            executor: executor_id.map(str::to_owned),
             state: status.state,
             resources: task.spec.resources.exact().unwrap_or_default(),
-            at_s: mesos_status["timestamp"].as_f64().unwrap_or_default(),
+            timestamp_s: mesos_status["timestamp"].as_f64().unwrap_or_default(),
             acknowledged: status.updates.is_empty(),
             status: mesos_status.to_string().into(),
             details: details.to_string().into(),
@@ -126,7 +126,7 @@ impl MesosTaskSummary {
 
     /// Returns the list in which Mesos would show it. `framework_ended` means that no
     /// acknowledgement will come.
-    pub(crate) fn stage(&self, framework_ended: bool) -> MesosTaskList {
+    pub(crate) fn task_list(&self, framework_ended: bool) -> MesosTaskList {
         if self.state == TaskState::Unreachable {
             MesosTaskList::Unreachable
         } else if self.state.is_terminal() && (self.acknowledged || framework_ended) {
@@ -147,7 +147,7 @@ pub(crate) fn framework_id(namespace: &str, name: &str, speaks_mesos: bool) -> S
     }
 }
 
-fn text<'a>(info: &'a Value, path: &str) -> Option<&'a str> {
+fn non_empty_text<'a>(info: &'a Value, path: &str) -> Option<&'a str> {
     let text = info.pointer(path)?.as_str();
     text.filter(|text| !text.is_empty())
 }
@@ -165,12 +165,12 @@ fn details(task: &Task, info: Option<&Value>) -> Value {
     let mut details = Map::new();
     match info {
         Some(info) => {
-            for field in SHARED {
+            for field in TASK_INFO_FIELDS {
                 if let Some(value) = info.get(field) {
                     details.insert(field.to_owned(), value.clone());
                 }
             }
-            if let Some(user) = text(info, "/command/user") {
+            if let Some(user) = non_empty_text(info, "/command/user") {
                 details.insert("user".to_owned(), user.into());
             }
         }

@@ -74,20 +74,20 @@ fn spark(connected: bool) -> Value {
 fn cluster() -> OperatorSnapshot {
     use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task};
     let mut snapshot = OperatorSnapshot::default();
-    let nothing = json!({});
+    let empty = json!({});
     put::<Agent>(&mut snapshot, agent("a1", "Ready", false));
     put::<Agent>(&mut snapshot, agent("a2", "Unreachable", false));
     let quota = json!({"guarantees": {"cpus": "1"}, "limits": {"cpus": "2", "gpus": "0"}});
     let pool = json!({"weight": 2.0, "quota": quota});
     put::<ResourcePool>(
         &mut snapshot,
-        object("ResourcePool", "", "eng", &pool, &nothing),
+        object("ResourcePool", "", "eng", &pool, &empty),
     );
     put::<Framework>(&mut snapshot, spark(true));
     let own = json!({"pool": "default"});
     put::<Framework>(
         &mut snapshot,
-        object("Framework", "eng", "own", &own, &nothing),
+        object("Framework", "eng", "own", &own, &empty),
     );
     let update = json!([{"state": "TASK_FINISHED", "uuid": "QUJDREVGR0hJSktMTU5PUA=="}]);
     put::<Task>(&mut snapshot, task("1", "Running", &json!([])));
@@ -115,10 +115,7 @@ fn cluster() -> OperatorSnapshot {
     let offer = json!({
         "framework": "spark", "pool": "eng.batch", "agent": "a1", "resources": {"cpus": "0.5"},
     });
-    put::<Offer>(
-        &mut snapshot,
-        object("Offer", "eng", "o1", &offer, &nothing),
-    );
+    put::<Offer>(&mut snapshot, object("Offer", "eng", "o1", &offer, &empty));
     let held = json!({"pool": "eng", "resources": {"mem": "1Gi"}});
     let bound = json!({"phase": "Bound", "bound": 1, "agents": ["a1"]});
     put::<Reservation>(
@@ -135,7 +132,7 @@ fn details() -> MasterDetails {
         server: "s1".to_owned(),
         started: "2026-01-01T00:00:00Z".parse().unwrap(),
         now: "2026-01-01T00:01:00Z".parse().unwrap(),
-        listeners: 0,
+        subscribers: 0,
     }
 }
 

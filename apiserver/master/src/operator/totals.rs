@@ -7,7 +7,7 @@ use manifests::lifecycle::TaskState;
 use manifests::resources::{Milli, Resources};
 
 use super::message::has_ended;
-use super::snapshot::{OperatorSnapshot, SnapshotKey, id_of};
+use super::snapshot::{OperatorSnapshot, SnapshotKey, mesos_framework_id};
 use super::task_summary::MesosTaskSummary;
 
 /// The totals of one framework, agent or pool.
@@ -42,7 +42,7 @@ impl UsageTotals<'_> {
         self.is_known_busy || self.states.keys().any(|state| state.is_active())
     }
 
-    fn count(&mut self, summary: &MesosTaskSummary) {
+    fn add_task(&mut self, summary: &MesosTaskSummary) {
         if summary.state.is_active() {
             add(&mut self.used, &summary.resources);
         }
@@ -71,28 +71,30 @@ pub(crate) struct SnapshotTotals<'a> {
 
 impl<'a> SnapshotTotals<'a> {
     /// Computes the totals.
-    pub(crate) fn of(snapshot: &'a OperatorSnapshot) -> Self {
+    pub(crate) fn from_snapshot(snapshot: &'a OperatorSnapshot) -> Self {
         let mut totals = Self::default();
         for (key, framework) in snapshot.frameworks.iter() {
-            let short = (key.0.as_str(), key.1.as_str());
-            totals.default_pools.insert(short, &framework.spec.pool);
+            let framework_key = (key.0.as_str(), key.1.as_str());
+            totals
+                .default_pools
+                .insert(framework_key, &framework.spec.pool);
             if has_ended(framework) {
-                totals.ended.insert(short);
+                totals.ended.insert(framework_key);
                 continue;
             }
             for pool in std::iter::once(&framework.spec.pool).chain(&framework.spec.pools) {
-                let id = id_of(key, framework);
+                let id = mesos_framework_id(key, framework);
                 totals.pools.entry(pool).or_default().framework_ids.push(id);
             }
         }
         for (key, summary) in snapshot.tasks.iter() {
-            totals.task(key, summary);
+            totals.add_task(key, summary);
         }
         for agent in snapshot.busy_agents.iter() {
             totals.agents.entry(agent).or_default().is_known_busy = true;
         }
         for (key, offer) in snapshot.offers.iter() {
-            totals.offer(key, offer);
+            totals.add_offer(key, offer);
         }
         for reservation in snapshot.reservations.values() {
             let held = reservation.spec.resources.exact().unwrap_or_default();
@@ -124,24 +126,24 @@ impl<'a> SnapshotTotals<'a> {
             .contains(&(namespace, summary.framework.as_str()))
     }
 
-    fn task(&mut self, (namespace, _): &'a SnapshotKey, summary: &'a MesosTaskSummary) {
+    fn add_task(&mut self, (namespace, _): &'a SnapshotKey, summary: &'a MesosTaskSummary) {
         let pool = self.pool(namespace, summary);
-        self.all.count(summary);
+        self.all.add_task(summary);
         let framework = self
             .frameworks
             .entry((namespace.as_str(), summary.framework.as_str()));
         let framework = framework.or_default();
-        framework.count(summary);
+        framework.add_task(summary);
         framework.peers.insert(&summary.agent);
         let agent = self.agents.entry(&summary.agent).or_default();
-        agent.count(summary);
+        agent.add_task(summary);
         agent.peers.insert(&summary.framework_id);
         for pool in with_ancestors(pool) {
-            self.pools.entry(pool).or_default().count(summary);
+            self.pools.entry(pool).or_default().add_task(summary);
         }
     }
 
-    fn offer(&mut self, (namespace, name): &'a SnapshotKey, offer: &'a Offer) {
+    fn add_offer(&mut self, (namespace, name): &'a SnapshotKey, offer: &'a Offer) {
         let phase = offer.status.as_ref().map(|status| status.phase);
         if phase.unwrap_or_default() != OfferPhase::Open {
             return;

@@ -13,7 +13,7 @@ pub(crate) struct CallerVisibility(BTreeSet<(&'static str, String)>);
 
 impl CallerVisibility {
     /// Computes what the caller may read of a snapshot. `may` takes a plural and a namespace.
-    pub(crate) fn of(snapshot: &OperatorSnapshot, may: impl Fn(&str, &str) -> bool) -> Self {
+    pub(crate) fn compute(snapshot: &OperatorSnapshot, may: impl Fn(&str, &str) -> bool) -> Self {
         let mut namespaces = BTreeSet::new();
         namespaces.extend(namespaces_of(&snapshot.frameworks));
         namespaces.extend(namespaces_of(&snapshot.tasks));

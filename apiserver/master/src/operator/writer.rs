@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 /// List items encoded per protobuf fragment. Larger batches use more memory; smaller ones repeat
 /// the enclosing fields more often.
-const BATCH: usize = 100;
+const BATCH_SIZE: usize = 100;
 
 /// A v1 message or legacy JSON response that is being written.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(crate) struct ResponseWriter {
     /// The currently open fields.
     path: Vec<&'static str>,
     /// JSON: whether the next value needs a comma before it.
-    comma: bool,
+    needs_comma: bool,
 }
 
 impl ResponseWriter {
@@ -32,12 +32,12 @@ impl ResponseWriter {
             format,
             out,
             path: Vec::new(),
-            comma: false,
+            needs_comma: false,
         }
     }
 
     /// Starts a plain JSON object for a legacy endpoint.
-    pub(crate) fn page() -> Self {
+    pub(crate) fn legacy_json() -> Self {
         Self::new(MesosMessageType::MasterResponse, MesosWireFormat::Json)
     }
 
@@ -45,10 +45,10 @@ impl ResponseWriter {
     pub(crate) fn field(&mut self, name: &'static str, value: &Value) {
         match self.format {
             MesosWireFormat::Json => {
-                self.name(name);
-                self.value(value);
+                self.write_name(name);
+                self.write_value(value);
             }
-            MesosWireFormat::Protobuf => self.piece(name, value.clone()),
+            MesosWireFormat::Protobuf => self.write_fragment(name, value.clone()),
         }
     }
 
@@ -56,11 +56,11 @@ impl ResponseWriter {
     pub(crate) fn enter(&mut self, name: &'static str) {
         match self.format {
             MesosWireFormat::Json => {
-                self.name(name);
+                self.write_name(name);
                 self.open(b'{');
             }
             // Emit the field even if it stays empty.
-            MesosWireFormat::Protobuf => self.piece(name, Map::new().into()),
+            MesosWireFormat::Protobuf => self.write_fragment(name, Map::new().into()),
         }
         self.path.push(name);
     }
@@ -77,29 +77,29 @@ impl ResponseWriter {
     pub(crate) fn list(&mut self, name: &'static str, items: impl Iterator<Item = Value>) {
         match self.format {
             MesosWireFormat::Json => {
-                self.name(name);
+                self.write_name(name);
                 self.open(b'[');
-                items.for_each(|item| self.value(&item));
+                items.for_each(|item| self.write_value(&item));
                 self.close(b']');
             }
             MesosWireFormat::Protobuf => {
                 let mut items = items.peekable();
                 while items.peek().is_some() {
-                    let batch: Vec<Value> = items.by_ref().take(BATCH).collect();
-                    self.piece(name, batch.into());
+                    let batch: Vec<Value> = items.by_ref().take(BATCH_SIZE).collect();
+                    self.write_fragment(name, batch.into());
                 }
             }
         }
     }
 
     /// Writes a list of objects, each field by field. For legacy endpoints only.
-    pub(crate) fn rows<T>(
+    pub(crate) fn object_list<T>(
         &mut self,
         name: &'static str,
         items: impl Iterator<Item = T>,
         mut write: impl FnMut(&mut Self, T),
     ) {
-        self.name(name);
+        self.write_name(name);
         self.open(b'[');
         for item in items {
             self.open(b'{');
@@ -112,8 +112,8 @@ impl ResponseWriter {
     /// Writes all fields of an object. For legacy endpoints only.
     pub(crate) fn fields(&mut self, object: &Value) {
         for (name, value) in object.as_object().into_iter().flatten() {
-            self.name(name);
-            self.value(value);
+            self.write_name(name);
+            self.write_value(value);
         }
     }
 
@@ -127,41 +127,41 @@ impl ResponseWriter {
 
     /// Appends a protobuf fragment. Concatenated messages are merged on decoding, and their
     /// repeated fields are appended.
-    fn piece(&mut self, name: &'static str, value: Value) {
+    fn write_fragment(&mut self, name: &'static str, value: Value) {
         let outer = std::iter::once(&name).chain(self.path.iter().rev());
-        let whole = outer.fold(value, |value, name| {
+        let message = outer.fold(value, |value, name| {
             Map::from_iter([((*name).to_owned(), value)]).into()
         });
         self.out
-            .extend(wire::encode(self.message, self.format, &whole));
+            .extend(wire::encode(self.message, self.format, &message));
     }
 
-    fn name(&mut self, name: &str) {
-        self.value(&name.into());
+    fn write_name(&mut self, name: &str) {
+        self.write_value(&name.into());
         self.out.push(b':');
-        self.comma = false;
+        self.needs_comma = false;
     }
 
-    fn value(&mut self, value: &Value) {
-        self.separate();
+    fn write_value(&mut self, value: &Value) {
+        self.write_separator();
         // Serializing a `Value` to a `Vec` cannot fail.
         _ = serde_json::to_writer(&mut self.out, value);
-        self.comma = true;
+        self.needs_comma = true;
     }
 
     fn open(&mut self, bracket: u8) {
-        self.separate();
+        self.write_separator();
         self.out.push(bracket);
-        self.comma = false;
+        self.needs_comma = false;
     }
 
     fn close(&mut self, bracket: u8) {
         self.out.push(bracket);
-        self.comma = true;
+        self.needs_comma = true;
     }
 
-    fn separate(&mut self) {
-        if self.comma {
+    fn write_separator(&mut self) {
+        if self.needs_comma {
             self.out.push(b',');
         }
     }

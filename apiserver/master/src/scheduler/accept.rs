@@ -9,7 +9,7 @@ use manifests::resources::Resources;
 use mesos::{launch, names};
 use serde_json::{Value, json};
 
-use super::session::GROUP;
+use super::session::GROUP_LABEL;
 use super::{check, events};
 
 /// The executor that a task refers to.
@@ -39,7 +39,7 @@ pub(crate) struct LaunchingFramework<'a> {
 }
 
 /// The annotation on an executor's Task that holds the `FrameworkInfo` as JSON.
-pub(crate) const FRAMEWORK: &str = "mesos.stoa.dev/framework";
+pub(crate) const FRAMEWORK_INFO_ANNOTATION: &str = "mesos.stoa.dev/framework";
 
 /// The plan for an ACCEPT call.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -49,7 +49,7 @@ pub(crate) struct AcceptPlan {
     /// The tasks' `TaskInfo`, for status updates in case the launch fails.
     pub infos: Vec<Value>,
     /// Events for rejected tasks and operations.
-    pub refused: Vec<Value>,
+    pub rejections: Vec<Value>,
 }
 
 /// Returns the executors that an ACCEPT refers to, with the framework id filled in.
@@ -59,8 +59,8 @@ pub(crate) fn executors(framework: &str, operations: &[Value]) -> BTreeMap<Strin
         .iter()
         .flat_map(|operation| list(&operation["launch"]["task_infos"]));
     let named = tasks.filter_map(|task| {
-        let info = completed(framework, task.get("executor")?);
-        Some((check::text(&info["executor_id"])?.to_owned(), info))
+        let info = with_defaults(framework, task.get("executor")?);
+        Some((check::id_value(&info["executor_id"])?.to_owned(), info))
     });
     named.collect()
 }
@@ -70,7 +70,7 @@ fn list(value: &Value) -> &[Value] {
 }
 
 /// Fills in an executor's framework id and default type.
-fn completed(framework: &str, info: &Value) -> Value {
+fn with_defaults(framework: &str, info: &Value) -> Value {
     let mut info = info.clone();
     info["framework_id"] = json!({"value": framework});
     if info.get("type").is_none() {
@@ -81,7 +81,7 @@ fn completed(framework: &str, info: &Value) -> Value {
 
 /// Returns true for RESERVE and UNRESERVE, which are not part of the plan.
 #[must_use]
-pub(crate) fn reserves(operation: &Value) -> bool {
+pub(crate) fn is_reservation(operation: &Value) -> bool {
     matches!(operation["type"].as_str(), Some("RESERVE" | "UNRESERVE"))
 }
 
@@ -92,9 +92,9 @@ struct AcceptPlanner<'a> {
     agent: &'a str,
     resolved_executors: &'a BTreeMap<String, ResolvedExecutor>,
     /// The pool for which the offers are reserved, if any.
-    reserved: Option<&'a str>,
+    reserved_pool: Option<&'a str>,
     /// The offered resources that are still unused.
-    left: Resources,
+    remaining: Resources,
     now_s: f64,
     plan: AcceptPlan,
     /// Names of the planned tasks.
@@ -111,21 +111,21 @@ pub(crate) fn plan(
     resolved_executors: &BTreeMap<String, ResolvedExecutor>,
     now_s: f64,
 ) -> AcceptPlan {
-    let mut left = Resources::default();
+    let mut remaining = Resources::default();
     for offer in offers {
         let more = offer.resources.exact().unwrap_or_default();
-        left = left.checked_add(&more).unwrap_or(left);
+        remaining = remaining.checked_add(&more).unwrap_or(remaining);
     }
-    let mut planning = AcceptPlanner {
+    let mut planner = AcceptPlanner {
         framework: framework.id,
         info: framework.info,
         agent: offers.first().map_or("", |offer| offer.agent.as_str()),
         resolved_executors,
-        reserved: offers
+        reserved_pool: offers
             .first()
             .filter(|offer| offer.reservation.is_some())
             .map(|offer| offer.pool.as_str()),
-        left,
+        remaining,
         now_s,
         plan: AcceptPlan::default(),
         names: BTreeSet::new(),
@@ -134,22 +134,28 @@ pub(crate) fn plan(
         match operation["type"].as_str().unwrap_or_default() {
             "LAUNCH" => {
                 for info in list(&operation["launch"]["task_infos"]) {
-                    planning.launch(info);
+                    planner.launch(info);
                 }
             }
-            "LAUNCH_GROUP" => planning.launch_group(&operation["launch_group"]),
-            _ if reserves(operation) => {}
-            other => planning.refuse_operation(operation, other),
+            "LAUNCH_GROUP" => planner.launch_group(&operation["launch_group"]),
+            _ if is_reservation(operation) => {}
+            other => planner.reject_operation(operation, other),
         }
     }
-    planning.plan
+    planner.plan
 }
 
 impl AcceptPlanner<'_> {
     fn launch(&mut self, info: &Value) {
-        if let Err(why) = self.add(info) {
-            let status = status(info, "TASK_ERROR", "REASON_TASK_INVALID", &why, self.now_s);
-            self.plan.refused.push(events::update(&status));
+        if let Err(reason) = self.add(info) {
+            let status = master_status(
+                info,
+                "TASK_ERROR",
+                "REASON_TASK_INVALID",
+                &reason,
+                self.now_s,
+            );
+            self.plan.rejections.push(events::update(&status));
         }
     }
 
@@ -159,13 +165,13 @@ impl AcceptPlanner<'_> {
         let mut started = None;
         let mut executor_task = None;
         if let Some(own) = info.get("executor") {
-            let executor = completed(self.framework, own);
-            let id = check::text(&executor["executor_id"]).unwrap_or_default();
+            let executor = with_defaults(self.framework, own);
+            let id = check::id_value(&executor["executor_id"]).unwrap_or_default();
             match self.resolved_executors.get(id) {
                 Some(ResolvedExecutor::Running {
                     name,
                     info: running,
-                }) if !same(running, &executor) => {
+                }) if !is_same_executor(running, &executor) => {
                     return Err(format!(
                         "Task has invalid ExecutorInfo: executor '{id}' is already running as \
                          {name} with a different ExecutorInfo"
@@ -182,7 +188,7 @@ impl AcceptPlanner<'_> {
             }
             info["executor"] = executor;
         }
-        let id = launch::id(&info);
+        let id = launch::task_id(&info);
         let name = names::task(self.framework, id);
         if self.names.contains(&name) {
             return Err(format!("Task has duplicate ID: {id}"));
@@ -190,17 +196,17 @@ impl AcceptPlanner<'_> {
         self.check_roles(&info)?;
         let spec = launch::task(&info, self.agent, executor_task)?;
         let parts = started.iter().map(|(_, spec)| spec).chain([&spec]);
-        self.left = self.fits(parts)?;
+        self.remaining = self.remaining_after(parts)?;
         self.names.insert(name.clone());
         if let Some((name, spec)) = started {
             self.names.insert(name.clone());
-            let mut executor = accepted(name, spec);
+            let mut executor = accepted_task(name, spec);
             let metadata = executor.metadata.get_or_insert_default();
             let annotations = metadata.annotations.get_or_insert_default();
-            annotations.insert(FRAMEWORK.to_owned(), self.info.to_string());
+            annotations.insert(FRAMEWORK_INFO_ANNOTATION.to_owned(), self.info.to_string());
             self.plan.tasks.push(executor);
         }
-        self.plan.tasks.push(accepted(name, spec));
+        self.plan.tasks.push(accepted_task(name, spec));
         self.plan.infos.push(info);
         Ok(())
     }
@@ -213,7 +219,7 @@ impl AcceptPlanner<'_> {
             let role = stack.map_or(&resource["role"], |last| &last["role"]);
             let role = role.as_str().unwrap_or("*");
             let pool = names::pool(role).ok();
-            if role != "*" && pool.as_deref() != self.reserved {
+            if role != "*" && pool.as_deref() != self.reserved_pool {
                 let name = resource["name"].as_str().unwrap_or_default();
                 return Err(format!(
                     "Task uses {name} reserved for role '{role}', which the offer does not have"
@@ -224,14 +230,17 @@ impl AcceptPlanner<'_> {
     }
 
     /// Returns the resources that remain after these tasks, or an error if they do not fit.
-    fn fits<'a>(&self, parts: impl Iterator<Item = &'a TaskSpec>) -> Result<Resources, String> {
+    fn remaining_after<'a>(
+        &self,
+        parts: impl Iterator<Item = &'a TaskSpec>,
+    ) -> Result<Resources, String> {
         let mut total = Resources::default();
         for part in parts {
             let more = part.resources.exact().unwrap_or_default();
             let sum = total.checked_add(&more);
-            total = sum.map_err(|why| format!("Task uses invalid resources: {why}"))?;
+            total = sum.map_err(|reason| format!("Task uses invalid resources: {reason}"))?;
         }
-        total.fits_in(&self.left).map_err(|short| {
+        total.fits_in(&self.remaining).map_err(|short| {
             let short = short.iter().map(|one| {
                 format!(
                     "{} of {}, but the offer has only {} left",
@@ -241,35 +250,37 @@ impl AcceptPlanner<'_> {
             let short: Vec<String> = short.collect();
             format!("Task and its executor need {}", short.join("; "))
         })?;
-        self.left.checked_sub(&total).map_err(|why| why.to_string())
+        self.remaining
+            .checked_sub(&total)
+            .map_err(|reason| reason.to_string())
     }
 
     /// Adds all tasks of a group, or none. The agent acts as their executor.
     fn launch_group(&mut self, group: &Value) {
         let infos = list(&group["task_group"]["tasks"]);
         let before = (
-            self.left.clone(),
+            self.remaining.clone(),
             self.plan.tasks.len(),
             self.plan.infos.len(),
         );
-        let mut wrong = None;
+        let mut error = None;
         if group["executor"]["type"] == "CUSTOM" {
-            wrong = Some("Groups run in the default executor: its type must be DEFAULT".to_owned());
+            error = Some("Groups run in the default executor: its type must be DEFAULT".to_owned());
         }
         for info in infos {
-            if wrong.is_some() {
+            if error.is_some() {
                 break;
             }
-            wrong = match info.get("executor") {
+            error = match info.get("executor") {
                 Some(_) => Some(format!(
                     "'TaskInfo.executor' must not be set in a group: {}",
-                    launch::id(info)
+                    launch::task_id(info)
                 )),
                 None => self.add(info).err(),
             };
         }
-        let Some(why) = wrong else {
-            let first = infos.first().map(launch::id).unwrap_or_default();
+        let Some(reason) = error else {
+            let first = infos.first().map(launch::task_id).unwrap_or_default();
             let label = names::group(first, self.now_s);
             for task in &mut self.plan.tasks[before.1..] {
                 let labels = task
@@ -277,42 +288,44 @@ impl AcceptPlanner<'_> {
                     .get_or_insert_default()
                     .labels
                     .get_or_insert_default();
-                labels.insert(GROUP.to_owned(), label.clone());
+                labels.insert(GROUP_LABEL.to_owned(), label.clone());
             }
             return;
         };
-        self.left = before.0;
+        self.remaining = before.0;
         for task in self.plan.tasks.drain(before.1..) {
             let name = task.metadata.and_then(|metadata| metadata.name);
             _ = name.is_some_and(|name| self.names.remove(&name));
         }
         self.plan.infos.truncate(before.2);
         for info in infos {
-            let status = status(
+            let status = master_status(
                 info,
                 "TASK_ERROR",
                 "REASON_TASK_GROUP_INVALID",
-                &why,
+                &reason,
                 self.now_s,
             );
-            self.plan.refused.push(events::update(&status));
+            self.plan.rejections.push(events::update(&status));
         }
     }
 
-    fn refuse_operation(&mut self, operation: &Value, kind: &str) {
-        let why = format!("Stoa does not support {kind} yet");
+    fn reject_operation(&mut self, operation: &Value, kind: &str) {
+        let reason = format!("Stoa does not support {kind} yet");
         tracing::info!(
             framework = self.framework,
             kind,
             "unsupported offer operation"
         );
         if let Some(id) = operation.get("id") {
-            self.plan.refused.push(events::operation_failed(id, &why));
+            self.plan
+                .rejections
+                .push(events::operation_failed(id, &reason));
         }
     }
 }
 
-fn accepted(name: String, spec: TaskSpec) -> AcceptedTask {
+fn accepted_task(name: String, spec: TaskSpec) -> AcceptedTask {
     let metadata = ObjectMeta {
         name: Some(name),
         ..ObjectMeta::default()
@@ -326,7 +339,7 @@ fn accepted(name: String, spec: TaskSpec) -> AcceptedTask {
 
 /// Returns true if two `ExecutorInfo`s describe the same executor. Resources are ignored, because
 /// they are charged only once.
-fn same(one: &Value, other: &Value) -> bool {
+fn is_same_executor(one: &Value, other: &Value) -> bool {
     [
         "command",
         "executor_id",
@@ -341,7 +354,13 @@ fn same(one: &Value, other: &Value) -> bool {
 
 /// Returns a master-generated status for a task that was not launched.
 #[must_use]
-pub(crate) fn status(info: &Value, state: &str, reason: &str, message: &str, now_s: f64) -> Value {
+pub(crate) fn master_status(
+    info: &Value,
+    state: &str,
+    reason: &str,
+    message: &str,
+    now_s: f64,
+) -> Value {
     json!({
         "task_id": info["task_id"], "agent_id": info["agent_id"], "state": state,
         "source": "SOURCE_MASTER", "reason": reason, "message": message, "timestamp": now_s,
@@ -350,7 +369,7 @@ pub(crate) fn status(info: &Value, state: &str, reason: &str, message: &str, now
 
 /// Returns the `TaskInfo`s of all launch operations.
 #[must_use]
-pub(crate) fn infos(operations: &[Value]) -> Vec<Value> {
+pub(crate) fn task_infos(operations: &[Value]) -> Vec<Value> {
     let tasks = operations.iter().flat_map(|operation| {
         let plain = list(&operation["launch"]["task_infos"]);
         plain

@@ -39,13 +39,13 @@ pub(crate) fn body(call: &Value) -> &Value {
 
 /// Returns the framework id of a call.
 #[must_use]
-pub(crate) fn framework(call: &Value) -> Option<&str> {
-    text(&call["framework_id"])
+pub(crate) fn framework_id(call: &Value) -> Option<&str> {
+    id_value(&call["framework_id"])
 }
 
 /// Returns the string value of a Mesos id.
 #[must_use]
-pub(crate) fn text(id: &Value) -> Option<&str> {
+pub(crate) fn id_value(id: &Value) -> Option<&str> {
     id["value"].as_str()
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn text(id: &Value) -> Option<&str> {
 /// empty id as unset.
 #[must_use]
 pub(crate) fn non_empty_id(id: &Value) -> Option<&str> {
-    text(id).filter(|id| !id.is_empty())
+    id_value(id).filter(|id| !id.is_empty())
 }
 
 /// Returns true if two field values differ. As in Mesos, unset equals false or empty, because some
@@ -73,7 +73,7 @@ pub(crate) fn is_unknown(call: &Value) -> bool {
 /// Returns the validation error of a call, if any, without looking at cluster state. `principal` is
 /// the authenticated sender.
 #[must_use]
-pub(crate) fn problem(call: &Value, principal: Option<&str>) -> Option<String> {
+pub(crate) fn validation_error(call: &Value, principal: Option<&str>) -> Option<String> {
     let kind = kind(call);
     if kind.is_empty() {
         return Some("Expecting 'type' to be present".to_owned());
@@ -84,31 +84,31 @@ pub(crate) fn problem(call: &Value, principal: Option<&str>) -> Option<String> {
         return Some(format!("Expecting '{field}' to be present"));
     }
     if kind == "SUBSCRIBE" {
-        return subscription(call, &call["subscribe"]["framework_info"], principal);
+        return subscribe_error(call, &call["subscribe"]["framework_info"], principal);
     }
-    let Some(framework) = framework(call) else {
+    let Some(framework) = framework_id(call) else {
         return Some("Expecting 'framework_id' to be present".to_owned());
     };
     match kind {
         "UPDATE_FRAMEWORK" => {
             let info = &call["update_framework"]["framework_info"];
-            (text(&info["id"]) != Some(framework)).then(|| {
+            (id_value(&info["id"]) != Some(framework)).then(|| {
                 "'framework_id' differs from 'update_framework.framework_info.id'".to_owned()
             })
         }
-        "ACKNOWLEDGE" => uuid(&call["acknowledge"]["uuid"]),
+        "ACKNOWLEDGE" => uuid_error(&call["acknowledge"]["uuid"]),
         "ACKNOWLEDGE_OPERATION_STATUS" => {
             let body = &call["acknowledge_operation_status"];
             if body.get("agent_id").is_none() {
                 return Some("Expecting 'agent_id' to be present".to_owned());
             }
-            uuid(&body["uuid"])
+            uuid_error(&body["uuid"])
         }
         _ => None,
     }
 }
 
-fn subscription(call: &Value, info: &Value, principal: Option<&str>) -> Option<String> {
+fn subscribe_error(call: &Value, info: &Value, principal: Option<&str>) -> Option<String> {
     if non_empty_id(&call["framework_id"]) != non_empty_id(&info["id"]) {
         return Some("'framework_id' differs from 'subscribe.framework_info.id'".to_owned());
     }
@@ -120,7 +120,7 @@ fn subscription(call: &Value, info: &Value, principal: Option<&str>) -> Option<S
     }
 }
 
-fn uuid(text: &Value) -> Option<String> {
+fn uuid_error(text: &Value) -> Option<String> {
     let bytes = text.as_str().and_then(|text| STANDARD.decode(text).ok());
     match bytes {
         Some(bytes) if bytes.len() == 16 => None,
@@ -130,18 +130,18 @@ fn uuid(text: &Value) -> Option<String> {
 
 /// Returns the validation error of a `FrameworkInfo`, if any. Mesos reports it as an ERROR event.
 #[must_use]
-pub(crate) fn info_problem(info: &Value) -> Option<String> {
-    let can = mesos::status::FrameworkCapabilities::of(info);
+pub(crate) fn framework_info_error(info: &Value) -> Option<String> {
+    let capabilities = mesos::status::FrameworkCapabilities::from_info(info);
     let has_roles = info["roles"]
         .as_array()
         .is_some_and(|roles| !roles.is_empty());
-    if can.multi_role && info.get("role").is_some() {
+    if capabilities.multi_role && info.get("role").is_some() {
         return Some(
             "'FrameworkInfo.role' must not be set when the framework is MULTI_ROLE capable"
                 .to_owned(),
         );
     }
-    if !can.multi_role && has_roles {
+    if !capabilities.multi_role && has_roles {
         return Some(
             "'FrameworkInfo.roles' must not be set when the framework is not MULTI_ROLE capable"
                 .to_owned(),
@@ -160,8 +160,8 @@ pub(crate) fn info_problem(info: &Value) -> Option<String> {
                 "'FrameworkInfo.roles' contains duplicate items: {role}"
             ));
         }
-        if let Err(why) = mesos::names::pool(role) {
-            return Some(format!("'FrameworkInfo' has an invalid role: {why}"));
+        if let Err(reason) = mesos::names::pool(role) {
+            return Some(format!("'FrameworkInfo' has an invalid role: {reason}"));
         }
     }
     None
@@ -178,7 +178,7 @@ pub(crate) fn roles(info: &Value) -> Vec<String> {
     if !several.is_empty() {
         return several;
     }
-    if mesos::status::FrameworkCapabilities::of(info).multi_role {
+    if mesos::status::FrameworkCapabilities::from_info(info).multi_role {
         return Vec::new();
     }
     vec![info["role"].as_str().unwrap_or("*").to_owned()]
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_call_is_judged_by_itself() {
+    fn calls_are_validated_without_cluster_state() {
         let id = json!({"value": "f"});
         let uuid = "QUJDREVGR0hJSktMTU5PUA==";
         for (call, words) in [
@@ -231,7 +231,7 @@ mod tests {
                 Some("differs"),
             ),
         ] {
-            let problem = problem(&call, None);
+            let problem = validation_error(&call, None);
             match words {
                 Some(words) => assert!(
                     problem.as_ref().is_some_and(|p| p.contains(words)),
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unset_has_its_default() {
+    fn unset_fields_equal_their_defaults() {
         for (one, other, differ) in [
             (json!(null), json!(false), false),
             (json!(""), json!(null), false),
@@ -257,16 +257,16 @@ mod tests {
     }
 
     #[test]
-    fn a_principal_speaks_for_itself() {
+    fn the_principal_must_match_the_authenticated_one() {
         let call =
             json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": {"principal": "p"}}});
-        assert!(problem(&call, Some("q")).is_some());
-        assert!(problem(&call, Some("p")).is_none());
-        assert!(problem(&call, None).is_none());
+        assert!(validation_error(&call, Some("q")).is_some());
+        assert!(validation_error(&call, Some("p")).is_none());
+        assert!(validation_error(&call, None).is_none());
     }
 
     #[test]
-    fn frameworks_describe_themselves() {
+    fn framework_info_is_validated() {
         let multi = json!([{"type": "MULTI_ROLE"}]);
         for (info, good) in [
             (json!({}), true),
@@ -278,7 +278,7 @@ mod tests {
             (json!({"role": "/a"}), false),
             (json!({"failover_timeout": -1.0}), false),
         ] {
-            assert_eq!(info_problem(&info).is_none(), good, "{info}");
+            assert_eq!(framework_info_error(&info).is_none(), good, "{info}");
         }
         assert_eq!(roles(&json!({})), ["*"]);
         assert!(roles(&json!({"capabilities": multi})).is_empty());

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 /// Seconds between heartbeats, as in Mesos.
-pub(crate) const HEARTBEAT_S: u32 = 15;
+pub(crate) const HEARTBEAT_INTERVAL_S: u32 = 15;
 
 /// `HEARTBEAT`.
 #[must_use]
@@ -15,7 +15,7 @@ pub(crate) fn heartbeat() -> Value {
 #[must_use]
 pub(crate) fn subscribed(framework: &str, master: &Value) -> Value {
     json!({"type": "SUBSCRIBED", "subscribed": {
-        "framework_id": {"value": framework}, "heartbeat_interval_seconds": f64::from(HEARTBEAT_S),
+        "framework_id": {"value": framework}, "heartbeat_interval_seconds": f64::from(HEARTBEAT_INTERVAL_S),
         "master_info": master,
     }})
 }

@@ -35,13 +35,13 @@ impl OfferOptions {
     ///
     /// # Errors
     /// A constraint is malformed or unsupported.
-    pub(crate) fn of(body: &Value) -> Result<Self, String> {
+    pub(crate) fn from_call(body: &Value) -> Result<Self, String> {
         let suppressed = body["suppressed_roles"].as_array().into_iter().flatten();
         let suppressed = suppressed.filter_map(Value::as_str).map(str::to_owned);
         let roles = body["offer_constraints"]["role_constraints"].as_object();
         let constraints = roles.into_iter().flatten().map(|(role, options)| {
             let groups = options["groups"].as_array().into_iter().flatten();
-            let groups: Vec<Vec<Constraint>> = groups.map(group).collect::<Result<_, _>>()?;
+            let groups: Vec<Vec<Constraint>> = groups.map(parse_group).collect::<Result<_, _>>()?;
             if groups.is_empty() {
                 return Err(format!(
                     "'offer_constraints' for role '{role}' has no group"
@@ -58,19 +58,19 @@ impl OfferOptions {
 }
 
 /// Parses a group of constraints that must all hold.
-fn group(group: &Value) -> Result<Vec<Constraint>, String> {
+fn parse_group(group: &Value) -> Result<Vec<Constraint>, String> {
     let list = group["attribute_constraints"]
         .as_array()
         .into_iter()
         .flatten();
-    let list: Vec<Constraint> = list.map(constraint).collect::<Result<_, _>>()?;
+    let list: Vec<Constraint> = list.map(parse_constraint).collect::<Result<_, _>>()?;
     if list.is_empty() {
         return Err("'offer_constraints' has a group without constraints".to_owned());
     }
     Ok(list)
 }
 
-fn constraint(from: &Value) -> Result<Constraint, String> {
+fn parse_constraint(from: &Value) -> Result<Constraint, String> {
     let selector = &from["selector"];
     let attribute = match selector["pseudoattribute_type"].as_str() {
         Some("HOSTNAME") => "agent",
@@ -119,7 +119,7 @@ pub(crate) fn spec(
     let wanted = pools(&check::roles(info));
     // A framework's default pool is immutable. If the framework has dropped that role, offers for
     // it are suppressed.
-    let first = match before {
+    let default_pool = match before {
         Some(before) => before.pool.clone(),
         None => wanted
             .first()
@@ -127,12 +127,12 @@ pub(crate) fn spec(
             .unwrap_or_else(|| names::DEFAULT_POOL.to_owned()),
     };
     let mut suppressed = pools(&options.suppressed);
-    if !wanted.contains(&first) && !suppressed.contains(&first) {
-        suppressed.push(first.clone());
+    if !wanted.contains(&default_pool) && !suppressed.contains(&default_pool) {
+        suppressed.push(default_pool.clone());
     }
     let all = wanted
         .iter()
-        .chain([&first])
+        .chain([&default_pool])
         .all(|pool| suppressed.contains(pool));
     let timeout = info["failover_timeout"]
         .as_f64()
@@ -145,8 +145,11 @@ pub(crate) fn spec(
     )]
     let timeout_ms = (timeout * 1_000.0) as u64;
     FrameworkSpec {
-        pools: wanted.into_iter().filter(|pool| *pool != first).collect(),
-        pool: first,
+        pools: wanted
+            .into_iter()
+            .filter(|pool| *pool != default_pool)
+            .collect(),
+        pool: default_pool,
         scheduler: Scheduler::External,
         policy: None,
         failover_timeout: Some(Span::from_ms(timeout_ms)),
@@ -156,7 +159,7 @@ pub(crate) fn spec(
             suppressed_pools: if all { Vec::new() } else { suppressed },
             revived,
             constraints: options.constraints.clone(),
-            minimum: minimum(info),
+            minimum: minimum_offer(info),
             ..before
                 .and_then(|before| before.demand.clone())
                 .unwrap_or_default()
@@ -167,7 +170,7 @@ pub(crate) fn spec(
 
 /// Returns the minimum offer size from `offer_filters`. Stoa has one minimum per framework, so it
 /// is set only for a framework with one role and one set of quantities.
-fn minimum(info: &Value) -> ResourceList {
+fn minimum_offer(info: &Value) -> ResourceList {
     let roles = check::roles(info);
     let [role] = roles.as_slice() else {
         return ResourceList::default();
@@ -197,7 +200,7 @@ pub(crate) fn revive_or_suppress(
     } else {
         pools(roles)
     };
-    let left = !own.contains(&spec.pool);
+    let default_role_dropped = !own.contains(&spec.pool);
     let demand = spec.demand.get_or_insert_default();
     let mut suppressed = if demand.suppressed {
         own.clone()
@@ -210,7 +213,7 @@ pub(crate) fn revive_or_suppress(
     } else {
         demand.revived = revived.max(demand.revived + 1);
     }
-    if left && !suppressed.contains(&spec.pool) {
+    if default_role_dropped && !suppressed.contains(&spec.pool) {
         suppressed.push(spec.pool.clone());
     }
     demand.suppressed = own.iter().all(|pool| suppressed.contains(pool));
@@ -231,13 +234,18 @@ mod tests {
         names.iter().map(|&name| name.to_owned()).collect()
     }
 
-    fn multi(names: &[&str]) -> Value {
+    fn multi_role_info(names: &[&str]) -> Value {
         json!({"roles": names, "capabilities": [{"type": "MULTI_ROLE"}], "failover_timeout": 1.5})
     }
 
     #[test]
     fn roles_become_pools() {
-        let spec = spec(&multi(&["eng/a", "b"]), &OfferOptions::default(), None, 1);
+        let spec = spec(
+            &multi_role_info(&["eng/a", "b"]),
+            &OfferOptions::default(),
+            None,
+            1,
+        );
         assert_eq!(
             (spec.pool.as_str(), spec.pools.as_slice()),
             ("eng.a", &["b".to_owned()][..])
@@ -251,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn offers_that_are_too_small_are_not_made() {
+    fn offer_filters_set_the_minimum_offer() {
         let filter = json!({"quantities": [{"quantities": {"cpus": {"value": 1.5}}}]});
         let info =
             json!({"role": "a", "offer_filters": {"a": {"min_allocatable_resources": filter}}});
@@ -263,9 +271,9 @@ mod tests {
     }
 
     #[test]
-    fn without_a_role_there_is_nothing_to_offer() {
+    fn a_framework_without_roles_is_suppressed() {
         assert!(
-            spec(&multi(&[]), &OfferOptions::default(), None, 1)
+            spec(&multi_role_info(&[]), &OfferOptions::default(), None, 1)
                 .demand
                 .unwrap()
                 .suppressed
@@ -273,9 +281,19 @@ mod tests {
     }
 
     #[test]
-    fn the_first_pool_stays_and_is_suppressed_once_its_role_is_left() {
-        let before = spec(&multi(&["a", "b"]), &OfferOptions::default(), None, 1);
-        let after = spec(&multi(&["b"]), &OfferOptions::default(), Some(&before), 2);
+    fn the_default_pool_is_kept_but_suppressed_when_its_role_is_dropped() {
+        let before = spec(
+            &multi_role_info(&["a", "b"]),
+            &OfferOptions::default(),
+            None,
+            1,
+        );
+        let after = spec(
+            &multi_role_info(&["b"]),
+            &OfferOptions::default(),
+            Some(&before),
+            2,
+        );
         assert_eq!(
             (after.pool.as_str(), after.pools.as_slice()),
             ("a", &["b".to_owned()][..])
@@ -291,7 +309,8 @@ mod tests {
                 {"selector": {"pseudoattribute_type": "ZONE"}, "predicate": {"exists": {}}},
             ]}]}}}})
         };
-        let options = OfferOptions::of(&body(json!({"text_equals": {"value": "r1"}}))).unwrap();
+        let options =
+            OfferOptions::from_call(&body(json!({"text_equals": {"value": "r1"}}))).unwrap();
         assert_eq!(options.constraints[0].pool, "a.b");
         let group = &options.constraints[0].groups[0];
         assert_eq!(
@@ -303,13 +322,18 @@ mod tests {
             ("zone", ConstraintOperator::Exists)
         );
         let refused =
-            OfferOptions::of(&body(json!({"text_matches": {"regex": ".*"}}))).unwrap_err();
+            OfferOptions::from_call(&body(json!({"text_matches": {"regex": ".*"}}))).unwrap_err();
         assert!(refused.contains("exact text matches"), "{refused}");
     }
 
     #[test]
     fn suppress_and_revive() {
-        let mut own = spec(&multi(&["a", "b"]), &OfferOptions::default(), None, 1);
+        let mut own = spec(
+            &multi_role_info(&["a", "b"]),
+            &OfferOptions::default(),
+            None,
+            1,
+        );
         revive_or_suppress(&mut own, &roles(&["a"]), true, 0);
         assert_eq!(own.demand.clone().unwrap().suppressed_pools, ["a"]);
         revive_or_suppress(&mut own, &[], true, 0);

@@ -19,10 +19,10 @@ pub(crate) use self::inverse::MaintenanceWindowsByAgent;
 use super::{check, events};
 
 /// Label of tasks launched as one group. If one of them fails, the others are killed.
-pub(crate) const GROUP: &str = "mesos.stoa.dev/group";
+pub(crate) const GROUP_LABEL: &str = "mesos.stoa.dev/group";
 
 /// Initial delay before an unacknowledged update is resent. It doubles each time, as in Mesos.
-const RESEND_MS: u64 = 10_000;
+const RESEND_INITIAL_MS: u64 = 10_000;
 
 /// Maximum resend delay.
 const RESEND_MAX_MS: u64 = 600_000;
@@ -68,7 +68,7 @@ pub(crate) struct SchedulerSession {
     roles: Vec<(String, String)>,
     tasks: BTreeMap<String, SessionTask>,
     /// Task names by Mesos task id.
-    ids: BTreeMap<String, String>,
+    names_by_id: BTreeMap<String, String>,
     /// Executor Task names by agent.
     executors_by_agent: BTreeMap<String, BTreeSet<String>>,
     /// The failed tasks of each group that has any.
@@ -76,7 +76,7 @@ pub(crate) struct SchedulerSession {
     /// Offers that were sent and not yet accepted or declined.
     offers: BTreeSet<String>,
     /// Offers that were accepted or declined. Their removal needs no RESCIND.
-    resolved: BTreeSet<String>,
+    resolved_offers: BTreeSet<String>,
     inverse_offers: inverse::InverseOffers,
     /// The Framework's resourceVersion, if it is wrongly marked as disconnected.
     disconnected_version: Option<String>,
@@ -122,14 +122,14 @@ impl SchedulerSession {
         Self {
             stream: stream.to_owned(),
             info: info.clone(),
-            capabilities: FrameworkCapabilities::of(info),
+            capabilities: FrameworkCapabilities::from_info(info),
             roles: roles(info),
             tasks: BTreeMap::new(),
-            ids: BTreeMap::new(),
+            names_by_id: BTreeMap::new(),
             executors_by_agent: BTreeMap::new(),
             failed_by_group: BTreeMap::new(),
             offers: BTreeSet::new(),
-            resolved: BTreeSet::new(),
+            resolved_offers: BTreeSet::new(),
             inverse_offers: inverse::InverseOffers::default(),
             disconnected_version: None,
             holds_updates: true,
@@ -137,13 +137,13 @@ impl SchedulerSession {
     }
 
     /// Handles a change of the Framework.
-    pub(crate) fn framework(&mut self, now: &Framework) -> Option<SessionEffect> {
-        if let Some(info) = &now.spec.mesos {
-            (self.capabilities, self.roles) = (FrameworkCapabilities::of(info), roles(info));
+    pub(crate) fn on_framework(&mut self, framework: &Framework) -> Option<SessionEffect> {
+        if let Some(info) = &framework.spec.mesos {
+            (self.capabilities, self.roles) = (FrameworkCapabilities::from_info(info), roles(info));
             self.info.clone_from(info);
         }
-        let status = now.status.clone().unwrap_or_default();
-        if status.ended_at.is_some() || now.metadata.deletion_timestamp.is_some() {
+        let status = framework.status.clone().unwrap_or_default();
+        if status.ended_at.is_some() || framework.metadata.deletion_timestamp.is_some() {
             return Some(SessionEffect::End(events::error(
                 "Framework has been removed",
             )));
@@ -152,7 +152,7 @@ impl SchedulerSession {
         if connection.stream != self.stream {
             return Some(SessionEffect::End(events::error("Framework failed over")));
         }
-        let version = now.metadata.resource_version.clone();
+        let version = framework.metadata.resource_version.clone();
         self.disconnected_version = version.filter(|_| !connection.connected);
         self.disconnected_version
             .clone()
@@ -160,7 +160,7 @@ impl SchedulerSession {
     }
 
     /// Handles a new or changed offer. `address` is that of its agent.
-    pub(crate) fn offer(&mut self, offer: &Offer, address: &str) -> Option<SessionEffect> {
+    pub(crate) fn on_offer(&mut self, offer: &Offer, address: &str) -> Option<SessionEffect> {
         let name = offer.metadata.name.clone().unwrap_or_default();
         let phase = offer
             .status
@@ -169,15 +169,16 @@ impl SchedulerSession {
             .unwrap_or_default();
         let open = phase == OfferPhase::Open && offer.metadata.deletion_timestamp.is_none();
         if !open {
-            return self.offer_gone(&name);
+            return self.on_offer_removed(&name);
         }
-        if self.resolved.contains(&name) || !self.offers.insert(name.clone()) {
+        if self.resolved_offers.contains(&name) || !self.offers.insert(name.clone()) {
             return None;
         }
         let pool = &offer.spec.pool;
         let own = self.roles.iter().find(|(_, own)| own == pool);
         let role = own.map_or_else(|| mesos::names::role(pool), |(role, _)| role.clone());
-        let mut shown = mesos::offer::of(&name, &offer.spec, &role, address, self.capabilities);
+        let mut shown =
+            mesos::offer::to_mesos(&name, &offer.spec, &role, address, self.capabilities);
         let executors = self.executors_on(&offer.spec.agent);
         let executors: Vec<Value> = executors.map(|(_, id)| json!({"value": id})).collect();
         if !executors.is_empty() {
@@ -197,8 +198,8 @@ impl SchedulerSession {
     }
 
     /// Handles the removal of an offer.
-    pub(crate) fn offer_gone(&mut self, name: &str) -> Option<SessionEffect> {
-        self.resolved.remove(name);
+    pub(crate) fn on_offer_removed(&mut self, name: &str) -> Option<SessionEffect> {
+        self.resolved_offers.remove(name);
         self.offers
             .remove(name)
             .then(|| SessionEffect::Send(events::rescind(name)))
@@ -208,17 +209,17 @@ impl SchedulerSession {
     pub(crate) fn resolve_offers<'a>(&mut self, offers: impl IntoIterator<Item = &'a str>) {
         for offer in offers {
             if self.offers.remove(offer) {
-                self.resolved.insert(offer.to_owned());
+                self.resolved_offers.insert(offer.to_owned());
             }
         }
     }
 
     /// Handles a complete list of offers. Those not in it are rescinded.
-    pub(crate) fn offers_listed(&mut self, names: &BTreeSet<String>) -> Vec<SessionEffect> {
-        self.resolved.retain(|name| names.contains(name));
+    pub(crate) fn on_offers_listed(&mut self, names: &BTreeSet<String>) -> Vec<SessionEffect> {
+        self.resolved_offers.retain(|name| names.contains(name));
         let gone: Vec<String> = self.offers.difference(names).cloned().collect();
         gone.iter()
-            .filter_map(|name| self.offer_gone(name))
+            .filter_map(|name| self.on_offer_removed(name))
             .collect()
     }
 
@@ -230,14 +231,14 @@ impl SchedulerSession {
             !task.updates.is_empty() && sent.is_some_and(|sent| sent.resend_at_ms <= now_ms)
         });
         let due: Vec<String> = due.map(|(name, _)| name.clone()).collect();
-        let mut out = self.stop_groups();
-        out.extend(
+        let mut effects = self.kill_failed_groups();
+        effects.extend(
             self.disconnected_version
                 .clone()
                 .map(SessionEffect::MarkConnected),
         );
-        out.extend(due.iter().filter_map(|name| self.next_update(name, now_ms)));
-        out
+        effects.extend(due.iter().filter_map(|name| self.next_update(name, now_ms)));
+        effects
     }
 
     /// Returns the `FrameworkInfo`.
@@ -254,20 +255,20 @@ impl SchedulerSession {
 
     /// Returns the Task name for a Mesos task id.
     #[must_use]
-    pub(crate) fn name_of(&self, id: &str) -> Option<&str> {
-        self.ids.get(id).map(String::as_str)
+    pub(crate) fn task_name(&self, id: &str) -> Option<&str> {
+        self.names_by_id.get(id).map(String::as_str)
     }
 
     /// Returns the Task name of a non-terminal executor on an agent.
     #[must_use]
-    pub(crate) fn executor(&self, agent: &str, id: &str) -> Option<&str> {
+    pub(crate) fn executor_task_name(&self, agent: &str, id: &str) -> Option<&str> {
         let mut here = self.executors_on(agent);
         here.find(|(_, own)| *own == id).map(|(name, _)| name)
     }
 
     /// Returns true if the Task with this name is terminal.
     #[must_use]
-    pub(crate) fn has_ended(&self, name: &str) -> bool {
+    pub(crate) fn is_terminal(&self, name: &str) -> bool {
         let task = self.tasks.get(name);
         task.is_some_and(|task| task.state.is_terminal())
     }

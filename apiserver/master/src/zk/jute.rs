@@ -65,13 +65,13 @@ impl JuteWriter {
     }
 
     /// Appends the fields of another writer.
-    pub(super) fn and(mut self, more: &Self) -> Self {
+    pub(super) fn append(mut self, more: &Self) -> Self {
         self.0.extend_from_slice(&more.0);
         self
     }
 
     /// Returns the fields as a length-prefixed frame.
-    pub(super) fn frame(self) -> Vec<u8> {
+    pub(super) fn into_frame(self) -> Vec<u8> {
         Self::default().bytes(&self.0).0
     }
 }

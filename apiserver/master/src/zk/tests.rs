@@ -11,12 +11,12 @@ fn zk_session(address: &str) -> ZkSession {
 }
 
 /// Returns a frame without its length prefix.
-fn bare(output: JuteWriter) -> Vec<u8> {
-    output.frame().split_off(4)
+fn without_length(output: JuteWriter) -> Vec<u8> {
+    output.into_frame().split_off(4)
 }
 
 /// Returns a connect request with this previous session id.
-fn hello(session: i64, timeout_ms: i32) -> JuteWriter {
+fn connect_request(session: i64, timeout_ms: i32) -> JuteWriter {
     let hello = JuteWriter::default()
         .int(0)
         .long(7)
@@ -26,9 +26,11 @@ fn hello(session: i64, timeout_ms: i32) -> JuteWriter {
 }
 
 /// Returns a session that has completed the handshake.
-fn introduced() -> ZkSession {
+fn connected_session() -> ZkSession {
     let mut clerk = zk_session("10.0.0.1:5050");
-    clerk.handle(&bare(hello(0, 10_000).flag(false))).unwrap();
+    clerk
+        .handle(&without_length(connect_request(0, 10_000).flag(false)))
+        .unwrap();
     clerk
 }
 
@@ -39,7 +41,7 @@ fn send(zk_session: &mut ZkSession, request: i32, path: &str) -> (i32, Vec<u8>) 
         .int(request)
         .bytes(path.as_bytes())
         .flag(true);
-    let reply = zk_session.handle(&bare(frame)).unwrap();
+    let reply = zk_session.handle(&without_length(frame)).unwrap();
     let mut input = JuteReader(&reply.frame[4..]);
     assert_eq!((input.int(), input.long()), (Ok(9), Ok(ZXID)));
     (input.int().unwrap(), input.0.to_vec())
@@ -47,7 +49,7 @@ fn send(zk_session: &mut ZkSession, request: i32, path: &str) -> (i32, Vec<u8>) 
 
 #[test]
 fn a_detector_finds_the_master() {
-    let mut zk_session = introduced();
+    let mut zk_session = connected_session();
     for dir in ["/", "/mesos", "/a/b"] {
         assert_eq!(send(&mut zk_session, op::EXISTS, dir).1.len(), 68);
         let (code, children) = send(&mut zk_session, op::GET_CHILDREN, dir);
@@ -64,8 +66,8 @@ fn a_detector_finds_the_master() {
 }
 
 #[test]
-fn what_is_not_there_or_would_change_is_refused() {
-    let mut zk_session = introduced();
+fn missing_nodes_and_writes_are_rejected() {
+    let mut zk_session = connected_session();
     let other = format!("/mesos/{}", self::zk_session("10.0.0.2:5050").child);
     let below = format!("/mesos/{}/x", zk_session.child);
     for (request, path, refusal) in [
@@ -90,7 +92,9 @@ fn what_is_not_there_or_would_change_is_refused() {
         .int(op::CREATE)
         .bytes(b"/mesos/json.info_")
         .bytes(b"{}");
-    let reply = zk_session.handle(&bare(join.int(0).int(3))).unwrap();
+    let reply = zk_session
+        .handle(&without_length(join.int(0).int(3)))
+        .unwrap();
     assert!(
         reply
             .frame
@@ -109,20 +113,20 @@ fn a_session_of_another_server_has_expired() {
     ] {
         for is_old in [true, false] {
             let mut clerk = zk_session("10.0.0.1:5050");
-            let hello = hello(session, wanted_ms);
+            let hello = connect_request(session, wanted_ms);
             let hello = if is_old { hello } else { hello.flag(true) };
-            let reply = clerk.handle(&bare(hello)).unwrap();
+            let reply = clerk.handle(&without_length(hello)).unwrap();
             assert_eq!(reply.frame.len(), if is_old { 40 } else { 41 });
             let mut response = JuteReader(&reply.frame[8..]);
             assert_eq!(response.int(), Ok(timeout_ms));
             assert_eq!(response.long(), Ok(if timeout_ms == 0 { 0 } else { own }));
-            assert_eq!(reply.last, timeout_ms == 0);
+            assert_eq!(reply.closes_connection, timeout_ms == 0);
         }
     }
 }
 
 #[test]
-fn each_server_shows_another_child() {
+fn each_server_has_a_different_child_znode() {
     let addresses = [
         "10.0.0.1:5050",
         "10.0.0.2:5050",
@@ -134,7 +138,7 @@ fn each_server_shows_another_child() {
     ];
     let mut children: Vec<_> = addresses.map(|address| zk_session(address).child).to_vec();
     for child in &children {
-        let number = child.strip_prefix(LABEL).unwrap();
+        let number = child.strip_prefix(ZNODE_PREFIX).unwrap();
         assert!(
             number.len() == 10 && number.parse::<i32>().is_ok(),
             "{child}"
@@ -146,15 +150,15 @@ fn each_server_shows_another_child() {
 }
 
 #[test]
-fn frames_that_break_off_are_none() {
-    let whole = bare(hello(0, 10_000));
+fn truncated_frames_are_malformed() {
+    let whole = without_length(connect_request(0, 10_000));
     for end in 0..whole.len() {
         assert_eq!(
             zk_session("10.0.0.1:5050").handle(&whole[..end]),
             Err(MalformedZkRequest)
         );
     }
-    let mut zk_session = introduced();
+    let mut zk_session = connected_session();
     for (frame, is_read) in [
         (JuteWriter::default().int(-2).int(op::PING), true),
         (JuteWriter::default().int(1), false),
@@ -172,7 +176,7 @@ fn frames_that_break_off_are_none() {
         ),
         (JuteWriter::default().int(1).int(op::CLOSE), true),
     ] {
-        let frame = bare(frame);
+        let frame = without_length(frame);
         assert_eq!(zk_session.handle(&frame).is_ok(), is_read, "{frame:?}");
     }
 }

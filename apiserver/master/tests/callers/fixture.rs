@@ -33,7 +33,7 @@ pub(crate) struct StreamedMesosResponse {
 
 impl StreamedMesosResponse {
     /// Reads until the text contains `wanted`. Returns false if the response ends first.
-    pub(crate) async fn until(&mut self, wanted: &str) -> bool {
+    pub(crate) async fn read_until(&mut self, wanted: &str) -> bool {
         let mut buffer = [0; 4096];
         while !self.text.contains(wanted) {
             let read = timeout(TIMEOUT, self.socket.read(&mut buffer)).await;
@@ -47,13 +47,13 @@ impl StreamedMesosResponse {
     }
 
     /// Reads to the end.
-    pub(crate) async fn end(mut self) -> String {
-        assert!(!self.until("\0").await);
+    pub(crate) async fn read_to_end(mut self) -> String {
+        assert!(!self.read_until("\0").await);
         self.text
     }
 
     pub(crate) async fn code(self) -> u16 {
-        self.end().await[9..12].parse().unwrap()
+        self.read_to_end().await[9..12].parse().unwrap()
     }
 }
 
@@ -78,7 +78,7 @@ impl MesosTenantFixture {
         let (acting, policy) = (handle.clone(), handle.clone());
         let options = master::Options {
             client: handle.client(),
-            impersonate: Arc::new(move |name, groups| acting.acting(name, groups)),
+            impersonate: Arc::new(move |name, groups| acting.client_as(name, groups)),
             authorize: Arc::new(move |user, groups, verb, plural, object| {
                 policy.allows(user, groups, verb, plural, object)
             }),
@@ -99,13 +99,16 @@ impl MesosTenantFixture {
         for team in ["team-a", "team-b"] {
             cluster.create("/api/v1/namespaces", &named(team)).await;
             cluster
-                .create(&core(team, "serviceaccounts"), &named("bot"))
+                .create(&core_path(team, "serviceaccounts"), &named("bot"))
                 .await;
             cluster.bind(team, FRAMEWORK_ROLE, team).await;
             cluster
-                .create(&core(team, "secrets"), &login("login", team, "password"))
+                .create(
+                    &core_path(team, "secrets"),
+                    &login("login", team, "password"),
+                )
                 .await;
-            cluster.until_code(&password(team), 200).await;
+            cluster.wait_for_code(&login_header(team), 200).await;
         }
         cluster
     }
@@ -159,16 +162,19 @@ impl MesosTenantFixture {
     }
 
     pub(crate) async fn page(&self, headers: &str, path: &str) -> String {
-        self.request(headers, "GET", path, "").await.end().await
+        self.request(headers, "GET", path, "")
+            .await
+            .read_to_end()
+            .await
     }
 
-    pub(crate) async fn until_page(&self, headers: &str, path: &str, wanted: &str) {
+    pub(crate) async fn wait_for_page(&self, headers: &str, path: &str, wanted: &str) {
         let shown = async { while !self.page(headers, path).await.contains(wanted) {} };
         timeout(TIMEOUT, shown).await.expect(wanted);
     }
 
-    pub(crate) async fn until_code(&self, headers: &str, code: u16) {
-        self.until_page(headers, "/health", &format!("HTTP/1.1 {code}"))
+    pub(crate) async fn wait_for_code(&self, headers: &str, code: u16) {
+        self.wait_for_page(headers, "/health", &format!("HTTP/1.1 {code}"))
             .await;
     }
 
@@ -192,7 +198,7 @@ impl MesosTenantFixture {
 
     async fn stream(&self, headers: &str, path: &str, call: &Value) -> StreamedMesosResponse {
         let mut stream = self.request(headers, "POST", path, &call.to_string()).await;
-        assert!(stream.until("SUBSCRIBED").await, "{}", stream.text);
+        assert!(stream.read_until("SUBSCRIBED").await, "{}", stream.text);
         stream
     }
 
@@ -225,11 +231,11 @@ pub(crate) async fn code_of(
     let request = request.body(body.to_string().into_bytes()).unwrap();
     match client.request::<Value>(request).await {
         Ok(_) => 200,
-        Err(error) => master::edge::subresources::code(&error),
+        Err(error) => master::edge::subresources::status_code(&error),
     }
 }
 
-pub(crate) fn core(namespace: &str, rest: &str) -> String {
+pub(crate) fn core_path(namespace: &str, rest: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/{rest}")
 }
 
@@ -251,6 +257,6 @@ pub(crate) fn authorization(username: &str, password: &str) -> String {
 }
 
 /// Returns the `Authorization` header for a team's first login.
-pub(crate) fn password(team: &str) -> String {
+pub(crate) fn login_header(team: &str) -> String {
     authorization(team, "password")
 }

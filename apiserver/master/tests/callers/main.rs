@@ -78,7 +78,7 @@ struct AuthFixture {
 
 impl AuthFixture {
     /// Authenticates these credentials as coming from another host.
-    async fn of(&self, credentials: &str) -> Result<MesosCaller, StatusCode> {
+    async fn authenticate(&self, credentials: &str) -> Result<MesosCaller, StatusCode> {
         let requested = request("192.0.2.1:1", Some(credentials));
         let caller = self
             .callers
@@ -88,9 +88,9 @@ impl AuthFixture {
     }
 
     /// Waits until these credentials are rejected.
-    async fn refuses(&self, credentials: &str) {
+    async fn wait_until_rejected(&self, credentials: &str) {
         let refused = async {
-            while self.of(credentials).await.is_ok() {
+            while self.authenticate(credentials).await.is_ok() {
                 tokio::task::yield_now().await;
             }
         };
@@ -98,15 +98,15 @@ impl AuthFixture {
             .await
             .expect(credentials);
         assert_eq!(
-            self.of(credentials).await.unwrap_err(),
+            self.authenticate(credentials).await.unwrap_err(),
             StatusCode::UNAUTHORIZED
         );
     }
 
-    async fn accepts(&self, credentials: &str) -> MesosCaller {
+    async fn wait_until_accepted(&self, credentials: &str) -> MesosCaller {
         let accepted = async {
             loop {
-                if let Ok(caller) = self.of(credentials).await {
+                if let Ok(caller) = self.authenticate(credentials).await {
                     return caller;
                 }
                 tokio::task::yield_now().await;
@@ -119,7 +119,7 @@ impl AuthFixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn callers_are_known_by_principals_tokens_and_processes() {
+async fn callers_authenticate_by_principal_token_or_local_process() {
     let dir = tempfile::tempdir().unwrap();
     let loopback = "127.0.0.1:0".parse().unwrap();
     let options = Options {
@@ -138,7 +138,7 @@ async fn callers_are_known_by_principals_tokens_and_processes() {
     let (acting, policy) = (handle.clone(), handle.clone());
     let context = MasterContext {
         client: handle.client(),
-        impersonate: Arc::new(move |name, groups| acting.acting(name, groups)),
+        impersonate: Arc::new(move |name, groups| acting.client_as(name, groups)),
         authorize: Arc::new(move |user, groups, verb, plural, object| {
             policy.allows(user, groups, verb, plural, object)
         }),
@@ -182,7 +182,7 @@ async fn principals(fixture: &AuthFixture) {
     });
     send(client, "POST", "/api/v1/namespaces/eng/secrets", &login).await;
 
-    let caller = fixture.accepts(&basic("spark", "old")).await;
+    let caller = fixture.wait_until_accepted(&basic("spark", "old")).await;
     assert_eq!(caller.principal.as_deref(), Some("spark"));
     assert_eq!(caller.namespace, "eng");
     let user = whoami(&caller.client).await;
@@ -195,9 +195,9 @@ async fn principals(fixture: &AuthFixture) {
 
     let changed = json!({"stringData": {"password": "new"}});
     send(client, "PATCH", LOGIN, &changed).await;
-    fixture.refuses(&basic("spark", "old")).await;
-    fixture.accepts(&basic("spark", "new")).await;
-    assert!(fixture.of(&basic("robot", "new")).await.is_err());
+    fixture.wait_until_rejected(&basic("spark", "old")).await;
+    fixture.wait_until_accepted(&basic("spark", "new")).await;
+    assert!(fixture.authenticate(&basic("robot", "new")).await.is_err());
 }
 
 async fn tokens(fixture: &AuthFixture) {
@@ -207,24 +207,29 @@ async fn tokens(fixture: &AuthFixture) {
     let made = send(client, "POST", &format!("{ACCOUNTS}/robot/token"), &request).await;
     let token = made["status"]["token"].as_str().unwrap();
     for credentials in [format!("Bearer {token}"), basic("robot", token)] {
-        let caller = fixture.of(&credentials).await.unwrap();
+        let caller = fixture.authenticate(&credentials).await.unwrap();
         assert_eq!(caller.principal.as_deref(), Some("robot"));
         assert_eq!(caller.namespace, "eng");
         let user = whoami(&caller.client).await;
         assert_eq!(user["username"], "system:serviceaccount:eng:robot");
     }
     assert!(
-        fixture.of(&basic("another", token)).await.is_err(),
+        fixture
+            .authenticate(&basic("another", token))
+            .await
+            .is_err(),
         "the name must be its own"
     );
-    assert!(fixture.of("Bearer nonsense").await.is_err());
+    assert!(fixture.authenticate("Bearer nonsense").await.is_err());
 
     // Once the account is deleted, both the token and the principal are invalid.
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), "eng");
     let deleted = accounts.delete("robot", &DeleteParams::default()).await;
     let _removed = deleted.unwrap();
-    fixture.refuses(&format!("Bearer {token}")).await;
-    fixture.refuses(&basic("spark", "new")).await;
+    fixture
+        .wait_until_rejected(&format!("Bearer {token}"))
+        .await;
+    fixture.wait_until_rejected(&basic("spark", "new")).await;
 }
 
 async fn programs(fixture: &AuthFixture) {

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use super::TIMEOUT;
 use super::fixture::{
-    FRAMEWORK_ROLE, MesosTenantFixture, RBAC, STOA, authorization, code_of, core, login, named,
-    password,
+    FRAMEWORK_ROLE, MesosTenantFixture, RBAC, STOA, authorization, code_of, core_path, login,
+    login_header, named,
 };
 
 const JSON: &str = "application/json";
@@ -49,7 +49,7 @@ async fn populate(cluster: &MesosTenantFixture, namespace: &str, marker: &str) {
 }
 
 /// Returns the responses of all legacy endpoints and all calls without arguments.
-async fn everything(cluster: &MesosTenantFixture, headers: &str) -> String {
+async fn read_all_endpoints(cluster: &MesosTenantFixture, headers: &str) -> String {
     let mut all = String::new();
     for path in master::paths() {
         all += &cluster.page(headers, path).await;
@@ -60,12 +60,12 @@ async fn everything(cluster: &MesosTenantFixture, headers: &str) -> String {
             all += &cluster
                 .request(headers, "POST", "/api/v1", &call)
                 .await
-                .end()
+                .read_to_end()
                 .await;
         }
     }
     let mut events = cluster.events(headers).await;
-    events.until("HEARTBEAT").await;
+    events.read_until("HEARTBEAT").await;
     all + &events.text
 }
 
@@ -85,16 +85,16 @@ async fn pages_and_calls_show_what_the_api_would_list() {
     let cluster = MesosTenantFixture::start().await;
     populate(&cluster, "team-a", "payroll").await;
     populate(&cluster, "default", "billing").await;
-    let (a, b) = (password("team-a"), password("team-b"));
-    cluster.until_page(&a, "/tasks", "task-payroll").await;
-    cluster.until_page(LOCAL, "/tasks", "task-billing").await;
+    let (a, b) = (login_header("team-a"), login_header("team-b"));
+    cluster.wait_for_page(&a, "/tasks", "task-payroll").await;
+    cluster.wait_for_page(LOCAL, "/tasks", "task-billing").await;
 
-    let seen = everything(&cluster, &b).await;
+    let seen = read_all_endpoints(&cluster, &b).await;
     assert!(
         !seen.contains("payroll") && !seen.contains("billing"),
         "{seen}"
     );
-    let seen = everything(&cluster, LOCAL).await;
+    let seen = read_all_endpoints(&cluster, LOCAL).await;
     assert!(seen.contains("agent-payroll"), "{seen}");
     assert!(
         !seen.contains("task-payroll") && !seen.contains("framework-payroll"),
@@ -106,67 +106,69 @@ async fn pages_and_calls_show_what_the_api_would_list() {
     let role = json!({"metadata": {"name": "lister"}, "rules": [rule]});
     cluster.create(&format!("{RBAC}/clusterroles"), &role).await;
     cluster.bind("team-a", "lister", "team-b").await;
-    let seen = everything(&cluster, &b).await;
+    let seen = read_all_endpoints(&cluster, &b).await;
     assert!(
         seen.contains("framework-payroll") && !seen.contains("task-payroll"),
         "{seen}"
     );
     let mut events = cluster.events(&b).await;
-    events.until("HEARTBEAT").await;
+    events.read_until("HEARTBEAT").await;
     assert!(!events.text.contains("payroll"), "list is not watch");
 
     cluster
         .delete(&format!("{RBAC}/namespaces/team-a/rolebindings/team-a"))
         .await;
-    let seen = everything(&cluster, &a).await;
+    let seen = read_all_endpoints(&cluster, &a).await;
     assert!(!seen.contains("payroll"), "{seen}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_stream_carries_permitted_events_and_ends_with_the_permission() {
     let cluster = MesosTenantFixture::start().await;
-    let b = password("team-b");
+    let b = login_header("team-b");
     let mut events = cluster.events(&b).await;
     populate(&cluster, "team-a", "payroll").await;
     populate(&cluster, "team-b", "own").await;
-    assert!(events.until("task-own").await);
+    assert!(events.read_until("task-own").await);
     assert!(!events.text.contains("payroll"), "{}", events.text);
 
     cluster.bind("", FRAMEWORK_ROLE, "team-b").await;
     let mut events = cluster.events(&b).await;
-    assert!(events.until("framework-payroll").await);
+    assert!(events.read_until("framework-payroll").await);
     cluster
         .delete(&format!("{RBAC}/clusterrolebindings/team-b"))
         .await;
     populate(&cluster, "team-a", "later").await;
-    assert!(!events.end().await.contains("later"));
+    assert!(!events.read_to_end().await.contains("later"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn framework_ids_are_looked_up_in_the_callers_namespace() {
     let cluster = MesosTenantFixture::start().await;
-    let (a, b) = (password("team-a"), password("team-b"));
+    let (a, b) = (login_header("team-a"), login_header("team-b"));
     let _own = cluster.subscribe(&b, "spark", "*").await;
-    cluster.until_page(&b, "/frameworks", "spark").await;
+    cluster.wait_for_page(&b, "/frameworks", "spark").await;
     for stranger in [a.as_str(), LOCAL] {
         for id in ["spark", "team-b:spark"] {
             assert_eq!(cluster.teardown(stranger, id).await, 400);
         }
     }
     let _copy = cluster.subscribe(&a, "spark", "*").await;
-    cluster.until_page(&a, "/frameworks", "spark").await;
+    cluster.wait_for_page(&a, "/frameworks", "spark").await;
     cluster.bind("", FRAMEWORK_ROLE, "default").await;
     cluster
-        .create(&core("default", "serviceaccounts"), &named("bot"))
+        .create(&core_path("default", "serviceaccounts"), &named("bot"))
         .await;
     cluster
         .create(
-            &core("default", "secrets"),
+            &core_path("default", "secrets"),
             &login("login", "default", "password"),
         )
         .await;
-    let operator = password("default");
-    cluster.until_page(&operator, "/frameworks", "spark").await;
+    let operator = login_header("default");
+    cluster
+        .wait_for_page(&operator, "/frameworks", "spark")
+        .await;
     assert_eq!(cluster.teardown(&operator, "spark").await, 409);
 
     assert_eq!(cluster.teardown(&b, "spark").await, 200);
@@ -186,10 +188,16 @@ async fn a_local_client_stays_in_default_whatever_its_bindings() {
     cluster
         .create(&format!("{RBAC}/clusterrolebindings"), &binding)
         .await;
-    let _other = cluster.subscribe(&password("team-a"), "payroll", "*").await;
+    let _other = cluster
+        .subscribe(&login_header("team-a"), "payroll", "*")
+        .await;
     let _own = cluster.subscribe(LOCAL, "spark", "*").await;
-    cluster.until_page(LOCAL, "/frameworks", "spark").await;
-    assert!(!everything(&cluster, LOCAL).await.contains("payroll"));
+    cluster.wait_for_page(LOCAL, "/frameworks", "spark").await;
+    assert!(
+        !read_all_endpoints(&cluster, LOCAL)
+            .await
+            .contains("payroll")
+    );
     assert_eq!(cluster.teardown(LOCAL, "payroll").await, 400);
     let weights = r#"[{"role": "team-a", "weight": 0.5}]"#;
     assert_eq!(
@@ -206,7 +214,7 @@ async fn a_local_client_stays_in_default_whatever_its_bindings() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenants_role_creates_no_pool() {
     let cluster = MesosTenantFixture::start().await;
-    let a = password("team-a");
+    let a = login_header("team-a");
     let _streams = [
         cluster.subscribe(&a, "one", "invented").await,
         cluster.subscribe(&a, "two", "*").await,
@@ -220,31 +228,31 @@ async fn a_tenants_role_creates_no_pool() {
 }
 
 /// Opens both kinds of stream for `team-b`, makes a change, and expects them to end.
-async fn ends_streams(
+async fn assert_ends_streams(
     cluster: &MesosTenantFixture,
     headers: &str,
     change: impl Future<Output = ()>,
 ) {
     let scheduler = cluster.subscribe(headers, "spark", "*").await;
-    cluster.until_page(headers, "/frameworks", "spark").await;
+    cluster.wait_for_page(headers, "/frameworks", "spark").await;
     let events = cluster.events(headers).await;
     change.await;
-    scheduler.end().await;
-    events.end().await;
+    scheduler.read_to_end().await;
+    events.read_to_end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revocation_ends_passwords_that_were_written_before() {
+async fn a_revocation_invalidates_earlier_passwords() {
     let cluster = MesosTenantFixture::start().await;
-    let (b, secret) = (password("team-b"), core("team-b", "secrets/login"));
+    let (b, secret) = (login_header("team-b"), core_path("team-b", "secrets/login"));
     let revoke = async {
         let revocation = json!({"metadata": {"name": "r"}, "spec": {"user": "system:serviceaccount:team-b:bot"}});
         cluster
             .create(&format!("{STOA}/revocations"), &revocation)
             .await;
     };
-    ends_streams(&cluster, &b, revoke).await;
-    cluster.until_code(&b, 401).await;
+    assert_ends_streams(&cluster, &b, revoke).await;
+    cluster.wait_for_code(&b, 401).await;
 
     // Only the server sets a password's issue time.
     let dated =
@@ -280,27 +288,30 @@ async fn a_revocation_ends_passwords_that_were_written_before() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recreated_account_does_not_inherit_logins() {
     let cluster = MesosTenantFixture::start().await;
-    let (b, accounts) = (password("team-b"), core("team-b", "serviceaccounts"));
+    let (b, accounts) = (
+        login_header("team-b"),
+        core_path("team-b", "serviceaccounts"),
+    );
     let recreate = async {
         cluster.delete(&format!("{accounts}/bot")).await;
         cluster.create(&accounts, &named("bot")).await;
     };
-    ends_streams(&cluster, &b, recreate).await;
-    cluster.until_code(&b, 401).await;
+    assert_ends_streams(&cluster, &b, recreate).await;
+    cluster.wait_for_code(&b, 401).await;
 
     // A login created before its account is bound to the account once it exists.
     cluster.delete(&format!("{accounts}/bot")).await;
     cluster
         .create(
-            &core("team-b", "secrets"),
+            &core_path("team-b", "secrets"),
             &login("early", "team-b", "password"),
         )
         .await;
     let account = cluster.create(&accounts, &named("bot")).await;
-    cluster.until_code(&b, 200).await;
+    cluster.wait_for_code(&b, 200).await;
     let bound = async {
         let (path, uid) = (
-            core("team-b", "secrets/early"),
+            core_path("team-b", "secrets/early"),
             account["metadata"]["uid"].as_str().unwrap(),
         );
         while !cluster
@@ -316,7 +327,7 @@ async fn a_recreated_account_does_not_inherit_logins() {
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_end_with_their_login_token_or_permission() {
     let cluster = MesosTenantFixture::start().await;
-    let (b, secret) = (password("team-b"), core("team-b", "secrets/login"));
+    let (b, secret) = (login_header("team-b"), core_path("team-b", "secrets/login"));
     let change = async {
         cluster
             .send(
@@ -326,14 +337,14 @@ async fn streams_end_with_their_login_token_or_permission() {
             )
             .await;
     };
-    ends_streams(&cluster, &b, change).await;
+    assert_ends_streams(&cluster, &b, change).await;
     let b = authorization("team-b", "new");
-    ends_streams(&cluster, &b, cluster.delete(&secret)).await;
-    cluster.until_code(&b, 401).await;
+    assert_ends_streams(&cluster, &b, cluster.delete(&secret)).await;
+    cluster.wait_for_code(&b, 401).await;
 
     let issued = cluster
         .create(
-            &core("team-a", "serviceaccounts/bot/token"),
+            &core_path("team-a", "serviceaccounts/bot/token"),
             &json!({"spec": {}}),
         )
         .await;
@@ -341,23 +352,23 @@ async fn streams_end_with_their_login_token_or_permission() {
         "Authorization: Bearer {}\r\n",
         issued["status"]["token"].as_str().unwrap()
     );
-    ends_streams(
+    assert_ends_streams(
         &cluster,
         &token,
-        cluster.delete(&core("team-a", "serviceaccounts/bot")),
+        cluster.delete(&core_path("team-a", "serviceaccounts/bot")),
     )
     .await;
 
     cluster
         .create(
-            &core("team-b", "secrets"),
+            &core_path("team-b", "secrets"),
             &login("login", "team-b", "third"),
         )
         .await;
     let b = authorization("team-b", "third");
-    cluster.until_page(&b, "/frameworks", "spark").await;
+    cluster.wait_for_page(&b, "/frameworks", "spark").await;
     let binding = format!("{RBAC}/namespaces/team-b/rolebindings/team-b");
-    ends_streams(&cluster, &b, cluster.delete(&binding)).await;
+    assert_ends_streams(&cluster, &b, cluster.delete(&binding)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -365,24 +376,30 @@ async fn a_copied_login_does_not_take_over_the_first() {
     let cluster = MesosTenantFixture::start().await;
     populate(&cluster, "team-b", "own").await;
     cluster
-        .create(&core("team-b", "secrets"), &login("spark", "spark", "same"))
+        .create(
+            &core_path("team-b", "secrets"),
+            &login("spark", "spark", "same"),
+        )
         .await;
     for (name, secret) in [("copy", "same"), ("other", "other")] {
         cluster
-            .create(&core("team-a", "secrets"), &login(name, "spark", secret))
+            .create(
+                &core_path("team-a", "secrets"),
+                &login(name, "spark", secret),
+            )
             .await;
     }
     populate(&cluster, "team-a", "payroll").await;
     cluster
-        .until_page(&authorization("spark", "other"), "/tasks", "task-payroll")
+        .wait_for_page(&authorization("spark", "other"), "/tasks", "task-payroll")
         .await;
     cluster
-        .until_page(&authorization("spark", "same"), "/tasks", "task-own")
+        .wait_for_page(&authorization("spark", "same"), "/tasks", "task-own")
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writing_a_credential_takes_the_permission_to_act_as_its_account() {
+async fn writing_a_credential_requires_permission_to_act_as_its_account() {
     let cluster = MesosTenantFixture::start().await;
     let rules = json!([
         {"apiGroups": [""], "resources": ["secrets"], "verbs": ["*"]},
@@ -393,8 +410,11 @@ async fn writing_a_credential_takes_the_permission_to_act_as_its_account() {
     cluster.bind("team-b", "maker", "team-a").await;
     let maker = cluster
         .handle
-        .acting("system:serviceaccount:team-a:bot", &[]);
-    let (secrets, present) = (core("team-b", "secrets"), core("team-b", "secrets/login"));
+        .client_as("system:serviceaccount:team-a:bot", &[]);
+    let (secrets, present) = (
+        core_path("team-b", "secrets"),
+        core_path("team-b", "secrets/login"),
+    );
     let new = login("new", "u", "p");
     let (mut token, mut own) = (new.clone(), new.clone());
     token["type"] = "kubernetes.io/service-account-token".into();
@@ -447,10 +467,7 @@ async fn writing_a_credential_takes_the_permission_to_act_as_its_account() {
         ("POST", &secrets, JSON, &own, 200),
         ("PATCH", &created, MERGE, &new, 403),
     ] {
-        assert_eq!(
-            code_of(&maker, method, path, media, body).await,
-            code,
-            "{method} {path} {body}"
-        );
+        let actual = code_of(&maker, method, path, media, body).await;
+        assert_eq!(actual, code, "{method} {path} {body}");
     }
 }

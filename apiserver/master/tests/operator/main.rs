@@ -135,7 +135,7 @@ async fn operators_see_and_change_the_cluster() {
     let (acting, policy) = (handle.clone(), handle.clone());
     let context = MasterContext {
         client: handle.client(),
-        impersonate: Arc::new(move |name, groups| acting.acting(name, groups)),
+        impersonate: Arc::new(move |name, groups| acting.client_as(name, groups)),
         authorize: Arc::new(move |user, groups, verb, plural, object| {
             policy.allows(user, groups, verb, plural, object)
         }),

@@ -25,11 +25,11 @@ pub use process::{ProcessId, SocketHolder};
 pub struct SocketOwner {
     /// The user who created the socket.
     pub uid: u32,
-    /// The socket's inode number. See [`holds`].
+    /// The socket's inode number. See [`holds_socket`].
     pub inode: u64,
     /// The id of the cgroup v2 in which the socket was created, if the kernel reports it.
     pub cgroup_id: Option<u64>,
-    /// Whether the socket belongs to a task. [`of`] leaves it `Unknown`.
+    /// Whether the socket belongs to a task. [`of_peer`] leaves it `Unknown`.
     pub origin: ConnectionOrigin,
 }
 
@@ -48,10 +48,10 @@ impl SocketOwner {
     /// Determines the origin of the connection between `peer` and `local`. Reads `/proc`, so it blocks.
     #[must_use]
     pub fn find_origin(&self, peer: SocketAddr, local: SocketAddr) -> ConnectionOrigin {
-        let origin = origin::of(self);
+        let origin = origin::classify(self);
         // A task that has exited in the meantime looks like the host, but its socket is then
         // closed.
-        let is_open = || matches!(of(peer, local), Ok(Some(now)) if now.inode == self.inode);
+        let is_open = || matches!(of_peer(peer, local), Ok(Some(now)) if now.inode == self.inode);
         if origin == ConnectionOrigin::Host && !is_open() {
             return ConnectionOrigin::Unknown;
         }
@@ -65,8 +65,8 @@ impl SocketOwner {
 ///
 /// # Errors
 /// Both netlink and `/proc/net/tcp` fail.
-pub fn of(peer: SocketAddr, local: SocketAddr) -> io::Result<Option<SocketOwner>> {
-    let Some((peer, local)) = loopback(peer, local) else {
+pub fn of_peer(peer: SocketAddr, local: SocketAddr) -> io::Result<Option<SocketOwner>> {
+    let Some((peer, local)) = loopback_pair(peer, local) else {
         return Ok(None);
     };
     let known = match diag::find(peer, local) {
@@ -83,12 +83,12 @@ pub fn of(peer: SocketAddr, local: SocketAddr) -> io::Result<Option<SocketOwner>
 ///
 /// # Errors
 /// The process belongs to another user and the caller is not root.
-pub fn holds(pid: i32, inode: u64) -> io::Result<bool> {
-    Ok(descriptor(pid, inode)?.is_some())
+pub fn holds_socket(pid: i32, inode: u64) -> io::Result<bool> {
+    Ok(fd_path(pid, inode)?.is_some())
 }
 
 /// Returns the `/proc/PID/fd` link through which a process has this socket open.
-fn descriptor(pid: i32, inode: u64) -> io::Result<Option<PathBuf>> {
+fn fd_path(pid: i32, inode: u64) -> io::Result<Option<PathBuf>> {
     let wanted = format!("socket:[{inode}]");
     let files = match fs::read_dir(format!("/proc/{pid}/fd")) {
         Ok(files) => files,
@@ -115,16 +115,16 @@ fn is_process_gone(error: &io::Error) -> bool {
         || error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error())
 }
 
-/// Runs [`of`] for a new connection on a blocking thread, and also determines the origin if
+/// Runs [`of_peer`] for a new connection on a blocking thread, and also determines the origin if
 /// `with_origin` is set.
 pub(crate) async fn lookup(
     peer: SocketAddr,
     local: SocketAddr,
     with_origin: bool,
 ) -> Option<SocketOwner> {
-    loopback(peer, local)?;
+    loopback_pair(peer, local)?;
     let found = tokio::task::spawn_blocking(move || {
-        let mut found = of(peer, local);
+        let mut found = of_peer(peer, local);
         if with_origin && let Ok(Some(owner)) = &mut found {
             owner.origin = owner.find_origin(peer, local);
         }
@@ -141,7 +141,7 @@ pub(crate) async fn lookup(
 }
 
 /// Returns both addresses in canonical form if both are loopback addresses.
-fn loopback(peer: SocketAddr, local: SocketAddr) -> Option<(SocketAddr, SocketAddr)> {
+fn loopback_pair(peer: SocketAddr, local: SocketAddr) -> Option<(SocketAddr, SocketAddr)> {
     let plain = |end: SocketAddr| SocketAddr::new(end.ip().to_canonical(), end.port());
     let ends = (plain(peer), plain(local));
     (ends.0.ip().is_loopback() && ends.1.ip().is_loopback()).then_some(ends)

@@ -10,10 +10,10 @@ use hyper::body::{Body as _, Incoming};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use super::socket::allowed;
+use super::socket::transfer_timeout;
 
 /// Bodies up to this size do not count against the memory budget. Almost all calls are smaller.
-const SMALL_BYTES: usize = 64 << 10;
+const SMALL_BODY_BYTES: usize = 64 << 10;
 
 /// How long the remainder of a rejected body is drained.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,17 +59,20 @@ impl RequestBodyReader {
         let mut bytes = BytesMut::new();
         let mut budget = None;
         loop {
-            let due = started + allowed(self.timeout, bytes.len() as u64);
+            let due = started + transfer_timeout(self.timeout, bytes.len() as u64);
             let frame = match tokio::time::timeout_at(due, body.frame()).await {
                 Ok(Some(Ok(frame))) => frame,
                 Ok(None) => break,
                 Ok(Some(Err(error))) => {
-                    let words = format!("cannot read the request body: {error}");
-                    return Err(BodyRejection(StatusCode::BAD_REQUEST, words));
+                    let message = format!("cannot read the request body: {error}");
+                    return Err(BodyRejection(StatusCode::BAD_REQUEST, message));
                 }
                 Err(_elapsed) => {
-                    let words = "timed out reading the request body";
-                    return Err(BodyRejection(StatusCode::REQUEST_TIMEOUT, words.to_owned()));
+                    let message = "timed out reading the request body";
+                    return Err(BodyRejection(
+                        StatusCode::REQUEST_TIMEOUT,
+                        message.to_owned(),
+                    ));
                 }
             };
             // Trailers are ignored.
@@ -77,7 +80,7 @@ impl RequestBodyReader {
                 continue;
             };
             self.check_size(bytes.len().saturating_add(data.len()))?;
-            if bytes.len() + data.len() > SMALL_BYTES {
+            if bytes.len() + data.len() > SMALL_BODY_BYTES {
                 self.take_budget(&mut budget, data.len())?;
             }
             bytes.extend_from_slice(&data);
@@ -92,9 +95,9 @@ impl RequestBodyReader {
         if bytes <= self.body_max {
             return Ok(());
         }
-        let most = self.body_max;
-        let words = format!("the request body is larger than {most} bytes: split the request");
-        Err(BodyRejection(StatusCode::PAYLOAD_TOO_LARGE, words))
+        let max = self.body_max;
+        let message = format!("the request body is larger than {max} bytes: split the request");
+        Err(BodyRejection(StatusCode::PAYLOAD_TOO_LARGE, message))
     }
 
     fn take_budget(
@@ -104,10 +107,10 @@ impl RequestBodyReader {
     ) -> Result<(), BodyRejection> {
         let wanted = u32::try_from(bytes).unwrap_or(u32::MAX);
         let Ok(more) = Arc::clone(&self.budget).try_acquire_many_owned(wanted) else {
-            let words = "too many large requests in progress: try again shortly";
+            let message = "too many large requests in progress: try again shortly";
             return Err(BodyRejection(
                 StatusCode::SERVICE_UNAVAILABLE,
-                words.to_owned(),
+                message.to_owned(),
             ));
         };
         match budget {
@@ -120,7 +123,7 @@ impl RequestBodyReader {
 
 impl BufferedBody {
     /// Returns the bytes and the permit that releases their budget when dropped.
-    pub(crate) fn split(self) -> (Bytes, Option<OwnedSemaphorePermit>) {
+    pub(crate) fn into_parts(self) -> (Bytes, Option<OwnedSemaphorePermit>) {
         (self.bytes, self.budget)
     }
 }

@@ -15,11 +15,11 @@ use crate::body::MesosBody;
 
 /// Per-record overhead counted against the limit. Without it, many tiny records would use more
 /// memory than the limit allows.
-const RECORD_COST: usize = 64;
+const RECORD_OVERHEAD: usize = 64;
 
-/// The backlog may reach `BURST` times the byte limit for `1 / BURST` of the timeout. A
-/// resubscribing framework is sent the status of all its tasks at once, before it can read any.
-const BURST: u32 = 8;
+/// The backlog may reach `BURST_FACTOR` times the byte limit for `1 / BURST_FACTOR` of the timeout.
+/// A resubscribing framework is sent the status of all its tasks at once, before it can read any.
+const BURST_FACTOR: u32 = 8;
 
 /// Backlog limits beyond which a reader is disconnected.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +65,7 @@ pub(crate) struct RecordPipe {
     /// Notified whenever the reader has emptied the queue.
     drained: Notify,
     /// Cancelled when the reader is gone.
-    gone: CancellationToken,
+    reader_gone: CancellationToken,
     /// Aborts the connection that carries the stream.
     abort: OnceLock<CancellationToken>,
 }
@@ -74,9 +74,9 @@ pub(crate) struct RecordPipe {
 struct RecordQueue {
     records: VecDeque<Bytes>,
     /// Total size of the queued records, including overhead.
-    cost: usize,
+    queued_bytes: usize,
     /// When the reader fell behind.
-    behind: Option<Instant>,
+    behind_since: Option<Instant>,
     state: RecordStreamState,
     reader: Option<Waker>,
 }
@@ -98,13 +98,13 @@ pub fn record_stream(limits: RecordStreamLimits) -> (RecordSender, MesosBody) {
         limits,
         queue: Mutex::default(),
         drained: Notify::new(),
-        gone: CancellationToken::new(),
+        reader_gone: CancellationToken::new(),
         abort: OnceLock::new(),
     });
-    let flow = RecordReceiver(Arc::clone(&pipe));
+    let receiver = RecordReceiver(Arc::clone(&pipe));
     (
         RecordSender(Arc::new(RecordSenderGuard(pipe))),
-        MesosBody::stream(flow),
+        MesosBody::stream(receiver),
     )
 }
 
@@ -129,7 +129,7 @@ impl RecordSender {
             pipe.abort();
             return Err(RecordStreamClosed);
         }
-        queue.cost += cost(&record);
+        queue.queued_bytes += accounted_size(&record);
         queue.records.push_back(record);
         let reader = queue.reader.take();
         drop(queue);
@@ -160,7 +160,7 @@ impl RecordSender {
     /// Waits until the client has disconnected, was dropped for being slow, or has read the whole
     /// stream.
     pub async fn closed(&self) {
-        self.0.0.gone.cancelled().await;
+        self.0.0.reader_gone.cancelled().await;
     }
 }
 
@@ -206,14 +206,14 @@ impl RecordPipe {
     fn close(&self) {
         let mut queue = self.lock();
         queue.state = RecordStreamState::Closed;
-        queue.cost = 0;
+        queue.queued_bytes = 0;
         let records = std::mem::take(&mut queue.records);
         let reader = queue.reader.take();
         drop(queue);
         drop(records);
         wake(reader);
         self.drained.notify_waiters();
-        self.gone.cancel();
+        self.reader_gone.cancel();
     }
 
     fn lock(&self) -> MutexGuard<'_, RecordQueue> {
@@ -226,15 +226,15 @@ impl RecordQueue {
     fn is_reader_too_slow(&mut self, limits: &RecordStreamLimits, now: Instant) -> bool {
         // Exclude the first record and the new one: a single large record does not mean that the
         // reader is slow.
-        let first = self.records.front().map_or(0, cost);
-        let left = self.cost - first;
-        if left <= limits.bytes {
-            self.behind = None;
+        let first = self.records.front().map_or(0, accounted_size);
+        let backlog = self.queued_bytes - first;
+        if backlog <= limits.bytes {
+            self.behind_since = None;
             return false;
         }
-        let since = *self.behind.get_or_insert(now);
-        let grace = limits.timeout / BURST;
-        left > limits.bytes.saturating_mul(BURST as usize) || now - since > grace
+        let since = *self.behind_since.get_or_insert(now);
+        let grace = limits.timeout / BURST_FACTOR;
+        backlog > limits.bytes.saturating_mul(BURST_FACTOR as usize) || now - since > grace
     }
 }
 
@@ -260,7 +260,7 @@ impl RecordReceiver {
                 RecordStreamState::Closed => Poll::Ready(Some(Err(RecordStreamClosed))),
             };
         };
-        queue.cost -= cost(&record);
+        queue.queued_bytes -= accounted_size(&record);
         let is_last = queue.records.is_empty();
         drop(queue);
         if is_last {
@@ -283,8 +283,8 @@ fn wake(reader: Option<Waker>) {
     }
 }
 
-fn cost(record: &Bytes) -> usize {
-    record.len() + RECORD_COST
+fn accounted_size(record: &Bytes) -> usize {
+    record.len() + RECORD_OVERHEAD
 }
 
 #[cfg(test)]
@@ -298,16 +298,16 @@ mod tests {
 
     /// Returns a queue with this many 100-byte records.
     fn queue(records: usize) -> RecordQueue {
-        let record = Bytes::from(vec![b'x'; 100 - RECORD_COST]);
+        let record = Bytes::from(vec![b'x'; 100 - RECORD_OVERHEAD]);
         RecordQueue {
             records: VecDeque::from(vec![record; records]),
-            cost: 100 * records,
+            queued_bytes: 100 * records,
             ..RecordQueue::default()
         }
     }
 
     #[test]
-    fn a_burst_is_forgiven_if_the_reader_catches_up() {
+    fn a_burst_is_allowed_if_the_reader_catches_up() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         // Columns: queued records, time, whether the reader is disconnected.
@@ -320,10 +320,10 @@ mod tests {
             let mut behind = None;
             for (records, ms, is_cut) in steps {
                 let mut queue = queue(*records);
-                queue.behind = behind;
+                queue.behind_since = behind;
                 let found = queue.is_reader_too_slow(&LIMITS, at(*ms));
                 assert_eq!(found, *is_cut, "{records} records after {ms} ms");
-                behind = queue.behind;
+                behind = queue.behind_since;
             }
         }
     }
@@ -332,7 +332,7 @@ mod tests {
     fn one_record_may_be_of_any_size() {
         let mut queue = RecordQueue::default();
         let record = Bytes::from(vec![b'x'; 1 << 20]);
-        queue.cost = cost(&record);
+        queue.queued_bytes = accounted_size(&record);
         queue.records.push_back(record);
         assert!(!queue.is_reader_too_slow(&LIMITS, Instant::now()));
     }

@@ -28,20 +28,20 @@ use crate::connection_state::HttpConnectionState;
 use crate::request::{MesosRequest, MesosResponse, text};
 
 /// Maximum size of a request's headers, and of a connection's write buffer.
-const HEAD_BYTES: usize = 64 << 10;
+const HEADER_BYTES_MAX: usize = 64 << 10;
 
 /// Delay after a failed `accept`, which usually means that file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// How long responses in progress may take after `stop`.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a rejected client may take to read the 503, and how many may do so at once.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const REJECTIONS_MAX: usize = 64;
 
 /// The response sent when the connection limit is reached.
-const FULL: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\n\
+const TOO_MANY_CONNECTIONS: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\n\
     Content-Length: 67\r\nRetry-After: 1\r\nConnection: close\r\n\r\n\
     too many connections are open here: close some, or try again later\n";
 
@@ -62,9 +62,9 @@ pub struct Options {
     /// count.
     pub bodies_max: usize,
     /// Maximum number of connections. Further ones get a 503.
-    pub connections: usize,
+    pub connections_max: usize,
     /// Maximum number of connections from one address.
-    pub connections_per_address: usize,
+    pub connections_per_address_max: usize,
     /// How long a client may stall in the middle of a request or response. Idle connections never
     /// time out.
     pub timeout: Duration,
@@ -79,10 +79,10 @@ impl Default for Options {
             tls: None,
             body_max: 32 << 20,
             bodies_max: 256 << 20,
-            connections: 8192,
+            connections_max: 8192,
             // Half of the total, because hundreds of frameworks may run on one host or behind one
             // address.
-            connections_per_address: 4096,
+            connections_per_address_max: 4096,
             timeout: Duration::from_secs(30),
             find_origins: true,
         }
@@ -97,12 +97,13 @@ pub async fn serve(
     service: Arc<dyn Service>,
     stop: CancellationToken,
 ) {
-    let crowd = MesosConnectionLimiter::new(options.connections, options.connections_per_address);
+    let limiter =
+        MesosConnectionLimiter::new(options.connections_max, options.connections_per_address_max);
     let server = Arc::new(MesosListener::new(&options, service, stop));
     while let Some((tcp, peer)) = accept(&listener, &server.stop).await {
-        match crowd.try_acquire(peer.ip()) {
+        match limiter.try_acquire(peer.ip()) {
             Some(permit) => {
-                let admitted = Arc::clone(&server).admit(tcp, peer, permit);
+                let admitted = Arc::clone(&server).handle_connection(tcp, peer, permit);
                 server.tasks.spawn(admitted);
             }
             None => server.reject_connection(tcp, peer),
@@ -111,7 +112,7 @@ pub async fn serve(
     drop(listener);
     server.tasks.close();
     // Requests that take longer continue in the background.
-    let _in_time = tokio::time::timeout(DRAIN * 2, server.tasks.wait()).await;
+    let _in_time = tokio::time::timeout(DRAIN_TIMEOUT * 2, server.tasks.wait()).await;
 }
 
 /// Returns the next connection, or `None` after `stop`.
@@ -182,13 +183,13 @@ impl MesosListener {
     }
 
     /// Identifies the client and serves the connection.
-    async fn admit(
+    async fn handle_connection(
         self: Arc<Self>,
         tcp: TcpStream,
         peer: SocketAddr,
         permit: MesosConnectionPermit,
     ) {
-        if let Err(error) = socket::tune(&tcp) {
+        if let Err(error) = socket::set_options(&tcp) {
             tracing::debug!(%peer, %error, "cannot set socket options");
         }
         let Ok(local) = tcp.local_addr() else {
@@ -196,7 +197,7 @@ impl MesosListener {
         };
         // Do this first: the kernel drops the peer socket's owner as soon as it is closed.
         let owner = owner::lookup(peer, local, self.find_origins).await;
-        let Some(wire) = self.encrypt(tcp).await else {
+        let Some(stream) = self.accept_tls(tcp).await else {
             return;
         };
         let client = Arc::new(ConnectedPeer {
@@ -206,11 +207,11 @@ impl MesosListener {
             owner,
             _permit: permit,
         });
-        Box::pin(self.serve_connection(wire, client)).await;
+        Box::pin(self.serve_connection(stream, client)).await;
     }
 
     /// Performs the TLS handshake if TLS is configured.
-    async fn encrypt(&self, tcp: TcpStream) -> Option<PlainOrTlsStream> {
+    async fn accept_tls(&self, tcp: TcpStream) -> Option<PlainOrTlsStream> {
         let Some(acceptor) = &self.tls else {
             return Some(PlainOrTlsStream::Plain(tcp));
         };
@@ -230,23 +231,27 @@ impl MesosListener {
     }
 
     /// Serves the requests of one connection in order.
-    async fn serve_connection(self: Arc<Self>, wire: PlainOrTlsStream, client: Arc<ConnectedPeer>) {
+    async fn serve_connection(
+        self: Arc<Self>,
+        stream: PlainOrTlsStream,
+        client: Arc<ConnectedPeer>,
+    ) {
         let state = HttpConnectionState::new(self.timeout);
-        let socket = StallDetectingSocket::new(wire, Arc::clone(&state));
-        let (own, turns) = (Arc::clone(&self), Arc::clone(&state));
+        let socket = StallDetectingSocket::new(stream, Arc::clone(&state));
+        let (listener, connection_state) = (Arc::clone(&self), Arc::clone(&state));
         let service = service_fn(move |request: Request<Incoming>| {
-            let turn = turns.start_request();
+            let guard = connection_state.start_request();
             // Spawn the handler so that hyper cannot cancel it. Some clients disconnect right after
             // sending a call, which must still take effect.
-            let response = Arc::clone(&own).handle_request(request, Arc::clone(&client));
-            let response = own.tasks.spawn(response);
+            let response = Arc::clone(&listener).handle_request(request, Arc::clone(&client));
+            let response = listener.tasks.spawn(response);
             async move {
                 let mut response = response.await.unwrap_or_else(|error| {
                     tracing::error!(%error, "a request handler failed; see the previous log message");
-                    let words = "internal server error while handling this request";
-                    text(StatusCode::INTERNAL_SERVER_ERROR, words)
+                    let message = "internal server error while handling this request";
+                    text(StatusCode::INTERNAL_SERVER_ERROR, message)
                 });
-                response.body_mut().attach(turn);
+                response.body_mut().attach(guard);
                 Ok::<_, Infallible>(response)
             }
         });
@@ -256,8 +261,8 @@ impl MesosListener {
             .header_read_timeout(None)
             // Match Mesos's header case. Some clients are case-sensitive.
             .title_case_headers(true)
-            .max_header_size(HEAD_BYTES)
-            .max_buf_size(HEAD_BYTES);
+            .max_header_size(HEADER_BYTES_MAX)
+            .max_buf_size(HEADER_BYTES_MAX);
         let connection = builder.serve_connection(TokioIo::new(socket), service);
         let mut connection = std::pin::pin!(connection);
         let ended = tokio::select! {
@@ -266,7 +271,7 @@ impl MesosListener {
             () = self.stop.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 state.end_stream();
-                let ended = tokio::time::timeout(DRAIN, connection).await;
+                let ended = tokio::time::timeout(DRAIN_TIMEOUT, connection).await;
                 ended.unwrap_or(Ok(()))
             }
         };
@@ -283,8 +288,8 @@ impl MesosListener {
     ) -> MesosResponse {
         let (mut head, mut body) = request.into_parts();
         let (body, _budget) = match self.body_reader.read(&mut body).await {
-            Ok(heard) => heard.split(),
-            Err(BodyRejection(status, words)) => {
+            Ok(buffered) => buffered.into_parts(),
+            Err(BodyRejection(status, message)) => {
                 // Most clients do not read the response until they have sent the whole body. A
                 // client with `Expect: 100-continue` sends no body.
                 let is_sending = status != StatusCode::REQUEST_TIMEOUT;
@@ -294,7 +299,7 @@ impl MesosListener {
                         drop(client);
                     });
                 }
-                return text(status, words);
+                return text(status, message);
             }
         };
         if let Some(secret) = head.headers.get_mut(AUTHORIZATION) {
@@ -330,15 +335,15 @@ impl MesosListener {
         let rejection = Arc::clone(&self.rejections).try_acquire_owned();
         if let (None, Ok(rejection)) = (&self.tls, rejection) {
             self.tasks.spawn(async move {
-                let _in_time = tokio::time::timeout(REJECTION_TIMEOUT, refuse(tcp)).await;
+                let _in_time = tokio::time::timeout(REJECTION_TIMEOUT, send_rejection(tcp)).await;
                 drop(rejection);
             });
         }
     }
 }
 
-async fn refuse(mut tcp: TcpStream) -> io::Result<()> {
-    tcp.write_all(FULL.as_bytes()).await?;
+async fn send_rejection(mut tcp: TcpStream) -> io::Result<()> {
+    tcp.write_all(TOO_MANY_CONNECTIONS.as_bytes()).await?;
     tcp.shutdown().await?;
     // Closing a socket with unread data sends a RST, and the client might miss the response.
     let mut rest = [0; 4096];
@@ -351,8 +356,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_refusal_says_its_length() {
-        let (head, body) = FULL.split_once("\r\n\r\n").unwrap();
+    fn the_503_has_the_correct_content_length() {
+        let (head, body) = TOO_MANY_CONNECTIONS.split_once("\r\n\r\n").unwrap();
         let length = format!("\r\nContent-Length: {}\r\n", body.len());
         assert!(head.contains(&length), "{length}");
     }

@@ -17,7 +17,7 @@ use crate::connection_state::HttpConnectionState;
 
 /// Minimum bytes that a client must transfer per timeout period: 17 KB/s by default. Otherwise a
 /// client that reads an occasional byte could pin a response of any size in memory.
-const PACE_BYTES: u64 = 512 << 10;
+const PROGRESS_BYTES_MIN: u64 = 512 << 10;
 
 /// TCP keepalive idle time. Together with `KEEPALIVE_INTERVAL` and `KEEPALIVE_PROBES`, a dead host
 /// is detected after 50 s.
@@ -27,22 +27,22 @@ const KEEPALIVE_PROBES: u32 = 3;
 
 /// `TCP_USER_TIMEOUT`. Detects a dead host while data is unacknowledged, when keepalive does not
 /// apply.
-const UNACKED_MAX_MS: u32 = 50_000;
+const USER_TIMEOUT_MS: u32 = 50_000;
 
 /// Sets `TCP_NODELAY`, keepalive and the user timeout on a connection.
-pub(crate) fn tune(tcp: &TcpStream) -> io::Result<()> {
+pub(crate) fn set_options(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     sockopt::set_socket_keepalive(tcp, true)?;
     sockopt::set_tcp_keepidle(tcp, KEEPALIVE_IDLE)?;
     sockopt::set_tcp_keepintvl(tcp, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(tcp, KEEPALIVE_PROBES)?;
-    sockopt::set_tcp_user_timeout(tcp, UNACKED_MAX_MS)?;
+    sockopt::set_tcp_user_timeout(tcp, USER_TIMEOUT_MS)?;
     Ok(())
 }
 
 /// Returns the time allowed for a transfer that has moved this many bytes.
-pub(crate) fn allowed(timeout: Duration, bytes: u64) -> Duration {
-    let times = u32::try_from(bytes / PACE_BYTES).unwrap_or(u32::MAX);
+pub(crate) fn transfer_timeout(timeout: Duration, bytes: u64) -> Duration {
+    let times = u32::try_from(bytes / PROGRESS_BYTES_MIN).unwrap_or(u32::MAX);
     timeout.saturating_mul(times.saturating_add(1))
 }
 
@@ -65,12 +65,12 @@ impl PlainOrTlsStream {
 /// The socket that hyper reads and writes, with stall detection.
 #[derive(Debug)]
 pub(crate) struct StallDetectingSocket {
-    wire: PlainOrTlsStream,
+    stream: PlainOrTlsStream,
     state: Arc<HttpConnectionState>,
     /// The sequence number and timer of a request whose headers are partly received.
-    head: Option<(u64, StallTimer)>,
+    header_timer: Option<(u64, StallTimer)>,
     /// The timer of a write that is blocked on the client.
-    write: Option<StallTimer>,
+    write_timer: Option<StallTimer>,
 }
 
 /// The deadline of a transfer that is waiting for the client.
@@ -78,7 +78,7 @@ pub(crate) struct StallDetectingSocket {
 struct StallTimer {
     since: Instant,
     bytes: u64,
-    alarm: Option<Pin<Box<Sleep>>>,
+    sleep: Option<Pin<Box<Sleep>>>,
 }
 
 impl StallTimer {
@@ -86,15 +86,15 @@ impl StallTimer {
         Self {
             since: Instant::now(),
             bytes: 0,
-            alarm: None,
+            sleep: None,
         }
     }
 
     /// Ready once the transfer takes too long.
     fn poll(&mut self, cx: &mut Context<'_>, timeout: Duration) -> Poll<()> {
-        let due = self.since + allowed(timeout, self.bytes);
+        let due = self.since + transfer_timeout(timeout, self.bytes);
         let alarm = self
-            .alarm
+            .sleep
             .get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due)));
         if alarm.deadline() != due {
             alarm.as_mut().reset(due);
@@ -104,39 +104,39 @@ impl StallTimer {
 }
 
 impl StallDetectingSocket {
-    pub(crate) fn new(wire: PlainOrTlsStream, state: Arc<HttpConnectionState>) -> Self {
+    pub(crate) fn new(stream: PlainOrTlsStream, state: Arc<HttpConnectionState>) -> Self {
         Self {
-            wire,
+            stream,
             state,
-            head: None,
-            write: None,
+            header_timer: None,
+            write_timer: None,
         }
     }
 
     /// Called when bytes arrive. Between requests, this starts the timer for the next request's
     /// headers.
     fn on_read(&mut self) {
-        let Some(sequence) = self.state.idle() else {
+        let Some(sequence) = self.state.idle_sequence() else {
             return;
         };
         if self
-            .head
+            .header_timer
             .as_ref()
             .is_none_or(|(begun, _)| *begun != sequence)
         {
-            self.head = Some((sequence, StallTimer::new()));
+            self.header_timer = Some((sequence, StallTimer::new()));
         }
     }
 
     /// Called when a read is pending. Times out only if headers are partly received.
-    fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let sequence = self.state.idle();
+    fn poll_header_timeout(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let sequence = self.state.idle_sequence();
         let Some((_, timer)) = self
-            .head
+            .header_timer
             .as_mut()
             .filter(|(begun, _)| Some(*begun) == sequence)
         else {
-            self.head = None;
+            self.header_timer = None;
             return Poll::Pending;
         };
         ready!(timer.poll(cx, self.state.timeout()));
@@ -145,23 +145,23 @@ impl StallDetectingSocket {
     }
 
     /// Tracks the progress of a write. The write is complete once it is flushed.
-    fn written(
+    fn track_write(
         &mut self,
         cx: &mut Context<'_>,
         result: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
-        if let (Poll::Ready(Ok(bytes)), Some(timer)) = (&result, &mut self.write) {
+        if let (Poll::Ready(Ok(bytes)), Some(timer)) = (&result, &mut self.write_timer) {
             timer.bytes += *bytes as u64;
         }
         match result {
-            Poll::Pending => self.poll_unread(cx).map(Err),
+            Poll::Pending => self.poll_write_timeout(cx).map(Err),
             done @ Poll::Ready(_) => done,
         }
     }
 
     /// Called when the client is not reading. Aborts the connection after the timeout.
-    fn poll_unread(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
-        let timer = self.write.get_or_insert_with(StallTimer::new);
+    fn poll_write_timeout(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        let timer = self.write_timer.get_or_insert_with(StallTimer::new);
         ready!(timer.poll(cx, self.state.timeout()));
         tracing::debug!("aborting a connection: the client is not reading");
         self.state.abort_token().cancel();
@@ -177,12 +177,12 @@ impl AsyncRead for StallDetectingSocket {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buf.filled().len();
-        let result = match &mut this.wire {
+        let result = match &mut this.stream {
             PlainOrTlsStream::Plain(tcp) => Pin::new(tcp).poll_read(cx, buf),
             PlainOrTlsStream::Encrypted(tls) => Pin::new(tls).poll_read(cx, buf),
         };
         if result.is_pending() {
-            return this.poll_head(cx);
+            return this.poll_header_timeout(cx);
         }
         if buf.filled().len() > before {
             this.on_read();
@@ -198,11 +198,11 @@ impl AsyncWrite for StallDetectingSocket {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let result = match &mut this.wire {
+        let result = match &mut this.stream {
             PlainOrTlsStream::Plain(tcp) => Pin::new(tcp).poll_write(cx, bytes),
             PlainOrTlsStream::Encrypted(tls) => Pin::new(tls).poll_write(cx, bytes),
         };
-        this.written(cx, result)
+        this.track_write(cx, result)
     }
 
     fn poll_write_vectored(
@@ -211,15 +211,15 @@ impl AsyncWrite for StallDetectingSocket {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let result = match &mut this.wire {
+        let result = match &mut this.stream {
             PlainOrTlsStream::Plain(tcp) => Pin::new(tcp).poll_write_vectored(cx, slices),
             PlainOrTlsStream::Encrypted(tls) => Pin::new(tls).poll_write_vectored(cx, slices),
         };
-        this.written(cx, result)
+        this.track_write(cx, result)
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.wire {
+        match &self.stream {
             PlainOrTlsStream::Plain(tcp) => tcp.is_write_vectored(),
             PlainOrTlsStream::Encrypted(tls) => tls.is_write_vectored(),
         }
@@ -227,25 +227,25 @@ impl AsyncWrite for StallDetectingSocket {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let result = match &mut this.wire {
+        let result = match &mut this.stream {
             PlainOrTlsStream::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
             PlainOrTlsStream::Encrypted(tls) => Pin::new(tls).poll_flush(cx),
         };
         if result.is_pending() {
-            return this.poll_unread(cx).map(Err);
+            return this.poll_write_timeout(cx).map(Err);
         }
-        this.write = None;
+        this.write_timer = None;
         result
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let result = match &mut this.wire {
+        let result = match &mut this.stream {
             PlainOrTlsStream::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),
             PlainOrTlsStream::Encrypted(tls) => Pin::new(tls).poll_shutdown(cx),
         };
         match result {
-            Poll::Pending => this.poll_unread(cx).map(Err),
+            Poll::Pending => this.poll_write_timeout(cx).map(Err),
             done @ Poll::Ready(_) => done,
         }
     }
@@ -256,7 +256,7 @@ impl Drop for StallDetectingSocket {
     /// trying to deliver it.
     fn drop(&mut self) {
         if self.state.abort_token().is_cancelled() {
-            let _best_effort = self.wire.tcp().set_zero_linger();
+            let _best_effort = self.stream.tcp().set_zero_linger();
         }
     }
 }
@@ -266,12 +266,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_moves_more_may_take_longer() {
+    fn the_timeout_grows_with_the_bytes_transferred() {
         let timeout = Duration::from_secs(30);
-        for (bytes, seconds) in [(0, 30), (PACE_BYTES - 1, 30), (PACE_BYTES, 60)] {
-            let allowed = allowed(timeout, bytes);
+        for (bytes, seconds) in [
+            (0, 30),
+            (PROGRESS_BYTES_MIN - 1, 30),
+            (PROGRESS_BYTES_MIN, 60),
+        ] {
+            let allowed = transfer_timeout(timeout, bytes);
             assert_eq!(allowed, Duration::from_secs(seconds), "{bytes} bytes");
         }
-        assert!(allowed(timeout, u64::MAX) > timeout);
+        assert!(transfer_timeout(timeout, u64::MAX) > timeout);
     }
 }

@@ -11,24 +11,24 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 
-use crate::fixture::{open, open_at, rest, soon, until};
+use crate::fixture::{open, open_at, read_to_end, read_until, with_timeout};
 
-const LAST: &str = "GET /last HTTP/1.1\r\nConnection: close\r\n\r\n";
+const CLOSING_REQUEST: &str = "GET /last HTTP/1.1\r\nConnection: close\r\n\r\n";
 
 #[tokio::test]
 async fn the_newest_connection_is_refused() {
     let options = Options {
-        connections_per_address: 1,
+        connections_per_address_max: 1,
         ..Options::default()
     };
     let server = open(options, RecordStreamLimits::default()).await;
     let mut first = server.send("GET /empty HTTP/1.1\r\n\r\n").await;
-    until(&mut first, "\r\n\r\n").await;
-    let refused = server.exchange(LAST).await;
+    read_until(&mut first, "\r\n\r\n").await;
+    let refused = server.exchange(CLOSING_REQUEST).await;
     assert!(refused.starts_with("HTTP/1.1 503 "), "{refused}");
     assert!(refused.contains("too many connections"), "{refused}");
-    first.write_all(LAST.as_bytes()).await.unwrap();
-    assert!(rest(&mut first).await.ends_with("GET /last - 0"));
+    first.write_all(CLOSING_REQUEST.as_bytes()).await.unwrap();
+    assert!(read_to_end(&mut first).await.ends_with("GET /last - 0"));
 }
 
 #[tokio::test]
@@ -57,21 +57,21 @@ async fn connections_may_be_encrypted() {
         .with_no_client_auth();
     let tcp = TcpStream::connect(server.address).await.unwrap();
     let name = ServerName::try_from("localhost").unwrap();
-    let mut tls = soon(TlsConnector::from(Arc::new(client)).connect(name, tcp))
+    let mut tls = with_timeout(TlsConnector::from(Arc::new(client)).connect(name, tcp))
         .await
         .unwrap();
     tls.write_all(b"GET /stream HTTP/1.1\r\nConnection: close\r\n\r\n")
         .await
         .unwrap();
-    let feed = soon(server.feeds.recv()).await.unwrap();
+    let feed = with_timeout(server.feeds.recv()).await.unwrap();
     feed.send("a".into()).unwrap();
     drop(feed);
     assert!(
-        rest(&mut tls)
+        read_to_end(&mut tls)
             .await
             .ends_with("\r\n\r\n1\r\na\r\n0\r\n\r\n")
     );
-    assert!(soon(server.request.recv()).await.unwrap().tls);
+    assert!(with_timeout(server.request.recv()).await.unwrap().tls);
 }
 
 #[tokio::test]
@@ -93,28 +93,33 @@ async fn the_owner_of_a_loopback_connection_is_known() {
         let mut server = open_at(listener, Options::default(), RecordStreamLimits::default());
         server.address = SocketAddr::new(to.parse().unwrap(), server.address.port());
         let tcp = server.send("GET / HTTP/1.1\r\n\r\n").await;
-        let request = soon(server.request.recv()).await.unwrap();
+        let request = with_timeout(server.request.recv()).await.unwrap();
         let owner = request
             .owner
             .unwrap_or_else(|| panic!("{to} at {at} has no owner"));
         assert_eq!(owner.uid, uid, "{to} at {at}");
-        assert!(owner::holds(pid, owner.inode).unwrap());
-        assert!(!owner::holds(pid, u64::MAX).unwrap());
+        assert!(owner::holds_socket(pid, owner.inode).unwrap());
+        assert!(!owner::holds_socket(pid, u64::MAX).unwrap());
         assert_eq!(owner.origin, owner::ConnectionOrigin::Host);
-        let again = owner::of(request.peer, request.local).unwrap().unwrap();
+        let again = owner::of_peer(request.peer, request.local)
+            .unwrap()
+            .unwrap();
         assert_eq!((again.uid, again.inode), (owner.uid, owner.inode));
         drop(tcp);
         let gone = async {
-            while owner::of(request.peer, request.local).unwrap().is_some() {
+            while owner::of_peer(request.peer, request.local)
+                .unwrap()
+                .is_some()
+            {
                 tokio::task::yield_now().await;
             }
         };
-        soon(gone).await;
+        with_timeout(gone).await;
     }
     assert!(
-        !owner::holds(i32::MAX, 1).unwrap(),
+        !owner::holds_socket(i32::MAX, 1).unwrap(),
         "no process has this number"
     );
     let elsewhere = "192.0.2.1:1".parse().unwrap();
-    assert_eq!(owner::of(elsewhere, elsewhere).unwrap(), None);
+    assert_eq!(owner::of_peer(elsewhere, elsewhere).unwrap(), None);
 }

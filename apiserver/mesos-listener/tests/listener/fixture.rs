@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// Test timeout. Nothing takes this long unless it is broken.
-const LONG: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A listener and the requests that reached its service.
 pub(crate) struct TestListener {
@@ -93,24 +93,24 @@ pub(crate) fn open_at(
 }
 
 impl TestListener {
-    /// Opens a connection and sends `words`.
-    pub(crate) async fn send(&self, words: &str) -> TcpStream {
+    /// Opens a connection and sends `request`.
+    pub(crate) async fn send(&self, request: &str) -> TcpStream {
         let mut tcp = TcpStream::connect(self.address).await.unwrap();
-        tcp.write_all(words.as_bytes()).await.unwrap();
+        tcp.write_all(request.as_bytes()).await.unwrap();
         tcp
     }
 
     /// Sends a request and reads until the server closes the connection.
-    pub(crate) async fn exchange(&self, words: &str) -> String {
-        rest(&mut self.send(words).await).await
+    pub(crate) async fn exchange(&self, request: &str) -> String {
+        read_to_end(&mut self.send(request).await).await
     }
 
     /// Requests a stream. Returns the connection, the response headers and the stream's sender.
     pub(crate) async fn subscribe(&mut self) -> (TcpStream, String, RecordSender) {
-        let words = "POST /stream HTTP/1.1\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
-        let mut tcp = self.send(words).await;
-        let head = until(&mut tcp, "\r\n\r\n").await;
-        (tcp, head, soon(self.feeds.recv()).await.unwrap())
+        let request = "POST /stream HTTP/1.1\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+        let mut tcp = self.send(request).await;
+        let head = read_until(&mut tcp, "\r\n\r\n").await;
+        (tcp, head, with_timeout(self.feeds.recv()).await.unwrap())
     }
 }
 
@@ -121,23 +121,23 @@ impl Drop for TestListener {
 }
 
 /// Awaits a future with the test timeout.
-pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
-    let waited = tokio::time::timeout(LONG, future).await;
+pub(crate) async fn with_timeout<F: Future>(future: F) -> F::Output {
+    let waited = tokio::time::timeout(TEST_TIMEOUT, future).await;
     waited.expect("it takes too long")
 }
 
 /// Reads until the end of the connection.
-pub(crate) async fn rest(stream: &mut (impl AsyncRead + Unpin)) -> String {
+pub(crate) async fn read_to_end(stream: &mut (impl AsyncRead + Unpin)) -> String {
     let mut bytes = Vec::new();
-    soon(stream.read_to_end(&mut bytes)).await.unwrap();
+    with_timeout(stream.read_to_end(&mut bytes)).await.unwrap();
     String::from_utf8(bytes).unwrap()
 }
 
 /// Reads up to and including `end`, and no further.
-pub(crate) async fn until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String {
+pub(crate) async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String {
     let mut bytes = Vec::new();
     while !bytes.ends_with(end.as_bytes()) {
-        let next = soon(stream.read_u8()).await;
+        let next = with_timeout(stream.read_u8()).await;
         let read = String::from_utf8_lossy(&bytes);
         bytes.push(next.unwrap_or_else(|error| panic!("{error} after {read:?}")));
     }

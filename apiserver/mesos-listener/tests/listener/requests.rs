@@ -3,10 +3,10 @@
 use mesos_listener::{Options, RecordStreamLimits};
 use tokio::io::AsyncWriteExt;
 
-use crate::fixture::{open, rest, soon, until};
+use crate::fixture::{open, read_to_end, read_until, with_timeout};
 
 /// Columns: request, in which `$` stands for `LINE`, and the expected status and body.
-const FORMS: &[(&str, u16, &str)] = &[
+const REQUEST_CASES: &[(&str, u16, &str)] = &[
     // No Host header, and a trailing slash.
     ("GET /a/ $\r\n", 200, "GET /a/ - 0"),
     ("GET /a%2Fb?x=1&y $\r\n", 200, "GET /a%2Fb x=1&y 0"),
@@ -23,11 +23,15 @@ const FORMS: &[(&str, u16, &str)] = &[
         200,
         "POST / - 3",
     ),
-    ("POST / $Content-Length: 11\r\n\r\nabcdefghijk", 413, LARGE),
+    (
+        "POST / $Content-Length: 11\r\n\r\nabcdefghijk",
+        413,
+        TOO_LARGE,
+    ),
     (
         "POST / $Transfer-Encoding: chunked\r\n\r\nb\r\nabcdefghijk\r\n0\r\n\r\n",
         413,
-        LARGE,
+        TOO_LARGE,
     ),
     ("GET /empty $\r\n", 202, ""),
     (
@@ -40,7 +44,7 @@ const FORMS: &[(&str, u16, &str)] = &[
 
 const LINE: &str = "HTTP/1.1\r\nConnection: close\r\n";
 
-const LARGE: &str = "the request body is larger than 10 bytes: split the request";
+const TOO_LARGE: &str = "the request body is larger than 10 bytes: split the request";
 
 #[tokio::test]
 async fn requests_of_all_forms_are_understood() {
@@ -49,7 +53,7 @@ async fn requests_of_all_forms_are_understood() {
         ..Options::default()
     };
     let server = open(options, RecordStreamLimits::default()).await;
-    for (request, status, body) in FORMS {
+    for (request, status, body) in REQUEST_CASES {
         let response = server.exchange(&request.replace('$', LINE)).await;
         let (head, sent) = response.split_once("\r\n\r\n").expect(request);
         assert!(head.contains(&format!(" {status} ")), "{request}{response}");
@@ -64,7 +68,7 @@ async fn requests_of_all_forms_are_understood() {
 }
 
 #[tokio::test]
-async fn a_head_has_limits() {
+async fn request_headers_are_limited() {
     let server = open(Options::default(), RecordStreamLimits::default()).await;
     let many = "X-Many: 1\r\n".repeat(200);
     let large = format!("X-Large: {}\r\n", "x".repeat(70_000));
@@ -72,7 +76,7 @@ async fn a_head_has_limits() {
         let mut tcp = server
             .send(&format!("GET / HTTP/1.1\r\n{headers}\r\n"))
             .await;
-        let head = until(&mut tcp, "\r\n\r\n").await;
+        let head = read_until(&mut tcp, "\r\n\r\n").await;
         assert!(head.starts_with("HTTP/1.1 431 "), "{head}");
     }
 }
@@ -83,13 +87,13 @@ async fn a_connection_stays_open_after_an_empty_response() {
     let mut tcp = server
         .send("POST /empty HTTP/1.1\r\nContent-Length: 0\r\n\r\n")
         .await;
-    let head = until(&mut tcp, "\r\n\r\n").await;
+    let head = read_until(&mut tcp, "\r\n\r\n").await;
     assert!(head.contains("\r\nContent-Length: 0\r\n"), "{head}");
     assert!(!head.contains("Content-Type"), "{head}");
     tcp.write_all(b"GET /next HTTP/1.1\r\nConnection: close\r\n\r\n")
         .await
         .unwrap();
-    assert!(rest(&mut tcp).await.ends_with("GET /next - 0"));
+    assert!(read_to_end(&mut tcp).await.ends_with("GET /next - 0"));
 }
 
 #[tokio::test]
@@ -116,24 +120,24 @@ async fn expect_100_continue_is_supported() {
     let head = "POST / HTTP/1.1\r\nExpect: 100-continue\r\nConnection: close\r\nContent-Length: ";
     let mut tcp = server.send(&format!("{head}3\r\n\r\n")).await;
     assert_eq!(
-        until(&mut tcp, "\r\n\r\n").await,
+        read_until(&mut tcp, "\r\n\r\n").await,
         "HTTP/1.1 100 Continue\r\n\r\n"
     );
     tcp.write_all(b"abc").await.unwrap();
-    assert!(rest(&mut tcp).await.ends_with("POST / - 3"));
+    assert!(read_to_end(&mut tcp).await.ends_with("POST / - 3"));
     let refused = server.exchange(&format!("{head}11\r\n\r\n")).await;
     assert!(refused.starts_with("HTTP/1.1 413 "), "{refused}");
 }
 
 #[tokio::test]
-async fn a_call_counts_although_its_client_has_left() {
+async fn a_call_is_handled_after_its_client_disconnects() {
     let mut server = open(Options::default(), RecordStreamLimits::default()).await;
     drop(
         server
             .send("POST /teardown HTTP/1.1\r\nContent-Length: 3\r\n\r\nabc")
             .await,
     );
-    let request = soon(server.request.recv()).await.unwrap();
+    let request = with_timeout(server.request.recv()).await.unwrap();
     assert_eq!(
         (request.path.as_str(), request.body.as_ref()),
         ("/teardown", &b"abc"[..])
@@ -147,5 +151,8 @@ async fn a_call_counts_although_its_client_has_left() {
     server
         .exchange("GET /last HTTP/1.1\r\nConnection: close\r\n\r\n")
         .await;
-    assert_eq!(soon(server.request.recv()).await.unwrap().path, "/last");
+    assert_eq!(
+        with_timeout(server.request.recv()).await.unwrap().path,
+        "/last"
+    );
 }

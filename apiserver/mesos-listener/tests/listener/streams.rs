@@ -4,10 +4,10 @@ use bytes::Bytes;
 use mesos_listener::{Options, RecordStreamClosed, RecordStreamLimits};
 use tokio::io::AsyncReadExt;
 
-use crate::fixture::{open, rest, soon, until};
+use crate::fixture::{open, read_to_end, read_until, with_timeout};
 
 #[tokio::test]
-async fn each_record_is_one_chunk_alone_and_whole() {
+async fn each_record_is_exactly_one_chunk() {
     let mut server = open(Options::default(), RecordStreamLimits::default()).await;
     let (mut tcp, head, feed) = server.subscribe().await;
     assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
@@ -23,18 +23,18 @@ async fn each_record_is_one_chunk_alone_and_whole() {
     }
     feed.send(Bytes::new()).unwrap();
     for record in records {
-        let size = until(&mut tcp, "\r\n").await;
+        let size = read_until(&mut tcp, "\r\n").await;
         assert_eq!(size.trim_end(), format!("{:X}", record.len()));
         let mut chunk = vec![0; record.len()];
-        soon(tcp.read_exact(&mut chunk)).await.unwrap();
+        with_timeout(tcp.read_exact(&mut chunk)).await.unwrap();
         assert!(chunk == record.as_bytes());
-        assert_eq!(until(&mut tcp, "\r\n").await, "\r\n");
+        assert_eq!(read_until(&mut tcp, "\r\n").await, "\r\n");
     }
-    soon(feed.drained()).await;
+    with_timeout(feed.drained()).await;
     feed.close();
     assert_eq!(feed.send(Bytes::from("late")), Err(RecordStreamClosed));
-    assert_eq!(rest(&mut tcp).await, "0\r\n\r\n");
-    soon(feed.closed()).await;
+    assert_eq!(read_to_end(&mut tcp).await, "0\r\n\r\n");
+    with_timeout(feed.closed()).await;
 }
 
 #[tokio::test]
@@ -45,17 +45,17 @@ async fn a_stream_ends_with_its_last_sender() {
     drop(feed);
     other.send(Bytes::from("a")).unwrap();
     drop(other);
-    assert_eq!(rest(&mut tcp).await, "1\r\na\r\n0\r\n\r\n");
+    assert_eq!(read_to_end(&mut tcp).await, "1\r\na\r\n0\r\n\r\n");
 }
 
 #[tokio::test]
-async fn an_old_client_gets_the_bare_records() {
+async fn an_http_1_0_client_gets_unchunked_records() {
     let mut server = open(Options::default(), RecordStreamLimits::default()).await;
     let mut tcp = server.send("GET /stream HTTP/1.0\r\n\r\n").await;
-    let feed = soon(server.feeds.recv()).await.unwrap();
+    let feed = with_timeout(server.feeds.recv()).await.unwrap();
     feed.send(Bytes::from("a")).unwrap();
     drop(feed);
-    let response = rest(&mut tcp).await;
+    let response = read_to_end(&mut tcp).await;
     assert!(response.ends_with("\r\n\r\na"), "{response}");
 }
 
@@ -64,7 +64,7 @@ async fn the_sender_learns_that_the_reader_has_left() {
     let mut server = open(Options::default(), RecordStreamLimits::default()).await;
     let (tcp, _, feed) = server.subscribe().await;
     drop(tcp);
-    soon(feed.closed()).await;
+    with_timeout(feed.closed()).await;
     assert_eq!(feed.send(Bytes::from("a")), Err(RecordStreamClosed));
 }
 
@@ -74,7 +74,7 @@ async fn a_server_that_stops_ends_its_streams() {
     let (mut tcp, _, feed) = server.subscribe().await;
     feed.send(Bytes::from("a")).unwrap();
     server.stop.cancel();
-    assert_eq!(rest(&mut tcp).await, "1\r\na\r\n0\r\n\r\n");
-    soon(feed.closed()).await;
-    soon(&mut server.served).await.unwrap();
+    assert_eq!(read_to_end(&mut tcp).await, "1\r\na\r\n0\r\n\r\n");
+    with_timeout(feed.closed()).await;
+    with_timeout(&mut server.served).await.unwrap();
 }

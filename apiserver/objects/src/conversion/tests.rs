@@ -13,7 +13,7 @@ fn read_response(response: &Value) -> Result<Vec<Value>, String> {
     )];
     let review = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview",
                         "response": response});
-    read(review.to_string().as_bytes(), "u", &sent, "example.com/v2")
+    parse_response(review.to_string().as_bytes(), "u", &sent, "example.com/v2")
         .map_err(|failure| failure.message().to_owned())
 }
 
@@ -24,8 +24,8 @@ fn converted(object: &Value) -> Result<Vec<Value>, String> {
 }
 
 #[test]
-fn what_is_refused() {
-    const WHO: &str = "conversion webhook for example.com/v1, Kind=Foo ";
+fn invalid_responses_are_rejected() {
+    const ERROR_PREFIX: &str = "conversion webhook for example.com/v1, Kind=Foo ";
     let ok = json!({"name": "x", "uid": "1"});
     for (found, text) in [
         (read_response(&Value::Null), "failed: no response provided"),
@@ -78,7 +78,7 @@ fn what_is_refused() {
             "returned invalid metadata: invalid metadata.annotations of type []interface {} in converted object",
         ),
     ] {
-        assert_eq!(found, Err(format!("{WHO}{text}")));
+        assert_eq!(found, Err(format!("{ERROR_PREFIX}{text}")));
     }
     let odd = converted(&foo(
         "v2",
@@ -92,7 +92,7 @@ fn what_is_refused() {
 }
 
 #[test]
-fn labels_and_annotations_change_and_nothing_else_of_the_metadata() {
+fn only_labels_and_annotations_may_change_in_metadata() {
     let metadata = json!({"name": "x", "uid": "1", "annotations": {"c": "d"}, "generation": 9,
                           "finalizers": ["mine"]});
     let found = converted(&foo("v2", &metadata)).unwrap();
@@ -110,10 +110,10 @@ fn a_malformed_response_is_rejected() {
         b"[]",
         b"{\"kind\":\"ConversionReview\"}",
     ] {
-        assert!(read(bytes, "u", &sent, "example.com/v2").is_err());
+        assert!(parse_response(bytes, "u", &sent, "example.com/v2").is_err());
     }
     assert_eq!(
-        read(b"", "u", &[], "example.com/v2").unwrap(),
+        parse_response(b"", "u", &[], "example.com/v2").unwrap(),
         [Value::Null; 0]
     );
 }

@@ -17,7 +17,7 @@ pub struct Applier<'a> {
     /// The part of the object that this request can write.
     pub scope: WriteScope,
     /// The field manager.
-    pub claim: ManagerWrite<'a>,
+    pub writer: ManagerWrite<'a>,
 }
 
 /// The manager that owns all fields that existed before the first apply.
@@ -26,22 +26,22 @@ pub(crate) const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 impl Applier<'_> {
     /// Returns the managed fields of an object that was never applied: one manager owns everything.
     #[must_use]
-    pub fn first(&self, live: &Value) -> ManagedFields {
-        let mut ledger = ManagedFields::default();
-        let claim = ManagerWrite {
+    pub fn before_first_apply(&self, live: &Value) -> ManagedFields {
+        let mut managed_fields = ManagedFields::default();
+        let writer = ManagerWrite {
             manager: BEFORE_FIRST_APPLY,
-            ..self.claim
+            ..self.writer
         };
-        ledger.update(&self.scope.changes(self.type_, None, live), &claim);
-        ledger
+        managed_fields.update(&self.scope.changes(self.type_, None, live), &writer);
+        managed_fields
     }
 
     /// Returns the managed fields of an object that the configuration creates.
     #[must_use]
     pub fn create(&self, config: &Value) -> ManagedFields {
-        let mut ledger = ManagedFields::default();
-        ledger.claim(&self.claim, self.scope.owned(self.type_, config));
-        ledger
+        let mut managed_fields = ManagedFields::default();
+        managed_fields.replace_applied(&self.writer, self.scope.owned(self.type_, config));
+        managed_fields
     }
 
     /// Applies the configuration. Returns the new object, without managedFields, and its managers.
@@ -52,22 +52,22 @@ impl Applier<'_> {
         &self,
         live: &Value,
         config: &Value,
-        mut ledger: ManagedFields,
+        mut managed_fields: ManagedFields,
         force: bool,
     ) -> Result<(Value, ManagedFields), Vec<Conflict>> {
         let declared = self.scope.owned(self.type_, config);
-        let last = ledger.claim(&self.claim, declared);
+        let last = managed_fields.replace_applied(&self.writer, declared);
         let merged = merge(self.type_, live.clone(), config);
-        let new = prune(self.type_, merged, &last, &ledger.owned());
+        let new = prune(self.type_, merged, &last, &managed_fields.owned());
         let changes = self.scope.changes(self.type_, Some(live), &new);
         if !force {
-            let conflicts = ledger.conflicts(&self.claim, &changes);
+            let conflicts = managed_fields.conflicts(&self.writer, &changes);
             if !conflicts.is_empty() {
                 return Err(Conflict::list(&conflicts));
             }
         }
-        ledger.applied(&self.claim, &changes);
-        Ok((new, ledger))
+        managed_fields.record_apply(&self.writer, &changes);
+        Ok((new, managed_fields))
     }
 }
 
@@ -79,13 +79,15 @@ pub fn same_except_managed_fields(a: &Value, b: &Value) -> bool {
     };
     let same = |(key, value): (&String, &Value)| match (key.as_str(), value, b.get(key)) {
         ("metadata", Value::Object(own), Some(Value::Object(other))) => {
-            unowned(own).eq(unowned(other))
+            without_managed_fields(own).eq(without_managed_fields(other))
         }
         (_, value, other) => other == Some(value),
     };
     a.len() == b.len() && a.iter().all(same)
 }
 
-fn unowned(metadata: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
+fn without_managed_fields(
+    metadata: &Map<String, Value>,
+) -> impl Iterator<Item = (&String, &Value)> {
     metadata.iter().filter(|(name, _)| *name != "managedFields")
 }

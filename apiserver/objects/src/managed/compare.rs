@@ -5,7 +5,7 @@ use serde_json::{Map as Fields, Value};
 
 use super::element::Element;
 use super::entries::by_element;
-use super::literal::same;
+use super::literal::json_equal;
 use super::set::FieldSet;
 use super::types::{Granularity, MergeList, MergeMap, MergeType};
 
@@ -29,13 +29,13 @@ impl FieldChanges {
 
     /// Returns the paths that the writer has set: those added or modified.
     #[must_use]
-    pub fn set(&self) -> FieldSet {
+    pub fn written(&self) -> FieldSet {
         self.modified.clone().union(self.added.clone())
     }
 
     /// Adds the differences at and below a child path.
     pub fn add(&mut self, element: &Element, at: FieldDiff) {
-        let is = |change| at.here == Some(change);
+        let is = |change| at.change == Some(change);
         for (set, member, below) in [
             (&mut self.added, is(FieldChangeKind::Added), at.below.added),
             (
@@ -77,15 +77,15 @@ pub enum FieldChangeKind {
 #[derive(Debug, Default)]
 pub struct FieldDiff {
     /// The change at the path itself.
-    pub here: Option<FieldChangeKind>,
+    pub change: Option<FieldChangeKind>,
     /// The changes below it.
     pub below: FieldChanges,
 }
 
 impl FieldDiff {
-    fn of(here: Option<FieldChangeKind>) -> Self {
+    fn leaf(change: Option<FieldChangeKind>) -> Self {
         Self {
-            here,
+            change,
             below: FieldChanges::default(),
         }
     }
@@ -102,43 +102,43 @@ pub(crate) fn compare(type_: &MergeType, old: Option<&Value>, new: Option<&Value
         (Some(before), Some(after)) => {
             let (was, is) = (type_.granularity(before), type_.granularity(after));
             let difference = compare_as(is, old, new);
-            if was.agrees(&is) {
+            if was.is_same_kind(&is) {
                 return difference;
             }
             let other = compare_as(was, old, new);
             FieldDiff {
-                here: difference.here.or(other.here),
+                change: difference.change.or(other.change),
                 below: difference.below.union(other.below),
             }
         }
     }
 }
 
-fn compare_as(nature: Granularity<'_>, old: Option<&Value>, new: Option<&Value>) -> FieldDiff {
-    let below = match nature {
-        Granularity::Leaf => return FieldDiff::of(leaf(old, new)),
+fn compare_as(granularity: Granularity<'_>, old: Option<&Value>, new: Option<&Value>) -> FieldDiff {
+    let below = match granularity {
+        Granularity::Leaf => return FieldDiff::leaf(leaf(old, new)),
         Granularity::Map(map) => match (fields(old), fields(new)) {
-            (None, None) => return FieldDiff::of(leaf(old, new)),
-            (before, after) => of_maps(map, before, after, |_| true),
+            (None, None) => return FieldDiff::leaf(leaf(old, new)),
+            (before, after) => compare_maps(map, before, after, |_| true),
         },
         Granularity::List(list) => match (items(old), items(new)) {
-            ([], []) => return FieldDiff::of(leaf(old, new)),
-            (before, after) => of_lists(list, before, after),
+            ([], []) => return FieldDiff::leaf(leaf(old, new)),
+            (before, after) => compare_lists(list, before, after),
         },
     };
-    let here = match (old, new) {
+    let change = match (old, new) {
         (None, _) => Some(FieldChangeKind::Added),
         (_, None) => Some(FieldChangeKind::Removed),
         (Some(_), Some(_)) => None,
     };
-    FieldDiff { here, below }
+    FieldDiff { change, below }
 }
 
 fn leaf(old: Option<&Value>, new: Option<&Value>) -> Option<FieldChangeKind> {
     match (old, new) {
         (None, _) => Some(FieldChangeKind::Added),
         (_, None) => Some(FieldChangeKind::Removed),
-        (Some(old), Some(new)) => (!same(old, new)).then_some(FieldChangeKind::Modified),
+        (Some(old), Some(new)) => (!json_equal(old, new)).then_some(FieldChangeKind::Modified),
     }
 }
 
@@ -152,12 +152,12 @@ fn items(value: Option<&Value>) -> &[Value] {
     items.map_or(&[], Vec::as_slice)
 }
 
-/// Compares the fields for which `look` returns true.
-pub(crate) fn of_maps(
+/// Compares the fields for which `include` returns true.
+pub(crate) fn compare_maps(
     map: &MergeMap,
     old: Option<&Fields<String, Value>>,
     new: Option<&Fields<String, Value>>,
-    look: impl Fn(&str) -> bool,
+    include: impl Fn(&str) -> bool,
 ) -> FieldChanges {
     let mut changes = FieldChanges::default();
     let get = |fields: Option<&'_ Fields<String, Value>>, name: &str| {
@@ -166,25 +166,25 @@ pub(crate) fn of_maps(
     let before = old.into_iter().flat_map(Fields::keys);
     let added = new.into_iter().flat_map(Fields::keys);
     let names = before.chain(added.filter(|name| !get(old, name)));
-    for name in names.filter(|name| look(name)) {
+    for name in names.filter(|name| include(name)) {
         let (was, is) = (
             old.and_then(|fields| fields.get(name)),
             new.and_then(|fields| fields.get(name)),
         );
         let difference = compare(map.field(name), was, is);
-        if difference.here.is_some() || !difference.below.is_empty() {
+        if difference.change.is_some() || !difference.below.is_empty() {
             changes.add(&Element::field(name), difference);
         }
     }
     changes
 }
 
-fn of_lists(list: &MergeList, old: &[Value], new: &[Value]) -> FieldChanges {
+fn compare_lists(list: &MergeList, old: &[Value], new: &[Value]) -> FieldChanges {
     let mut changes = FieldChanges::default();
     let (old, mut new) = (by_element(list, old), by_element(list, new));
     for (element, was) in &old {
         let is = new.remove(element).unwrap_or_default();
-        changes.add(element, entry(list, was, &is));
+        changes.add(element, compare_entries(list, was, &is));
         if was.len() > 1 && is.len() == 1 {
             // A single entry that replaces duplicates counts as new.
             changes.add(element, compare(list.item(), None, is.first().copied()));
@@ -194,20 +194,20 @@ fn of_lists(list: &MergeList, old: &[Value], new: &[Value]) -> FieldChanges {
         }
     }
     for (element, is) in &new {
-        changes.add(element, entry(list, &[], is));
+        changes.add(element, compare_entries(list, &[], is));
     }
     changes
 }
 
 /// Compares the list entries that share a path element. Duplicates are treated as one value.
-fn entry(list: &MergeList, was: &[&Value], is: &[&Value]) -> FieldDiff {
+fn compare_entries(list: &MergeList, was: &[&Value], is: &[&Value]) -> FieldDiff {
     match (was, is) {
         ([] | [_], [] | [_]) => compare(list.item(), was.first().copied(), is.first().copied()),
         ([_, _, ..], [_, _, ..]) => {
-            let equal = was.len() == is.len() && was.iter().zip(is).all(|(a, b)| same(a, b));
-            FieldDiff::of((!equal).then_some(FieldChangeKind::Modified))
+            let equal = was.len() == is.len() && was.iter().zip(is).all(|(a, b)| json_equal(a, b));
+            FieldDiff::leaf((!equal).then_some(FieldChangeKind::Modified))
         }
-        ([_, _, ..], _) => FieldDiff::of(Some(FieldChangeKind::Removed)),
-        (_, [_, _, ..]) => FieldDiff::of(Some(FieldChangeKind::Added)),
+        ([_, _, ..], _) => FieldDiff::leaf(Some(FieldChangeKind::Removed)),
+        (_, [_, _, ..]) => FieldDiff::leaf(Some(FieldChangeKind::Added)),
     }
 }

@@ -1,7 +1,7 @@
 //! Server-side apply conflicts, worded as in Kubernetes (`managedfields/internal/conflict.go`).
 
 use super::entry::ManagerEntry;
-use super::set::{FieldSet, text};
+use super::set::{FieldSet, format_path};
 use crate::status::{StatusCause, StatusError};
 
 /// A field that another manager owns and the configuration would change.
@@ -26,8 +26,8 @@ impl Conflict {
                 let steps: Vec<_> = path.iter().map(|step| (*step).clone()).collect();
                 path_set.insert(&steps);
                 list.push(Self {
-                    owner: entry.described(),
-                    path: text(path),
+                    owner: entry.describe(),
+                    path: format_path(path),
                     path_set,
                 });
             });
@@ -38,7 +38,7 @@ impl Conflict {
 
 /// Builds the 409 response, with one cause per conflict.
 #[must_use]
-pub fn failure(conflicts: &[Conflict]) -> StatusError {
+pub fn to_status_error(conflicts: &[Conflict]) -> StatusError {
     let causes = conflicts.iter().map(|conflict| StatusCause {
         reason: "FieldManagerConflict",
         message: format!("conflict with {}", conflict.owner),

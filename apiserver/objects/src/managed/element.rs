@@ -70,7 +70,7 @@ impl Element {
                 format!("k:{{{}}}", pairs.join(","))
             }
             Self::Value(value) => format!("v:{}", value.0),
-            Self::Index(place) => format!("i:{place}"),
+            Self::Index(index) => format!("i:{index}"),
         }
     }
 }
@@ -103,7 +103,7 @@ impl fmt::Display for Element {
                 write!(f, "[{}]", pairs.join(","))
             }
             Self::Value(value) => write!(f, "[={value}]"),
-            Self::Index(place) => write!(f, "[{place}]"),
+            Self::Index(index) => write!(f, "[{index}]"),
         }
     }
 }
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ways() {
+    fn elements_round_trip() {
         for (text, shown) in [
             ("f:spec", ".spec"),
             ("f:", "."),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_text_is_refused() {
+    fn malformed_elements_are_rejected() {
         for text in [
             "",
             "f",

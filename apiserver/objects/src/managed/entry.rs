@@ -141,7 +141,7 @@ impl ManagerEntry {
 
     /// Describes the manager as conflict messages do.
     #[must_use]
-    pub fn described(&self) -> String {
+    pub fn describe(&self) -> String {
         let mut text = format!("{:?}", self.manager);
         if !self.subresource.is_empty() {
             text += &format!(" with subresource {:?}", self.subresource);

@@ -20,9 +20,9 @@ pub struct FieldManager<'a> {
 impl<'a> FieldManager<'a> {
     /// Returns the field manager of a request.
     #[must_use]
-    pub fn of(user: &User, params: &'a Params) -> Self {
+    pub fn for_request(user: &User, params: &'a Params) -> Self {
         let own = user.is_system() || user.is_in(AGENTS) || user.is_in(JOINERS);
-        let names = [params.field_manager.as_str(), params.agent.as_str()];
+        let names = [params.field_manager.as_str(), params.client_name.as_str()];
         Self {
             name: names
                 .into_iter()
@@ -47,7 +47,7 @@ impl<'a> FieldManager<'a> {
 /// Returns the program name from a `User-Agent`: the text before the first slash, without control
 /// characters.
 #[must_use]
-pub fn agent(header: &str) -> String {
+pub fn program_name(header: &str) -> String {
     let mut name = String::new();
     let first = header.split('/').next().unwrap_or_default();
     for c in first.chars().filter(|c| !c.is_control()) {
@@ -72,15 +72,18 @@ mod tests {
             ("fieldManager=me", "kubectl/v1", "me"),
         ] {
             let mut params = Params::parse(query).unwrap();
-            params.agent = agent(header);
-            assert_eq!(FieldManager::of(&User::new("u", "g"), &params).name, name);
+            params.client_name = program_name(header);
+            assert_eq!(
+                FieldManager::for_request(&User::new("u", "g"), &params).name,
+                name
+            );
         }
-        assert_eq!(agent("a\u{7}b/c"), "ab");
-        assert_eq!(agent(&"é".repeat(100)).len(), 128);
+        assert_eq!(program_name("a\u{7}b/c"), "ab");
+        assert_eq!(program_name(&"é".repeat(100)).len(), 128);
     }
 
     #[test]
-    fn the_cluster_s_own_programs_are_not_tracked() {
+    fn cluster_components_are_not_tracked() {
         let params = Params::default();
         for (user, tracked) in [
             (User::controllers(), false),
@@ -89,7 +92,7 @@ mod tests {
             (User::new("ann", "system:masters"), true),
         ] {
             assert_eq!(
-                FieldManager::of(&user, &params).tracked,
+                FieldManager::for_request(&user, &params).tracked,
                 tracked,
                 "{user:?}"
             );

@@ -25,12 +25,12 @@ pub enum FieldsError {
 /// # Errors
 /// The set is malformed.
 pub fn decode(fields: &Value) -> Result<FieldSet, FieldsError> {
-    level(fields, "fieldsV1", 0).map(|(set, _)| set)
+    decode_level(fields, "fieldsV1", 0).map(|(set, _)| set)
 }
 
 /// Decodes the set below a path, and whether the path itself is a member. It is one if the map
 /// contains `.` or is empty.
-fn level(fields: &Value, name: &str, depth: usize) -> Result<(FieldSet, bool), FieldsError> {
+fn decode_level(fields: &Value, name: &str, depth: usize) -> Result<(FieldSet, bool), FieldsError> {
     if depth > DEPTH_MAX {
         return Err(FieldsError::Depth);
     }
@@ -49,7 +49,7 @@ fn level(fields: &Value, name: &str, depth: usize) -> Result<(FieldSet, bool), F
         }
         match Element::parse(key) {
             Ok(element) => {
-                let (below, is_member) = level(value, key, depth + 1)?;
+                let (below, is_member) = decode_level(value, key, depth + 1)?;
                 set.add(element, is_member, below);
             }
             Err(ElementError::Unknown) => {}
@@ -80,7 +80,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn both_ways() {
+    fn field_sets_round_trip() {
         for (fields, members) in [
             (json!({}), vec![]),
             (json!({"f:a": {}}), vec![".a"]),
@@ -95,7 +95,7 @@ mod tests {
             ),
         ] {
             let set = decode(&fields).unwrap();
-            let mut found = set.texts();
+            let mut found = set.to_strings();
             found.sort();
             assert_eq!(found, members);
             assert_eq!(encode(&set), fields);
@@ -103,9 +103,9 @@ mod tests {
     }
 
     #[test]
-    fn unknown_elements_are_passed_over_and_broken_ones_refused() {
+    fn unknown_elements_are_skipped_and_malformed_ones_rejected() {
         let set = decode(&json!({"x:new": {"f:a": {}}, "f:b": null})).unwrap();
-        assert_eq!(set.texts(), [".b"]);
+        assert_eq!(set.to_strings(), [".b"]);
         for broken in [
             json!(1),
             json!({"f:a": []}),

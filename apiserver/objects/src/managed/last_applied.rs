@@ -30,7 +30,7 @@ impl Applier<'_> {
     #[must_use]
     pub fn real_conflicts(&self, live: &Value, conflicts: Vec<Conflict>) -> Vec<Conflict> {
         match self.applied_before(live) {
-            Some(own) if self.claim.manager == KUBECTL => conflicts
+            Some(own) if self.writer.manager == KUBECTL => conflicts
                 .into_iter()
                 .filter(|conflict| !conflict.path_set.difference(&own).is_empty())
                 .collect(),
@@ -40,21 +40,21 @@ impl Applier<'_> {
 
     fn applied_before(&self, live: &Value) -> Option<FieldSet> {
         let last: Value = serde_json::from_str(annotation(live)?).ok()?;
-        if last.get("apiVersion")?.as_str()? != self.claim.api_version {
+        if last.get("apiVersion")?.as_str()? != self.writer.api_version {
             return None;
         }
         let changes = self.scope.changes(self.type_, Some(&last), live);
         let declared = self.scope.owned(self.type_, &last);
         Some(
             declared
-                .difference(&changes.set())
+                .difference(&changes.written())
                 .difference(&changes.removed),
         )
     }
 
     /// Updates the annotation, if the object has one.
     pub fn update_last_applied(&self, object: &mut Value, config: &Value) {
-        if self.claim.manager != KUBECTL || annotation(object).is_none() {
+        if self.writer.manager != KUBECTL || annotation(object).is_none() {
             return;
         }
         let text = last_applied(config);

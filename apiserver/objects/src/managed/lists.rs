@@ -50,7 +50,7 @@ const fn keyed(kind: &'static str, path: &'static str, key: &'static [&'static s
 }
 
 /// A list of maps that apply merges by key, but a strategic merge patch replaces.
-const fn applied(
+const fn keyed_for_apply(
     kind: &'static str,
     path: &'static str,
     key: &'static [&'static str],
@@ -101,8 +101,8 @@ const RULES: [MergeRule; 30] = [
     atomic("Event", "involvedObject"),
     atomic("Event", "related"),
     atomic("Event", "regarding"),
-    applied("CustomResourceDefinition", "status.conditions", TYPE),
-    applied("CertificateSigningRequest", "status.conditions", TYPE),
+    keyed_for_apply("CustomResourceDefinition", "status.conditions", TYPE),
+    keyed_for_apply("CertificateSigningRequest", "status.conditions", TYPE),
     atomic("RoleBinding", "roleRef"),
     atomic("ClusterRoleBinding", "roleRef"),
     keyed("ValidatingWebhookConfiguration", "webhooks", NAME),
@@ -129,7 +129,7 @@ const RULES: [MergeRule; 30] = [
     atomic("ValidatingAdmissionPolicy", "spec.paramKind"),
     atomic("ValidatingAdmissionPolicy", "spec.matchConstraints"),
     atomic("ValidatingAdmissionPolicy", "spec.variables"),
-    applied("ValidatingAdmissionPolicy", "status.conditions", TYPE),
+    keyed_for_apply("ValidatingAdmissionPolicy", "status.conditions", TYPE),
     atomic("ValidatingAdmissionPolicyBinding", "spec.paramRef"),
     atomic("ValidatingAdmissionPolicyBinding", "spec.matchResources"),
     MergeRule {
@@ -140,7 +140,7 @@ const RULES: [MergeRule; 30] = [
 
 /// Returns the rules for a path in a kind, or `None` for the defaults.
 #[must_use]
-pub(crate) fn at(kind: &str, path: &str) -> Option<MergeRule> {
+pub(crate) fn rule_for(kind: &str, path: &str) -> Option<MergeRule> {
     let common = METADATA.iter().find(|rule| rule.path == path);
     let mut own = RULES
         .iter()
@@ -163,7 +163,7 @@ pub(crate) fn publish(kind: &str, path: &str, schema: &mut Value) {
     let Some(node) = schema.as_object_mut() else {
         return;
     };
-    let found = at(kind, path).unwrap_or(default_rule("", ""));
+    let found = rule_for(kind, path).unwrap_or(default_rule("", ""));
     if node.contains_key("items") {
         node.extend(extensions(&found));
     } else if found.is_atomic_map {

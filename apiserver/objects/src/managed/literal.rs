@@ -50,7 +50,7 @@ impl fmt::Display for OrderedJson {
 
 /// Whether two values are equal. Numbers are compared by value.
 #[must_use]
-pub(crate) fn same(a: &Value, b: &Value) -> bool {
+pub(crate) fn json_equal(a: &Value, b: &Value) -> bool {
     compare(a, b) == Ordering::Equal
 }
 
@@ -141,15 +141,15 @@ mod tests {
                 assert_eq!(compare(a, b), i.cmp(&j), "{a} {b}");
             }
         }
-        assert!(same(&json!([1, -0.0]), &json!([1.0, 0])));
-        assert!(!same(
+        assert!(json_equal(&json!([1, -0.0]), &json!([1.0, 0])));
+        assert!(!json_equal(
             &json!(9_007_199_254_740_993_u64),
             &json!(9_007_199_254_740_992_u64)
         ));
     }
 
     #[test]
-    fn shown() {
+    fn values_are_formatted_as_in_go() {
         for (value, text) in [
             (json!("a\"b"), r#""a\"b""#),
             (json!(80), "80"),

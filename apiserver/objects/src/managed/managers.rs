@@ -13,7 +13,7 @@ use super::types::MergeType;
 const UPDATERS_MAX: usize = 10;
 
 /// The manager name of merged entries.
-const ANCIENT: &str = "ancient-changes";
+const ANCIENT_CHANGES: &str = "ancient-changes";
 
 /// All managers and their fields.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -53,15 +53,15 @@ impl ManagedFields {
     /// # Errors
     /// An entry is malformed.
     pub fn decode(value: Option<&Value>) -> Result<Self, EntryError> {
-        let mut ledger = Self::default();
+        let mut managed_fields = Self::default();
         let list = match value {
-            None | Some(Value::Null) => return Ok(ledger),
+            None | Some(Value::Null) => return Ok(managed_fields),
             Some(value) => value.as_array().ok_or(EntryError::Shape)?,
         };
         for value in list {
-            ledger.put(ManagerEntry::decode(value)?);
+            managed_fields.put(ManagerEntry::decode(value)?);
         }
-        Ok(ledger)
+        Ok(managed_fields)
     }
 
     /// Encodes the entries in Kubernetes' order. Returns `None` if there are none.
@@ -69,8 +69,8 @@ impl ManagedFields {
     pub fn encode(&self) -> Option<Value> {
         let mut sorted: Vec<&ManagerEntry> = self.entries.iter().collect();
         sorted.sort_by_cached_key(|entry| {
-            let who = (&entry.manager, &entry.api_version, &entry.subresource);
-            (entry.operation, entry.seconds(), who)
+            let manager = (&entry.manager, &entry.api_version, &entry.subresource);
+            (entry.operation, entry.seconds(), manager)
         });
         let list: Vec<Value> = sorted.into_iter().map(ManagerEntry::encode).collect();
         (!list.is_empty()).then_some(Value::Array(list))
@@ -100,7 +100,7 @@ impl ManagedFields {
     }
 
     /// Adds an entry, merged with the one of the same identity.
-    fn join(&mut self, mut entry: ManagerEntry) {
+    fn merge_entry(&mut self, mut entry: ManagerEntry) {
         if let Some(at) = self.position(&entry) {
             let before = std::mem::take(&mut self.entries[at].fields);
             entry.fields = before.union(entry.fields);
@@ -116,7 +116,7 @@ impl ManagedFields {
 
     /// Drops the entries of versions that are no longer served, and adapts the others to the
     /// current schema.
-    pub fn refresh(&mut self, type_: &MergeType, is_served: impl Fn(&str) -> bool) {
+    pub fn adapt_to_schema(&mut self, type_: &MergeType, is_served: impl Fn(&str) -> bool) {
         self.entries.retain(|entry| is_served(&entry.api_version));
         for entry in &mut self.entries {
             entry.fields = reconcile(type_, &entry.fields);
@@ -134,7 +134,7 @@ impl ManagedFields {
     }
 
     /// Removes changed paths from all entries for which `from` holds.
-    fn take(
+    fn remove_paths(
         &mut self,
         changes: &FieldChanges,
         set: &FieldSet,
@@ -148,22 +148,22 @@ impl ManagedFields {
 
     /// Records an untracked write. The fields that it changed lose their owners.
     pub fn disown(&mut self, changes: &FieldChanges) {
-        self.take(changes, &changes.set(), |_| true);
+        self.remove_paths(changes, &changes.written(), |_| true);
     }
 
     /// Records a write other than apply. The writer becomes the sole owner of the fields that it
     /// set.
-    pub fn update(&mut self, changes: &FieldChanges, claim: &ManagerWrite<'_>) {
-        let set = changes.set();
-        self.take(changes, &set, |_| true);
+    pub fn update(&mut self, changes: &FieldChanges, writer: &ManagerWrite<'_>) {
+        let set = changes.written();
+        self.remove_paths(changes, &set, |_| true);
         if !set.is_empty() {
-            self.join(claim.entry(ManagedFieldsOperation::Update, set));
+            self.merge_entry(writer.entry(ManagedFieldsOperation::Update, set));
         }
-        self.cap();
+        self.cap_updates();
     }
 
     /// Merges the oldest Update entries of each version until they are within the limit.
-    fn cap(&mut self) {
+    fn cap_updates(&mut self) {
         let is_update = |entry: &&ManagerEntry| entry.operation == ManagedFieldsOperation::Update;
         let mut count = self.entries.iter().filter(is_update).count();
         if count <= UPDATERS_MAX {
@@ -173,12 +173,12 @@ impl ManagedFields {
         self.entries
             .retain(|entry| entry.operation == ManagedFieldsOperation::Apply);
         old.sort_by_cached_key(|entry| {
-            let who = (
+            let manager = (
                 entry.manager.clone(),
                 entry.api_version.clone(),
                 entry.subresource.clone(),
             );
-            (entry.seconds(), who)
+            (entry.seconds(), manager)
         });
         // An entry is unchanged until another of the same version is merged into it.
         let mut kept: Vec<ManagerEntry> = Vec::new();
@@ -188,7 +188,7 @@ impl ManagedFields {
                 .find(|own| own.api_version == entry.api_version);
             match earlier {
                 Some(earlier) if count > UPDATERS_MAX => {
-                    ANCIENT.clone_into(&mut earlier.manager);
+                    ANCIENT_CHANGES.clone_into(&mut earlier.manager);
                     earlier.subresource.clear();
                     earlier.time = entry.time;
                     earlier.fields = std::mem::take(&mut earlier.fields).union(entry.fields);
@@ -197,12 +197,12 @@ impl ManagedFields {
                 Some(_) | None => kept.push(entry),
             }
         }
-        kept.into_iter().for_each(|entry| self.join(entry));
+        kept.into_iter().for_each(|entry| self.merge_entry(entry));
     }
 
     /// Replaces the applier's entry, and returns the fields that it owned before.
-    pub fn claim(&mut self, claim: &ManagerWrite<'_>, fields: FieldSet) -> FieldSet {
-        let before = self.put(claim.entry(ManagedFieldsOperation::Apply, fields));
+    pub fn replace_applied(&mut self, writer: &ManagerWrite<'_>, fields: FieldSet) -> FieldSet {
+        let before = self.put(writer.entry(ManagedFieldsOperation::Apply, fields));
         self.entries.retain(|entry| !entry.fields.is_empty());
         before.map_or_else(FieldSet::default, |entry| entry.fields)
     }
@@ -218,11 +218,11 @@ impl ManagedFields {
     #[must_use]
     pub fn conflicts(
         &self,
-        claim: &ManagerWrite<'_>,
+        writer: &ManagerWrite<'_>,
         changes: &FieldChanges,
     ) -> Vec<(&ManagerEntry, FieldSet)> {
-        let own = claim.entry(ManagedFieldsOperation::Apply, FieldSet::default());
-        let set = changes.set();
+        let own = writer.entry(ManagedFieldsOperation::Apply, FieldSet::default());
+        let set = changes.written();
         let others = self
             .entries
             .iter()
@@ -236,15 +236,15 @@ impl ManagedFields {
     }
 
     /// Removes the applier's changes from all other entries.
-    pub fn applied(&mut self, claim: &ManagerWrite<'_>, changes: &FieldChanges) {
-        let own = claim.entry(ManagedFieldsOperation::Apply, FieldSet::default());
-        let set = changes.set();
-        self.take(changes, &set, |entry| entry.identity() != own.identity());
+    pub fn record_apply(&mut self, writer: &ManagerWrite<'_>, changes: &FieldChanges) {
+        let own = writer.entry(ManagedFieldsOperation::Apply, FieldSet::default());
+        let set = changes.written();
+        self.remove_paths(changes, &set, |entry| entry.identity() != own.identity());
     }
 
     /// True if all managers own the same fields in both; times are ignored.
     #[must_use]
-    pub fn agrees(&self, other: &Self) -> bool {
+    pub fn has_same_ownership(&self, other: &Self) -> bool {
         let twin = |entry: &ManagerEntry| other.position(entry).map(|at| &other.entries[at]);
         let same = |entry: &ManagerEntry| {
             let twin = twin(entry);

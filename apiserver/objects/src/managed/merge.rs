@@ -13,23 +13,23 @@ use super::types::{Granularity, MergeList, MergeMap, MergeType};
 #[must_use]
 pub(crate) fn merge(type_: &MergeType, live: Value, config: &Value) -> Value {
     let (was, is) = (type_.granularity(&live), type_.granularity(config));
-    if !was.agrees(&is) {
+    if !was.is_same_kind(&is) {
         return config.clone();
     }
     match (is, live) {
         (Granularity::Map(map), Value::Object(fields)) if !fields.is_empty() => {
-            of_maps(map, fields, config)
+            merge_maps(map, fields, config)
         }
         (Granularity::List(list), Value::Array(items)) if !items.is_empty() => {
             let config = config.as_array().map_or(&[][..], Vec::as_slice);
-            of_lists(list, items, config).into()
+            merge_lists(list, items, config).into()
         }
         (Granularity::Leaf | Granularity::Map(_) | Granularity::List(_), _) => config.clone(),
     }
 }
 
 /// Merges maps. A null in the configuration changes nothing.
-fn of_maps(map: &MergeMap, mut fields: Fields<String, Value>, config: &Value) -> Value {
+fn merge_maps(map: &MergeMap, mut fields: Fields<String, Value>, config: &Value) -> Value {
     for (name, value) in config.as_object().into_iter().flatten() {
         let merged = match fields.remove(name) {
             Some(live) => merge(map.field(name), live, value),
@@ -43,7 +43,7 @@ fn of_maps(map: &MergeMap, mut fields: Fields<String, Value>, config: &Value) ->
 /// A position in the live list.
 enum LiveListSlot {
     /// An entry that only the live list has.
-    Own(Value),
+    LiveOnly(Value),
     /// An entry that both lists have.
     Shared(Element),
 }
@@ -67,7 +67,7 @@ fn split(
                 kept.insert(element.clone(), first.then_some(item));
                 LiveListSlot::Shared(element)
             }
-            Some(_) | None => LiveListSlot::Own(item),
+            Some(_) | None => LiveListSlot::LiveOnly(item),
         });
     }
     (slots, kept)
@@ -75,7 +75,7 @@ fn split(
 
 /// Merges lists. Shared entries take the configuration's order. Entries that only the live list has
 /// keep their place among them, before new ones.
-fn of_lists(list: &MergeList, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
+fn merge_lists(list: &MergeList, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
     let wanted: Vec<_> = config.iter().map(|item| element(list, item)).collect();
     let (slots, mut kept) = split(list, live, &wanted);
     let mut slots = slots.into_iter().peekable();
@@ -88,7 +88,7 @@ fn of_lists(list: &MergeList, live: Vec<Value>, config: &[Value]) -> Vec<Value> 
             |slot: &LiveListSlot| matches!(slot, LiveListSlot::Shared(e) if Some(e) == next);
         // A shared entry that is not next in the configuration's order is skipped here.
         while let Some(slot) = slots.next_if(|slot| !is_next(slot)) {
-            merged.extend(own(slot));
+            merged.extend(live_only(slot));
         }
         if element.is_some() && element.as_ref() == next {
             due.pop_front();
@@ -100,13 +100,13 @@ fn of_lists(list: &MergeList, live: Vec<Value>, config: &[Value]) -> Vec<Value> 
             None => item.clone(),
         });
     }
-    merged.extend(slots.filter_map(own));
+    merged.extend(slots.filter_map(live_only));
     merged
 }
 
-fn own(slot: LiveListSlot) -> Option<Value> {
+fn live_only(slot: LiveListSlot) -> Option<Value> {
     match slot {
-        LiveListSlot::Own(item) => Some(item),
+        LiveListSlot::LiveOnly(item) => Some(item),
         LiveListSlot::Shared(_) => None,
     }
 }

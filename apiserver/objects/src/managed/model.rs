@@ -23,7 +23,7 @@ type ModelPaths = BTreeMap<ModelPath, Option<Value>>;
 
 type ModelOwners = BTreeMap<(String, bool), BTreeSet<ModelPath>>;
 
-fn places(type_: &MergeType, value: &Value, at: &[String], found: &mut ModelPaths) {
+fn collect_paths(type_: &MergeType, value: &Value, at: &[String], found: &mut ModelPaths) {
     let below = |step: String| [at, &[step]].concat();
     let children: Vec<(ModelPath, &MergeType, &Value)> = match (value, &type_.map, &type_.list) {
         (Value::Object(fields), Some(map), _) if !map.atomic => fields
@@ -47,13 +47,13 @@ fn places(type_: &MergeType, value: &Value, at: &[String], found: &mut ModelPath
     };
     found.insert(at.to_vec(), None);
     for (path, type_, value) in children {
-        places(type_, value, &path, found);
+        collect_paths(type_, value, &path, found);
     }
 }
 
-fn all_places(type_: &MergeType, object: &Value) -> ModelPaths {
+fn all_paths(type_: &MergeType, object: &Value) -> ModelPaths {
     let mut found = ModelPaths::new();
-    places(type_, object, &[], &mut found);
+    collect_paths(type_, object, &[], &mut found);
     found.remove(&ModelPath::new());
     found
 }
@@ -75,15 +75,15 @@ fn schema_at<'t>(type_: &'t MergeType, path: &[String]) -> (bool, Option<&'t Mer
     (declared, at.map.as_ref())
 }
 
-fn specified_paths(type_: &MergeType, places: &ModelPaths) -> BTreeSet<ModelPath> {
-    let is_said = |(path, value): &(&ModelPath, &Option<Value>)| {
+fn specified_paths(type_: &MergeType, paths: &ModelPaths) -> BTreeSet<ModelPath> {
+    let is_specified = |(path, value): &(&ModelPath, &Option<Value>)| {
         let (declared, map) = schema_at(type_, path);
-        let is_empty = map.is_some() && !has_children(places, path);
+        let is_empty = map.is_some() && !has_children(paths, path);
         value.is_some() || is_empty || !declared
     };
-    places
+    paths
         .iter()
-        .filter(is_said)
+        .filter(is_specified)
         .map(|(path, _)| path.clone())
         .collect()
 }
@@ -92,8 +92,8 @@ fn is_below(path: &[String], above: &[String]) -> bool {
     path.len() > above.len() && path.starts_with(above)
 }
 
-fn has_children(places: &ModelPaths, path: &[String]) -> bool {
-    places.keys().any(|other| is_below(other, path))
+fn has_children(paths: &ModelPaths, path: &[String]) -> bool {
+    paths.keys().any(|other| is_below(other, path))
 }
 
 /// Returns the set plus the declared ancestor fields of its members.
@@ -105,9 +105,9 @@ fn with_fields(type_: &MergeType, set: &BTreeSet<ModelPath>) -> BTreeSet<ModelPa
     declared.chain(set.iter().cloned()).collect()
 }
 
-fn without(places: &ModelPaths, set: &BTreeSet<ModelPath>) -> ModelPaths {
+fn without(paths: &ModelPaths, set: &BTreeSet<ModelPath>) -> ModelPaths {
     let gone = |path: &ModelPath| set.iter().any(|s| s == path || is_below(path, s));
-    let mut left = places.clone();
+    let mut left = paths.clone();
     left.retain(|path, _| !gone(path));
     // Deepest first: a path that has lost all its children is removed too.
     let paths: Vec<ModelPath> = left.keys().rev().cloned().collect();
@@ -130,11 +130,11 @@ fn prune(
     if last.is_subset(owned) {
         return merged.clone();
     }
-    let said = |places: &ModelPaths| with_fields(type_, &specified_paths(type_, places));
+    let specified = |paths: &ModelPaths| with_fields(type_, &specified_paths(type_, paths));
     let (last, owned) = (with_fields(type_, last), with_fields(type_, owned));
-    let all = said(merged);
-    let kept = &said(&without(merged, &last)) | &owned;
-    let wanted = said(&without(merged, &(&all - &kept)));
+    let all = specified(merged);
+    let kept = &specified(&without(merged, &last)) | &owned;
+    let wanted = specified(&without(merged, &(&all - &kept)));
     without(merged, &(&(&all - &wanted) & &last))
 }
 
@@ -155,8 +155,8 @@ struct ApplyModel {
 impl ApplyModel {
     fn take(&mut self, old: &ModelPaths, but: Option<&(String, bool)>) -> BTreeSet<ModelPath> {
         let (set, removed) = changes(old, &self.object);
-        for (who, owned) in &mut self.owners {
-            if Some(who) != but {
+        for (manager, owned) in &mut self.owners {
+            if Some(manager) != but {
                 owned.retain(|path| !set.contains(path) && !removed.contains(path));
             }
         }
@@ -164,12 +164,12 @@ impl ApplyModel {
         set
     }
 
-    fn update(&mut self, who: &str, new: ModelPaths) {
+    fn update(&mut self, manager: &str, new: ModelPaths) {
         let old = std::mem::replace(&mut self.object, new);
         let set = self.take(&old, None);
         if !set.is_empty() {
             self.owners
-                .entry((who.into(), false))
+                .entry((manager.into(), false))
                 .or_default()
                 .extend(set);
         }
@@ -178,12 +178,12 @@ impl ApplyModel {
     fn apply(
         &mut self,
         type_: &MergeType,
-        who: &str,
+        manager: &str,
         config: &ModelPaths,
         force: bool,
     ) -> Vec<String> {
         let mut next = self.clone();
-        let key = (who.to_owned(), true);
+        let key = (manager.to_owned(), true);
         let last = next
             .owners
             .insert(key.clone(), specified_paths(type_, config))
@@ -194,12 +194,12 @@ impl ApplyModel {
         let owned = next.owners.values().flatten().cloned().collect();
         next.object = prune(type_, &next.object, &last, &owned);
         let (set, _) = changes(&self.object, &next.object);
-        let others = next.owners.iter().filter(|(who, _)| **who != key);
+        let others = next.owners.iter().filter(|(manager, _)| **manager != key);
         let conflicts: Vec<String> = others
-            .flat_map(|(who, owned)| {
+            .flat_map(|(manager, owned)| {
                 (owned & &set)
                     .into_iter()
-                    .map(|path| format!("{} {}", who.0, path.concat()))
+                    .map(|path| format!("{} {}", manager.0, path.concat()))
             })
             .collect();
         if !force && !conflicts.is_empty() {
@@ -243,7 +243,7 @@ fn types() -> impl Strategy<Value = MergeType> {
         let declared = prop::collection::btree_map("[abc]", inner.clone(), 1..3);
         let keyed = prop::collection::btree_map("[abc]", inner.clone(), 0..3);
         prop_oneof![
-            declared.prop_map(|fields| MergeType::map(fields, ElementType::Nothing, false)),
+            declared.prop_map(|fields| MergeType::map(fields, ElementType::Forbidden, false)),
             inner.prop_map(|rest| MergeType::map(
                 BTreeMap::new(),
                 ElementType::Of(Box::new(rest)),
@@ -255,7 +255,7 @@ fn types() -> impl Strategy<Value = MergeType> {
                     name: "k".into(),
                     default: None,
                 };
-                let item = MergeType::map(fields, ElementType::Nothing, false);
+                let item = MergeType::map(fields, ElementType::Forbidden, false);
                 MergeType::list(item, ListRelation::Keyed(vec![key]))
             }),
         ]
@@ -289,7 +289,7 @@ fn values(type_: &MergeType) -> BoxedStrategy<Value> {
 }
 
 fn map_values(map: &MergeMap) -> BoxedStrategy<Value> {
-    if let Some(rest) = map.rest.get() {
+    if let Some(rest) = map.undeclared.get() {
         let fields = prop::collection::btree_map("[pqr]", values(rest), 0..3);
         return fields.prop_map(|fields| json!(fields)).boxed();
     }
@@ -311,26 +311,26 @@ fn map_values(map: &MergeMap) -> BoxedStrategy<Value> {
 fn histories() -> impl Strategy<Value = (MergeType, Vec<ApplyModelStep>)> {
     types().prop_flat_map(|spec| {
         let fields = BTreeMap::from([("spec".to_owned(), spec)]);
-        let type_ = MergeType::map(fields, ElementType::Nothing, false);
-        let who = || prop::sample::select(vec!["ann", "bob", "eve"]);
-        let apply = (who(), values(&type_), any::<bool>());
-        let update = (who(), values(&type_));
+        let type_ = MergeType::map(fields, ElementType::Forbidden, false);
+        let manager = || prop::sample::select(vec!["ann", "bob", "eve"]);
+        let apply = (manager(), values(&type_), any::<bool>());
+        let update = (manager(), values(&type_));
         let step = prop_oneof![
-            3 => apply.prop_map(|(who, config, force)| ApplyModelStep::Apply(who, config, force)),
-            1 => update.prop_map(|(who, object)| ApplyModelStep::Update(who, object)),
+            3 => apply.prop_map(|(manager, config, force)| ApplyModelStep::Apply(manager, config, force)),
+            1 => update.prop_map(|(manager, object)| ApplyModelStep::Update(manager, object)),
         ];
         (Just(type_), prop::collection::vec(step, 1..10))
     })
 }
 
-fn owners(ledger: &ManagedFields) -> BTreeMap<(String, bool), BTreeSet<String>> {
-    let entries = ledger.entries().iter();
+fn owners(managed_fields: &ManagedFields) -> BTreeMap<(String, bool), BTreeSet<String>> {
+    let entries = managed_fields.entries().iter();
     let owner = |entry: &super::entry::ManagerEntry| {
-        let who = (
+        let manager = (
             entry.manager.clone(),
             entry.operation == ManagedFieldsOperation::Apply,
         );
-        (who, entry.fields.texts().into_iter().collect())
+        (manager, entry.fields.to_strings().into_iter().collect())
     };
     entries.map(owner).collect()
 }
@@ -339,17 +339,17 @@ fn joined(owners: &ModelOwners) -> BTreeMap<(String, bool), BTreeSet<String>> {
     let texts = |set: &BTreeSet<ModelPath>| set.iter().map(|path| path.concat()).collect();
     owners
         .iter()
-        .map(|(who, set)| (who.clone(), texts(set)))
+        .map(|(manager, set)| (manager.clone(), texts(set)))
         .collect()
 }
 
-fn follow(type_: &MergeType, steps: &[ApplyModelStep]) {
-    let (mut model, mut object, mut ledger) =
+fn run_history(type_: &MergeType, steps: &[ApplyModelStep]) {
+    let (mut model, mut object, mut managed_fields) =
         (ApplyModel::default(), json!({}), ManagedFields::default());
     for step in steps {
-        let (ApplyModelStep::Apply(who, ..) | ApplyModelStep::Update(who, _)) = step;
-        let claim = ManagerWrite {
-            manager: who,
+        let (ApplyModelStep::Apply(manager, ..) | ApplyModelStep::Update(manager, _)) = step;
+        let writer = ManagerWrite {
+            manager,
             api_version: "v1",
             subresource: "",
             now: "2026-01-01T00:00:00Z",
@@ -357,23 +357,23 @@ fn follow(type_: &MergeType, steps: &[ApplyModelStep]) {
         let applier = Applier {
             type_,
             scope: WriteScope::Whole,
-            claim,
+            writer,
         };
         match step {
-            ApplyModelStep::Update(who, value) => {
-                ledger.update(
+            ApplyModelStep::Update(manager, value) => {
+                managed_fields.update(
                     &WriteScope::Whole.changes(type_, Some(&object), value),
-                    &claim,
+                    &writer,
                 );
                 object = value.clone();
-                model.update(who, all_places(type_, value));
+                model.update(manager, all_paths(type_, value));
             }
-            ApplyModelStep::Apply(who, value, force) => {
-                let expected = model.apply(type_, who, &all_places(type_, value), *force);
-                match applier.apply(&object, value, ledger.clone(), *force) {
+            ApplyModelStep::Apply(manager, value, force) => {
+                let expected = model.apply(type_, manager, &all_paths(type_, value), *force);
+                match applier.apply(&object, value, managed_fields.clone(), *force) {
                     Ok(done) => {
                         assert_eq!(expected, Vec::<String>::new(), "{step:?}");
-                        (object, ledger) = done;
+                        (object, managed_fields) = done;
                     }
                     Err(conflicts) => {
                         let name = |owner: &str| owner.split('"').nth(1).unwrap().to_owned();
@@ -386,13 +386,13 @@ fn follow(type_: &MergeType, steps: &[ApplyModelStep]) {
                 }
             }
         }
-        assert_eq!(all_places(type_, &object), model.object, "{step:?}");
-        assert_eq!(owners(&ledger), joined(&model.owners), "{step:?}");
-        let written = ledger.encode();
+        assert_eq!(all_paths(type_, &object), model.object, "{step:?}");
+        assert_eq!(owners(&managed_fields), joined(&model.owners), "{step:?}");
+        let written = managed_fields.encode();
         assert!(
             ManagedFields::decode(written.as_ref())
                 .unwrap()
-                .agrees(&ledger)
+                .has_same_ownership(&managed_fields)
         );
     }
 }
@@ -402,6 +402,6 @@ proptest! {
 
     #[test]
     fn apply_agrees_with_the_naive_rules((type_, steps) in histories()) {
-        follow(&type_, &steps);
+        run_history(&type_, &steps);
     }
 }

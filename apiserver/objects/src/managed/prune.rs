@@ -16,8 +16,8 @@ pub(crate) fn remove(type_: &MergeType, value: Value, set: &FieldSet) -> Option<
         return Some(value);
     }
     match (type_.granularity(&value), value) {
-        (Granularity::Map(map), Value::Object(fields)) => of_map(map, fields, set),
-        (Granularity::List(list), Value::Array(items)) => of_list(list, items, set),
+        (Granularity::Map(map), Value::Object(fields)) => remove_from_map(map, fields, set),
+        (Granularity::List(list), Value::Array(items)) => remove_from_list(list, items, set),
         // An owner of a part of an atomic value owns all of it.
         (_, Value::Object(_) | Value::Array(_))
         | (Granularity::Map(_) | Granularity::List(_), _) => None,
@@ -25,7 +25,7 @@ pub(crate) fn remove(type_: &MergeType, value: Value, set: &FieldSet) -> Option<
     }
 }
 
-fn of_map(map: &MergeMap, fields: Fields<String, Value>, set: &FieldSet) -> Option<Value> {
+fn remove_from_map(map: &MergeMap, fields: Fields<String, Value>, set: &FieldSet) -> Option<Value> {
     let mut left = Fields::new();
     for (name, value) in fields {
         let kept = match set.node(&Element::field(&name)) {
@@ -40,7 +40,7 @@ fn of_map(map: &MergeMap, fields: Fields<String, Value>, set: &FieldSet) -> Opti
     (!left.is_empty()).then_some(Value::Object(left))
 }
 
-fn of_list(list: &MergeList, items: Vec<Value>, set: &FieldSet) -> Option<Value> {
+fn remove_from_list(list: &MergeList, items: Vec<Value>, set: &FieldSet) -> Option<Value> {
     let mut left = Vec::with_capacity(items.len());
     for item in items {
         let node = element(list, &item).and_then(|element| set.node(&element));
@@ -56,20 +56,20 @@ fn of_list(list: &MergeList, items: Vec<Value>, set: &FieldSet) -> Option<Value>
 /// Returns the set plus every declared field that has members below it. Owning the last value in a
 /// declared field implies owning the field.
 #[must_use]
-pub(crate) fn with_fields(type_: &MergeType, set: &FieldSet) -> FieldSet {
+pub(crate) fn with_declared_ancestors(type_: &MergeType, set: &FieldSet) -> FieldSet {
     let mut all = FieldSet::default();
     for node in set.nodes() {
         let map = type_.map.as_ref();
         let (declared, below) = match &node.element {
             Element::Field(name) => (
                 map.is_some_and(|map| map.fields.contains_key(&**name)),
-                map.and_then(|map| map.known(name)),
+                map.and_then(|map| map.declared_field(name)),
             ),
             Element::Key(_) => (false, type_.list.as_ref().map(MergeList::item)),
             Element::Value(_) | Element::Index(_) => (false, None),
         };
         let nothing = MergeType::default();
-        let below = with_fields(below.unwrap_or(&nothing), &node.below);
+        let below = with_declared_ancestors(below.unwrap_or(&nothing), &node.below);
         all.add(node.element.clone(), node.member || declared, below);
     }
     all
@@ -83,9 +83,9 @@ pub(crate) fn prune(type_: &MergeType, merged: Value, last: &FieldSet, owned: &F
     if last.difference(owned).is_empty() {
         return merged;
     }
-    let owned = with_fields(type_, owned);
-    let last = with_fields(type_, last);
-    let all = with_fields(type_, &specified_fields(type_, &merged).below);
+    let owned = with_declared_ancestors(type_, owned);
+    let last = with_declared_ancestors(type_, last);
+    let all = with_declared_ancestors(type_, &specified_fields(type_, &merged).below);
     let bare = remaining_paths(type_, &merged, &last);
     // Removing a field removes everything below it. Paths are added back if they have an owner …
     let wanted = remaining_paths(type_, &merged, &all.difference(&bare.union(owned)));
@@ -96,10 +96,10 @@ pub(crate) fn prune(type_: &MergeType, merged: Value, last: &FieldSet, owned: &F
 
 fn remaining_paths(type_: &MergeType, value: &Value, without: &FieldSet) -> FieldSet {
     let left = remove(type_, value.clone(), without);
-    let said = left.map_or_else(FieldSet::default, |left| {
+    let specified = left.map_or_else(FieldSet::default, |left| {
         specified_fields(type_, &left).below
     });
-    with_fields(type_, &said)
+    with_declared_ancestors(type_, &specified)
 }
 
 /// Adapts a set to the current schema: if a value has become atomic, its parts are replaced by the
@@ -109,7 +109,7 @@ pub(crate) fn reconcile(type_: &MergeType, set: &FieldSet) -> FieldSet {
     let mut new = FieldSet::default();
     for node in set.nodes() {
         let below = match &node.element {
-            Element::Field(name) => type_.map.as_ref().and_then(|map| map.known(name)),
+            Element::Field(name) => type_.map.as_ref().and_then(|map| map.declared_field(name)),
             Element::Key(_) | Element::Value(_) => type_.list.as_ref().map(MergeList::item),
             Element::Index(_) => None,
         };
@@ -139,7 +139,7 @@ pub(crate) fn expand(type_: &MergeType, set: &FieldSet, value: &Value) -> FieldS
     for node in set.nodes() {
         let found = match &node.element {
             Element::Field(name) if &**name != "metadata" => {
-                map.known(name).zip(fields.get(&**name))
+                map.declared_field(name).zip(fields.get(&**name))
             }
             Element::Field(_) | Element::Key(_) | Element::Value(_) | Element::Index(_) => None,
         };

@@ -4,11 +4,11 @@
 
 use serde_json::{Map as Fields, Value};
 
-use super::compare::{FieldChangeKind, FieldChanges, FieldDiff, of_maps};
+use super::compare::{FieldChangeKind, FieldChanges, FieldDiff, compare_maps};
 use super::element::Element;
 use super::set::FieldSet;
 use super::types::{MergeMap, MergeType};
-use super::walk::of_map;
+use super::walk::specified_in_map;
 
 /// Metadata fields that have no owner (`managedfields/internal/stripmeta.go`).
 const UNOWNED: [&str; 8] = [
@@ -58,13 +58,13 @@ impl WriteScope {
         let (Some(map), Some(fields)) = (&type_.map, object.as_object()) else {
             return FieldSet::default();
         };
-        let mut set = of_map(map, fields, |name| self.is_content(name));
+        let mut set = specified_in_map(map, fields, |name| self.is_content(name));
         if let (Some(map), Some(fields), true) = (
             metadata_type(map),
             metadata(object),
             self.includes_metadata(),
         ) {
-            let below = of_map(map, fields, is_owned);
+            let below = specified_in_map(map, fields, is_owned);
             set.add(Element::field("metadata"), false, below);
         }
         set
@@ -77,11 +77,11 @@ impl WriteScope {
             return FieldChanges::default();
         };
         let before = old.and_then(Value::as_object);
-        let mut changes = of_maps(map, before, new.as_object(), |name| self.is_content(name));
+        let mut changes = compare_maps(map, before, new.as_object(), |name| self.is_content(name));
         if let (Some(map), true) = (metadata_type(map), self.includes_metadata()) {
-            let below = of_maps(map, old.and_then(metadata), metadata(new), is_owned);
-            let here: Option<FieldChangeKind> = None;
-            changes.add(&Element::field("metadata"), FieldDiff { here, below });
+            let below = compare_maps(map, old.and_then(metadata), metadata(new), is_owned);
+            let change: Option<FieldChangeKind> = None;
+            changes.add(&Element::field("metadata"), FieldDiff { change, below });
         }
         changes
     }

@@ -200,16 +200,16 @@ impl FieldSet {
 
     /// Formats every member as conflict messages do, in order.
     #[must_use]
-    pub fn texts(&self) -> Vec<String> {
+    pub fn to_strings(&self) -> Vec<String> {
         let mut texts = Vec::new();
-        self.for_each(&mut |path| texts.push(text(path)));
+        self.for_each(&mut |path| texts.push(format_path(path)));
         texts
     }
 }
 
 /// Formats a path as conflict messages do: `.spec.list[name="x"].image`.
 #[must_use]
-pub(crate) fn text(path: &[&Element]) -> String {
+pub(crate) fn format_path(path: &[&Element]) -> String {
     path.iter().map(ToString::to_string).collect()
 }
 
@@ -250,7 +250,7 @@ mod tests {
     #[test]
     fn order_and_membership() {
         let set = set("b.x a.y a c");
-        assert_eq!(set.texts(), [".a", ".c", ".a.y", ".b.x"]);
+        assert_eq!(set.to_strings(), [".a", ".c", ".a.y", ".b.x"]);
         let (a, y, b) = (
             Element::field("a"),
             Element::field("y"),
@@ -258,6 +258,6 @@ mod tests {
         );
         assert!(set.contains(&[&a]) && set.contains(&[&a, &y]));
         assert!(!set.contains(&[&b]) && !set.contains(&[&b, &y]) && !set.contains(&[]));
-        assert_eq!(set.leaves().texts(), [".c", ".a.y", ".b.x"]);
+        assert_eq!(set.leaves().to_strings(), [".c", ".a.y", ".b.x"]);
     }
 }

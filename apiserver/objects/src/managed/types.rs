@@ -67,7 +67,7 @@ pub struct MergeMap {
     /// The declared fields.
     pub fields: BTreeMap<String, MergeType>,
     /// The type of all other fields.
-    pub rest: ElementType,
+    pub undeclared: ElementType,
     /// Whether the map is atomic.
     pub atomic: bool,
 }
@@ -76,7 +76,7 @@ pub struct MergeMap {
 #[derive(Clone, Debug, PartialEq)]
 pub enum ElementType {
     /// They are not allowed.
-    Nothing,
+    Forbidden,
     /// They have this type.
     Of(Box<MergeType>),
     /// Deduced from the value: maps are granular and lists are atomic.
@@ -92,7 +92,7 @@ static DEDUCED: LazyLock<MergeType> = LazyLock::new(|| MergeType {
     }),
     map: Some(MergeMap {
         fields: BTreeMap::new(),
-        rest: ElementType::Deduced,
+        undeclared: ElementType::Deduced,
         atomic: false,
     }),
 });
@@ -109,7 +109,7 @@ impl ElementType {
     #[must_use]
     pub fn get(&self) -> Option<&MergeType> {
         match self {
-            Self::Nothing => None,
+            Self::Forbidden => None,
             Self::Of(type_) => Some(type_),
             Self::Deduced => Some(&DEDUCED),
         }
@@ -134,13 +134,13 @@ impl MergeMap {
     /// The type of a field. A field that is not in the schema has an empty type.
     #[must_use]
     pub fn field(&self, name: &str) -> &MergeType {
-        self.known(name).unwrap_or(&UNKNOWN)
+        self.declared_field(name).unwrap_or(&UNKNOWN)
     }
 
     /// The type of a field, if the schema has it.
     #[must_use]
-    pub fn known(&self, name: &str) -> Option<&MergeType> {
-        self.fields.get(name).or_else(|| self.rest.get())
+    pub fn declared_field(&self, name: &str) -> Option<&MergeType> {
+        self.fields.get(name).or_else(|| self.undeclared.get())
     }
 }
 
@@ -166,11 +166,11 @@ impl MergeType {
 
     /// Creates a map type.
     #[must_use]
-    pub fn map(fields: BTreeMap<String, Self>, rest: ElementType, atomic: bool) -> Self {
+    pub fn map(fields: BTreeMap<String, Self>, undeclared: ElementType, atomic: bool) -> Self {
         Self {
             map: Some(MergeMap {
                 fields,
-                rest,
+                undeclared,
                 atomic,
             }),
             ..Self::default()
@@ -226,7 +226,7 @@ pub(crate) enum Granularity<'t> {
 impl Granularity<'_> {
     /// True if both values are treated the same way. They must come from the same type.
     #[must_use]
-    pub(crate) fn agrees(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_kind(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }
 }

@@ -12,13 +12,13 @@ use crate::object::go_type;
 #[must_use]
 pub fn problems(type_: &MergeType, value: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    node(type_, value, "", &mut found);
+    check_value(type_, value, "", &mut found);
     found
 }
 
 /// Joins the violations into one message.
 #[must_use]
-pub fn text(problems: &[String]) -> String {
+pub fn join_problems(problems: &[String]) -> String {
     match problems {
         [only] => only.clone(),
         many => {
@@ -28,19 +28,19 @@ pub fn text(problems: &[String]) -> String {
     }
 }
 
-fn node(type_: &MergeType, value: &Value, path: &str, found: &mut Vec<String>) {
-    let mut wrong = |text: String| found.push(at(path, &text));
+fn check_value(type_: &MergeType, value: &Value, path: &str, found: &mut Vec<String>) {
+    let mut wrong = |text: String| found.push(with_path(path, &text));
     match (value, type_) {
         (Value::Null, _) => {}
         (Value::Object(fields), MergeType { map: Some(map), .. }) => {
-            of_map(map, fields, path, found)
+            check_map(map, fields, path, found)
         }
         (
             Value::Array(items),
             MergeType {
                 list: Some(list), ..
             },
-        ) => of_list(list, items, path, found),
+        ) => check_list(list, items, path, found),
         (
             plain,
             MergeType {
@@ -61,16 +61,16 @@ fn node(type_: &MergeType, value: &Value, path: &str, found: &mut Vec<String>) {
             },
         ) if fits(*scalar, plain) => {}
         (other, MergeType { map: Some(_), .. }) => {
-            wrong(format!("expected map, got &{{{}}}", go(other)))
+            wrong(format!("expected map, got &{{{}}}", go_format(other)))
         }
         (other, MergeType { list: Some(_), .. }) => {
-            wrong(format!("expected list, got &{{{}}}", go(other)))
+            wrong(format!("expected list, got &{{{}}}", go_format(other)))
         }
         (_, MergeType { .. }) => wrong("field not declared in schema".to_owned()),
     }
 }
 
-fn at(path: &str, text: &str) -> String {
+fn with_path(path: &str, text: &str) -> String {
     if path.is_empty() {
         text.to_owned()
     } else {
@@ -88,7 +88,7 @@ fn fits(scalar: MergeScalar, value: &Value) -> bool {
 }
 
 fn mismatch(scalar: MergeScalar, value: &Value) -> String {
-    let got = go(value);
+    let got = go_format(value);
     match scalar {
         MergeScalar::Number => format!("expected numeric (int or float), got {}", go_type(value)),
         MergeScalar::Text => {
@@ -99,41 +99,44 @@ fn mismatch(scalar: MergeScalar, value: &Value) -> String {
     }
 }
 
-fn go(value: &Value) -> String {
+fn go_format(value: &Value) -> String {
     value
         .as_str()
         .map_or_else(|| value.to_string(), String::from)
 }
 
-fn of_map(map: &MergeMap, fields: &Fields<String, Value>, path: &str, found: &mut Vec<String>) {
+fn check_map(map: &MergeMap, fields: &Fields<String, Value>, path: &str, found: &mut Vec<String>) {
     for (name, value) in fields {
         let path = format!("{path}.{name}");
-        match map.known(name) {
-            Some(type_) => node(type_, value, &path, found),
-            None => found.push(at(&path, "field not declared in schema")),
+        match map.declared_field(name) {
+            Some(type_) => check_value(type_, value, &path, found),
+            None => found.push(with_path(&path, "field not declared in schema")),
         }
     }
 }
 
-fn of_list(list: &MergeList, items: &[Value], path: &str, found: &mut Vec<String>) {
+fn check_list(list: &MergeList, items: &[Value], path: &str, found: &mut Vec<String>) {
     let mut seen: Vec<Element> = Vec::new();
     for (n, item) in items.iter().enumerate() {
-        let place = if list.is_atomic() {
+        let entry_key = if list.is_atomic() {
             Element::Index(i64::try_from(n).unwrap_or(i64::MAX))
         } else if let Some(element) = element(list, item) {
             element
         } else {
-            found.push(at(
+            found.push(with_path(
                 path,
                 &format!("element {n}: {}", missing_identity_message(list, item)),
             ));
             return;
         };
-        match seen.binary_search(&place) {
-            Ok(_) => found.push(at(path, &format!("duplicate entries for key {place}"))),
-            Err(at) => seen.insert(at, place.clone()),
+        match seen.binary_search(&entry_key) {
+            Ok(_) => found.push(with_path(
+                path,
+                &format!("duplicate entries for key {entry_key}"),
+            )),
+            Err(at) => seen.insert(at, entry_key.clone()),
         }
-        node(list.item(), item, &format!("{path}{place}"), found);
+        check_value(list.item(), item, &format!("{path}{entry_key}"), found);
     }
 }
 

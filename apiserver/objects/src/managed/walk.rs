@@ -21,8 +21,8 @@ pub(crate) struct SpecifiedFields {
 #[must_use]
 pub(crate) fn specified_fields(type_: &MergeType, value: &Value) -> SpecifiedFields {
     let below = match (type_.granularity(value), value) {
-        (Granularity::Map(map), Value::Object(fields)) => of_map(map, fields, |_| true),
-        (Granularity::List(list), Value::Array(items)) => of_list(list, items),
+        (Granularity::Map(map), Value::Object(fields)) => specified_in_map(map, fields, |_| true),
+        (Granularity::List(list), Value::Array(items)) => specified_in_list(list, items),
         (Granularity::Map(_) | Granularity::List(_), _) => FieldSet::default(),
         (Granularity::Leaf, _) => {
             return SpecifiedFields {
@@ -34,14 +34,14 @@ pub(crate) fn specified_fields(type_: &MergeType, value: &Value) -> SpecifiedFie
     SpecifiedFields { leaf: false, below }
 }
 
-/// Returns the paths set by those fields of a map for which `look` returns true.
-pub(crate) fn of_map(
+/// Returns the paths set by those fields of a map for which `include` returns true.
+pub(crate) fn specified_in_map(
     map: &MergeMap,
     fields: &Fields<String, Value>,
-    look: impl Fn(&str) -> bool,
+    include: impl Fn(&str) -> bool,
 ) -> FieldSet {
     let mut set = FieldSet::default();
-    for (name, value) in fields.iter().filter(|(name, _)| look(name)) {
+    for (name, value) in fields.iter().filter(|(name, _)| include(name)) {
         let specified = specified_fields(map.field(name), value);
         let is_empty = value.is_null() || value.as_object().is_some_and(Fields::is_empty);
         // An undeclared field exists only because a manager set it, so it is a member.
@@ -51,7 +51,7 @@ pub(crate) fn of_map(
     set
 }
 
-fn of_list(list: &MergeList, items: &[Value]) -> FieldSet {
+fn specified_in_list(list: &MergeList, items: &[Value]) -> FieldSet {
     let mut set = FieldSet::default();
     for (element, found) in by_element(list, items) {
         let below = match found.as_slice() {

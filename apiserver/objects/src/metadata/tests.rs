@@ -30,23 +30,23 @@ fn decoding() {
     }
 }
 
-fn found(metadata: &Value, old: Option<&Value>) -> Vec<String> {
+fn errors(metadata: &Value, old: Option<&Value>) -> Vec<String> {
     let whole = |metadata: &Value| json!({"metadata": metadata});
     let old = old.map(whole);
     let causes = problems(&whole(metadata), old.as_ref(), names::dns_subdomain);
-    causes.iter().map(StatusCause::line).collect()
+    causes.iter().map(StatusCause::to_line).collect()
 }
 
 /// Asserts that a new object with this metadata has errors that start with these texts.
 fn check(metadata: &Value, expected: &[&str]) {
-    let found = found(metadata, None);
+    let found = errors(metadata, None);
     let pairs = found.iter().zip(expected);
     let fits = found.len() == expected.len() && pairs.into_iter().all(|(a, b)| a.starts_with(b));
     assert!(fits, "{found:#?} should begin with {expected:#?}");
 }
 
 #[test]
-fn names_and_words() {
+fn names_labels_and_annotations_are_validated() {
     check(&json!({"name": "x"}), &[]);
     check(
         &json!({"name": "X"}),
@@ -91,7 +91,7 @@ fn annotations_that_are_too_long() {
     );
     let applied = json!({"name": "x", "annotations": {LAST_APPLIED: long(300_000)}});
     check(&applied, &[&format!("{TEXT}{LAST_APPLIED} takes ")]);
-    assert!(found(&applied, None)[0].contains("--server-side"));
+    assert!(errors(&applied, None)[0].contains("--server-side"));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn owners_and_finalizers() {
         owner[key] = value.into();
         json!({"name": "x", "ownerReferences": [owner]})
     };
-    const PLACE: &str = "metadata.ownerReferences[0]";
+    const OWNER_PATH: &str = "metadata.ownerReferences[0]";
     for (metadata, expected) in [
         (
             with("uid", ""),
@@ -115,7 +115,7 @@ fn owners_and_finalizers() {
         ),
         (with("kind", "Event"), ": Invalid value: {"),
     ] {
-        check(&metadata, &[&format!("{PLACE}{expected}")]);
+        check(&metadata, &[&format!("{OWNER_PATH}{expected}")]);
     }
     const TWO: &str = "metadata.ownerReferences: Invalid value: Only one reference can have \
         Controller set to true. Found \"true\" in references for A/n and A/n";
@@ -133,9 +133,9 @@ fn owners_and_finalizers() {
 }
 
 #[test]
-fn an_update_may_keep_what_was_accepted_once() {
+fn an_update_may_keep_previously_accepted_finalizers() {
     let old = json!({"name": "x", "generateName": "X_", "finalizers": ["a b"]});
-    assert_eq!(found(&old, Some(&old)), [""; 0]);
+    assert_eq!(errors(&old, Some(&old)), [""; 0]);
     let new = json!({"name": "x", "finalizers": ["a b", "c"]});
-    assert_eq!(found(&new, Some(&old)).len(), 1);
+    assert_eq!(errors(&new, Some(&old)).len(), 1);
 }

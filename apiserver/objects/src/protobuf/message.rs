@@ -25,8 +25,8 @@ pub(super) fn read(
 ) -> Result<(), KubeProtoError> {
     let mut decoder = ProtobufDecoder {
         tables,
-        fields: FIELDS_MAX,
-        depth: DEPTH_MAX - 1,
+        fields_left: FIELDS_MAX,
+        depth_left: DEPTH_MAX - 1,
     };
     decoder.message(message, bytes, into)
 }
@@ -34,9 +34,9 @@ pub(super) fn read(
 struct ProtobufDecoder<'t> {
     tables: &'t KubeProtoTables,
     /// How many more fields are allowed.
-    fields: usize,
+    fields_left: usize,
     /// How many more levels are allowed.
-    depth: usize,
+    depth_left: usize,
 }
 
 impl ProtobufDecoder<'_> {
@@ -46,18 +46,21 @@ impl ProtobufDecoder<'_> {
         bytes: &[u8],
         into: &mut Map<String, Value>,
     ) -> Result<(), KubeProtoError> {
-        self.depth = self.depth.checked_sub(1).ok_or(KubeProtoError::TooDeep)?;
+        self.depth_left = self
+            .depth_left
+            .checked_sub(1)
+            .ok_or(KubeProtoError::TooDeep)?;
         let mut reader = KubeWireReader::new(bytes);
         while let Some((number, wire)) = reader.next()? {
-            self.fields = self
-                .fields
+            self.fields_left = self
+                .fields_left
                 .checked_sub(1)
                 .ok_or(KubeProtoError::TooManyFields)?;
             if let Some(field) = message.field(number) {
                 self.field(field, wire, into)?;
             }
         }
-        self.depth += 1;
+        self.depth_left += 1;
         Ok(())
     }
 
@@ -67,9 +70,9 @@ impl ProtobufDecoder<'_> {
         wire: KubeWireValue<'_>,
         into: &mut Map<String, Value>,
     ) -> Result<(), KubeProtoError> {
-        match field.shape {
-            KubeFieldCardinality::One => self.one(field, wire, into),
-            KubeFieldCardinality::Many => {
+        match field.cardinality {
+            KubeFieldCardinality::Singular => self.singular(field, wire, into),
+            KubeFieldCardinality::Repeated => {
                 let value = self.value(field, wire, None)?.unwrap_or_default();
                 let list = into
                     .entry(field.name)
@@ -80,7 +83,7 @@ impl ProtobufDecoder<'_> {
                 list.push(value);
                 Ok(())
             }
-            KubeFieldCardinality::Map => self.entry(field, wire, into),
+            KubeFieldCardinality::Map => self.map_entry(field, wire, into),
             KubeFieldCardinality::Inline => {
                 let (KubeFieldType::Message(at), KubeWireValue::Bytes(bytes)) = (field.type_, wire)
                 else {
@@ -92,7 +95,7 @@ impl ProtobufDecoder<'_> {
     }
 
     /// Sets a singular field. If it occurs again, a scalar is replaced and a message is merged.
-    fn one(
+    fn singular(
         &mut self,
         field: &KubeProtoField,
         wire: KubeWireValue<'_>,
@@ -107,7 +110,7 @@ impl ProtobufDecoder<'_> {
     }
 
     /// An entry of a map: a message of key (1) and value (2).
-    fn entry(
+    fn map_entry(
         &mut self,
         field: &KubeProtoField,
         wire: KubeWireValue<'_>,
@@ -166,7 +169,7 @@ impl ProtobufDecoder<'_> {
                 time(bytes, name, "%Y-%m-%dT%H:%M:%S.%6fZ")
             }
             (KubeFieldType::Quantity, KubeWireValue::Bytes(bytes)) => {
-                let quantity = single(bytes, name)?;
+                let quantity = single_string(bytes, name)?;
                 Ok(Some(
                     if quantity.is_empty() { "0" } else { quantity }.into(),
                 ))
@@ -225,8 +228,8 @@ impl ProtobufDecoder<'_> {
         };
         let mut reader = KubeWireReader::new(bytes);
         while let Some((number, wire)) = reader.next()? {
-            self.fields = self
-                .fields
+            self.fields_left = self
+                .fields_left
                 .checked_sub(1)
                 .ok_or(KubeProtoError::TooManyFields)?;
             if number == one_at {
@@ -259,8 +262,8 @@ impl ProtobufDecoder<'_> {
         let mut words = Vec::new();
         let mut reader = KubeWireReader::new(bytes);
         while let Some((number, wire)) = reader.next()? {
-            self.fields = self
-                .fields
+            self.fields_left = self
+                .fields_left
                 .checked_sub(1)
                 .ok_or(KubeProtoError::TooManyFields)?;
             if let (1, KubeWireValue::Bytes(bytes)) = (number, wire) {
@@ -311,7 +314,7 @@ fn time(bytes: &[u8], name: &'static str, format: &str) -> Result<Option<Value>,
 }
 
 /// The text in field 1 of a message that has no other field.
-fn single<'a>(bytes: &'a [u8], name: &'static str) -> Result<&'a str, KubeProtoError> {
+fn single_string<'a>(bytes: &'a [u8], name: &'static str) -> Result<&'a str, KubeProtoError> {
     let mut found = "";
     let mut reader = KubeWireReader::new(bytes);
     while let Some((number, wire)) = reader.next()? {
@@ -339,7 +342,7 @@ fn int_or_string(bytes: &[u8], name: &'static str) -> Result<Value, KubeProtoErr
 
 /// JSON in field 1. serde_json bounds its depth.
 fn json(bytes: &[u8], name: &'static str) -> Result<Option<Value>, KubeProtoError> {
-    let text = single(bytes, name)?;
+    let text = single_string(bytes, name)?;
     if text.is_empty() {
         return Ok(None);
     }

@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-const TEXT: &str = include_str!("kinds.txt");
+const KINDS_TEXT: &str = include_str!("kinds.txt");
 
 /// The type of a field, or of its elements if it is repeated or a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +52,8 @@ pub(super) enum EitherAlternative {
 /// Whether a field is singular, repeated, a map or inlined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KubeFieldCardinality {
-    One,
-    Many,
+    Singular,
+    Repeated,
     Map,
     Inline,
 }
@@ -63,7 +63,7 @@ pub(super) enum KubeFieldCardinality {
 pub(super) struct KubeProtoField {
     pub(super) number: u32,
     pub(super) name: &'static str,
-    pub(super) shape: KubeFieldCardinality,
+    pub(super) cardinality: KubeFieldCardinality,
     pub(super) type_: KubeFieldType,
     /// True if the field appears in JSON even when it is empty.
     pub(super) emit_empty: bool,
@@ -106,7 +106,8 @@ impl KubeProtoTables {
 /// Returns the tables, which are parsed on first use.
 pub(super) fn tables() -> &'static KubeProtoTables {
     static TABLES: OnceLock<KubeProtoTables> = OnceLock::new();
-    TABLES.get_or_init(|| parse(TEXT).expect("the tables are constant, and a test reads them"))
+    TABLES
+        .get_or_init(|| parse(KINDS_TEXT).expect("the tables are constant, and a test reads them"))
 }
 
 /// One line of `kinds.txt`: a message's name and its unparsed fields.
@@ -130,7 +131,7 @@ fn parse(text: &'static str) -> Result<KubeProtoTables, &'static str> {
     }
     for line in &lines {
         let words = line.fields.split(", ").filter(|word| *word != "-");
-        let fields = words.map(|word| field(word, &names));
+        let fields = words.map(|word| parse_field(word, &names));
         let fields = fields.collect::<Result<_, _>>()?;
         tables.messages.push(KubeProtoMessage { fields });
     }
@@ -161,7 +162,7 @@ fn lines(text: &'static str) -> Result<Vec<KindsTableLine>, &'static str> {
 }
 
 /// Parses `name number type`, including the type's markers.
-fn field(
+fn parse_field(
     word: &'static str,
     names: &BTreeMap<&'static str, usize>,
 ) -> Result<KubeProtoField, &'static str> {
@@ -172,14 +173,14 @@ fn field(
         return Err(word);
     };
     const SHAPES: [(&str, KubeFieldCardinality); 3] = [
-        ("[]", KubeFieldCardinality::Many),
+        ("[]", KubeFieldCardinality::Repeated),
         ("{}", KubeFieldCardinality::Map),
         ("<>", KubeFieldCardinality::Inline),
     ];
     let marked = SHAPES
         .iter()
-        .find_map(|(mark, shape)| Some((type_.strip_prefix(mark)?, *shape)));
-    let (plain, shape) = marked.unwrap_or((type_, KubeFieldCardinality::One));
+        .find_map(|(mark, cardinality)| Some((type_.strip_prefix(mark)?, *cardinality)));
+    let (plain, cardinality) = marked.unwrap_or((type_, KubeFieldCardinality::Singular));
     let (plain, emit_empty) = match plain.strip_suffix('?') {
         Some(plain) => (plain, true),
         None => (plain, false),
@@ -187,15 +188,15 @@ fn field(
     Ok(KubeProtoField {
         number: number.parse().map_err(|_not_a_number| word)?,
         name,
-        shape,
-        type_: type_of(plain)
-            .or_else(|| message_of(plain, names))
+        cardinality,
+        type_: scalar_type(plain)
+            .or_else(|| message_type(plain, names))
             .ok_or(word)?,
         emit_empty,
     })
 }
 
-fn type_of(word: &str) -> Option<KubeFieldType> {
+fn scalar_type(word: &str) -> Option<KubeFieldType> {
     Some(match word {
         "string" => KubeFieldType::Text,
         "bool" => KubeFieldType::Bool,
@@ -212,7 +213,7 @@ fn type_of(word: &str) -> Option<KubeFieldType> {
     })
 }
 
-fn message_of(word: &str, names: &BTreeMap<&'static str, usize>) -> Option<KubeFieldType> {
+fn message_type(word: &str, names: &BTreeMap<&'static str, usize>) -> Option<KubeFieldType> {
     let Some((name, other)) = word.split_once('|') else {
         return Some(KubeFieldType::Message(*names.get(word)?));
     };
@@ -230,8 +231,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_is_whole() {
-        let tables = parse(TEXT).unwrap();
+    fn the_kinds_text_is_valid() {
+        let tables = parse(KINDS_TEXT).unwrap();
         assert!(tables.kinds.len() > 25, "{:?}", tables.kinds.keys());
         for message in &tables.messages {
             let mut numbers: Vec<u32> = message.fields.iter().map(|f| f.number).collect();
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn a_parse_error_names_the_invalid_token() {
         for (text, word) in [
             ("Nonsense", "Nonsense"),
             ("A: b", "b"),

@@ -85,7 +85,7 @@ fn captured() -> Vec<(&'static str, Value)> {
 }
 
 #[test]
-fn what_kubectl_sends() {
+fn bodies_captured_from_kubectl_decode() {
     for (hex, expected) in captured() {
         assert_eq!(decode(&bytes(hex)).unwrap(), expected);
     }
@@ -336,7 +336,7 @@ fn definitions_with_their_schemas() {
 }
 
 #[test]
-fn refusals() {
+fn invalid_bodies_are_rejected() {
     let deep = "[".repeat(126) + &"]".repeat(126);
     let fields = |json: &str| field(1, field(17, field(7, field(1, json))));
     for (api_version, kind, raw, expected) in [
@@ -388,16 +388,16 @@ fn refusals() {
 struct ProtobufTestRng(u64);
 
 impl ProtobufTestRng {
-    fn roll(&mut self, sides: usize) -> usize {
+    fn next_below(&mut self, bound: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
-        (self.0 % sides as u64) as usize
+        (self.0 % bound as u64) as usize
     }
 }
 
 #[test]
-fn garbage_is_refused_or_read_but_never_harms() {
+fn random_bytes_never_panic() {
     let mut dice = ProtobufTestRng(0x5701);
     let mut bodies: Vec<Vec<u8>> = captured().iter().map(|(hex, _)| bytes(hex)).collect();
     bodies.push(body(
@@ -406,13 +406,13 @@ fn garbage_is_refused_or_read_but_never_harms() {
         &definition(),
     ));
     for _ in 0..20_000 {
-        let mut garbled = bodies[dice.roll(bodies.len())].clone();
-        for _ in 0..=dice.roll(4) {
-            let at = dice.roll(garbled.len());
-            match dice.roll(4) {
-                0 => garbled[at] = dice.roll(256) as u8,
+        let mut garbled = bodies[dice.next_below(bodies.len())].clone();
+        for _ in 0..=dice.next_below(4) {
+            let at = dice.next_below(garbled.len());
+            match dice.next_below(4) {
+                0 => garbled[at] = dice.next_below(256) as u8,
                 1 => garbled.truncate(at.max(5)),
-                2 => garbled.insert(at, dice.roll(256) as u8),
+                2 => garbled.insert(at, dice.next_below(256) as u8),
                 _ => garbled.extend_from_within(at..),
             }
         }
@@ -421,7 +421,9 @@ fn garbage_is_refused_or_read_but_never_harms() {
         }
     }
     for length in 0..2_000 {
-        let noise: Vec<u8> = (0..length % 64).map(|_| dice.roll(256) as u8).collect();
+        let noise: Vec<u8> = (0..length % 64)
+            .map(|_| dice.next_below(256) as u8)
+            .collect();
         drop(read("v1", "Event", &noise));
         drop(decode(&[MAGIC, &noise].concat()));
     }

@@ -27,10 +27,10 @@ use serde_json::{Value, json};
 use super::{Column, ColumnSource, ResourceDescriptor, ResourceOrigin, SpecialKind, Subresources};
 
 /// API group of CustomResourceDefinitions.
-pub const DEFINITIONS_GROUP: &str = "apiextensions.k8s.io";
+pub const CRD_GROUP: &str = "apiextensions.k8s.io";
 
 /// Plural of CustomResourceDefinition.
-pub const DEFINITIONS: &str = "customresourcedefinitions";
+pub const CRD_PLURAL: &str = "customresourcedefinitions";
 
 /// Returns all built-in kinds in discovery order.
 #[must_use]
@@ -56,7 +56,7 @@ pub fn descriptors() -> &'static [Arc<ResourceDescriptor>] {
     })
 }
 
-fn base(group: &str, kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
+fn base_descriptor(group: &str, kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
     const VERBS: [&str; 8] = [
         "create",
         "delete",
@@ -105,47 +105,50 @@ fn namespace() -> ResourceDescriptor {
             scale: None,
             extra: vec!["finalize"],
         },
-        columns: vec![path("Status", "string", ".status.phase"), age()],
+        columns: vec![
+            path_column("Status", "string", ".status.phase"),
+            age_column(),
+        ],
         selectable: vec!["status.phase".into()],
         returns_deleted: true,
         special: SpecialKind::Namespace,
-        ..base("", "Namespace", "namespaces", schema_of::<Namespace>())
+        ..base_descriptor("", "Namespace", "namespaces", schema_of::<Namespace>())
     }
 }
 
 fn config_map() -> ResourceDescriptor {
     ResourceDescriptor {
         short_names: vec!["cm".into()],
-        columns: vec![count("Data", ".data"), age()],
+        columns: vec![count_column("Data", ".data"), age_column()],
         special: SpecialKind::ConfigMap,
-        ..base("", "ConfigMap", "configmaps", schema_of::<ConfigMap>())
+        ..base_descriptor("", "ConfigMap", "configmaps", schema_of::<ConfigMap>())
     }
 }
 
 fn secret() -> ResourceDescriptor {
     ResourceDescriptor {
         columns: vec![
-            path("Type", "string", ".type"),
-            count("Data", ".data"),
-            age(),
+            path_column("Type", "string", ".type"),
+            count_column("Data", ".data"),
+            age_column(),
         ],
         selectable: vec!["type".into()],
         special: SpecialKind::Secret,
-        ..base("", "Secret", "secrets", schema_of::<Secret>())
+        ..base_descriptor("", "Secret", "secrets", schema_of::<Secret>())
     }
 }
 
 fn service_account() -> ResourceDescriptor {
     ResourceDescriptor {
         short_names: vec!["sa".into()],
-        columns: vec![count("Secrets", ".secrets"), age()],
+        columns: vec![count_column("Secrets", ".secrets"), age_column()],
         returns_deleted: true,
         subresources: Subresources {
             extra: vec!["token"],
             ..Subresources::default()
         },
-        special: SpecialKind::Account,
-        ..base(
+        special: SpecialKind::ServiceAccount,
+        ..base_descriptor(
             "",
             "ServiceAccount",
             "serviceaccounts",
@@ -156,11 +159,14 @@ fn service_account() -> ResourceDescriptor {
 
 fn lease() -> ResourceDescriptor {
     ResourceDescriptor {
-        columns: vec![path("Holder", "string", ".spec.holderIdentity"), age()],
+        columns: vec![
+            path_column("Holder", "string", ".spec.holderIdentity"),
+            age_column(),
+        ],
         create_on_update: true,
         unconditional_update: false,
         special: SpecialKind::Lease,
-        ..base(
+        ..base_descriptor(
             "coordination.k8s.io",
             "Lease",
             "leases",
@@ -219,21 +225,20 @@ fn definition() -> ResourceDescriptor {
             status: true,
             ..Subresources::default()
         },
-        columns: vec![path("Created At", "string", ".metadata.creationTimestamp")],
+        columns: vec![path_column(
+            "Created At",
+            "string",
+            ".metadata.creationTimestamp",
+        )],
         returns_deleted: true,
         unconditional_update: false,
         generation: true,
         special: SpecialKind::Definition,
-        ..base(
-            DEFINITIONS_GROUP,
-            "CustomResourceDefinition",
-            DEFINITIONS,
-            schema,
-        )
+        ..base_descriptor(CRD_GROUP, "CustomResourceDefinition", CRD_PLURAL, schema)
     }
 }
 
-fn parse(text: &str) -> JsonPathExpr {
+fn parse_path(text: &str) -> JsonPathExpr {
     JsonPathExpr::parse(text).expect("paths of built-in columns are constants")
 }
 
@@ -246,12 +251,16 @@ fn column(name: &str, type_: &str, source: ColumnSource) -> Column {
     }
 }
 
-fn path(name: &str, type_: &str, json_path: &str) -> Column {
-    column(name, type_, ColumnSource::First(vec![parse(json_path)]))
+fn path_column(name: &str, type_: &str, json_path: &str) -> Column {
+    column(
+        name,
+        type_,
+        ColumnSource::First(vec![parse_path(json_path)]),
+    )
 }
 
-fn count(name: &str, json_path: &str) -> Column {
-    column(name, "integer", ColumnSource::Count(parse(json_path)))
+fn count_column(name: &str, json_path: &str) -> Column {
+    column(name, "integer", ColumnSource::Count(parse_path(json_path)))
 }
 
 fn wide(column: Column) -> Column {
@@ -263,6 +272,6 @@ fn wide(column: Column) -> Column {
 
 /// Returns the Age column, which is the last column of most kinds.
 #[must_use]
-pub fn age() -> Column {
-    path("Age", "date", ".metadata.creationTimestamp")
+pub fn age_column() -> Column {
+    path_column("Age", "date", ".metadata.creationTimestamp")
 }

@@ -39,11 +39,11 @@ struct CrdVersion {
 impl CrdVersions {
     /// Collects the versions in a CRD's spec, with their conversion webhook.
     #[must_use]
-    pub fn of(spec: &Value, webhook: Option<ConversionWebhook>, since: Option<u64>) -> Self {
+    pub fn from_spec(spec: &Value, webhook: Option<ConversionWebhook>, since: Option<u64>) -> Self {
         let versions = spec["versions"].as_array().map_or(&[][..], Vec::as_slice);
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let group = text(&spec["group"]);
-        let member = |version: &Value| {
+        let crd_version = |version: &Value| {
             let schema = version.pointer("/schema/openAPIV3Schema").cloned();
             let schema = schema.unwrap_or_default();
             CrdVersion {
@@ -51,13 +51,13 @@ impl CrdVersions {
                 schema,
             }
         };
-        let members: Vec<CrdVersion> = versions.iter().map(member).collect();
+        let crd_versions: Vec<CrdVersion> = versions.iter().map(crd_version).collect();
         Self {
             kind: text(&spec["names"]["kind"]),
-            prunes_or_defaults: members
+            prunes_or_defaults: crd_versions
                 .iter()
-                .any(|member| prunes_or_defaults(&member.schema)),
-            versions: members,
+                .any(|crd_version| prunes_or_defaults(&crd_version.schema)),
+            versions: crd_versions,
             webhook: webhook.filter(|_| versions.len() > 1).map(Arc::new),
             since,
         }
@@ -66,15 +66,15 @@ impl CrdVersions {
     /// Returns the schema of the object's version.
     fn schema(&self, object: &Value) -> Option<&Value> {
         let api_version = object["apiVersion"].as_str()?;
-        let mut members = self.versions.iter();
-        let member = members.find(|member| member.api_version == api_version)?;
-        Some(&member.schema).filter(|schema| schema.is_object())
+        let mut versions = self.versions.iter();
+        let version = versions.find(|version| version.api_version == api_version)?;
+        Some(&version.schema).filter(|schema| schema.is_object())
     }
 
     /// Prunes the fields that the object's version does not declare, and applies its defaults.
     pub fn prune_and_default(&self, object: &mut Value) {
         if let Some(schema) = self.schema(object) {
-            within(object, |object| {
+            without_metadata(object, |object| {
                 schema::strip(schema, object);
                 schema::apply_defaults(schema, object);
             });
@@ -84,20 +84,20 @@ impl CrdVersions {
     /// Prunes the fields that the object's version does not declare. Used after a conversion.
     pub fn prune(&self, object: &mut Value) {
         if let Some(schema) = self.schema(object) {
-            within(object, |object| schema::strip(schema, object));
+            without_metadata(object, |object| schema::strip(schema, object));
         }
     }
 
     /// Returns true if an object last written at this revision may lack a default, or have a field
     /// that its version no longer declares.
     #[must_use]
-    pub fn is_older(&self, revision: u64) -> bool {
+    pub fn may_be_outdated(&self, revision: u64) -> bool {
         self.prunes_or_defaults && self.since.is_none_or(|since| revision <= since)
     }
 }
 
 /// Runs `work` on the object without its `apiVersion`, `kind` and `metadata`.
-fn within(object: &mut Value, work: impl FnOnce(&mut Value)) {
+fn without_metadata(object: &mut Value, work: impl FnOnce(&mut Value)) {
     let Some(map) = object.as_object_mut() else {
         return;
     };
@@ -115,14 +115,14 @@ fn prunes_or_defaults(schema: &Value) -> bool {
     };
     let below = |word: &str| map.get(word).is_some_and(prunes_or_defaults);
     let fields = map.get("properties").and_then(Value::as_object);
-    let holds = map.get("type").is_none_or(|kind| kind == "object");
+    let is_object = map.get("type").is_none_or(|kind| kind == "object");
     let is_open = [
         "additionalProperties",
         "x-kubernetes-preserve-unknown-fields",
     ]
     .iter()
     .any(|word| map.get(*word).is_some_and(|value| *value != false));
-    holds && !is_open
+    is_object && !is_open
         || map.contains_key("default")
         || below("items")
         || below("additionalProperties")
@@ -158,43 +158,44 @@ impl ResourceDescriptor {
     /// that of its last write, which for a deleted object precedes the deletion.
     #[must_use]
     pub fn can_serve_unchanged(&self, item: &KvItem, revision: u64) -> bool {
-        let Some(family) = &self.crd_versions else {
+        let Some(crd_versions) = &self.crd_versions else {
             return self.is_as_stored();
         };
-        object::is_of(item, &self.kind, &self.group, &self.version) && !family.is_older(revision)
+        object::has_type(item, &self.kind, &self.group, &self.version)
+            && !crd_versions.may_be_outdated(revision)
     }
 
     /// Decodes the object, prunes it and applies defaults for this version. Does not call webhooks.
     #[must_use]
-    pub fn completed(&self, item: &KvItem) -> Value {
+    pub fn decode_normalized(&self, item: &KvItem) -> Value {
         let mut value = object::decode(item);
         if self.crd_versions.is_some() {
-            self.complete(&mut value);
+            self.normalize(&mut value);
         }
         value
     }
 
     /// Prunes unknown fields and applies defaults. Also converts to this version, unless that
     /// requires a webhook.
-    pub fn complete(&self, object: &mut Value) {
-        let Some(family) = self
+    pub fn normalize(&self, object: &mut Value) {
+        let Some(crd_versions) = self
             .crd_versions
             .as_ref()
             .filter(|_| object["kind"] == *self.kind)
         else {
             return;
         };
-        family.prune_and_default(object);
+        crd_versions.prune_and_default(object);
         let own = self.api_version();
-        if family.webhook.is_none() && object["apiVersion"] != *own {
+        if crd_versions.webhook.is_none() && object["apiVersion"] != *own {
             object["apiVersion"] = own.into();
-            family.prune(object);
+            crd_versions.prune(object);
         }
     }
 
     /// Returns a copy of `before` with `object` as its value.
     #[must_use]
-    pub fn item(&self, before: &KvItem, object: &Value) -> KvItem {
+    pub fn item_with_value(&self, before: &KvItem, object: &Value) -> KvItem {
         let value: Bytes = object::encode(object);
         KvItem {
             value,
@@ -208,14 +209,14 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn family(versions: &Value, since: u64) -> ResourceDescriptor {
+    fn descriptor(versions: &Value, since: u64) -> ResourceDescriptor {
         let spec = json!({"group": "example.com", "names": {"kind": "Foo"}, "versions": versions});
         ResourceDescriptor {
             group: "example.com".into(),
             version: "v1".into(),
             storage_version: "v1".into(),
             kind: "Foo".into(),
-            crd_versions: Some(Arc::new(CrdVersions::of(&spec, None, Some(since)))),
+            crd_versions: Some(Arc::new(CrdVersions::from_spec(&spec, None, Some(since)))),
             ..ResourceDescriptor::default()
         }
     }
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_differ_is_decoded() {
+    fn only_possibly_outdated_objects_are_decoded() {
         let open = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
         let fields = json!({"n": {"type": "integer", "default": 3}});
         let closed = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": fields}}});
@@ -248,17 +249,17 @@ mod tests {
         ] {
             let versions = json!([{"name": "v1", "schema": {"openAPIV3Schema": schema}},
                                   {"name": "v0", "schema": {"openAPIV3Schema": open}}]);
-            let resource = family(&versions, 10);
+            let resource = descriptor(&versions, 10);
             let item = item(version, revision);
             assert_eq!(
                 resource.can_serve_unchanged(&item, revision),
                 shows,
                 "{version} {revision}"
             );
-            let completed = resource.completed(&item);
+            let completed = resource.decode_normalized(&item);
             assert_eq!(completed["spec"], spec, "{version} {revision}");
             assert_eq!(completed["apiVersion"], "example.com/v1");
-            let again = resource.item(&item, &completed);
+            let again = resource.item_with_value(&item, &completed);
             assert_eq!(again.mod_revision, revision);
             assert_eq!(object::decode(&again), completed);
         }

@@ -30,10 +30,10 @@ pub use check::spec as check_spec;
 const SCHEMA: &str = "/schema/openAPIV3Schema";
 
 /// Returns the descriptors of a CRD, preferred version first. Parts that do not parse are skipped,
-/// because the CRD was validated when it was written. `defined_at` is the CRD's revision, if it is
-/// stored.
+/// because the CRD was validated when it was written. `crd_revision` is the CRD's revision, if it
+/// is stored.
 #[must_use]
-pub fn descriptors(definition: &Value, defined_at: Option<u64>) -> Vec<ResourceDescriptor> {
+pub fn descriptors(definition: &Value, crd_revision: Option<u64>) -> Vec<ResourceDescriptor> {
     if !is_established(definition) {
         return Vec::new();
     }
@@ -42,21 +42,23 @@ pub fn descriptors(definition: &Value, defined_at: Option<u64>) -> Vec<ResourceD
     let storage = versions
         .iter()
         .find(|v| v["storage"] == true)
-        .map(|v| string(v, "/name"));
+        .map(|v| string_at(v, "/name"));
     let served = versions.iter().filter(|version| version["served"] == true);
     // Stoa's own kinds have one version, and their readers apply the defaults themselves.
-    let family = (spec["group"] != manifests::kinds::GROUP).then(|| {
-        Arc::new(CrdVersions::of(
+    let crd_versions = (spec["group"] != manifests::kinds::GROUP).then(|| {
+        Arc::new(CrdVersions::from_spec(
             spec,
-            ConversionWebhook::of(spec),
-            defined_at,
+            ConversionWebhook::from_spec(spec),
+            crd_revision,
         ))
     });
     let mut found: Vec<ResourceDescriptor> = served
         .map(|version| ResourceDescriptor {
-            storage_version: storage.clone().unwrap_or_else(|| string(version, "/name")),
-            crd_versions: family.clone(),
-            defined_at,
+            storage_version: storage
+                .clone()
+                .unwrap_or_else(|| string_at(version, "/name")),
+            crd_versions: crd_versions.clone(),
+            crd_revision,
             ..descriptor(definition, spec, version)
         })
         .collect();
@@ -77,8 +79,8 @@ fn is_established(definition: &Value) -> bool {
 }
 
 fn descriptor(definition: &Value, spec: &Value, version: &Value) -> ResourceDescriptor {
-    let (group, kind) = (string(spec, "/group"), string(spec, "/names/kind"));
-    let version_name = string(version, "/name");
+    let (group, kind) = (string_at(spec, "/group"), string_at(spec, "/names/kind"));
+    let version_name = string_at(version, "/name");
     let schema = version.pointer(SCHEMA).cloned();
     let rules = schema.as_ref().and_then(|schema| {
         ValidationRules::compile(schema, "")
@@ -87,13 +89,13 @@ fn descriptor(definition: &Value, spec: &Value, version: &Value) -> ResourceDesc
             .map(Arc::new)
     });
     ResourceDescriptor {
-        special: special(&group, &kind),
+        special: special_kind(&group, &kind),
         subresources: subresources(&group, &kind, version),
-        list_kind: or(string(spec, "/names/listKind"), || format!("{kind}List")),
-        singular: or(string(spec, "/names/singular"), || kind.to_lowercase()),
-        plural: string(spec, "/names/plural"),
-        short_names: strings(spec, "/names/shortNames"),
-        categories: strings(spec, "/names/categories"),
+        list_kind: non_empty_or(string_at(spec, "/names/listKind"), || format!("{kind}List")),
+        singular: non_empty_or(string_at(spec, "/names/singular"), || kind.to_lowercase()),
+        plural: string_at(spec, "/names/plural"),
+        short_names: strings_at(spec, "/names/shortNames"),
+        categories: strings_at(spec, "/names/categories"),
         namespaced: spec["scope"] != "Cluster",
         verbs: verbs(metadata::is_deleting(definition)),
         schema: schema.map(Arc::new),
@@ -110,7 +112,7 @@ fn descriptor(definition: &Value, spec: &Value, version: &Value) -> ResourceDesc
     }
 }
 
-fn string(value: &Value, path: &str) -> String {
+fn string_at(value: &Value, path: &str) -> String {
     value
         .pointer(path)
         .and_then(Value::as_str)
@@ -118,11 +120,11 @@ fn string(value: &Value, path: &str) -> String {
         .to_owned()
 }
 
-fn or(text: String, otherwise: impl FnOnce() -> String) -> String {
+fn non_empty_or(text: String, otherwise: impl FnOnce() -> String) -> String {
     if text.is_empty() { otherwise() } else { text }
 }
 
-fn strings(value: &Value, path: &str) -> Vec<String> {
+fn strings_at(value: &Value, path: &str) -> Vec<String> {
     let list = value.pointer(path).and_then(Value::as_array);
     list.into_iter()
         .flatten()
@@ -130,7 +132,7 @@ fn strings(value: &Value, path: &str) -> Vec<String> {
         .collect()
 }
 
-fn special(group: &str, kind: &str) -> SpecialKind {
+fn special_kind(group: &str, kind: &str) -> SpecialKind {
     match (group, kind) {
         (manifests::kinds::GROUP, "Task") => SpecialKind::Task,
         (manifests::kinds::GROUP, "Offer") => SpecialKind::Offer,
@@ -162,20 +164,20 @@ fn subresources(group: &str, kind: &str, version: &Value) -> Subresources {
         .get("scale")
         .filter(|scale| scale.is_object())
         .map(|scale| ScalePaths {
-            spec: string(scale, "/specReplicasPath"),
-            status: string(scale, "/statusReplicasPath"),
-            selector: Some(string(scale, "/labelSelectorPath")).filter(|path| !path.is_empty()),
+            spec: string_at(scale, "/specReplicasPath"),
+            status: string_at(scale, "/statusReplicasPath"),
+            selector: Some(string_at(scale, "/labelSelectorPath")).filter(|path| !path.is_empty()),
         });
-    let extra = match special(group, kind) {
+    let extra = match special_kind(group, kind) {
         SpecialKind::Offer => vec!["accept", "decline"],
         SpecialKind::Task => {
-            let questions = STREAM_SUBRESOURCES.iter().map(|question| question.name);
-            let inside = SESSION_SUBRESOURCES.iter().copied();
-            questions.chain(inside).chain(["binding"]).collect()
+            let streams = STREAM_SUBRESOURCES.iter().map(|stream| stream.name);
+            let sessions = SESSION_SUBRESOURCES.iter().copied();
+            streams.chain(sessions).chain(["binding"]).collect()
         }
         SpecialKind::None
         | SpecialKind::Namespace
-        | SpecialKind::Account
+        | SpecialKind::ServiceAccount
         | SpecialKind::ConfigMap
         | SpecialKind::Secret
         | SpecialKind::Event
@@ -199,18 +201,18 @@ fn columns(version: &Value) -> Vec<Column> {
         .as_array()
         .map_or(&[][..], Vec::as_slice);
     if declared.is_empty() {
-        return vec![super::builtin::age()];
+        return vec![super::builtin::age_column()];
     }
     declared.iter().map(column).collect()
 }
 
 fn column(declared: &Value) -> Column {
-    let path = JsonPathExpr::parse(&string(declared, "/jsonPath")).ok();
+    let path = JsonPathExpr::parse(&string_at(declared, "/jsonPath")).ok();
     Column {
-        name: string(declared, "/name"),
-        type_: string(declared, "/type"),
-        format: string(declared, "/format"),
-        description: string(declared, "/description"),
+        name: string_at(declared, "/name"),
+        type_: string_at(declared, "/type"),
+        format: string_at(declared, "/format"),
+        description: string_at(declared, "/description"),
         priority: declared["priority"].as_i64().unwrap_or(0),
         source: ColumnSource::First(path.into_iter().collect()),
     }
@@ -223,7 +225,7 @@ fn selectable(version: &Value) -> Vec<String> {
     declared
         .iter()
         .map(|field| {
-            string(field, "/jsonPath")
+            string_at(field, "/jsonPath")
                 .trim_start_matches('.')
                 .to_owned()
         })
@@ -232,8 +234,8 @@ fn selectable(version: &Value) -> Vec<String> {
 
 fn deprecation(group: &str, version: &str, kind: &str, declared: &Value) -> Option<String> {
     let deprecated = declared["deprecated"] == true;
-    let own = string(declared, "/deprecationWarning");
-    deprecated.then(|| or(own, || format!("{group}/{version} {kind} is deprecated")))
+    let own = string_at(declared, "/deprecationWarning");
+    deprecated.then(|| non_empty_or(own, || format!("{group}/{version} {kind} is deprecated")))
 }
 
 /// Orders versions by Kubernetes priority: v2, v1, v1beta1, v1alpha1, then all others by name.
@@ -269,10 +271,10 @@ fn rank(version: &str) -> Option<(u8, u32, u32)> {
 }
 
 /// Returns the cause `Unsupported value: "x": supported values: "a", "b"`.
-fn unsupported(field: String, value: &str, supported: &[&str]) -> StatusCause {
+fn unsupported_value(field: String, value: &str, supported: &[&str]) -> StatusCause {
     let supported: Vec<String> = supported.iter().map(|word| format!("{word:?}")).collect();
     let supported = supported.join(", ");
-    StatusCause::of(
+    StatusCause::new(
         field,
         format!("Unsupported value: {value:?}: supported values: {supported}"),
     )

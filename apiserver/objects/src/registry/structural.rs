@@ -22,19 +22,19 @@ enum SchemaLevel {
 /// Appends every violation to `causes`, sorted by field and message.
 pub(crate) fn check(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     let mut found = Vec::new();
-    node(schema, field, SchemaLevel::Root, 0, &mut found);
+    check_node(schema, field, SchemaLevel::Root, 0, &mut found);
     if found.is_empty() {
-        logic::complete(schema, schema, field, field, &mut found);
+        logic::check_completeness(schema, schema, field, field, &mut found);
     }
     found.sort_by(|a, b| (&a.field, &a.message).cmp(&(&b.field, &b.message)));
     causes.extend(found);
 }
 
-fn word<'s>(schema: &'s Value, name: &str) -> &'s str {
+fn string_keyword<'s>(schema: &'s Value, name: &str) -> &'s str {
     schema.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn node(
+fn check_node(
     schema: &Value,
     field: &str,
     level: SchemaLevel,
@@ -43,27 +43,27 @@ fn node(
 ) {
     if depth > DEPTH_MAX {
         let text = format!("Invalid value: deeper than {DEPTH_MAX} levels");
-        causes.push(StatusCause::of(field, text));
+        causes.push(StatusCause::new(field, text));
         return;
     }
     if !schema.is_object() {
-        causes.push(StatusCause::of(field, "Invalid value: must be an object"));
+        causes.push(StatusCause::new(field, "Invalid value: must be an object"));
         return;
     }
-    if word(schema, "type") == "array" && schema.get("items").is_none() {
+    if string_keyword(schema, "type") == "array" && schema.get("items").is_none() {
         causes.push(StatusCause::required(
             format!("{field}.items"),
             "must be specified",
         ));
     }
-    children(schema, field, level, depth, causes);
-    extensions(schema, field, causes);
+    check_children(schema, field, level, depth, causes);
+    check_extensions(schema, field, causes);
     logic::check(schema, field, causes);
-    typed(schema, field, level, causes);
-    metadata(schema, field, level, causes);
+    check_type(schema, field, level, causes);
+    check_metadata(schema, field, level, causes);
 }
 
-fn children(
+fn check_children(
     schema: &Value,
     field: &str,
     level: SchemaLevel,
@@ -71,7 +71,7 @@ fn children(
     causes: &mut Vec<StatusCause>,
 ) {
     if let Some(child) = schema.get("items").filter(|child| !child.is_array()) {
-        node(
+        check_node(
             child,
             &format!("{field}.items"),
             SchemaLevel::Item,
@@ -81,8 +81,8 @@ fn children(
     }
     let properties = schema.get("properties").and_then(Value::as_object);
     for (name, child) in properties.into_iter().flatten() {
-        let place = format!("{field}.properties[{name}]");
-        node(child, &place, SchemaLevel::Field, depth + 1, causes);
+        let field_path = format!("{field}.properties[{name}]");
+        check_node(child, &field_path, SchemaLevel::Field, depth + 1, causes);
     }
     let Some(rest) = schema
         .get("additionalProperties")
@@ -90,19 +90,19 @@ fn children(
     else {
         return;
     };
-    let place = format!("{field}.additionalProperties");
+    let field_path = format!("{field}.additionalProperties");
     if level == SchemaLevel::Root {
         causes.push(StatusCause::forbidden(
-            &place,
+            &field_path,
             "must not be used at the root",
         ));
     }
     if rest.is_object() {
-        node(rest, &place, SchemaLevel::Field, depth + 1, causes);
+        check_node(rest, &field_path, SchemaLevel::Field, depth + 1, causes);
     }
 }
 
-fn extensions(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
+fn check_extensions(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     if !flag(schema, "x-kubernetes-int-or-string") {
         return;
     }
@@ -121,17 +121,17 @@ fn extensions(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     }
 }
 
-fn typed(schema: &Value, field: &str, level: SchemaLevel, causes: &mut Vec<StatusCause>) {
-    let kind = word(schema, "type");
-    let place = format!("{field}.type");
+fn check_type(schema: &Value, field: &str, level: SchemaLevel, causes: &mut Vec<StatusCause>) {
+    let kind = string_keyword(schema, "type");
+    let field_path = format!("{field}.type");
     let embedded = flag(schema, "x-kubernetes-embedded-resource");
     let open = flag(schema, "x-kubernetes-int-or-string")
         || flag(schema, "x-kubernetes-preserve-unknown-fields");
     if embedded && kind != "object" {
         const TEXT: &str = "must be object if x-kubernetes-embedded-resource is true";
         causes.push(match kind {
-            "" => StatusCause::required(&place, TEXT),
-            other => StatusCause::invalid(&place, &other.into(), TEXT),
+            "" => StatusCause::required(&field_path, TEXT),
+            other => StatusCause::invalid(&field_path, &other.into(), TEXT),
         });
     } else if kind.is_empty() && !open {
         let text = match level {
@@ -139,16 +139,16 @@ fn typed(schema: &Value, field: &str, level: SchemaLevel, causes: &mut Vec<Statu
             SchemaLevel::Item => "must not be empty for specified array items",
             SchemaLevel::Field => "must not be empty for specified object fields",
         };
-        causes.push(StatusCause::required(&place, text));
+        causes.push(StatusCause::required(&field_path, text));
     }
     if embedded && schema.get("additionalProperties").is_some() {
-        let place = format!("{field}.additionalProperties");
+        let field_path = format!("{field}.additionalProperties");
         let text = "must not be used if x-kubernetes-embedded-resource is set";
-        causes.push(StatusCause::forbidden(place, text));
+        causes.push(StatusCause::forbidden(field_path, text));
     }
     if level == SchemaLevel::Root && !matches!(kind, "" | "object") {
         causes.push(StatusCause::invalid(
-            &place,
+            &field_path,
             &kind.into(),
             "must be object at the root",
         ));
@@ -164,37 +164,41 @@ fn typed(schema: &Value, field: &str, level: SchemaLevel, causes: &mut Vec<Statu
 }
 
 /// Validates the schema of `metadata`, which may restrict only `name` and `generateName`.
-fn metadata(schema: &Value, field: &str, level: SchemaLevel, causes: &mut Vec<StatusCause>) {
+fn check_metadata(schema: &Value, field: &str, level: SchemaLevel, causes: &mut Vec<StatusCause>) {
     let checked = level == SchemaLevel::Root || flag(schema, "x-kubernetes-embedded-resource");
     let property = |name: &str| schema.get("properties").and_then(|all| all.get(name));
     for name in ["kind", "apiVersion"].into_iter().filter(|_| checked) {
         if let Some(kind) = property(name)
-            .map(|own| word(own, "type"))
+            .map(|own| string_keyword(own, "type"))
             .filter(|kind| *kind != "string")
         {
-            let place = format!("{field}.properties[{name}].type");
-            causes.push(StatusCause::invalid(place, &kind.into(), "must be string"));
+            let field_path = format!("{field}.properties[{name}].type");
+            causes.push(StatusCause::invalid(
+                field_path,
+                &kind.into(),
+                "must be string",
+            ));
         }
     }
     let Some(own) = property("metadata").filter(|_| checked) else {
         return;
     };
-    let place = format!("{field}.properties[metadata]");
-    if word(own, "type") != "object" {
-        let kind = word(own, "type").into();
+    let field_path = format!("{field}.properties[metadata]");
+    if string_keyword(own, "type") != "object" {
+        let kind = string_keyword(own, "type").into();
         causes.push(StatusCause::invalid(
-            format!("{place}.type"),
+            format!("{field_path}.type"),
             &kind,
             "must be object",
         ));
     }
-    if level == SchemaLevel::Root && !only_names(own) {
+    if level == SchemaLevel::Root && !restricts_only_names(own) {
         const TEXT: &str = "must not specify anything other than name and generateName, but metadata is implicitly specified";
-        causes.push(StatusCause::forbidden(place, TEXT));
+        causes.push(StatusCause::forbidden(field_path, TEXT));
     }
 }
 
-fn only_names(metadata: &Value) -> bool {
+fn restricts_only_names(metadata: &Value) -> bool {
     let words = metadata.as_object().into_iter().flatten();
     let mut other =
         words.filter(|(word, _)| !matches!(word.as_str(), "type" | "default" | "properties"));
@@ -276,7 +280,7 @@ mod tests {
         ] {
             let mut causes = Vec::new();
             check(&schema, "s", &mut causes);
-            let found: Vec<_> = causes.iter().map(StatusCause::line).collect();
+            let found: Vec<_> = causes.iter().map(StatusCause::to_line).collect();
             let found = found.join("\n");
             assert!(
                 found.starts_with(text) && found.is_empty() == text.is_empty(),

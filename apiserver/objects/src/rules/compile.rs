@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cel::{CelProgram, CelType, entries, flag};
+use cel::{CelProgram, CelType, flag, map_value_schema};
 use serde_json::Value as Json;
 
 use crate::status::StatusCause;
@@ -42,26 +42,26 @@ impl RuleNode {
     /// so that a stored CRD keeps its other rules.
     pub(super) fn check_patterns(&self, field: &str, causes: &mut Vec<StatusCause>) {
         for (n, rule) in self.rules.iter().enumerate() {
-            if let Some(problem) = rule.program.broken_pattern() {
-                let place = format!("{field}.x-kubernetes-validations[{n}].rule");
+            if let Some(problem) = rule.program.pattern_error() {
+                let field_path = format!("{field}.x-kubernetes-validations[{n}].rule");
                 let text = format!("program instantiation failed: {problem}");
                 causes.push(StatusCause::invalid(
-                    place,
+                    field_path,
                     &rule.rule.as_str().into(),
                     &text,
                 ));
             }
         }
-        for (name, below) in &self.properties {
-            below.check_patterns(&format!("{field}.properties[{name}]"), causes);
+        for (name, child) in &self.properties {
+            child.check_patterns(&format!("{field}.properties[{name}]"), causes);
         }
         let rest = self
             .additional_properties
             .iter()
-            .map(|below| (below, "additionalProperties"));
-        let below = self.items.iter().map(|below| (below, "items")).chain(rest);
-        for (below, name) in below {
-            below.check_patterns(&format!("{field}.{name}"), causes);
+            .map(|child| (child, "additionalProperties"));
+        let child = self.items.iter().map(|child| (child, "items")).chain(rest);
+        for (child, name) in child {
+            child.check_patterns(&format!("{field}.{name}"), causes);
         }
     }
 }
@@ -75,26 +75,32 @@ pub(super) fn node(
     uncorrelatable: Option<&str>,
     causes: &mut Vec<StatusCause>,
 ) -> RuleNode {
-    let mut made = RuleNode::default();
+    let mut compiled = RuleNode::default();
     let own = schema
         .get("x-kubernetes-validations")
         .and_then(Json::as_array);
     for (n, entry) in own.into_iter().flatten().enumerate() {
-        let place = format!("{field}.x-kubernetes-validations[{n}]");
-        made.rules
-            .extend(rule(schema, root, entry, &place, uncorrelatable, causes));
+        let field_path = format!("{field}.x-kubernetes-validations[{n}]");
+        compiled.rules.extend(compile_rule(
+            schema,
+            root,
+            entry,
+            &field_path,
+            uncorrelatable,
+            causes,
+        ));
     }
     let properties = schema.get("properties").and_then(Json::as_object);
     for (name, inner) in properties.into_iter().flatten() {
-        let below = node(
+        let child = node(
             inner,
             false,
             &format!("{field}.properties[{name}]"),
             uncorrelatable,
             causes,
         );
-        if !below.is_empty() {
-            made.properties.insert(name.clone(), below);
+        if !child.is_empty() {
+            compiled.properties.insert(name.clone(), child);
         }
     }
     if let Some(inner) = schema.get("items").filter(|inner| inner.is_object()) {
@@ -104,33 +110,33 @@ pub(super) fn node(
         } else {
             uncorrelatable.or(Some(field))
         };
-        let below = node(
+        let child = node(
             inner,
             false,
             &format!("{field}.items"),
             uncorrelatable,
             causes,
         );
-        made.items = Some(Box::new(below)).filter(|below| !below.is_empty());
+        compiled.items = Some(Box::new(child)).filter(|child| !child.is_empty());
     }
-    if let Some(inner) = entries(schema) {
-        let below = node(
+    if let Some(inner) = map_value_schema(schema) {
+        let child = node(
             inner,
             false,
             &format!("{field}.additionalProperties"),
             uncorrelatable,
             causes,
         );
-        made.additional_properties = Some(Box::new(below)).filter(|below| !below.is_empty());
+        compiled.additional_properties = Some(Box::new(child)).filter(|child| !child.is_empty());
     }
-    made
+    compiled
 }
 
-fn rule(
+fn compile_rule(
     schema: &Json,
     root: bool,
     entry: &Json,
-    place: &str,
+    field_path: &str,
     uncorrelatable: Option<&str>,
     causes: &mut Vec<StatusCause>,
 ) -> Option<ValidationRule> {
@@ -141,13 +147,13 @@ fn rule(
     let rule = word("rule");
     if rule.trim().is_empty() {
         causes.push(StatusCause::required(
-            format!("{place}.rule"),
+            format!("{field_path}.rule"),
             "rule is not specified",
         ));
         return None;
     }
     let optional_old = flag(entry, "optionalOldSelf");
-    let of_self = CelType::of(schema, root).unwrap_or(CelType::Dyn);
+    let of_self = CelType::from_schema(schema, root).unwrap_or(CelType::Dyn);
     let old = if optional_old {
         CelType::optional(of_self.clone())
     } else {
@@ -155,11 +161,11 @@ fn rule(
     };
     let variables = [("self", of_self), ("oldSelf", old)];
     let mut refuse = |part: &str, text: String| {
-        let text = format!("Invalid value: {}: {text}", shown(entry));
-        causes.push(StatusCause::of(format!("{place}.{part}"), text));
+        let text = format!("Invalid value: {}: {text}", format_rule(entry));
+        causes.push(StatusCause::new(format!("{field_path}.{part}"), text));
     };
-    let program = match CelProgram::typed(&rule, &variables) {
-        Ok((program, gives)) if gives.shown == "bool" => program,
+    let program = match CelProgram::compile_typed(&rule, &variables) {
+        Ok((program, result_type)) if result_type.name == "bool" => program,
         Ok(_) => {
             refuse("rule", "cel expression must evaluate to a bool".to_owned());
             return None;
@@ -170,9 +176,9 @@ fn rule(
         }
     };
     let expression = word("messageExpression");
-    let message_expression = match CelProgram::typed(&expression, &variables) {
+    let message_expression = match CelProgram::compile_typed(&expression, &variables) {
         _ if expression.is_empty() => None,
-        Ok((program, gives)) if gives.shown == "string" => Some((program, expression)),
+        Ok((program, result_type)) if result_type.name == "string" => Some((program, expression)),
         Ok(_) => {
             refuse(
                 "messageExpression",
@@ -189,7 +195,7 @@ fn rule(
         }
     };
     let reads_old = program.mentions("oldSelf");
-    check_old(entry, &rule, reads_old, place, uncorrelatable, causes);
+    check_old_self(entry, &rule, reads_old, field_path, uncorrelatable, causes);
     Some(ValidationRule {
         program,
         message: word("message").trim().to_owned(),
@@ -202,11 +208,11 @@ fn rule(
     })
 }
 
-fn check_old(
+fn check_old_self(
     entry: &Json,
     rule: &str,
     reads_old: bool,
-    place: &str,
+    field_path: &str,
     uncorrelatable: Option<&str>,
     causes: &mut Vec<StatusCause>,
 ) {
@@ -215,7 +221,7 @@ fn check_old(
             "oldSelf cannot be used on the uncorrelatable portion of the schema within {uncorrelatable}"
         );
         causes.push(StatusCause::invalid(
-            format!("{place}.rule"),
+            format!("{field_path}.rule"),
             &rule.into(),
             &text,
         ));
@@ -223,7 +229,7 @@ fn check_old(
     if let (false, Some(flag)) = (reads_old, entry.get("optionalOldSelf")) {
         let text = "may not be set if oldSelf is not used in rule";
         causes.push(StatusCause::invalid(
-            format!("{place}.optionalOldSelf"),
+            format!("{field_path}.optionalOldSelf"),
             flag,
             text,
         ));
@@ -231,7 +237,7 @@ fn check_old(
 }
 
 /// Formats the rule as Kubernetes does: all fields, named as in its Go type.
-fn shown(entry: &Json) -> String {
+fn format_rule(entry: &Json) -> String {
     let text = |name: &str| entry.get(name).cloned().unwrap_or_else(|| "".into());
     let other = |name: &str| entry.get(name).cloned().unwrap_or_default();
     format!(

@@ -3,7 +3,8 @@
 //! rule that fails on an unchanged value is ignored (ratcheting).
 
 use cel::{
-    CelProgram, CostBudget, EvaluationError, Value, ValueShape, VariableResolver, entries, flag,
+    CelProgram, CostBudget, EvaluationError, Value, ValueShape, VariableResolver, flag,
+    map_value_schema,
 };
 use serde_json::Value as Json;
 
@@ -28,39 +29,39 @@ pub(super) struct RuleSubject<'a> {
 /// Validates a value and its descendants. Returns false once the cost budget is exhausted.
 pub(super) fn evaluate(
     node: &RuleNode,
-    place: RuleSubject<'_>,
+    subject: RuleSubject<'_>,
     path: &str,
     budget: &mut CostBudget,
     causes: &mut Vec<StatusCause>,
 ) -> bool {
-    if place.value.is_null() {
+    if subject.value.is_null() {
         return true;
     }
     for rule in &node.rules {
-        if !apply(rule, place, path, budget, causes) {
+        if !evaluate_rule(rule, subject, path, budget, causes) {
             return false;
         }
     }
-    match place.value {
+    match subject.value {
         Json::Array(items) => node.items.as_ref().is_none_or(|node| {
             let mut items = items.iter().enumerate();
             items.all(|(n, item)| {
-                let below = item_of(place, item);
-                evaluate(node, below, &format!("{path}[{n}]"), budget, causes)
+                let child = item_subject(subject, item);
+                evaluate(node, child, &format!("{path}[{n}]"), budget, causes)
             })
         }),
         Json::Object(fields) => fields.iter().all(|(name, value)| {
-            let below = field_of(place, name, value);
+            let child = field_subject(subject, name, value);
             match (
                 node.properties.get(name),
                 &node.additional_properties,
-                below,
+                child,
             ) {
-                (Some(node), _, Some(below)) => {
-                    evaluate(node, below, &child(path, name), budget, causes)
+                (Some(node), _, Some(child)) => {
+                    evaluate(node, child, &child_path(path, name), budget, causes)
                 }
-                (None, Some(node), Some(below)) => {
-                    evaluate(node, below, &format!("{path}[{name}]"), budget, causes)
+                (None, Some(node), Some(child)) => {
+                    evaluate(node, child, &format!("{path}[{name}]"), budget, causes)
                 }
                 _ => true,
             }
@@ -69,7 +70,7 @@ pub(super) fn evaluate(
     }
 }
 
-fn child(path: &str, name: &str) -> String {
+fn child_path(path: &str, name: &str) -> String {
     if path.is_empty() {
         name.to_owned()
     } else {
@@ -77,8 +78,8 @@ fn child(path: &str, name: &str) -> String {
     }
 }
 
-fn below<'a>(
-    place: RuleSubject<'a>,
+fn child_subject<'a>(
+    subject: RuleSubject<'a>,
     schema: &'a Json,
     value: &'a Json,
     old: Option<&'a Json>,
@@ -88,63 +89,70 @@ fn below<'a>(
         root: flag(schema, "x-kubernetes-embedded-resource"),
         value,
         old,
-        nearest_correlated: old.map(|old| (value, old)).or(place.nearest_correlated),
+        nearest_correlated: old.map(|old| (value, old)).or(subject.nearest_correlated),
     }
 }
 
-fn field_of<'a>(place: RuleSubject<'a>, name: &str, value: &'a Json) -> Option<RuleSubject<'a>> {
-    let declared = place.schema.get("properties").and_then(|all| all.get(name));
-    let schema = declared.or_else(|| entries(place.schema))?;
-    let old = place.old.and_then(|old| old.get(name));
-    Some(below(place, schema, value, old))
+fn field_subject<'a>(
+    subject: RuleSubject<'a>,
+    name: &str,
+    value: &'a Json,
+) -> Option<RuleSubject<'a>> {
+    let declared = subject
+        .schema
+        .get("properties")
+        .and_then(|all| all.get(name));
+    let schema = declared.or_else(|| map_value_schema(subject.schema))?;
+    let old = subject.old.and_then(|old| old.get(name));
+    Some(child_subject(subject, schema, value, old))
 }
 
 /// Correlates a list item with the old item that has the same keys.
-fn item_of<'a>(place: RuleSubject<'a>, item: &'a Json) -> RuleSubject<'a> {
-    let shape = ValueShape::of(place.schema);
+fn item_subject<'a>(subject: RuleSubject<'a>, item: &'a Json) -> RuleSubject<'a> {
+    let shape = ValueShape::from_schema(subject.schema);
     let keys: Vec<&str> = shape.map_keys().collect();
     let same = |old: &&Json| keys.iter().all(|key| old.get(key) == item.get(key));
-    let old = place
+    let old = subject
         .old
         .and_then(Json::as_array)
         .filter(|_| shape.list_type() == "map");
     let old = old.and_then(|old| old.iter().find(same));
-    let schema = place.schema.get("items").unwrap_or(place.schema);
-    below(place, schema, item, old)
+    let schema = subject.schema.get("items").unwrap_or(subject.schema);
+    child_subject(subject, schema, item, old)
 }
 
-fn apply(
+fn evaluate_rule(
     rule: &ValidationRule,
-    place: RuleSubject<'_>,
+    subject: RuleSubject<'_>,
     path: &str,
     budget: &mut CostBudget,
     causes: &mut Vec<StatusCause>,
 ) -> bool {
-    let old = place.old.filter(|old| !old.is_null());
+    let old = subject.old.filter(|old| !old.is_null());
     if rule.reads_old && old.is_none() && !rule.optional_old {
         return true;
     }
-    let variables = variables(rule, place, old);
+    let variables = variables(rule, subject, old);
     let verdict = budget.run(|meter| rule.program.run(&variables, meter));
     match verdict {
         Ok(Value::Bool(true)) => true,
         Ok(_) => {
             if !rule.reads_old
-                && place
+                && subject
                     .nearest_correlated
                     .is_some_and(|(new, old)| new == old)
             {
                 return true;
             }
-            let (message, goes_on) = message(rule, &variables, budget);
-            causes.push(violation(rule, place.value, path, &message));
+            let (message, goes_on) = violation_message(rule, &variables, budget);
+            causes.push(violation(rule, subject.value, path, &message));
             goes_on
         }
         Err(error) => {
-            let (text, goes_on) = failure(rule, &error);
-            causes.push(StatusCause::of(
-                shown(path),
-                format!("Invalid value: {}: {text}", kind_of(place.schema)),
+            let (text, goes_on) = error_message(rule, &error);
+            causes.push(StatusCause::new(
+                format_path(path),
+                format!("Invalid value: {}: {text}", quoted_type(subject.schema)),
             ));
             goes_on
         }
@@ -153,12 +161,12 @@ fn apply(
 
 fn variables<'a>(
     rule: &ValidationRule,
-    place: RuleSubject<'a>,
+    subject: RuleSubject<'a>,
     old: Option<&'a Json>,
 ) -> Vec<(&'static str, Value<'a>)> {
-    let shape = ValueShape::Schema(place.schema, place.root);
-    let mut variables = vec![("self", shape.read(place.value))];
-    let old = old.map(|old| shape.read(old));
+    let shape = ValueShape::Schema(subject.schema, subject.root);
+    let mut variables = vec![("self", shape.to_value(subject.value))];
+    let old = old.map(|old| shape.to_value(old));
     if rule.optional_old {
         variables.push(("oldSelf", Value::Optional(old.map(std::sync::Arc::new))));
     } else if let Some(old) = old {
@@ -167,44 +175,44 @@ fn variables<'a>(
     variables
 }
 
-fn kind_of(schema: &Json) -> String {
+fn quoted_type(schema: &Json) -> String {
     let kind = schema.get("type").and_then(Json::as_str);
     format!("{:?}", kind.unwrap_or_default())
 }
 
 /// Formats a path for a message. The root has no path, for which Go prints `<nil>`.
-fn shown(path: &str) -> String {
+fn format_path(path: &str) -> String {
     let path = if path.is_empty() { "<nil>" } else { path };
     path.to_owned()
 }
 
 /// Returns the message for a rule that could not be evaluated, and whether evaluation continues
 /// with the other rules.
-fn failure(rule: &ValidationRule, error: &EvaluationError) -> (String, bool) {
-    let said = if rule.message.is_empty() {
+fn error_message(rule: &ValidationRule, error: &EvaluationError) -> (String, bool) {
+    let rule_text = if rule.message.is_empty() {
         rule.rule.trim()
     } else {
         &rule.message
     };
     match error {
         EvaluationError::BudgetSpent => (error.to_string(), false),
-        EvaluationError::CallTooCostly(text) => {
+        EvaluationError::CallCostExceeded(text) => {
             let text = format!(
-                "'{text}': no further validation rules will be run due to call cost exceeds limit for rule: {said}"
+                "'{text}': no further validation rules will be run due to call cost exceeds limit for rule: {rule_text}"
             );
             (text, false)
         }
         EvaluationError::NoSuchOverload => {
             let text = format!(
-                "'{error}': call arguments did not match a supported operator, function or macro signature for rule: {said}"
+                "'{error}': call arguments did not match a supported operator, function or macro signature for rule: {rule_text}"
             );
             (text, true)
         }
-        EvaluationError::Failed(text) => (format!("{text} evaluating rule: {said}"), true),
+        EvaluationError::Failed(text) => (format!("{text} evaluating rule: {rule_text}"), true),
     }
 }
 
-fn message(
+fn violation_message(
     rule: &ValidationRule,
     variables: &dyn VariableResolver<'_>,
     budget: &mut CostBudget,
@@ -223,7 +231,7 @@ fn message(
             const TEXT: &str = "messageExpression evaluation failed due to running out of cost budget, no further validation rules will be run";
             (TEXT.to_owned(), false)
         }
-        Err(EvaluationError::CallTooCostly(_)) => {
+        Err(EvaluationError::CallCostExceeded(_)) => {
             let text = format!(
                 "no further validation rules will be run due to call cost exceeds limit for messageExpression: {source:?}"
             );
@@ -250,8 +258,8 @@ fn evaluate_message(
 
 fn violation(rule: &ValidationRule, value: &Json, path: &str, message: &str) -> StatusCause {
     let field = match rule.field_path.as_str() {
-        "" => shown(path),
-        below => child(path, below),
+        "" => format_path(path),
+        child => child_path(path, child),
     };
     // Objects and lists are not printed.
     let value = match value {

@@ -19,7 +19,7 @@ pub struct FieldRequirement {
 impl FieldRequirement {
     /// Returns true if the object meets the requirement.
     #[must_use]
-    pub fn holds(&self, object: &Value) -> bool {
+    pub fn matches(&self, object: &Value) -> bool {
         (value_at(object, &self.path) == self.value) == self.equal
     }
 }
@@ -28,14 +28,14 @@ impl FieldRequirement {
 /// JSON, and anything else, including an absent field, as the empty string.
 #[must_use]
 pub fn value_at(object: &Value, path: &str) -> String {
-    let mut place = object;
+    let mut current = object;
     for step in path.trim_start_matches('.').split('.') {
-        let Some(next) = place.get(step) else {
+        let Some(next) = current.get(step) else {
             return String::new();
         };
-        place = next;
+        current = next;
     }
-    text_of(place)
+    text_of(current)
 }
 
 /// Formats a value as selectors compare it.
@@ -59,7 +59,7 @@ pub fn parse(
     let terms = split(text, ',');
     let filled = terms.iter().filter(|term| !term.is_empty());
     filled
-        .map(|term| requirement(term, text, resource))
+        .map(|term| parse_requirement(term, text, resource))
         .collect()
 }
 
@@ -78,7 +78,7 @@ pub fn required_name(text: &str) -> Option<String> {
         .flatten()
 }
 
-fn requirement(
+fn parse_requirement(
     term: &str,
     text: &str,
     resource: &ResourceDescriptor,
@@ -95,7 +95,9 @@ fn requirement(
     let selectable = matches!(path, "metadata.name" | "metadata.namespace")
         || resource.selectable.iter().any(|own| own == path);
     if !selectable {
-        return Err(StatusError::bad_request(unknown(path, resource)));
+        return Err(StatusError::bad_request(unknown_field_message(
+            path, resource,
+        )));
     }
     Ok(FieldRequirement {
         path: resource.stored_path(path).into_owned(),
@@ -105,7 +107,7 @@ fn requirement(
 }
 
 /// Returns the error message for a field that is not selectable.
-fn unknown(path: &str, resource: &ResourceDescriptor) -> String {
+fn unknown_field_message(path: &str, resource: &ResourceDescriptor) -> String {
     if resource.strategic_merge && resource.selectable.is_empty() {
         format!(
             "\"{path}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn demanded_names() {
+    fn the_required_name_is_extracted() {
         for (text, name) in [
             ("metadata.name=x", Some("x")),
             ("spec.agent=a,metadata.name==x", Some("x")),

@@ -45,16 +45,16 @@ impl FieldIndex {
     }
 
     /// Updates the index for an object that changed from `old` to `new`.
-    pub fn change(&mut self, old: Option<&KvItem>, new: Option<&KvItem>) {
+    pub fn update(&mut self, old: Option<&KvItem>, new: Option<&KvItem>) {
         let (old_value, new_value) = (old.map(|o| self.value(o)), new.map(|n| self.value(n)));
         if old_value == new_value {
             return;
         }
         if let (Some(old), Some(value)) = (old, old_value) {
-            self.take(old, &value);
+            self.remove(old, &value);
         }
         if let (Some(new), Some(value)) = (new, new_value) {
-            self.put(new, value);
+            self.insert(new, value);
         }
     }
 
@@ -64,12 +64,12 @@ impl FieldIndex {
         self.keys.get(value)
     }
 
-    fn put(&mut self, item: &KvItem, value: String) {
+    fn insert(&mut self, item: &KvItem, value: String) {
         let added = self.keys.entry(value).or_default().insert(item.key.clone());
         self.len += usize::from(added);
     }
 
-    fn take(&mut self, item: &KvItem, value: &str) {
+    fn remove(&mut self, item: &KvItem, value: &str) {
         let Some(keys) = self.keys.get_mut(value) else {
             return;
         };
@@ -80,7 +80,7 @@ impl FieldIndex {
     }
 
     fn value(&self, item: &KvItem) -> String {
-        value_in(object::text(item), &self.path)
+        value_in(object::stored_json(item), &self.path)
     }
 }
 
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_what_selectors_see() {
+    fn indexed_values_match_selector_values() {
         let object = json!({
             "metadata": {"name": "x\"y", "labels": {}}, "a": [1, {"b": 2}], "n": -5, "f": 1.50, "t": true,
             "z": null, "s": "x", "é": {"ü": "u"},
@@ -215,21 +215,21 @@ mod tests {
     }
 
     #[test]
-    fn objects_move_with_their_value() {
+    fn objects_are_reindexed_when_their_value_changes() {
         let mut cache = FieldIndex::new("spec.agent");
         let on = |cache: &FieldIndex, value: &str| cache.keys(value).map_or(0, BTreeSet::len);
         let (a1, a2) = (item("x", &json!("a1")), item("x", &json!("a2")));
         let none = item("y", &Value::Null);
-        cache.change(None, Some(&a1));
-        cache.change(None, Some(&none));
+        cache.update(None, Some(&a1));
+        cache.update(None, Some(&none));
         assert_eq!((on(&cache, "a1"), on(&cache, ""), cache.len()), (1, 1, 2));
-        cache.change(Some(&a1), Some(&a1));
-        cache.change(Some(&a1), Some(&a2));
+        cache.update(Some(&a1), Some(&a1));
+        cache.update(Some(&a1), Some(&a2));
         assert_eq!((on(&cache, "a1"), on(&cache, "a2")), (0, 1));
-        cache.change(Some(&a1), None);
+        cache.update(Some(&a1), None);
         assert_eq!(cache.len(), 2, "it was not there");
-        cache.change(Some(&a2), None);
-        cache.change(Some(&none), None);
+        cache.update(Some(&a2), None);
+        cache.update(Some(&none), None);
         assert!(cache.is_empty() && cache.keys.is_empty());
     }
 }

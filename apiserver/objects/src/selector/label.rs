@@ -35,7 +35,7 @@ pub struct LabelRequirement {
 impl LabelRequirement {
     /// Returns true if the labels meet the requirement.
     #[must_use]
-    pub fn holds(&self, labels: Option<&Map<String, Value>>) -> bool {
+    pub fn matches(&self, labels: Option<&Map<String, Value>>) -> bool {
         let value = labels
             .and_then(|all| all.get(&self.key))
             .and_then(Value::as_str);
@@ -51,7 +51,7 @@ impl LabelRequirement {
 
     /// Returns the value that the label must have, if exactly one is allowed.
     #[must_use]
-    pub fn exact(&self) -> Option<&str> {
+    pub fn exact_value(&self) -> Option<&str> {
         match (self.operator, self.values.as_slice()) {
             (LabelOperator::In, [one]) => Some(one),
             (
@@ -81,7 +81,7 @@ impl LabelRequirement {
 /// 400 with the token that was found and those that were expected.
 pub fn parse(text: &str) -> Result<Vec<LabelRequirement>, StatusError> {
     let mut parser = LabelSelectorParser {
-        tokens: tokens(text),
+        tokens: tokenize(text),
         next: 0,
     };
     let requirements = parser.requirements()?;
@@ -89,12 +89,12 @@ pub fn parse(text: &str) -> Result<Vec<LabelRequirement>, StatusError> {
     Ok(requirements)
 }
 
-fn fail(message: &str) -> StatusError {
+fn parse_error(message: &str) -> StatusError {
     StatusError::bad_request(format!("unable to parse requirement: {message}"))
 }
 
 /// Splits a selector into identifiers and punctuation, dropping whitespace.
-fn tokens(text: &str) -> Vec<String> {
+fn tokenize(text: &str) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     let mut in_word = false;
     for c in text.chars() {
@@ -143,11 +143,11 @@ impl LabelSelectorParser {
             match self.take().as_str() {
                 "" => break,
                 "," if self.peek().is_empty() => {
-                    return Err(fail("found '', expected: identifier after ','"));
+                    return Err(parse_error("found '', expected: identifier after ','"));
                 }
                 "," => {}
                 other => {
-                    return Err(fail(&format!(
+                    return Err(parse_error(&format!(
                         "found '{other}', expected: ',' or 'end of string'"
                     )));
                 }
@@ -161,7 +161,7 @@ impl LabelSelectorParser {
         if negated {
             self.take();
         }
-        let key = self.word("identifier")?;
+        let key = self.identifier("identifier")?;
         if negated {
             return Ok(LabelRequirement {
                 key,
@@ -199,15 +199,15 @@ impl LabelSelectorParser {
             "notin" => (LabelOperator::NotIn, true),
             other => {
                 const WANTED: &str = "expected: in, notin, =, ==, !=, gt, lt";
-                return Err(fail(&format!("found '{other}', {WANTED}")));
+                return Err(parse_error(&format!("found '{other}', {WANTED}")));
             }
         })
     }
 
-    fn word(&mut self, wanted: &str) -> Result<String, StatusError> {
+    fn identifier(&mut self, wanted: &str) -> Result<String, StatusError> {
         let token = self.take();
         if token.is_empty() || is_punctuation(&token) {
-            return Err(fail(&format!("found '{token}', expected: {wanted}")));
+            return Err(parse_error(&format!("found '{token}', expected: {wanted}")));
         }
         Ok(token)
     }
@@ -224,7 +224,7 @@ impl LabelSelectorParser {
     fn list(&mut self) -> Result<Vec<String>, StatusError> {
         let open = self.take();
         if open != "(" {
-            return Err(fail(&format!("found '{open}', expected: '('")));
+            return Err(parse_error(&format!("found '{open}', expected: '('")));
         }
         let mut values = Vec::new();
         loop {
@@ -232,7 +232,11 @@ impl LabelSelectorParser {
             match self.take().as_str() {
                 "," => {}
                 ")" => return Ok(values),
-                other => return Err(fail(&format!("found '{other}', expected: ',' or ')'"))),
+                other => {
+                    return Err(parse_error(&format!(
+                        "found '{other}', expected: ',' or ')'"
+                    )));
+                }
             }
         }
     }
@@ -245,7 +249,9 @@ fn is_punctuation(token: &str) -> bool {
 fn check(requirement: &LabelRequirement) -> Result<(), StatusError> {
     if let Some(problem) = manifests::names::label_key(&requirement.key) {
         let key = &requirement.key;
-        return Err(fail(&format!("key: Invalid value: \"{key}\": {problem}")));
+        return Err(parse_error(&format!(
+            "key: Invalid value: \"{key}\": {problem}"
+        )));
     }
     if matches!(
         requirement.operator,
@@ -257,7 +263,7 @@ fn check(requirement: &LabelRequirement) -> Result<(), StatusError> {
             .all(|value| value.parse::<i64>().is_ok());
         if !integers {
             const TEXT: &str = "for 'Gt', 'Lt' operators, the value must be an integer";
-            return Err(fail(&format!(
+            return Err(parse_error(&format!(
                 "values[0]: Invalid value: {:?}: {TEXT}",
                 requirement.values[0]
             )));
@@ -270,7 +276,7 @@ fn check(requirement: &LabelRequirement) -> Result<(), StatusError> {
     match bad {
         Some((value, problem)) => {
             let key = &requirement.key;
-            Err(fail(&format!(
+            Err(parse_error(&format!(
                 "values[0][{key}]: Invalid value: \"{value}\": {problem}"
             )))
         }
@@ -311,7 +317,7 @@ mod tests {
         ] {
             let all = parse(text).unwrap();
             assert_eq!(
-                all.iter().all(|r| r.holds(labels.as_object())),
+                all.iter().all(|r| r.matches(labels.as_object())),
                 holds,
                 "{text}"
             );

@@ -23,15 +23,15 @@ const REASONS: [&str; 13] = [
 ];
 
 /// The reason of an internal error that means a webhook's response is needed. Clients never see it.
-const UNDECIDED: &str = "Undecided";
+const WEBHOOK_PENDING: &str = "Undecided";
 
-const REDEFINED: &str = "the CustomResourceDefinition changed during the request; try again";
+const CRD_CHANGED: &str = "the CustomResourceDefinition changed during the request; try again";
 
 impl StatusError {
     /// A webhook denied the request. As in Kubernetes, a code that is not an HTTP error
     /// becomes 400.
     #[must_use]
-    pub fn denied(webhook: &str, status: &Value) -> Self {
+    pub fn webhook_denied(webhook: &str, status: &Value) -> Self {
         let code = status["code"]
             .as_u64()
             .and_then(|code| u16::try_from(code).ok());
@@ -43,13 +43,13 @@ impl StatusError {
             ("", reason) => format!("{intro}: {reason}"),
             (message, _) => format!("{intro}: {message}"),
         };
-        Self::new(code, known(word("reason")), text)
+        Self::new(code, known_reason(word("reason")), text)
     }
 
     /// A policy denied the request. `reason` defaults to `Invalid` unless it is one that policies
     /// may set.
     #[must_use]
-    pub fn policy(gr: &GroupResource, name: &str, reason: &str, message: String) -> Self {
+    pub fn policy_denied(gr: &GroupResource, name: &str, reason: &str, message: String) -> Self {
         let (code, reason) = match reason {
             "Unauthorized" => (401, "Unauthorized"),
             "Forbidden" => (403, "Forbidden"),
@@ -63,37 +63,37 @@ impl StatusError {
             field: String::new(),
         };
         Self::new(code, reason, text)
-            .about(gr, name)
+            .with_object(gr, name)
             .with_causes(vec![cause])
     }
 
     /// The write needs a webhook response that has not been received yet.
     #[must_use]
-    pub fn undecided() -> Self {
-        Self::new(500, UNDECIDED, "a webhook has not responded yet")
+    pub fn webhook_pending() -> Self {
+        Self::new(500, WEBHOOK_PENDING, "a webhook has not responded yet")
     }
 
     /// The CRD changed while the write was being computed.
     #[must_use]
-    pub fn redefined() -> Self {
-        Self::new(409, "Conflict", REDEFINED).retry_after(1)
+    pub fn crd_changed() -> Self {
+        Self::new(409, "Conflict", CRD_CHANGED).retry_after(1)
     }
 
     /// Returns true if the write must be recomputed with the new CRD. Matches the end of the
     /// message, because a transaction prefixes it with the operation's path.
     #[must_use]
-    pub fn is_redefined(&self) -> bool {
-        self.message().ends_with(REDEFINED)
+    pub fn is_crd_changed(&self) -> bool {
+        self.message().ends_with(CRD_CHANGED)
     }
 
     /// Returns true if the write must be recomputed once the webhooks have responded.
     #[must_use]
-    pub fn is_undecided(&self) -> bool {
-        self.reason() == UNDECIDED
+    pub fn is_webhook_pending(&self) -> bool {
+        self.reason() == WEBHOOK_PENDING
     }
 }
 
-fn known(reason: &str) -> &'static str {
+fn known_reason(reason: &str) -> &'static str {
     REASONS
         .into_iter()
         .find(|known| *known == reason)
@@ -127,21 +127,21 @@ mod tests {
                 "admission webhook \"w\" denied the request: no",
             ),
         ] {
-            let failure = StatusError::denied("w", &status);
+            let failure = StatusError::webhook_denied("w", &status);
             assert_eq!(
                 (failure.code(), failure.reason(), failure.message()),
                 (code, reason, message)
             );
         }
         assert!(
-            StatusError::undecided()
-                .within("operations[0]")
-                .is_undecided()
+            StatusError::webhook_pending()
+                .with_path_prefix("operations[0]")
+                .is_webhook_pending()
         );
         assert!(
-            StatusError::redefined()
-                .within("operations[0]")
-                .is_redefined()
+            StatusError::crd_changed()
+                .with_path_prefix("operations[0]")
+                .is_crd_changed()
         );
     }
 }

@@ -54,10 +54,10 @@ pub struct StatusCause {
 impl StatusCause {
     /// Creates a cause, and derives its reason from the standard Kubernetes prefix of the message.
     #[must_use]
-    pub fn of(field: impl Into<String>, message: impl Into<String>) -> Self {
+    pub fn new(field: impl Into<String>, message: impl Into<String>) -> Self {
         let message = message.into();
         Self {
-            reason: reason_of(&message),
+            reason: reason_for_message(&message),
             message,
             field: field.into(),
         }
@@ -66,23 +66,23 @@ impl StatusCause {
     /// Creates the cause `field: Invalid value: "value": detail`.
     #[must_use]
     pub fn invalid(field: impl Into<String>, value: &Value, detail: &str) -> Self {
-        Self::of(field, format!("Invalid value: {value}: {detail}"))
+        Self::new(field, format!("Invalid value: {value}: {detail}"))
     }
 
     /// Creates the cause `field: Required value: detail`.
     #[must_use]
     pub fn required(field: impl Into<String>, detail: &str) -> Self {
         let colon = if detail.is_empty() { "" } else { ": " };
-        Self::of(field, format!("Required value{colon}{detail}"))
+        Self::new(field, format!("Required value{colon}{detail}"))
     }
 
     /// Creates the cause `field: Forbidden: detail`.
     #[must_use]
     pub fn forbidden(field: impl Into<String>, detail: &str) -> Self {
-        Self::of(field, format!("Forbidden: {detail}"))
+        Self::new(field, format!("Forbidden: {detail}"))
     }
 
-    pub(crate) fn line(&self) -> String {
+    pub(crate) fn to_line(&self) -> String {
         if self.field.is_empty() {
             self.message.clone()
         } else {
@@ -91,7 +91,7 @@ impl StatusCause {
     }
 }
 
-fn reason_of(message: &str) -> &'static str {
+fn reason_for_message(message: &str) -> &'static str {
     const PHRASES: [(&str, &str); 8] = [
         ("Required value", "FieldValueRequired"),
         ("Unsupported value", "FieldValueNotSupported"),

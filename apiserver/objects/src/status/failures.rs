@@ -7,7 +7,7 @@ impl StatusError {
     /// The object does not exist.
     #[must_use]
     pub fn not_found(gr: &GroupResource, name: &str) -> Self {
-        Self::new(404, "NotFound", format!("{gr} \"{name}\" not found")).about(gr, name)
+        Self::new(404, "NotFound", format!("{gr} \"{name}\" not found")).with_object(gr, name)
     }
 
     /// The URL names no served resource.
@@ -28,12 +28,12 @@ impl StatusError {
             "AlreadyExists",
             format!("{gr} \"{name}\" already exists"),
         )
-        .about(gr, name)
+        .with_object(gr, name)
     }
 
     /// An object with this name still exists, but is being deleted.
     #[must_use]
-    pub fn still_exists(gr: &GroupResource, name: &str) -> Self {
+    pub fn being_deleted(gr: &GroupResource, name: &str) -> Self {
         let mut failure = Self::already_exists(gr, name);
         failure.0.message = format!("object is being deleted: {}", failure.0.message);
         failure
@@ -43,7 +43,7 @@ impl StatusError {
     #[must_use]
     pub fn conflict(gr: &GroupResource, name: &str, message: &str) -> Self {
         let text = format!("Operation cannot be fulfilled on {gr} \"{name}\": {message}");
-        Self::new(409, "Conflict", text).about(gr, name)
+        Self::new(409, "Conflict", text).with_object(gr, name)
     }
 
     /// A precondition of a whole transaction does not hold.
@@ -66,7 +66,7 @@ impl StatusError {
         let mut qualified = String::new();
         // Writing to a String cannot fail.
         let _infallible = write_dotted(&mut qualified, kind, group);
-        let lines: Vec<String> = causes.iter().map(StatusCause::line).collect();
+        let lines: Vec<String> = causes.iter().map(StatusCause::to_line).collect();
         let text = match lines.as_slice() {
             [one] => one.clone(),
             many => format!("[{}]", many.join(", ")),
@@ -76,7 +76,7 @@ impl StatusError {
             "Invalid",
             format!("{qualified} \"{name}\" is invalid: {text}"),
         )
-        .about(&GroupResource::new(group, kind), name)
+        .with_object(&GroupResource::new(group, kind), name)
         .with_causes(causes)
     }
 
@@ -87,7 +87,7 @@ impl StatusError {
             "meta.k8s.io",
             kind,
             "",
-            vec![StatusCause::of(field, message)],
+            vec![StatusCause::new(field, message)],
         )
     }
 
@@ -105,7 +105,7 @@ impl StatusError {
         } else {
             format!("{gr} \"{name}\"")
         };
-        Self::new(403, "Forbidden", format!("{named} is forbidden: {text}")).about(gr, name)
+        Self::new(403, "Forbidden", format!("{named} is forbidden: {text}")).with_object(gr, name)
     }
 
     /// The user lacks the permission for a non-resource URL.
@@ -130,7 +130,7 @@ impl StatusError {
     #[must_use]
     pub fn method_not_allowed(gr: &GroupResource, verb: &str) -> Self {
         let text = format!("{verb} is not supported on resources of kind \"{gr}\"");
-        Self::new(405, "MethodNotAllowed", text).about(gr, "")
+        Self::new(405, "MethodNotAllowed", text).with_object(gr, "")
     }
 
     /// None of the client's accepted media types is served.

@@ -2,7 +2,10 @@
 
 use serde_json::{Map, Value};
 
-use super::{ORDER, PATCH, PatchContext, directive, duplicate_keys, merge_map, without_directives};
+use super::{
+    ORDER_PREFIX, PATCH_DIRECTIVE, PatchContext, directive, duplicate_keys, merge_map,
+    without_directives,
+};
 use crate::status::StatusError;
 
 /// Returns the strings that a directive lists.
@@ -37,13 +40,13 @@ pub(super) fn delete_primitives(
 
 /// Merges the entries of a patch into the list `present`.
 pub(super) fn merge(
-    place: &PatchContext<'_>,
+    context: &PatchContext<'_>,
     present: &mut Value,
     entries: &[Value],
     order: Option<&Value>,
 ) -> Result<(), StatusError> {
-    let Some(key) = place.merge_key() else {
-        *present = Value::Array(entries.iter().map(cleared).collect());
+    let Some(key) = context.merge_key() else {
+        *present = Value::Array(entries.iter().map(strip_directives).collect());
         return Ok(());
     };
     if !present.is_array() {
@@ -55,12 +58,12 @@ pub(super) fn merge(
     if key.is_empty() {
         add_primitives(present, entries);
     } else {
-        keyed(place, present, entries, key, order)?;
+        merge_by_key(context, present, entries, key, order)?;
     }
-    sort(place, present, key, order)
+    sort(context, present, key, order)
 }
 
-fn cleared(value: &Value) -> Value {
+fn strip_directives(value: &Value) -> Value {
     value
         .as_object()
         .map_or_else(|| value.clone(), without_directives)
@@ -76,50 +79,53 @@ fn add_primitives(present: &mut Vec<Value>, words: &[Value]) {
 
 /// Merges entries by their merge key. An entry `{$patch: replace}` replaces the whole list, and
 /// `{$patch: delete, key: ...}` removes one entry.
-fn keyed(
-    place: &PatchContext<'_>,
+fn merge_by_key(
+    context: &PatchContext<'_>,
     present: &mut Vec<Value>,
     entries: &[Value],
     key: &str,
     order: Option<&Value>,
 ) -> Result<(), StatusError> {
-    let mut said = Vec::with_capacity(entries.len());
+    let mut patch_op = Vec::with_capacity(entries.len());
     for entry in entries {
         let wrong =
-            || StatusError::bad_request(format!("{} must be a list of objects", place.path));
+            || StatusError::bad_request(format!("{} must be a list of objects", context.path));
         let entry = entry.as_object().ok_or_else(wrong)?;
-        said.push((directive(entry)?, entry));
+        patch_op.push((directive(entry)?, entry));
     }
-    if said.iter().any(|(said, _)| *said == Some("replace")) {
-        let kept = said.iter().filter(|(said, _)| said.is_none());
+    if patch_op
+        .iter()
+        .any(|(patch_op, _)| *patch_op == Some("replace"))
+    {
+        let kept = patch_op.iter().filter(|(patch_op, _)| patch_op.is_none());
         *present = kept.map(|(_, entry)| without_directives(entry)).collect();
         return Ok(());
     }
-    if let Some((_, entry)) = said.iter().find(|(_, entry)| !entry.contains_key(key)) {
+    if let Some((_, entry)) = patch_op.iter().find(|(_, entry)| !entry.contains_key(key)) {
         let text = format!(
             "map: {} does not contain declared merge key: {key}",
             without_directives(entry)
         );
         return Err(StatusError::bad_request(text));
     }
-    if !place.secondary_keys().is_empty() {
-        return duplicate_keys::merge(place, present, &said, key, order);
+    if !context.secondary_keys().is_empty() {
+        return duplicate_keys::merge(context, present, &patch_op, key, order);
     }
-    for (said, entry) in said {
+    for (patch_op, entry) in patch_op {
         let is_it = |other: &Value| other.get(key) == entry.get(key);
-        if said == Some("delete") {
+        if patch_op == Some("delete") {
             present.retain(|other| !is_it(other));
             continue;
         }
         let found = present.iter().position(is_it);
-        change(place, present, found, entry)?;
+        merge_entry(context, present, found, entry)?;
     }
     Ok(())
 }
 
 /// Merges a patch entry into the entry at `index`, or appends it if `index` is `None`.
-pub(super) fn change(
-    place: &PatchContext<'_>,
+pub(super) fn merge_entry(
+    context: &PatchContext<'_>,
     present: &mut Vec<Value>,
     index: Option<usize>,
     entry: &Map<String, Value>,
@@ -128,23 +134,23 @@ pub(super) fn change(
         present.push(Value::Object(Map::new()));
         present.len() - 1
     });
-    merge_map(place, &mut present[index], entry)
+    merge_map(context, &mut present[index], entry)
 }
 
 /// Applies `$setElementOrder` to lists whose entries the patch does not change.
 pub(super) fn order_untouched(
-    place: &PatchContext<'_>,
+    context: &PatchContext<'_>,
     map: &mut Map<String, Value>,
     patch: &Map<String, Value>,
 ) -> Result<(), StatusError> {
-    for (directive, order) in patch.iter().filter(|(key, _)| *key != PATCH) {
+    for (directive, order) in patch.iter().filter(|(key, _)| *key != PATCH_DIRECTIVE) {
         let Some(field) = directive
-            .strip_prefix(ORDER)
+            .strip_prefix(ORDER_PREFIX)
             .filter(|field| !patch.contains_key(*field))
         else {
             continue;
         };
-        let below = place.below(field);
+        let below = context.child(field);
         if let (Some(Value::Array(present)), Some(key)) = (map.get_mut(field), below.merge_key()) {
             sort(&below, present, key, Some(order))?;
         }
@@ -155,7 +161,7 @@ pub(super) fn order_untouched(
 /// Sorts the entries that `$setElementOrder` lists. Each other entry stays behind its predecessor,
 /// as upstream does for entries that exist only on the server.
 fn sort(
-    place: &PatchContext<'_>,
+    context: &PatchContext<'_>,
     present: &mut Vec<Value>,
     key: &str,
     order: Option<&Value>,
@@ -165,8 +171,8 @@ fn sort(
     };
     let Some(order) = order.as_array() else {
         return Err(StatusError::bad_request(format!(
-            "{ORDER}{} must be a list",
-            place.path
+            "{ORDER_PREFIX}{} must be a list",
+            context.path
         )));
     };
     let id = |entry: &Value| {
@@ -182,10 +188,10 @@ fn sort(
     // order.
     let mut rank = |entry: &Value| {
         let id = id(entry)?;
-        let places = || (0..wanted.len()).filter(|&n| wanted[n] == id);
-        let rank = places()
+        let contexts = || (0..wanted.len()).filter(|&n| wanted[n] == id);
+        let rank = contexts()
             .find(|&n| !taken[n])
-            .or_else(|| places().next_back())?;
+            .or_else(|| contexts().next_back())?;
         taken[rank] = true;
         Some(rank)
     };

@@ -51,7 +51,7 @@ fn maps_and_their_directives() {
 }
 
 #[test]
-fn words_are_a_set() {
+fn primitive_lists_merge_as_sets() {
     let object = json!({"metadata": {"finalizers": ["a", "b"]}});
     for (patch, expected) in [
         (json!({"finalizers": ["c", "a"]}), json!(["a", "b", "c"])),

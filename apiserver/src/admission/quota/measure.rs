@@ -24,7 +24,7 @@ pub(crate) enum QuotaMeasure {
 }
 
 /// Core resources whose entries may leave out `count/`.
-const PLAIN: [&str; 7] = [
+const CORE_RESOURCES: [&str; 7] = [
     "configmaps",
     "persistentvolumeclaims",
     "pods",
@@ -46,12 +46,12 @@ const UNSUPPORTED: [&str; 5] = [
 impl QuotaMeasure {
     /// Parses the name of a quota entry. Returns `None` if the name is invalid.
     #[must_use]
-    pub(crate) fn of(name: &str) -> Option<Self> {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
         if let Some(resource) = name.strip_prefix("count/") {
             let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
             return (!plural.is_empty()).then(|| Self::Count(group.to_owned(), plural.to_owned()));
         }
-        if PLAIN.contains(&name) {
+        if CORE_RESOURCES.contains(&name) {
             return Some(Self::Count(String::new(), name.to_owned()));
         }
         if UNSUPPORTED.contains(&name) {
@@ -75,7 +75,7 @@ impl QuotaMeasure {
     ///
     /// # Errors
     /// The quantity is malformed, negative, or a fractional count.
-    pub(crate) fn amount(&self, value: &Value) -> Result<Milli, String> {
+    pub(crate) fn parse_amount(&self, value: &Value) -> Result<Milli, String> {
         let text = value
             .as_str()
             .map_or_else(|| value.to_string(), str::to_owned);
@@ -95,7 +95,7 @@ impl QuotaMeasure {
 
     /// An amount in the unit that suits this entry.
     #[must_use]
-    pub(crate) fn text(&self, amount: Milli) -> String {
+    pub(crate) fn format(&self, amount: Milli) -> String {
         match self {
             Self::Requests(name) | Self::Limits(name) => amount_text(name, amount),
             Self::Count(..) | Self::Tasks | Self::Unsupported => amount.to_string(),
@@ -103,7 +103,12 @@ impl QuotaMeasure {
     }
 
     /// Returns how much one object counts towards this entry.
-    pub(super) fn taken(&self, group: &str, plural: &str, usage: Option<&TaskQuotaUsage>) -> Milli {
+    pub(super) fn usage_of(
+        &self,
+        group: &str,
+        plural: &str,
+        usage: Option<&TaskQuotaUsage>,
+    ) -> Milli {
         let live = usage.filter(|usage| usage.live);
         match self {
             Self::Count(own_group, own_plural) if own_group == group && own_plural == plural => ONE,
@@ -130,7 +135,7 @@ impl QuotaMeasure {
     }
 }
 
-pub(super) const ONE: Milli = match Milli::whole(1) {
+pub(super) const ONE: Milli = match Milli::from_units(1) {
     Some(one) => one,
     None => Milli::ZERO,
 };
@@ -146,7 +151,7 @@ pub(crate) struct TaskQuotaUsage {
 impl TaskQuotaUsage {
     /// Returns the usage of a stored or incoming task.
     #[must_use]
-    pub(crate) fn of(task: &Value) -> Self {
+    pub(crate) fn from_task(task: &Value) -> Self {
         let state = task.pointer("/status/state");
         let state: Option<TaskState> = state.and_then(|s| serde_json::from_value(s.clone()).ok());
         Self {

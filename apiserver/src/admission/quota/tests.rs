@@ -32,13 +32,13 @@ fn names_of_entries() {
         ("limits.", None),
         ("fridges", None),
     ] {
-        assert_eq!(QuotaMeasure::of(name), measure, "{name}");
+        assert_eq!(QuotaMeasure::parse(name), measure, "{name}");
     }
 }
 
 #[test]
 fn amounts_of_entries() {
-    let count = QuotaMeasure::of("count/tasks.stoa.dev").unwrap();
+    let count = QuotaMeasure::parse("count/tasks.stoa.dev").unwrap();
     for (measure, value, expected) in [
         (&count, json!("10"), Ok(10_000)),
         (&count, json!(3), Ok(3_000)),
@@ -48,9 +48,13 @@ fn amounts_of_entries() {
             json!("-1"),
             Err("must be greater than or equal to 0"),
         ),
-        (&QuotaMeasure::of("cpus").unwrap(), json!("500m"), Ok(500)),
+        (
+            &QuotaMeasure::parse("cpus").unwrap(),
+            json!("500m"),
+            Ok(500),
+        ),
     ] {
-        let found = measure.amount(&value).map(Milli::get);
+        let found = measure.parse_amount(&value).map(Milli::get);
         assert_eq!(found, expected.map_err(str::to_owned), "{value}");
     }
 }
@@ -71,10 +75,10 @@ fn outcome(quota: &Value, old: Option<&Value>, new: &Value) -> Result<Value, Str
         old,
         new,
     };
-    let usage = TaskQuotaUsage::of(new);
-    let before = old.map(TaskQuotaUsage::of);
-    let wanted = requested(quota, &change, Some(&usage), before.as_ref())?;
-    charged(quota, &wanted).map(|charged| charged["status"]["used"].clone())
+    let usage = TaskQuotaUsage::from_task(new);
+    let before = old.map(TaskQuotaUsage::from_task);
+    let wanted = charges_for(quota, &change, Some(&usage), before.as_ref())?;
+    apply_charges(quota, &wanted).map(|charged| charged["status"]["used"].clone())
 }
 
 #[test]
@@ -119,22 +123,22 @@ fn charges() {
 }
 
 #[test]
-fn what_has_ended_takes_nothing() {
-    let ended = TaskQuotaUsage::of(&task(&json!({"cpus": 4}), "Finished"));
-    let measure = QuotaMeasure::of("cpus").unwrap();
-    assert_eq!(measure.taken(GROUP, "tasks", Some(&ended)), Milli::ZERO);
-    let counted = QuotaMeasure::of("count/tasks.stoa.dev").unwrap();
-    assert_eq!(counted.taken(GROUP, "tasks", Some(&ended)), ONE);
-    let running = TaskQuotaUsage::of(&task(&json!({"mem": "1Gi"}), "Running"));
-    let limits = QuotaMeasure::of("limits.mem").unwrap();
+fn terminal_tasks_use_no_quota() {
+    let ended = TaskQuotaUsage::from_task(&task(&json!({"cpus": 4}), "Finished"));
+    let measure = QuotaMeasure::parse("cpus").unwrap();
+    assert_eq!(measure.usage_of(GROUP, "tasks", Some(&ended)), Milli::ZERO);
+    let counted = QuotaMeasure::parse("count/tasks.stoa.dev").unwrap();
+    assert_eq!(counted.usage_of(GROUP, "tasks", Some(&ended)), ONE);
+    let running = TaskQuotaUsage::from_task(&task(&json!({"mem": "1Gi"}), "Running"));
+    let limits = QuotaMeasure::parse("limits.mem").unwrap();
     assert_eq!(
-        limits.text(limits.taken(GROUP, "tasks", Some(&running))),
+        limits.format(limits.usage_of(GROUP, "tasks", Some(&running))),
         "1Gi"
     );
 }
 
 #[test]
-fn what_was_used_beyond_the_limit_blocks_but_does_not_overflow() {
+fn usage_above_the_limit_blocks_without_overflow() {
     let over = quota(
         &json!({"count/tasks.stoa.dev": "1"}),
         &json!({"count/tasks.stoa.dev": "5"}),

@@ -19,9 +19,9 @@ pub(super) struct AuditFile {
     bytes: u64,
     /// Records since the last flush.
     unflushed: u64,
-    file_bytes: u64,
+    file_bytes_max: u64,
     backups: usize,
-    age: Duration,
+    age_max: Duration,
     /// The last write failed, and the failure was logged.
     is_failing: bool,
 }
@@ -37,9 +37,9 @@ impl AuditFile {
             file,
             bytes,
             unflushed: 0,
-            file_bytes: options.file_bytes.max(1),
+            file_bytes_max: options.file_bytes_max.max(1),
             backups: options.backups,
-            age: options.age,
+            age_max: options.age_max,
             is_failing: false,
         };
         log.prune(ambient::now());
@@ -48,7 +48,7 @@ impl AuditFile {
 
     /// Appends a record. Returns false if it was lost.
     pub(super) fn append(&mut self, line: &[u8]) -> bool {
-        if self.bytes > 0 && self.bytes + line.len() as u64 > self.file_bytes {
+        if self.bytes > 0 && self.bytes + line.len() as u64 > self.file_bytes_max {
             let rotated = self.rotate(ambient::now());
             self.log_result(rotated.as_ref().err());
         }
@@ -90,7 +90,11 @@ impl AuditFile {
 
     /// Removes files that are too old or too many.
     fn prune(&self, now: Timestamp) {
-        for path in superfluous(older(&self.path), self.backups, self.oldest(now).as_deref()) {
+        for path in files_to_prune(
+            rotated_files(&self.path),
+            self.backups,
+            self.expiry_cutoff(now).as_deref(),
+        ) {
             if let Err(error) = fs::remove_file(&path) {
                 tracing::warn!(path = %path.display(), %error, "cannot remove an old audit log");
             }
@@ -99,9 +103,12 @@ impl AuditFile {
 
     /// Returns the file name that corresponds to the age limit. Files that sort before it have
     /// expired.
-    fn oldest(&self, now: Timestamp) -> Option<String> {
-        let age = jiff::SignedDuration::try_from(self.age).ok()?;
-        let limit = now.checked_sub(age).ok().filter(|_| !self.age.is_zero())?;
+    fn expiry_cutoff(&self, now: Timestamp) -> Option<String> {
+        let age = jiff::SignedDuration::try_from(self.age_max).ok()?;
+        let limit = now
+            .checked_sub(age)
+            .ok()
+            .filter(|_| !self.age_max.is_zero())?;
         let path = rotated_path(&self.path, limit);
         path.file_name()
             .map(|name| name.to_string_lossy().into_owned())
@@ -130,12 +137,12 @@ fn open(path: &Path) -> io::Result<(BufWriter<File>, u64)> {
 
 /// `audit.log` becomes `audit-2026-01-31T12-00-00.000.log`.
 fn rotated_path(path: &Path, now: Timestamp) -> PathBuf {
-    let (stem, extension) = parts(path);
+    let (stem, extension) = stem_and_extension(path);
     let time = now.strftime("%Y-%m-%dT%H-%M-%S%.3f");
     path.with_file_name(format!("{stem}-{time}{extension}"))
 }
 
-fn parts(path: &Path) -> (String, String) {
+fn stem_and_extension(path: &Path) -> (String, String) {
     let text = |part: Option<&std::ffi::OsStr>| part.map(|p| p.to_string_lossy().into_owned());
     let stem = text(path.file_stem()).unwrap_or_default();
     let extension = text(path.extension()).map_or_else(String::new, |e| format!(".{e}"));
@@ -143,8 +150,8 @@ fn parts(path: &Path) -> (String, String) {
 }
 
 /// Returns the rotated files, oldest first.
-fn older(path: &Path) -> Vec<PathBuf> {
-    let (stem, extension) = parts(path);
+fn rotated_files(path: &Path) -> Vec<PathBuf> {
+    let (stem, extension) = stem_and_extension(path);
     let prefix = format!("{stem}-");
     let dir = path.parent().filter(|p| !p.as_os_str().is_empty());
     let entries = fs::read_dir(dir.unwrap_or(Path::new(".")));
@@ -165,7 +172,7 @@ fn older(path: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the rotated files that exceed the count or age limit.
-fn superfluous(older: Vec<PathBuf>, backups: usize, oldest: Option<&str>) -> Vec<PathBuf> {
+fn files_to_prune(older: Vec<PathBuf>, backups: usize, oldest: Option<&str>) -> Vec<PathBuf> {
     let excess = match backups {
         0 => 0,
         kept => older.len().saturating_sub(kept),
@@ -190,14 +197,14 @@ mod tests {
         Options {
             path,
             policy: AuditPolicy::builtin(),
-            file_bytes: 10,
+            file_bytes_max: 10,
             backups: 2,
-            age: Duration::ZERO,
+            age_max: Duration::ZERO,
         }
     }
 
     #[test]
-    fn long_files_are_set_aside() {
+    fn full_files_are_rotated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log/audit.log");
         let mut log = AuditFile::open(&options(path.clone())).unwrap();
@@ -206,7 +213,7 @@ mod tests {
         }
         assert_eq!(log.flush(), 0);
         assert_eq!(fs::read_to_string(&path).unwrap(), "three\n");
-        let kept = older(&path);
+        let kept = rotated_files(&path);
         assert_eq!(fs::read_to_string(&kept[0]).unwrap(), "one\ntwo\n");
         drop(log);
         let mut log = AuditFile::open(&options(path.clone())).unwrap();
@@ -216,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_removed() {
+    fn pruning_honours_count_and_age() {
         let at = |second: i64| {
             let time = Timestamp::from_second(second).unwrap();
             rotated_path(Path::new("/l/audit.log"), time)
@@ -230,7 +237,7 @@ mod tests {
             (0, Some(name(15)), vec![at(0), at(10)]),
             (1, Some(name(5)), vec![at(0), at(10)]),
         ] {
-            assert_eq!(superfluous(all(), backups, oldest.as_deref()), gone);
+            assert_eq!(files_to_prune(all(), backups, oldest.as_deref()), gone);
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::call::{Annotations, EngineReply};
 use crate::verbs::transaction::{self, OPERATIONS_MAX, TransactionPart};
 
 /// Annotation that says which part of the transaction a record is about, such as `operations[2]`.
-const PART: &str = "stoa.dev/transaction";
+const PART_ANNOTATION: &str = "stoa.dev/transaction";
 
 /// A guard or operation that the policy wants recorded.
 #[derive(Debug)]
@@ -25,20 +25,20 @@ pub(super) struct AuditedOperation {
     part: TransactionPart,
     attributes: RequestAttributes,
     decision: AuditDecision,
-    sent: Option<Bytes>,
-    result: Option<Bytes>,
+    request_body: Option<Bytes>,
+    response_body: Option<Bytes>,
 }
 
 impl AuditRecord {
     /// Records the parts of a transaction. A malformed or oversized one is rejected as a whole, so
     /// it has no parts.
-    pub(crate) fn transaction(&self, body: &RawBody, registry: &ResourceRegistry) {
+    pub(crate) fn record_transaction(&self, body: &RawBody, registry: &ResourceRegistry) {
         let user = {
-            let mut noted = self.lock();
-            if let Some(decision) = &mut noted.decision {
+            let mut data = self.lock();
+            if let Some(decision) = &mut data.decision {
                 decision.level = decision.level.min(AuditLevel::Metadata);
             }
-            noted.user.clone()
+            data.user.clone()
         };
         let policy = &self.audit.policy;
         if policy.ignores(user.as_ref()) {
@@ -58,15 +58,15 @@ impl AuditRecord {
                 part,
                 attributes,
                 decision,
-                sent: encode(&body, decision.level >= AuditLevel::Request),
-                result: None,
+                request_body: encode(&body, decision.level >= AuditLevel::Request),
+                response_body: None,
             })
         });
         *self.operations() = operations.collect();
     }
 
     /// Records the results of a successful transaction: generated names and response bodies.
-    pub(crate) fn results(&self, reply: &EngineReply) {
+    pub(crate) fn record_results(&self, reply: &EngineReply) {
         let mut operations = self.operations();
         let is_needed = |one: &AuditedOperation| {
             one.attributes.name.is_empty() || one.decision.level >= AuditLevel::RequestResponse
@@ -84,7 +84,7 @@ impl AuditRecord {
             if operation.attributes.name.is_empty() {
                 metadata::text(result, "name").clone_into(&mut operation.attributes.name);
             }
-            operation.result = encode(
+            operation.response_body = encode(
                 result,
                 operation.decision.level >= AuditLevel::RequestResponse,
             );
@@ -97,23 +97,23 @@ impl AuditRecord {
         if operations.is_empty() {
             return;
         }
-        let whole = self.lock().clone();
+        let parent = self.lock().clone();
         for operation in operations {
             let part = match operation.part {
                 TransactionPart::Guard(n) => format!("guards[{n}]"),
                 TransactionPart::Operation(n) => format!("operations[{n}]"),
             };
             let annotations = Annotations::default();
-            annotations.set([(PART.to_owned(), part)].into());
-            let noted = AuditData {
+            annotations.set([(PART_ANNOTATION.to_owned(), part)].into());
+            let data = AuditData {
                 decision: Some(operation.decision),
                 attributes: Some(operation.attributes),
-                request_body: operation.sent,
-                response_body: operation.result,
+                request_body: operation.request_body,
+                response_body: operation.response_body,
                 annotations,
-                ..whole.clone()
+                ..parent.clone()
             };
-            self.send(self.line_of(&noted, AuditStage::ResponseComplete, code))
+            self.send(self.line_for(&data, AuditStage::ResponseComplete, code))
                 .await;
         }
     }

@@ -63,7 +63,7 @@ pub(crate) struct AuthChanges {
     /// Revocations.
     pub(crate) revoked: bool,
     /// Which key owns an agent's name.
-    pub(crate) names: bool,
+    pub(crate) agent_names: bool,
     /// Objects that tokens depend on.
     pub(crate) tokens: bool,
 }
@@ -73,7 +73,7 @@ impl AuthChanges {
     pub(crate) const ALL: Self = Self {
         rbac: true,
         revoked: true,
-        names: true,
+        agent_names: true,
         tokens: true,
     };
 
@@ -94,13 +94,16 @@ pub(crate) struct ReauthorizationState<'a> {
 /// The credential and attributes that one request was authorized with.
 #[derive(Debug)]
 pub(crate) struct AccessGrant {
-    login: Authentication,
+    authentication: Authentication,
     attributes: RequestAttributes,
 }
 
 impl AccessGrant {
-    pub(crate) fn new(login: Authentication, attributes: RequestAttributes) -> Self {
-        Self { login, attributes }
+    pub(crate) fn new(authentication: Authentication, attributes: RequestAttributes) -> Self {
+        Self {
+            authentication,
+            attributes,
+        }
     }
 
     /// What the request was authorised for.
@@ -110,8 +113,8 @@ impl AccessGrant {
 
     /// Returns the user of the client certificate. Returns `None` for any other credential, and
     /// under impersonation.
-    pub(crate) fn certified(&self) -> Option<&User> {
-        match &self.login {
+    pub(crate) fn certificate_user(&self) -> Option<&User> {
+        match &self.authentication {
             Authentication {
                 credential: Credential::Certificate(certificate),
                 impersonation: None,
@@ -122,7 +125,7 @@ impl AccessGrant {
 
     /// Returns the credential's expiry time in Unix seconds.
     pub(crate) fn expires_s(&self) -> Option<u64> {
-        match &self.login.credential {
+        match &self.authentication.credential {
             Credential::Anonymous | Credential::InProcess => None,
             Credential::Certificate(certificate) => Some(certificate.expires_s),
             Credential::Token(_, expires_s) => *expires_s,
@@ -131,9 +134,9 @@ impl AccessGrant {
 
     /// Returns false if the changes cannot affect this grant.
     pub(crate) fn is_affected_by(&self, changed: AuthChanges) -> bool {
-        let by_credential = match &self.login.credential {
+        let by_credential = match &self.authentication.credential {
             Credential::Anonymous | Credential::InProcess => false,
-            Credential::Certificate(_) => changed.names,
+            Credential::Certificate(_) => changed.agent_names,
             Credential::Token(..) => changed.tokens,
         };
         by_credential || changed.rbac || changed.revoked
@@ -145,17 +148,17 @@ impl AccessGrant {
     /// 401 if the credential is no longer valid, 403 if the permission is lost.
     pub(crate) fn check(&self, state: &ReauthorizationState<'_>) -> Result<(), StatusError> {
         let user = self.user(state)?;
-        let Some(acting) = &self.login.impersonation else {
+        let Some(acting) = &self.authentication.impersonation else {
             return state.authorizer.authorize(&user, &self.attributes);
         };
-        for need in &acting.needs {
+        for need in &acting.required_permissions {
             state.authorizer.authorize(&user, need)?;
         }
         state.authorizer.authorize(&acting.user, &self.attributes)
     }
 
     fn user(&self, state: &ReauthorizationState<'_>) -> Result<User, StatusError> {
-        match &self.login.credential {
+        match &self.authentication.credential {
             Credential::Anonymous => Err(StatusError::unauthorized()),
             Credential::InProcess => Ok(User::controllers()),
             Credential::Certificate(certificate) => {
@@ -202,12 +205,12 @@ pub(crate) fn check_certificate(
         ));
     }
     let revoked = context.engine.revoked();
-    match revoked.certificate(
+    match revoked.revokes_certificate(
         &certificate.serial,
         &certificate.user.name,
         certificate.issued_s,
     ) {
-        true => Err(token_auth::revoked()),
+        true => Err(token_auth::revoked_error()),
         false => Ok(()),
     }
 }

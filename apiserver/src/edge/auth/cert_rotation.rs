@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-pub(crate) use record::{StoredRotation, read, server_progress, write};
+pub(crate) use record::{StoredRotation, read_rotation, server_progress, write_rotation};
 
 use crate::ambient;
 use crate::authn::jws::Signer;
@@ -36,20 +36,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LEADER_PASSES: u32 = 8;
 
 /// Backoff after a failed renewal, in seconds.
-const RETRY_S: u64 = 30;
+const RETRY_BACKOFF_S: u64 = 30;
 
 /// How many names of users with old certificates a server reports.
-const LATE_SHOWN: usize = 20;
+const LATE_USERS_MAX: usize = 20;
 
 /// Maximum number of used-token records removed in one transaction.
-const CLEARED: usize = 1_000;
+const TOKEN_DELETES_MAX: usize = 1_000;
 
 /// Keeps the credentials of a running server up to date.
 #[derive(Debug)]
 pub(crate) struct CertRotator {
     context: Arc<ApiContext>,
     files: CredentialFiles,
-    live: ReloadableTls,
+    tls: ReloadableTls,
     /// The validity period of the server's certificate.
     validity: Option<Validity>,
     /// The API addresses of all servers.
@@ -59,7 +59,7 @@ pub(crate) struct CertRotator {
     /// The CA rotation progress that this server last reported.
     reported: CaRotationProgress,
     /// The revision of the CA rotation record that was last processed.
-    seen: u64,
+    seen_revision: u64,
     /// No renewal is tried before this second.
     retry_at_s: u64,
     failure_log: LogThrottle,
@@ -71,7 +71,7 @@ impl CertRotator {
     pub(crate) fn new(
         context: Arc<ApiContext>,
         files: CredentialFiles,
-        live: ReloadableTls,
+        tls: ReloadableTls,
         own: &CertAndKey,
     ) -> Self {
         let mut servers = context.store().servers();
@@ -81,11 +81,11 @@ impl CertRotator {
             servers,
             context,
             files,
-            live,
+            tls,
             validity: None,
             tokens: Vec::new(),
             reported: CaRotationProgress::default(),
-            seen: 0,
+            seen_revision: 0,
             retry_at_s: 0,
             failure_log: LogThrottle::new(),
             passes: 0,
@@ -99,14 +99,14 @@ impl CertRotator {
         loop {
             let now_s = ambient::now_s();
             self.update_kubeconfig().await;
-            self.follow(now_s).await;
+            self.sync_rotation(now_s).await;
             if now_s >= self.retry_at_s {
                 let renewed = self.renew(now_s).await;
                 self.record_renewal(&renewed, now_s);
             }
             self.passes = self.passes.wrapping_add(1);
             if self.passes.is_multiple_of(LEADER_PASSES) {
-                self.lead(now_s).await;
+                self.run_leader_pass(now_s).await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -123,7 +123,7 @@ impl CertRotator {
                 }
             }
             Err(error) => {
-                self.retry_at_s = now_s + RETRY_S;
+                self.retry_at_s = now_s + RETRY_BACKOFF_S;
                 if let Some(lasts) = self.failure_log.observe((), now) {
                     tracing::warn!(
                         error = error as &dyn std::error::Error,
@@ -160,7 +160,7 @@ impl CertRotator {
     /// Records the expiry of the server's certificate and of the kubeconfig's.
     fn record_expiry(&mut self, own: &CertAndKey) {
         let certificate = own.chain().ok().and_then(|chain| chain.into_iter().next());
-        self.validity = certificate.as_ref().and_then(Validity::of);
+        self.validity = certificate.as_ref().and_then(Validity::from_certificate);
         let ends_s = self.validity.map(|validity| validity.not_after_s);
         let ends_s = ends_s.and_then(|ends_s| u64::try_from(ends_s).ok());
         if let Some(ends_s) = ends_s {
@@ -174,7 +174,7 @@ impl CertRotator {
     /// Renews the credentials that expire soon.
     async fn renew(&mut self, now_s: u64) -> Result<(), PkiError> {
         let trust = self.context.cas.current();
-        if is_due(self.validity, now_s) {
+        if is_renewal_due(self.validity, now_s) {
             self.reissue((*trust).clone(), now_s).await?;
             tracing::info!("renewed this server's certificate and kubeconfig");
         }
@@ -190,7 +190,9 @@ impl CertRotator {
                 continue;
             }
             let period = (now_s, now_s + token_lifetime_s(role));
-            let text = trust.serving.mint(role, period, ambient::random_u32());
+            let text = trust
+                .serving
+                .issue_token(role, period, ambient::random_u32());
             let files = self.files.clone();
             let written = text.clone();
             blocking(move || files.write_join_token(role, &written)).await?;
@@ -204,17 +206,17 @@ impl CertRotator {
     async fn reissue(&mut self, trust: TrustState, now_s: u64) -> Result<(), PkiError> {
         let (files, signing) = (self.files.clone(), trust.clone());
         let own = blocking(move || files.renew(&signing, now_s)).await?;
-        self.live.replace(&trust, &own)?;
+        self.tls.replace(&trust, &own)?;
         self.record_expiry(&own);
         Ok(())
     }
 
     /// Applies the current stage of a CA rotation, and reports this server's progress.
-    async fn follow(&mut self, now_s: u64) {
-        let Some(change) = read(&self.context) else {
+    async fn sync_rotation(&mut self, now_s: u64) {
+        let Some(change) = read_rotation(&self.context) else {
             return;
         };
-        let is_new = change.revision != self.seen;
+        let is_new = change.revision != self.seen_revision;
         // The number of users with old certificates changes slowly, so it is not reported on every
         // pass.
         if !is_new && !self.passes.is_multiple_of(LEADER_PASSES) {
@@ -233,8 +235,8 @@ impl CertRotator {
             },
             Err(problem) => Err((String::new(), problem)),
         };
-        let (late, late_count) = self.context.cas.late_users(LATE_SHOWN);
-        let standing = match reached {
+        let (late, late_count) = self.context.cas.late_users(LATE_USERS_MAX);
+        let progress = match reached {
             Ok(content) => CaRotationProgress {
                 to: content.to,
                 stage: Some(content.stage),
@@ -250,17 +252,17 @@ impl CertRotator {
                 late_count,
             },
         };
-        if standing.problem != self.reported.problem && !standing.problem.is_empty() {
+        if progress.problem != self.reported.problem && !progress.problem.is_empty() {
             tracing::warn!(
                 "cannot apply the CA rotation on this server: {}",
-                standing.problem
+                progress.problem
             );
         }
-        let is_reported = standing == self.reported || self.report(&standing).await;
+        let is_reported = progress == self.reported || self.report(&progress).await;
         if is_reported {
             // A failed stage is retried in the next leader round.
-            self.seen = change.revision;
-            self.reported = standing;
+            self.seen_revision = change.revision;
+            self.reported = progress;
         }
     }
 
@@ -273,13 +275,13 @@ impl CertRotator {
             return Ok(());
         }
         if !change.involves(&own) {
-            let keys = self.files.keys.display();
+            let keys = self.files.keys_dir.display();
             return Err(format!(
                 "{keys} contains a different CA from the one being rotated"
             ));
         }
         let taken = self.apply_stage(change, &own, now_s).await;
-        taken.map_err(|error| client::chain(&error))
+        taken.map_err(|error| client::error_chain(&error))
     }
 
     async fn apply_stage(
@@ -294,9 +296,9 @@ impl CertRotator {
         let roots = self.context.engine.vault().roots().text().to_owned();
         blocking(move || files.save_rotation(&kept, &shown, &roots)).await?;
         self.reissue(trust.clone(), now_s).await?;
-        let identities = &self.context.identities;
+        let identities = &self.context.authenticator;
         let retired = trust.retired.clone();
-        identities.issuer.replace(signers(&trust)?, retired);
+        identities.issuer.replace_keys(signers(&trust)?, retired);
         self.context.cas.replace(trust);
         identities.clear_cache();
         // A server that starts after a rotation applies the last stage again, to load the old CA
@@ -311,8 +313,8 @@ impl CertRotator {
         Ok(())
     }
 
-    async fn report(&self, standing: &CaRotationProgress) -> bool {
-        let value = serde_json::to_vec(standing).unwrap_or_default();
+    async fn report(&self, progress: &CaRotationProgress) -> bool {
+        let value = serde_json::to_vec(progress).unwrap_or_default();
         let put = TxnOp::Put {
             key: keys::ca_rotation_server(&self.files.name),
             value: value.into(),
@@ -323,7 +325,7 @@ impl CertRotator {
 
     /// Leader only: starts the next stage once all servers have reached the current one, and
     /// removes the records of used tokens that have expired.
-    async fn lead(&self, now_s: u64) {
+    async fn run_leader_pass(&self, now_s: u64) {
         let store = self.context.store();
         if !store.leadership().borrow().is_local {
             return;
@@ -332,7 +334,7 @@ impl CertRotator {
         let used = view.prefix(keys::USED_TOKENS);
         let ended = used.filter(|item| super::join_tokens::is_expired(&item.value, now_s));
         let ops: Vec<TxnOp> = ended
-            .take(CLEARED)
+            .take(TOKEN_DELETES_MAX)
             .map(|item| TxnOp::Delete { key: item.key })
             .collect();
         if !ops.is_empty()
@@ -340,7 +342,7 @@ impl CertRotator {
         {
             tracing::debug!(%error, "cannot remove the records of used join tokens; will retry");
         }
-        if let Some(change) = read(&self.context)
+        if let Some(change) = read_rotation(&self.context)
             && let Err(failure) = self.advance(change).await
         {
             tracing::debug!(%failure, "cannot advance the CA rotation; will retry");
@@ -354,10 +356,10 @@ impl CertRotator {
         let trust = self.context.cas.current();
         let is_finished_here = content.clone().not_behind(&trust).stage == CaRotationStage::Done;
         let next = match content.stage.next() {
-            Some(stage) => content.clone().at(stage),
+            Some(stage) => content.clone().with_stage(stage),
             // A snapshot from the middle of a finished rotation was restored.
             None if content.stage == CaRotationStage::Issue && is_finished_here => {
-                content.clone().at(CaRotationStage::Show)
+                content.clone().with_stage(CaRotationStage::Show)
             }
             None if content.stage == CaRotationStage::Done && content.has_keys() => {
                 content.clone().without_keys()
@@ -367,7 +369,7 @@ impl CertRotator {
         let members = self.context.store().members().await?;
         let members: Vec<String> = members.into_iter().map(|member| member.name).collect();
         if lagging_servers(&content, &members, &server_progress(&self.context)).is_empty() {
-            write(&self.context, &next, Some(change.revision)).await?;
+            write_rotation(&self.context, &next, Some(change.revision)).await?;
         }
         Ok(())
     }
@@ -379,11 +381,12 @@ pub(crate) fn signers(trust: &TrustState) -> Result<Vec<Signer>, PkiError> {
     let others = trust.trusted.iter();
     let others = others.filter(|one| one.hash() != trust.issuing.hash());
     let all = std::iter::once(&trust.issuing).chain(others);
-    all.map(|one| Ok(Signer::of(&one.key_der()?))).collect()
+    all.map(|one| Ok(Signer::from_pkcs8(&one.key_der()?)))
+        .collect()
 }
 
 /// Returns true in the last third of a certificate's lifetime, or if it cannot be parsed.
-fn is_due(validity: Option<Validity>, now_s: u64) -> bool {
+fn is_renewal_due(validity: Option<Validity>, now_s: u64) -> bool {
     let now_s = i64::try_from(now_s).unwrap_or(i64::MAX);
     validity.is_none_or(|own| own.not_after_s - now_s < (own.not_after_s - own.not_before_s) / 3)
 }
@@ -417,8 +420,8 @@ mod tests {
             not_after_s: 1_300,
         };
         for (now_s, due) in [(1_000, false), (1_200, false), (1_201, true), (1_400, true)] {
-            assert_eq!(is_due(Some(validity), now_s), due, "{now_s}");
+            assert_eq!(is_renewal_due(Some(validity), now_s), due, "{now_s}");
         }
-        assert!(is_due(None, 0));
+        assert!(is_renewal_due(None, 0));
     }
 }

@@ -8,8 +8,8 @@ use objects::status::StatusError;
 ///
 /// # Errors
 /// 400.
-pub(crate) fn check(version: Version, headers: &HeaderMap) -> Result<(), StatusError> {
-    let host = once(headers, &header::HOST);
+pub(crate) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), StatusError> {
+    let host = single_header(headers, &header::HOST);
     let host =
         host.map_err(|_two| StatusError::bad_request("the request has several Host headers"))?;
     if host.is_none() && version == Version::HTTP_11 {
@@ -23,7 +23,7 @@ pub(crate) fn check(version: Version, headers: &HeaderMap) -> Result<(), StatusE
 /// # Errors
 /// 401 if there are several.
 pub(crate) fn credentials(headers: &HeaderMap) -> Result<Option<&str>, StatusError> {
-    let value = once(headers, &header::AUTHORIZATION);
+    let value = single_header(headers, &header::AUTHORIZATION);
     let value = value.map_err(|_two| StatusError::unauthorized())?;
     Ok(value.map(|value| value.to_str().unwrap_or_default()))
 }
@@ -31,7 +31,7 @@ pub(crate) fn credentials(headers: &HeaderMap) -> Result<Option<&str>, StatusErr
 /// The header occurs more than once.
 struct DuplicateHeader;
 
-fn once<'a>(
+fn single_header<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
 ) -> Result<Option<&'a HeaderValue>, DuplicateHeader> {
@@ -65,7 +65,7 @@ mod tests {
             (Version::HTTP_2, &[], true),
             (Version::HTTP_2, &[("host", "x"), ("host", "y")], false),
         ] {
-            let found = check(version, &headers(lines)).map_err(|failure| failure.code());
+            let found = check_host(version, &headers(lines)).map_err(|failure| failure.code());
             let expected = if is_good { Ok(()) } else { Err(400) };
             assert_eq!(found, expected, "{version:?} {lines:?}");
         }

@@ -19,7 +19,7 @@ use crate::pki::ClusterCa;
 use crate::{ambient, authn};
 
 /// Minimum lifetime of a requested token, in seconds.
-const SHORTEST_S: u64 = 60;
+const LIFETIME_S_MIN: u64 = 60;
 
 /// Body of `POST /apis/stoa.dev/v1/jointokens`.
 #[derive(Debug, Deserialize)]
@@ -45,36 +45,36 @@ pub(crate) async fn create(
     context: &ApiContext,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let wanted: JoinTokenRequest = stoa_routes::json(context, request).await?;
+    let wanted: JoinTokenRequest = stoa_routes::read_json(context, request).await?;
     let role = JoinRole::parse(&wanted.role)
         .ok_or_else(|| StatusError::bad_request("role: must be `agent` or `server`"))?;
-    let (usual_s, longest_s) = lifetimes_s(role);
-    let lasts_s = wanted.ttl_seconds.unwrap_or(usual_s);
-    if !(SHORTEST_S..=longest_s).contains(&lasts_s) {
+    let (default_s, max_s) = lifetimes_s(role);
+    let ttl_s = wanted.ttl_seconds.unwrap_or(default_s);
+    if !(LIFETIME_S_MIN..=max_s).contains(&ttl_s) {
         let word = role.as_str();
         return Err(StatusError::bad_request(format!(
-            "ttlSeconds: must be from {SHORTEST_S} to {longest_s} for role `{word}`, not {lasts_s}"
+            "ttlSeconds: must be from {LIFETIME_S_MIN} to {max_s} for role `{word}`, not {ttl_s}"
         )));
     }
     let now_s = ambient::now_s();
-    let ends_s = now_s + lasts_s;
+    let ends_s = now_s + ttl_s;
     let token = context
         .cas
-        .mint(role, (now_s, ends_s), ambient::random_u32());
+        .issue_token(role, (now_s, ends_s), ambient::random_u32());
     let ends = i64::try_from(ends_s).ok();
     let ends = ends.and_then(|ends_s| Timestamp::from_second(ends_s).ok());
-    let status = json!({"token": token, "expirationTimestamp": ends.map(metadata::stamp)});
+    let status = json!({"token": token, "expirationTimestamp": ends.map(metadata::format_time)});
     Ok(response::value(
         201,
         &json!({
             "kind": "JoinToken", "apiVersion": "stoa.dev/v1", "metadata": {},
-            "spec": {"role": role.as_str(), "ttlSeconds": lasts_s}, "status": status,
+            "spec": {"role": role.as_str(), "ttlSeconds": ttl_s}, "status": status,
         }),
     ))
 }
 
 /// Returns the request's bearer token if it is a join token. It has already been verified.
-pub(crate) fn presented(headers: &HeaderMap) -> Option<JoinToken> {
+pub(crate) fn from_headers(headers: &HeaderMap) -> Option<JoinToken> {
     let header = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     JoinToken::parse(authn::bearer(header)?).ok()
 }
@@ -154,14 +154,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_end_with_their_tokens() {
+    fn records_expire_with_their_tokens() {
         for (note, is_over) in [("100 ab", true), ("101 ab", false), ("", true), ("x", true)] {
             assert_eq!(is_expired(note.as_bytes(), 100), is_over, "{note}");
         }
     }
 
     #[test]
-    fn tokens_are_found_in_their_header_alone() {
+    fn tokens_are_read_only_from_the_authorization_header() {
         let hex = "ab".repeat(32);
         let token = format!("stoa.server.1700000000.0123456789abcdef.{hex}.{hex}");
         for (header, is_found) in [
@@ -171,8 +171,8 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(header::AUTHORIZATION, header.parse().unwrap());
-            assert_eq!(presented(&headers).is_some(), is_found, "{header}");
+            assert_eq!(from_headers(&headers).is_some(), is_found, "{header}");
         }
-        assert!(presented(&HeaderMap::new()).is_none());
+        assert!(from_headers(&HeaderMap::new()).is_none());
     }
 }

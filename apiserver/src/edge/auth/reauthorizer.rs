@@ -40,7 +40,7 @@ pub(crate) struct Reauthorizer(Arc<LongRunningRequests>);
 #[derive(Debug, Default)]
 struct LongRunningRequests {
     all: Mutex<HashMap<u64, Arc<LongRunningRequest>>>,
-    next: AtomicU64,
+    next_id: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -48,8 +48,8 @@ struct LongRunningRequest {
     grant: AccessGrant,
     /// True until the request has been checked for the first time.
     is_new: AtomicBool,
-    ended: OnceLock<StatusError>,
-    reader: AtomicWaker,
+    close_reason: OnceLock<StatusError>,
+    waker: AtomicWaker,
 }
 
 /// The registration of one long-running request. Dropping it unregisters the request.
@@ -67,7 +67,7 @@ pub(crate) struct ReauthorizedBody<B> {
     guard: ReauthorizationGuard,
     /// Builds the final chunk of the body.
     final_chunk: fn(&StatusError) -> Bytes,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl Reauthorizer {
@@ -76,10 +76,10 @@ impl Reauthorizer {
         let entry = Arc::new(LongRunningRequest {
             grant,
             is_new: AtomicBool::new(true),
-            ended: OnceLock::new(),
-            reader: AtomicWaker::new(),
+            close_reason: OnceLock::new(),
+            waker: AtomicWaker::new(),
         });
-        let id = self.0.next.fetch_add(1, Ordering::Relaxed);
+        let id = self.0.next_id.fetch_add(1, Ordering::Relaxed);
         self.lock().insert(id, Arc::clone(&entry));
         ReauthorizationGuard {
             entry,
@@ -96,7 +96,9 @@ impl Reauthorizer {
                 || entry.grant.expires_s().is_some_and(|end_s| end_s <= now_s)
                 || !changed.is_none() && entry.grant.is_affected_by(changed)
         };
-        let open = all.values().filter(|entry| entry.ended.get().is_none());
+        let open = all
+            .values()
+            .filter(|entry| entry.close_reason.get().is_none());
         open.filter(due).cloned().collect()
     }
 
@@ -132,7 +134,7 @@ impl Reauthorizer {
             for entry in some {
                 if let Err(failure) = entry.grant.check(&state) {
                     ended += 1;
-                    entry.end(failure);
+                    entry.close(failure);
                 }
             }
             tokio::task::yield_now().await;
@@ -152,19 +154,19 @@ impl Reauthorizer {
 }
 
 impl LongRunningRequest {
-    fn end(&self, failure: StatusError) {
+    fn close(&self, failure: StatusError) {
         // The first reason wins.
-        let _earlier = self.ended.set(failure);
-        self.reader.wake();
+        let _earlier = self.close_reason.set(failure);
+        self.waker.wake();
     }
 }
 
 impl ReauthorizationGuard {
     /// Completes when the permission is lost.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn revoked(&self) {
         poll_fn(|cx| {
-            self.entry.reader.register(cx.waker());
-            match self.entry.ended.get() {
+            self.entry.waker.register(cx.waker());
+            match self.entry.close_reason.get() {
                 Some(_) => Poll::Ready(()),
                 None => Poll::Pending,
             }
@@ -172,8 +174,8 @@ impl ReauthorizationGuard {
         .await;
     }
 
-    /// Wraps a body so that it ends, with the chunk that `words` builds, when the permission is
-    /// lost.
+    /// Wraps a body so that it ends, with the chunk that `final_chunk` builds, when the permission
+    /// is lost.
     pub(crate) fn wrap<B>(
         self,
         body: B,
@@ -183,7 +185,7 @@ impl ReauthorizationGuard {
             body,
             guard: self,
             final_chunk,
-            is_over: false,
+            is_finished: false,
         }
     }
 }
@@ -203,15 +205,15 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ReauthorizedBody<B> {
         cx: &mut Task<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = self.get_mut();
-        if this.is_over {
+        if this.is_finished {
             return Poll::Ready(None);
         }
         let entry = &this.guard.entry;
-        entry.reader.register(cx.waker());
-        let Some(failure) = entry.ended.get() else {
+        entry.waker.register(cx.waker());
+        let Some(failure) = entry.close_reason.get() else {
             return Pin::new(&mut this.body).poll_frame(cx);
         };
-        this.is_over = true;
+        this.is_finished = true;
         let last = (this.final_chunk)(failure);
         Poll::Ready((!last.is_empty()).then(|| Ok(Frame::data(last))))
     }
@@ -220,14 +222,14 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ReauthorizedBody<B> {
 /// Tails the store for changes that affect permissions.
 struct AuthChangeReader {
     changes: Option<ChangeCursor>,
-    file: u64,
+    file_generation: u64,
 }
 
 impl AuthChangeReader {
     fn new(context: &ApiContext) -> Self {
         Self {
-            changes: begin(context),
-            file: file(context),
+            changes: open_cursor(context),
+            file_generation: token_file_generation(context),
         }
     }
 
@@ -235,41 +237,41 @@ impl AuthChangeReader {
         let mut changed = AuthChanges::default();
         loop {
             let Some(cursor) = &mut self.changes else {
-                self.changes = begin(context);
+                self.changes = open_cursor(context);
                 changed = AuthChanges::ALL;
                 break;
             };
             match cursor.next().now_or_never() {
                 Some(Ok(changes)) => changes
                     .iter()
-                    .for_each(|change| note(&mut changed, &change.key)),
+                    .for_each(|change| record_change(&mut changed, &change.key)),
                 // The history was replaced, so anything may have changed.
                 Some(Err(_compacted)) => self.changes = None,
                 None => break,
             }
         }
-        let file = file(context);
-        changed.tokens |= file != std::mem::replace(&mut self.file, file);
+        let file = token_file_generation(context);
+        changed.tokens |= file != std::mem::replace(&mut self.file_generation, file);
         changed
     }
 }
 
 /// Returns a cursor at the next change, or `None` if the history is being replaced.
-fn begin(context: &ApiContext) -> Option<ChangeCursor> {
+fn open_cursor(context: &ApiContext) -> Option<ChangeCursor> {
     let store = context.store();
     store.changes(store.view().revision()).ok()
 }
 
 /// The generation of the file of static tokens.
-fn file(context: &ApiContext) -> u64 {
-    let file = context.identities.file.as_ref();
+fn token_file_generation(context: &ApiContext) -> u64 {
+    let file = context.authenticator.file.as_ref();
     file.map_or(0, |file| file.generation(Instant::now()))
 }
 
 /// Records what a change to this key may affect.
-fn note(changed: &mut AuthChanges, key: &[u8]) {
+fn record_change(changed: &mut AuthChanges, key: &[u8]) {
     if key.starts_with(keys::AGENT_IDENTITIES) {
-        changed.names = true;
+        changed.agent_names = true;
     }
     let Some(parts) = keys::parse(key) else {
         return;
@@ -310,7 +312,7 @@ mod tests {
             (
                 "/agent-identities/a1",
                 AuthChanges {
-                    names: true,
+                    agent_names: true,
                     ..none
                 },
             ),
@@ -327,7 +329,7 @@ mod tests {
             ),
         ] {
             let mut changed = AuthChanges::default();
-            note(&mut changed, key.as_bytes());
+            record_change(&mut changed, key.as_bytes());
             assert_eq!(changed, expected, "{key}");
         }
     }

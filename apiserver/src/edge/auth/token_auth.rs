@@ -53,7 +53,7 @@ impl TokenAuthenticator {
         *self.cache.lock().unwrap_or_else(PoisonError::into_inner) = TokenCache::default();
     }
 
-    fn keep(&self, hash: TokenHash, verified: VerifiedToken) {
+    fn insert_cached(&self, hash: TokenHash, verified: VerifiedToken) {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         cache.put(hash, verified);
     }
@@ -114,7 +114,7 @@ fn check_audiences(
     mut verified: VerifiedToken,
     audiences: &[String],
 ) -> Result<VerifiedToken, StatusError> {
-    let own = context.identities.issuer.audience();
+    let own = context.authenticator.issuer.audience();
     if verified.audiences.is_empty() {
         verified.audiences.push(own.to_owned());
     }
@@ -135,21 +135,25 @@ fn check_audiences(
 fn verify_unrevoked(context: &ApiContext, token: &str) -> Result<VerifiedToken, TokenRejection> {
     let verified = verify_cached(context, token)?;
     let (id, user) = (verified.id.as_deref(), verified.user.name.as_str());
-    match context.engine.revoked().token(id, user, verified.issued_s) {
-        true => Err(TokenRejection::Invalid(revoked())),
+    match context
+        .engine
+        .revoked()
+        .revokes_token(id, user, verified.issued_s)
+    {
+        true => Err(TokenRejection::Invalid(revoked_error())),
         false => Ok(verified),
     }
 }
 
 /// The failure for a revoked credential.
-pub(crate) fn revoked() -> StatusError {
+pub(crate) fn revoked_error() -> StatusError {
     StatusError::unauthorized_text("this credential has been revoked: get a new one")
 }
 
 /// Verifies the token and the objects that it depends on.
 fn verify_cached(context: &ApiContext, token: &str) -> Result<VerifiedToken, TokenRejection> {
     let now_s = ambient::now_s();
-    let identities = &context.identities;
+    let identities = &context.authenticator;
     let trust = context.cas.current();
     let mut trusted = trust.trusted.iter();
     if let Some(verified) = trusted.find_map(|one| authn::verify_join_token(token, one, now_s)) {
@@ -157,15 +161,15 @@ fn verify_cached(context: &ApiContext, token: &str) -> Result<VerifiedToken, Tok
     }
     let file = identities.file.as_ref();
     if let Some(user) = file.and_then(|file| file.user(token, Instant::now())) {
-        return Ok(VerifiedToken::of(user));
+        return Ok(VerifiedToken::for_user(user));
     }
-    let hash = TokenHash::of(token);
+    let hash = TokenHash::from_token(token);
     let view = context.store().view();
-    if let Some(kept) = identities.cached(hash, now_s, &view) {
-        return Ok(kept);
+    if let Some(cached) = identities.cached(hash, now_s, &view) {
+        return Ok(cached);
     }
     let verified = verify_uncached(context, token, now_s, &view)?;
-    identities.keep(hash, verified.clone());
+    identities.insert_cached(hash, verified.clone());
     // The signer may have been retired, and the cache emptied, during the verification.
     if !Arc::ptr_eq(&trust, &context.cas.current()) {
         identities.clear_cache();
@@ -182,22 +186,22 @@ fn verify_uncached(
 ) -> Result<VerifiedToken, TokenRejection> {
     let bad = || TokenRejection::Invalid(StatusError::unauthorized());
     let vault = context.engine.vault();
-    if let Some((id, secret)) = bootstrap::parts(token) {
-        let key = bootstrap::key(id);
+    if let Some((id, secret)) = bootstrap::split_token(token) {
+        let key = bootstrap::secret_key(id);
         let item = view.get(&key).ok_or_else(bad)?;
         let stored = object::decode(&vault.open(item.clone()));
         let mut found = bootstrap::verify(id, secret, &stored, now_s).ok_or_else(bad)?;
         found.dependencies.push((key, item.mod_revision));
         return Ok(found);
     }
-    let claims = context.identities.issuer.claims(token, now_s);
+    let claims = context.authenticator.issuer.verify_claims(token, now_s);
     let claims = claims.ok_or_else(bad)?;
-    Issuer::verified(token, &claims, |key| present((view, vault), key))
+    Issuer::verify_dependencies(token, &claims, |key| live_object((view, vault), key))
         .ok_or(TokenRejection::MissingDependency)
 }
 
 /// An object and its revision; none if it is missing or being deleted.
-fn present((view, vault): (&StoreView, &Vault), key: &Bytes) -> Option<(Value, u64)> {
+fn live_object((view, vault): (&StoreView, &Vault), key: &Bytes) -> Option<(Value, u64)> {
     let item = vault.open(view.get(key)?);
     let object = object::decode(&item);
     let stays = !metadata::is_deleting(&object);

@@ -40,7 +40,7 @@ pub(crate) struct TokenFile {
 #[derive(Debug)]
 struct TokenFileState {
     table: StaticTokens,
-    mark: FileStamp,
+    stamp: FileStamp,
     checked_at: Instant,
     generation: u64,
 }
@@ -51,14 +51,14 @@ impl TokenFile {
     /// # Errors
     /// It cannot be read, or a line is malformed.
     pub(crate) fn open(path: PathBuf) -> Result<Self, TokenFileLoadError> {
-        let mark = mark(&path)?;
+        let stamp = file_stamp(&path)?;
         let table = read(&path)?;
         let checked_at = Instant::now();
         Ok(Self {
             path,
             state: Mutex::new(TokenFileState {
                 table,
-                mark,
+                stamp,
                 checked_at,
                 generation: 0,
             }),
@@ -67,15 +67,15 @@ impl TokenFile {
 
     /// The user of a token.
     pub(crate) fn user(&self, token: &str, now: Instant) -> Option<User> {
-        self.fresh(now).table.user(token).cloned()
+        self.lock_fresh(now).table.user(token).cloned()
     }
 
     /// A number that grows when the file changes.
     pub(crate) fn generation(&self, now: Instant) -> u64 {
-        self.fresh(now).generation
+        self.lock_fresh(now).generation
     }
 
-    fn fresh(&self, now: Instant) -> MutexGuard<'_, TokenFileState> {
+    fn lock_fresh(&self, now: Instant) -> MutexGuard<'_, TokenFileState> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if now.duration_since(state.checked_at) >= CHECK_INTERVAL {
             state.checked_at = now;
@@ -86,15 +86,15 @@ impl TokenFile {
 
     /// Reads the file if it has changed. A malformed file, perhaps half-written, changes nothing.
     fn refresh(&self, state: &mut TokenFileState) {
-        let changed = match mark(&self.path) {
-            Ok(mark) if mark == state.mark => return,
+        let changed = match file_stamp(&self.path) {
+            Ok(mark) if mark == state.stamp => return,
             Ok(mark) => read(&self.path).map(|table| (mark, table)),
             Err(error) => Err(error.into()),
         };
         match changed {
             Ok((mark, table)) => {
                 tracing::info!(path = %self.path.display(), "reloaded the static token file");
-                (state.mark, state.table) = (mark, table);
+                (state.stamp, state.table) = (mark, table);
                 state.generation += 1;
             }
             Err(error) => {
@@ -104,7 +104,7 @@ impl TokenFile {
     }
 }
 
-fn mark(path: &Path) -> io::Result<FileStamp> {
+fn file_stamp(path: &Path) -> io::Result<FileStamp> {
     let metadata = fs::metadata(path)?;
     if metadata.len() > BYTES_MAX {
         return Err(io::Error::other("larger than 4 MiB"));
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_seen_and_damage_is_not() {
+    fn changes_are_reloaded_but_malformed_files_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("tokens.csv");
         fs::write(&path, "t1,alice,1").unwrap();

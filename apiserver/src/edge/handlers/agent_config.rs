@@ -37,17 +37,17 @@ use crate::vault::Vault;
 const TASKS_MAX: usize = 512;
 
 /// Once a response reaches this size, the agent must request the remaining tasks again.
-const RESPONSE_BYTES: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum total size of the objects that one task references: about thirty objects of the maximum
 /// size.
 const TASK_BYTES_MAX: usize = 32 << 20;
 
 /// The audit annotation that lists the objects that were read.
-const READ: &str = "stoa.dev/read";
+const READ_ANNOTATION: &str = "stoa.dev/read";
 
 /// Maximum length of that annotation.
-const READ_BYTES: usize = 4 << 10;
+const READ_ANNOTATION_BYTES_MAX: usize = 4 << 10;
 
 /// Handles an agent's config request.
 pub(crate) async fn handle(
@@ -63,7 +63,7 @@ pub(crate) async fn handle(
         return Err(StatusError::forbidden_text(text));
     }
     let record = request.extensions().get::<AuditRecord>().cloned();
-    let body: ConfigRequest = stoa_routes::json(context, request).await?;
+    let body: ConfigRequest = stoa_routes::read_json(context, request).await?;
     if body.tasks.len() > TASKS_MAX {
         let text = format!("tasks: at most {TASKS_MAX} in one request");
         return Err(StatusError::bad_request(text));
@@ -84,7 +84,7 @@ pub(crate) async fn handle(
         .collect();
     let objects = builder.objects;
     if let Some(record) = record.filter(|_| !objects.is_empty()) {
-        let names = [(READ.to_owned(), names(&objects))];
+        let names = [(READ_ANNOTATION.to_owned(), annotation_value(&objects))];
         record.annotations().set(names.into());
     }
     let text =
@@ -100,10 +100,10 @@ pub(crate) async fn handle(
 }
 
 /// Returns the names of the objects, truncated to the annotation's limit.
-fn names(objects: &BTreeMap<String, ConfigData>) -> String {
+fn annotation_value(objects: &BTreeMap<String, ConfigData>) -> String {
     let mut text = String::new();
     for name in objects.keys() {
-        if text.len() + name.len() > READ_BYTES {
+        if text.len() + name.len() > READ_ANNOTATION_BYTES_MAX {
             text += " ...";
             break;
         }
@@ -129,14 +129,14 @@ impl ConfigResponseBuilder<'_> {
         let Some((metadata, spec)) = self.task(requested) else {
             return TaskConfigResult::NotYours;
         };
-        let wanted = wanted(&TaskReferences::of(&spec));
-        let labels: BTreeMap<String, String> = part(&metadata, "labels");
-        let annotations = part(&metadata, "annotations");
+        let wanted = referenced_objects(&TaskReferences::from_spec(&spec));
+        let labels: BTreeMap<String, String> = field_or_default(&metadata, "labels");
+        let annotations = field_or_default(&metadata, "annotations");
         let version = self.version(&requested.namespace, &wanted, &[&labels, &annotations]);
         if version == requested.seen {
             return TaskConfigResult::Unchanged;
         }
-        if self.bytes >= RESPONSE_BYTES {
+        if self.bytes >= RESPONSE_BYTES_MAX {
             return TaskConfigResult::Later;
         }
         if !self.add(&requested.namespace, &wanted) {
@@ -163,7 +163,7 @@ impl ConfigResponseBuilder<'_> {
         &self,
         namespace: &str,
         wanted: &[(&'static str, String)],
-        facts: &[&BTreeMap<String, String>],
+        maps: &[&BTreeMap<String, String>],
     ) -> String {
         let mut hasher = Hasher::new(&SHA256);
         // Names contain no NUL byte, so it is an unambiguous separator.
@@ -177,7 +177,7 @@ impl ConfigResponseBuilder<'_> {
             add(name);
             add(&revision.unwrap_or_default().to_string());
         }
-        for (name, value) in facts.iter().flat_map(|map| map.iter()) {
+        for (name, value) in maps.iter().flat_map(|map| map.iter()) {
             add(name);
             add(value);
         }
@@ -199,7 +199,10 @@ impl ConfigResponseBuilder<'_> {
             if bytes > TASK_BYTES_MAX {
                 return false;
             }
-            found.insert(own, data(plural, &object::decode(&self.vault.open(item))));
+            found.insert(
+                own,
+                config_data(plural, &object::decode(&self.vault.open(item))),
+            );
         }
         self.bytes += bytes;
         self.objects.extend(found);
@@ -211,28 +214,28 @@ fn key(plural: &str, namespace: &str, name: &str) -> Bytes {
     keys::object("", plural, Some(namespace), name)
 }
 
-fn wanted(names: &TaskReferences) -> Vec<(&'static str, String)> {
+fn referenced_objects(names: &TaskReferences) -> Vec<(&'static str, String)> {
     let maps = names.config_maps.iter().map(|name| ("configmaps", name));
     let secrets = names.secrets.iter().map(|name| ("secrets", name));
     let all = maps.chain(secrets);
     all.map(|(plural, name)| (plural, name.clone())).collect()
 }
 
-fn data(plural: &str, object: &Value) -> ConfigData {
+fn config_data(plural: &str, object: &Value) -> ConfigData {
     if plural == "secrets" {
         return ConfigData {
             text: BTreeMap::new(),
-            bytes: part(object, "data"),
+            bytes: field_or_default(object, "data"),
         };
     }
     ConfigData {
-        text: part(object, "data"),
-        bytes: part(object, "binaryData"),
+        text: field_or_default(object, "data"),
+        bytes: field_or_default(object, "binaryData"),
     }
 }
 
 /// A map in an object; empty if it is absent.
-fn part<T: DeserializeOwned + Default>(object: &Value, name: &str) -> T {
+fn field_or_default<T: DeserializeOwned + Default>(object: &Value, name: &str) -> T {
     match object.get(name) {
         Some(found) => <T as serde::Deserialize>::deserialize(found).unwrap_or_default(),
         None => T::default(),
@@ -248,22 +251,22 @@ mod tests {
     #[test]
     fn content_of_both_kinds() {
         let object = json!({"data": {"a": "eA=="}, "binaryData": {"b": "eQ=="}});
-        let map = data("configmaps", &object);
+        let map = config_data("configmaps", &object);
         assert_eq!((&*map.text["a"], &*map.bytes["b"].0), ("eA==", &b"y"[..]));
-        let secret = data("secrets", &object);
+        let secret = config_data("secrets", &object);
         assert_eq!(&*secret.bytes["a"].0, b"x");
         assert_eq!(secret.text.len() + secret.bytes.len(), 1);
-        assert_eq!(data("secrets", &json!({})), ConfigData::default());
+        assert_eq!(config_data("secrets", &json!({})), ConfigData::default());
     }
 
     #[test]
-    fn long_lists_of_names_are_cut() {
+    fn long_name_lists_are_truncated() {
         let objects = |count: u32| {
             let one = |n| (format!("secrets/default/{n:04}"), ConfigData::default());
-            names(&(0..count).map(one).collect())
+            annotation_value(&(0..count).map(one).collect())
         };
         assert_eq!(objects(2), "secrets/default/0000 secrets/default/0001");
         let long = objects(1_000);
-        assert!(long.len() < READ_BYTES + 5 && long.ends_with(" ..."));
+        assert!(long.len() < READ_ANNOTATION_BYTES_MAX + 5 && long.ends_with(" ..."));
     }
 }

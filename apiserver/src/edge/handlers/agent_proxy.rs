@@ -34,10 +34,10 @@ use crate::edge::transport::response;
 use crate::edge::transport::tunnels::TunnelRegistry;
 
 /// Maximum size of an agent's error text that is passed on.
-const ERROR_BYTES: usize = 4096;
+const ERROR_BYTES_MAX: usize = 4096;
 
 /// Maximum size of an agent's metrics that are passed on.
-const METRICS_BYTES: usize = 1 << 20;
+const METRICS_BYTES_MAX: usize = 1 << 20;
 
 /// The text format that every version of Prometheus reads.
 const METRICS_MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -51,7 +51,7 @@ const TUNNEL_ATTEMPTS: usize = 2;
 #[derive(Clone, Debug)]
 pub(crate) struct AgentProxy {
     pub(crate) tunnels: TunnelRegistry,
-    dialled: legacy::Client<HttpsConnector<HttpConnector>, Body>,
+    direct: legacy::Client<HttpsConnector<HttpConnector>, Body>,
 }
 
 impl AgentProxy {
@@ -70,7 +70,7 @@ impl AgentProxy {
             .wrap_connector(tcp);
         Self {
             tunnels: TunnelRegistry::default(),
-            dialled: legacy::Client::builder(TokioExecutor::new()).build(connector),
+            direct: legacy::Client::builder(TokioExecutor::new()).build(connector),
         }
     }
 
@@ -84,7 +84,7 @@ impl AgentProxy {
     ) -> Result<http::Response<Incoming>, String> {
         let mut failed = None;
         for _ in 0..TUNNEL_ATTEMPTS {
-            let Some(tunnel) = self.tunnels.to(agent) else {
+            let Some(tunnel) = self.tunnels.client_for(agent) else {
                 break;
             };
             match tunnel.send(get_request(path, headers)?).await {
@@ -106,7 +106,7 @@ impl AgentProxy {
     ) -> Result<http::Response<Incoming>, String> {
         let address = address.ok_or("it has not reported an address")?;
         let request = get_request(&format!("https://{address}{path}"), headers)?;
-        let responded = self.dialled.request(request).await;
+        let responded = self.direct.request(request).await;
         responded.map_err(|error| {
             let cause = std::error::Error::source(&error).map(ToString::to_string);
             format!("{address}: {}", cause.unwrap_or_else(|| error.to_string()))
@@ -122,9 +122,11 @@ fn get_request(uri: &str, headers: &HeaderMap) -> Result<Request<Body>, String> 
 }
 
 /// Returns the proxied subresource for this path, if there is one.
-pub(crate) fn subresource(place: &ResourcePath) -> Option<&'static StreamSubresource> {
-    let is_task = place.group == GROUP && place.version == VERSION && place.resource == "tasks";
-    let name = place.subresource.as_deref().filter(|_| is_task)?;
+pub(crate) fn subresource(resource_path: &ResourcePath) -> Option<&'static StreamSubresource> {
+    let is_task = resource_path.group == GROUP
+        && resource_path.version == VERSION
+        && resource_path.resource == "tasks";
+    let name = resource_path.subresource.as_deref().filter(|_| is_task)?;
     task_subresources::stream_subresource(name)
 }
 
@@ -136,8 +138,8 @@ pub(crate) async fn handle(
 ) -> Result<Response, StatusError> {
     let task = get(context, &info, "tasks", info.path.name.as_deref()).await?;
     let name = info.path.name.as_deref().unwrap_or_default();
-    let agent = agent(&task, name)?;
-    let path = path(subresource, &task, &info.params)?;
+    let agent = task_agent(&task, name)?;
+    let path = agent_path(subresource, &task, &info.params)?;
     let (head, body) = call_agent(context, &info, agent, (&path, &HeaderMap::new()))
         .await?
         .into_parts();
@@ -157,7 +159,7 @@ pub(crate) async fn handle(
 
 /// Reads the body of an agent's error response.
 pub(crate) async fn error_text(body: Incoming) -> String {
-    let text = Limited::new(body, ERROR_BYTES).collect().await;
+    let text = Limited::new(body, ERROR_BYTES_MAX).collect().await;
     let text = text.map(|all| String::from_utf8_lossy(&all.to_bytes()).trim().to_owned());
     text.unwrap_or_default()
 }
@@ -166,10 +168,10 @@ pub(crate) async fn error_text(body: Incoming) -> String {
 ///
 /// # Errors
 /// 400 if the task never had one.
-pub(crate) fn agent<'a>(task: &'a Value, name: &str) -> Result<&'a str, StatusError> {
-    let agent = text(task, "/status/agent").or_else(|| text(task, "/spec/agent"));
+pub(crate) fn task_agent<'a>(task: &'a Value, name: &str) -> Result<&'a str, StatusError> {
+    let agent = str_at(task, "/status/agent").or_else(|| str_at(task, "/spec/agent"));
     agent.ok_or_else(|| {
-        let state = text(task, "/status/state").unwrap_or("Pending");
+        let state = str_at(task, "/status/state").unwrap_or("Pending");
         let how = if state == "Pending" {
             "is waiting to start"
         } else {
@@ -190,13 +192,13 @@ pub(crate) async fn metrics(
         .into_parts();
     if !head.status.is_success() {
         let code = head.status.as_u16();
-        let why = format!(
+        let reason = format!(
             "agent \"{agent}\" has no metrics ({code}); it may be running an older release"
         );
-        return Err(StatusError::unavailable(why));
+        return Err(StatusError::unavailable(reason));
     }
-    let text = Limited::new(body, METRICS_BYTES).collect();
-    let text = tokio::time::timeout(context.limits.request, text).await;
+    let text = Limited::new(body, METRICS_BYTES_MAX).collect();
+    let text = tokio::time::timeout(context.limits.request_timeout, text).await;
     let broke = |error: String| {
         StatusError::unavailable(format!(
             "cannot read the response of agent \"{agent}\": {error}"
@@ -219,9 +221,9 @@ pub(crate) async fn call_agent(
         StatusError::unavailable(format!("agent \"{agent}\" does not respond: {error}"))
     };
     // A stopped agent process keeps its connections, so this needs a time limit.
-    let address = text(&object, "/status/address");
+    let address = str_at(&object, "/status/address");
     let pending = context.agents.get(agent, address, (path, headers));
-    let responded = tokio::time::timeout(context.limits.request, pending).await;
+    let responded = tokio::time::timeout(context.limits.request_timeout, pending).await;
     let responded = responded.map_err(|late| unreachable(&late.to_string()))?;
     responded.map_err(|error| unreachable(&error))
 }
@@ -238,12 +240,12 @@ pub(crate) fn agent_failure(code: u16, name: &str, task: &str, text: &str) -> St
 }
 
 /// `/v1/tasks/UID/ATTEMPT/log?...`
-fn path(
+fn agent_path(
     subresource: &StreamSubresource,
     task: &Value,
     params: &Params,
 ) -> Result<String, StatusError> {
-    let uid = text(task, "/metadata/uid").unwrap_or_default();
+    let uid = str_at(task, "/metadata/uid").unwrap_or_default();
     let current = task
         .pointer("/status/attempt")
         .and_then(Value::as_u64)
@@ -285,7 +287,7 @@ fn path(
     Ok(format!("/v1/tasks/{uid}/{attempt}/{name}?{query}"))
 }
 
-pub(crate) fn text<'a>(object: &'a Value, path: &str) -> Option<&'a str> {
+pub(crate) fn str_at<'a>(object: &'a Value, path: &str) -> Option<&'a str> {
     object
         .pointer(path)
         .and_then(Value::as_str)
@@ -384,7 +386,7 @@ mod tests {
             ("stream=a%26b", Err(400)),
         ] {
             let log = task_subresources::stream_subresource("log").unwrap();
-            let found = path(log, &task, &Params::parse(query).unwrap());
+            let found = agent_path(log, &task, &Params::parse(query).unwrap());
             let found = found.map_err(|failure| failure.code());
             assert_eq!(found, expected.map(String::from), "{query}");
         }

@@ -13,13 +13,15 @@ use serde_json::{Value, json};
 use super::resources::RequestInfo;
 use super::stoa_routes;
 use crate::ambient;
-use crate::edge::auth::cert_rotation::{StoredRotation, read, server_progress, write};
+use crate::edge::auth::cert_rotation::{
+    StoredRotation, read_rotation, server_progress, write_rotation,
+};
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
 use crate::pki::{CaRotation, CaRotationStage, lagging_servers};
 
 /// How many user names an error message lists.
-const NAMED: usize = 20;
+const NAMES_MAX: usize = 20;
 
 /// Body of a request to finish.
 #[derive(Debug, Default, Deserialize)]
@@ -36,18 +38,21 @@ pub(crate) async fn handle(
     info: &RequestInfo,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let place = &info.path;
-    let sub = (place.name.as_deref(), place.subresource.as_deref());
+    let resource_path = &info.path;
+    let sub = (
+        resource_path.name.as_deref(),
+        resource_path.subresource.as_deref(),
+    );
     context.store().barrier().await?;
     match (info.verb, sub) {
         ("list", (None, None)) => {}
         ("create", (None, None)) => start(context).await?,
         ("create", (Some("new"), Some("finish"))) => {
-            let finish: FinishRotationRequest = stoa_routes::json(context, request).await?;
+            let finish: FinishRotationRequest = stoa_routes::read_json(context, request).await?;
             finish_rotation(context, &finish).await?;
         }
         (verb, _) => {
-            let gr = GroupResource::new(&place.group, &place.resource);
+            let gr = GroupResource::new(&resource_path.group, &resource_path.resource);
             return Err(StatusError::method_not_allowed(&gr, verb));
         }
     }
@@ -56,7 +61,7 @@ pub(crate) async fn handle(
 
 /// Starts a rotation, unless one is in progress.
 async fn start(context: &ApiContext) -> Result<(), StatusError> {
-    let (earlier, revision) = match read(context) {
+    let (earlier, revision) = match read_rotation(context) {
         None => (None, None),
         Some(StoredRotation { revision, content }) => {
             let content = content.map_err(StatusError::internal)?;
@@ -67,15 +72,15 @@ async fn start(context: &ApiContext) -> Result<(), StatusError> {
         }
     };
     if let Some(earlier) = &earlier
-        && let Some((name, why)) = behind(context, earlier).await?.into_iter().next()
+        && let Some((name, reason)) = servers_behind(context, earlier).await?.into_iter().next()
     {
         return Err(StatusError::conflict_text(format!(
-            "server {name} has not finished the previous CA rotation: {why}"
+            "server {name} has not finished the previous CA rotation: {reason}"
         )));
     }
     let now = context.cas.current();
     let change = CaRotation::begin(&now.serving, earlier.as_ref(), ambient::now_s());
-    write(context, &change.map_err(StatusError::internal)?, revision).await?;
+    write_rotation(context, &change.map_err(StatusError::internal)?, revision).await?;
     tracing::info!("started a CA rotation");
     Ok(())
 }
@@ -85,7 +90,7 @@ async fn finish_rotation(
     context: &ApiContext,
     finish: &FinishRotationRequest,
 ) -> Result<(), StatusError> {
-    let Some(change) = read(context) else {
+    let Some(change) = read_rotation(context) else {
         return Err(StatusError::conflict_text(
             "no CA rotation is in progress: start one with `stoa auth rotate-ca`",
         ));
@@ -93,10 +98,10 @@ async fn finish_rotation(
     let content = change.content.map_err(StatusError::internal)?;
     match content.stage {
         CaRotationStage::Trust => {
-            let behind = behind(context, &content).await?;
+            let behind = servers_behind(context, &content).await?;
             let names = behind
                 .into_iter()
-                .map(|(name, why)| format!("{name}: {why}"));
+                .map(|(name, reason)| format!("{name}: {reason}"));
             let names: Vec<String> = names.collect();
             return Err(StatusError::conflict_text(format!(
                 "not all servers trust the new CA yet ({})",
@@ -109,9 +114,9 @@ async fn finish_rotation(
     if !finish.force {
         check_all_have_new_ca(context, &content).await?;
     }
-    write(
+    write_rotation(
         context,
-        &content.at(CaRotationStage::Show),
+        &content.with_stage(CaRotationStage::Show),
         Some(change.revision),
     )
     .await
@@ -123,13 +128,13 @@ async fn check_all_have_new_ca(
     context: &ApiContext,
     change: &CaRotation,
 ) -> Result<(), StatusError> {
-    let behind = behind(context, change).await?.into_iter();
+    let behind = servers_behind(context, change).await?.into_iter();
     let mut problems: Vec<String> = behind
-        .map(|(name, why)| format!("server {name} is behind ({why}): start it or remove it"))
+        .map(|(name, reason)| format!("server {name} is behind ({reason}): start it or remove it"))
         .collect();
-    let (late, count) = late(context, change).await?;
+    let (late, count) = late_clients(context, change).await?;
     if count > 0 {
-        let named = late.get(..NAMED).unwrap_or(&late).join(", ");
+        let named = late.get(..NAMES_MAX).unwrap_or(&late).join(", ");
         problems.push(format!(
             "{count} agents and users have no certificate of the new CA and would be locked out, such as \
              {named}: wait a minute for running agents, start those that are switched off or delete their \
@@ -146,7 +151,7 @@ async fn check_all_have_new_ca(
 }
 
 /// Returns the servers that have not reached the current stage, with the reasons.
-async fn behind(
+async fn servers_behind(
     context: &ApiContext,
     change: &CaRotation,
 ) -> Result<Vec<(String, String)>, StatusError> {
@@ -157,26 +162,26 @@ async fn behind(
 
 /// Returns all agents that lack the new CA, then the users that servers have seen with old
 /// certificates, and a lower bound on their number.
-async fn late(
+async fn late_clients(
     context: &ApiContext,
     change: &CaRotation,
 ) -> Result<(Vec<String>, usize), StatusError> {
     // This server's memory is more recent than its record.
-    let (mut users, mut count) = context.cas.late_users(NAMED);
-    let mut standings = server_progress(context);
+    let (mut users, mut count) = context.cas.late_users(NAMES_MAX);
+    let mut reports = server_progress(context);
     let members = context.store().members().await?;
     let others = members.iter().filter(|one| one.api_addr != context.address);
-    let others = others.filter_map(|one| standings.remove(&one.name));
-    for mut standing in others.filter(|standing| standing.to == change.to) {
+    let others = others.filter_map(|one| reports.remove(&one.name));
+    for mut progress in others.filter(|progress| progress.to == change.to) {
         // Servers of release cc235a3 report agents as well.
-        let reported = standing.late.len();
-        standing
+        let reported = progress.late.len();
+        progress
             .late
             .retain(|name| !name.starts_with(agents::USER_PREFIX));
-        if standing.late.len() == reported {
-            count = count.max(standing.late_count);
+        if progress.late.len() == reported {
+            count = count.max(progress.late_count);
         }
-        users.extend(standing.late);
+        users.extend(progress.late);
     }
     users.sort();
     users.dedup();
@@ -192,21 +197,21 @@ async fn late(
 
 async fn status(context: &ApiContext) -> Result<Value, StatusError> {
     let mut shown = json!({"kind": "AuthorityChange", "apiVersion": "stoa.dev/v1", "metadata": {}});
-    let Some(change) = read(context) else {
+    let Some(change) = read_rotation(context) else {
         return Ok(shown);
     };
     let content = change.content.map_err(StatusError::internal)?;
-    let behind = behind(context, &content).await?;
+    let behind = servers_behind(context, &content).await?;
     let behind: Vec<Value> = behind
         .into_iter()
         .map(|(name, reason)| json!({"name": name, "reason": reason}))
         .collect();
-    let (late, count) = late(context, &content).await?;
+    let (late, count) = late_clients(context, &content).await?;
     let began = i64::try_from(content.began_s).ok();
     let began = began.and_then(|began_s| Timestamp::from_second(began_s).ok());
     shown["status"] = json!({
         "stage": content.stage.as_str(), "from": content.from, "to": content.to,
-        "beganAt": began.map(metadata::stamp), "behind": behind, "late": late, "lateCount": count,
+        "beganAt": began.map(metadata::format_time), "behind": behind, "late": late, "lateCount": count,
     });
     Ok(shown)
 }

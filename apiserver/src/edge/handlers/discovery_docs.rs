@@ -53,7 +53,12 @@ pub(crate) fn groups(
         } else {
             documents.groups.clone()
         };
-        tagged(discovery::AGGREGATED, bytes, &documents.tag(), headers)
+        with_etag(
+            discovery::AGGREGATED_MEDIA_TYPE,
+            bytes,
+            &documents.etag(),
+            headers,
+        )
     } else if core {
         response::value(200, &discovery::core_versions(&context.address))
     } else {
@@ -79,7 +84,7 @@ pub(crate) fn resources(context: &ApiContext, group: &str, version: &str) -> Res
 
 /// `GET /openapi/v2`: an empty document. kubectl reads it for kinds that version 3 does not
 /// contain, and without it would not say "no matches for kind".
-pub(crate) fn openapi_two(headers: &HeaderMap) -> Response {
+pub(crate) fn openapi_v2(headers: &HeaderMap) -> Response {
     /// Clients request a media type that contains `@`, which is invalid. They also accept this one,
     /// with a dot.
     const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
@@ -102,10 +107,10 @@ pub(crate) fn openapi_two(headers: &HeaderMap) -> Response {
 /// `GET /openapi/v3`.
 pub(crate) fn openapi_index(context: &ApiContext, headers: &HeaderMap) -> Response {
     let documents = context.documents();
-    tagged(
+    with_etag(
         JSON,
         documents.openapi_index.clone(),
-        &documents.tag(),
+        &documents.etag(),
         headers,
     )
 }
@@ -145,7 +150,7 @@ pub(crate) fn openapi(context: &ApiContext, group: &str, version: &str, query: &
 }
 
 /// The bytes with an ETag, or 304 if the client already has them.
-fn tagged(media: &'static str, bytes: Bytes, tag: &str, headers: &HeaderMap) -> Response {
+fn with_etag(media: &'static str, bytes: Bytes, tag: &str, headers: &HeaderMap) -> Response {
     let known = headers
         .get(header::IF_NONE_MATCH)
         .and_then(|value| value.to_str().ok());

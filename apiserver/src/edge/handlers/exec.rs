@@ -22,15 +22,17 @@ use super::agent_proxy;
 use super::resources::RequestInfo;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
-use crate::edge::transport::upgrade::{ProtocolUpgrade, words};
-use crate::edge::transport::websocket::{BEARER, PROTOCOL, check_origin};
+use crate::edge::transport::upgrade::{ProtocolUpgrade, header_tokens};
+use crate::edge::transport::websocket::{BEARER_PREFIX, PROTOCOL, check_origin};
 
 /// Returns the RBAC verb required for this path, or `None` if it is not exec, attach or
 /// port-forward. A GET opens a WebSocket and can do as much as the POST of older clients, so both
 /// need `create`.
-pub(crate) fn verb(place: &ResourcePath) -> Option<&'static str> {
-    let is_task = place.group == GROUP && place.version == VERSION && place.resource == "tasks";
-    let name = place.subresource.as_deref().filter(|_| is_task)?;
+pub(crate) fn required_verb(resource_path: &ResourcePath) -> Option<&'static str> {
+    let is_task = resource_path.group == GROUP
+        && resource_path.version == VERSION
+        && resource_path.resource == "tasks";
+    let name = resource_path.subresource.as_deref().filter(|_| is_task)?;
     SESSION_SUBRESOURCES.contains(&name).then_some("create")
 }
 
@@ -40,36 +42,40 @@ pub(crate) async fn handle(
     info: RequestInfo,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let what = info.path.subresource.as_deref().unwrap_or_default();
+    let subresource = info.path.subresource.as_deref().unwrap_or_default();
     let name = info.path.name.as_deref().unwrap_or_default();
     if !matches!(*request.method(), Method::GET | Method::POST) {
-        let gr = GroupResource::new(GROUP, &format!("tasks/{what}"));
+        let gr = GroupResource::new(GROUP, &format!("tasks/{subresource}"));
         return Err(StatusError::method_not_allowed(
             &gr,
             request.method().as_str(),
         ));
     }
-    let switch = ProtocolUpgrade::to(PROTOCOL, &request).ok_or_else(|| {
+    let switch = ProtocolUpgrade::from_request(PROTOCOL, &request).ok_or_else(|| {
         StatusError::bad_request(format!(
-            "{what} requires a WebSocket upgrade over HTTP/1.1 (Upgrade: websocket) with the \
+            "{subresource} requires a WebSocket upgrade over HTTP/1.1 (Upgrade: websocket) with the \
              subprotocol v5.channel.k8s.io"
         ))
     })?;
     check_origin(request.headers())?;
     switch.enable_keepalive().map_err(StatusError::internal)?;
     let task = agent_proxy::get(context, &info, "tasks", Some(name)).await?;
-    let agent = agent_proxy::agent(&task, name)?;
-    let path = path(&task, what, request.uri().query().unwrap_or_default());
+    let agent = agent_proxy::task_agent(&task, name)?;
+    let path = agent_path(
+        &task,
+        subresource,
+        request.uri().query().unwrap_or_default(),
+    );
     let headers = forwarded_headers(request.headers());
     let mut upstream = agent_proxy::call_agent(context, &info, agent, (&path, &headers)).await?;
     if upstream.status() != StatusCode::SWITCHING_PROTOCOLS {
         let (head, body) = upstream.into_parts();
         let text = agent_proxy::error_text(body).await;
         let code = head.status.as_u16();
-        return Err(agent_proxy::agent_failure(code, what, name, &text));
+        return Err(agent_proxy::agent_failure(code, subresource, name, &text));
     }
-    let theirs = hyper::upgrade::on(&mut upstream).await;
-    let theirs = theirs.map_err(|error| {
+    let agent_stream = hyper::upgrade::on(&mut upstream).await;
+    let agent_stream = agent_stream.map_err(|error| {
         StatusError::unavailable(format!(
             "the connection to agent \"{agent}\" broke: {error}"
         ))
@@ -78,8 +84,8 @@ pub(crate) async fn handle(
     let shutdown = context.shutdown.clone();
     let mut response = switch.accept(PROTOCOL, move |client| async move {
         tokio::select! {
-            () = splice(client, theirs) => {}
-            () = guard.ended() => {}
+            () = splice(client, agent_stream) => {}
+            () = guard.revoked() => {}
             () = shutdown.cancelled() => {}
         }
     });
@@ -99,11 +105,11 @@ async fn splice(client: Upgraded, agent: Upgraded) {
 }
 
 /// `/v1/tasks/UID/ATTEMPT/exec?...`, with the client's query as it is.
-fn path(task: &Value, what: &str, query: &str) -> String {
-    let uid = agent_proxy::text(task, "/metadata/uid").unwrap_or_default();
+fn agent_path(task: &Value, subresource: &str, query: &str) -> String {
+    let uid = agent_proxy::str_at(task, "/metadata/uid").unwrap_or_default();
     let attempt = task.pointer("/status/attempt").and_then(Value::as_u64);
     let attempt = attempt.unwrap_or(0);
-    format!("/v1/tasks/{uid}/{attempt}/{what}?{query}")
+    format!("/v1/tasks/{uid}/{attempt}/{subresource}?{query}")
 }
 
 /// Returns the handshake headers to forward to the agent. Drops the bearer token that a browser
@@ -117,10 +123,10 @@ fn forwarded_headers(client: &HeaderMap) -> HeaderMap {
             headers.insert(name, value.clone());
         }
     }
-    let protocols = words(client, &header::SEC_WEBSOCKET_PROTOCOL);
+    let protocols = header_tokens(client, &header::SEC_WEBSOCKET_PROTOCOL);
     let protocols = protocols
         .into_iter()
-        .filter(|word| !word.starts_with(BEARER));
+        .filter(|word| !word.starts_with(BEARER_PREFIX));
     let protocols = protocols.collect::<Vec<_>>().join(", ");
     if let Ok(protocols) = HeaderValue::from_str(&protocols) {
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, protocols);
@@ -136,7 +142,7 @@ mod tests {
     use crate::edge::transport::request_info::{self, PathTarget};
 
     #[test]
-    fn every_method_needs_the_right_to_create() {
+    fn every_method_requires_the_create_verb() {
         for (path, expected) in [
             (
                 "/apis/stoa.dev/v1/namespaces/a/tasks/x/exec",
@@ -151,10 +157,10 @@ mod tests {
             ("/apis/other.dev/v1/namespaces/a/tasks/x/exec", None),
             ("/api/v1/namespaces/a/pods/x/exec", None),
         ] {
-            let PathTarget::Resource(place) = request_info::target(path) else {
+            let PathTarget::Resource(resource_path) = request_info::target(path) else {
                 panic!("{path} is no resource");
             };
-            assert_eq!(verb(&place), expected, "{path}");
+            assert_eq!(required_verb(&resource_path), expected, "{path}");
         }
     }
 
@@ -162,7 +168,7 @@ mod tests {
     fn the_request_forwarded_to_the_agent() {
         let task = json!({"metadata": {"uid": "u1"}, "status": {"attempt": 2}});
         assert_eq!(
-            path(&task, "exec", "command=a%20b&stdout=true"),
+            agent_path(&task, "exec", "command=a%20b&stdout=true"),
             "/v1/tasks/u1/2/exec?command=a%20b&stdout=true"
         );
         let mut client = HeaderMap::new();

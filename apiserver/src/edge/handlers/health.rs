@@ -12,7 +12,7 @@ use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
 
 /// How long a readiness check waits for a linearizable read.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The Kubernetes minor version that the server reports. kubectl warns if its own differs by more
 /// than one. This value suits current clients and 1.36, whose behaviour this server implements.
@@ -36,13 +36,13 @@ struct HealthzCheck {
 }
 
 impl HealthzCheck {
-    fn passes(name: &'static str) -> Self {
+    fn passed(name: &'static str) -> Self {
         let failure = None;
         Self { name, failure }
     }
 
-    fn of(name: &'static str, passed: bool, why: &str) -> Self {
-        let failure = (!passed).then(|| why.to_owned());
+    fn new(name: &'static str, passed: bool, reason: &str) -> Self {
+        let failure = (!passed).then(|| reason.to_owned());
         Self { name, failure }
     }
 }
@@ -57,9 +57,9 @@ pub(crate) async fn health(
     query: &str,
 ) -> Response {
     let mut checks = match kind {
-        "readyz" => ready(context).await,
-        "livez" => live(context),
-        _ => vec![HealthzCheck::passes("ping")],
+        "readyz" => readiness_checks(context).await,
+        "livez" => liveness_checks(context),
+        _ => vec![HealthzCheck::passed("ping")],
     };
     let mut warnings = Vec::new();
     if context
@@ -75,27 +75,32 @@ pub(crate) async fn health(
         }
     }
     match check {
-        Some(name) => single(&checks, name),
-        None => all(&checks, kind, query, &warnings),
+        Some(name) => single_check_response(&checks, name),
+        None => all_checks_response(&checks, kind, query, &warnings),
     }
 }
 
-fn single(checks: &[HealthzCheck], name: &str) -> Response {
+fn single_check_response(checks: &[HealthzCheck], name: &str) -> Response {
     match checks.iter().find(|one| one.name == name) {
         None => response::unknown_path(),
         Some(HealthzCheck { failure: None, .. }) => response::text(200, "ok"),
         Some(HealthzCheck {
             name,
-            failure: Some(why),
+            failure: Some(reason),
         }) => response::text(
             500,
-            format!("internal server error: {name} failed: {why}\n"),
+            format!("internal server error: {name} failed: {reason}\n"),
         ),
     }
 }
 
 /// `warnings` are listed after the checks and do not affect the result.
-fn all(checks: &[HealthzCheck], kind: &str, query: &str, warnings: &[String]) -> Response {
+fn all_checks_response(
+    checks: &[HealthzCheck],
+    kind: &str,
+    query: &str,
+    warnings: &[String],
+) -> Response {
     let pairs: Vec<(&str, &str)> = query
         .split('&')
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
@@ -111,7 +116,7 @@ fn all(checks: &[HealthzCheck], kind: &str, query: &str, warnings: &[String]) ->
         text += &match (excluded(one.name), &one.failure) {
             (true, _) => format!("[+]{} excluded: ok\n", one.name),
             (false, None) => format!("[+]{} ok\n", one.name),
-            (false, Some(why)) => format!("[-]{} failed: {why}\n", one.name),
+            (false, Some(reason)) => format!("[-]{} failed: {reason}\n", one.name),
         };
     }
     for warning in warnings {
@@ -123,26 +128,29 @@ fn all(checks: &[HealthzCheck], kind: &str, query: &str, warnings: &[String]) ->
 }
 
 /// Liveness checks, which a restart could fix: the server responds and its store has not stopped.
-fn live(context: &ApiContext) -> Vec<HealthzCheck> {
+fn liveness_checks(context: &ApiContext) -> Vec<HealthzCheck> {
     let health = context.store().health();
-    let vital = health.checks.into_iter().filter(|check| check.vital);
-    std::iter::once(HealthzCheck::passes("ping"))
-        .chain(vital.map(of_store))
+    let vital = health
+        .checks
+        .into_iter()
+        .filter(|check| check.fails_liveness);
+    std::iter::once(HealthzCheck::passed("ping"))
+        .chain(vital.map(from_store_check))
         .collect()
 }
 
 /// Checks whether clients should use this server: the store is healthy, a linearizable read works,
 /// and the cluster's initial objects exist.
-async fn ready(context: &ApiContext) -> Vec<HealthzCheck> {
+async fn readiness_checks(context: &ApiContext) -> Vec<HealthzCheck> {
     let store = context.store();
-    let barrier = tokio::time::timeout(TIMEOUT, store.barrier()).await;
+    let barrier = tokio::time::timeout(READ_TIMEOUT, store.barrier()).await;
     let caught_up = match barrier {
         Ok(Ok(_)) => None,
         Ok(Err(error)) => Some(error.to_string()),
-        Err(_elapsed) => Some(format!("no linearizable read within {TIMEOUT:?}")),
+        Err(_elapsed) => Some(format!("no linearizable read within {READ_TIMEOUT:?}")),
     };
-    let mut checks = vec![HealthzCheck::passes("ping")];
-    checks.extend(store.health().checks.into_iter().map(of_store));
+    let mut checks = vec![HealthzCheck::passed("ping")];
+    checks.extend(store.health().checks.into_iter().map(from_store_check));
     checks.push(HealthzCheck {
         name: "store-caught-up",
         failure: caught_up,
@@ -150,13 +158,13 @@ async fn ready(context: &ApiContext) -> Vec<HealthzCheck> {
     // The first leader creates it. Until then every create in a namespace would fail.
     let default = keys::object("", "namespaces", None, "default");
     let made = store.view().revision_of(&default).is_some();
-    checks.push(HealthzCheck::of(
+    checks.push(HealthzCheck::new(
         "system-objects",
         made,
         "the first leader has not created them yet",
     ));
     let stays = !context.shutdown.is_cancelled();
-    checks.push(HealthzCheck::of(
+    checks.push(HealthzCheck::new(
         "shutdown",
         stays,
         "the server is stopping",
@@ -164,7 +172,7 @@ async fn ready(context: &ApiContext) -> Vec<HealthzCheck> {
     checks
 }
 
-fn of_store(check: store::StoreHealthCheck) -> HealthzCheck {
+fn from_store_check(check: store::StoreHealthCheck) -> HealthzCheck {
     HealthzCheck {
         name: check.name,
         failure: check.failure,

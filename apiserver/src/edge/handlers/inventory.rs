@@ -3,7 +3,7 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use manifests::wire::{AgentInventory, INVENTORY_MAX, InventoryAck};
+use manifests::wire::{AgentInventory, INVENTORY_RUNS_MAX, InventoryAck};
 use objects::status::StatusError;
 
 use super::stoa_routes;
@@ -24,7 +24,7 @@ pub(crate) async fn handle(
     agent: &str,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let reported: AgentInventory = stoa_routes::json(context, request).await?;
+    let reported: AgentInventory = stoa_routes::read_json(context, request).await?;
     let cluster = context.store().cluster_id().to_string();
     if reported.cluster != cluster {
         let text = format!(
@@ -33,15 +33,15 @@ pub(crate) async fn handle(
         );
         return Err(StatusError::conflict_text(text));
     }
-    if reported.runs.len() > INVENTORY_MAX {
-        let text = format!("an inventory batch may contain at most {INVENTORY_MAX} runs");
+    if reported.runs.len() > INVENTORY_RUNS_MAX {
+        let text = format!("an inventory batch may contain at most {INVENTORY_RUNS_MAX} runs");
         return Err(StatusError::too_large(text));
     }
     // A lagging follower would miss tasks that exist.
     context.store().barrier().await?;
-    let own = write::WriteRequest::own(ambient::now(), ambient::seed());
+    let own = write::WriteRequest::internal(ambient::now(), ambient::seed());
     let plan = |staged: &mut StagedTxn, context: &mut writes::WriteContext<'_>| {
-        inventory::take(staged, context, agent, &reported)
+        inventory::apply(staged, context, agent, &reported)
     };
     context.engine.write(&own, &plan).await?;
     response::object(200, &InventoryAck { cluster })

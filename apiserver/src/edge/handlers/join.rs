@@ -32,8 +32,8 @@ pub(crate) async fn handle(
     user: &User,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let token = join_tokens::presented(request.headers());
-    let join_request: JoinRequest = stoa_routes::json(context, request).await?;
+    let token = join_tokens::from_headers(request.headers());
+    let join_request: JoinRequest = stoa_routes::read_json(context, request).await?;
     let role = JoinRole::parse(&join_request.role)
         .ok_or_else(|| StatusError::bad_request("role: must be `agent` or `server`"))?;
     // Administrators need no token.
@@ -54,13 +54,13 @@ pub(crate) async fn handle(
         return Err(StatusError::bad_request(format!("name: {problem}")));
     }
     let response = match role {
-        JoinRole::Agent => agent(context, &join_request).await?,
+        JoinRole::Agent => join_agent(context, &join_request).await?,
         JoinRole::Server => {
             join_tokens::use_once(
                 context,
                 token,
                 &join_request.csr,
-                server(context, &join_request),
+                join_server(context, &join_request),
             )
             .await?
         }
@@ -74,7 +74,7 @@ pub(crate) async fn handle(
     response::object(200, &response)
 }
 
-async fn agent(
+async fn join_agent(
     context: &ApiContext,
     join_request: &JoinRequest,
 ) -> Result<JoinResponse, StatusError> {
@@ -87,9 +87,9 @@ async fn agent(
             &[AGENT_NAME.to_owned()],
             ambient::now_s(),
         )
-        .map_err(|error| refused(&error))?;
-    let key = ClusterCa::key_of_request(&join_request.csr).map_err(|error| refused(&error))?;
-    claim(context, &join_request.name, key.into()).await?;
+        .map_err(|error| invalid_csr(&error))?;
+    let key = ClusterCa::key_of_request(&join_request.csr).map_err(|error| invalid_csr(&error))?;
+    claim_name(context, &join_request.name, key.into()).await?;
     Ok(JoinResponse {
         certificate,
         ca: context.cas.certificate_pem(),
@@ -107,7 +107,7 @@ pub(crate) fn ca_version(context: &ApiContext) -> String {
 
 /// Records which key owns an agent's name. A token lets a new agent join but cannot replace an
 /// active one, which keeps its name until it is Unreachable or deleted.
-async fn claim(context: &ApiContext, name: &str, key: Bytes) -> Result<(), StatusError> {
+async fn claim_name(context: &ApiContext, name: &str, key: Bytes) -> Result<(), StatusError> {
     let (agent, identity) = (
         keys::object(GROUP, "agents", None, name),
         keys::agent_identity(name),
@@ -129,8 +129,8 @@ async fn claim(context: &ApiContext, name: &str, key: Bytes) -> Result<(), Statu
             request_id: ambient::seed(),
             stamp_ms: ambient::now_s() * 1000,
             guards: vec![
-                unchanged(agent.clone(), present.as_ref()),
-                unchanged(identity.clone(), known.as_ref()),
+                unchanged_guard(agent.clone(), present.as_ref()),
+                unchanged_guard(identity.clone(), known.as_ref()),
             ],
             ops: vec![TxnOp::Put {
                 key: identity.clone(),
@@ -186,7 +186,7 @@ pub(crate) fn recheck_name(
     )))
 }
 
-fn unchanged(key: Bytes, present: Option<&KvItem>) -> TxnGuard {
+fn unchanged_guard(key: Bytes, present: Option<&KvItem>) -> TxnGuard {
     match present.map(|item| item.mod_revision) {
         Some(revision) => TxnGuard::Revision { key, revision },
         None => TxnGuard::Absent(key),
@@ -201,7 +201,7 @@ fn is_active(agent: &KvItem) -> bool {
 
 /// Adds a server. It receives the CA key and issues its own certificates. The certificate returned
 /// here only proves that its request was valid.
-async fn server(
+async fn join_server(
     context: &ApiContext,
     join_request: &JoinRequest,
 ) -> Result<JoinResponse, StatusError> {
@@ -214,7 +214,7 @@ async fn server(
     let certificate = context
         .cas
         .sign_request(&join_request.csr, &subject, &[], ambient::now_s())
-        .map_err(|error| refused(&error))?;
+        .map_err(|error| invalid_csr(&error))?;
     let store = context.store();
     let member = NewMember {
         name: join_request.name.clone(),
@@ -239,6 +239,6 @@ async fn server(
     })
 }
 
-fn refused(error: &PkiError) -> StatusError {
+fn invalid_csr(error: &PkiError) -> StatusError {
     StatusError::bad_request(format!("csr: {error}"))
 }

@@ -40,7 +40,7 @@ pub(crate) struct ApiMetrics {
 
 /// `GET /metrics`.
 pub(crate) async fn metrics(context: &ApiContext) -> Response {
-    let counts = &context.counts;
+    let counts = &context.metrics;
     counts.cluster.ready().await;
     let mut registry = Registry::default();
     context.store().register(&mut registry);
@@ -62,57 +62,70 @@ pub(crate) async fn metrics(context: &ApiContext) -> Response {
 fn register(context: &ApiContext, to: &mut Registry) {
     let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     to.register("stoa_build", "The version of this server", version);
-    let of = "Watches open at this server";
+    let help = "Watches open at this server";
     let watchers = context.hub.watchers() as u64;
-    to.register("stoa_watchers", of, ConstGauge::new(watchers));
-    let of = "Requests in flight, excluding watches and logs";
+    to.register("stoa_watchers", help, ConstGauge::new(watchers));
+    let help = "Requests in flight, excluding watches and logs";
     let (working, waiting) = context.requests.load();
-    to.register("stoa_requests_in_work", of, ConstGauge::new(working as u64));
-    let of = "Requests waiting in the fair queue";
-    to.register("stoa_requests_waiting", of, ConstGauge::new(waiting as u64));
+    to.register(
+        "stoa_requests_in_work",
+        help,
+        ConstGauge::new(working as u64),
+    );
+    let help = "Requests waiting in the fair queue";
+    to.register(
+        "stoa_requests_waiting",
+        help,
+        ConstGauge::new(waiting as u64),
+    );
     if let Some(audit) = &context.audit {
-        let of = "Audit records that could not be written";
-        to.register("stoa_audit_lost", of, ConstCounter::new(audit.lost()));
+        let help = "Audit records that could not be written";
+        to.register("stoa_audit_lost", help, ConstCounter::new(audit.lost()));
     }
 }
 
 /// Registers the metrics for the data directory's disk and certificates.
 fn register_data_dir(data_dir: &Path, to: &mut Registry) {
     if let Some(disk) = process_stats::disk_space(data_dir) {
-        let of = "Size of the file system that holds the data directory";
-        to.register("stoa_disk_size_bytes", of, ConstGauge::new(disk.bytes));
-        let of = "Free space on that file system available to this server";
-        to.register("stoa_disk_free_bytes", of, ConstGauge::new(disk.free_bytes));
+        let help = "Size of the file system that holds the data directory";
+        to.register("stoa_disk_size_bytes", help, ConstGauge::new(disk.bytes));
+        let help = "Free space on that file system available to this server";
+        to.register(
+            "stoa_disk_free_bytes",
+            help,
+            ConstGauge::new(disk.free_bytes),
+        );
     }
-    let ends = Family::<[(&'static str, &'static str); 1], Gauge>::default();
+    let expiries = Family::<[(&'static str, &'static str); 1], Gauge>::default();
     for name in CERTIFICATES {
         let path = data_dir.join("pki").join(name).with_extension("crt");
         let certificate = CertificateDer::from_pem_file(path).ok();
-        if let Some(validity) = certificate.and_then(|it| Validity::of(&it)) {
-            ends.get_or_create(&[("certificate", name)])
+        if let Some(validity) = certificate.and_then(|it| Validity::from_certificate(&it)) {
+            expiries
+                .get_or_create(&[("certificate", name)])
                 .set(validity.not_after_s);
         }
     }
-    let of = "Expiry time of a certificate of this server, in seconds since the Unix epoch";
-    to.register("stoa_certificate_expiry_timestamp_seconds", of, ends);
+    let help = "Expiry time of a certificate of this server, in seconds since the Unix epoch";
+    to.register("stoa_certificate_expiry_timestamp_seconds", help, expiries);
 }
 
 /// Registers the process metrics under their standard Prometheus names.
 fn register_process(process: &ProcessStats, to: &mut Registry) {
     let to = to.sub_registry_with_prefix("process");
-    let of = "Resident memory";
+    let help = "Resident memory";
     let resident = process.resident_bytes;
-    to.register("resident_memory_bytes", of, ConstGauge::new(resident));
-    let of = "Virtual memory";
+    to.register("resident_memory_bytes", help, ConstGauge::new(resident));
+    let help = "Virtual memory";
     let mapped = process.virtual_bytes;
-    to.register("virtual_memory_bytes", of, ConstGauge::new(mapped));
-    let of = "CPU time, user and system";
-    to.register("cpu_seconds", of, ConstCounter::new(process.cpu_s));
-    let of = "Open file descriptors";
-    to.register("open_fds", of, ConstGauge::new(process.open_fds));
-    let of = "Maximum number of open file descriptors";
-    to.register("max_fds", of, ConstGauge::new(process.max_fds));
+    to.register("virtual_memory_bytes", help, ConstGauge::new(mapped));
+    let help = "CPU time, user and system";
+    to.register("cpu_seconds", help, ConstCounter::new(process.cpu_s));
+    let help = "Open file descriptors";
+    to.register("open_fds", help, ConstGauge::new(process.open_fds));
+    let help = "Maximum number of open file descriptors";
+    to.register("max_fds", help, ConstGauge::new(process.max_fds));
     to.register("threads", "Threads", ConstGauge::new(process.threads));
-    let of = "Start time of the process, in seconds since the Unix epoch";
-    to.register("start_time_seconds", of, ConstGauge::new(process.start_s));
+    let help = "Start time of the process, in seconds since the Unix epoch";
+    to.register("start_time_seconds", help, ConstGauge::new(process.start_s));
 }

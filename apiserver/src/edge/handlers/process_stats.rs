@@ -57,25 +57,25 @@ fn parse(
     system_stat: &str,
     open_fds: u64,
 ) -> Option<ProcessStats> {
-    let kilobytes = |name| Some(number(status, name)? * 1024);
+    let kilobytes = |name| Some(line_value(status, name)? * 1024);
     // The process name may contain spaces and parentheses. The fields after the last one have fixed
     // positions.
     let (_, fields) = stat.rsplit_once(") ")?;
     let ticks = |field: usize| fields.split(' ').nth(field - 3)?.parse::<f64>().ok();
-    let boot_s = number(system_stat, "btime")? as f64;
+    let boot_s = line_value(system_stat, "btime")? as f64;
     Some(ProcessStats {
         resident_bytes: kilobytes("VmRSS:")?,
         virtual_bytes: kilobytes("VmSize:")?,
-        threads: number(status, "Threads:")?,
+        threads: line_value(status, "Threads:")?,
         cpu_s: (ticks(14)? + ticks(15)?) / TICKS_PER_S,
         start_s: boot_s + ticks(22)? / TICKS_PER_S,
         open_fds,
-        max_fds: number(limits, "Max open files").unwrap_or(u64::MAX),
+        max_fds: line_value(limits, "Max open files").unwrap_or(u64::MAX),
     })
 }
 
 /// The number in the line that begins with this name.
-fn number(text: &str, name: &str) -> Option<u64> {
+fn line_value(text: &str, name: &str) -> Option<u64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_whitespace().next()?.parse().ok()
 }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accounts() {
+    fn proc_files_are_parsed() {
         let status = "Name:\tstoa\nVmSize:\t  2048 kB\nVmRSS:\t    64 kB\nThreads:\t7\n";
         let stat = "12 (a) b) S 1 1 1 0 -1 4194560 9 0 0 0 150 50 0 0 20 0 7 0 1000 2097152 16 1";
         let limits = "Limit  Soft\nMax open files            1024                 4096  files\n";

@@ -31,7 +31,7 @@ use crate::scope::ReadScope;
 /// Handles a resource request.
 pub(crate) async fn handle(
     context: &Arc<ApiContext>,
-    (user, login): (Option<User>, Authentication),
+    (user, authentication): (Option<User>, Authentication),
     path: ResourcePath,
     request: Request,
 ) -> Result<Response, StatusError> {
@@ -40,10 +40,10 @@ pub(crate) async fn handle(
     let gr = GroupResource::new(&path.group, &path.resource);
     let verb = request_info::verb(request.method(), &path, params.watch)
         .ok_or_else(|| StatusError::method_not_allowed(&gr, request.method().as_str()))?;
-    let verb = exec::verb(&path).unwrap_or(verb);
+    let verb = exec::required_verb(&path).unwrap_or(verb);
     let attributes = attributes(verb, &path, &params);
     if let Some(record) = request.extensions().get::<AuditRecord>() {
-        record.resource(&attributes);
+        record.set_resource(&attributes);
     }
     let authorizer = context.engine.authorizer();
     authorizer.authorize(&user, &attributes)?;
@@ -52,18 +52,18 @@ pub(crate) async fn handle(
         path,
         params,
         verb,
-        grant: AccessGrant::new(login, attributes),
+        grant: AccessGrant::new(authentication, attributes),
     };
     if stoa_routes::serves(&info.path) {
         let _permit = acquire_permit(context, &info.user).await?;
         return Box::pin(stoa_routes::handle(context, info, request)).await;
     }
-    let resource = find(context, &info)?;
+    let resource = find_resource(context, &info)?;
     if verb == "watch" {
         return start_watch(context, info, resource, &request);
     }
     let _permit = acquire_permit(context, &info.user).await?;
-    let limit = context.limits.request;
+    let limit = context.limits.request_timeout;
     let call = Box::pin(call(context, info, resource, request));
     let late = || StatusError::timeout("the request took too long; its outcome is unknown");
     tokio::time::timeout(limit, call)
@@ -94,15 +94,15 @@ async fn acquire_permit(
     context.requests.acquire(&user.name).await.map(Some)
 }
 
-fn attributes(verb: &str, place: &ResourcePath, params: &Params) -> RequestAttributes {
+fn attributes(verb: &str, path: &ResourcePath, params: &Params) -> RequestAttributes {
     RequestAttributes {
         verb: verb.to_owned(),
-        group: place.group.clone(),
-        version: place.version.clone(),
-        resource: place.resource.clone(),
-        subresource: place.subresource.clone().unwrap_or_default(),
-        namespace: place.namespace.clone().unwrap_or_default(),
-        name: name(verb, place, params).unwrap_or_default(),
+        group: path.group.clone(),
+        version: path.version.clone(),
+        resource: path.resource.clone(),
+        subresource: path.subresource.clone().unwrap_or_default(),
+        namespace: path.namespace.clone().unwrap_or_default(),
+        name: name(verb, path, params).unwrap_or_default(),
         field_selector: params.field_selector.clone(),
     }
     .with_own_namespace()
@@ -110,15 +110,18 @@ fn attributes(verb: &str, place: &ResourcePath, params: &Params) -> RequestAttri
 
 /// Returns the object name for authorization. A list that selects one name counts as a request for
 /// that object.
-fn name(verb: &str, place: &ResourcePath, params: &Params) -> Option<String> {
+fn name(verb: &str, path: &ResourcePath, params: &Params) -> Option<String> {
     let everywhere = matches!(verb, "list" | "watch" | "deletecollection");
     let selected = || field::required_name(&params.field_selector);
-    let own = place.name.clone();
+    let own = path.name.clone();
     own.or_else(|| everywhere.then(selected).flatten())
 }
 
 /// Returns the resource if it is served at this path with this verb.
-fn find(context: &ApiContext, info: &RequestInfo) -> Result<Arc<ResourceDescriptor>, StatusError> {
+fn find_resource(
+    context: &ApiContext,
+    info: &RequestInfo,
+) -> Result<Arc<ResourceDescriptor>, StatusError> {
     let RequestInfo { path, verb, .. } = info;
     let registry = context.engine.registry();
     let resource = registry
@@ -171,8 +174,8 @@ fn start_watch(
         grant,
         ..
     } = info;
-    let accept = text(request.headers(), header::ACCEPT);
-    let (_, shape) = negotiate::accept(accept, ResponseKind::Watch)?;
+    let accept = header_text(request.headers(), header::ACCEPT);
+    let (_, representation) = negotiate::accept(accept, ResponseKind::Watch)?;
     let call = websocket::upgrade_request(request)?;
     let permit = context.watches.try_acquire(&user.name)?;
     if let Some(name) = &path.name {
@@ -185,17 +188,17 @@ fn start_watch(
         params.field_selector += &format!("{comma}metadata.name={name}");
     }
     let watch_request = watch::WatchRequest {
-        scope: ReadScope::of(&resource, grant.attributes()),
+        scope: ReadScope::new(&resource, grant.attributes()),
         resource,
         namespace: path.namespace,
         params,
-        shape,
+        representation,
         permit,
         guard: context.reauthorizer.register(grant),
     };
     let response = watch::start(watch_request, &context.engine, context.hub.clone())?;
     Ok(match call {
-        Some(call) => call.serve(response, context.limits.head),
+        Some(call) => call.serve(response, context.limits.header_timeout),
         None => response,
     })
 }
@@ -226,14 +229,15 @@ async fn call(
         | RequestVerb::Patch
         | RequestVerb::Delete => ResponseKind::Object,
     };
-    let (encoding, shape) = negotiate::accept(text(request.headers(), header::ACCEPT), form)?;
-    params.agent = agent(verb, request.headers());
-    let gzip = negotiate::takes_gzip(text(request.headers(), header::ACCEPT_ENCODING));
+    let (encoding, representation) =
+        negotiate::accept(header_text(request.headers(), header::ACCEPT), form)?;
+    params.client_name = client_name(verb, request.headers());
+    let gzip = negotiate::accepts_gzip(header_text(request.headers(), header::ACCEPT_ENCODING));
     let record = request.extensions().get::<AuditRecord>().cloned();
     let annotations = record
         .as_ref()
         .map_or_else(Annotations::default, AuditRecord::annotations);
-    let body = read(context, verb, &resource, request).await?;
+    let body = read_body(context, verb, &resource, request).await?;
     let call = ResourceCall {
         verb,
         resource: Arc::clone(&resource),
@@ -251,21 +255,21 @@ async fn call(
         resource: &resource,
         params: &params,
         encoding,
-        shape,
+        representation,
     };
     let mut reply = context.engine.call(call).await?;
     if matches!(verb, RequestVerb::Get | RequestVerb::List) {
-        reply = ReadScope::of(&resource, grant.attributes()).restrict(reply)?;
+        reply = ReadScope::new(&resource, grant.attributes()).restrict(reply)?;
     }
     if let Some(record) = &record
         && let EngineReply::Object { code, object, .. } = &reply
         && *code == 201
     {
-        record.created(object);
+        record.set_created_name(object);
     }
     match reply {
         EngineReply::List(list) if response::is_streamed(&list, format) => {
-            let limit = context.limits.request;
+            let limit = context.limits.request_timeout;
             Ok(response::streamed(list, &resource, gzip, limit))
         }
         EngineReply::List(_)
@@ -276,10 +280,12 @@ async fn call(
 }
 
 /// Returns the client's program name, which becomes the field manager if the request names none.
-fn agent(verb: RequestVerb, headers: &HeaderMap) -> String {
+fn client_name(verb: RequestVerb, headers: &HeaderMap) -> String {
     match verb {
         RequestVerb::Create | RequestVerb::Update | RequestVerb::Patch => {
-            field_manager::agent(text(headers, header::USER_AGENT).unwrap_or_default())
+            field_manager::program_name(
+                header_text(headers, header::USER_AGENT).unwrap_or_default(),
+            )
         }
         RequestVerb::Get
         | RequestVerb::List
@@ -301,13 +307,13 @@ fn engine_verb(verb: &str) -> Option<RequestVerb> {
     ALL.into_iter().find(|one| one.as_str() == verb)
 }
 
-async fn read(
+async fn read_body(
     context: &ApiContext,
     verb: RequestVerb,
     resource: &ResourceDescriptor,
     request: Request,
 ) -> Result<RawBody, StatusError> {
-    let content_type = text(request.headers(), header::CONTENT_TYPE);
+    let content_type = header_text(request.headers(), header::CONTENT_TYPE);
     let media = match verb {
         RequestVerb::Get | RequestVerb::List => return Ok(RawBody::default()),
         RequestVerb::Patch => negotiate::patch_media(content_type, resource.patch_types())?,
@@ -326,11 +332,11 @@ async fn read(
         .read(request.into_body(), context.limits.body_bytes)
         .await?;
     if let Some(record) = record {
-        record.request_body(&bytes);
+        record.set_request_body(&bytes);
     }
     Ok(RawBody { bytes, media })
 }
 
-pub(crate) fn text(headers: &HeaderMap, name: header::HeaderName) -> Option<&str> {
+pub(crate) fn header_text(headers: &HeaderMap, name: header::HeaderName) -> Option<&str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }

@@ -22,7 +22,7 @@ use objects::status::StatusError;
 use objects::user::User;
 use serde_json::Value;
 
-use super::resources::{RequestInfo, text};
+use super::resources::{RequestInfo, header_text};
 use crate::call::EngineReply;
 use crate::edge::auth::token_auth;
 use crate::edge::context::ApiContext;
@@ -60,33 +60,33 @@ pub(crate) struct ReviewRoute {
 }
 
 const TABLE: [ReviewRoute; 6] = [
-    row("localsubjectaccessreviews", |review| {
+    route("localsubjectaccessreviews", |review| {
         access(review, review::local_access)
     }),
-    row("selfsubjectaccessreviews", |review| {
-        access(review, review::own_access)
+    route("selfsubjectaccessreviews", |review| {
+        access(review, review::self_access)
     }),
-    row("selfsubjectrulesreviews", |review| {
-        access(review, review::own_rules)
+    route("selfsubjectrulesreviews", |review| {
+        access(review, review::self_rules)
     }),
-    row("subjectaccessreviews", |review| {
+    route("subjectaccessreviews", |review| {
         access(review, review::access)
     }),
     ReviewRoute {
         group: AUTHENTICATION_GROUP,
-        ..row("selfsubjectreviews", |review| {
+        ..route("selfsubjectreviews", |review| {
             std::future::ready(Ok(token_auth::self_review(review.user))).boxed()
         })
     },
     ReviewRoute {
         group: AUTHENTICATION_GROUP,
-        ..row("tokenreviews", |review| {
+        ..route("tokenreviews", |review| {
             token_auth::review(review.context, review.object).boxed()
         })
     },
 ];
 
-const fn row(resource: &'static str, handler: ReviewHandler) -> ReviewRoute {
+const fn route(resource: &'static str, handler: ReviewHandler) -> ReviewRoute {
     ReviewRoute {
         group: AUTHORIZATION_GROUP,
         resource,
@@ -98,22 +98,22 @@ const fn row(resource: &'static str, handler: ReviewHandler) -> ReviewRoute {
 
 fn access<'a>(
     review: &'a ReviewRequest<'a>,
-    judge: fn(&review::AccessReview<'_>) -> Result<Value, StatusError>,
+    evaluate: fn(&review::AccessReview<'_>) -> Result<Value, StatusError>,
 ) -> BoxFuture<'a, Result<Value, StatusError>> {
-    let question = review::AccessReview {
+    let access_review = review::AccessReview {
         authorizer: &review.context.engine.authorizer(),
         user: review.user,
         resource: review.resource,
         object: review.object,
     };
-    std::future::ready(judge(&question)).boxed()
+    std::future::ready(evaluate(&access_review)).boxed()
 }
 
 /// Returns the route for a path, if there is one.
-pub(crate) fn find(verb: &str, place: &ResourcePath) -> Option<&'static ReviewRoute> {
-    let subresource = place.subresource.as_deref().unwrap_or_default();
+pub(crate) fn find(verb: &str, path: &ResourcePath) -> Option<&'static ReviewRoute> {
+    let subresource = path.subresource.as_deref().unwrap_or_default();
     let fits = |row: &&ReviewRoute| {
-        row.resource == place.resource && row.group == place.group && row.subresource == subresource
+        row.resource == path.resource && row.group == path.group && row.subresource == subresource
     };
     (verb == "create").then(|| TABLE.iter().find(fits))?
 }
@@ -127,9 +127,9 @@ pub(crate) async fn handle(
     request: Request,
 ) -> Result<Response, StatusError> {
     let resource = row.kind.map_or(resource, |kind| kind());
-    let accept = text(request.headers(), header::ACCEPT);
-    let (encoding, shape) = negotiate::accept(accept, ResponseKind::Plain)?;
-    let (mut object, warnings) = read(context, info, resource, request).await?;
+    let accept = header_text(request.headers(), header::ACCEPT);
+    let (encoding, representation) = negotiate::accept(accept, ResponseKind::Plain)?;
+    let (mut object, warnings) = decode_review(context, info, resource, request).await?;
     let review = ReviewRequest {
         context,
         user: &info.user,
@@ -142,22 +142,22 @@ pub(crate) async fn handle(
         object: ResponseObject::Value(object),
         warnings,
     };
-    let look = ResponseFormat {
+    let format = ResponseFormat {
         resource,
         params: &info.params,
         encoding,
-        shape,
+        representation,
     };
-    response::reply(reply, look)
+    response::reply(reply, format)
 }
 
-async fn read(
+async fn decode_review(
     context: &ApiContext,
     info: &RequestInfo,
     resource: &ResourceDescriptor,
     request: Request,
 ) -> Result<(Value, Vec<String>), StatusError> {
-    let media = negotiate::typed_media(text(request.headers(), header::CONTENT_TYPE))?;
+    let media = negotiate::typed_media(header_text(request.headers(), header::CONTENT_TYPE))?;
     let limit = context.limits.body_bytes;
     let bytes = context.body_reader.read(request.into_body(), limit).await?;
     let input = body::parse(&RawBody { bytes, media })?;
@@ -176,7 +176,7 @@ fn set_namespace(namespace: Option<&str>, object: &mut Value) -> Result<(), Stat
     let own = metadata::text(object, "namespace");
     match namespace {
         Some(namespace) if own.is_empty() => {
-            metadata::map(object).insert("namespace".into(), namespace.into());
+            metadata::map_mut(object).insert("namespace".into(), namespace.into());
         }
         Some(namespace) if own != namespace => return Err(StatusError::bad_request(TEXT)),
         Some(_) | None => {}

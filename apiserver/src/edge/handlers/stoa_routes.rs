@@ -9,7 +9,7 @@ use axum::response::Response;
 use http::header;
 use manifests::kinds::GROUP;
 use manifests::wire::{Heartbeat, HeartbeatAck, HeartbeatAges};
-use objects::body::{Media, RawBody};
+use objects::body::{BodyMediaType, RawBody};
 use objects::keys;
 use objects::managed::field_manager;
 use objects::registry::ResourceDescriptor;
@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::exec::{self, usage};
-use super::resources::{RequestInfo, text};
+use super::resources::{RequestInfo, header_text};
 use super::{agent_config, agent_proxy, ca_rotation, inventory, join, token_request};
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -49,33 +49,33 @@ pub const CLUSTER_ROUTES: [&str; 12] = [
 ];
 
 /// Returns true if this module routes the path.
-pub(crate) fn serves(place: &ResourcePath) -> bool {
-    if is_token_request(place) {
+pub(crate) fn serves(path: &ResourcePath) -> bool {
+    if is_token_request(path) {
         return true;
     }
     let is_at = |route: &&str| match route.split_once('/') {
         Some((resource, sub)) => {
-            place.resource == resource && place.subresource.as_deref() == Some(sub)
+            path.resource == resource && path.subresource.as_deref() == Some(sub)
         }
-        None => place.resource == *route,
+        None => path.resource == *route,
     };
-    let is_ours = place.group == GROUP
-        && place.version == manifests::kinds::VERSION
+    let is_ours = path.group == GROUP
+        && path.version == manifests::kinds::VERSION
         && CLUSTER_ROUTES.iter().any(is_at);
     is_ours
-        || agent_proxy::subresource(place).is_some()
-        || exec::verb(place).is_some()
-        || usage::serves(place)
+        || agent_proxy::subresource(path).is_some()
+        || exec::required_verb(path).is_some()
+        || usage::serves(path)
 }
 
-fn is_token_request(place: &ResourcePath) -> bool {
+fn is_token_request(path: &ResourcePath) -> bool {
     let ResourcePath {
         group,
         version,
         resource,
         subresource,
         ..
-    } = place;
+    } = path;
     (&**group, &**version, &**resource) == ("", "v1", "serviceaccounts")
         && subresource.as_deref() == Some("token")
 }
@@ -86,26 +86,26 @@ pub(crate) async fn handle(
     info: RequestInfo,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let place = &info.path;
-    if is_token_request(place) {
+    let path = &info.path;
+    if is_token_request(path) {
         return token_request::handle(context, info, request).await;
     }
-    if usage::serves(place) {
+    if usage::serves(path) {
         return usage::handle(context, &info).await;
     }
     // Only tasks are namespaced. A permission in a namespace must not grant access to the other
     // endpoints.
-    if place.namespace.is_some() != (place.resource == "tasks") {
+    if path.namespace.is_some() != (path.resource == "tasks") {
         return Err(StatusError::no_such_resource());
     }
-    if let Some(question) = agent_proxy::subresource(place).filter(|one| one.verb == info.verb) {
-        return agent_proxy::handle(context, question, info).await;
+    if let Some(subresource) = agent_proxy::subresource(path).filter(|one| one.verb == info.verb) {
+        return agent_proxy::handle(context, subresource, info).await;
     }
-    if exec::verb(place).is_some() {
+    if exec::required_verb(path).is_some() {
         return exec::handle(context, info, request).await;
     }
-    let (name, sub) = (place.name.as_deref(), place.subresource.as_deref());
-    match (info.verb, place.resource.as_str(), name, sub) {
+    let (name, sub) = (path.name.as_deref(), path.subresource.as_deref());
+    match (info.verb, path.resource.as_str(), name, sub) {
         ("create", "transactions", None, None) => transaction(context, info, request).await,
         ("create", "join", None, None) => join::handle(context, &info.user, request).await,
         ("create", "jointokens", None, None) => join_tokens::create(context, request).await,
@@ -119,7 +119,7 @@ pub(crate) async fn handle(
         ("create", "agents", Some(agent), Some("config")) => {
             agent_config::handle(context, agent, &info.user, request).await
         }
-        ("list", "heartbeats", None, None) => ages(context).await,
+        ("list", "heartbeats", None, None) => heartbeat_ages(context).await,
         ("create", "datakeys", None, None) => rotate_data_key(context).await,
         ("list", "members", None, None) => {
             let all = context.store().members().await?;
@@ -137,7 +137,7 @@ pub(crate) async fn handle(
             agent_proxy::metrics(context, &info, agent).await
         }
         (verb, resource, _, _) => {
-            let gr = GroupResource::new(&place.group, resource);
+            let gr = GroupResource::new(&path.group, resource);
             Err(StatusError::method_not_allowed(&gr, verb))
         }
     }
@@ -148,19 +148,19 @@ async fn transaction(
     info: RequestInfo,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let accept = text(request.headers(), header::ACCEPT);
-    let (encoding, shape) = negotiate::accept(accept, ResponseKind::Plain)?;
-    let media = negotiate::body_media(text(request.headers(), header::CONTENT_TYPE))?;
+    let accept = header_text(request.headers(), header::ACCEPT);
+    let (encoding, representation) = negotiate::accept(accept, ResponseKind::Plain)?;
+    let media = negotiate::body_media(header_text(request.headers(), header::CONTENT_TYPE))?;
     let mut params = info.params.clone();
-    let agent = text(request.headers(), header::USER_AGENT);
-    params.agent = field_manager::agent(agent.unwrap_or_default());
+    let agent = header_text(request.headers(), header::USER_AGENT);
+    params.client_name = field_manager::program_name(agent.unwrap_or_default());
     let limit = context.limits.transaction_bytes;
     let record = request.extensions().get::<AuditRecord>().cloned();
     let bytes = context.body_reader.read(request.into_body(), limit).await?;
     let annotations = record.as_ref().map(AuditRecord::annotations);
     let body = RawBody { bytes, media };
     if let Some(record) = &record {
-        record.transaction(&body, &context.engine.registry());
+        record.record_transaction(&body, &context.engine.registry());
     }
     let call = TransactionCall {
         user: info.user,
@@ -171,11 +171,14 @@ async fn transaction(
         annotations: annotations.unwrap_or_default(),
     };
     let late = || StatusError::timeout("the transaction took too long; its outcome is unknown");
-    let reply = tokio::time::timeout(context.limits.request, context.engine.transaction(call))
-        .await
-        .map_err(|_elapsed| late())??;
+    let reply = tokio::time::timeout(
+        context.limits.request_timeout,
+        context.engine.transaction(call),
+    )
+    .await
+    .map_err(|_elapsed| late())??;
     if let Some(record) = &record {
-        record.results(&reply);
+        record.record_results(&reply);
     }
     let resource = ResourceDescriptor::default();
     response::reply(
@@ -184,22 +187,22 @@ async fn transaction(
             resource: &resource,
             params: &info.params,
             encoding,
-            shape,
+            representation,
         },
     )
 }
 
 /// Reads the body as JSON of this type.
-pub(crate) async fn json<T: DeserializeOwned>(
+pub(crate) async fn read_json<T: DeserializeOwned>(
     context: &ApiContext,
     request: Request,
 ) -> Result<T, StatusError> {
-    let media = negotiate::body_media(text(request.headers(), header::CONTENT_TYPE))?;
+    let media = negotiate::body_media(header_text(request.headers(), header::CONTENT_TYPE))?;
     let bytes = context
         .body_reader
         .read(request.into_body(), context.limits.body_bytes)
         .await?;
-    if media != Media::Json {
+    if media != BodyMediaType::Json {
         return Err(StatusError::unsupported_media(&["application/json"]));
     }
     let wrong = |error| StatusError::bad_request(format!("cannot parse the request body: {error}"));
@@ -211,7 +214,7 @@ async fn heartbeat(
     agent: &str,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let heartbeat: Heartbeat = json(context, request).await?;
+    let heartbeat: Heartbeat = read_json(context, request).await?;
     call_leader(
         context,
         &LeaderRequest::Beat {
@@ -250,7 +253,7 @@ async fn ensure_registered(context: &ApiContext, agent: &str) -> Result<(), Stat
     }
 }
 
-async fn ages(context: &ApiContext) -> Result<Response, StatusError> {
+async fn heartbeat_ages(context: &ApiContext) -> Result<Response, StatusError> {
     let response = call_leader(context, &LeaderRequest::Ages).await?;
     let ages: HeartbeatAges = serde_json::from_slice(&response).map_err(StatusError::internal)?;
     response::object(200, &ages)

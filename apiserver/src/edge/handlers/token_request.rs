@@ -12,7 +12,7 @@ use objects::{keys, metadata, object};
 use serde_json::{Value, json};
 use store::StoreView;
 
-use super::resources::{RequestInfo, text};
+use super::resources::{RequestInfo, header_text};
 use crate::ambient;
 use crate::authn::claims::{TokenObjectRef, TokenObjects};
 use crate::authn::issuer::TokenParams;
@@ -28,8 +28,8 @@ pub(crate) async fn handle(
     info: RequestInfo,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let place = &info.path;
-    let (Some(namespace), Some(name)) = (place.namespace.as_deref(), place.name.as_deref()) else {
+    let path = &info.path;
+    let (Some(namespace), Some(name)) = (path.namespace.as_deref(), path.name.as_deref()) else {
         return Err(StatusError::no_such_resource());
     };
     if info.verb != "create" {
@@ -38,10 +38,10 @@ pub(crate) async fn handle(
             info.verb,
         ));
     }
-    let body = read(context, request).await?;
-    let (spec, warnings) = TokenRequestSpec::of(&body, namespace, name)?;
+    let body = read_body(context, request).await?;
+    let (spec, warnings) = TokenRequestSpec::parse(&body, namespace, name)?;
     context.store().barrier().await?;
-    let objects = objects(
+    let objects = token_objects(
         (&context.store().view(), context.engine.vault()),
         namespace,
         name,
@@ -49,20 +49,23 @@ pub(crate) async fn handle(
     )?;
     let reply = issue(context, objects, &spec)?;
     let mut response = response::value(201, &reply);
-    response::warn(&mut response, warnings.iter());
+    response::add_warnings(&mut response, warnings.iter());
     Ok(response)
 }
 
 /// Reads the body as a value.
-pub(crate) async fn read(context: &ApiContext, request: Request) -> Result<Value, StatusError> {
-    let media = negotiate::typed_media(text(request.headers(), header::CONTENT_TYPE))?;
+pub(crate) async fn read_body(
+    context: &ApiContext,
+    request: Request,
+) -> Result<Value, StatusError> {
+    let media = negotiate::typed_media(header_text(request.headers(), header::CONTENT_TYPE))?;
     let limit = context.limits.body_bytes;
     let bytes = context.body_reader.read(request.into_body(), limit).await?;
     Ok(body::parse(&RawBody { bytes, media })?.value)
 }
 
 /// The objects that the token will depend on. All of them must exist.
-fn objects(
+fn token_objects(
     stored: (&StoreView, &Vault),
     namespace: &str,
     name: &str,
@@ -78,7 +81,7 @@ fn objects(
         })
     };
     let serviceaccount = find("serviceaccounts", name)?;
-    let bound = spec.secret()?;
+    let bound = spec.bound_secret()?;
     let secret = bound
         .map(|bound| find("secrets", &bound.name))
         .transpose()?;
@@ -102,7 +105,7 @@ fn issue(
     objects: TokenObjects,
     spec: &TokenRequestSpec,
 ) -> Result<Value, StatusError> {
-    let issuer = &context.identities.issuer;
+    let issuer = &context.authenticator.issuer;
     let now = ambient::now();
     let now_s = ambient::now_s();
     let id = IdSequence::new(ambient::seed()).uid();
@@ -135,27 +138,27 @@ fn issue(
     Ok(json!({
         "kind": "TokenRequest", "apiVersion": "authentication.k8s.io/v1",
         "metadata": {
-            "name": name, "namespace": namespace, "creationTimestamp": metadata::stamp(now),
+            "name": name, "namespace": namespace, "creationTimestamp": metadata::format_time(now),
         },
         "spec": shown,
-        "status": {"token": token, "expirationTimestamp": expires.map(metadata::stamp)},
+        "status": {"token": token, "expirationTimestamp": expires.map(metadata::format_time)},
     }))
 }
 
 /// `/.well-known/openid-configuration`.
 pub(crate) fn discovery(context: &ApiContext) -> Response {
-    let document = context.identities.issuer.discovery(&context.address);
-    public(response::value(200, &document))
+    let document = context.authenticator.issuer.discovery(&context.address);
+    cacheable(response::value(200, &document))
 }
 
 /// `/openid/v1/jwks`.
 pub(crate) fn key_set(context: &ApiContext) -> Response {
-    let text = context.identities.issuer.key_set().to_string();
-    public(response::bytes(200, "application/jwk-set+json", text))
+    let text = context.authenticator.issuer.key_set().to_string();
+    cacheable(response::bytes(200, "application/jwk-set+json", text))
 }
 
 /// Lets caches keep the response for as long as Kubernetes does.
-fn public(mut response: Response) -> Response {
+fn cacheable(mut response: Response) -> Response {
     let hour = HeaderValue::from_static("public, max-age=3600");
     response.headers_mut().insert(header::CACHE_CONTROL, hour);
     response

@@ -43,7 +43,7 @@ pub(crate) struct WatchRequest {
     pub(crate) namespace: Option<String>,
     pub(crate) scope: ReadScope,
     pub(crate) params: Params,
-    pub(crate) shape: Representation,
+    pub(crate) representation: Representation,
     pub(crate) permit: RequestPermit,
     pub(crate) guard: ReauthorizationGuard,
 }
@@ -62,13 +62,13 @@ pub(crate) fn start(
         namespace,
         scope,
         params,
-        shape,
+        representation,
         permit,
         guard,
     } = request;
     let from = starting_point::parse(&params)?;
     let selector = Selector::parse(&params.label_selector, &params.field_selector, &resource)?;
-    let interest = WatchFilter {
+    let filter = WatchFilter {
         group: resource.stored().group.clone(),
         plural: resource.stored().plural.clone(),
         namespace: namespace.filter(|_| resource.namespaced),
@@ -84,34 +84,36 @@ pub(crate) fn start(
     // No connection lives longer than a day, and the limit prevents an overflow of the clock.
     let deadline = now + Duration::from_secs(timeout_s.min(24 * 60 * 60));
     let store = engine.store().clone();
-    let include = IncludeObject::of(&params.include_object);
+    let include = IncludeObject::from_param(&params.include_object);
     // If a webhook converts the resource, stored objects pass through it.
-    let lines = |shape, given| WatchEncoder::new(Arc::clone(&resource), shape, include, given);
+    let encoder = |representation, given| {
+        WatchEncoder::new(Arc::clone(&resource), representation, include, given)
+    };
     let converter = resource
         .webhook()
         .is_some()
         .then(|| converted::WatchConverter {
             engine: engine.clone(),
-            lines: lines(shape, WatchInput::Converted),
+            encoder: encoder(representation, WatchInput::Converted),
         });
-    let lines = match converter {
-        Some(_) => lines(Representation::Full, WatchInput::Raw),
-        None => lines(shape, WatchInput::Stored),
+    let encoder = match converter {
+        Some(_) => encoder(Representation::Full, WatchInput::Raw),
+        None => encoder(representation, WatchInput::Stored),
     };
     let shown = Arc::clone(&resource);
-    let beginning = starting_point::begin(engine.clone(), hub.clone(), (shown, interest), from);
+    let beginning = starting_point::start(engine.clone(), hub.clone(), (shown, filter), from);
     let mut watch = WatchBody {
         store,
         hub,
         scope,
-        lines,
+        encoder,
         bookmarks: params.allow_bookmarks,
-        marks_initial: params.send_initial_events == Some(true),
-        phase: WatchPhase::Begin(Box::pin(beginning)),
-        sent: 0,
+        bookmarks_initial_end: params.send_initial_events == Some(true),
+        phase: WatchPhase::Starting(Box::pin(beginning)),
+        sent_revision: 0,
         next_bookmark: now,
         deadline,
-        alarm: None,
+        timer: None,
         permit,
     };
     watch.schedule_bookmark(now);

@@ -15,16 +15,16 @@ const LEVEL: u32 = 1;
 
 /// Compresses the chunks into one gzip stream. A chunk that only fills the encoder's buffer yields
 /// nothing.
-pub(crate) fn gzip(pieces: impl Iterator<Item = Bytes>) -> impl Iterator<Item = Bytes> {
+pub(crate) fn gzip(chunks: impl Iterator<Item = Bytes>) -> impl Iterator<Item = Bytes> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::new(LEVEL));
-    let mut pieces = pieces.fuse();
-    let mut is_over = false;
+    let mut chunks = chunks.fuse();
+    let mut is_finished = false;
     std::iter::from_fn(move || {
-        while !is_over {
-            match pieces.next() {
-                Some(piece) => encoder.write_all(&piece).ok()?,
+        while !is_finished {
+            match chunks.next() {
+                Some(chunk) => encoder.write_all(&chunk).ok()?,
                 None => {
-                    is_over = true;
+                    is_finished = true;
                     encoder.try_finish().ok()?;
                 }
             }
@@ -45,11 +45,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_packed_unpacks() {
+    fn gzip_round_trips() {
         for count in [0_usize, 1, 1_000] {
-            let pieces = (0..count).map(|n| Bytes::from(format!("{{\"n\":{n}}},").repeat(50)));
-            let plain: Vec<u8> = pieces.clone().flatten().collect();
-            let packed: Vec<u8> = gzip(pieces).flatten().collect();
+            let chunks = (0..count).map(|n| Bytes::from(format!("{{\"n\":{n}}},").repeat(50)));
+            let plain: Vec<u8> = chunks.clone().flatten().collect();
+            let packed: Vec<u8> = gzip(chunks).flatten().collect();
             let mut unpacked = Vec::new();
             GzDecoder::new(&packed[..])
                 .read_to_end(&mut unpacked)

@@ -47,12 +47,12 @@ impl UnauthenticatedConnections {
         })
     }
 
-    fn release(&self, place: IpAddr) {
+    fn release(&self, key: IpAddr) {
         let mut counts = self.lock();
-        if let Some(count) = counts.get_mut(&place) {
+        if let Some(count) = counts.get_mut(&key) {
             *count -= 1;
             if *count == 0 {
-                counts.remove(&place);
+                counts.remove(&key);
             }
         }
     }
@@ -64,7 +64,7 @@ impl UnauthenticatedConnections {
 
 impl UnauthenticatedSlot {
     /// Releases the slot, because the client has authenticated.
-    pub(crate) fn authenticated(&self) {
+    pub(crate) fn release(&self) {
         if !self.is_released.swap(true, Ordering::Relaxed) {
             self.connections.release(self.key);
         }
@@ -73,7 +73,7 @@ impl UnauthenticatedSlot {
 
 impl Drop for UnauthenticatedSlot {
     fn drop(&mut self) {
-        self.authenticated();
+        self.release();
     }
 }
 
@@ -94,15 +94,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_are_counted_by_address() {
+    fn unauthenticated_connections_are_counted_by_address() {
         let crowd = UnauthenticatedConnections::new(2);
         let from = |text: &str| crowd.try_acquire(text.parse().unwrap());
         let first = from("10.0.0.1").unwrap();
         let _second = from("::ffff:10.0.0.1").unwrap();
         assert!(from("10.0.0.1").is_none());
         let _other = from("10.0.0.2").unwrap();
-        first.authenticated();
-        first.authenticated();
+        first.release();
+        first.release();
         let third = from("10.0.0.1").unwrap();
         assert!(from("10.0.0.1").is_none(), "known once, and counted once");
         drop(first);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_behind() {
+    fn released_slots_leave_no_entries() {
         let crowd = UnauthenticatedConnections::new(1);
         drop(crowd.try_acquire("10.0.0.1".parse().unwrap()));
         assert!(crowd.lock().is_empty());

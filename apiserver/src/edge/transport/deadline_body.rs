@@ -13,31 +13,31 @@ use futures::Stream;
 use tokio::task::AbortHandle;
 
 /// Streams the chunks as a body that is aborted at the time limit.
-pub(crate) fn body<I>(pieces: I, limit: Duration) -> Body
+pub(crate) fn body<I>(chunks: I, limit: Duration) -> Body
 where
     I: Iterator<Item = Bytes> + Send + 'static,
 {
-    Body::from_stream(DeadlineStream::new(pieces, limit))
+    Body::from_stream(DeadlineStream::new(chunks, limit))
 }
 
 struct DeadlineStream<I> {
-    rest: Arc<Mutex<Option<I>>>,
-    alarm: AbortHandle,
+    source: Arc<Mutex<Option<I>>>,
+    timer: AbortHandle,
 }
 
 impl<I: Iterator<Item = Bytes> + Send + 'static> DeadlineStream<I> {
-    fn new(pieces: I, limit: Duration) -> Self {
-        let rest = Arc::new(Mutex::new(Some(pieces)));
+    fn new(chunks: I, limit: Duration) -> Self {
+        let source = Arc::new(Mutex::new(Some(chunks)));
         // A body is not polled while its client is not reading, so a separate timer task drops the
         // source.
-        let late = Arc::clone(&rest);
-        let alarm = tokio::spawn(async move {
+        let late = Arc::clone(&source);
+        let timer = tokio::spawn(async move {
             tokio::time::sleep(limit).await;
             drop(late.lock().unwrap_or_else(PoisonError::into_inner).take());
         });
         Self {
-            rest,
-            alarm: alarm.abort_handle(),
+            source,
+            timer: timer.abort_handle(),
         }
     }
 }
@@ -46,9 +46,9 @@ impl<I: Iterator<Item = Bytes>> Stream for DeadlineStream<I> {
     type Item = io::Result<Bytes>;
 
     fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
-        let mut rest = self.rest.lock().unwrap_or_else(PoisonError::into_inner);
-        Poll::Ready(match rest.as_mut() {
-            Some(pieces) => pieces.next().map(Ok),
+        let mut source = self.source.lock().unwrap_or_else(PoisonError::into_inner);
+        Poll::Ready(match source.as_mut() {
+            Some(chunks) => chunks.next().map(Ok),
             None => Some(Err(io::ErrorKind::TimedOut.into())),
         })
     }
@@ -56,7 +56,7 @@ impl<I: Iterator<Item = Bytes>> Stream for DeadlineStream<I> {
 
 impl<I> Drop for DeadlineStream<I> {
     fn drop(&mut self) {
-        self.alarm.abort();
+        self.timer.abort();
     }
 }
 
@@ -67,14 +67,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_not_read_is_let_go() {
+    async fn an_unread_body_drops_its_source_at_the_deadline() {
         let held = Arc::new(());
         let witness = Arc::clone(&held);
-        let pieces = std::iter::repeat_with(move || {
+        let chunks = std::iter::repeat_with(move || {
             let _held = &witness;
             Bytes::from_static(b"x")
         });
-        let mut body = DeadlineStream::new(pieces, Duration::from_millis(5));
+        let mut body = DeadlineStream::new(chunks, Duration::from_millis(5));
         let is_free = async {
             while Arc::strong_count(&held) > 1 {
                 tokio::task::yield_now().await;
@@ -86,9 +86,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_read_in_time_is_whole() {
-        let pieces = ["a", "b"].map(Bytes::from).into_iter();
-        let all: Vec<_> = DeadlineStream::new(pieces, Duration::from_secs(60))
+    async fn a_body_read_in_time_is_complete() {
+        let chunks = ["a", "b"].map(Bytes::from).into_iter();
+        let all: Vec<_> = DeadlineStream::new(chunks, Duration::from_secs(60))
             .collect()
             .await;
         let all: Vec<_> = all.into_iter().map(Result::unwrap).collect();

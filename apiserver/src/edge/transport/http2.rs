@@ -40,25 +40,25 @@ pub(crate) use timers::ConnectionTimeouts;
 use crate::edge::pipeline::{ApiHandler, RequestOrigin};
 
 /// Streams pause while this many bytes wait to be sent: a few TLS records.
-const FULL: usize = 64 << 10;
+const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
 /// Bytes per read: a little more than a full frame.
-const READ: usize = 32 << 10;
+const READ_BYTES: usize = 32 << 10;
 
 /// Bytes per slice for TLS, and slices per write.
-const SLICE: usize = 2 << 10;
-const SLICES: usize = FULL / SLICE;
+const SLICE_BYTES: usize = 2 << 10;
+const SLICES_PER_WRITE: usize = OUTPUT_BYTES_MAX / SLICE_BYTES;
 
 /// Reads per round, and rounds per poll, before the task yields to other connections.
-const READS: usize = 4;
-const ROUNDS: usize = 8;
+const READS_PER_ROUND: usize = 4;
+const ROUNDS_PER_POLL: usize = 8;
 
 /// The id of the timer's waker. No stream has id 0.
-const CLOCK: u32 = 0;
+const TIMER_WAKER_ID: u32 = 0;
 
 thread_local! {
     /// Buffers that a connection needs only during a poll. All connections of a thread share them.
-    static INPUT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ]);
+    static INPUT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
     static OUTPUT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct Http2Connection<S> {
     /// The run queue of streams that are ready.
     run_queue: VecDeque<u32>,
     /// The beginning of a frame that has not arrived completely.
-    rest: Vec<u8>,
+    partial_frame: Vec<u8>,
     /// Bytes to send, how many of them are sent, and whether the socket is flushed.
     out: Vec<u8>,
     sent: usize,
@@ -92,7 +92,7 @@ pub(crate) struct Http2Connection<S> {
     /// Total bytes received and sent.
     bytes_received: u64,
     bytes_sent: u64,
-    clock: Arc<StreamWaker>,
+    timer_waker: Arc<StreamWaker>,
     timers: ConnectionTimers,
     handler: ConnectionHandler,
     /// True once the connection is closing and only sends its remaining bytes.
@@ -107,23 +107,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
         shutdown: CancellationToken,
     ) -> Self {
         let mut out = Vec::new();
-        let session = Http2Session::begin(&mut out);
+        let session = Http2Session::new(&mut out);
         let ready_list = Arc::new(ReadyList::default());
-        let clock = StreamWaker::new(CLOCK, &ready_list);
-        clock.notify();
+        let timer_waker = StreamWaker::new(TIMER_WAKER_ID, &ready_list);
+        timer_waker.notify();
         Self {
             stream,
             session,
             tasks: Http2StreamMap::default(),
             ready_list,
             run_queue: VecDeque::new(),
-            rest: Vec::new(),
+            partial_frame: Vec::new(),
             out,
             sent: 0,
             is_flushed: true,
             bytes_received: 0,
             bytes_sent: 0,
-            clock,
+            timer_waker,
             timers: ConnectionTimers::new(timeouts, shutdown),
             handler,
             is_closing: false,
@@ -133,12 +133,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
     /// Reads, polls streams and writes until there is no more progress.
     fn poll_rounds(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.ready_list.register(cx.waker());
-        for _ in 0..ROUNDS {
+        for _ in 0..ROUNDS_PER_POLL {
             let mut progressed = self.read(cx)?;
             self.ready_list.take(&mut self.run_queue);
             progressed |= self.poll_streams()?;
             progressed |= self.write(cx)?;
-            if self.is_closing || self.session.is_over() {
+            if self.is_closing || self.session.is_drained() {
                 return self.poll_close(cx);
             }
             if !progressed {
@@ -149,7 +149,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
         Poll::Pending
     }
 
-    fn waiting(&self) -> usize {
+    fn unsent_bytes(&self) -> usize {
         self.out.len() - self.sent
     }
 
@@ -157,8 +157,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
     fn read(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         let mut progressed = false;
         INPUT.with_borrow_mut(|input| {
-            for _ in 0..READS {
-                if self.waiting() >= FULL || self.is_closing {
+            for _ in 0..READS_PER_ROUND {
+                if self.unsent_bytes() >= OUTPUT_BYTES_MAX || self.is_closing {
                     break;
                 }
                 let mut buf = ReadBuf::new(input);
@@ -172,15 +172,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
                 self.bytes_received += buf.filled().len() as u64;
-                self.take(buf.filled());
+                self.process_input(buf.filled());
                 progressed = true;
             }
             Ok(progressed)
         })
     }
 
-    fn take(&mut self, bytes: &[u8]) {
-        let mut joined = std::mem::take(&mut self.rest);
+    fn process_input(&mut self, bytes: &[u8]) {
+        let mut joined = std::mem::take(&mut self.partial_frame);
         let mut bytes = bytes;
         if !joined.is_empty() {
             joined.extend_from_slice(bytes);
@@ -188,7 +188,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
         }
         loop {
             let mut event = None;
-            match self.session.step(&mut bytes, &mut self.out, &mut event) {
+            match self
+                .session
+                .process_frame(&mut bytes, &mut self.out, &mut event)
+            {
                 Ok(true) => event.into_iter().for_each(|event| self.handle_event(event)),
                 Ok(false) => break,
                 Err(reason) => {
@@ -199,14 +202,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
                 }
             }
         }
-        self.rest = bytes.to_vec();
+        self.partial_frame = bytes.to_vec();
     }
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Request { stream, head, ends } => self.request(stream, *head, ends),
-            Event::Data { stream, data, ends } => self.data(stream, data, ends),
-            Event::Reset { stream } => self.forget(stream),
+            Event::Request {
+                stream,
+                head,
+                end_stream,
+            } => self.on_request(stream, *head, end_stream),
+            Event::Data {
+                stream,
+                data,
+                end_stream,
+            } => self.on_data(stream, data, end_stream),
+            Event::Reset { stream } => self.remove_stream(stream),
             Event::WindowUpdate {
                 stream: Some(stream),
             } => {
@@ -222,32 +233,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
         }
     }
 
-    fn request(&mut self, stream: u32, head: Http2RequestHead, ends: bool) {
+    fn on_request(&mut self, stream: u32, head: Http2RequestHead, ends: bool) {
         let waker = StreamWaker::new(stream, &self.ready_list);
         let (upload, body) = match ends {
             true => (None, Body::empty()),
             false => {
-                let (upload, reader) = upload(&waker, head.length);
+                let (upload, reader) = upload(&waker, head.content_length);
                 (Some(upload), Body::new(reader))
             }
         };
         let response = self.handler.handle(head.request.map(|()| body));
-        let work = StreamPhase::Handling(Box::pin(response));
+        let phase = StreamPhase::Handling(Box::pin(response));
         let task = Box::new(StreamTask {
             stream,
             waker,
             upload,
-            work,
-            stuck: None,
+            phase,
+            stalled_since: None,
         });
         enqueue(&mut self.run_queue, &task);
         self.tasks.push(stream, task);
     }
 
-    fn data(&mut self, stream: u32, data: Bytes, ends: bool) {
+    fn on_data(&mut self, stream: u32, data: Bytes, ends: bool) {
         let task = self.tasks.get(stream);
         let unread = match task.and_then(|task| task.upload.as_ref()) {
-            Some(upload) => upload.put(data, ends),
+            Some(upload) => upload.push(data, ends),
             None => data.len(),
         };
         // Bytes that no handler will read are released to flow control immediately.
@@ -258,7 +269,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
     }
 
     /// Removes a finished stream, and releases the unread part of its request to flow control.
-    fn forget(&mut self, stream: u32) {
+    fn remove_stream(&mut self, stream: u32) {
         let task = self.tasks.remove(stream);
         if let Some(upload) = task.and_then(|task| task.upload) {
             self.session
@@ -269,7 +280,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
     /// Polls the ready streams while the output buffer has space.
     fn poll_streams(&mut self) -> io::Result<bool> {
         let mut progressed = false;
-        while self.waiting() < FULL
+        while self.unsent_bytes() < OUTPUT_BYTES_MAX
             && let Some(stream) = self.run_queue.pop_front()
         {
             progressed = true;
@@ -280,31 +291,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
             match task.poll(&mut self.session, &mut self.out) {
                 StreamPoll::Pending => {}
                 StreamPoll::Yielded => enqueue(&mut self.run_queue, task),
-                StreamPoll::Done => self.forget(stream),
+                StreamPoll::Done => self.remove_stream(stream),
             }
         }
-        if self.clock.is_woken() {
+        if self.timer_waker.is_woken() {
             self.poll_timers()?;
         }
         Ok(progressed)
     }
 
     fn poll_timers(&mut self) -> io::Result<()> {
-        self.clock.reset();
-        let waits = self.waiting() > 0 || !self.is_flushed || self.is_closing;
-        let marks = ConnectionActivity {
+        self.timer_waker.reset();
+        let waits = self.unsent_bytes() > 0 || !self.is_flushed || self.is_closing;
+        let activity = ConnectionActivity {
             received: self.bytes_received,
-            waiting: waits.then_some(self.bytes_sent),
-            idle: self.session.is_idle().then_some(self.session.last()),
+            sent_while_pending: waits.then_some(self.bytes_sent),
+            idle_after_stream: self.session.is_idle().then_some(self.session.last_stream()),
         };
-        let waker = Waker::from(Arc::clone(&self.clock));
-        match self.timers.poll(&mut Context::from_waker(&waker), marks) {
+        let waker = Waker::from(Arc::clone(&self.timer_waker));
+        match self.timers.poll(&mut Context::from_waker(&waker), activity) {
             TimerAction::Nothing => {}
             TimerAction::Ping => self.session.ping(&mut self.out),
             TimerAction::GoAway => self.session.go_away(&mut self.out),
             TimerAction::Abort => return Err(io::ErrorKind::TimedOut.into()),
         }
-        if let Some(limit) = self.timers.stall() {
+        if let Some(limit) = self.timers.take_stall_check() {
             self.reset_stalled(limit);
         }
         Ok(())
@@ -314,20 +325,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
     fn reset_stalled(&mut self, limit: Duration) {
         let (session, now) = (&self.session, Instant::now());
         let tasks = self.tasks.iter_mut();
-        let stuck =
-            tasks.filter_map(|(stream, task)| task.is_stuck(session, now, limit).then_some(stream));
+        let stuck = tasks
+            .filter_map(|(stream, task)| task.is_stalled(session, now, limit).then_some(stream));
         for stream in stuck.collect::<Vec<_>>() {
             self.session
                 .reset(stream, Http2ErrorCode::EnhanceYourCalm, &mut self.out);
-            self.forget(stream);
+            self.remove_stream(stream);
         }
     }
 
     /// Writes pending bytes. Returns true if any were written.
     fn write(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         let mut progressed = false;
-        while self.waiting() > 0 {
-            let (slices, many) = sliced(&self.out[self.sent..]);
+        while self.unsent_bytes() > 0 {
+            let (slices, many) = io_slices(&self.out[self.sent..]);
             let stream = Pin::new(&mut self.stream);
             let Poll::Ready(written) = stream.poll_write_vectored(cx, &slices[..many])? else {
                 return Ok(progressed);
@@ -352,7 +363,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.is_closing = true;
         self.tasks = Http2StreamMap::default();
-        if self.waiting() > 0 || !self.is_flushed {
+        if self.unsent_bytes() > 0 || !self.is_flushed {
             return Poll::Pending;
         }
         Pin::new(&mut self.stream).poll_shutdown(cx)
@@ -364,14 +375,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
 /// TLS copies each slice separately. For larger copies the C library uses an instruction that is
 /// three times slower on AMD's Zen 3 and 4 when source and target are badly aligned: a list of 28
 /// MB took 35 to 46 ms instead of 27.
-fn sliced(bytes: &[u8]) -> ([IoSlice<'_>; SLICES], usize) {
-    let mut slices = [IoSlice::new(&[]); SLICES];
-    let mut many = 0;
-    for (slice, chunk) in slices.iter_mut().zip(bytes.chunks(SLICE)) {
+fn io_slices(bytes: &[u8]) -> ([IoSlice<'_>; SLICES_PER_WRITE], usize) {
+    let mut slices = [IoSlice::new(&[]); SLICES_PER_WRITE];
+    let mut count = 0;
+    for (slice, chunk) in slices.iter_mut().zip(bytes.chunks(SLICE_BYTES)) {
         *slice = IoSlice::new(chunk);
-        many += 1;
+        count += 1;
     }
-    (slices, many)
+    (slices, count)
 }
 
 /// Queues a stream, unless it is queued already.

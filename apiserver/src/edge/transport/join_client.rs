@@ -10,7 +10,7 @@ use http::Uri;
 use manifests::wire::{JoinRequest, JoinResponse};
 
 /// How long to wait for the leader to add the member. An election may delay it.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a server cannot join.
 #[derive(Debug, thiserror::Error)]
@@ -58,16 +58,16 @@ pub(crate) async fn join_cluster(
     if !parsed.is_ok_and(|uri| uri.scheme_str() == Some("https") && uri.host().is_some()) {
         return Err(ServerJoinError::Url(url.to_owned()));
     }
-    let joined = client::join(url, token, request, TIMEOUT).await;
+    let joined = client::join(url, token, request, JOIN_TIMEOUT).await;
     joined.map_err(|error| match error {
         JoinError::Token(error) => ServerJoinError::Token(error),
         JoinError::Role(_) | JoinError::Tls(_) => ServerJoinError::Unsent(error),
-        JoinError::Refused { server, failure } => ServerJoinError::Refused {
+        JoinError::Rejected { server, failure } => ServerJoinError::Refused {
             url: server,
             code: failure.code,
             message: failure.message,
         },
-        JoinError::Unreached { server, message } => ServerJoinError::Unreachable {
+        JoinError::Unreachable { server, message } => ServerJoinError::Unreachable {
             url: server,
             detail: message,
         },

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ::http2::request::HEAD_BYTES;
+use ::http2::request::HEADER_LIST_BYTES_MAX;
 use axum::body::Body;
 use client::clock::explain_validity_error;
 use futures::FutureExt;
@@ -67,9 +67,9 @@ impl ApiListener {
             tasks: TaskTracker::new(),
             last_logged: Mutex::new(None),
         });
-        let mut fails = LogThrottle::new();
+        let mut failure_log = LogThrottle::new();
         while let Some((stream, peer, permit)) =
-            accept(&tcp, &permits, &acceptor.shutdown, &mut fails).await
+            accept(&tcp, &permits, &acceptor.shutdown, &mut failure_log).await
         {
             let Some(slot) = unauthenticated.try_acquire(peer.ip()) else {
                 tracing::debug!(%peer, "connection closed: too many unauthenticated connections from this address");
@@ -80,7 +80,9 @@ impl ApiListener {
                 tasks: acceptor.tasks.clone(),
             };
             let own = Arc::clone(&acceptor);
-            acceptor.tasks.spawn(own.admit(stream, (peer, slot), lease));
+            acceptor
+                .tasks
+                .spawn(own.handshake(stream, (peer, slot), lease));
         }
         drop(tcp);
         acceptor.tasks.close();
@@ -93,14 +95,14 @@ async fn accept(
     tcp: &TcpListener,
     permits: &Arc<Semaphore>,
     shutdown: &CancellationToken,
-    fails: &mut LogThrottle,
+    failure_log: &mut LogThrottle,
 ) -> Option<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
     let next = async {
         let permit = Arc::clone(permits).acquire_owned().await.ok()?;
         loop {
             match tcp.accept().await {
                 Ok((stream, peer)) => {
-                    if let Some(lasted) = fails.clear(Instant::now().into_std()) {
+                    if let Some(lasted) = failure_log.clear(Instant::now().into_std()) {
                         tracing::info!(
                             lasted_s = lasted.as_secs(),
                             "accepting connections works again"
@@ -109,7 +111,7 @@ async fn accept(
                     return Some((stream, peer, permit));
                 }
                 Err(error) => {
-                    if fails.observe((), Instant::now().into_std()).is_some() {
+                    if failure_log.observe((), Instant::now().into_std()).is_some() {
                         tracing::warn!(%error, "cannot accept a connection");
                     }
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
@@ -137,7 +139,7 @@ struct ConnectionAcceptor {
 impl ConnectionAcceptor {
     /// Performs the TLS handshake and spawns a task for the connection. The task is as small as the
     /// protocol allows.
-    async fn admit(
+    async fn handshake(
         self: Arc<Self>,
         stream: TcpStream,
         from: (SocketAddr, UnauthenticatedSlot),
@@ -145,7 +147,8 @@ impl ConnectionAcceptor {
     ) {
         // Without `TCP_NODELAY`, small responses would wait for a full packet.
         let _best_effort = stream.set_nodelay(true);
-        let handshake = tokio::time::timeout(self.limits.handshake, self.acceptor.accept(stream));
+        let handshake =
+            tokio::time::timeout(self.limits.handshake_timeout, self.acceptor.accept(stream));
         let stream = tokio::select! {
             () = self.shutdown.cancelled() => return,
             stream = handshake => stream,
@@ -163,7 +166,7 @@ impl ConnectionAcceptor {
     /// Logs why a certificate is outside its validity period; the client gets only a TLS alert. At
     /// most once a minute, because anyone can trigger it.
     fn log_validity_error(&self, error: &io::Error, peer: SocketAddr) {
-        let Some(words) = explain_validity_error(error, None, None) else {
+        let Some(explanation) = explain_validity_error(error, None, None) else {
             return;
         };
         let mut at = self
@@ -172,7 +175,7 @@ impl ConnectionAcceptor {
             .unwrap_or_else(PoisonError::into_inner);
         if at.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
             *at = Some(Instant::now());
-            tracing::info!(%peer, "rejected a client certificate: {words}");
+            tracing::info!(%peer, "rejected a client certificate: {explanation}");
         }
     }
 
@@ -190,15 +193,15 @@ impl ConnectionAcceptor {
             api: self.api.clone(),
             origin: Arc::new(RequestOrigin::network(
                 peer,
-                certificate.and_then(|chain| self.api.certified(chain)),
+                certificate.and_then(|chain| self.api.certificate_identity(chain)),
                 slot,
             )),
         };
         let tasks = self.tasks.clone();
         if session.alpn_protocol() == Some(b"h2") {
             let timeouts = ConnectionTimeouts {
-                head: self.limits.head,
-                drain: self.limits.drain,
+                idle: self.limits.header_timeout,
+                drain: self.limits.drain_timeout,
             };
             let shutdown = self.shutdown.clone();
             let connection = http2::Http2Connection::new(stream, handler, timeouts, shutdown);
@@ -210,24 +213,24 @@ impl ConnectionAcceptor {
             });
         } else {
             tasks.spawn(async move {
-                self.http1(stream, handler, lease).await;
+                self.serve_http1(stream, handler, lease).await;
             });
         }
     }
 
-    async fn http1(
+    async fn serve_http1(
         &self,
         stream: TlsStream<TcpStream>,
         handler: ConnectionHandler,
         lease: ConnectionLease,
     ) {
         let stream = CoalescingStream::new(stream);
-        let straight = stream.unbuffered();
+        let unbuffered = stream.unbuffered();
         let service = service_fn(move |request: http::Request<Incoming>| {
             let mut request = request.map(Body::new);
             if request.headers().contains_key(UPGRADE) {
                 request.extensions_mut().insert(UpgradableConnection {
-                    stream: straight.clone(),
+                    stream: unbuffered.clone(),
                     lease: lease.clone(),
                 });
             }
@@ -237,18 +240,18 @@ impl ConnectionAcceptor {
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
-            .header_read_timeout(self.limits.head)
-            .max_buf_size(HEAD_BYTES);
+            .header_read_timeout(self.limits.header_timeout)
+            .max_buf_size(HEADER_LIST_BYTES_MAX);
         let driver = stream.driver();
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection.with_upgrades());
         let ended = tokio::select! {
             ended = poll_fn(|cx| driver.poll(connection.as_mut(), cx)) => Some(ended),
-            () = driver.stalled(self.limits.head) => None,
+            () = driver.stalled(self.limits.header_timeout) => None,
             () = self.shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 let ended = poll_fn(|cx| driver.poll(connection.as_mut(), cx));
-                tokio::time::timeout(self.limits.drain, ended).await.ok()
+                tokio::time::timeout(self.limits.drain_timeout, ended).await.ok()
             }
         };
         match ended {

@@ -1,6 +1,6 @@
 //! Content negotiation: `Accept` and `Content-Type`.
 
-use objects::body::Media;
+use objects::body::BodyMediaType;
 use objects::status::StatusError;
 
 /// The encoding of a response.
@@ -59,15 +59,15 @@ pub(crate) fn accept(
     let Some(header) = header else {
         return Ok((NegotiatedEncoding::Json, Representation::Full));
     };
-    let mut clauses: Vec<AcceptClause<'_>> = header.split(',').map(clause).collect();
+    let mut clauses: Vec<AcceptClause<'_>> = header.split(',').map(parse_clause).collect();
     clauses.sort_by_key(|clause| std::cmp::Reverse(clause.quality));
     let mut usable = clauses.iter().filter(|clause| clause.quality > 0);
     usable
-        .find_map(|clause| Some((encoding(clause.media)?, shape(clause, kind)?)))
+        .find_map(|clause| Some((encoding(clause.media)?, representation(clause, kind)?)))
         .ok_or_else(|| StatusError::not_acceptable(ACCEPTED))
 }
 
-fn clause(text: &str) -> AcceptClause<'_> {
+fn parse_clause(text: &str) -> AcceptClause<'_> {
     let mut parts = text.split(';').map(str::trim);
     let media = parts.next().unwrap_or_default();
     let parameters: Vec<_> = parts.filter_map(|part| part.split_once('=')).collect();
@@ -90,7 +90,7 @@ fn encoding(media: &str) -> Option<NegotiatedEncoding> {
     }
 }
 
-fn shape(clause: &AcceptClause<'_>, kind: ResponseKind) -> Option<Representation> {
+fn representation(clause: &AcceptClause<'_>, kind: ResponseKind) -> Option<Representation> {
     let parameter = |key: &str| {
         clause
             .parameters
@@ -125,10 +125,10 @@ fn shape(clause: &AcceptClause<'_>, kind: ResponseKind) -> Option<Representation
 ///
 /// # Errors
 /// 415 for anything but JSON and YAML.
-pub(crate) fn body_media(header: Option<&str>) -> Result<Media, StatusError> {
+pub(crate) fn body_media(header: Option<&str>) -> Result<BodyMediaType, StatusError> {
     match media_type(header).as_str() {
-        "" | "application/json" | "*/*" => Ok(Media::Json),
-        "application/yaml" | "application/x-yaml" | "text/yaml" => Ok(Media::Yaml),
+        "" | "application/json" | "*/*" => Ok(BodyMediaType::Json),
+        "application/yaml" | "application/x-yaml" | "text/yaml" => Ok(BodyMediaType::Yaml),
         _ => Err(StatusError::unsupported_media(ACCEPTED)),
     }
 }
@@ -137,9 +137,9 @@ pub(crate) fn body_media(header: Option<&str>) -> Result<Media, StatusError> {
 ///
 /// # Errors
 /// 415 for anything but JSON, YAML and protobuf.
-pub(crate) fn typed_media(header: Option<&str>) -> Result<Media, StatusError> {
+pub(crate) fn typed_media(header: Option<&str>) -> Result<BodyMediaType, StatusError> {
     match media_type(header).as_str() {
-        "application/vnd.kubernetes.protobuf" => Ok(Media::Protobuf),
+        "application/vnd.kubernetes.protobuf" => Ok(BodyMediaType::Protobuf),
         _ => body_media(header),
     }
 }
@@ -148,12 +148,15 @@ pub(crate) fn typed_media(header: Option<&str>) -> Result<Media, StatusError> {
 ///
 /// # Errors
 /// 415, listing the `accepted` types, if the media type is not a patch type.
-pub(crate) fn patch_media(header: Option<&str>, accepted: &[&str]) -> Result<Media, StatusError> {
+pub(crate) fn patch_media(
+    header: Option<&str>,
+    accepted: &[&str],
+) -> Result<BodyMediaType, StatusError> {
     match media_type(header).as_str() {
-        "application/json-patch+json" => Ok(Media::JsonPatch),
-        "application/merge-patch+json" => Ok(Media::MergePatch),
-        "application/strategic-merge-patch+json" => Ok(Media::StrategicMerge),
-        "application/apply-patch+yaml" | "application/apply-patch+json" => Ok(Media::Apply),
+        "application/json-patch+json" => Ok(BodyMediaType::JsonPatch),
+        "application/merge-patch+json" => Ok(BodyMediaType::MergePatch),
+        "application/strategic-merge-patch+json" => Ok(BodyMediaType::StrategicMerge),
+        "application/apply-patch+yaml" | "application/apply-patch+json" => Ok(BodyMediaType::Apply),
         _ => Err(StatusError::unsupported_media(accepted)),
     }
 }
@@ -168,7 +171,7 @@ fn media_type(header: Option<&str>) -> String {
 }
 
 /// True if the client accepts gzip and does not rank it lower.
-pub(crate) fn takes_gzip(accept_encoding: Option<&str>) -> bool {
+pub(crate) fn accepts_gzip(accept_encoding: Option<&str>) -> bool {
     let offers = accept_encoding.unwrap_or_default().split(',');
     let mut gzip = offers.filter_map(|offer| {
         let mut words = offer.split(';').map(str::trim);
@@ -183,12 +186,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepting() {
+    fn accept_header() {
         use ResponseKind::{Discovery, List, Object, Plain, Watch};
         const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
         const PARTIAL: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
         const V2: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
-        let json = |shape| Some((NegotiatedEncoding::Json, shape));
+        let json = |representation| Some((NegotiatedEncoding::Json, representation));
         for (header, kind, expected) in [
             ("", Object, json(Representation::Full)),
             ("*/*", List, json(Representation::Full)),
@@ -237,20 +240,26 @@ mod tests {
 
     #[test]
     fn bodies() {
-        assert_eq!(body_media(None), Ok(Media::Json));
+        assert_eq!(body_media(None), Ok(BodyMediaType::Json));
         assert_eq!(
             body_media(Some("application/json; charset=utf-8")),
-            Ok(Media::Json)
+            Ok(BodyMediaType::Json)
         );
-        assert_eq!(body_media(Some("Application/YAML")), Ok(Media::Yaml));
+        assert_eq!(
+            body_media(Some("Application/YAML")),
+            Ok(BodyMediaType::Yaml)
+        );
         assert_eq!(body_media(Some("text/plain")).unwrap_err().code(), 415);
         const PROTOBUF: Option<&str> = Some("application/vnd.kubernetes.protobuf");
         assert_eq!(body_media(PROTOBUF).unwrap_err().code(), 415);
-        assert_eq!(typed_media(PROTOBUF), Ok(Media::Protobuf));
-        assert_eq!(typed_media(Some("application/yaml")), Ok(Media::Yaml));
+        assert_eq!(typed_media(PROTOBUF), Ok(BodyMediaType::Protobuf));
+        assert_eq!(
+            typed_media(Some("application/yaml")),
+            Ok(BodyMediaType::Yaml)
+        );
         assert_eq!(
             patch_media(Some("application/merge-patch+json"), &[]),
-            Ok(Media::MergePatch)
+            Ok(BodyMediaType::MergePatch)
         );
         assert_eq!(
             patch_media(Some("application/json"), &["x"])
@@ -261,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn gzip_is_taken_only_when_offered() {
+    fn gzip_is_used_only_when_accepted() {
         for (header, taken) in [
             (None, false),
             (Some("identity"), false),
@@ -269,7 +278,7 @@ mod tests {
             (Some("deflate, GZIP;q=0.5"), true),
             (Some("gzip;q=0"), false),
         ] {
-            assert_eq!(takes_gzip(header), taken, "{header:?}");
+            assert_eq!(accepts_gzip(header), taken, "{header:?}");
         }
     }
 }

@@ -27,7 +27,7 @@ const SMALL_BYTES: usize = 64 << 10;
 pub(crate) struct BodyReader {
     budget: Arc<Semaphore>,
     budget_bytes: usize,
-    wait: Duration,
+    budget_timeout: Duration,
     timeout: Duration,
 }
 
@@ -46,12 +46,12 @@ impl AsRef<[u8]> for BodyWithPermit {
 impl BodyReader {
     pub(crate) fn new(limits: &ApiLimits) -> Self {
         // The largest number of permits that a semaphore supports.
-        let budget_bytes = limits.bodies_bytes.min(u32::MAX as usize >> 3);
+        let budget_bytes = limits.body_budget_bytes.min(u32::MAX as usize >> 3);
         Self {
             budget: Arc::new(Semaphore::new(budget_bytes)),
             budget_bytes,
-            wait: limits.bodies_wait,
-            timeout: limits.body,
+            budget_timeout: limits.body_budget_timeout,
+            timeout: limits.body_timeout,
         }
     }
 
@@ -75,7 +75,7 @@ impl BodyReader {
             .await?;
         let whole = Limited::new(&mut body, bytes_max).collect();
         match tokio::time::timeout(self.timeout, whole).await {
-            Ok(Ok(collected)) => Ok(held(collected.to_bytes(), permit)),
+            Ok(Ok(collected)) => Ok(attach_permit(collected.to_bytes(), permit)),
             Ok(Err(error)) if error.is::<LengthLimitError>() => {
                 Err(too_large(body, bytes_max, self.timeout))
             }
@@ -95,14 +95,14 @@ impl BodyReader {
         let full = || StatusError::too_many_requests(TEXT);
         let bytes = u32::try_from(bytes.min(self.budget_bytes)).unwrap_or(u32::MAX);
         let permit = Arc::clone(&self.budget).acquire_many_owned(bytes);
-        let permit = tokio::time::timeout(self.wait, permit).await;
+        let permit = tokio::time::timeout(self.budget_timeout, permit).await;
         let permit = permit.map_err(|_elapsed| full())?;
         Ok(Some(permit.map_err(|_closed| full())?))
     }
 }
 
 /// Releases the part of the reservation that the body did not need.
-fn held(bytes: Bytes, permit: Option<OwnedSemaphorePermit>) -> Bytes {
+fn attach_permit(bytes: Bytes, permit: Option<OwnedSemaphorePermit>) -> Bytes {
     let Some(mut permit) = permit else {
         return bytes;
     };
@@ -139,8 +139,8 @@ mod tests {
 
     fn body_reader() -> BodyReader {
         BodyReader::new(&ApiLimits {
-            bodies_bytes: 4 * MIB,
-            bodies_wait: Duration::from_millis(20),
+            body_budget_bytes: 4 * MIB,
+            body_budget_timeout: Duration::from_millis(20),
             ..ApiLimits::default()
         })
     }
@@ -197,7 +197,7 @@ mod tests {
     #[tokio::test]
     async fn a_waiting_body_is_read_once_budget_is_free() {
         let intake = BodyReader {
-            wait: Duration::from_secs(30),
+            budget_timeout: Duration::from_secs(30),
             ..body_reader()
         };
         let silent =

@@ -28,7 +28,7 @@ pub(crate) enum PathTarget {
     /// `/api/v1`, `/apis/GROUP/VERSION`.
     Resources(String, String),
     /// `/openapi/v2`.
-    OpenApiTwo,
+    OpenApiV2,
     /// `/openapi/v3`.
     OpenApi,
     /// `/openapi/v3/api/v1`, `/openapi/v3/apis/GROUP/VERSION`.
@@ -80,7 +80,7 @@ pub(crate) fn target(path: &str) -> PathTarget {
         ["apis", group] => PathTarget::Group(group.to_owned()),
         ["api", version] => PathTarget::Resources(String::new(), version.to_owned()),
         ["apis", group, version] => PathTarget::Resources(group.to_owned(), version.to_owned()),
-        ["openapi", "v2"] => PathTarget::OpenApiTwo,
+        ["openapi", "v2"] => PathTarget::OpenApiV2,
         ["openapi", "v3"] => PathTarget::OpenApi,
         ["openapi", "v3", "api", version] => {
             PathTarget::OpenApiDocument(String::new(), version.to_owned())
@@ -143,10 +143,10 @@ fn unescape(word: &str) -> Option<String> {
 }
 
 /// The verb of a request on a resource; none for other methods.
-pub(crate) fn verb(method: &Method, place: &ResourcePath, watch: bool) -> Option<&'static str> {
-    let named = place.name.is_some();
+pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Option<&'static str> {
+    let named = path.name.is_some();
     match *method {
-        Method::GET | Method::HEAD if watch || place.watch => Some("watch"),
+        Method::GET | Method::HEAD if watch || path.watch => Some("watch"),
         Method::GET | Method::HEAD if named => Some("get"),
         Method::GET | Method::HEAD => Some("list"),
         Method::POST => Some("create"),
@@ -254,7 +254,7 @@ mod tests {
             name: Some("x".into()),
             ..ResourcePath::default()
         };
-        for (method, place, watch, expected) in [
+        for (method, path, watch, expected) in [
             (Method::GET, &collection, false, Some("list")),
             (Method::GET, &collection, true, Some("watch")),
             (Method::HEAD, &object, false, Some("get")),
@@ -263,7 +263,7 @@ mod tests {
             (Method::PUT, &object, true, Some("update")),
             (Method::OPTIONS, &object, false, None),
         ] {
-            assert_eq!(verb(&method, place, watch), expected, "{method}");
+            assert_eq!(verb(&method, path, watch), expected, "{method}");
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::{ambient, render};
 pub(crate) const JSON: &str = "application/json";
 
 /// Lists with more bytes are encoded while they are sent.
-const STREAMED: usize = 64 << 10;
+const STREAM_BYTES_MIN: usize = 64 << 10;
 
 /// Builds a response from bytes of the given media type.
 pub(crate) fn bytes(code: u16, media: &'static str, body: impl Into<Body>) -> Response {
@@ -37,7 +37,7 @@ pub(crate) fn bytes(code: u16, media: &'static str, body: impl Into<Body>) -> Re
 
 /// Builds a JSON response from a value that is not a stored object.
 pub(crate) fn value(code: u16, value: &Value) -> Response {
-    bytes(code, JSON, order::line(value))
+    bytes(code, JSON, order::to_json_line(value))
 }
 
 /// Plain text.
@@ -66,7 +66,7 @@ pub(crate) struct ResponseFormat<'a> {
     pub(crate) resource: &'a ResourceDescriptor,
     pub(crate) params: &'a Params,
     pub(crate) encoding: NegotiatedEncoding,
-    pub(crate) shape: Representation,
+    pub(crate) representation: Representation,
 }
 
 /// Encodes the engine's reply in the format that the client requested.
@@ -77,11 +77,11 @@ pub(crate) fn reply(
     let ResponseFormat {
         resource,
         params,
-        shape,
+        representation,
         ..
     } = format;
-    let include = IncludeObject::of(&params.include_object);
-    let (code, json, warnings) = match (reply, shape) {
+    let include = IncludeObject::from_param(&params.include_object);
+    let (code, json, warnings) = match (reply, representation) {
         (
             EngineReply::Object {
                 code,
@@ -91,7 +91,7 @@ pub(crate) fn reply(
             Representation::Table,
         ) => {
             let table = table::single(resource, object.to_value(), include, true, ambient::now());
-            (code, order::line(&table), warnings)
+            (code, order::to_json_line(&table), warnings)
         }
         (
             EngineReply::Object {
@@ -111,7 +111,7 @@ pub(crate) fn reply(
         ) => (code, render::object(resource, &object), warnings),
         (EngineReply::List(list), Representation::Table) => {
             let table = table::list(resource, &list, include, ambient::now());
-            (200, order::line(&table), Vec::new())
+            (200, order::to_json_line(&table), Vec::new())
         }
         (EngineReply::List(list), Representation::Partial) => {
             (200, render::partial_list(&list), Vec::new())
@@ -119,7 +119,9 @@ pub(crate) fn reply(
         (EngineReply::List(list), Representation::Full | Representation::Discovery) => {
             (200, render::list(resource, &list), Vec::new())
         }
-        (EngineReply::Status { code, status }, _) => (code, order::line(&status), Vec::new()),
+        (EngineReply::Status { code, status }, _) => {
+            (code, order::to_json_line(&status), Vec::new())
+        }
         (
             EngineReply::Encoded {
                 code,
@@ -130,7 +132,7 @@ pub(crate) fn reply(
         ) => (code, json, warnings),
     };
     let mut response = encoded(code, json, format)?;
-    warn(&mut response, warnings.iter().chain(&resource.deprecation));
+    add_warnings(&mut response, warnings.iter().chain(&resource.deprecation));
     Ok(response)
 }
 
@@ -139,10 +141,10 @@ pub(crate) fn is_streamed(list: &ListPage, format: ResponseFormat<'_>) -> bool {
     let plain = format.encoding == NegotiatedEncoding::Json && !format.params.pretty;
     plain
         && matches!(
-            format.shape,
+            format.representation,
             Representation::Full | Representation::Discovery
         )
-        && render::size(list) > STREAMED
+        && render::size(list) > STREAM_BYTES_MIN
 }
 
 /// Streams a large list, encoding it on the fly within the time limit. Compresses it if the client
@@ -153,21 +155,21 @@ pub(crate) fn streamed(
     gzip: bool,
     limit: Duration,
 ) -> Response {
-    let packed = gzip && render::size(&list) >= compress::BYTES_MIN;
-    let pieces = render::ListChunks::new(resource, list);
-    let body = if packed {
-        deadline_body::body(compress::gzip(pieces), limit)
+    let compressed = gzip && render::size(&list) >= compress::BYTES_MIN;
+    let chunks = render::ListChunks::new(resource, list);
+    let body = if compressed {
+        deadline_body::body(compress::gzip(chunks), limit)
     } else {
-        deadline_body::body(pieces, limit)
+        deadline_body::body(chunks, limit)
     };
     let mut response = bytes(200, JSON, body);
     let headers = response.headers_mut();
-    if packed {
+    if compressed {
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
     let by_encoding = HeaderValue::from_static("Accept-Encoding");
     headers.insert(header::VARY, by_encoding);
-    warn(&mut response, resource.deprecation.iter());
+    add_warnings(&mut response, resource.deprecation.iter());
     response
 }
 
@@ -186,9 +188,12 @@ fn encoded(code: u16, json: Bytes, format: ResponseFormat<'_>) -> Result<Respons
 }
 
 /// Adds `Warning` headers. Their number is limited, because clients limit the size of headers.
-pub(crate) fn warn<'a>(response: &mut Response, warnings: impl Iterator<Item = &'a String>) {
-    const MOST: usize = 32;
-    for warning in warnings.take(MOST) {
+pub(crate) fn add_warnings<'a>(
+    response: &mut Response,
+    warnings: impl Iterator<Item = &'a String>,
+) {
+    const WARNINGS_MAX: usize = 32;
+    for warning in warnings.take(WARNINGS_MAX) {
         if let Ok(value) = HeaderValue::from_str(&warning_text(warning)) {
             response.headers_mut().append(header::WARNING, value);
         }

@@ -47,7 +47,7 @@ pub(crate) struct TunnelRegistry(Arc<Mutex<HashMap<Box<str>, Arc<AgentTunnels>>>
 #[derive(Debug)]
 struct AgentTunnels {
     queue: mpsc::Sender<TunnelRequest>,
-    next: AsyncMutex<mpsc::Receiver<TunnelRequest>>,
+    receiver: AsyncMutex<mpsc::Receiver<TunnelRequest>>,
     /// The number of open tunnels. It changes only while the registry is locked.
     open: AtomicUsize,
 }
@@ -71,10 +71,10 @@ pub(crate) enum TunnelRequestError {
     Busy,
     /// The agent's last tunnel closed before it took the request.
     #[error("its tunnel to this server has closed")]
-    Ended,
+    Closed,
     /// The tunnel failed during the request.
     #[error("its tunnel to this server failed: {0}")]
-    Broke(hyper::Error),
+    Failed(hyper::Error),
     /// The agent did not start its response in time.
     #[error("its tunnel to this server timed out")]
     TimedOut,
@@ -89,7 +89,7 @@ struct RegisteredTunnel {
 
 impl TunnelRegistry {
     /// Returns a client for the agent, or `None` if it has no tunnel to this server.
-    pub(crate) fn to(&self, agent: &str) -> Option<TunnelClient> {
+    pub(crate) fn client_for(&self, agent: &str) -> Option<TunnelClient> {
         let all = self.lock();
         all.get(agent)
             .map(|agent| TunnelClient(agent.queue.clone()))
@@ -98,10 +98,14 @@ impl TunnelRegistry {
     fn open(&self, name: &str) -> RegisteredTunnel {
         let mut all = self.lock();
         let agent = all.entry(name.into()).or_insert_with(|| {
-            let (queue, next) = mpsc::channel(WAITING_MAX);
-            let next = AsyncMutex::new(next);
+            let (queue, receiver) = mpsc::channel(WAITING_MAX);
+            let receiver = AsyncMutex::new(receiver);
             let open = AtomicUsize::new(0);
-            Arc::new(AgentTunnels { queue, next, open })
+            Arc::new(AgentTunnels {
+                queue,
+                receiver,
+                open,
+            })
         });
         agent.open.fetch_add(1, Ordering::Relaxed);
         RegisteredTunnel {
@@ -137,11 +141,11 @@ impl TunnelClient {
             .try_send(TunnelRequest { request, response })
             .map_err(|refused| match refused {
                 mpsc::error::TrySendError::Full(_) => TunnelRequestError::Busy,
-                mpsc::error::TrySendError::Closed(_) => TunnelRequestError::Ended,
+                mpsc::error::TrySendError::Closed(_) => TunnelRequestError::Closed,
             })?;
         receiver
             .await
-            .map_err(|_dropped| TunnelRequestError::Ended)?
+            .map_err(|_dropped| TunnelRequestError::Closed)?
     }
 }
 
@@ -158,7 +162,7 @@ impl RegisteredTunnel {
             queued = self.next() => queued,
             // An agent sends nothing before a request, so this is the end of the connection.
             _ended = tunnel.read_u8() => None,
-            () = guard.ended() => None,
+            () = guard.revoked() => None,
             () = shutdown.cancelled() => None,
         };
         if let Some(queued) = queued {
@@ -172,7 +176,7 @@ impl RegisteredTunnel {
 
     /// Returns the next request whose caller is still waiting.
     async fn next(&self) -> Option<TunnelRequest> {
-        let mut next = self.agent.next.lock().await;
+        let mut next = self.agent.receiver.lock().await;
         loop {
             let queued = next.recv().await?;
             if !queued.response.is_closed() {
@@ -190,14 +194,14 @@ async fn forward(queued: TunnelRequest, tunnel: Upgraded) -> hyper::Result<()> {
     let (mut agent, connection) = match http1::handshake(tunnel).await {
         Ok(ready) => ready,
         Err(error) => {
-            response.send(Err(TunnelRequestError::Broke(error))).ok();
+            response.send(Err(TunnelRequestError::Failed(error))).ok();
             return Ok(());
         }
     };
     let exchange = async move {
         tokio::select! {
             responded = agent.send_request(request) => {
-                response.send(responded.map_err(TunnelRequestError::Broke)).ok();
+                response.send(responded.map_err(TunnelRequestError::Failed)).ok();
             }
             () = sleep(RESPONSE_TIMEOUT) => {
                 response.send(Err(TunnelRequestError::TimedOut)).ok();
@@ -220,21 +224,25 @@ pub(crate) fn handle(
     request: &Request,
 ) -> Result<Response, StatusError> {
     // A tunnel receives the requests meant for the agent, so not even administrators may open one.
-    let is_own = info.grant.certified().and_then(authorize::agent_name) == Some(agent);
+    let is_own = info
+        .grant
+        .certificate_user()
+        .and_then(authorize::agent_name)
+        == Some(agent);
     if !is_own {
         return Err(StatusError::forbidden_text(
             "only the agent itself may open its tunnel, using its client certificate",
         ));
     }
-    let switch = ProtocolUpgrade::to(TUNNEL_PROTOCOL, request).ok_or_else(|| {
+    let upgrade = ProtocolUpgrade::from_request(TUNNEL_PROTOCOL, request).ok_or_else(|| {
         StatusError::bad_request(format!(
             "a tunnel requires HTTP/1.1 with Upgrade: {TUNNEL_PROTOCOL}"
         ))
     })?;
-    switch.enable_keepalive().map_err(StatusError::internal)?;
+    upgrade.enable_keepalive().map_err(StatusError::internal)?;
     let guard = context.reauthorizer.register(info.grant);
     let (tunnel, shutdown) = (context.agents.tunnels.open(agent), context.shutdown.clone());
-    Ok(switch.accept(TUNNEL_PROTOCOL, move |upgraded| async move {
+    Ok(upgrade.accept(TUNNEL_PROTOCOL, move |upgraded| async move {
         tunnel.serve(upgraded, &guard, &shutdown).await;
     }))
 }
@@ -246,16 +254,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tunnels_that_end_together_leave_no_agent_behind() {
+    fn concurrently_closed_tunnels_leave_no_registry_entry() {
         let tunnels = TunnelRegistry::default();
         for _ in 0..1_000 {
             let (one, other) = (tunnels.open("a1"), tunnels.open("a1"));
-            assert!(tunnels.to("a1").is_some());
+            assert!(tunnels.client_for("a1").is_some());
             thread::scope(|scope| {
                 scope.spawn(|| drop(one));
                 scope.spawn(|| drop(other));
             });
-            assert!(tunnels.to("a1").is_none());
+            assert!(tunnels.client_for("a1").is_none());
         }
     }
 }

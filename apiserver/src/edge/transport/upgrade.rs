@@ -20,8 +20,8 @@ use super::write_coalescing::UnbufferedStream;
 
 /// The interval of TCP keepalive probes, which also keep the connection's entry in a NAT's table. The
 /// connection ends after this many lost probes, or when data stays unacknowledged for as long.
-const PROBE: Duration = Duration::from_secs(15);
-const PROBES: u32 = 3;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// Values that live as long as the connection, whatever its protocol.
 #[derive(Clone, Debug)]
@@ -47,8 +47,8 @@ pub(crate) struct ProtocolUpgrade {
 impl ProtocolUpgrade {
     /// Returns `None` if the request does not name this protocol, or came over HTTP/2, which has no
     /// upgrades.
-    pub(crate) fn to(protocol: &str, request: &Request) -> Option<Self> {
-        if !lists(request.headers(), &header::UPGRADE, protocol) {
+    pub(crate) fn from_request(protocol: &str, request: &Request) -> Option<Self> {
+        if !has_token(request.headers(), &header::UPGRADE, protocol) {
             return None;
         }
         let extensions = request.extensions();
@@ -63,20 +63,20 @@ impl ProtocolUpgrade {
         self.connection.stream.with(|tls| {
             let (tcp, _) = tls.get_ref();
             sockopt::set_socket_keepalive(tcp, true)?;
-            sockopt::set_tcp_keepidle(tcp, PROBE)?;
-            sockopt::set_tcp_keepintvl(tcp, PROBE)?;
-            sockopt::set_tcp_keepcnt(tcp, PROBES)?;
-            let unacknowledged_ms = (PROBE * PROBES).as_millis() as u32;
+            sockopt::set_tcp_keepidle(tcp, KEEPALIVE_INTERVAL)?;
+            sockopt::set_tcp_keepintvl(tcp, KEEPALIVE_INTERVAL)?;
+            sockopt::set_tcp_keepcnt(tcp, KEEPALIVE_PROBES)?;
+            let unacknowledged_ms = (KEEPALIVE_INTERVAL * KEEPALIVE_PROBES).as_millis() as u32;
             Ok(sockopt::set_tcp_user_timeout(tcp, unacknowledged_ms)?)
         })
     }
 
-    /// Accepts the upgrade and passes the connection to `speak`. The connection counts as open
-    /// until `speak` completes.
+    /// Accepts the upgrade and passes the connection to `serve`. The connection counts as open
+    /// until `serve` completes.
     pub(crate) fn accept<F>(
         self,
         protocol: &'static str,
-        speak: impl FnOnce(Upgraded) -> F + Send + 'static,
+        serve: impl FnOnce(Upgraded) -> F + Send + 'static,
     ) -> Response
     where
         F: Future<Output = ()> + Send + 'static,
@@ -89,7 +89,7 @@ impl ProtocolUpgrade {
         let ConnectionLease { permit, tasks } = connection.lease;
         tasks.spawn(async move {
             match upgrade.await {
-                Ok(upgraded) => speak(upgraded).await,
+                Ok(upgraded) => serve(upgraded).await,
                 Err(error) => tracing::debug!(%error, protocol, "protocol upgrade failed after it was accepted"),
             }
             drop(permit);
@@ -104,7 +104,7 @@ impl ProtocolUpgrade {
 }
 
 /// Returns the comma-separated tokens of a header.
-pub(crate) fn words(headers: &HeaderMap, name: &HeaderName) -> Vec<String> {
+pub(crate) fn header_tokens(headers: &HeaderMap, name: &HeaderName) -> Vec<String> {
     let lines = headers.get_all(name).iter();
     let lines = lines.filter_map(|line| line.to_str().ok());
     let words = lines.flat_map(|line| line.split(','));
@@ -113,7 +113,7 @@ pub(crate) fn words(headers: &HeaderMap, name: &HeaderName) -> Vec<String> {
 }
 
 /// Returns true if the header contains this token, ignoring case.
-pub(crate) fn lists(headers: &HeaderMap, name: &HeaderName, wanted: &str) -> bool {
-    let words = words(headers, name);
+pub(crate) fn has_token(headers: &HeaderMap, name: &HeaderName, wanted: &str) -> bool {
+    let words = header_tokens(headers, name);
     words.iter().any(|word| word.eq_ignore_ascii_case(wanted))
 }

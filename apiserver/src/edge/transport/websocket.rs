@@ -26,12 +26,12 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
-use super::upgrade::{ProtocolUpgrade, lists, words};
+use super::upgrade::{ProtocolUpgrade, has_token, header_tokens};
 
 pub(crate) const PROTOCOL: &str = "websocket";
 
 /// The interval between pings. The client has the same time again to respond.
-const PING: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long the closing handshake may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,12 +41,12 @@ const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 /// The prefix under which browsers send a bearer token as a subprotocol. This server takes tokens
 /// only from headers, and must not echo this subprotocol.
-pub(crate) const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
+pub(crate) const BEARER_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// A valid WebSocket upgrade request.
 #[derive(Debug)]
 pub(crate) struct WebSocketUpgrade {
-    switch: ProtocolUpgrade,
+    upgrade: ProtocolUpgrade,
     accept: HeaderValue,
     protocol: Option<HeaderValue>,
 }
@@ -57,14 +57,14 @@ pub(crate) struct WebSocketUpgrade {
 /// # Errors
 /// 400 for an incomplete handshake, 403 for a cross-origin request.
 pub(crate) fn upgrade_request(request: &Request) -> Result<Option<WebSocketUpgrade>, StatusError> {
-    let Some(switch) = ProtocolUpgrade::to(PROTOCOL, request) else {
+    let Some(upgrade) = ProtocolUpgrade::from_request(PROTOCOL, request) else {
         return Ok(None);
     };
     let headers = request.headers();
     check_origin(headers)?;
     let (accept, protocol) = handshake(headers)?;
     Ok(Some(WebSocketUpgrade {
-        switch,
+        upgrade,
         accept,
         protocol,
     }))
@@ -93,7 +93,7 @@ pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), StatusError> {
 /// Returns the `Sec-WebSocket-Accept` value, and the chosen subprotocol if the client offered any.
 fn handshake(headers: &HeaderMap) -> Result<(HeaderValue, Option<HeaderValue>), StatusError> {
     let wrong = |text: &str| StatusError::bad_request(format!("WebSocket handshake: {text}"));
-    if !lists(headers, &header::CONNECTION, "upgrade") {
+    if !has_token(headers, &header::CONNECTION, "upgrade") {
         return Err(wrong("the Connection header must contain Upgrade"));
     }
     let one = |name: HeaderName| {
@@ -111,8 +111,10 @@ fn handshake(headers: &HeaderMap) -> Result<(HeaderValue, Option<HeaderValue>), 
         key.ok_or_else(|| wrong("the header Sec-WebSocket-Key must be 16 bytes in base64"))?;
     let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()));
     let accept = accept.map_err(StatusError::internal)?;
-    let words = words(headers, &header::SEC_WEBSOCKET_PROTOCOL);
-    let protocol = words.into_iter().find(|word| !word.starts_with(BEARER));
+    let words = header_tokens(headers, &header::SEC_WEBSOCKET_PROTOCOL);
+    let protocol = words
+        .into_iter()
+        .find(|word| !word.starts_with(BEARER_PREFIX));
     let protocol = protocol.and_then(|word| HeaderValue::from_str(&word).ok());
     Ok((accept, protocol))
 }
@@ -122,12 +124,12 @@ impl WebSocketUpgrade {
     /// without reading.
     pub(crate) fn serve(self, watch: Response, timeout: Duration) -> Response {
         let Self {
-            switch,
+            upgrade,
             accept,
             protocol,
         } = self;
         let body = watch.into_body();
-        let mut response = switch.accept(PROTOCOL, move |upgraded| {
+        let mut response = upgrade.accept(PROTOCOL, move |upgraded| {
             serve_socket(upgraded, body, timeout)
         });
         let headers = response.headers_mut();
@@ -164,7 +166,7 @@ async fn close(socket: &mut WatchSocket) -> std::io::Result<()> {
         reason: Utf8Bytes::default(),
     };
     // This fails if the client closed first. Reading then sends the close reply.
-    let _said = socket.close(Some(goodbye)).await;
+    let _sent = socket.close(Some(goodbye)).await;
     while let Some(Ok(_)) = socket.next().await {}
     socket.get_mut().shutdown().await
 }
@@ -178,23 +180,23 @@ struct WebSocketSession {
 impl WebSocketSession {
     /// Sends the watch's lines. Returns `None` if the client has disconnected or stopped reading.
     async fn run(mut self, socket: &mut WatchSocket, mut body: Body) -> Option<()> {
-        let mut beats = tokio::time::interval_at(Instant::now() + PING, PING);
-        beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
+        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                piece = body.frame() => {
-                    let Some(Ok(piece)) = piece else { return Some(()) };
-                    if let Ok(lines) = piece.into_data() {
+                chunk = body.frame() => {
+                    let Some(Ok(chunk)) = chunk else { return Some(()) };
+                    if let Ok(lines) = chunk.into_data() {
                         self.send_lines(socket, &lines).await?;
                     }
                 }
-                said = socket.next() => match said?.ok()? {
+                message = socket.next() => match message?.ok()? {
                     Message::Close(_) => return Some(()),
                     Message::Ping(_) | Message::Pong(_) | Message::Text(_)
                     | Message::Binary(_) | Message::Frame(_) => self.last_received = Instant::now(),
                 },
-                now = beats.tick() => {
-                    if now.duration_since(self.last_received) > PING * 2 {
+                now = pings.tick() => {
+                    if now.duration_since(self.last_received) > PING_INTERVAL * 2 {
                         return None;
                     }
                     self.send(socket, Message::Ping(Bytes::new())).await?;
@@ -240,7 +242,7 @@ mod tests {
     ];
 
     #[test]
-    fn the_handshake_of_the_standard() {
+    fn rfc_6455_example_handshake() {
         let (accept, protocol) = handshake(&headers(&GOOD)).unwrap();
         assert_eq!(accept, "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         assert_eq!(protocol, None);
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_others() {
+    fn cross_origin_requests() {
         for (lines, is_good) in [
             (&[("host", "h:1")][..], true),
             (&[("host", "h:1"), ("origin", "https://h:1")], true),
@@ -272,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn half_handshakes() {
+    fn incomplete_handshakes() {
         for (name, value) in [
             ("connection", "close"),
             ("sec-websocket-version", "8"),

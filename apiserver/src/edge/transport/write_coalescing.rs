@@ -15,10 +15,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The buffer is flushed immediately at this size, which is a few TLS records.
-const FULL: usize = 64 << 10;
+const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Initial size of the buffer. Most responses fit.
-const FIRST: usize = 2 << 10;
+const BUFFER_BYTES_INITIAL: usize = 2 << 10;
 
 /// The stream that the HTTP implementation reads and writes.
 #[derive(Debug)]
@@ -31,9 +31,9 @@ struct CoalescingState<S> {
     stream: S,
     buffer: Vec<u8>,
     /// How many bytes of the buffer have been written to the stream.
-    out: usize,
+    written: usize,
     /// The total number of bytes written to the stream.
-    total: u64,
+    total_written: u64,
     /// True once `poll_flush` really flushes, because no task polls the [`CoalescingDriver`] any
     /// more.
     is_unbuffered: bool,
@@ -48,8 +48,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> CoalescingStream<S> {
         let state = CoalescingState {
             stream,
             buffer: Vec::new(),
-            out: 0,
-            total: 0,
+            written: 0,
+            total_written: 0,
             is_unbuffered: false,
         };
         Self {
@@ -87,9 +87,9 @@ impl<S> Clone for UnbufferedStream<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> UnbufferedStream<S> {
-    /// Calls `look` with the underlying stream.
-    pub(crate) fn with<T>(&self, look: impl FnOnce(&S) -> T) -> T {
-        look(&self.0.lock().stream)
+    /// Calls `f` with the underlying stream.
+    pub(crate) fn with<T>(&self, f: impl FnOnce(&S) -> T) -> T {
+        f(&self.0.lock().stream)
     }
 
     /// Turns coalescing off.
@@ -112,7 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> CoalescingDriver<S> {
     ) -> Poll<F::Output> {
         let ended = connection.poll(cx);
         // The connection sees a broken stream at its next read or write.
-        let _reported_later = self.0.lock().poll_out(cx);
+        let _reported_later = self.0.lock().poll_drain(cx);
         ended
     }
 
@@ -120,9 +120,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> CoalescingDriver<S> {
     /// takes at most twice `limit`.
     pub(crate) async fn stalled(&self, limit: Duration) {
         loop {
-            let before = self.0.lock().waiting();
+            let before = self.0.lock().written_if_pending();
             tokio::time::sleep(limit).await;
-            if before.is_some() && self.0.lock().waiting() == before {
+            if before.is_some() && self.0.lock().written_if_pending() == before {
                 return;
             }
         }
@@ -131,39 +131,39 @@ impl<S: AsyncRead + AsyncWrite + Unpin> CoalescingDriver<S> {
 
 impl<S: AsyncWrite + Unpin> CoalescingState<S> {
     /// Writes the whole buffer and flushes it to the socket.
-    fn poll_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.buffer.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        while self.out < self.buffer.len() {
-            let rest = &self.buffer[self.out..];
+        while self.written < self.buffer.len() {
+            let rest = &self.buffer[self.written..];
             let written = ready!(Pin::new(&mut self.stream).poll_write(cx, rest))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.out += written;
-            self.total += written as u64;
+            self.written += written;
+            self.total_written += written as u64;
         }
         ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
         self.buffer = Vec::new();
-        self.out = 0;
+        self.written = 0;
         Poll::Ready(Ok(()))
     }
 
     /// Returns the total bytes written so far, if more are pending.
-    fn waiting(&self) -> Option<u64> {
-        (!self.buffer.is_empty()).then_some(self.total)
+    fn written_if_pending(&self) -> Option<u64> {
+        (!self.buffer.is_empty()).then_some(self.total_written)
     }
 
     /// Returns the free space in the buffer. Waits for the socket while the buffer is full.
     fn poll_space(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if self.buffer.len() >= FULL {
-            ready!(self.poll_out(cx))?;
+        if self.buffer.len() >= BUFFER_BYTES_MAX {
+            ready!(self.poll_drain(cx))?;
         }
         if self.buffer.capacity() == 0 {
-            self.buffer.reserve(FIRST);
+            self.buffer.reserve(BUFFER_BYTES_INITIAL);
         }
-        Poll::Ready(Ok(FULL - self.buffer.len()))
+        Poll::Ready(Ok(BUFFER_BYTES_MAX - self.buffer.len()))
     }
 }
 
@@ -215,14 +215,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.lock();
         match state.is_unbuffered {
-            true => state.poll_out(cx),
+            true => state.poll_drain(cx),
             false => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.lock();
-        ready!(state.poll_out(cx))?;
+        ready!(state.poll_drain(cx))?;
         Pin::new(&mut state.stream).poll_shutdown(cx)
     }
 }
@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_turn_is_one_write() {
+    async fn one_poll_is_one_write() {
         let (near, mut far) = duplex(1 << 20);
         let mut coalescing = CoalescingStream::new(near);
         let turns = coalescing.driver();
@@ -263,8 +263,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_takes_nothing_is_noticed() {
-        const LIMIT: Duration = Duration::from_millis(5);
+    async fn a_peer_that_stops_reading_is_detected() {
+        const TIMEOUT: Duration = Duration::from_millis(5);
         let (near, mut far) = duplex(1);
         let mut coalescing = CoalescingStream::new(near);
         let turns = coalescing.driver();
@@ -277,20 +277,20 @@ mod tests {
         for _ in 0..2 {
             tokio::select! {
                 _ = &mut run => panic!("it never ends"),
-                () = turns.stalled(LIMIT) => {}
+                () = turns.stalled(TIMEOUT) => {}
             }
             far.read_exact(&mut read).await.unwrap();
         }
         tokio::select! {
             _ = &mut run => panic!("it never ends"),
-            waited = tokio::time::timeout(LIMIT * 10, turns.stalled(LIMIT)) => {
+            waited = tokio::time::timeout(TIMEOUT * 10, turns.stalled(TIMEOUT)) => {
                 assert!(waited.is_err(), "all of it is out");
             }
         }
     }
 
     #[tokio::test]
-    async fn a_full_socket_holds_the_writer_back_and_loses_nothing() {
+    async fn a_full_socket_applies_backpressure_and_loses_nothing() {
         let (near, mut far) = duplex(1 << 10);
         let mut coalescing = CoalescingStream::new(near);
         let turns = coalescing.driver();

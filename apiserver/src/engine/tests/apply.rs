@@ -1,6 +1,6 @@
 //! Server-side apply, end to end: creating, co-owning, conflicts, force and removal.
 
-use objects::body::{Media, RawBody};
+use objects::body::{BodyMediaType, RawBody};
 use objects::params::Params;
 use objects::status::StatusError;
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ impl EngineFixture {
             call.params = Params::parse(query).unwrap();
             call.body = RawBody {
                 bytes: config.to_string().into(),
-                media: Media::Apply,
+                media: BodyMediaType::Apply,
             };
         };
         self.object(plural, adjust).await
@@ -60,22 +60,22 @@ pub(super) fn owners(object: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn an_absent_object_is_made() {
-    let rig = EngineFixture::start().await;
-    let made = rig.applied("a", &[("x", "1")]).await.unwrap();
+async fn apply_creates_a_missing_object() {
+    let fixture = EngineFixture::start().await;
+    let made = fixture.applied("a", &[("x", "1")]).await.unwrap();
     assert_eq!(made["data"], json!({"x": "1"}));
     let entry = json!([{
         "manager": "a", "operation": "Apply", "apiVersion": "v1", "time": "2026-01-01T00:00:10Z",
         "fieldsType": "FieldsV1", "fieldsV1": {"f:data": {"f:x": {}}},
     }]);
     assert_eq!(made["metadata"]["managedFields"], entry);
-    let failure = rig
+    let failure = fixture
         .apply("tasks", "status", &task("t"), "fieldManager=a")
         .await;
     assert_eq!(failure.unwrap_err().code(), 404, "not its status");
     let mut with_uid = task("t");
     with_uid["metadata"]["uid"] = "u".into();
-    let failure = rig
+    let failure = fixture
         .apply("tasks", "", &with_uid, "fieldManager=a")
         .await
         .unwrap_err();
@@ -90,10 +90,16 @@ async fn an_absent_object_is_made() {
 }
 
 #[tokio::test]
-async fn what_two_apply_belongs_to_both_and_what_one_leaves_out_goes() {
-    let rig = EngineFixture::start().await;
-    rig.applied("a", &[("x", "1"), ("y", "1")]).await.unwrap();
-    let both = rig.applied("b", &[("x", "1"), ("z", "1")]).await.unwrap();
+async fn shared_fields_are_co_owned_and_omitted_fields_are_removed() {
+    let fixture = EngineFixture::start().await;
+    fixture
+        .applied("a", &[("x", "1"), ("y", "1")])
+        .await
+        .unwrap();
+    let both = fixture
+        .applied("b", &[("x", "1"), ("z", "1")])
+        .await
+        .unwrap();
     assert_eq!(
         owners(&both),
         [
@@ -101,9 +107,9 @@ async fn what_two_apply_belongs_to_both_and_what_one_leaves_out_goes() {
             r#"b Apply: {"f:data":{"f:x":{},"f:z":{}}}"#
         ]
     );
-    let left = rig.applied("a", &[]).await.unwrap();
+    let left = fixture.applied("a", &[]).await.unwrap();
     assert_eq!(left["data"], json!({"x": "1", "z": "1"}), "y was a's alone");
-    let gone = rig.applied("b", &[("z", "1")]).await.unwrap();
+    let gone = fixture.applied("b", &[("z", "1")]).await.unwrap();
     assert_eq!(gone["data"], json!({"z": "1"}));
     assert_eq!(
         owners(&gone),
@@ -116,15 +122,16 @@ async fn what_two_apply_belongs_to_both_and_what_one_leaves_out_goes() {
 }
 
 #[tokio::test]
-async fn who_applied_a_list_as_one_value_can_remove_its_entries() {
-    let rig = EngineFixture::start().await;
+async fn the_owner_of_an_atomic_list_can_remove_its_entries() {
+    let fixture = EngineFixture::start().await;
     let service = |port: u16| {
         json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"},
             "spec": {"ports": [{"port": port, "name": "web"}]},
         })
     };
-    rig.apply("services", "", &service(80), "fieldManager=a")
+    fixture
+        .apply("services", "", &service(80), "fieldManager=a")
         .await
         .unwrap();
     // As release 59ace76 recorded it.
@@ -132,12 +139,12 @@ async fn who_applied_a_list_as_one_value_can_remove_its_entries() {
         "op": "replace", "path": "/metadata/managedFields/0/fieldsV1",
         "value": {"f:spec": {"f:ports": {}}},
     }]);
-    let old = rig
+    let old = fixture
         .patch("services", "s", "json-patch", &whole)
         .await
         .unwrap();
     assert_eq!(owners(&old), [r#"a Apply: {"f:spec":{"f:ports":{}}}"#]);
-    let new = rig
+    let new = fixture
         .apply("services", "", &service(8080), "fieldManager=a")
         .await
         .unwrap();
@@ -147,9 +154,12 @@ async fn who_applied_a_list_as_one_value_can_remove_its_entries() {
 
 #[tokio::test]
 async fn conflicts_and_force() {
-    let rig = EngineFixture::start().await;
-    rig.applied("a", &[("x", "1"), ("y", "1")]).await.unwrap();
-    let failure = rig.applied("b", &[("x", "2")]).await.unwrap_err();
+    let fixture = EngineFixture::start().await;
+    fixture
+        .applied("a", &[("x", "1"), ("y", "1")])
+        .await
+        .unwrap();
+    let failure = fixture.applied("b", &[("x", "2")]).await.unwrap_err();
     let status = failure.to_status();
     assert_eq!(
         status,
@@ -162,7 +172,7 @@ async fn conflicts_and_force() {
             }]},
         })
     );
-    let failure = rig
+    let failure = fixture
         .applied("b", &[("x", "2"), ("y", "2")])
         .await
         .unwrap_err();
@@ -171,7 +181,7 @@ async fn conflicts_and_force() {
         "Apply failed with 2 conflicts: conflicts with \"a\":\n- .data.x\n- .data.y"
     );
     let config = data(&[("x", "2")]);
-    let forced = rig.apply("configmaps", "", &config, "fieldManager=b&force=true");
+    let forced = fixture.apply("configmaps", "", &config, "fieldManager=b&force=true");
     let forced = forced.await.unwrap();
     assert_eq!(forced["data"], json!({"x": "2", "y": "1"}));
     assert_eq!(
@@ -185,13 +195,14 @@ async fn conflicts_and_force() {
 
 #[tokio::test]
 async fn conflicts_with_updates_name_version_and_subresource() {
-    let rig = EngineFixture::start().await;
-    rig.create_with("tasks", task("t"), "fieldManager=maker")
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create_with("tasks", task("t"), "fieldManager=maker")
         .await
         .unwrap();
     let mut config = task("t");
     config["spec"]["command"] = json!(["false"]);
-    let failure = rig
+    let failure = fixture
         .apply("tasks", "", &config, "fieldManager=b")
         .await
         .unwrap_err();
@@ -199,12 +210,13 @@ async fn conflicts_with_updates_name_version_and_subresource() {
         failure.message(),
         "Apply failed with 1 conflict: conflict with \"maker\" using stoa.dev/v1: .spec.command"
     );
-    rig.merge("tasks", "t", "status", json!({"status": {"message": "x"}}))
+    fixture
+        .merge("tasks", "t", "status", json!({"status": {"message": "x"}}))
         .await
         .unwrap();
     let status = json!({"apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "t"},
                         "status": {"message": "y"}});
-    let failure = rig
+    let failure = fixture
         .apply("tasks", "status", &status, "fieldManager=b")
         .await
         .unwrap_err();
@@ -213,7 +225,7 @@ async fn conflicts_with_updates_name_version_and_subresource() {
         "Apply failed with 1 conflict: conflict with \"unknown\" with subresource \"status\" using \
          stoa.dev/v1: .status.message"
     );
-    let forced = rig
+    let forced = fixture
         .apply("tasks", "status", &status, "fieldManager=b&force=1")
         .await
         .unwrap();
@@ -223,42 +235,46 @@ async fn conflicts_with_updates_name_version_and_subresource() {
 }
 
 #[tokio::test]
-async fn what_changes_nothing_writes_nothing() {
-    let rig = EngineFixture::start().await;
-    let made = rig.applied("a", &[("x", "1")]).await.unwrap();
-    assert_eq!(rig.applied("a", &[("x", "1")]).await.unwrap(), made);
-    let shared = rig.applied("b", &[("x", "1")]).await.unwrap();
+async fn a_no_op_apply_writes_nothing() {
+    let fixture = EngineFixture::start().await;
+    let made = fixture.applied("a", &[("x", "1")]).await.unwrap();
+    assert_eq!(fixture.applied("a", &[("x", "1")]).await.unwrap(), made);
+    let shared = fixture.applied("b", &[("x", "1")]).await.unwrap();
     assert_ne!(
         shared["metadata"]["resourceVersion"],
         made["metadata"]["resourceVersion"]
     );
-    assert_eq!(rig.applied("b", &[("x", "1")]).await.unwrap(), shared);
-    let update = rig.update("configmaps", shared.clone()).await.unwrap();
+    assert_eq!(fixture.applied("b", &[("x", "1")]).await.unwrap(), shared);
+    let update = fixture.update("configmaps", shared.clone()).await.unwrap();
     assert_eq!(update, shared);
     let config = data(&[("x", "9")]);
     let query = "fieldManager=b&force=true&dryRun=All";
-    let dry = rig.apply("configmaps", "", &config, query);
+    let dry = fixture.apply("configmaps", "", &config, query);
     assert_eq!(dry.await.unwrap()["data"]["x"], "9");
-    assert_eq!(rig.get("configmaps", "c").await.unwrap(), shared);
+    assert_eq!(fixture.get("configmaps", "c").await.unwrap(), shared);
 }
 
 #[tokio::test]
-async fn what_was_there_before_the_first_apply() {
-    let rig = EngineFixture::start().await;
+async fn fields_from_before_the_first_apply() {
+    let fixture = EngineFixture::start().await;
     let bundle = json!({"operations": [{
         "verb": "create", "apiVersion": "v1", "resource": "configmaps", "namespace": "default",
         "body": config_map("c", "1"),
     }]});
-    rig.transaction_as(objects::user::User::controllers(), bundle)
+    fixture
+        .transaction_as(objects::user::User::controllers(), bundle)
         .await
         .unwrap();
-    assert_eq!(owners(&rig.get("configmaps", "c").await.unwrap()), [""; 0]);
-    let failure = rig.applied("a", &[("v", "2")]).await.unwrap_err();
+    assert_eq!(
+        owners(&fixture.get("configmaps", "c").await.unwrap()),
+        [""; 0]
+    );
+    let failure = fixture.applied("a", &[("v", "2")]).await.unwrap_err();
     assert_eq!(
         failure.message(),
         "Apply failed with 1 conflict: conflict with \"before-first-apply\" using v1: .data.v"
     );
-    let applied = rig.applied("a", &[("w", "2")]).await.unwrap();
+    let applied = fixture.applied("a", &[("w", "2")]).await.unwrap();
     assert_eq!(
         owners(&applied),
         [
@@ -270,7 +286,7 @@ async fn what_was_there_before_the_first_apply() {
 
 #[tokio::test]
 async fn bodies() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let good = data(&[("x", "1")]);
     let with = |path: &str, value: Value| {
         let mut config = good.clone();
@@ -311,7 +327,7 @@ async fn bodies() {
              &value.valueUnstructured{Value:1}",
         ),
     ] {
-        let failure = rig
+        let failure = fixture
             .apply("configmaps", "", &config, "fieldManager=a")
             .await
             .unwrap_err();
@@ -321,9 +337,12 @@ async fn bodies() {
 
 #[tokio::test]
 async fn options() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let good = data(&[("x", "1")]);
-    let failure = rig.apply("configmaps", "", &good, "").await.unwrap_err();
+    let failure = fixture
+        .apply("configmaps", "", &good, "")
+        .await
+        .unwrap_err();
     assert_eq!(
         (failure.code(), failure.message()),
         (
@@ -331,12 +350,12 @@ async fn options() {
             "PatchOptions.meta.k8s.io \"\" is invalid: fieldManager: Required value: is required for apply patch"
         )
     );
-    rig.applied("a", &[("x", "1")]).await.unwrap();
-    let forced = rig.call("configmaps", Some("default"), |call| {
+    fixture.applied("a", &[("x", "1")]).await.unwrap();
+    let forced = fixture.call("configmaps", Some("default"), |call| {
         call.verb = RequestVerb::Patch;
         call.name = Some("c".into());
         call.params = Params::parse("force=false").unwrap();
-        call.body.media = Media::MergePatch;
+        call.body.media = BodyMediaType::MergePatch;
     });
     assert_eq!(
         forced.await.unwrap_err().message(),
@@ -344,7 +363,7 @@ async fn options() {
     );
     let mut stale = good.clone();
     stale["metadata"]["resourceVersion"] = "1".into();
-    let failure = rig
+    let failure = fixture
         .apply("configmaps", "", &stale, "fieldManager=a")
         .await
         .unwrap_err();

@@ -65,17 +65,17 @@ fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
 }
 
 #[tokio::test]
-async fn what_the_table_refuses_is_refused_with_what_to_do_instead() {
-    let rig = EngineFixture::start().await;
-    let refused = CHANGES.iter().filter(|c| c.waiting == Effect::Refused);
+async fn forbidden_changes_are_rejected_with_advice() {
+    let fixture = EngineFixture::start().await;
+    let refused = CHANGES.iter().filter(|c| c.waiting == Effect::Rejected);
     for (n, row) in refused.enumerate() {
         let (plural, spec, change) = example(row.kind, row.field);
         let name = format!("x{n}");
         let object = json!({"apiVersion": "stoa.dev/v1", "kind": row.kind,
                             "metadata": {"name": name}, "spec": spec});
-        rig.create(plural, object).await.unwrap();
+        fixture.create(plural, object).await.unwrap();
         let patch = json!({"spec": change});
-        let failure = rig.merge(plural, &name, "", patch).await.unwrap_err();
+        let failure = fixture.merge(plural, &name, "", patch).await.unwrap_err();
         let (code, text) = (failure.code(), failure.message());
         assert_eq!(code, 422, "{} {}: {text}", row.kind, row.field);
         assert!(
@@ -91,14 +91,17 @@ async fn what_the_table_refuses_is_refused_with_what_to_do_instead() {
 
 /// Two agents, and task x with 1 CPU on the first.
 async fn cluster() -> EngineFixture {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     for (name, cpus, mem, rack) in [("a1", "2", "8Gi", "r1"), ("a2", "4", "1Gi", "r2")] {
         let agent = json!({"apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": name},
                            "spec": {"attributes": {"rack": rack}}});
-        rig.create("agents", agent).await.unwrap();
+        fixture.create("agents", agent).await.unwrap();
         let status =
             json!({"status": {"phase": "Ready", "allocatable": {"cpus": cpus, "mem": mem}}});
-        rig.merge("agents", name, "status", status).await.unwrap();
+        fixture
+            .merge("agents", name, "status", status)
+            .await
+            .unwrap();
     }
     for (kind, plural, name, spec) in [
         (
@@ -118,14 +121,14 @@ async fn cluster() -> EngineFixture {
     ] {
         let object = json!({"apiVersion": "stoa.dev/v1", "kind": kind, "metadata": {"name": name},
                             "spec": spec});
-        rig.create(plural, object).await.unwrap();
+        fixture.create(plural, object).await.unwrap();
     }
     let mut object = task("x");
     object["spec"]["resources"] = json!({"cpu": "1"});
-    rig.create("tasks", object).await.unwrap();
-    let accepted = rig.respond_to_offer("o", "accept", json!({"tasks": [{"name": "x"}]}));
+    fixture.create("tasks", object).await.unwrap();
+    let accepted = fixture.respond_to_offer("o", "accept", json!({"tasks": [{"name": "x"}]}));
     accepted.await.unwrap();
-    rig
+    fixture
 }
 
 fn rack(name: &str) -> Value {
@@ -133,8 +136,8 @@ fn rack(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_running_task_is_not_changed_to_what_no_agent_could_run() {
-    let rig = cluster().await;
+async fn a_running_task_cannot_be_made_unschedulable() {
+    let fixture = cluster().await;
     for (change, said) in [
         (
             json!({"resources": {"cpu": "50"}}),
@@ -158,47 +161,55 @@ async fn a_running_task_is_not_changed_to_what_no_agent_could_run() {
         ),
     ] {
         let patch = json!({"spec": change});
-        let failure = rig.merge("tasks", "x", "", patch).await.unwrap_err();
+        let failure = fixture.merge("tasks", "x", "", patch).await.unwrap_err();
         assert_eq!(failure.code(), 422, "{change}");
         assert!(failure.message().contains(said), "{change}: {failure}");
     }
     let fits = json!({"spec": {"resources": {"cpu": "3"}}});
-    rig.merge("tasks", "x", "", fits).await.unwrap();
+    fixture.merge("tasks", "x", "", fits).await.unwrap();
     // A pending task may request anything: its status says why it is pending.
-    rig.create("tasks", task("y")).await.unwrap();
+    fixture.create("tasks", task("y")).await.unwrap();
     let large = json!({"spec": {"resources": {"cpus": "50"}}});
-    rig.merge("tasks", "y", "", large).await.unwrap();
+    fixture.merge("tasks", "y", "", large).await.unwrap();
 }
 
 #[tokio::test]
-async fn nor_is_a_member_of_a_running_group() {
-    let rig = cluster().await;
+async fn a_running_group_member_cannot_be_made_unschedulable() {
+    let fixture = cluster().await;
     let spec = |cpus: &str| {
         let member = json!({"command": ["true"], "resources": {"cpus": cpus}});
         json!({"framework": "f", "tasks": [{"name": "m", "spec": member}]})
     };
     let group = json!({"apiVersion": "stoa.dev/v1", "kind": "TaskGroup", "metadata": {"name": "g"},
                        "spec": spec("1")});
-    rig.create("taskgroups", group).await.unwrap();
+    fixture.create("taskgroups", group).await.unwrap();
     let large = json!({"spec": spec("50")});
-    rig.merge("taskgroups", "g", "", large.clone())
+    fixture
+        .merge("taskgroups", "g", "", large.clone())
         .await
         .unwrap();
-    rig.merge("taskgroups", "g", "", json!({"spec": spec("1")}))
+    fixture
+        .merge("taskgroups", "g", "", json!({"spec": spec("1")}))
         .await
         .unwrap();
     let runs = json!({"status": {"phase": "Running", "running": 1}});
-    rig.merge("taskgroups", "g", "status", runs).await.unwrap();
-    let failure = rig.merge("taskgroups", "g", "", large).await.unwrap_err();
+    fixture
+        .merge("taskgroups", "g", "status", runs)
+        .await
+        .unwrap();
+    let failure = fixture
+        .merge("taskgroups", "g", "", large)
+        .await
+        .unwrap_err();
     let place = "spec.tasks[0].spec.resources.cpus: Invalid value";
     assert!(failure.message().contains(place), "{failure}");
 }
 
 /// Returns the task after applying the changes in order.
-async fn changed(rig: &EngineFixture, changes: &[(&str, Value)]) -> (TaskSpec, TaskStatus) {
+async fn changed(fixture: &EngineFixture, changes: &[(&str, Value)]) -> (TaskSpec, TaskStatus) {
     let mut task = Value::Null;
     for (subresource, patch) in changes {
-        task = rig
+        task = fixture
             .merge("tasks", "x", subresource, patch.clone())
             .await
             .unwrap();
@@ -292,8 +303,8 @@ async fn a_change_that_needs_a_restart_shows_in_the_status() {
         ),
     ];
     for (what, changes, outdated) in table {
-        let rig = cluster().await;
-        let (spec, status) = changed(&rig, &changes).await;
+        let fixture = cluster().await;
+        let (spec, status) = changed(&fixture, &changes).await;
         assert_eq!(lifecycle::is_outdated(&spec, &status), outdated, "{what}");
         let charged = status.process.unwrap().resources.exact().unwrap();
         assert_eq!(charged.to_string(), "cpus 1", "{what}");
@@ -301,28 +312,28 @@ async fn a_change_that_needs_a_restart_shows_in_the_status() {
 }
 
 #[tokio::test]
-async fn a_run_of_a_release_that_did_not_note_its_process_is_replaced_too() {
-    let rig = cluster().await;
+async fn a_run_without_a_recorded_process_spec_is_replaced_too() {
+    let fixture = cluster().await;
     let forget = (
         "status",
         json!({"status": {"state": "Running", "process": null}}),
     );
     let label = ("", json!({"metadata": {"labels": {"a": "b"}}}));
-    let (_, status) = changed(&rig, &[forget, label]).await;
+    let (_, status) = changed(&fixture, &[forget, label]).await;
     assert_eq!(status.process, None);
     let more = ("", json!({"spec": {"resources": {"cpu": "2"}}}));
-    let (spec, status) = changed(&rig, &[more]).await;
+    let (spec, status) = changed(&fixture, &[more]).await;
     assert!(lifecycle::is_outdated(&spec, &status));
     let charged = status.process.unwrap().resources.exact().unwrap();
     assert_eq!(charged.to_string(), "cpus 1");
 }
 
 #[tokio::test]
-async fn a_task_killed_before_it_ran_runs_once_the_kill_is_taken_back() {
-    let rig = EngineFixture::start().await;
-    rig.create("tasks", task("x")).await.unwrap();
+async fn a_task_killed_before_it_ran_runs_once_the_kill_is_undone() {
+    let fixture = EngineFixture::start().await;
+    fixture.create("tasks", task("x")).await.unwrap();
     let end = ("status", json!({"status": {"state": "Killed"}}));
     let killed = |killed: bool| ("", json!({"spec": {"killed": killed}}));
-    let (spec, status) = changed(&rig, &[killed(true), end, killed(false)]).await;
+    let (spec, status) = changed(&fixture, &[killed(true), end, killed(false)]).await;
     assert!(lifecycle::should_retry(&spec, &status, 0).is_some());
 }

@@ -22,42 +22,44 @@ fn foo(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "example.com/v1", "kind": "Foo", "metadata": {"name": name}, "spec": spec})
 }
 
-async fn define(rig: &EngineFixture, properties: Value) {
+async fn define(fixture: &EngineFixture, properties: Value) {
     let definition = definition(properties);
-    let made = rig
+    let made = fixture
         .create("customresourcedefinitions", definition.clone())
         .await;
     if made.is_err() {
         let spec = json!({"spec": definition["spec"]});
-        rig.merge("customresourcedefinitions", "foos.example.com", "", spec)
+        fixture
+            .merge("customresourcedefinitions", "foos.example.com", "", spec)
             .await
             .unwrap();
     }
 }
 
 /// Returns the spec as stored.
-fn stored(rig: &EngineFixture, name: &str) -> Value {
-    let view = rig.engine.store().view();
+fn stored(fixture: &EngineFixture, name: &str) -> Value {
+    let view = fixture.engine.store().view();
     let key = objects::keys::object("example.com", "foos", Some("default"), name);
     objects::object::decode(&view.get(&key).unwrap())["spec"].clone()
 }
 
 #[tokio::test]
-async fn reads_fill_in_and_writes_keep() {
-    let rig = EngineFixture::start().await;
-    define(&rig, json!({"a": {"type": "string"}})).await;
+async fn reads_apply_new_defaults_and_writes_keep_them() {
+    let fixture = EngineFixture::start().await;
+    define(&fixture, json!({"a": {"type": "string"}})).await;
     for name in ["x", "y", "z"] {
-        rig.create("foos", foo(name, json!({"a": name})))
+        fixture
+            .create("foos", foo(name, json!({"a": name})))
             .await
             .unwrap();
     }
-    define(&rig, json!({"a": {"type": "string"}, "n": {"type": "integer", "default": 3},
+    define(&fixture, json!({"a": {"type": "string"}, "n": {"type": "integer", "default": 3},
                         "m": {"type": "integer", "x-kubernetes-validations": [{"rule": "self == oldSelf"}], "default": 1}}))
     .await;
-    assert_eq!(stored(&rig, "x"), json!({"a": "x"}));
+    assert_eq!(stored(&fixture, "x"), json!({"a": "x"}));
     let full = |name: &str| json!({"a": name, "n": 3, "m": 1});
-    assert_eq!(rig.get("foos", "x").await.unwrap()["spec"], full("x"));
-    let all = rig
+    assert_eq!(fixture.get("foos", "x").await.unwrap()["spec"], full("x"));
+    let all = fixture
         .object("foos", |call| call.verb = crate::call::RequestVerb::List)
         .await
         .unwrap();
@@ -72,13 +74,16 @@ async fn reads_fill_in_and_writes_keep() {
     // A patch applies to the defaulted object, and a transition rule sees the default as the old
     // value.
     let test = json!([{"op": "test", "path": "/spec/n", "value": 3}, {"op": "replace", "path": "/spec/a", "value": "b"}]);
-    let patched = rig.patch("foos", "x", "json-patch", &test).await.unwrap();
+    let patched = fixture
+        .patch("foos", "x", "json-patch", &test)
+        .await
+        .unwrap();
     assert_eq!(
         (&patched["spec"]["n"], &patched["metadata"]["generation"]),
         (&json!(3), &json!(2))
     );
-    assert_eq!(stored(&rig, "x"), json!({"a": "b", "n": 3, "m": 1}));
-    let failure = rig
+    assert_eq!(stored(&fixture, "x"), json!({"a": "b", "n": 3, "m": 1}));
+    let failure = fixture
         .merge("foos", "y", "", json!({"spec": {"m": 2}}))
         .await
         .unwrap_err();
@@ -88,8 +93,8 @@ async fn reads_fill_in_and_writes_keep() {
     );
 
     // Writing back what was read causes no visible change.
-    let read = rig.get("foos", "z").await.unwrap();
-    let written = rig.update("foos", read.clone()).await.unwrap();
+    let read = fixture.get("foos", "z").await.unwrap();
+    let written = fixture.update("foos", read.clone()).await.unwrap();
     assert_eq!(
         (&written["spec"], &written["metadata"]["generation"]),
         (&read["spec"], &json!(1))
@@ -98,9 +103,10 @@ async fn reads_fill_in_and_writes_keep() {
 
 #[tokio::test]
 async fn the_storage_version_may_change() {
-    let rig = EngineFixture::start().await;
-    define(&rig, json!({"a": {"type": "string"}})).await;
-    rig.create("foos", foo("x", json!({"a": "x"})))
+    let fixture = EngineFixture::start().await;
+    define(&fixture, json!({"a": {"type": "string"}})).await;
+    fixture
+        .create("foos", foo("x", json!({"a": "x"})))
         .await
         .unwrap();
     let mut versions = definition(json!({"a": {"type": "string"}}))["spec"]["versions"].clone();
@@ -108,21 +114,22 @@ async fn the_storage_version_may_change() {
     let mut newer = versions[0].clone();
     (newer["name"], newer["storage"]) = ("v2".into(), true.into());
     versions.as_array_mut().unwrap().push(newer);
-    rig.merge(
-        "customresourcedefinitions",
-        "foos.example.com",
-        "",
-        json!({"spec": {"versions": versions}}),
-    )
-    .await
-    .unwrap();
+    fixture
+        .merge(
+            "customresourcedefinitions",
+            "foos.example.com",
+            "",
+            json!({"spec": {"versions": versions}}),
+        )
+        .await
+        .unwrap();
     for version in ["v1", "v2"] {
-        let resource = rig
+        let resource = fixture
             .engine
             .registry()
             .lookup("example.com", version, "foos")
             .unwrap();
-        let shown = rig.object("foos", |call| {
+        let shown = fixture.object("foos", |call| {
             call.resource = resource;
             call.verb = crate::call::RequestVerb::Get;
             call.name = Some("x".into());
@@ -136,62 +143,70 @@ async fn the_storage_version_may_change() {
 
 #[tokio::test]
 async fn fields_that_are_no_longer_known_are_not_shown() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let both = json!({"a": {"type": "string"}, "b": {"type": "string"}});
-    define(&rig, both).await;
+    define(&fixture, both).await;
     for name in ["x", "y"] {
         let spec = json!({"a": name, "b": "old"});
-        rig.create("foos", foo(name, spec)).await.unwrap();
+        fixture.create("foos", foo(name, spec)).await.unwrap();
     }
-    define(&rig, json!({"a": {"type": "string"}})).await;
-    assert_eq!(stored(&rig, "x"), json!({"a": "x", "b": "old"}));
+    define(&fixture, json!({"a": {"type": "string"}})).await;
+    assert_eq!(stored(&fixture, "x"), json!({"a": "x", "b": "old"}));
     assert_eq!(
-        rig.get("foos", "x").await.unwrap()["spec"],
+        fixture.get("foos", "x").await.unwrap()["spec"],
         json!({"a": "x"})
     );
-    let all = rig.object("foos", |call| call.verb = crate::call::RequestVerb::List);
+    let all = fixture.object("foos", |call| call.verb = crate::call::RequestVerb::List);
     let all = all.await.unwrap();
     assert_eq!(all[1]["spec"], json!({"a": "y"}));
 
     let test = json!([{"op": "test", "path": "/spec/b", "value": "old"}]);
-    assert!(rig.patch("foos", "x", "json-patch", &test).await.is_err());
+    assert!(
+        fixture
+            .patch("foos", "x", "json-patch", &test)
+            .await
+            .is_err()
+    );
     let spec = json!({"spec": {"a": "z"}});
-    let patched = rig.merge("foos", "x", "", spec).await.unwrap();
+    let patched = fixture.merge("foos", "x", "", spec).await.unwrap();
     assert_eq!(patched["spec"], json!({"a": "z"}));
-    assert_eq!(stored(&rig, "x"), json!({"a": "z"}));
-    let gone = rig.delete("foos", "y", json!(null)).await.unwrap();
+    assert_eq!(stored(&fixture, "x"), json!({"a": "z"}));
+    let gone = fixture.delete("foos", "y", json!(null)).await.unwrap();
     assert_eq!(gone["status"], "Success");
 }
 
 #[tokio::test]
 async fn a_version_shows_its_own_fields_alone() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let mut both = definition(json!({"a": {"type": "string"}, "one": {"type": "string"}}));
     let mut newer = definition(json!({"a": {"type": "string"}, "two": {"type": "string"}}))["spec"]
         ["versions"][0]
         .take();
     (newer["name"], newer["storage"]) = ("v2".into(), false.into());
     both["spec"]["versions"].as_array_mut().unwrap().push(newer);
-    rig.create("customresourcedefinitions", both).await.unwrap();
-    let registry = rig.engine.registry();
+    fixture
+        .create("customresourcedefinitions", both)
+        .await
+        .unwrap();
+    let registry = fixture.engine.registry();
     let in_two = registry.lookup("example.com", "v2", "foos").unwrap();
     let old = foo("x", json!({"a": "x", "one": "1"}));
     let in_one = registry.lookup("example.com", "v1", "foos").unwrap();
-    let made = rig.object("foos", |call| {
+    let made = fixture.object("foos", |call| {
         call.resource = in_one;
         call.body = super::rig::json_body(&old);
     });
     made.await.unwrap();
     let mut new = foo("y", json!({"a": "y", "two": "2"}));
     new["apiVersion"] = "example.com/v2".into();
-    let made = rig.object("foos", |call| {
+    let made = fixture.object("foos", |call| {
         call.resource = std::sync::Arc::clone(&in_two);
         call.body = super::rig::json_body(&new);
     });
     // The stored version has no such field.
     assert_eq!(made.await.unwrap()["spec"], json!({"a": "y"}));
-    assert_eq!(stored(&rig, "y"), json!({"a": "y"}));
-    let shown = rig.object("foos", |call| {
+    assert_eq!(stored(&fixture, "y"), json!({"a": "y"}));
+    let shown = fixture.object("foos", |call| {
         call.resource = in_two;
         call.verb = crate::call::RequestVerb::Get;
         call.name = Some("x".into());

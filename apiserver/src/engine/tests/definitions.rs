@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use std::sync::Arc;
 
-use objects::body::Media;
+use objects::body::BodyMediaType;
 
 use super::rig::{EngineFixture, json_body};
 use crate::call::{EngineReply, RequestVerb, ResourceCall};
@@ -45,33 +45,33 @@ fn foo(name: &str, spec: Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_kind_comes_and_goes() {
-    let rig = EngineFixture::start().await;
-    let made = rig
+async fn a_kind_is_served_until_its_definition_is_deleted() {
+    let fixture = EngineFixture::start().await;
+    let made = fixture
         .create("customresourcedefinitions", definition(schema()))
         .await
         .unwrap();
     assert_eq!(made["status"]["conditions"][1]["type"], "Established");
     assert_eq!(made["status"]["storedVersions"], json!(["v1"]));
     assert_eq!(made["spec"]["names"]["listKind"], "FooList");
-    let registry = rig.engine.registry();
+    let registry = fixture.engine.registry();
     let versions: Vec<_> = registry
         .iter()
         .filter(|d| d.kind == "Foo")
         .map(|d| d.version.clone())
         .collect();
     assert_eq!(versions, ["v1", "v1beta1"]);
-    let created = rig
+    let created = fixture
         .create("foos", foo("x", json!({"name": "a", "other": 1})))
         .await
         .unwrap();
     assert_eq!(created["spec"], json!({"name": "a", "n": 3}));
-    let failure = rig
+    let failure = fixture
         .merge("foos", "x", "", json!({"spec": {"name": "b"}}))
         .await
         .unwrap_err();
     assert!(failure.message().contains("name is for ever"), "{failure}");
-    let scaled = rig
+    let scaled = fixture
         .merge("foos", "x", "scale", json!({"spec": {"replicas": 5}}))
         .await
         .unwrap();
@@ -79,30 +79,37 @@ async fn a_kind_comes_and_goes() {
         (&scaled["kind"], &scaled["spec"]["replicas"]),
         (&json!("Scale"), &json!(5))
     );
-    assert_eq!(rig.get("foos", "x").await.unwrap()["spec"]["n"], 5);
-    let gone = rig
+    assert_eq!(fixture.get("foos", "x").await.unwrap()["spec"]["n"], 5);
+    let gone = fixture
         .delete("customresourcedefinitions", "foos.example.com", json!(null))
         .await
         .unwrap();
     assert_eq!(gone["kind"], "CustomResourceDefinition");
-    rig.reconcile().await;
-    assert!(rig.engine.registry().iter().all(|d| d.kind != "Foo"));
+    fixture.reconcile().await;
+    assert!(fixture.engine.registry().iter().all(|d| d.kind != "Foo"));
     assert_eq!(
-        rig.engine.store().view().prefix(b"/example.com/").count(),
+        fixture
+            .engine
+            .store()
+            .view()
+            .prefix(b"/example.com/")
+            .count(),
         0
     );
 }
 
 #[tokio::test]
 async fn versions_are_views_of_one_object() {
-    let rig = EngineFixture::start().await;
-    rig.create("customresourcedefinitions", definition(schema()))
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("customresourcedefinitions", definition(schema()))
         .await
         .unwrap();
-    rig.create("foos", foo("x", json!({"name": "a"})))
+    fixture
+        .create("foos", foo("x", json!({"name": "a"})))
         .await
         .unwrap();
-    let beta = rig
+    let beta = fixture
         .engine
         .registry()
         .lookup("example.com", "v1beta1", "foos")
@@ -112,7 +119,8 @@ async fn versions_are_views_of_one_object() {
         call.verb = RequestVerb::Get;
         call.name = Some("x".into());
     };
-    let EngineReply::Object { object, .. } = rig.call("foos", Some("default"), get).await.unwrap()
+    let EngineReply::Object { object, .. } =
+        fixture.call("foos", Some("default"), get).await.unwrap()
     else {
         panic!("expected an object")
     };
@@ -122,10 +130,10 @@ async fn versions_are_views_of_one_object() {
         get(call);
         call.verb = RequestVerb::Patch;
         call.body = json_body(&json!({"spec": {"n": 8}}));
-        call.body.media = Media::MergePatch;
+        call.body.media = BodyMediaType::MergePatch;
     };
-    rig.call("foos", Some("default"), patch).await.unwrap();
-    let stored = rig.get("foos", "x").await.unwrap();
+    fixture.call("foos", Some("default"), patch).await.unwrap();
+    let stored = fixture.get("foos", "x").await.unwrap();
     assert_eq!(
         (&stored["apiVersion"], &stored["spec"]["n"]),
         (&json!("example.com/v1"), &json!(8))
@@ -133,34 +141,38 @@ async fn versions_are_views_of_one_object() {
 }
 
 #[tokio::test]
-async fn a_kind_waits_for_held_objects() {
-    let rig = EngineFixture::start().await;
-    rig.create("customresourcedefinitions", definition(schema()))
+async fn deleting_a_definition_waits_for_finalizers() {
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("customresourcedefinitions", definition(schema()))
         .await
         .unwrap();
     let mut held = foo("x", json!({}));
     held["metadata"]["finalizers"] = json!(["example.com/hold"]);
-    rig.create("foos", held).await.unwrap();
-    let marked = rig
+    fixture.create("foos", held).await.unwrap();
+    let marked = fixture
         .delete("customresourcedefinitions", "foos.example.com", json!(null))
         .await
         .unwrap();
     assert!(marked["metadata"]["deletionTimestamp"].is_string());
     assert_eq!(marked["status"]["conditions"][2]["type"], "Terminating");
-    rig.reconcile().await;
+    fixture.reconcile().await;
     assert_eq!(
-        rig.create("foos", foo("y", json!({})))
+        fixture
+            .create("foos", foo("y", json!({})))
             .await
             .unwrap_err()
             .code(),
         405
     );
-    rig.merge("foos", "x", "", json!({"metadata": {"finalizers": null}}))
+    fixture
+        .merge("foos", "x", "", json!({"metadata": {"finalizers": null}}))
         .await
         .unwrap();
-    rig.reconcile().await;
+    fixture.reconcile().await;
     assert_eq!(
-        rig.get("customresourcedefinitions", "foos.example.com")
+        fixture
+            .get("customresourcedefinitions", "foos.example.com")
             .await
             .unwrap_err()
             .code(),
@@ -169,33 +181,40 @@ async fn a_kind_waits_for_held_objects() {
 }
 
 #[tokio::test]
-async fn nothing_is_left_behind() {
-    let rig = EngineFixture::start().await;
-    let make = || rig.create("customresourcedefinitions", definition(schema()));
+async fn deleting_a_definition_leaves_no_objects() {
+    let fixture = EngineFixture::start().await;
+    let make = || fixture.create("customresourcedefinitions", definition(schema()));
     make().await.unwrap();
-    let foos = rig.engine.registry();
+    let foos = fixture.engine.registry();
     let foos = foos.lookup("example.com", "v1", "foos").unwrap();
     // Requests that have already resolved the kind are in flight while it is deleted.
     let late = |name: String, finalizers: Value| {
         let mut object = foo(&name, json!({}));
         object["metadata"]["finalizers"] = finalizers;
         let foos = Arc::clone(&foos);
-        rig.call("tasks", Some("default"), move |call| {
+        fixture.call("tasks", Some("default"), move |call| {
             call.resource = foos;
             call.body = json_body(&object);
         })
     };
     let creates = futures::future::join_all((0..40).map(|n| late(format!("x{n}"), json!([]))));
-    let ends = rig.delete("customresourcedefinitions", "foos.example.com", json!(null));
+    let ends = fixture.delete("customresourcedefinitions", "foos.example.com", json!(null));
     let (created, ended) = tokio::join!(creates, ends);
     assert!(ended.unwrap()["metadata"]["deletionTimestamp"].is_string());
     for failure in created.into_iter().filter_map(Result::err) {
         assert!([404, 405].contains(&failure.code()), "{failure}");
     }
-    rig.reconcile().await;
-    let left = || rig.engine.store().view().prefix(b"/example.com/").count();
+    fixture.reconcile().await;
+    let left = || {
+        fixture
+            .engine
+            .store()
+            .view()
+            .prefix(b"/example.com/")
+            .count()
+    };
     assert_eq!(left(), 0);
-    assert!(rig.engine.registry().iter().all(|d| d.kind != "Foo"));
+    assert!(fixture.engine.registry().iter().all(|d| d.kind != "Foo"));
     assert_eq!(late("y".into(), json!([])).await.unwrap_err().code(), 404);
 
     // Two objects lose their finalizers at once, and the definition is not released before that.
@@ -203,31 +222,33 @@ async fn nothing_is_left_behind() {
     late("a".into(), json!(["e.x/hold"])).await.unwrap();
     late("b".into(), json!(["e.x/hold"])).await.unwrap();
     let name = "foos.example.com";
-    rig.delete("customresourcedefinitions", name, json!(null))
+    fixture
+        .delete("customresourcedefinitions", name, json!(null))
         .await
         .unwrap();
     assert_eq!(late("y".into(), json!([])).await.unwrap_err().code(), 405);
     let free = || json!({"metadata": {"finalizers": null}});
-    rig.merge("customresourcedefinitions", name, "", free())
+    fixture
+        .merge("customresourcedefinitions", name, "", free())
         .await
         .unwrap();
-    rig.reconcile().await;
+    fixture.reconcile().await;
     assert_eq!(left(), 2);
     let (a, b) = tokio::join!(
-        rig.merge("foos", "a", "", free()),
-        rig.merge("foos", "b", "", free())
+        fixture.merge("foos", "a", "", free()),
+        fixture.merge("foos", "b", "", free())
     );
     a.unwrap();
     b.unwrap();
-    rig.reconcile().await;
+    fixture.reconcile().await;
     assert_eq!(left(), 0);
-    assert!(rig.engine.registry().iter().all(|d| d.kind != "Foo"));
+    assert!(fixture.engine.registry().iter().all(|d| d.kind != "Foo"));
 }
 
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one table, one row for each rule")]
 async fn bad_definitions_are_refused() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let with = |path: &str, value: Value| {
         let mut object = definition(schema());
         let (parent, key) = path.rsplit_once('/').unwrap();
@@ -332,14 +353,14 @@ async fn bad_definitions_are_refused() {
             "spec.conversion.webhookClientConfig: Required value: required when strategy is set to Webhook",
         ),
     ] {
-        let failure = rig
+        let failure = fixture
             .create("customresourcedefinitions", object)
             .await
             .unwrap_err();
         assert_eq!(failure.code(), 422, "{part}: {failure}");
         assert!(failure.message().contains(part), "{part}: {failure}");
     }
-    let ours = rig
+    let ours = fixture
         .delete("customresourcedefinitions", "tasks.stoa.dev", json!(null))
         .await
         .unwrap_err();
@@ -348,19 +369,20 @@ async fn bad_definitions_are_refused() {
 
 #[tokio::test]
 async fn a_definition_that_is_not_served_can_be_deleted() {
-    let rig = EngineFixture::start().await;
-    let create = |definition: Value| rig.create("customresourcedefinitions", definition);
+    let fixture = EngineFixture::start().await;
+    let create = |definition: Value| fixture.create("customresourcedefinitions", definition);
     create(definition(schema())).await.unwrap();
     let mut second = definition(schema());
     second["metadata"]["name"] = json!("bars.example.com");
     second["spec"]["names"] = json!({"plural": "bars", "kind": "Foo"});
     let made = create(second).await.unwrap();
     assert_eq!(made["status"]["conditions"][1]["status"], "False");
-    rig.delete("customresourcedefinitions", "bars.example.com", json!(null))
+    fixture
+        .delete("customresourcedefinitions", "bars.example.com", json!(null))
         .await
         .unwrap();
-    rig.reconcile().await;
-    let gone = rig
+    fixture.reconcile().await;
+    let gone = fixture
         .get("customresourcedefinitions", "bars.example.com")
         .await;
     assert_eq!(gone.unwrap_err().code(), 404);
@@ -368,8 +390,8 @@ async fn a_definition_that_is_not_served_can_be_deleted() {
 
 #[tokio::test]
 async fn names_that_are_taken_are_not_served() {
-    let rig = EngineFixture::start().await;
-    let create = |definition: Value| rig.create("customresourcedefinitions", definition);
+    let fixture = EngineFixture::start().await;
+    let create = |definition: Value| fixture.create("customresourcedefinitions", definition);
     create(definition(schema())).await.unwrap();
     let mut second = definition(schema());
     second["metadata"]["name"] = json!("bars.example.com");
@@ -402,20 +424,22 @@ async fn names_that_are_taken_are_not_served() {
     );
     assert_eq!(made["status"]["acceptedNames"]["kind"], "");
     assert!(
-        rig.engine
+        fixture
+            .engine
             .registry()
             .by_plural("example.com", "bars")
             .is_none()
     );
     let names =
         json!({"spec": {"names": {"kind": "Bar", "listKind": "BarList", "singular": "bar"}}});
-    let healed = rig
+    let healed = fixture
         .merge("customresourcedefinitions", "bars.example.com", "", names)
         .await
         .unwrap();
     assert_eq!(healed["status"]["conditions"][1]["status"], "True");
     assert!(
-        rig.engine
+        fixture
+            .engine
             .registry()
             .by_plural("example.com", "bars")
             .is_some()
@@ -424,13 +448,14 @@ async fn names_that_are_taken_are_not_served() {
 
 #[tokio::test]
 async fn a_version_that_was_stored_stays_in_the_definition() {
-    let rig = EngineFixture::start().await;
-    rig.create("customresourcedefinitions", definition(schema()))
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("customresourcedefinitions", definition(schema()))
         .await
         .unwrap();
     let only = json!([{"name": "v2", "served": true, "storage": true,
                        "schema": {"openAPIV3Schema": {"type": "object"}}}]);
-    let failure = rig
+    let failure = fixture
         .merge(
             "customresourcedefinitions",
             "foos.example.com",
@@ -445,13 +470,14 @@ async fn a_version_that_was_stored_stays_in_the_definition() {
 }
 
 #[tokio::test]
-async fn rules_are_evaluated_unless_what_they_read_may_be_missing() {
-    let rig = EngineFixture::start().await;
+async fn rules_are_evaluated_unless_their_inputs_may_be_missing() {
+    let fixture = EngineFixture::start().await;
     let schema = json!({"type": "object", "properties": {"spec": {
         "type": "object", "required": ["n"],
         "x-kubernetes-validations": [{"rule": "self.n < 5", "message": "too many"}],
         "properties": {"n": {"type": "integer"}, "name": {"type": "string", "minLength": 2}}}}});
-    rig.create("customresourcedefinitions", definition(schema))
+    fixture
+        .create("customresourcedefinitions", definition(schema))
         .await
         .unwrap();
     let unchecked =
@@ -462,7 +488,7 @@ async fn rules_are_evaluated_unless_what_they_read_may_be_missing() {
         (json!({}), unchecked, rule),
         (json!({"n": 9, "name": "a"}), rule, unchecked),
     ] {
-        let failure = rig.create("foos", foo("x", spec)).await.unwrap_err();
+        let failure = fixture.create("foos", foo("x", spec)).await.unwrap_err();
         let text = failure.message();
         assert!(text.contains(said) && !text.contains(unsaid), "{text}");
     }

@@ -32,16 +32,16 @@ impl Derive for TextsByKey {
     }
 }
 
-fn agree(derived: &Derived<TextsByKey>, view: &StoreView) {
+fn assert_matches_view(derived: &Derived<TextsByKey>, view: &StoreView) {
     let seen = view.prefix(b"/texts/").map(|item| (item.key, item.value));
     let seen = TextsByKey(seen.collect());
     assert_eq!(*derived.at(view), seen, "at {}", view.revision());
 }
 
 #[tokio::test]
-async fn kept_values_are_those_of_the_view() {
-    let rig = EngineFixture::start().await;
-    let store = rig.engine.store();
+async fn cached_values_match_the_view() {
+    let fixture = EngineFixture::start().await;
+    let store = fixture.engine.store();
     let derived = Arc::new(Derived::<TextsByKey>::default());
     let mut dice = IndexTestRng(11);
     let mut views = vec![store.view()];
@@ -62,8 +62,8 @@ async fn kept_values_are_those_of_the_view() {
         store.txn(txn).await.unwrap();
         views.push(store.view());
         // The newest view, and any other.
-        agree(&derived, &views[views.len() - 1]);
-        agree(&derived, &views[dice.roll(views.len() as u64) as usize]);
+        assert_matches_view(&derived, &views[views.len() - 1]);
+        assert_matches_view(&derived, &views[dice.roll(views.len() as u64) as usize]);
     }
     let views = Arc::new(views);
     let threads = (0..4).map(|seed| {
@@ -71,7 +71,7 @@ async fn kept_values_are_those_of_the_view() {
         std::thread::spawn(move || {
             let mut dice = IndexTestRng(seed);
             for _ in 0..2_000 {
-                agree(&derived, &views[dice.roll(views.len() as u64) as usize]);
+                assert_matches_view(&derived, &views[dice.roll(views.len() as u64) as usize]);
             }
         })
     });

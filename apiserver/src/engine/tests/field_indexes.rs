@@ -38,34 +38,34 @@ fn put(n: u64, agent: u64) -> TxnOp<Bytes> {
     TxnOp::Put { key, value }
 }
 
-async fn write(rig: &EngineFixture, ops: Vec<TxnOp<Bytes>>) {
+async fn write(fixture: &EngineFixture, ops: Vec<TxnOp<Bytes>>) {
     let txn = Txn {
         request_id: 0,
         stamp_ms: 0,
         guards: Vec::new(),
         ops,
     };
-    rig.engine.store().txn(txn).await.unwrap();
+    fixture.engine.store().txn(txn).await.unwrap();
 }
 
 /// Asserts that the index and a full scan agree. Returns the number of candidates from the index.
-fn agree(
-    rig: &EngineFixture,
+fn assert_matches_scan(
+    fixture: &EngineFixture,
     view: &StoreView,
     query: (&str, Option<&str>),
     page: u64,
 ) -> Option<usize> {
     let (fields, namespace) = query;
-    let engine = &rig.engine;
+    let engine = &fixture.engine;
     let resource = engine.registry().by_plural("stoa.dev", "tasks").unwrap();
     let selector = Selector::parse("", fields, &resource).unwrap();
     let mut wanted = read::list_request(&Params::parse(&format!("limit={page}")).unwrap()).unwrap();
     let place = (&*resource, namespace);
-    let among = engine.candidates(view, place, &selector);
+    let candidates = engine.candidates(view, place, &selector);
     let opened = (view, &**engine.vault());
     loop {
         let all = read::list(opened, place, &selector, &wanted, None);
-        let some = read::list(opened, place, &selector, &wanted, among.as_deref());
+        let some = read::list(opened, place, &selector, &wanted, candidates.as_deref());
         let names = |list: &crate::call::ListPage| {
             let keys = list.items.iter().map(|item| item.key.clone());
             keys.collect::<Vec<_>>()
@@ -81,22 +81,27 @@ fn agree(
         let next = Params::parse(&format!("limit={page}&continue={token}")).unwrap();
         wanted = read::list_request(&next).unwrap();
     }
-    among.map(|keys| keys.len())
+    candidates.map(|keys| keys.len())
 }
 
 #[tokio::test]
 async fn an_index_returns_the_same_as_a_full_scan() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let mut dice = IndexTestRng(7);
     assert_eq!(
-        agree(&rig, &rig.engine.store().view(), ("spec.agent=a1", None), 0),
+        assert_matches_scan(
+            &fixture,
+            &fixture.engine.store().view(),
+            ("spec.agent=a1", None),
+            0
+        ),
         None
     );
     for chunk in 0..6 {
         let ops = (0..100).map(|n| put(chunk * 100 + n, dice.roll(40)));
-        write(&rig, ops.collect()).await;
+        write(&fixture, ops.collect()).await;
     }
-    let mut views = vec![rig.engine.store().view()];
+    let mut views = vec![fixture.engine.store().view()];
     for _ in 0..300 {
         let n = dice.roll(600);
         let op = match dice.roll(4) {
@@ -106,8 +111,8 @@ async fn an_index_returns_the_same_as_a_full_scan() {
             },
             _ => put(n, dice.roll(40)),
         };
-        write(&rig, vec![op]).await;
-        views.push(rig.engine.store().view());
+        write(&fixture, vec![op]).await;
+        views.push(fixture.engine.store().view());
         // Mostly the latest view, sometimes an older one.
         let back = match dice.roll(3) {
             0 => dice.roll(views.len() as u64) as usize,
@@ -123,7 +128,7 @@ async fn an_index_returns_the_same_as_a_full_scan() {
         };
         let namespaces = [None, None, Some("n0"), Some("n1"), Some("none")];
         let namespace = namespaces[dice.roll(5) as usize];
-        let named = agree(&rig, view, (&fields, namespace), dice.roll(3) * 5);
+        let named = assert_matches_scan(&fixture, view, (&fields, namespace), dice.roll(3) * 5);
         if fields.starts_with("spec.agent=a") {
             let few = 60 + back;
             assert!(

@@ -13,24 +13,28 @@ fn group() -> Value {
 }
 
 #[tokio::test]
-async fn placement_stays_once_members_have_run() {
-    let rig = EngineFixture::start().await;
-    rig.create("taskgroups", group()).await.unwrap();
+async fn placement_is_immutable_once_members_have_run() {
+    let fixture = EngineFixture::start().await;
+    fixture.create("taskgroups", group()).await.unwrap();
     let placement = |placement: &str| json!({"spec": {"placement": placement}});
     let phase = |phase: &str| json!({"status": {"phase": phase}});
-    rig.merge("taskgroups", "g", "", placement("SameAgent"))
+    fixture
+        .merge("taskgroups", "g", "", placement("SameAgent"))
         .await
         .unwrap();
-    rig.merge("taskgroups", "g", "status", phase("Pending"))
+    fixture
+        .merge("taskgroups", "g", "status", phase("Pending"))
         .await
         .unwrap();
-    rig.merge("taskgroups", "g", "", placement("Spread"))
+    fixture
+        .merge("taskgroups", "g", "", placement("Spread"))
         .await
         .unwrap();
-    rig.merge("taskgroups", "g", "status", phase("Running"))
+    fixture
+        .merge("taskgroups", "g", "status", phase("Running"))
         .await
         .unwrap();
-    let refused = rig.merge("taskgroups", "g", "", placement("SameAgent"));
+    let refused = fixture.merge("taskgroups", "g", "", placement("SameAgent"));
     let refused = refused.await.unwrap_err();
     assert_eq!(refused.code(), 422);
     assert!(
@@ -42,8 +46,8 @@ async fn placement_stays_once_members_have_run() {
 
 /// The controllers write a member in two steps, because a merge keeps the keys of a map.
 #[tokio::test]
-async fn a_member_has_only_what_its_entry_names() {
-    let rig = EngineFixture::start().await;
+async fn a_member_has_only_the_fields_of_its_entry() {
+    let fixture = EngineFixture::start().await;
     let task = json!({
         "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "t"},
         "spec": {
@@ -51,7 +55,7 @@ async fn a_member_has_only_what_its_entry_names() {
             "resources": {"cpus": "1", "gpus": "1"}, "retry": {"maxAttempts": 2},
         },
     });
-    rig.create("tasks", task).await.unwrap();
+    fixture.create("tasks", task).await.unwrap();
     let patch = |spec: Value| {
         json!({
             "apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "name": "t",
@@ -61,7 +65,7 @@ async fn a_member_has_only_what_its_entry_names() {
     let emptied = json!({"env": null, "resources": null, "retry": null});
     let wanted = json!({"command": ["false"], "env": {"B": "3"}, "resources": {"cpus": "2"}});
     let both = json!({"operations": [patch(emptied), patch(wanted)]});
-    let result = rig.transaction(both).await.unwrap();
+    let result = fixture.transaction(both).await.unwrap();
     let spec = &result["results"][1]["spec"];
     assert_eq!(spec["env"], json!({"B": "3"}));
     assert_eq!(spec["resources"], json!({"cpus": "2"}));
@@ -74,17 +78,17 @@ async fn a_member_has_only_what_its_entry_names() {
 /// When a user changes the group, the namespace's defaults and limits still apply to its members.
 #[tokio::test]
 async fn a_rewritten_member_is_defaulted_and_validated_like_a_new_one() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let limits =
         json!([{"type": "Task", "max": {"mem": "1Gi"}, "defaultRequest": {"cpus": "100m"}}]);
     let range = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "r"},
                        "spec": {"limits": limits}});
-    rig.create("limitranges", range).await.unwrap();
+    fixture.create("limitranges", range).await.unwrap();
     let task = json!({
         "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "t"},
         "spec": {"framework": "f", "command": ["true"]},
     });
-    let made = rig.create("tasks", task).await.unwrap();
+    let made = fixture.create("tasks", task).await.unwrap();
     let follow = |entry: Value| {
         let emptied = json!({"env": null, "resources": null, "limits": null});
         let patch = |spec: &Value| {
@@ -94,7 +98,7 @@ async fn a_rewritten_member_is_defaulted_and_validated_like_a_new_one() {
             })
         };
         let both = json!({"operations": [patch(&emptied), patch(&entry)]});
-        rig.transaction_as(User::controllers(), both)
+        fixture.transaction_as(User::controllers(), both)
     };
     let urgent = json!({"command": ["true"], "priority": 3});
     let result = follow(urgent).await.unwrap();

@@ -1,7 +1,7 @@
 //! Values as users write them: base64 with line breaks, megabytes without a unit. No error about a
 //! Secret contains its data.
 
-use objects::body::{Media, RawBody};
+use objects::body::{BodyMediaType, RawBody};
 use objects::params::Params;
 use serde_json::{Value, json};
 
@@ -14,29 +14,30 @@ fn secret(name: &str, data: Value) -> Value {
 
 #[tokio::test]
 async fn base64_may_have_line_breaks() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let pasted = secret("s", json!({"k": "c2VjcmV0\nIHZhbHVl\r\n"}));
-    let made = rig.create("secrets", pasted.clone()).await.unwrap();
+    let made = fixture.create("secrets", pasted.clone()).await.unwrap();
     assert_eq!(made["data"], json!({"k": "c2VjcmV0IHZhbHVl"}));
-    let again = rig.update("secrets", pasted).await.unwrap();
+    let again = fixture.update("secrets", pasted).await.unwrap();
     assert_eq!(again, made, "it is the same value");
 }
 
 #[tokio::test]
-async fn no_refusal_holds_a_value_of_a_secret() {
+async fn errors_never_contain_secret_values() {
     const VALUE: &str = "xq7Jw9vK2";
-    let rig = EngineFixture::start().await;
-    rig.create("secrets", secret("old", json!({"k": "eHE3Snc5dksy"})))
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("secrets", secret("old", json!({"k": "eHE3Snc5dksy"})))
         .await
         .unwrap();
     let applied = |text: String| {
-        rig.object("secrets", |call| {
+        fixture.object("secrets", |call| {
             call.verb = RequestVerb::Patch;
             call.name = Some("old".into());
             call.params = Params::parse("fieldManager=me").unwrap();
             call.body = RawBody {
                 bytes: text.into(),
-                media: Media::Apply,
+                media: BodyMediaType::Apply,
             };
         })
     };
@@ -46,15 +47,18 @@ async fn no_refusal_holds_a_value_of_a_secret() {
     let test = json!([{"op": "test", "path": "/data/k", "value": VALUE}]);
     let odd = json!([{"op": VALUE, "path": "/data/k", "value": VALUE}]);
     let refusals = [
-        rig.create("secrets", secret("a", json!({"k": format!("{VALUE}!")})))
+        fixture
+            .create("secrets", secret("a", json!({"k": format!("{VALUE}!")})))
             .await,
-        rig.create("secrets", secret("a", json!({"k": [VALUE]})))
+        fixture
+            .create("secrets", secret("a", json!({"k": [VALUE]})))
             .await,
-        rig.create("secrets", secret("a", json!(VALUE))).await,
-        rig.merge("secrets", "old", "", json!({"stringData": {"k": [VALUE]}}))
+        fixture.create("secrets", secret("a", json!(VALUE))).await,
+        fixture
+            .merge("secrets", "old", "", json!({"stringData": {"k": [VALUE]}}))
             .await,
-        rig.patch("secrets", "old", "json-patch", &test).await,
-        rig.patch("secrets", "old", "json-patch", &odd).await,
+        fixture.patch("secrets", "old", "json-patch", &test).await,
+        fixture.patch("secrets", "old", "json-patch", &odd).await,
         applied(typed(&format!("[{VALUE}]"))).await,
         applied(typed(&format!("*{VALUE}"))).await,
         applied(typed(&format!("\"{VALUE}"))).await,
@@ -68,10 +72,10 @@ async fn no_refusal_holds_a_value_of_a_secret() {
 
 #[tokio::test]
 async fn megabytes_without_a_unit_are_flagged() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let mut small = task("x");
     small["spec"]["resources"]["mem"] = json!(128);
-    let (made, warnings) = rig.create_warned("tasks", small).await;
+    let (made, warnings) = fixture.create_warned("tasks", small).await;
     assert_eq!(
         warnings,
         ["spec.resources.mem: 128 is 128 bytes; if megabytes are meant, write 128Mi"]
@@ -79,6 +83,6 @@ async fn megabytes_without_a_unit_are_flagged() {
     assert_eq!(made["spec"]["resources"]["mem"], 128, "it is kept as typed");
     let mut wrong = task("y");
     wrong["spec"]["resources"]["mem"] = json!("512m");
-    let refusal = rig.create("tasks", wrong).await.unwrap_err();
+    let refusal = fixture.create("tasks", wrong).await.unwrap_err();
     assert!(refusal.message().contains("write \"512Mi\""), "{refusal}");
 }

@@ -18,56 +18,62 @@ fn definition(plural: &str, kind: &str) -> Value {
     })
 }
 
-async fn define(rig: &EngineFixture, plural: &str, kind: &str) -> Value {
+async fn define(fixture: &EngineFixture, plural: &str, kind: &str) -> Value {
     let definition = definition(plural, kind);
-    rig.create("customresourcedefinitions", definition)
+    fixture
+        .create("customresourcedefinitions", definition)
         .await
         .unwrap()
 }
 
 /// Status of `NamesAccepted` and `Established`.
-async fn conditions(rig: &EngineFixture, plural: &str) -> [Value; 2] {
+async fn conditions(fixture: &EngineFixture, plural: &str) -> [Value; 2] {
     let name = format!("{plural}.example.com");
-    let found = rig.get("customresourcedefinitions", &name).await.unwrap();
+    let found = fixture
+        .get("customresourcedefinitions", &name)
+        .await
+        .unwrap();
     [0, 1].map(|n| found["status"]["conditions"][n]["status"].clone())
 }
 
 #[tokio::test]
-async fn who_waits_for_a_name_gets_it_when_it_is_free() {
-    let rig = EngineFixture::start().await;
-    define(&rig, "foos", "Foo").await;
-    define(&rig, "fums", "Foo").await;
-    define(&rig, "fees", "Foo").await;
-    assert_eq!(conditions(&rig, "foos").await, ["True", "True"]);
-    assert_eq!(conditions(&rig, "fums").await, ["False", "False"]);
-    rig.delete("customresourcedefinitions", "foos.example.com", json!(null))
+async fn a_waiting_definition_gets_a_released_name() {
+    let fixture = EngineFixture::start().await;
+    define(&fixture, "foos", "Foo").await;
+    define(&fixture, "fums", "Foo").await;
+    define(&fixture, "fees", "Foo").await;
+    assert_eq!(conditions(&fixture, "foos").await, ["True", "True"]);
+    assert_eq!(conditions(&fixture, "fums").await, ["False", "False"]);
+    fixture
+        .delete("customresourcedefinitions", "foos.example.com", json!(null))
         .await
         .unwrap();
-    rig.reconcile().await;
+    fixture.reconcile().await;
     // Exactly one of the waiting definitions gets it.
-    assert_eq!(conditions(&rig, "fees").await, ["True", "True"]);
-    assert_eq!(conditions(&rig, "fums").await, ["False", "False"]);
-    let registry = rig.engine.registry();
+    assert_eq!(conditions(&fixture, "fees").await, ["True", "True"]);
+    assert_eq!(conditions(&fixture, "fums").await, ["False", "False"]);
+    let registry = fixture.engine.registry();
     assert!(registry.lookup("example.com", "v1", "fees").is_some());
     assert!(registry.lookup("example.com", "v1", "fums").is_none());
-    rig.delete("customresourcedefinitions", "fees.example.com", json!(null))
+    fixture
+        .delete("customresourcedefinitions", "fees.example.com", json!(null))
         .await
         .unwrap();
-    rig.reconcile().await;
-    assert_eq!(conditions(&rig, "fums").await, ["True", "True"]);
+    fixture.reconcile().await;
+    assert_eq!(conditions(&fixture, "fums").await, ["True", "True"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_at_once_do_not_both_get_a_name() {
-    let rig = EngineFixture::start().await;
+async fn concurrent_definitions_do_not_both_get_a_name() {
+    let fixture = EngineFixture::start().await;
     for round in 0..8 {
         let kind = format!("Kind{round}");
         let plurals = ["a", "b", "c"].map(|word| format!("{word}{round}s"));
-        let made = plurals.iter().map(|plural| define(&rig, plural, &kind));
+        let made = plurals.iter().map(|plural| define(&fixture, plural, &kind));
         futures::future::join_all(made).await;
         let mut accepted = 0;
         for plural in &plurals {
-            accepted += usize::from(conditions(&rig, plural).await == ["True", "True"]);
+            accepted += usize::from(conditions(&fixture, plural).await == ["True", "True"]);
         }
         assert_eq!(accepted, 1, "round {round}");
     }

@@ -14,11 +14,11 @@ fn offer(name: &str) -> Value {
 
 #[tokio::test]
 async fn accepting_binds_once() {
-    let rig = EngineFixture::start().await;
-    let made = rig.create("offers", offer("o")).await.unwrap();
+    let fixture = EngineFixture::start().await;
+    let made = fixture.create("offers", offer("o")).await.unwrap();
     assert_eq!(made["status"]["phase"], "Open");
-    let waiting = rig.create("tasks", task("x")).await.unwrap();
-    let accepted = rig
+    let waiting = fixture.create("tasks", task("x")).await.unwrap();
+    let accepted = fixture
         .respond_to_offer(
             "o",
             "accept",
@@ -34,7 +34,7 @@ async fn accepting_binds_once() {
         accepted["status"]["launched"][0]["uid"],
         waiting["metadata"]["uid"]
     );
-    let bound = rig
+    let bound = fixture
         .list(
             "tasks",
             "fieldSelector=spec.agent%3Da1,status.state%3DStaging",
@@ -42,13 +42,14 @@ async fn accepting_binds_once() {
         .await
         .unwrap();
     assert_eq!(bound.names().len(), 2);
-    let again = rig
+    let again = fixture
         .respond_to_offer("o", "accept", json!({"tasks": []}))
         .await
         .unwrap_err();
     assert_eq!((again.code(), again.reason()), (409, "Conflict"));
     assert_eq!(
-        rig.respond_to_offer("o", "decline", json!({}))
+        fixture
+            .respond_to_offer("o", "decline", json!({}))
             .await
             .unwrap_err()
             .code(),
@@ -57,10 +58,10 @@ async fn accepting_binds_once() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_accepted_changes_nothing() {
-    let rig = EngineFixture::start().await;
-    rig.create("offers", offer("o")).await.unwrap();
-    rig.create("tasks", task("x")).await.unwrap();
+async fn a_rejected_accept_changes_nothing() {
+    let fixture = EngineFixture::start().await;
+    fixture.create("offers", offer("o")).await.unwrap();
+    fixture.create("tasks", task("x")).await.unwrap();
     let large = json!({"metadata": {"name": "z"}, "spec": {"command": ["true"], "resources": {"cpus": "4"}}});
     for (body, code) in [
         (json!({"tasks": [{"name": "nobody"}]}), 404),
@@ -74,18 +75,18 @@ async fn what_cannot_be_accepted_changes_nothing() {
         (json!({"tasks": 5}), 400),
         (json!([]), 400),
     ] {
-        let failure = rig
+        let failure = fixture
             .respond_to_offer("o", "accept", body.clone())
             .await
             .unwrap_err();
         assert_eq!(failure.code(), code, "{body}: {failure}");
     }
-    assert_eq!(rig.get("tasks", "z").await.unwrap_err().code(), 404);
+    assert_eq!(fixture.get("tasks", "z").await.unwrap_err().code(), 404);
     assert_eq!(
-        rig.get("tasks", "x").await.unwrap()["status"]["state"],
+        fixture.get("tasks", "x").await.unwrap()["status"]["state"],
         "Pending"
     );
-    let declined = rig
+    let declined = fixture
         .respond_to_offer("o", "decline", json!({"refuseSeconds": -1}))
         .await
         .unwrap();
@@ -97,55 +98,58 @@ async fn what_cannot_be_accepted_changes_nothing() {
 
 #[tokio::test]
 async fn a_mesos_framework_accepts_several_offers_for_one_of_its_pools() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let framework = json!({
         "apiVersion": "stoa.dev/v1", "kind": "Framework", "metadata": {"name": "m"},
         "spec": {"pool": "p", "pools": ["q"], "scheduler": "External", "mesos": {}},
     });
-    let framework = rig.create("frameworks", framework).await.unwrap();
+    let framework = fixture.create("frameworks", framework).await.unwrap();
     for name in ["o1", "o2"] {
         let mut offer = offer(name);
         offer["spec"]["framework"] = "m".into();
         offer["spec"]["pool"] = "q".into();
-        rig.create("offers", offer).await.unwrap();
+        fixture.create("offers", offer).await.unwrap();
     }
     let spec = json!({"command": ["true"], "resources": {"cpus": "2"}});
     let task = json!({"metadata": {"name": "t"}, "spec": spec});
     let body = json!({"tasks": [task], "offers": ["o2"]});
-    let accepted = rig.respond_to_offer("o1", "accept", body).await.unwrap();
+    let accepted = fixture
+        .respond_to_offer("o1", "accept", body)
+        .await
+        .unwrap();
     assert_eq!(accepted["status"]["accepted"]["cpus"], "2");
-    let other = rig.get("offers", "o2").await.unwrap();
+    let other = fixture.get("offers", "o2").await.unwrap();
     assert_eq!(other["status"]["acceptedWith"], "o1");
-    let bound = rig.get("tasks", "t").await.unwrap();
+    let bound = fixture.get("tasks", "t").await.unwrap();
     assert_eq!(bound["spec"]["pool"], "q");
     let owner = &bound["metadata"]["ownerReferences"][0];
     assert_eq!(owner["uid"], framework["metadata"]["uid"]);
 }
 
 #[tokio::test]
-async fn two_who_accept_at_once() {
-    let rig = EngineFixture::start().await;
+async fn concurrent_accepts() {
+    let fixture = EngineFixture::start().await;
     for round in 0..5 {
         let name = format!("o{round}");
-        rig.create("offers", offer(&name)).await.unwrap();
+        fixture.create("offers", offer(&name)).await.unwrap();
         let mut object = task(&format!("t{round}"));
         object["spec"]["resources"] = json!({"cpus": "1"});
-        rig.create("tasks", object).await.unwrap();
+        fixture.create("tasks", object).await.unwrap();
         let body = json!({"tasks": [{"name": format!("t{round}")}]});
         let (one, two) = futures::join!(
-            rig.respond_to_offer(&name, "accept", body.clone()),
-            rig.respond_to_offer(&name, "accept", body.clone())
+            fixture.respond_to_offer(&name, "accept", body.clone()),
+            fixture.respond_to_offer(&name, "accept", body.clone())
         );
         assert!(one.is_ok() != two.is_ok(), "exactly one wins");
     }
 }
 
 #[tokio::test]
-async fn people_do_not_bind_by_hand() {
-    let rig = EngineFixture::start().await;
+async fn users_cannot_bind_tasks_directly() {
+    let fixture = EngineFixture::start().await;
     let mut bound = task("x");
     bound["spec"]["agent"] = json!("a1");
-    let failure = rig.create("tasks", bound).await.unwrap_err();
+    let failure = fixture.create("tasks", bound).await.unwrap_err();
     assert_eq!(failure.code(), 422);
     assert!(
         failure.message().contains("spec.agent: Forbidden"),

@@ -9,14 +9,14 @@ use super::rig::{EngineFixture, config_map, task};
 
 #[tokio::test]
 async fn every_write_is_tracked() {
-    let rig = EngineFixture::start().await;
-    let made = rig
+    let fixture = EngineFixture::start().await;
+    let made = fixture
         .create_with("configmaps", config_map("c", "1"), "fieldManager=a")
         .await
         .unwrap()
         .0;
     assert_eq!(owners(&made), [r#"a Update: {"f:data":{".":{},"f:v":{}}}"#]);
-    let patched = rig
+    let patched = fixture
         .merge("configmaps", "c", "", json!({"data": {"v": "2", "w": "1"}}))
         .await
         .unwrap();
@@ -30,7 +30,7 @@ async fn every_write_is_tracked() {
     let mut object = patched.clone();
     object["data"] = json!({"w": "1"});
     object["metadata"]["labels"] = json!({"l": "1"});
-    let updated = rig.update("configmaps", object).await.unwrap();
+    let updated = fixture.update("configmaps", object).await.unwrap();
     assert_eq!(
         owners(&updated),
         [
@@ -41,17 +41,17 @@ async fn every_write_is_tracked() {
 }
 
 #[tokio::test]
-async fn the_status_is_owned_apart() {
-    let rig = EngineFixture::start().await;
+async fn status_is_owned_separately() {
+    let fixture = EngineFixture::start().await;
     let mut object = task("t");
     object["status"] = json!({"message": "mine"});
-    let made = rig
+    let made = fixture
         .create_with("tasks", object, "fieldManager=a")
         .await
         .unwrap()
         .0;
     assert!(owners(&made).iter().all(|line| !line.contains("f:status")));
-    let patched = rig
+    let patched = fixture
         .merge("tasks", "t", "status", json!({"status": {"message": "x"}}))
         .await
         .unwrap();
@@ -61,33 +61,36 @@ async fn the_status_is_owned_apart() {
 }
 
 #[tokio::test]
-async fn the_cluster_s_own_programs_own_nothing() {
-    let rig = EngineFixture::start().await;
+async fn cluster_components_own_no_fields() {
+    let fixture = EngineFixture::start().await;
     let operation = |value: &str| {
         json!({"operations": [{
             "verb": "apply", "apiVersion": "v1", "resource": "configmaps", "namespace": "default",
             "body": config_map("c", value),
         }]})
     };
-    rig.transaction_as(User::new("a1", AGENTS), operation("1"))
+    fixture
+        .transaction_as(User::new("a1", AGENTS), operation("1"))
         .await
         .unwrap();
-    let made = rig.get("configmaps", "c").await.unwrap();
+    let made = fixture.get("configmaps", "c").await.unwrap();
     assert_eq!(made["metadata"].get("managedFields"), None);
     // An update does not start tracking it either: only an apply does.
-    let patched = rig
+    let patched = fixture
         .merge("configmaps", "c", "", json!({"data": {"v": "2"}}))
         .await
         .unwrap();
     assert_eq!(patched["metadata"].get("managedFields"), None);
     let config = data(&[("x", "1"), ("v", "2")]);
-    rig.apply("configmaps", "", &config, "fieldManager=a")
+    fixture
+        .apply("configmaps", "", &config, "fieldManager=a")
         .await
         .unwrap();
-    rig.transaction_as(User::controllers(), operation("3"))
+    fixture
+        .transaction_as(User::controllers(), operation("3"))
         .await
         .unwrap();
-    let taken = rig.get("configmaps", "c").await.unwrap();
+    let taken = fixture.get("configmaps", "c").await.unwrap();
     assert_eq!(
         owners(&taken),
         [
@@ -99,8 +102,8 @@ async fn the_cluster_s_own_programs_own_nothing() {
 
 #[tokio::test]
 async fn managed_fields_can_be_edited_and_reset() {
-    let rig = EngineFixture::start().await;
-    let made = rig
+    let fixture = EngineFixture::start().await;
+    let made = fixture
         .create_with("configmaps", config_map("c", "1"), "fieldManager=a")
         .await
         .unwrap()
@@ -114,7 +117,7 @@ async fn managed_fields_can_be_edited_and_reset() {
         {"op": "replace", "path": "/metadata/resourceVersion",
          "value": made["metadata"]["resourceVersion"]},
     ]);
-    let moved = rig
+    let moved = fixture
         .patch("configmaps", "c", "json-patch", &patch)
         .await
         .unwrap();
@@ -127,34 +130,36 @@ async fn managed_fields_can_be_edited_and_reset() {
     for nonsense in [json!([{"manager": "x"}]), json!([1]), Value::Null] {
         let mut object = moved.clone();
         object["metadata"]["managedFields"] = nonsense;
-        assert_eq!(rig.update("configmaps", object).await.unwrap(), moved);
+        assert_eq!(fixture.update("configmaps", object).await.unwrap(), moved);
     }
     for reset in [json!([]), json!([{}])] {
         let patch = json!({"metadata": {"managedFields": reset}});
-        let bare = rig.merge("configmaps", "c", "", patch).await.unwrap();
+        let bare = fixture.merge("configmaps", "c", "", patch).await.unwrap();
         assert_eq!(bare["metadata"].get("managedFields"), None);
     }
 }
 
 #[tokio::test]
-async fn an_eleventh_update_joins_the_oldest() {
-    let rig = EngineFixture::start().await;
-    rig.create_with("configmaps", config_map("c", "1"), "fieldManager=m00")
+async fn an_eleventh_update_entry_merges_the_oldest() {
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create_with("configmaps", config_map("c", "1"), "fieldManager=m00")
         .await
         .unwrap();
     for n in 1..=11 {
-        rig.call("configmaps", Some("default"), |call| {
-            call.verb = crate::call::RequestVerb::Patch;
-            call.name = Some("c".into());
-            call.params = Params::parse(&format!("fieldManager=m{n:02}")).unwrap();
-            call.now += jiff::SignedDuration::from_secs(n);
-            call.body.bytes = json!({"data": { format!("k{n}"): "1" }}).to_string().into();
-            call.body.media = objects::body::Media::MergePatch;
-        })
-        .await
-        .unwrap();
+        fixture
+            .call("configmaps", Some("default"), |call| {
+                call.verb = crate::call::RequestVerb::Patch;
+                call.name = Some("c".into());
+                call.params = Params::parse(&format!("fieldManager=m{n:02}")).unwrap();
+                call.now += jiff::SignedDuration::from_secs(n);
+                call.body.bytes = json!({"data": { format!("k{n}"): "1" }}).to_string().into();
+                call.body.media = objects::body::BodyMediaType::MergePatch;
+            })
+            .await
+            .unwrap();
     }
-    let lines = owners(&rig.get("configmaps", "c").await.unwrap());
+    let lines = owners(&fixture.get("configmaps", "c").await.unwrap());
     assert_eq!(lines.len(), 10, "{lines:?}");
     assert_eq!(
         lines[0],
@@ -200,8 +205,9 @@ fn foo(version: &str, spec: Value) -> Value {
 
 #[tokio::test]
 async fn lists_of_entries_are_owned_entry_by_entry() {
-    let rig = EngineFixture::start().await;
-    rig.create("customresourcedefinitions", definition())
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("customresourcedefinitions", definition())
         .await
         .unwrap();
     let a = foo("v2", json!({"ports": [{"port": 80, "name": "a"}]}));
@@ -209,8 +215,14 @@ async fn lists_of_entries_are_owned_entry_by_entry() {
         "v2",
         json!({"ports": [{"port": 81}, {"port": 80, "protocol": "UDP"}]}),
     );
-    rig.apply("foos", "", &a, "fieldManager=a").await.unwrap();
-    let both = rig.apply("foos", "", &b, "fieldManager=b").await.unwrap();
+    fixture
+        .apply("foos", "", &a, "fieldManager=a")
+        .await
+        .unwrap();
+    let both = fixture
+        .apply("foos", "", &b, "fieldManager=b")
+        .await
+        .unwrap();
     assert_eq!(
         both["spec"]["ports"],
         json!([
@@ -219,7 +231,7 @@ async fn lists_of_entries_are_owned_entry_by_entry() {
         ])
     );
     let conflicting = foo("v2", json!({"ports": [{"port": 80, "name": "b"}]}));
-    let failure = rig
+    let failure = fixture
         .apply("foos", "", &conflicting, "fieldManager=b")
         .await
         .unwrap_err();
@@ -228,7 +240,7 @@ async fn lists_of_entries_are_owned_entry_by_entry() {
         "Apply failed with 1 conflict: conflict with \"a\": .spec.ports[port=80,protocol=\"TCP\"].name"
     );
     let none = foo("v2", json!({}));
-    let left = rig
+    let left = fixture
         .apply("foos", "", &none, "fieldManager=a")
         .await
         .unwrap();
@@ -237,17 +249,19 @@ async fn lists_of_entries_are_owned_entry_by_entry() {
 }
 
 #[tokio::test]
-async fn scale_owns_its_number_alone() {
-    let rig = EngineFixture::start().await;
-    rig.create("customresourcedefinitions", definition())
+async fn scale_owns_only_the_replica_count() {
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("customresourcedefinitions", definition())
         .await
         .unwrap();
-    rig.apply("foos", "", &foo("v2", json!({"n": 2})), "fieldManager=a")
+    fixture
+        .apply("foos", "", &foo("v2", json!({"n": 2})), "fieldManager=a")
         .await
         .unwrap();
     let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "f"},
                        "spec": {"replicas": 5}});
-    let failure = rig
+    let failure = fixture
         .apply("foos", "scale", &scale, "fieldManager=b")
         .await
         .unwrap_err();
@@ -255,17 +269,18 @@ async fn scale_owns_its_number_alone() {
         failure.message(),
         "Apply failed with 1 conflict: conflict with \"a\": .spec.n"
     );
-    let forced = rig
+    let forced = fixture
         .apply("foos", "scale", &scale, "fieldManager=b&force=true")
         .await
         .unwrap();
     assert_eq!(forced["spec"]["replicas"], 5);
-    let object = rig.get("foos", "f").await.unwrap();
+    let object = fixture.get("foos", "f").await.unwrap();
     assert_eq!(owners(&object), [r#"b Apply scale: {"f:spec":{"f:n":{}}}"#]);
-    rig.merge("foos", "f", "scale", json!({"spec": {"replicas": 6}}))
+    fixture
+        .merge("foos", "f", "scale", json!({"spec": {"replicas": 6}}))
         .await
         .unwrap();
-    let object = rig.get("foos", "f").await.unwrap();
+    let object = fixture.get("foos", "f").await.unwrap();
     assert_eq!(object["spec"]["n"], 6);
     assert_eq!(
         owners(&object),
@@ -274,12 +289,13 @@ async fn scale_owns_its_number_alone() {
 }
 
 #[tokio::test]
-async fn entries_keep_the_version_their_manager_spoke() {
-    let rig = EngineFixture::start().await;
-    rig.create("customresourcedefinitions", definition())
+async fn entries_keep_their_managers_api_version() {
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("customresourcedefinitions", definition())
         .await
         .unwrap();
-    let made = rig
+    let made = fixture
         .create("foos", foo("v2", json!({"n": 2})))
         .await
         .unwrap();
@@ -287,31 +303,32 @@ async fn entries_keep_the_version_their_manager_spoke() {
         made["metadata"]["managedFields"][0]["apiVersion"],
         "example.com/v2"
     );
-    let old = rig.call("foos", Some("default"), |call| {
-        let registry = rig.engine.registry();
+    let old = fixture.call("foos", Some("default"), |call| {
+        let registry = fixture.engine.registry();
         call.resource = registry.lookup("example.com", "v1", "foos").unwrap();
         call.verb = crate::call::RequestVerb::Patch;
         call.name = Some("f".into());
         call.params = Params::parse("fieldManager=b").unwrap();
         call.body.bytes = foo("v1", json!({"n": 3})).to_string().into();
-        call.body.media = objects::body::Media::Apply;
+        call.body.media = objects::body::BodyMediaType::Apply;
     });
     assert_eq!(
         old.await.unwrap_err().message(),
         "Apply failed with 1 conflict: conflict with \"unknown\" using example.com/v2: .spec.n"
     );
     // The entries of a version that is no longer served are dropped.
-    let mut changed = rig
+    let mut changed = fixture
         .get("customresourcedefinitions", "foos.example.com")
         .await
         .unwrap();
     changed["spec"]["versions"][0]["storage"] = false.into();
     changed["spec"]["versions"][0]["served"] = false.into();
     changed["spec"]["versions"][1]["storage"] = true.into();
-    rig.update("customresourcedefinitions", changed)
+    fixture
+        .update("customresourcedefinitions", changed)
         .await
         .unwrap();
-    let applied = rig
+    let applied = fixture
         .apply("foos", "", &foo("v1", json!({"n": 3})), "fieldManager=b")
         .await
         .unwrap();

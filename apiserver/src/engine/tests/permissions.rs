@@ -29,8 +29,8 @@ fn code(response: &Result<Value, StatusError>) -> u16 {
 }
 
 /// Jane administers roles in `default` and reads tasks there; nothing else.
-async fn rig() -> EngineFixture {
-    let mut rig = EngineFixture::start().await;
+async fn fixture() -> EngineFixture {
+    let mut fixture = EngineFixture::start().await;
     let roles = json!({
         "apiGroups": ["rbac.authorization.k8s.io"], "resources": ["roles", "rolebindings"], "verbs": ["*"],
         "resourceNames": [],
@@ -38,24 +38,27 @@ async fn rig() -> EngineFixture {
     let mut verbs = roles.clone();
     verbs["verbs"] = json!(["create", "delete", "get", "patch", "update"]);
     let own = role("own", &[verbs, reading("tasks", &["get", "list"])]);
-    rig.create("roles", own).await.unwrap();
-    rig.create("roles", role("plain", &[reading("tasks", &["get"])]))
+    fixture.create("roles", own).await.unwrap();
+    fixture
+        .create("roles", role("plain", &[reading("tasks", &["get"])]))
         .await
         .unwrap();
-    rig.create("roles", role("strong", &[reading("tasks", &["delete"])]))
+    fixture
+        .create("roles", role("strong", &[reading("tasks", &["delete"])]))
         .await
         .unwrap();
-    rig.create("rolebindings", binding("jane", "Role", "own", "jane"))
+    fixture
+        .create("rolebindings", binding("jane", "Role", "own", "jane"))
         .await
         .unwrap();
-    rig.engine = ApiEngine::new(rig.engine.store().clone(), policy());
-    rig.user = User::new("jane", "people");
-    rig
+    fixture.engine = ApiEngine::new(fixture.engine.store().clone(), policy());
+    fixture.user = User::new("jane", "people");
+    fixture
 }
 
 #[tokio::test]
 async fn roles_are_written_within_ones_own_permissions() {
-    let rig = rig().await;
+    let rig = fixture().await;
     let read = reading("tasks", &["get", "list"]);
     let write = reading("tasks", &["get", "delete"]);
     rig.create("roles", role("a", std::slice::from_ref(&read)))
@@ -129,12 +132,13 @@ async fn roles_are_written_within_ones_own_permissions() {
 }
 
 async fn in_a_transaction(
-    rig: &EngineFixture,
+    fixture: &EngineFixture,
     verb: &str,
     resource: &str,
     object: &Value,
 ) -> Result<Value, StatusError> {
-    rig.transaction(json!({"operations": [operation(verb, resource, object)]}))
+    fixture
+        .transaction(json!({"operations": [operation(verb, resource, object)]}))
         .await
 }
 
@@ -146,8 +150,8 @@ fn operation(verb: &str, resource: &str, object: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn bindings_hand_on_what_their_maker_holds() {
-    let rig = rig().await;
+async fn bindings_grant_only_their_creators_permissions() {
+    let rig = fixture().await;
     rig.create("rolebindings", binding("a", "Role", "plain", "joe"))
         .await
         .unwrap();
@@ -184,7 +188,7 @@ async fn bindings_hand_on_what_their_maker_holds() {
 /// not as stored.
 #[tokio::test]
 async fn a_transaction_sees_its_own_roles() {
-    let rig = rig().await;
+    let rig = fixture().await;
     let weak = role("w", &[reading("tasks", &["get"])]);
     let bind = binding("w", "Role", "w", "joe");
     let both = |verb: &str| {
@@ -207,7 +211,7 @@ async fn a_transaction_sees_its_own_roles() {
 
 #[tokio::test]
 async fn bind_and_escalate_are_separate_permissions() {
-    let mut rig = rig().await;
+    let mut rig = fixture().await;
     let jane = std::mem::replace(&mut rig.user, User::new("admin", MASTERS));
     let special = json!({
         "metadata": {"name": "special"},
@@ -242,28 +246,34 @@ async fn bind_and_escalate_are_separate_permissions() {
 }
 
 #[tokio::test]
-async fn aggregated_roles_follow() {
-    let rig = EngineFixture::start().await;
+async fn aggregated_roles_track_the_roles_they_select() {
+    let fixture = EngineFixture::start().await;
     let shown = async |name: &str| -> String {
-        let role = rig.get("clusterroles", name).await.unwrap();
+        let role = fixture.get("clusterroles", name).await.unwrap();
         role["rules"].to_string()
     };
     assert!(shown("edit").await.contains("\"offers/accept\""));
     assert!(shown("view").await.contains("\"tasks\"") && !shown("view").await.contains("secrets"));
     let mut more = role("more", &[reading("widgets", &["get"])]);
     more["metadata"]["labels"] = json!({"rbac.authorization.k8s.io/aggregate-to-view": "true"});
-    rig.create("clusterroles", more).await.unwrap();
-    rig.reconcile().await;
+    fixture.create("clusterroles", more).await.unwrap();
+    fixture.reconcile().await;
     for name in ["view", "edit", "admin"] {
         assert!(shown(name).await.contains("widgets"), "{name}");
     }
     // Aggregated rules cannot be written by hand.
     let stray = json!({"rules": [reading("strays", &["get"])]});
-    rig.merge("clusterroles", "view", "", stray).await.unwrap();
-    rig.reconcile().await;
+    fixture
+        .merge("clusterroles", "view", "", stray)
+        .await
+        .unwrap();
+    fixture.reconcile().await;
     assert!(!shown("view").await.contains("strays"));
-    rig.delete("clusterroles", "more", json!({})).await.unwrap();
-    rig.reconcile().await;
+    fixture
+        .delete("clusterroles", "more", json!({}))
+        .await
+        .unwrap();
+    fixture.reconcile().await;
     for name in ["view", "edit", "admin"] {
         assert!(!shown(name).await.contains("widgets"), "{name}");
     }
@@ -272,29 +282,34 @@ async fn aggregated_roles_follow() {
 /// An aggregated role can come to hold any rule, so creating one requires all permissions.
 #[tokio::test]
 async fn aggregation_requires_all_permissions() {
-    let mut rig = EngineFixture::start().await;
+    let mut fixture = EngineFixture::start().await;
     let author = json!({
         "metadata": {"name": "author"},
         "rules": [{"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["clusterroles"],
                    "verbs": ["create", "update"]}],
     });
-    rig.create("clusterroles", author).await.unwrap();
-    rig.create(
-        "clusterrolebindings",
-        binding("author", "ClusterRole", "author", "jane"),
-    )
-    .await
-    .unwrap();
-    rig.engine = ApiEngine::new(rig.engine.store().clone(), policy());
-    rig.user = User::new("jane", "people");
-    rig.create("clusterroles", role("empty", &[]))
+    fixture.create("clusterroles", author).await.unwrap();
+    fixture
+        .create(
+            "clusterrolebindings",
+            binding("author", "ClusterRole", "author", "jane"),
+        )
+        .await
+        .unwrap();
+    fixture.engine = ApiEngine::new(fixture.engine.store().clone(), policy());
+    fixture.user = User::new("jane", "people");
+    fixture
+        .create("clusterroles", role("empty", &[]))
         .await
         .unwrap();
     let aggregated = json!({
         "metadata": {"name": "g"},
         "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]},
     });
-    let failure = rig.create("clusterroles", aggregated).await.unwrap_err();
+    let failure = fixture
+        .create("clusterroles", aggregated)
+        .await
+        .unwrap_err();
     assert_eq!(
         failure.message(),
         "clusterroles.rbac.authorization.k8s.io \"g\" is forbidden: must have cluster-admin privileges to use \
@@ -305,37 +320,42 @@ async fn aggregation_requires_all_permissions() {
 /// An update that would create the object needs the `create` permission.
 #[tokio::test]
 async fn create_on_update_needs_create() {
-    let mut rig = EngineFixture::start().await;
+    let mut fixture = EngineFixture::start().await;
     let update =
         json!({"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["update"]});
-    rig.create("roles", role("u", &[update])).await.unwrap();
-    rig.create("rolebindings", binding("u", "Role", "u", "jane"))
+    fixture.create("roles", role("u", &[update])).await.unwrap();
+    fixture
+        .create("rolebindings", binding("u", "Role", "u", "jane"))
         .await
         .unwrap();
     let lease = json!({"metadata": {"name": "l"}, "spec": {}});
-    rig.create("leases", lease.clone()).await.unwrap();
-    rig.engine = ApiEngine::new(rig.engine.store().clone(), policy());
-    rig.user = User::new("jane", "people");
-    let mut held = rig.get("leases", "l").await.unwrap();
+    fixture.create("leases", lease.clone()).await.unwrap();
+    fixture.engine = ApiEngine::new(fixture.engine.store().clone(), policy());
+    fixture.user = User::new("jane", "people");
+    let mut held = fixture.get("leases", "l").await.unwrap();
     held["spec"]["holderIdentity"] = json!("jane");
-    rig.update("leases", held).await.unwrap();
+    fixture.update("leases", held).await.unwrap();
     let other = json!({"metadata": {"name": "other"}, "spec": {}});
-    assert_eq!(code(&rig.update("leases", other).await), 403);
+    assert_eq!(code(&fixture.update("leases", other).await), 403);
 }
 
 /// Each kind of host access needs its own permission. What an administrator has allowed stays when
 /// others change the rest.
 #[tokio::test]
 async fn a_task_gets_only_the_host_access_that_its_creator_may_use() {
-    let mut rig = EngineFixture::start().await;
+    let mut fixture = EngineFixture::start().await;
     let writes = ["create", "patch", "update"];
     let rules = [
         reading("tasks", &writes),
         reading("taskgroups", &writes),
         reading("hostnetworks", &["use"]),
     ];
-    rig.create("roles", role("maker", &rules)).await.unwrap();
-    rig.create("rolebindings", binding("m", "Role", "maker", "jane"))
+    fixture
+        .create("roles", role("maker", &rules))
+        .await
+        .unwrap();
+    fixture
+        .create("rolebindings", binding("m", "Role", "maker", "jane"))
         .await
         .unwrap();
     let volumes = json!([{"name": "v", "hostPath": {"path": "/srv"}}]);
@@ -346,11 +366,12 @@ async fn a_task_gets_only_the_host_access_that_its_creator_may_use() {
         task
     };
     let mounting = json!({ "volumes": volumes });
-    rig.create("tasks", with("theirs", &mounting))
+    fixture
+        .create("tasks", with("theirs", &mounting))
         .await
         .unwrap();
-    rig.engine = ApiEngine::new(rig.engine.store().clone(), policy());
-    rig.user = User::new("jane", "people");
+    fixture.engine = ApiEngine::new(fixture.engine.store().clone(), policy());
+    fixture.user = User::new("jane", "people");
     for (name, more, expected) in [
         ("plain", json!({}), 200),
         ("other", json!({"user": "nobody"}), 403),
@@ -362,13 +383,13 @@ async fn a_task_gets_only_the_host_access_that_its_creator_may_use() {
             403,
         ),
     ] {
-        let response = rig.create("tasks", with(name, &more)).await;
+        let response = fixture.create("tasks", with(name, &more)).await;
         assert_eq!(code(&response), expected, "{name}: {response:?}");
     }
     let member = json!({"name": "m", "spec": {"command": ["true"], "volumes": volumes}});
     let group = json!({"apiVersion": "stoa.dev/v1", "kind": "TaskGroup", "metadata": {"name": "g"},
                        "spec": {"framework": "f", "tasks": [member]}});
-    let failure = rig.create("taskgroups", group).await.unwrap_err();
+    let failure = fixture.create("taskgroups", group).await.unwrap_err();
     let reported =
         "spec.tasks[0].spec.volumes[0].hostPath needs hostpaths, which user \"jane\" may not use";
     assert!(failure.message().contains(reported), "{failure}");
@@ -377,7 +398,7 @@ async fn a_task_gets_only_the_host_access_that_its_creator_may_use() {
         ("theirs", json!({"command": ["cat", "/srv/secret"]}), 403),
         ("plain", mounting, 403),
     ] {
-        let response = rig
+        let response = fixture
             .merge("tasks", name, "", json!({ "spec": change }))
             .await;
         assert_eq!(code(&response), expected, "{name}: {response:?}");

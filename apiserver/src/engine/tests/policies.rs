@@ -29,20 +29,22 @@ fn binding(spec: Value) -> Value {
            "metadata": {"name": "b"}, "spec": whole})
 }
 
-async fn set(rig: &EngineFixture, own: Value, bound: Value) {
-    rig.create("validatingadmissionpolicies", policy(own))
+async fn set(fixture: &EngineFixture, own: Value, bound: Value) {
+    fixture
+        .create("validatingadmissionpolicies", policy(own))
         .await
         .unwrap();
-    rig.create("validatingadmissionpolicybindings", binding(bound))
+    fixture
+        .create("validatingadmissionpolicybindings", binding(bound))
         .await
         .unwrap();
 }
 
 /// Creates a task and returns the status code and message.
-async fn create_task(rig: &EngineFixture, priority: i64) -> (u16, String) {
+async fn create_task(fixture: &EngineFixture, priority: i64) -> (u16, String) {
     let mut requested = task("x");
     requested["spec"]["priority"] = json!(priority);
-    match rig.create_with("tasks", requested, "dryRun=All").await {
+    match fixture.create_with("tasks", requested, "dryRun=All").await {
         Ok((_, warnings)) => (200, warnings.join("; ")),
         Err(failure) => (failure.code(), failure.message().to_owned()),
     }
@@ -51,7 +53,7 @@ async fn create_task(rig: &EngineFixture, priority: i64) -> (u16, String) {
 const DENIED: &str = "tasks.stoa.dev \"x\" is forbidden: ValidatingAdmissionPolicy 'p' with binding 'b' denied request: ";
 
 #[tokio::test]
-async fn a_policy_refuses_with_its_words() {
+async fn a_policy_denies_with_its_message() {
     for (validation, code, text) in [
         (
             json!({"expression": "object.spec.priority < 5", "message": "too important"}),
@@ -85,8 +87,8 @@ async fn a_policy_refuses_with_its_words() {
             "elsewhere",
         ),
     ] {
-        let rig = EngineFixture::start().await;
-        let made = rig
+        let fixture = EngineFixture::start().await;
+        let made = fixture
             .create(
                 "validatingadmissionpolicies",
                 policy(json!({"validations": [validation]})),
@@ -96,14 +98,15 @@ async fn a_policy_refuses_with_its_words() {
         assert_eq!(made["spec"]["failurePolicy"], "Fail");
         assert_eq!(made["status"]["observedGeneration"], 1);
         assert_eq!(
-            create_task(&rig, 9).await.0,
+            create_task(&fixture, 9).await.0,
             200,
             "a policy without a binding says nothing"
         );
-        rig.create("validatingadmissionpolicybindings", binding(json!({})))
+        fixture
+            .create("validatingadmissionpolicybindings", binding(json!({})))
             .await
             .unwrap();
-        let found = create_task(&rig, 9).await;
+        let found = create_task(&fixture, 9).await;
         assert_eq!(found.0, code, "{}", found.1);
         assert!(
             found.1.starts_with(&format!("{DENIED}{text}")),
@@ -115,34 +118,44 @@ async fn a_policy_refuses_with_its_words() {
 
 #[tokio::test]
 async fn actions_conditions_and_exemptions() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let own = json!({
         "validations": [{"expression": "object.spec.priority < 5", "message": "no"}],
         "matchConditions": [{"name": "not-me", "expression": "object.metadata.name != 'me'"}],
     });
-    set(&rig, own, json!({"validationActions": ["Warn", "Audit"]})).await;
+    set(
+        &fixture,
+        own,
+        json!({"validationActions": ["Warn", "Audit"]}),
+    )
+    .await;
     let warning = "Validation failed for ValidatingAdmissionPolicy 'p' with binding 'b': no";
-    assert_eq!(create_task(&rig, 9).await, (200, warning.to_owned()));
-    assert_eq!(create_task(&rig, 1).await, (200, String::new()));
+    assert_eq!(create_task(&fixture, 9).await, (200, warning.to_owned()));
+    assert_eq!(create_task(&fixture, 1).await, (200, String::new()));
     let deny = json!({"spec": {"validationActions": ["Deny"]}});
-    rig.merge("validatingadmissionpolicybindings", "b", "", deny)
+    fixture
+        .merge("validatingadmissionpolicybindings", "b", "", deny)
         .await
         .unwrap();
     let mut mine = task("me");
     mine["spec"]["priority"] = json!(9);
-    rig.create("tasks", mine.clone()).await.unwrap();
-    let failure = rig
+    fixture.create("tasks", mine.clone()).await.unwrap();
+    let failure = fixture
         .merge("tasks", "me", "", json!({"spec": {"priority": 8}}))
         .await;
     failure.unwrap();
     mine["metadata"]["name"] = json!("other");
     assert_eq!(
-        rig.create("tasks", mine.clone()).await.unwrap_err().code(),
+        fixture
+            .create("tasks", mine.clone())
+            .await
+            .unwrap_err()
+            .code(),
         422
     );
     // Policies apply to transactions, and leave other kinds alone.
     let op = json!({"apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "verb": "create", "body": mine});
-    let failure = rig
+    let failure = fixture
         .transaction(json!({"operations": [op]}))
         .await
         .unwrap_err();
@@ -150,18 +163,19 @@ async fn actions_conditions_and_exemptions() {
         failure.message().contains("denied request: no"),
         "{failure}"
     );
-    rig.create("configmaps", config_map("c", "1"))
+    fixture
+        .create("configmaps", config_map("c", "1"))
         .await
         .unwrap();
-    let mut rig = rig;
-    rig.user = User::controllers();
+    let mut fixture = fixture;
+    fixture.user = User::controllers();
     // Operations are exempt, not users.
-    assert_eq!(rig.create("tasks", mine).await.unwrap_err().code(), 403);
+    assert_eq!(fixture.create("tasks", mine).await.unwrap_err().code(), 403);
 }
 
 #[tokio::test]
 async fn parameters_and_variables() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let own = json!({
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "variables": [
@@ -171,81 +185,89 @@ async fn parameters_and_variables() {
         "validations": [{"expression": "!variables.over", "messageExpression": "'most is ' + string(variables.most)"}],
     });
     let named = json!({"paramRef": {"name": "limit", "parameterNotFoundAction": "Deny"}});
-    set(&rig, own, named).await;
+    set(&fixture, own, named).await;
     let missing = format!(
         "{DENIED}failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction"
     );
-    assert_eq!(create_task(&rig, 1).await, (422, missing));
+    assert_eq!(create_task(&fixture, 1).await, (422, missing));
     let allow = json!({"spec": {"paramRef": {"parameterNotFoundAction": "Allow"}}});
-    rig.merge("validatingadmissionpolicybindings", "b", "", allow)
+    fixture
+        .merge("validatingadmissionpolicybindings", "b", "", allow)
         .await
         .unwrap();
-    assert_eq!(create_task(&rig, 9).await.0, 200);
-    rig.create("configmaps", config_map("limit", "4"))
+    assert_eq!(create_task(&fixture, 9).await.0, 200);
+    fixture
+        .create("configmaps", config_map("limit", "4"))
         .await
         .unwrap();
-    assert_eq!(create_task(&rig, 4).await.0, 200);
+    assert_eq!(create_task(&fixture, 4).await.0, 200);
     assert_eq!(
-        create_task(&rig, 5).await,
+        create_task(&fixture, 5).await,
         (422, format!("{DENIED}most is 4"))
     );
-    rig.merge("configmaps", "limit", "", json!({"data": {"v": "x"}}))
+    fixture
+        .merge("configmaps", "limit", "", json!({"data": {"v": "x"}}))
         .await
         .unwrap();
     let broken = "expression '!variables.over' resulted in error: composited variable \"over\" fails to evaluate: \
                   composited variable \"most\" fails to evaluate: type conversion error from 'string' to 'int'";
     assert_eq!(
-        create_task(&rig, 5).await,
+        create_task(&fixture, 5).await,
         (422, format!("{DENIED}{broken}"))
     );
     let labelled = json!({"metadata": {"labels": {"kind": "limit"}}, "data": {"v": "7"}});
-    rig.merge("configmaps", "limit", "", labelled)
+    fixture
+        .merge("configmaps", "limit", "", labelled)
         .await
         .unwrap();
     let selected = json!({"spec": {"paramRef": {"name": null, "selector": {"matchLabels": {"kind": "limit"}}}}});
-    rig.merge("validatingadmissionpolicybindings", "b", "", selected)
+    fixture
+        .merge("validatingadmissionpolicybindings", "b", "", selected)
         .await
         .unwrap();
-    assert_eq!(create_task(&rig, 7).await.0, 200);
+    assert_eq!(create_task(&fixture, 7).await.0, 200);
     assert_eq!(
-        create_task(&rig, 8).await,
+        create_task(&fixture, 8).await,
         (422, format!("{DENIED}most is 7"))
     );
 }
 
 #[tokio::test]
-async fn a_policy_that_fails_open_does_not_refuse_by_failing() {
-    let rig = EngineFixture::start().await;
+async fn errors_in_a_fail_open_policy_do_not_deny() {
+    let fixture = EngineFixture::start().await;
     let own = json!({"failurePolicy": "Ignore", "validations": [{"expression": "object.spec.nothing < 5"}]});
-    set(&rig, own, json!({})).await;
-    assert_eq!(create_task(&rig, 1).await, (200, String::new()));
+    set(&fixture, own, json!({})).await;
+    assert_eq!(create_task(&fixture, 1).await, (200, String::new()));
 }
 
 #[tokio::test]
 async fn a_policy_can_always_be_undone() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let everything = json!({"resourceRules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}]});
     set(
-        &rig,
+        &fixture,
         json!({"matchConstraints": everything, "validations": [{"expression": "false"}]}),
         json!({}),
     )
     .await;
-    rig.create("configmaps", config_map("c", "1"))
+    fixture
+        .create("configmaps", config_map("c", "1"))
         .await
         .unwrap_err();
-    rig.delete("validatingadmissionpolicybindings", "b", json!({}))
+    fixture
+        .delete("validatingadmissionpolicybindings", "b", json!({}))
         .await
         .unwrap();
-    rig.create("configmaps", config_map("c", "1"))
+    fixture
+        .create("configmaps", config_map("c", "1"))
         .await
         .unwrap();
 }
 
 #[tokio::test]
-async fn wrong_policies_are_refused() {
-    let rig = EngineFixture::start().await;
-    let failure = rig
+async fn invalid_policies_are_rejected() {
+    let fixture = EngineFixture::start().await;
+    let failure = fixture
         .create("validatingadmissionpolicies", policy(json!({
             "variables": [{"name": "in", "expression": "1"}],
             "validations": [{"expression": "object.("}, {"expression": "params.x", "message": "a\nb"}],
@@ -260,7 +282,7 @@ async fn wrong_policies_are_refused() {
     ] {
         assert!(failure.message().contains(text), "{text}\n{failure}");
     }
-    let failure = rig
+    let failure = fixture
         .create("validatingadmissionpolicybindings", binding(json!({
             "validationActions": ["Deny", "Warn"], "paramRef": {"parameterNotFoundAction": "Eat"},
         })))
@@ -277,7 +299,7 @@ async fn wrong_policies_are_refused() {
 
 #[tokio::test]
 async fn variables_keep_their_types_and_are_composed_once() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     // A chain too long for recursion, and values that JSON cannot represent.
     let mut variables =
         vec![json!({"name": "v0", "expression": "quantity(object.spec.resources.cpus)"})];
@@ -295,12 +317,12 @@ async fn variables_keep_their_types_and_are_composed_once() {
             {"expression": "variables.unread == 1 || true"},
         ],
     });
-    set(&rig, own, json!({})).await;
-    assert_eq!(create_task(&rig, 1).await, (200, String::new()));
+    set(&fixture, own, json!({})).await;
+    assert_eq!(create_task(&fixture, 1).await, (200, String::new()));
 }
 
 #[tokio::test]
-async fn what_a_policy_costs_is_bounded() {
+async fn policy_cost_is_bounded() {
     // Each authorizer check is costly: an expression may have two, and a policy as many as in
     // Kubernetes.
     let check = "authorizer.requestResource.check('get').allowed()";
@@ -319,22 +341,22 @@ async fn what_a_policy_costs_is_bounded() {
             (422, format!("{DENIED}{text}")),
         ),
     ] {
-        let rig = EngineFixture::start().await;
-        set(&rig, json!({"validations": validations}), json!({})).await;
-        assert_eq!(create_task(&rig, 1).await, expected);
+        let fixture = EngineFixture::start().await;
+        set(&fixture, json!({"validations": validations}), json!({})).await;
+        assert_eq!(create_task(&fixture, 1).await, expected);
     }
 }
 
 #[tokio::test]
-async fn a_condition_that_fails_is_weighed_by_the_actions() {
-    let rig = EngineFixture::start().await;
+async fn a_failing_match_condition_follows_the_validation_actions() {
+    let fixture = EngineFixture::start().await;
     let own = json!({
         "validations": [{"expression": "false"}],
         "matchConditions": [{"name": "a", "expression": "object.spec.nothing == 1"},
                             {"name": "b", "expression": "object.spec.neither == 1"}],
     });
-    set(&rig, own, json!({"validationActions": ["Warn"]})).await;
-    let (code, warning) = create_task(&rig, 1).await;
+    set(&fixture, own, json!({"validationActions": ["Warn"]})).await;
+    let (code, warning) = create_task(&fixture, 1).await;
     let failed = |field: &str| {
         format!("expression 'object.spec.{field} == 1' resulted in error: no such key: {field}")
     };
@@ -347,11 +369,11 @@ async fn a_condition_that_fails_is_weighed_by_the_actions() {
 }
 
 /// Creates a task and returns the status code and its audit annotations.
-async fn audit_annotations(rig: &EngineFixture, priority: i64) -> (u16, Vec<(String, String)>) {
+async fn audit_annotations(fixture: &EngineFixture, priority: i64) -> (u16, Vec<(String, String)>) {
     let mut requested = task("x");
     requested["spec"]["priority"] = json!(priority);
     let annotations = Annotations::default();
-    let reply = rig.call("tasks", Some("default"), |call| {
+    let reply = fixture.call("tasks", Some("default"), |call| {
         call.body = json_body(&requested);
         call.params.dry_run = true;
         call.annotations = annotations.clone();
@@ -361,8 +383,8 @@ async fn audit_annotations(rig: &EngineFixture, priority: i64) -> (u16, Vec<(Str
 }
 
 #[tokio::test]
-async fn policies_leave_notes() {
-    let rig = EngineFixture::start().await;
+async fn policies_add_audit_annotations() {
+    let fixture = EngineFixture::start().await;
     let own = json!({
         "validations": [
             {"expression": "object.spec.priority < 5", "message": "too <important>"},
@@ -374,10 +396,15 @@ async fn policies_leave_notes() {
             {"key": "blank", "valueExpression": "'  '"},
         ],
     });
-    set(&rig, own, json!({"validationActions": ["Deny", "Audit"]})).await;
+    set(
+        &fixture,
+        own,
+        json!({"validationActions": ["Deny", "Audit"]}),
+    )
+    .await;
     let priority = |text: &str| ("p/priority".to_owned(), text.to_owned());
     assert_eq!(
-        audit_annotations(&rig, 1).await,
+        audit_annotations(&fixture, 1).await,
         (201, vec![priority("it is 1")])
     );
     let failure = |message: &str, index: usize| {
@@ -390,7 +417,7 @@ async fn policies_leave_notes() {
     let one = format!("[{}]", failure("too <important>", 0));
     // A denied request is annotated too, and every policy is evaluated.
     assert_eq!(
-        audit_annotations(&rig, 5).await,
+        audit_annotations(&fixture, 5).await,
         (422, vec![priority("it is 5"), (key.clone(), one)])
     );
     let both = format!(
@@ -399,32 +426,32 @@ async fn policies_leave_notes() {
         failure("far too important", 1)
     );
     assert_eq!(
-        audit_annotations(&rig, 9).await,
+        audit_annotations(&fixture, 9).await,
         (422, vec![priority("it is 9"), (key, both)])
     );
 }
 
 #[tokio::test]
-async fn a_note_that_cannot_be_made_denies_unless_the_policy_fails_open() {
+async fn a_failing_audit_annotation_denies_unless_the_policy_fails_open() {
     let text = "expression 'string(object.spec.nothing)' resulted in error: no such key: nothing";
     for (failure_policy, expected) in [
         ("Fail", (422, format!("{DENIED}{text}"))),
         ("Ignore", (200, String::new())),
     ] {
-        let rig = EngineFixture::start().await;
+        let fixture = EngineFixture::start().await;
         let own = json!({"failurePolicy": failure_policy, "auditAnnotations": [
             {"key": "k", "valueExpression": "string(object.spec.nothing)"},
         ]});
-        set(&rig, own, json!({"validationActions": ["Audit"]})).await;
-        assert_eq!(create_task(&rig, 1).await, expected);
+        set(&fixture, own, json!({"validationActions": ["Audit"]})).await;
+        assert_eq!(create_task(&fixture, 1).await, expected);
     }
 }
 
 #[tokio::test]
-async fn wrong_notes_and_kinds_of_parameters_are_refused() {
-    let rig = EngineFixture::start().await;
+async fn invalid_audit_annotations_and_param_kinds_are_rejected() {
+    let fixture = EngineFixture::start().await;
     let long = format!("'{}'", "x".repeat(6_000));
-    let failure = rig
+    let failure = fixture
         .create(
             "validatingadmissionpolicies",
             policy(json!({

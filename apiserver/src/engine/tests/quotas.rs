@@ -7,23 +7,24 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, config_map, task};
-use crate::reconcilers::tests::count;
+use crate::reconcilers::tests::spawn_quota_reconciler;
 
 fn quota(hard: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "q"}, "spec": {"hard": hard}})
 }
 
-async fn used(rig: &EngineFixture) -> Value {
-    rig.get("resourcequotas", "q").await.unwrap()["status"]["used"].clone()
+async fn used(fixture: &EngineFixture) -> Value {
+    fixture.get("resourcequotas", "q").await.unwrap()["status"]["used"].clone()
 }
 
 #[tokio::test]
-async fn a_quota_counts_what_is_there_and_refuses_what_is_more() {
-    let rig = EngineFixture::start().await;
-    rig.create("configmaps", config_map("a", "1"))
+async fn a_quota_counts_existing_objects_and_rejects_the_excess() {
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("configmaps", config_map("a", "1"))
         .await
         .unwrap();
-    let made = rig
+    let made = fixture
         .create(
             "resourcequotas",
             quota(&json!({"configmaps": 2, "count/tasks.stoa.dev": "1"})),
@@ -35,11 +36,12 @@ async fn a_quota_counts_what_is_there_and_refuses_what_is_more() {
         made["status"]["used"],
         json!({"configmaps": "1", "count/tasks.stoa.dev": "0"})
     );
-    rig.create("configmaps", config_map("b", "1"))
+    fixture
+        .create("configmaps", config_map("b", "1"))
         .await
         .unwrap();
-    assert_eq!(used(&rig).await["configmaps"], "2");
-    let failure = rig
+    assert_eq!(used(&fixture).await["configmaps"], "2");
+    let failure = fixture
         .create("configmaps", config_map("c", "1"))
         .await
         .unwrap_err();
@@ -57,25 +59,29 @@ async fn a_quota_counts_what_is_there_and_refuses_what_is_more() {
                "body": task(name)})
     };
     let bundle = json!({"operations": [op("x"), op("y")]});
-    let failure = rig.transaction(bundle).await.unwrap_err();
+    let failure = fixture.transaction(bundle).await.unwrap_err();
     assert!(
         failure
             .message()
             .contains("exceeded quota: q, requested: count/tasks.stoa.dev=1")
     );
-    rig.create("tasks", task("x")).await.unwrap();
-    assert_eq!(used(&rig).await["count/tasks.stoa.dev"], "1");
+    fixture.create("tasks", task("x")).await.unwrap();
+    assert_eq!(used(&fixture).await["count/tasks.stoa.dev"], "1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_a_hundred_creators_exactly_as_many_as_allowed_succeed() {
-    let rig = Arc::new(EngineFixture::start().await);
+    let fixture = Arc::new(EngineFixture::start().await);
     let hard = json!({"configmaps": "37"});
-    rig.create("resourcequotas", quota(&hard)).await.unwrap();
+    fixture
+        .create("resourcequotas", quota(&hard))
+        .await
+        .unwrap();
     let creators = (0..100).map(|n| {
-        let rig = Arc::clone(&rig);
+        let fixture = Arc::clone(&fixture);
         tokio::spawn(async move {
-            rig.create("configmaps", config_map(&format!("c{n}"), "1"))
+            fixture
+                .create("configmaps", config_map(&format!("c{n}"), "1"))
                 .await
         })
     });
@@ -90,65 +96,73 @@ async fn of_a_hundred_creators_exactly_as_many_as_allowed_succeed() {
         }
     }
     assert_eq!((made, refused), (37, 63));
-    assert_eq!(used(&rig).await["configmaps"], "37");
-    assert_eq!(rig.list("configmaps", "").await.unwrap().names().len(), 37);
+    assert_eq!(used(&fixture).await["configmaps"], "37");
+    assert_eq!(
+        fixture.list("configmaps", "").await.unwrap().names().len(),
+        37
+    );
 }
 
 /// Waits, with a timeout, until the usage has this value.
-async fn until(rig: &EngineFixture, expected: &Value) {
-    let store = rig.engine.store();
+async fn wait_for_usage(fixture: &EngineFixture, expected: &Value) {
+    let store = fixture.engine.store();
     let mut changes = store.changes(store.view().revision()).unwrap();
     let reached = async {
-        while used(rig).await != *expected {
+        while used(fixture).await != *expected {
             changes.next().await.unwrap();
         }
     };
     let waited = tokio::time::timeout(Duration::from_secs(30), reached).await;
-    assert!(waited.is_ok(), "{} is not {expected}", used(rig).await);
+    assert!(waited.is_ok(), "{} is not {expected}", used(fixture).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_ends_is_released_and_what_is_wrong_is_mended() {
-    let rig = EngineFixture::start().await;
+async fn recounts_release_ended_tasks_and_correct_drift() {
+    let fixture = EngineFixture::start().await;
     let hard = json!({"count/tasks.stoa.dev": "5", "tasks": "5", "cpus": "1"});
-    rig.create("resourcequotas", quota(&hard)).await.unwrap();
-    let counting = count(&rig.engine);
+    fixture
+        .create("resourcequotas", quota(&hard))
+        .await
+        .unwrap();
+    let counting = spawn_quota_reconciler(&fixture.engine);
     let sized = |name: &str| {
         let mut task = task(name);
         task["spec"]["resources"] = json!({"cpus": "500m", "mem": "1Mi"});
         task
     };
-    rig.create("tasks", sized("a")).await.unwrap();
-    rig.create("tasks", sized("b")).await.unwrap();
-    rig.create("tasks", sized("c")).await.unwrap_err();
+    fixture.create("tasks", sized("a")).await.unwrap();
+    fixture.create("tasks", sized("b")).await.unwrap();
+    fixture.create("tasks", sized("c")).await.unwrap_err();
     // A terminal status update is never rejected.
-    rig.merge(
-        "tasks",
-        "a",
-        "status",
-        json!({"status": {"state": "Finished"}}),
-    )
-    .await
-    .unwrap();
-    until(
-        &rig,
+    fixture
+        .merge(
+            "tasks",
+            "a",
+            "status",
+            json!({"status": {"state": "Finished"}}),
+        )
+        .await
+        .unwrap();
+    wait_for_usage(
+        &fixture,
         &json!({"count/tasks.stoa.dev": "2", "tasks": "1", "cpus": "0.5"}),
     )
     .await;
-    rig.create("tasks", sized("c")).await.unwrap();
-    rig.delete("tasks", "b", json!({})).await.unwrap();
-    until(
-        &rig,
+    fixture.create("tasks", sized("c")).await.unwrap();
+    fixture.delete("tasks", "b", json!({})).await.unwrap();
+    wait_for_usage(
+        &fixture,
         &json!({"count/tasks.stoa.dev": "2", "tasks": "1", "cpus": "0.5"}),
     )
     .await;
     // A client writes a wrong value into the status.
     let nonsense = json!({"status": {"used": {"cpus": "77"}}});
-    rig.merge("resourcequotas", "q", "status", nonsense)
+    fixture
+        .merge("resourcequotas", "q", "status", nonsense)
         .await
         .unwrap();
-    until(
-        &rig,
+    wait_for_usage(
+        &fixture,
         &json!({"count/tasks.stoa.dev": "2", "tasks": "1", "cpus": "0.5"}),
     )
     .await;
@@ -158,36 +172,40 @@ async fn what_ends_is_released_and_what_is_wrong_is_mended() {
 /// A new leader accounts for what was deleted while there was no leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_counts_what_the_last_one_missed() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let hard = json!({"configmaps": "3"});
-    rig.create("resourcequotas", quota(&hard)).await.unwrap();
+    fixture
+        .create("resourcequotas", quota(&hard))
+        .await
+        .unwrap();
     for name in ["a", "b", "c"] {
-        rig.create("configmaps", config_map(name, "1"))
+        fixture
+            .create("configmaps", config_map(name, "1"))
             .await
             .unwrap();
     }
     for (gone, left) in [("a", "2"), ("b", "1")] {
-        rig.delete("configmaps", gone, json!({})).await.unwrap();
-        assert_ne!(used(&rig).await["configmaps"], left, "nobody counts");
-        let leading = count(&rig.engine);
-        until(&rig, &json!({"configmaps": left})).await;
+        fixture.delete("configmaps", gone, json!({})).await.unwrap();
+        assert_ne!(used(&fixture).await["configmaps"], left, "nobody counts");
+        let leading = spawn_quota_reconciler(&fixture.engine);
+        wait_for_usage(&fixture, &json!({"configmaps": left})).await;
         leading.abort();
         let _ended = leading.await;
     }
 }
 
 #[tokio::test]
-async fn limit_ranges_fill_and_bound() {
-    let rig = EngineFixture::start().await;
+async fn limit_ranges_set_defaults_and_bounds() {
+    let fixture = EngineFixture::start().await;
     let limits =
         json!([{"type": "Task", "max": {"mem": "1Gi"}, "defaultRequest": {"cpus": "100m"}}]);
     let range = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "r"},
                        "spec": {"limits": limits}});
-    let made = rig.create("limitranges", range.clone()).await.unwrap();
+    let made = fixture.create("limitranges", range.clone()).await.unwrap();
     assert_eq!(made["spec"]["limits"][0]["default"], json!({"mem": "1Gi"}));
     let mut bare = task("x");
     bare["spec"].as_object_mut().unwrap().remove("resources");
-    let made = rig.create("tasks", bare).await.unwrap();
+    let made = fixture.create("tasks", bare).await.unwrap();
     assert_eq!(
         made["spec"]["resources"],
         json!({"cpus": "100m", "mem": "1Gi"})
@@ -197,13 +215,13 @@ async fn limit_ranges_fill_and_bound() {
     large["spec"]["resources"] = json!({"mem": "2Gi"});
     large["spec"]["limits"] = json!({"mem": "2Gi"});
     assert_eq!(
-        rig.create("tasks", large).await.unwrap_err().message(),
+        fixture.create("tasks", large).await.unwrap_err().message(),
         "tasks.stoa.dev \"y\" is forbidden: maximum mem usage per Task is 1Gi, but limit is 2Gi"
     );
     let mut wrong = range;
     wrong["metadata"]["name"] = json!("s");
     wrong["spec"]["limits"][0]["min"] = json!({"mem": "2Gi"});
-    let failure = rig.create("limitranges", wrong).await.unwrap_err();
+    let failure = fixture.create("limitranges", wrong).await.unwrap_err();
     assert!(
         failure.message().contains("spec.limits[0].min[mem]: Invalid value: \"2Gi\": min value 2Gi is greater than max value 1Gi"),
         "{failure}"
@@ -211,9 +229,9 @@ async fn limit_ranges_fill_and_bound() {
 }
 
 #[tokio::test]
-async fn wrong_quotas_are_refused() {
-    let rig = EngineFixture::start().await;
-    let failure = rig
+async fn invalid_quotas_are_rejected() {
+    let fixture = EngineFixture::start().await;
+    let failure = fixture
         .create(
             "resourcequotas",
             quota(&json!({"fridges": "1", "configmaps": "-1"})),

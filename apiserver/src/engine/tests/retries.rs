@@ -18,7 +18,7 @@ fn key(name: &str) -> Bytes {
 }
 
 /// Writes directly to the store, as another replica would.
-async fn meddle(store: &ReplicatedStore, name: &str, value: &str) {
+async fn write_directly(store: &ReplicatedStore, name: &str, value: &str) {
     let value = object::encode(&config_map(name, value));
     let txn = Txn {
         request_id: 0,
@@ -34,7 +34,7 @@ async fn meddle(store: &ReplicatedStore, name: &str, value: &str) {
 
 /// Copies the data of `a` into `b`, while another writer changes `a` during the first `races` plans. Returns
 /// the number of plans.
-async fn copy(rig: &EngineFixture, races: u32) -> (u32, Result<(), StatusError>) {
+async fn copy(fixture: &EngineFixture, races: u32) -> (u32, Result<(), StatusError>) {
     let plans = AtomicU32::new(0);
     let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
         let found = staged.read(&key("a")).unwrap();
@@ -42,7 +42,7 @@ async fn copy(rig: &EngineFixture, races: u32) -> (u32, Result<(), StatusError>)
         if n < races {
             // Writing the same value again would change nothing.
             let value = format!("{n} of {races}");
-            let meddled = meddle(rig.engine.store(), "a", &value);
+            let meddled = write_directly(fixture.engine.store(), "a", &value);
             tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(meddled));
         }
         staged.put(
@@ -51,37 +51,37 @@ async fn copy(rig: &EngineFixture, races: u32) -> (u32, Result<(), StatusError>)
         );
         Ok(Vec::new())
     };
-    let request = WriteRequest::own(now(), rand::random());
-    let outcome = rig.engine.write(&request, &plan).await;
-    (plans.into_inner(), outcome.map(|_settled| ()))
+    let request = WriteRequest::internal(now(), rand::random());
+    let outcome = fixture.engine.write(&request, &plan).await;
+    (plans.into_inner(), outcome.map(|_committed| ()))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_lost_a_race_is_planned_again_but_not_for_ever() {
-    let rig = EngineFixture::start().await;
-    meddle(rig.engine.store(), "a", "0").await;
+    let fixture = EngineFixture::start().await;
+    write_directly(fixture.engine.store(), "a", "0").await;
     for races in [0, 1, 5] {
-        let (plans, outcome) = copy(&rig, races).await;
+        let (plans, outcome) = copy(&fixture, races).await;
         outcome.unwrap();
         assert_eq!(plans, races + 1);
-        let [a, b] = ["a", "b"].map(|name| rig.get("configmaps", name));
+        let [a, b] = ["a", "b"].map(|name| fixture.get("configmaps", name));
         let (a, b) = (a.await.unwrap(), b.await.unwrap());
         assert_eq!(a["data"], b["data"], "after {races} races");
     }
-    let before = rig.get("configmaps", "b").await.unwrap();
-    let (plans, outcome) = copy(&rig, u32::MAX).await;
+    let before = fixture.get("configmaps", "b").await.unwrap();
+    let (plans, outcome) = copy(&fixture, u32::MAX).await;
     let failure = outcome.unwrap_err();
     let text = "too many writers at once on the same objects: try again";
     assert_eq!((failure.code(), failure.message()), (409, text));
     assert_eq!(plans, 6);
-    assert_eq!(rig.get("configmaps", "b").await.unwrap(), before);
+    assert_eq!(fixture.get("configmaps", "b").await.unwrap(), before);
 }
 
 /// The first attempt fails on a stale view and succeeds on the next. A retry after a lost response
 /// finds its outcome.
 #[tokio::test]
 async fn a_retry_finds_an_attempt_that_was_planned_twice() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let plans = AtomicU32::new(0);
     let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
         let n = plans.fetch_add(1, Ordering::Relaxed);
@@ -94,11 +94,11 @@ async fn a_retry_finds_an_attempt_that_was_planned_twice() {
     };
     let request = WriteRequest {
         has_request_id: true,
-        ..WriteRequest::own(now(), 7)
+        ..WriteRequest::internal(now(), 7)
     };
     for _ in 0..2 {
-        rig.engine.write(&request, &plan).await.unwrap();
-        let made = rig.list("configmaps", "").await.unwrap();
+        fixture.engine.write(&request, &plan).await.unwrap();
+        let made = fixture.list("configmaps", "").await.unwrap();
         assert_eq!(made.names(), ["made-by-1"]);
     }
     assert_eq!(plans.into_inner(), 3);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use objects::body::{Media, RawBody};
+use objects::body::{BodyMediaType, RawBody};
 use objects::object;
 use objects::params::Params;
 use objects::status::StatusError;
@@ -21,7 +21,7 @@ use crate::bootstrap::ensure_system_objects;
 use crate::call::{Annotations, EngineReply, ListPage, RequestVerb, ResourceCall, TransactionCall};
 use crate::engine::ApiEngine;
 use crate::pki::{self, CertSubject, ClusterCa};
-use crate::reconcilers::tests::settle;
+use crate::reconcilers::tests::reconcile_until_idle;
 
 /// An engine for tests.
 pub(crate) struct EngineFixture {
@@ -73,7 +73,7 @@ pub(super) fn now() -> Timestamp {
 pub(super) fn json_body(value: &Value) -> RawBody {
     RawBody {
         bytes: value.to_string().into(),
-        media: Media::Json,
+        media: BodyMediaType::Json,
     }
 }
 
@@ -134,7 +134,7 @@ impl EngineFixture {
         let store = store(directory.path(), &stop, limits).await;
         let engine = ApiEngine::new(store, AuthorizationMode::open());
         ensure_system_objects(&engine, now(), 1).await.unwrap();
-        settle(&engine).await;
+        reconcile_until_idle(&engine).await;
         let user = User::new("admin", MASTERS);
         Self {
             engine,
@@ -151,7 +151,7 @@ impl EngineFixture {
 
     /// Runs the reconcilers, as a leader would.
     pub(super) async fn reconcile(&self) {
-        settle(&self.engine).await;
+        reconcile_until_idle(&self.engine).await;
     }
 
     /// Sends a POST, unless `adjust` changes the call.
@@ -222,7 +222,7 @@ impl EngineFixture {
             call.params = Params::parse(query).unwrap();
             call.body = RawBody {
                 bytes: Bytes::from_static(bytes),
-                media: Media::Json,
+                media: BodyMediaType::Json,
             };
         };
         self.object(plural, adjust).await
@@ -268,7 +268,7 @@ impl EngineFixture {
             call.subresource = Some(subresource.into());
             call.body = RawBody {
                 bytes: patch.to_string().into(),
-                media: Media::MergePatch,
+                media: BodyMediaType::MergePatch,
             };
         };
         self.object(plural, adjust).await
@@ -282,9 +282,9 @@ impl EngineFixture {
         patch: &Value,
     ) -> Result<Value, StatusError> {
         let media = match kind {
-            "json-patch" => Media::JsonPatch,
-            "strategic" => Media::StrategicMerge,
-            _ => Media::MergePatch,
+            "json-patch" => BodyMediaType::JsonPatch,
+            "strategic" => BodyMediaType::StrategicMerge,
+            _ => BodyMediaType::MergePatch,
         };
         let adjust = |call: &mut ResourceCall| {
             call.verb = RequestVerb::Patch;

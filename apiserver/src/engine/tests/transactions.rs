@@ -17,11 +17,12 @@ fn operation(verb: &str, resource: &str, name: &str, body: Value) -> Value {
 
 #[tokio::test]
 async fn all_or_nothing() {
-    let rig = EngineFixture::start().await;
-    rig.create("configmaps", config_map("there", "1"))
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("configmaps", config_map("there", "1"))
         .await
         .unwrap();
-    let failure = rig
+    let failure = fixture
         .transaction(json!({"operations": [
             operation("create", "configmaps", "new", config_map("new", "1")),
             operation("create", "configmaps", "there", config_map("there", "1")),
@@ -33,10 +34,13 @@ async fn all_or_nothing() {
         failure.to_status()["details"]["causes"][0]["field"],
         "operations[1]"
     );
-    assert_eq!(rig.get("configmaps", "new").await.unwrap_err().code(), 404);
+    assert_eq!(
+        fixture.get("configmaps", "new").await.unwrap_err().code(),
+        404
+    );
     let mut bad = task("t");
     bad["spec"]["priority"] = json!("high");
-    let failure = rig
+    let failure = fixture
         .transaction(json!({"operations": [operation("create", "tasks", "", bad)]}))
         .await
         .unwrap_err();
@@ -48,8 +52,8 @@ async fn all_or_nothing() {
 
 #[tokio::test]
 async fn later_operations_see_earlier_ones() {
-    let rig = EngineFixture::start().await;
-    let result = rig
+    let fixture = EngineFixture::start().await;
+    let result = fixture
         .transaction(json!({"operations": [
             operation("create", "configmaps", "c", config_map("c", "1")),
             operation("patch", "configmaps", "c", json!({"data": {"w": "2"}})),
@@ -61,18 +65,21 @@ async fn later_operations_see_earlier_ones() {
         .unwrap();
     assert_eq!(result["results"][1]["data"], json!({"v": "1", "w": "2"}));
     assert_eq!(result["results"][4]["status"], "Success");
-    let stored = rig.get("configmaps", "c").await.unwrap();
+    let stored = fixture.get("configmaps", "c").await.unwrap();
     assert_eq!(stored, result["results"][1]);
     assert_eq!(
         result["revision"],
-        rig.engine.store().view().revision().to_string()
+        fixture.engine.store().view().revision().to_string()
     );
-    assert_eq!(rig.get("configmaps", "e").await.unwrap_err().code(), 404);
+    assert_eq!(
+        fixture.get("configmaps", "e").await.unwrap_err().code(),
+        404
+    );
 }
 
 #[tokio::test]
 async fn a_request_id_applies_once() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let mut generated = config_map("", "1");
     generated["metadata"] = json!({"generateName": "g-"});
     let bundle = json!({
@@ -80,81 +87,91 @@ async fn a_request_id_applies_once() {
         "operations": [operation("create", "configmaps", "", generated),
                        operation("create", "configmaps", "c", config_map("c", "1"))],
     });
-    let first = rig.transaction(bundle.clone()).await.unwrap();
-    let second = rig.transaction(bundle).await.unwrap();
+    let first = fixture.transaction(bundle.clone()).await.unwrap();
+    let second = fixture.transaction(bundle).await.unwrap();
     assert_eq!(first, second);
-    assert_eq!(rig.list("configmaps", "").await.unwrap().names().len(), 2);
+    assert_eq!(
+        fixture.list("configmaps", "").await.unwrap().names().len(),
+        2
+    );
 }
 
 /// The generated name is taken when the retry is planned.
 #[tokio::test]
 async fn a_retry_returns_the_name_that_was_generated() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let mut generated = config_map("", "1");
     generated["metadata"] = json!({"generateName": "g-"});
     let create = operation("create", "configmaps", "", generated);
     let bundle = json!({"requestId": "once", "operations": [create]});
-    let first = rig.transaction(bundle.clone()).await.unwrap();
+    let first = fixture.transaction(bundle.clone()).await.unwrap();
     // Immediately, and after another write.
     for other in ["a", "b"] {
-        let again = rig.transaction(bundle.clone()).await.unwrap();
+        let again = fixture.transaction(bundle.clone()).await.unwrap();
         assert_eq!(again, first);
-        let made = rig.create("configmaps", config_map(other, "1"));
+        let made = fixture.create("configmaps", config_map(other, "1"));
         made.await.unwrap();
     }
-    assert_eq!(rig.list("configmaps", "").await.unwrap().names().len(), 3);
+    assert_eq!(
+        fixture.list("configmaps", "").await.unwrap().names().len(),
+        3
+    );
 }
 
 #[tokio::test]
 async fn a_request_that_failed_may_succeed_under_its_id() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let patch = operation("patch", "configmaps", "c", json!({"data": {"w": "2"}}));
     let bundle = json!({"requestId": "again", "operations": [patch]});
-    let failure = rig.transaction(bundle.clone()).await.unwrap_err();
+    let failure = fixture.transaction(bundle.clone()).await.unwrap_err();
     assert_eq!(failure.code(), 404);
-    rig.create("configmaps", config_map("c", "1"))
+    fixture
+        .create("configmaps", config_map("c", "1"))
         .await
         .unwrap();
-    rig.transaction(bundle).await.unwrap();
-    assert_eq!(rig.get("configmaps", "c").await.unwrap()["data"]["w"], "2");
+    fixture.transaction(bundle).await.unwrap();
+    assert_eq!(
+        fixture.get("configmaps", "c").await.unwrap()["data"]["w"],
+        "2"
+    );
 }
 
 #[tokio::test]
 async fn users_share_no_request_ids() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     for (user, name) in [("ann", "c"), ("bob", "d")] {
         let create = operation("create", "configmaps", name, config_map(name, "1"));
         let bundle = json!({"requestId": "same", "operations": [create]});
         let user = User::new(user, "people");
-        rig.transaction_as(user, bundle).await.unwrap();
-        rig.get("configmaps", name).await.unwrap();
+        fixture.transaction_as(user, bundle).await.unwrap();
+        fixture.get("configmaps", name).await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn agents_learn_nothing_of_others_from_guards() {
-    let mut rig = EngineFixture::start().await;
-    rig.engine =
-        crate::engine::ApiEngine::new(rig.engine.store().clone(), crate::authorize::policy());
-    rig.create("tasks", task("x")).await.unwrap();
+    let mut fixture = EngineFixture::start().await;
+    fixture.engine =
+        crate::engine::ApiEngine::new(fixture.engine.store().clone(), crate::authorize::policy());
+    fixture.create("tasks", task("x")).await.unwrap();
     let target = json!({"apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "name": "x"});
     let bundle = json!({"guards": [{"exists": [target, null]}], "operations": []});
     let user = User::new("stoa:agent:a1", AGENTS);
-    let failure = rig.transaction_as(user, bundle).await.unwrap_err();
+    let failure = fixture.transaction_as(user, bundle).await.unwrap_err();
     assert_eq!(failure.code(), 403);
 }
 
 #[tokio::test]
-async fn guards_hold() {
-    let rig = EngineFixture::start().await;
-    let stored = rig
+async fn guards_are_enforced() {
+    let fixture = EngineFixture::start().await;
+    let stored = fixture
         .create("configmaps", config_map("c", "1"))
         .await
         .unwrap();
     let target =
         json!({"apiVersion": "v1", "resource": "configmaps", "namespace": "default", "name": "c"});
     let version = &stored["metadata"]["resourceVersion"];
-    let epoch = rig.engine.store().leadership().borrow().epoch;
+    let epoch = fixture.engine.store().leadership().borrow().epoch;
     for (guard, holds) in [
         (json!({"exists": [target, version]}), true),
         (json!({"exists": [target, "1"]}), false),
@@ -167,7 +184,7 @@ async fn guards_hold() {
             "guards": [guard],
             "operations": [operation("apply", "configmaps", "d", config_map("d", "1"))],
         });
-        let result = rig.transaction(bundle).await;
+        let result = fixture.transaction(bundle).await;
         assert_eq!(
             result.as_ref().map_or_else(|f| f.code(), |_| 200),
             if holds { 200 } else { 409 },
@@ -183,8 +200,8 @@ async fn guards_hold() {
 }
 
 #[tokio::test]
-async fn what_does_not_decode_changes_nothing() {
-    let rig = EngineFixture::start().await;
+async fn an_undecodable_transaction_changes_nothing() {
+    let fixture = EngineFixture::start().await;
     for (bundle, code) in [
         (json!({"operations": "x"}), 400),
         (json!({}), 400),
@@ -205,13 +222,13 @@ async fn what_does_not_decode_changes_nothing() {
             413,
         ),
     ] {
-        assert_eq!(rig.transaction(bundle).await.unwrap_err().code(), code);
+        assert_eq!(fixture.transaction(bundle).await.unwrap_err().code(), code);
     }
 }
 
 #[tokio::test]
 async fn ten_thousand_operations_are_one_commit() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let operations: Vec<Value> = (0..10_000)
         .map(|n| {
             operation(
@@ -222,8 +239,8 @@ async fn ten_thousand_operations_are_one_commit() {
             )
         })
         .collect();
-    let before = rig.engine.store().view().revision();
-    let result = rig
+    let before = fixture.engine.store().view().revision();
+    let result = fixture
         .transaction(json!({ "operations": operations }))
         .await
         .unwrap();
@@ -233,17 +250,17 @@ async fn ten_thousand_operations_are_one_commit() {
 
 #[tokio::test]
 async fn agents_move_only_their_own_tasks_and_only_forward() {
-    let mut rig = EngineFixture::start().await;
-    rig.engine =
-        crate::engine::ApiEngine::new(rig.engine.store().clone(), crate::authorize::policy());
-    rig.create("tasks", task("x")).await.unwrap();
+    let mut fixture = EngineFixture::start().await;
+    fixture.engine =
+        crate::engine::ApiEngine::new(fixture.engine.store().clone(), crate::authorize::policy());
+    fixture.create("tasks", task("x")).await.unwrap();
     let controllers = User::controllers();
     let bind = json!({"operations": [
         operation("patch", "tasks", "x", json!({"spec": {"agent": "a1"}})),
         {"apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "name": "x",
          "subresource": "status", "verb": "patch", "body": {"status": {"state": "Running"}}},
     ]});
-    rig.transaction_as(controllers, bind).await.unwrap();
+    fixture.transaction_as(controllers, bind).await.unwrap();
     for (agent, state, code) in [
         ("a2", "Finished", 403),
         ("a1", "Staging", 422),
@@ -255,7 +272,7 @@ async fn agents_move_only_their_own_tasks_and_only_forward() {
             "apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "name": "x",
             "subresource": "status", "verb": "patch", "body": {"status": {"state": state}},
         }]});
-        let result = rig.transaction_as(user, report).await;
+        let result = fixture.transaction_as(user, report).await;
         assert_eq!(
             result.map_or_else(|f| f.code(), |_| 200),
             code,

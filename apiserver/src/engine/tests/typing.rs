@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::rig::EngineFixture;
 
 /// Returns the stored policy for these resources and these extra spec fields.
-async fn checked(rig: &EngineFixture, resources: &Value, own: &Value) -> Value {
+async fn checked(fixture: &EngineFixture, resources: &Value, own: &Value) -> Value {
     let rules = json!([{
         "operations": ["CREATE"], "apiGroups": ["stoa.dev", ""], "apiVersions": ["v1"], "resources": resources,
     }]);
@@ -15,7 +15,7 @@ async fn checked(rig: &EngineFixture, resources: &Value, own: &Value) -> Value {
     }
     let policy = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicy",
                         "metadata": {"generateName": "p-"}, "spec": spec});
-    let made = rig
+    let made = fixture
         .create("validatingadmissionpolicies", policy)
         .await
         .unwrap();
@@ -24,7 +24,7 @@ async fn checked(rig: &EngineFixture, resources: &Value, own: &Value) -> Value {
 
 #[tokio::test]
 async fn type_errors_are_reported_per_kind() {
-    let rig = EngineFixture::start().await;
+    let fixture = EngineFixture::start().await;
     let own = json!({
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "variables": [{"name": "important", "expression": "object.spec.priority > 5"}],
@@ -41,7 +41,7 @@ async fn type_errors_are_reported_per_kind() {
         });
         json!({"expressionWarnings": rows.collect::<Vec<_>>()})
     };
-    let found = checked(&rig, &json!(["tasks"]), &own).await;
+    let found = checked(&fixture, &json!(["tasks"]), &own).await;
     let expected = warnings(&[
         (
             "1].expression",
@@ -63,7 +63,7 @@ async fn type_errors_are_reported_per_kind() {
     // With two kinds, each is reported separately. Wildcards and unknown kinds are not checked.
     let own = json!({"validations": [{"expression": "object.spec.priority < 5"}]});
     let found = checked(
-        &rig,
+        &fixture,
         &json!(["tasks", "configmaps", "nothings", "tasks/status"]),
         &own,
     )
@@ -76,22 +76,22 @@ async fn type_errors_are_reported_per_kind() {
     assert_eq!(found["expressionWarnings"].as_array().unwrap().len(), 1);
     for resources in [json!(["*"]), json!(["nothings"])] {
         let own = json!({"validations": [{"expression": "object.nothing < 5"}]});
-        assert_eq!(checked(&rig, &resources, &own).await, json!({}));
+        assert_eq!(checked(&fixture, &resources, &own).await, json!({}));
     }
 }
 
 #[tokio::test]
-async fn a_policy_of_very_many_expressions_is_not_looked_at() {
-    let rig = EngineFixture::start().await;
+async fn a_policy_with_too_many_expressions_is_not_type_checked() {
+    let fixture = EngineFixture::start().await;
     let many =
         |n: usize| json!({"validations": vec![json!({"expression": "object.nothing == 1"}); n]});
-    let few = checked(&rig, &json!(["tasks"]), &many(256)).await;
+    let few = checked(&fixture, &json!(["tasks"]), &many(256)).await;
     assert_eq!(
         few["expressionWarnings"].as_array().map(Vec::len),
         Some(256)
     );
     assert_eq!(
-        checked(&rig, &json!(["tasks"]), &many(257)).await,
+        checked(&fixture, &json!(["tasks"]), &many(257)).await,
         json!({})
     );
 }

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use objects::body::{Media, RawBody};
+use objects::body::{BodyMediaType, RawBody};
 use objects::params::Params;
 use objects::user::User;
 use rustls::ServerConfig;
@@ -140,8 +140,12 @@ impl TestWebhookServer {
     }
 
     /// Makes a controller patch a ConfigMap before the next response.
-    fn meanwhile(&self, rig: &EngineFixture, name: &'static str, patch: Value) {
-        let resource = rig.engine.registry().by_plural("", "configmaps").unwrap();
+    fn patch_before_response(&self, fixture: &EngineFixture, name: &'static str, patch: Value) {
+        let resource = fixture
+            .engine
+            .registry()
+            .by_plural("", "configmaps")
+            .unwrap();
         let call = ResourceCall {
             verb: RequestVerb::Patch,
             resource,
@@ -152,13 +156,13 @@ impl TestWebhookServer {
             user: User::controllers(),
             body: RawBody {
                 bytes: patch.to_string().into(),
-                media: Media::MergePatch,
+                media: BodyMediaType::MergePatch,
             },
             now: now(),
             seed: rand::random(),
             annotations: Annotations::default(),
         };
-        let engine = rig.engine.clone();
+        let engine = fixture.engine.clone();
         let write = async move { _ = engine.call(call).await.unwrap() };
         *self.meanwhile.lock().unwrap() = Some(write.boxed());
     }
@@ -180,16 +184,18 @@ impl TestWebhookServer {
                "webhooks": hooks.collect::<Vec<_>>()})
     }
 
-    async fn validating(&self, rig: &EngineFixture, paths: &[&str], more: Value) {
+    async fn validating(&self, fixture: &EngineFixture, paths: &[&str], more: Value) {
         let own = self.configuration("ValidatingWebhookConfiguration", "v", paths, &more);
-        rig.create("validatingwebhookconfigurations", own)
+        fixture
+            .create("validatingwebhookconfigurations", own)
             .await
             .unwrap();
     }
 
-    async fn mutating(&self, rig: &EngineFixture, name: &str, paths: &[&str], more: Value) {
+    async fn mutating(&self, fixture: &EngineFixture, name: &str, paths: &[&str], more: Value) {
         let own = self.configuration("MutatingWebhookConfiguration", name, paths, &more);
-        rig.create("mutatingwebhookconfigurations", own)
+        fixture
+            .create("mutatingwebhookconfigurations", own)
             .await
             .unwrap();
     }
@@ -201,12 +207,14 @@ impl TestWebhookServer {
 
 #[tokio::test]
 async fn validating_webhooks_allow_and_refuse() {
-    let (rig, hooks) = (
+    let (fixture, hooks) = (
         EngineFixture::start().await,
         TestWebhookServer::start().await,
     );
-    hooks.validating(&rig, &["/allow"], json!({})).await;
-    let (_, warnings) = rig.create_warned("configmaps", config_map("a", "1")).await;
+    hooks.validating(&fixture, &["/allow"], json!({})).await;
+    let (_, warnings) = fixture
+        .create_warned("configmaps", config_map("a", "1"))
+        .await;
     assert_eq!(warnings, ["mind the gap"]);
     let received = hooks.received();
     assert_eq!(received.len(), 1);
@@ -222,23 +230,32 @@ async fn validating_webhooks_allow_and_refuse() {
         (&Value::Null, &json!(false))
     );
     // Other kinds, and the admission configuration itself, are not sent to the webhook.
-    rig.create("tasks", task("t")).await.unwrap();
-    rig.delete("validatingwebhookconfigurations", "v", json!({}))
+    fixture.create("tasks", task("t")).await.unwrap();
+    fixture
+        .delete("validatingwebhookconfigurations", "v", json!({}))
         .await
         .unwrap();
     assert!(hooks.received().is_empty());
     hooks
-        .validating(&rig, &["/allow", "/deny"], json!({}))
+        .validating(&fixture, &["/allow", "/deny"], json!({}))
         .await;
     for failure in [
-        rig.create("configmaps", config_map("b", "1"))
+        fixture
+            .create("configmaps", config_map("b", "1"))
             .await
             .unwrap_err(),
-        rig.merge("configmaps", "a", "", json!({"data": {"v": "2"}}))
+        fixture
+            .merge("configmaps", "a", "", json!({"data": {"v": "2"}}))
             .await
             .unwrap_err(),
-        rig.delete("configmaps", "a", json!({})).await.unwrap_err(),
-        rig.delete_collection("configmaps", "").await.unwrap_err(),
+        fixture
+            .delete("configmaps", "a", json!({}))
+            .await
+            .unwrap_err(),
+        fixture
+            .delete_collection("configmaps", "")
+            .await
+            .unwrap_err(),
     ] {
         assert_eq!(
             (failure.code(), failure.reason(), failure.message()),
@@ -256,22 +273,22 @@ async fn validating_webhooks_allow_and_refuse() {
         .collect();
     assert_eq!(operations.iter().filter(|one| *one == "DELETE").count(), 4);
     // Objects that the controllers create go through admission like any others.
-    let mut rig = rig;
-    rig.user = User::controllers();
-    let refused = rig.create("configmaps", config_map("own", "1")).await;
+    let mut fixture = fixture;
+    fixture.user = User::controllers();
+    let refused = fixture.create("configmaps", config_map("own", "1")).await;
     assert_eq!(refused.unwrap_err().code(), 403);
     assert!(!hooks.received().is_empty());
 }
 
 #[tokio::test]
-async fn mutating_webhooks_change_what_they_may() {
-    let (rig, hooks) = (
+async fn mutating_webhooks_change_only_mutable_fields() {
+    let (fixture, hooks) = (
         EngineFixture::start().await,
         TestWebhookServer::start().await,
     );
     hooks
         .mutating(
-            &rig,
+            &fixture,
             "a",
             &["/label"],
             json!({"objectSelector": {"matchLabels": {"app": "x"}}}),
@@ -279,14 +296,14 @@ async fn mutating_webhooks_change_what_they_may() {
         .await;
     let mut labelled = config_map("a", "1");
     labelled["metadata"]["labels"] = json!({"app": "x"});
-    let made = rig.create("configmaps", labelled).await.unwrap();
+    let made = fixture.create("configmaps", labelled).await.unwrap();
     assert_eq!(made["metadata"]["labels"], json!({"seen": "yes"}));
     assert!(
         made.get("spec").is_none(),
         "what the schema does not know is dropped"
     );
     assert_ne!(made["metadata"]["uid"], "stolen");
-    let plain = rig
+    let plain = fixture
         .create("configmaps", config_map("b", "1"))
         .await
         .unwrap();
@@ -296,20 +313,20 @@ async fn mutating_webhooks_change_what_they_may() {
 
 #[tokio::test]
 async fn if_needed_webhooks_are_reinvoked() {
-    let (rig, hooks) = (
+    let (fixture, hooks) = (
         EngineFixture::start().await,
         TestWebhookServer::start().await,
     );
     hooks
         .mutating(
-            &rig,
+            &fixture,
             "a",
             &["/count"],
             json!({"reinvocationPolicy": "IfNeeded"}),
         )
         .await;
-    hooks.mutating(&rig, "b", &["/count"], json!({})).await;
-    let made = rig
+    hooks.mutating(&fixture, "b", &["/count"], json!({})).await;
+    let made = fixture
         .create("configmaps", config_map("a", "1"))
         .await
         .unwrap();
@@ -325,38 +342,43 @@ async fn if_needed_webhooks_are_reinvoked() {
                    "body": config_map(name, "1")})
         })
         .into();
-    rig.transaction(json!({"operations": bundle}))
+    fixture
+        .transaction(json!({"operations": bundle}))
         .await
         .unwrap();
     assert_eq!(hooks.received().len(), 6);
-    assert_eq!(rig.get("configmaps", "d").await.unwrap()["data"]["n"], "3");
+    assert_eq!(
+        fixture.get("configmaps", "d").await.unwrap()["data"]["n"],
+        "3"
+    );
 }
 
 /// After the response, the write is planned on the latest state. The webhook is called again only
 /// if its request has changed.
 #[tokio::test]
-async fn a_question_is_put_again_only_if_it_changed() {
-    let (rig, hooks) = (
+async fn a_webhook_is_called_again_only_if_its_request_changed() {
+    let (fixture, hooks) = (
         EngineFixture::start().await,
         TestWebhookServer::start().await,
     );
     for name in ["a", "b"] {
-        rig.create("configmaps", config_map(name, "1"))
+        fixture
+            .create("configmaps", config_map(name, "1"))
             .await
             .unwrap();
     }
-    hooks.validating(&rig, &["/allow"], json!({})).await;
+    hooks.validating(&fixture, &["/allow"], json!({})).await;
     let own = || json!({"data": {"own": "1"}});
     let other = || json!({"data": {"other": "1"}});
-    hooks.meanwhile(&rig, "b", other());
-    rig.merge("configmaps", "a", "", own()).await.unwrap();
+    hooks.patch_before_response(&fixture, "b", other());
+    fixture.merge("configmaps", "a", "", own()).await.unwrap();
     assert_eq!(
         hooks.received().len(),
         1,
         "another object is not its business"
     );
-    hooks.meanwhile(&rig, "b", json!({"data": {"other": "2"}}));
-    let merged = rig.merge("configmaps", "b", "", own()).await.unwrap();
+    hooks.patch_before_response(&fixture, "b", json!({"data": {"other": "2"}}));
+    let merged = fixture.merge("configmaps", "b", "", own()).await.unwrap();
     let both = json!({"v": "1", "own": "1", "other": "2"});
     assert_eq!(merged["data"], both, "nobody's write is lost");
     let received = hooks.received();
@@ -389,17 +411,17 @@ fn two_versions(hooks: &TestWebhookServer) -> Value {
 /// including one that converts the response; otherwise this webhook and the write would deadlock.
 #[tokio::test]
 async fn a_webhook_may_write_under_the_same_quota() {
-    let (rig, hooks) = (
+    let (fixture, hooks) = (
         Arc::new(EngineFixture::start().await),
         TestWebhookServer::start().await,
     );
-    let definition = rig.create("customresourcedefinitions", two_versions(&hooks));
+    let definition = fixture.create("customresourcedefinitions", two_versions(&hooks));
     definition.await.unwrap();
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"configmaps": "9"}}});
-    rig.create("resourcequotas", quota).await.unwrap();
+    fixture.create("resourcequotas", quota).await.unwrap();
     let create = |name: &'static str| {
-        let rig = Arc::clone(&rig);
-        async move { _ = rig.create("configmaps", config_map(name, "1")).await }
+        let fixture = Arc::clone(&fixture);
+        async move { _ = fixture.create("configmaps", config_map(name, "1")).await }
     };
     let (first, second) = (create("a"), create("b"));
     let next = Arc::clone(&hooks.meanwhile);
@@ -408,10 +430,13 @@ async fn a_webhook_may_write_under_the_same_quota() {
         *next.lock().unwrap() = Some(second.boxed());
     };
     *hooks.meanwhile.lock().unwrap() = Some(both.boxed());
-    let v2 = rig.engine.registry().lookup("example.com", "v2", "gates");
+    let v2 = fixture
+        .engine
+        .registry()
+        .lookup("example.com", "v2", "gates");
     let gate =
         json!({"apiVersion": "example.com/v2", "kind": "Gate", "metadata": {"name": "front"}});
-    let made = rig.object("gates", |call| {
+    let made = fixture.object("gates", |call| {
         call.resource = v2.unwrap();
         call.body = json_body(&gate);
     });
@@ -422,12 +447,12 @@ async fn a_webhook_may_write_under_the_same_quota() {
         .map(|one| &one["desiredAPIVersion"])
         .collect();
     assert_eq!(versions, ["example.com/v1", "example.com/v2"]);
-    let maps = rig.list("configmaps", "").await.unwrap();
+    let maps = fixture.list("configmaps", "").await.unwrap();
     assert_eq!(maps.names(), ["a", "b"]);
 }
 
 #[tokio::test]
-async fn silence_and_nonsense_are_judged_by_the_failure_policy() {
+async fn timeouts_and_invalid_responses_follow_the_failure_policy() {
     let expected = BTreeMap::from([
         ("/silent", "context deadline exceeded"),
         (
@@ -440,12 +465,12 @@ async fn silence_and_nonsense_are_judged_by_the_failure_policy() {
         ),
     ]);
     for (path, text) in expected {
-        let (rig, hooks) = (
+        let (fixture, hooks) = (
             EngineFixture::start().await,
             TestWebhookServer::start().await,
         );
-        hooks.validating(&rig, &[path], json!({})).await;
-        let failure = rig
+        hooks.validating(&fixture, &[path], json!({})).await;
+        let failure = fixture
             .create("configmaps", config_map("a", "1"))
             .await
             .unwrap_err();
@@ -456,38 +481,43 @@ async fn silence_and_nonsense_are_judged_by_the_failure_policy() {
         assert!(failure.message().starts_with(&intro), "{failure}");
         assert!(failure.message().contains(text), "{failure}");
         let open = json!({"webhooks": [hooks.configuration("", "", &[path], &json!({"failurePolicy": "Ignore"}))["webhooks"][0]]});
-        rig.merge("validatingwebhookconfigurations", "v", "", open)
+        fixture
+            .merge("validatingwebhookconfigurations", "v", "", open)
             .await
             .unwrap();
-        rig.create("configmaps", config_map("a", "1"))
+        fixture
+            .create("configmaps", config_map("a", "1"))
             .await
             .unwrap();
     }
 }
 
 #[tokio::test]
-async fn conditions_spare_a_webhook() {
-    let (rig, hooks) = (
+async fn match_conditions_skip_a_webhook() {
+    let (fixture, hooks) = (
         EngineFixture::start().await,
         TestWebhookServer::start().await,
     );
     let only =
         json!({"matchConditions": [{"name": "big", "expression": "object.data.v == 'big'"}]});
-    hooks.validating(&rig, &["/deny"], only).await;
-    rig.create("configmaps", config_map("a", "small"))
+    hooks.validating(&fixture, &["/deny"], only).await;
+    fixture
+        .create("configmaps", config_map("a", "small"))
         .await
         .unwrap();
     assert!(hooks.received().is_empty());
-    rig.create("configmaps", config_map("b", "big"))
+    fixture
+        .create("configmaps", config_map("b", "big"))
         .await
         .unwrap_err();
     let odd = json!({"webhooks": [hooks.configuration("", "", &["/allow"], &json!({
         "matchConditions": [{"name": "odd", "expression": "object.data.nothing == 'big'"}],
     }))["webhooks"][0]]});
-    rig.merge("validatingwebhookconfigurations", "v", "", odd)
+    fixture
+        .merge("validatingwebhookconfigurations", "v", "", odd)
         .await
         .unwrap();
-    let failure = rig
+    let failure = fixture
         .create("configmaps", config_map("c", "1"))
         .await
         .unwrap_err();
@@ -498,17 +528,17 @@ async fn conditions_spare_a_webhook() {
 }
 
 #[tokio::test]
-async fn nobody_there_and_nobody_trusted() {
-    let (rig, hooks) = (
+async fn unreachable_and_untrusted_webhooks() {
+    let (fixture, hooks) = (
         EngineFixture::start().await,
         TestWebhookServer::start().await,
     );
     let other = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let foreign = json!({"url": format!("{}/allow", hooks.url), "caBundle": STANDARD.encode(other.cert.pem())});
     hooks
-        .validating(&rig, &["/allow"], json!({"clientConfig": foreign}))
+        .validating(&fixture, &["/allow"], json!({"clientConfig": foreign}))
         .await;
-    let failure = rig
+    let failure = fixture
         .create("configmaps", config_map("a", "1"))
         .await
         .unwrap_err();
@@ -518,20 +548,25 @@ async fn nobody_there_and_nobody_trusted() {
     );
     assert!(hooks.received().is_empty());
     // A dry run calls the webhook too, with `dryRun` set.
-    rig.delete("validatingwebhookconfigurations", "v", json!({}))
+    fixture
+        .delete("validatingwebhookconfigurations", "v", json!({}))
         .await
         .unwrap();
-    hooks.validating(&rig, &["/allow"], json!({})).await;
-    rig.create_with("configmaps", config_map("a", "1"), "dryRun=All")
+    hooks.validating(&fixture, &["/allow"], json!({})).await;
+    fixture
+        .create_with("configmaps", config_map("a", "1"), "dryRun=All")
         .await
         .unwrap();
     assert_eq!(hooks.received()[0]["dryRun"], true);
-    assert_eq!(rig.get("configmaps", "a").await.unwrap_err().code(), 404);
+    assert_eq!(
+        fixture.get("configmaps", "a").await.unwrap_err().code(),
+        404
+    );
 }
 
 #[tokio::test]
-async fn wrong_configurations_are_refused() {
-    let rig = EngineFixture::start().await;
+async fn invalid_configurations_are_rejected() {
+    let fixture = EngineFixture::start().await;
     let wrong = json!({
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
         "metadata": {"name": "w"},
@@ -544,7 +579,7 @@ async fn wrong_configurations_are_refused() {
             "clientConfig": {"service": {"name": "s", "namespace": "n"}},
         }],
     });
-    let failure = rig
+    let failure = fixture
         .create("validatingwebhookconfigurations", wrong)
         .await
         .unwrap_err();

@@ -8,7 +8,7 @@ fn files(dir: &tempfile::TempDir) -> CredentialFiles {
     CredentialFiles {
         name: "s1".to_owned(),
         data_dir: dir.path().join("data"),
-        keys: dir.path().join("data/pki"),
+        keys_dir: dir.path().join("data/pki"),
         sans: vec!["stoa-server".to_owned()],
         url: "https://h:7443".to_owned(),
     }
@@ -19,9 +19,11 @@ fn a_server_starts_at_the_stage_that_it_had_reached() {
     let dir = tempfile::tempdir().unwrap();
     let credential_files = files(&dir);
     let old = ClusterCa::create(NOW_S).unwrap();
-    old.save(&credential_files.keys).unwrap();
+    old.save(&credential_files.keys_dir).unwrap();
     let started = || {
-        let found = ClusterCa::load(&credential_files.keys).unwrap().unwrap();
+        let found = ClusterCa::load(&credential_files.keys_dir)
+            .unwrap()
+            .unwrap();
         credential_files.trust(found).unwrap()
     };
     assert_eq!(started().serving.hash(), old.hash());
@@ -32,7 +34,7 @@ fn a_server_starts_at_the_stage_that_it_had_reached() {
         (CaRotationStage::Show, &begun.to, 2),
         (CaRotationStage::Done, &begun.to, 1),
     ] {
-        let change = begun.clone().at(stage);
+        let change = begun.clone().with_stage(stage);
         let trust = change.trust(&started().serving).unwrap();
         credential_files
             .save_rotation(&change, &trust.serving, "root\n")
@@ -44,10 +46,12 @@ fn a_server_starts_at_the_stage_that_it_had_reached() {
             (shown.as_str(), trusted)
         );
     }
-    let found = ClusterCa::load(&credential_files.keys).unwrap().unwrap();
+    let found = ClusterCa::load(&credential_files.keys_dir)
+        .unwrap()
+        .unwrap();
     assert_eq!(found.hash(), begun.to);
     assert!(credential_files.rotation().unwrap().is_none());
-    let roots = std::fs::read_to_string(credential_files.keys.join("encryption.keys"));
+    let roots = std::fs::read_to_string(credential_files.keys_dir.join("encryption.keys"));
     assert_eq!(roots.unwrap(), "root\n");
 }
 
@@ -56,24 +60,28 @@ fn the_last_step_is_taken_again_after_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let credential_files = files(&dir);
     let old = ClusterCa::create(NOW_S).unwrap();
-    old.save(&credential_files.keys).unwrap();
+    old.save(&credential_files.keys_dir).unwrap();
     let done = CaRotation::begin(&old, None, NOW_S)
         .unwrap()
-        .at(CaRotationStage::Done);
+        .with_stage(CaRotationStage::Done);
     let new = done.trust(&old).unwrap().serving;
     // The server stopped between `ca.key` and `ca.crt`.
     let text = serde_json::to_string(&done).unwrap();
-    write_secret(&dir.path().join("data/pki").join(ROTATION), &text).unwrap();
-    write_secret(&credential_files.keys.join("ca.key"), new.key_pem()).unwrap();
-    let mixed = ClusterCa::load(&credential_files.keys).unwrap().unwrap();
+    write_secret(&dir.path().join("data/pki").join(ROTATION_FILE), &text).unwrap();
+    write_secret(&credential_files.keys_dir.join("ca.key"), new.key_pem()).unwrap();
+    let mixed = ClusterCa::load(&credential_files.keys_dir)
+        .unwrap()
+        .unwrap();
     let trust = credential_files.trust(mixed).unwrap();
     assert_eq!(trust.serving.key_pem(), new.key_pem());
-    let found = ClusterCa::load(&credential_files.keys).unwrap().unwrap();
+    let found = ClusterCa::load(&credential_files.keys_dir)
+        .unwrap()
+        .unwrap();
     assert_eq!((found.hash(), found.key_pem()), (new.hash(), new.key_pem()));
 }
 
 #[test]
-fn keys_from_elsewhere_count_more_than_a_change() {
+fn an_unrelated_ca_overrides_a_saved_rotation() {
     let dir = tempfile::tempdir().unwrap();
     let credential_files = files(&dir);
     let old = ClusterCa::create(NOW_S).unwrap();
@@ -91,7 +99,7 @@ fn keys_from_elsewhere_count_more_than_a_change() {
 fn a_renewed_kubeconfig_still_names_the_servers() {
     let dir = tempfile::tempdir().unwrap();
     let credential_files = files(&dir);
-    let trust = TrustState::of(ClusterCa::create(NOW_S).unwrap());
+    let trust = TrustState::single(ClusterCa::create(NOW_S).unwrap());
     let servers = ["https://h:7443".to_owned(), "https://i:7443".to_owned()];
     credential_files.set_kubeconfig_servers(&servers).unwrap();
     let path = credential_files.data_dir.join("kubeconfig");

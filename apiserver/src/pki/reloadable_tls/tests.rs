@@ -52,21 +52,21 @@ fn handshake(mut client: ClientConfig, mut server: ServerConfig) -> bool {
     !client.is_handshaking() && !server.is_handshaking()
 }
 
-fn live(trust: &TrustState) -> ReloadableTls {
+fn reloadable(trust: &TrustState) -> ReloadableTls {
     ReloadableTls::new(trust, &own(trust)).unwrap()
 }
 
 fn own(trust: &TrustState) -> CertAndKey {
     trust
-        .server("s1", &["stoa-server".to_owned()], NOW_S)
+        .issue_server_cert("s1", &["stoa-server".to_owned()], NOW_S)
         .unwrap()
 }
 
 #[test]
-fn servers_one_stage_apart_understand_each_other() {
+fn servers_one_stage_apart_trust_each_other() {
     let old = ClusterCa::create(NOW_S).unwrap();
     let change = CaRotation::begin(&old, None, NOW_S).unwrap();
-    let at = |stage| live(&change.clone().at(stage).trust(&old).unwrap());
+    let at = |stage| reloadable(&change.clone().with_stage(stage).trust(&old).unwrap());
     let stages = [
         CaRotationStage::Trust,
         CaRotationStage::Issue,
@@ -74,7 +74,7 @@ fn servers_one_stage_apart_understand_each_other() {
         CaRotationStage::Done,
     ]
     .map(at);
-    let before = live(&TrustState::of(old.clone()));
+    let before = reloadable(&TrustState::single(old.clone()));
     let all: Vec<&ReloadableTls> = std::iter::once(&before).chain(&stages).collect();
     for pair in all.windows(2) {
         for (from, to) in [(pair[0], pair[1]), (pair[1], pair[0])] {
@@ -94,16 +94,21 @@ fn programs_that_know_the_old_ca_alone_trust_the_new_one() {
     let change = CaRotation::begin(&old, None, NOW_S).unwrap();
     let trust = change
         .clone()
-        .at(CaRotationStage::Issue)
+        .with_stage(CaRotationStage::Issue)
         .trust(&old)
         .unwrap();
     let names = ["stoa-agent".to_owned()];
     let agent = CertSubject::Agent("a1".to_owned());
     let renewed = trust.issuing.issue(&agent, &names, NOW_S).unwrap();
-    let done = live(&change.at(CaRotationStage::Done).trust(&old).unwrap());
+    let done = reloadable(
+        &change
+            .with_stage(CaRotationStage::Done)
+            .trust(&old)
+            .unwrap(),
+    );
     let knows_old = peer_client(&old, &renewed).unwrap();
     assert!(handshake(knows_old, done.api_server().unwrap()));
-    let by_token = client::pin::by_hash(old.hash()).unwrap();
+    let by_token = client::pin::config_from_ca_hash(old.hash()).unwrap();
     assert!(handshake(by_token, done.api_server().unwrap()));
     let stale = old.issue(&agent, &names, NOW_S).unwrap();
     let stale = peer_client(&old, &stale).unwrap();
@@ -111,12 +116,12 @@ fn programs_that_know_the_old_ca_alone_trust_the_new_one() {
 }
 
 #[test]
-fn a_renewed_certificate_is_shown_by_configurations_that_exist() {
+fn existing_configurations_present_a_renewed_certificate() {
     let (ours, theirs) = (
-        TrustState::of(ClusterCa::create(NOW_S).unwrap()),
-        TrustState::of(ClusterCa::create(NOW_S).unwrap()),
+        TrustState::single(ClusterCa::create(NOW_S).unwrap()),
+        TrustState::single(ClusterCa::create(NOW_S).unwrap()),
     );
-    let (server, client) = (live(&ours), live(&theirs));
+    let (server, client) = (reloadable(&ours), reloadable(&theirs));
     let (serving, calling) = (server.peer_server().unwrap(), client.client().unwrap());
     assert!(!handshake(calling.clone(), serving.clone()));
     client.replace(&ours, &own(&ours)).unwrap();
@@ -131,8 +136,8 @@ fn a_renewed_certificate_is_shown_by_configurations_that_exist() {
 
 #[test]
 fn the_certificate_request_names_our_cas() {
-    let trust = TrustState::of(ClusterCa::create(NOW_S).unwrap());
-    let live = live(&trust);
+    let trust = TrustState::single(ClusterCa::create(NOW_S).unwrap());
+    let live = reloadable(&trust);
     assert_eq!(
         live.subjects.len(),
         1,

@@ -5,7 +5,7 @@ use super::*;
 const NOW_S: u64 = 1_800_000_000;
 
 #[test]
-fn each_stage_shows_issues_and_trusts_what_the_table_says() {
+fn each_stage_matches_the_table() {
     let old = ClusterCa::create(NOW_S).unwrap();
     let begun = CaRotation::begin(&old, None, NOW_S).unwrap();
     let word = |hash: &str| if hash == old.hash() { "old" } else { "new" };
@@ -27,7 +27,7 @@ fn each_stage_shows_issues_and_trusts_what_the_table_says() {
         ),
         (CaRotationStage::Done, "new", "new", "new", None),
     ] {
-        let change = begun.clone().at(stage);
+        let change = begun.clone().with_stage(stage);
         let trust = change.trust(&old).unwrap();
         let all: Vec<_> = trust.trusted.iter().map(|one| word(one.hash())).collect();
         let found = (word(trust.serving.hash()), word(trust.issuing.hash()));
@@ -41,11 +41,11 @@ fn each_stage_shows_issues_and_trusts_what_the_table_says() {
 }
 
 #[test]
-fn a_change_that_is_done_needs_no_keys() {
+fn a_finished_rotation_needs_no_keys() {
     let old = ClusterCa::create(NOW_S).unwrap();
     let done = CaRotation::begin(&old, None, NOW_S)
         .unwrap()
-        .at(CaRotationStage::Done);
+        .with_stage(CaRotationStage::Done);
     let new = done.trust(&old).unwrap().serving;
     let bare = done.without_keys();
     assert!(bare.involves(&new) && !bare.has_keys());
@@ -56,7 +56,7 @@ fn a_change_that_is_done_needs_no_keys() {
 
     let next = CaRotation::begin(&new, Some(&bare), NOW_S).unwrap();
     assert_eq!(next.trust(&new).unwrap().retired.len(), 1);
-    let next = next.at(CaRotationStage::Done);
+    let next = next.with_stage(CaRotationStage::Done);
     assert_eq!(next.trust(&new).unwrap().retired.len(), 2);
 }
 
@@ -65,7 +65,7 @@ fn a_stage_waits_for_every_member() {
     let old = ClusterCa::create(NOW_S).unwrap();
     let change = CaRotation::begin(&old, None, NOW_S)
         .unwrap()
-        .at(CaRotationStage::Show);
+        .with_stage(CaRotationStage::Show);
     let standing = |to: &str, stage: Option<CaRotationStage>, problem: &str| CaRotationProgress {
         to: to.to_owned(),
         stage,
@@ -97,7 +97,7 @@ fn a_stage_waits_for_every_member() {
     ] {
         let standings = own.map(|own| ("s1".to_owned(), own)).into_iter().collect();
         let found = lagging_servers(&change, &["s1".to_owned()], &standings);
-        let word = found.first().map(|(_, why)| why.as_str());
+        let word = found.first().map(|(_, reason)| reason.as_str());
         assert_eq!(word.is_some(), expected.is_some(), "{word:?}");
         assert!(
             word.is_none_or(|word| word.contains(expected.unwrap())),

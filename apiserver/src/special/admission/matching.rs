@@ -5,7 +5,7 @@ use objects::selector::label;
 use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
-use super::{default, duplicate, items, not_supported, word};
+use super::{duplicate, items, not_supported, set_default, str_field};
 use crate::admission::labels;
 
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
@@ -14,9 +14,9 @@ const SCOPES: [&str; 3] = ["*", "Cluster", "Namespaced"];
 
 /// Fills in the selectors and the match policy.
 pub(super) fn complete(map: &mut Map<String, Value>, rules: &[&str]) {
-    default(map, "matchPolicy", json!("Equivalent"));
-    default(map, "namespaceSelector", json!({}));
-    default(map, "objectSelector", json!({}));
+    set_default(map, "matchPolicy", json!("Equivalent"));
+    set_default(map, "namespaceSelector", json!({}));
+    set_default(map, "objectSelector", json!({}));
     for list in rules {
         for rule in map
             .get_mut(*list)
@@ -25,40 +25,34 @@ pub(super) fn complete(map: &mut Map<String, Value>, rules: &[&str]) {
             .flatten()
         {
             if let Some(rule) = rule.as_object_mut() {
-                default(rule, "scope", json!("*"));
+                set_default(rule, "scope", json!("*"));
             }
         }
     }
 }
 
 /// Checks rules, selectors and match policy. `rules` names the fields with lists of rules.
-pub(super) fn check(value: &Value, rules: &[&str], place: &str, causes: &mut Vec<StatusCause>) {
-    super::one_of(
-        value,
-        "matchPolicy",
-        &["Equivalent", "Exact"],
-        place,
-        causes,
-    );
+pub(super) fn check(value: &Value, rules: &[&str], path: &str, causes: &mut Vec<StatusCause>) {
+    super::check_one_of(value, "matchPolicy", &["Equivalent", "Exact"], path, causes);
     for field in ["namespaceSelector", "objectSelector"] {
-        selector(value.get(field), &format!("{place}.{field}"), causes);
+        check_selector(value.get(field), &format!("{path}.{field}"), causes);
     }
     for list in rules {
         for (n, one) in items(value, list).iter().enumerate() {
-            rule(one, &format!("{place}.{list}[{n}]"), causes);
+            check_rule(one, &format!("{path}.{list}[{n}]"), causes);
         }
     }
 }
 
 /// Checks a label selector.
-pub(super) fn selector(value: Option<&Value>, place: &str, causes: &mut Vec<StatusCause>) {
+pub(super) fn check_selector(value: Option<&Value>, path: &str, causes: &mut Vec<StatusCause>) {
     let Some(value) = value.filter(|value| !value.is_null()) else {
         return;
     };
     let requirements = match labels::requirements(value) {
         Ok(requirements) => requirements,
         Err(problem) => {
-            return causes.push(StatusCause::of(place, format!("Invalid value: {problem}")));
+            return causes.push(StatusCause::new(path, format!("Invalid value: {problem}")));
         }
     };
     for label::LabelRequirement { key, values, .. } in &requirements {
@@ -67,68 +61,68 @@ pub(super) fn selector(value: Option<&Value>, place: &str, causes: &mut Vec<Stat
             .chain(words)
             .flatten()
         {
-            causes.push(StatusCause::invalid(place, &key.as_str().into(), &problem));
+            causes.push(StatusCause::invalid(path, &key.as_str().into(), &problem));
         }
     }
 }
 
-fn rule(rule: &Value, place: &str, causes: &mut Vec<StatusCause>) {
-    let operations = words(rule, "operations");
-    listed(&operations, place, "operations", "operations", causes);
+fn check_rule(rule: &Value, path: &str, causes: &mut Vec<StatusCause>) {
+    let operations = strings(rule, "operations");
+    check_list(&operations, path, "operations", "operations", causes);
     for (n, operation) in operations.iter().enumerate() {
         if !OPERATIONS.contains(operation) {
-            let place = format!("{place}.operations[{n}]");
-            causes.push(not_supported(&place, operation, &OPERATIONS));
+            let path = format!("{path}.operations[{n}]");
+            causes.push(not_supported(&path, operation, &OPERATIONS));
         }
     }
-    let groups = words(rule, "apiGroups");
-    listed(&groups, place, "apiGroups", "API groups", causes);
-    let versions = words(rule, "apiVersions");
-    listed(&versions, place, "apiVersions", "API versions", causes);
+    let groups = strings(rule, "apiGroups");
+    check_list(&groups, path, "apiGroups", "API groups", causes);
+    let versions = strings(rule, "apiVersions");
+    check_list(&versions, path, "apiVersions", "API versions", causes);
     for (n, _) in versions.iter().enumerate().filter(|(_, v)| v.is_empty()) {
         causes.push(StatusCause::required(
-            format!("{place}.apiVersions[{n}]"),
+            format!("{path}.apiVersions[{n}]"),
             "",
         ));
     }
-    resources(&words(rule, "resources"), place, causes);
-    let scope = word(rule, "scope");
+    check_resources(&strings(rule, "resources"), path, causes);
+    let scope = str_field(rule, "scope");
     if !scope.is_empty() && !SCOPES.contains(&scope) {
-        causes.push(not_supported(&format!("{place}.scope"), scope, &SCOPES));
+        causes.push(not_supported(&format!("{path}.scope"), scope, &SCOPES));
     }
-    let mut seen = Vec::new();
-    for (n, name) in words(rule, "resourceNames").into_iter().enumerate() {
-        if seen.contains(&name) {
-            causes.push(duplicate(format!("{place}.resourceNames[{n}]"), name));
+    let mut names = Vec::new();
+    for (n, name) in strings(rule, "resourceNames").into_iter().enumerate() {
+        if names.contains(&name) {
+            causes.push(duplicate(format!("{path}.resourceNames[{n}]"), name));
         }
-        seen.push(name);
+        names.push(name);
     }
 }
 
-fn words<'a>(rule: &'a Value, field: &str) -> Vec<&'a str> {
+fn strings<'a>(rule: &'a Value, field: &str) -> Vec<&'a str> {
     let all = items(rule, field).iter();
     all.map(|word| word.as_str().unwrap_or_default()).collect()
 }
 
-fn listed(words: &[&str], place: &str, field: &str, what: &str, causes: &mut Vec<StatusCause>) {
-    let place = format!("{place}.{field}");
+fn check_list(words: &[&str], path: &str, field: &str, what: &str, causes: &mut Vec<StatusCause>) {
+    let path = format!("{path}.{field}");
     if words.is_empty() {
-        causes.push(StatusCause::required(place, ""));
+        causes.push(StatusCause::required(path, ""));
     } else if words.len() > 1 && words.contains(&"*") {
         let text = format!("if '*' is present, must not specify other {what}");
-        causes.push(StatusCause::invalid(place, &json!(words), &text));
+        causes.push(StatusCause::invalid(path, &json!(words), &text));
     }
 }
 
-fn resources(words: &[&str], place: &str, causes: &mut Vec<StatusCause>) {
-    let place = format!("{place}.resources");
+fn check_resources(words: &[&str], path: &str, causes: &mut Vec<StatusCause>) {
+    let path = format!("{path}.resources");
     if words.is_empty() {
-        return causes.push(StatusCause::required(place, ""));
+        return causes.push(StatusCause::required(path, ""));
     }
     let (mut of_all, mut all_of) = (Vec::new(), Vec::new());
     for (n, found) in words.iter().enumerate() {
         if found.is_empty() {
-            causes.push(StatusCause::required(format!("{place}[{n}]"), ""));
+            causes.push(StatusCause::required(format!("{path}[{n}]"), ""));
         }
         let Some((resource, sub)) = found.split_once('/') else {
             continue;
@@ -136,7 +130,7 @@ fn resources(words: &[&str], place: &str, causes: &mut Vec<StatusCause>) {
         let mut covered = |by: String| {
             let text = format!("if '{by}' is present, must not specify {found}");
             causes.push(StatusCause::invalid(
-                format!("{place}[{n}]"),
+                format!("{path}[{n}]"),
                 &json!(found),
                 &text,
             ));
@@ -156,12 +150,12 @@ fn resources(words: &[&str], place: &str, causes: &mut Vec<StatusCause>) {
     }
     if words.len() > 1 && words.contains(&"*/*") {
         const TEXT: &str = "if '*/*' is present, must not specify other resources";
-        causes.push(StatusCause::invalid(place.clone(), &json!(words), TEXT));
+        causes.push(StatusCause::invalid(path.clone(), &json!(words), TEXT));
     }
     let plain = |word: &&str| *word != "*" && !word.contains('/');
     if words.contains(&"*") && words.iter().any(plain) {
         const TEXT: &str =
             "if '*' is present, must not specify other resources without subresources";
-        causes.push(StatusCause::invalid(place, &json!(words), TEXT));
+        causes.push(StatusCause::invalid(path, &json!(words), TEXT));
     }
 }

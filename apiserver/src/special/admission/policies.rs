@@ -4,7 +4,7 @@ use manifests::names;
 use objects::status::StatusCause;
 use serde_json::{Value, json};
 
-use super::{default, duplicate, items, matching, not_supported, one_of, word};
+use super::{check_one_of, duplicate, items, matching, not_supported, set_default, str_field};
 use crate::admission::expression::{self, Declarations, ExpectedType, Expression, VariableTypes};
 
 const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];
@@ -28,7 +28,7 @@ const ANNOTATION_BYTES_MAX: usize = 5 << 10;
 /// Fills in the failure policy and the selectors.
 pub(super) fn complete(object: &mut Value) {
     if let Some(spec) = object["spec"].as_object_mut() {
-        default(spec, "failurePolicy", json!("Fail"));
+        set_default(spec, "failurePolicy", json!("Fail"));
         if let Some(constraints) = spec
             .get_mut("matchConstraints")
             .and_then(Value::as_object_mut)
@@ -52,7 +52,7 @@ pub(super) fn complete_binding(object: &mut Value) {
 pub(super) fn check(object: &Value) -> Vec<StatusCause> {
     let spec = &object["spec"];
     let mut causes = Vec::new();
-    one_of(
+    check_one_of(
         spec,
         "failurePolicy",
         &["Fail", "Ignore"],
@@ -61,7 +61,7 @@ pub(super) fn check(object: &Value) -> Vec<StatusCause> {
     );
     let params = spec.get("paramKind").filter(|kind| !kind.is_null());
     if let Some(kind) = params {
-        param_kind(kind, &mut causes);
+        check_param_kind(kind, &mut causes);
     }
     match spec
         .get("matchConstraints")
@@ -78,26 +78,26 @@ pub(super) fn check(object: &Value) -> Vec<StatusCause> {
             }
         }
     }
-    conditions(spec, "spec", params.is_some(), &mut causes);
-    let composed = variables(spec, params.is_some(), &mut causes);
+    check_conditions(spec, "spec", params.is_some(), &mut causes);
+    let composed = check_variables(spec, params.is_some(), &mut causes);
     let known = Declarations {
         params: params.is_some(),
         authorizer: true,
         variables: Some(&composed),
         ..Declarations::default()
     };
-    validations(spec, known, &mut causes);
-    annotations(object, known, &mut causes);
+    check_validations(spec, known, &mut causes);
+    check_annotations(object, known, &mut causes);
     causes
 }
 
-fn param_kind(param: &Value, causes: &mut Vec<StatusCause>) {
+fn check_param_kind(param: &Value, causes: &mut Vec<StatusCause>) {
     const API_VERSION: &str = "spec.paramKind.apiVersion";
     const KIND: &str = "spec.paramKind.kind";
-    let mut wrong = |place: &str, found: &str, problem: &str| {
-        causes.push(StatusCause::invalid(place, &found.into(), problem));
+    let mut wrong = |path: &str, found: &str, problem: &str| {
+        causes.push(StatusCause::invalid(path, &found.into(), problem));
     };
-    let (whole, kind) = (word(param, "apiVersion"), word(param, "kind"));
+    let (whole, kind) = (str_field(param, "apiVersion"), str_field(param, "kind"));
     let (group, version) = whole.split_once('/').unwrap_or(("", whole));
     if version.contains('/') {
         let problem = format!("unexpected GroupVersion string: {whole}");
@@ -118,28 +118,33 @@ fn param_kind(param: &Value, causes: &mut Vec<StatusCause>) {
         let text = format!("may have mixed case, but should otherwise match: {problem}");
         wrong(KIND, kind, &text);
     }
-    for (place, _) in [(API_VERSION, whole), (KIND, kind)]
+    for (path, _) in [(API_VERSION, whole), (KIND, kind)]
         .into_iter()
         .filter(|(_, found)| found.is_empty())
     {
-        causes.push(StatusCause::required(place, ""));
+        causes.push(StatusCause::required(path, ""));
     }
 }
 
 /// Checks the `matchConditions` of a webhook or policy.
-pub(super) fn conditions(value: &Value, place: &str, params: bool, causes: &mut Vec<StatusCause>) {
+pub(super) fn check_conditions(
+    value: &Value,
+    path: &str,
+    params: bool,
+    causes: &mut Vec<StatusCause>,
+) {
     let all = items(value, "matchConditions");
-    let place = format!("{place}.matchConditions");
+    let path = format!("{path}.matchConditions");
     if all.len() > CONDITIONS_MAX {
         let text = format!(
             "Too many: {}: must have at most {CONDITIONS_MAX} items",
             all.len()
         );
-        causes.push(StatusCause::of(place.clone(), text));
+        causes.push(StatusCause::new(path.clone(), text));
     }
     let mut names = Vec::new();
     for (n, condition) in all.iter().enumerate() {
-        let at = format!("{place}[{n}]");
+        let at = format!("{path}[{n}]");
         let known = Declarations {
             params,
             authorizer: true,
@@ -147,8 +152,8 @@ pub(super) fn conditions(value: &Value, place: &str, params: bool, causes: &mut 
             ..Declarations::default()
         };
         let wanted = ("expression", ExpectedType::Bool);
-        compiles(condition, wanted, "", known, &at, causes);
-        let name = word(condition, "name");
+        check_expression(condition, wanted, "", known, &at, causes);
+        let name = str_field(condition, "name");
         if name.is_empty() {
             causes.push(StatusCause::required(format!("{at}.name"), ""));
         } else if names.contains(&name) {
@@ -165,22 +170,22 @@ pub(super) fn conditions(value: &Value, place: &str, params: bool, causes: &mut 
 }
 
 /// Checks that an expression exists, compiles, and has the wanted type.
-fn compiles(
+fn check_expression(
     value: &Value,
     (field, wanted): (&str, ExpectedType),
     missing: &str,
     known: Declarations<'_>,
-    place: &str,
+    path: &str,
     causes: &mut Vec<StatusCause>,
 ) -> Option<Expression> {
-    let text = word(value, field);
-    let at = format!("{place}.{field}");
+    let text = str_field(value, field);
+    let at = format!("{path}.{field}");
     if text.trim().is_empty() {
         causes.push(StatusCause::required(at, missing));
         return None;
     }
     let made = Expression::compile(text, known, wanted);
-    let made = made.and_then(|made| match made.broken_pattern() {
+    let made = made.and_then(|made| match made.regex_error() {
         Some(problem) => Err(problem),
         None => Ok(made),
     });
@@ -189,20 +194,20 @@ fn compiles(
 }
 
 /// Validates the variables and returns their types. Each can read those before it.
-fn variables(spec: &Value, params: bool, causes: &mut Vec<StatusCause>) -> VariableTypes {
+fn check_variables(spec: &Value, params: bool, causes: &mut Vec<StatusCause>) -> VariableTypes {
     let mut composed = VariableTypes::default();
     for (n, variable) in items(spec, "variables").iter().enumerate() {
-        let place = format!("spec.variables[{n}]");
-        let name = word(variable, "name");
+        let path = format!("spec.variables[{n}]");
+        let name = str_field(variable, "name");
         if name.trim().is_empty() {
             causes.push(StatusCause::required(
-                format!("{place}.name"),
+                format!("{path}.name"),
                 "name is not specified",
             ));
         } else if !expression::is_identifier(name) {
             const TEXT: &str = "name is not a valid CEL identifier";
             causes.push(StatusCause::invalid(
-                format!("{place}.name"),
+                format!("{path}.name"),
                 &name.into(),
                 TEXT,
             ));
@@ -214,14 +219,14 @@ fn variables(spec: &Value, params: bool, causes: &mut Vec<StatusCause>) -> Varia
             ..Declarations::default()
         };
         const MISSING: &str = "expression is not specified";
-        let wanted = ("expression", ExpectedType::Anything);
-        let made = compiles(variable, wanted, MISSING, known, &place, causes);
+        let wanted = ("expression", ExpectedType::Any);
+        let made = check_expression(variable, wanted, MISSING, known, &path, causes);
         composed.add(name, made.as_ref());
     }
     composed
 }
 
-fn validations(spec: &Value, known: Declarations<'_>, causes: &mut Vec<StatusCause>) {
+fn check_validations(spec: &Value, known: Declarations<'_>, causes: &mut Vec<StatusCause>) {
     const NONE: &str = "validations or auditAnnotations must contain at least one item";
     let all = items(spec, "validations");
     if all.is_empty() && items(spec, "auditAnnotations").is_empty() {
@@ -234,12 +239,12 @@ fn validations(spec: &Value, known: Declarations<'_>, causes: &mut Vec<StatusCau
         ..known
     };
     for (n, validation) in all.iter().enumerate() {
-        let place = format!("spec.validations[{n}]");
+        let path = format!("spec.validations[{n}]");
         const MISSING: &str = "expression is not specified";
         let wanted = ("expression", ExpectedType::Bool);
-        compiles(validation, wanted, MISSING, known, &place, causes);
-        let message = word(validation, "message");
-        let at = format!("{place}.message");
+        check_expression(validation, wanted, MISSING, known, &path, causes);
+        let message = str_field(validation, "message");
+        let at = format!("{path}.message");
         if !message.is_empty() && message.trim().is_empty() {
             const TEXT: &str = "message must be non-empty if specified";
             causes.push(StatusCause::invalid(at, &message.into(), TEXT));
@@ -247,23 +252,23 @@ fn validations(spec: &Value, known: Declarations<'_>, causes: &mut Vec<StatusCau
             const TEXT: &str = "message must not contain line breaks";
             causes.push(StatusCause::invalid(at, &message.into(), TEXT));
         }
-        let words = word(validation, "messageExpression");
+        let words = str_field(validation, "messageExpression");
         if !words.is_empty() && words.trim().is_empty() {
             const TEXT: &str = "must be non-empty if specified";
             causes.push(StatusCause::invalid(
-                format!("{place}.messageExpression"),
+                format!("{path}.messageExpression"),
                 &words.into(),
                 TEXT,
             ));
         } else if !words.is_empty() {
-            let wanted = ("messageExpression", ExpectedType::Text);
-            compiles(validation, wanted, "", for_message, &place, causes);
+            let wanted = ("messageExpression", ExpectedType::String);
+            check_expression(validation, wanted, "", for_message, &path, causes);
         }
-        one_of(validation, "reason", &REASONS, &place, causes);
+        check_one_of(validation, "reason", &REASONS, &path, causes);
     }
 }
 
-fn annotations(object: &Value, known: Declarations<'_>, causes: &mut Vec<StatusCause>) {
+fn check_annotations(object: &Value, known: Declarations<'_>, causes: &mut Vec<StatusCause>) {
     let all = items(&object["spec"], "auditAnnotations");
     if all.len() > ANNOTATIONS_MAX {
         let text = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
@@ -276,8 +281,8 @@ fn annotations(object: &Value, known: Declarations<'_>, causes: &mut Vec<StatusC
     let policy = objects::metadata::text(object, "name");
     let mut keys = Vec::new();
     for (n, annotation) in all.iter().enumerate() {
-        let place = format!("spec.auditAnnotations[{n}]");
-        let key = word(annotation, "key");
+        let path = format!("spec.auditAnnotations[{n}]");
+        let key = str_field(annotation, "key");
         let whole = format!("{policy}/{key}");
         let problem = match policy {
             "" => Some((key, "requires metadata.name be non-empty".to_owned())),
@@ -285,22 +290,22 @@ fn annotations(object: &Value, known: Declarations<'_>, causes: &mut Vec<StatusC
         };
         if let Some((found, problem)) = problem {
             causes.push(StatusCause::invalid(
-                format!("{place}.key"),
+                format!("{path}.key"),
                 &found.into(),
                 &problem,
             ));
         }
-        let at = format!("{place}.valueExpression");
-        if word(annotation, "valueExpression").trim().len() > ANNOTATION_BYTES_MAX {
+        let at = format!("{path}.valueExpression");
+        if str_field(annotation, "valueExpression").trim().len() > ANNOTATION_BYTES_MAX {
             let text = format!("must not exceed {ANNOTATION_BYTES_MAX} bytes in length");
             causes.push(StatusCause::required(at, &text));
         } else {
             const MISSING: &str = "valueExpression is not specified";
-            let wanted = ("valueExpression", ExpectedType::TextOrNull);
-            compiles(annotation, wanted, MISSING, known, &place, causes);
+            let wanted = ("valueExpression", ExpectedType::StringOrNull);
+            check_expression(annotation, wanted, MISSING, known, &path, causes);
         }
         if keys.contains(&key) {
-            causes.push(duplicate(format!("{place}.key"), key));
+            causes.push(duplicate(format!("{path}.key"), key));
         }
         keys.push(key);
     }
@@ -310,7 +315,7 @@ fn annotations(object: &Value, known: Declarations<'_>, causes: &mut Vec<StatusC
 pub(super) fn check_binding(object: &Value) -> Vec<StatusCause> {
     let spec = &object["spec"];
     let mut causes = Vec::new();
-    let policy = word(spec, "policyName");
+    let policy = str_field(spec, "policyName");
     if policy.is_empty() {
         causes.push(StatusCause::required("spec.policyName", ""));
     } else if let Some(problem) = names::dns_subdomain(policy) {
@@ -327,14 +332,14 @@ pub(super) fn check_binding(object: &Value) -> Vec<StatusCause> {
         // Kubernetes misspells this path too, and clients compare texts.
         matching::check(resources, &RULES, "spec.matchResouces", &mut causes);
     }
-    actions(items(spec, "validationActions"), &mut causes);
+    check_actions(items(spec, "validationActions"), &mut causes);
     causes
 }
 
 fn check_reference(reference: &Value, causes: &mut Vec<StatusCause>) {
-    let name = word(reference, "name");
+    let name = str_field(reference, "name");
     let selector = reference.get("selector").filter(|value| !value.is_null());
-    matching::selector(selector, "spec.paramRef.selector", causes);
+    matching::check_selector(selector, "spec.paramRef.selector", causes);
     match (name.is_empty(), selector) {
         (true, None) => {
             const TEXT: &str = "one of name or selector must be specified";
@@ -351,14 +356,14 @@ fn check_reference(reference: &Value, causes: &mut Vec<StatusCause>) {
         }
         (true, Some(_)) | (false, None) => {}
     }
-    if word(reference, "parameterNotFoundAction").is_empty() {
+    if str_field(reference, "parameterNotFoundAction").is_empty() {
         causes.push(StatusCause::required(
             "spec.paramRef.parameterNotFoundAction",
             "",
         ));
     }
     let words = ["Deny", "Allow"];
-    one_of(
+    check_one_of(
         reference,
         "parameterNotFoundAction",
         &words,
@@ -367,8 +372,8 @@ fn check_reference(reference: &Value, causes: &mut Vec<StatusCause>) {
     );
 }
 
-fn actions(all: &[Value], causes: &mut Vec<StatusCause>) {
-    const PLACE: &str = "spec.validationActions";
+fn check_actions(all: &[Value], causes: &mut Vec<StatusCause>) {
+    const PATH: &str = "spec.validationActions";
     const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
     let words: Vec<&str> = all
         .iter()
@@ -376,20 +381,20 @@ fn actions(all: &[Value], causes: &mut Vec<StatusCause>) {
         .collect();
     for (n, action) in words.iter().enumerate() {
         if !ACTIONS.contains(action) {
-            causes.push(not_supported(&format!("{PLACE}[{n}]"), action, &ACTIONS));
+            causes.push(not_supported(&format!("{PATH}[{n}]"), action, &ACTIONS));
         }
         if words[..n].contains(action) {
-            causes.push(duplicate(format!("{PLACE}[{n}]"), action));
+            causes.push(duplicate(format!("{PATH}[{n}]"), action));
         }
     }
     if words.contains(&"Deny") && words.contains(&"Warn") {
         const TEXT: &str = "must not contain both Deny and Warn (repeating the same validation failure \
                             information in the API response and headers serves no purpose)";
-        causes.push(StatusCause::invalid(PLACE, &json!(words), TEXT));
+        causes.push(StatusCause::invalid(PATH, &json!(words), TEXT));
     }
     if words.is_empty() {
         causes.push(StatusCause::required(
-            PLACE,
+            PATH,
             "at least one validation action is required",
         ));
     }

@@ -16,15 +16,15 @@ pub(super) fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let hard = object.pointer("/spec/hard").and_then(Value::as_object);
     for (name, amount) in hard.into_iter().flatten() {
-        let place = format!("spec.hard[{name}]");
-        match QuotaMeasure::of(name) {
+        let path = format!("spec.hard[{name}]");
+        match QuotaMeasure::parse(name) {
             None => {
                 const TEXT: &str = "must be a standard resource for quota";
-                causes.push(StatusCause::invalid(place, &name.as_str().into(), TEXT));
+                causes.push(StatusCause::invalid(path, &name.as_str().into(), TEXT));
             }
             Some(measure) => {
-                if let Err(problem) = measure.amount(amount) {
-                    causes.push(StatusCause::invalid(place, amount, &problem));
+                if let Err(problem) = measure.parse_amount(amount) {
+                    causes.push(StatusCause::invalid(path, amount, &problem));
                 }
             }
         }

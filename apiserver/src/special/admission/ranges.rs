@@ -6,7 +6,7 @@ use manifests::resources::Milli;
 use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
-use super::{amounts_as_text, default, duplicate, items, items_mut, word};
+use super::{amounts_as_text, duplicate, items, items_mut, set_default, str_field};
 use crate::admission::limits::TASK;
 
 const LISTS: [&str; 5] = [
@@ -24,18 +24,18 @@ pub(super) fn complete(object: &mut Value) {
             amounts_as_text(item.get_mut(list));
         }
         if item.get("type").is_some_and(|type_| type_ == TASK) {
-            follow(item, "max", "default");
-            follow(item, "default", "defaultRequest");
-            follow(item, "min", "defaultRequest");
+            default_from(item, "max", "default");
+            default_from(item, "default", "defaultRequest");
+            default_from(item, "min", "defaultRequest");
         }
     }
 }
 
-fn follow(item: &mut Map<String, Value>, from: &str, to: &str) {
+fn default_from(item: &mut Map<String, Value>, from: &str, to: &str) {
     let Some(Value::Object(known)) = item.get(from).cloned() else {
         return;
     };
-    default(item, to, json!({}));
+    set_default(item, to, json!({}));
     if let Some(Value::Object(derived)) = item.get_mut(to) {
         for (name, amount) in known {
             derived.entry(name).or_insert(amount);
@@ -48,22 +48,22 @@ pub(super) fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let mut types = Vec::new();
     for (n, item) in items(&object["spec"], "limits").iter().enumerate() {
-        let place = format!("spec.limits[{n}]");
-        let type_ = word(item, "type");
+        let path = format!("spec.limits[{n}]");
+        let type_ = str_field(item, "type");
         if type_.is_empty() {
-            causes.push(StatusCause::required(format!("{place}.type"), ""));
+            causes.push(StatusCause::required(format!("{path}.type"), ""));
         } else if types.contains(&type_) {
-            causes.push(duplicate(format!("{place}.type"), type_));
+            causes.push(duplicate(format!("{path}.type"), type_));
         }
         types.push(type_);
-        one(item, &place, &mut causes);
+        check_item(item, &path, &mut causes);
     }
     causes
 }
 
 type LimitRangeAmounts<'a> = BTreeMap<&'a str, (&'a str, Milli)>;
 
-fn one(item: &Value, place: &str, causes: &mut Vec<StatusCause>) {
+fn check_item(item: &Value, path: &str, causes: &mut Vec<StatusCause>) {
     let mut lists: BTreeMap<&str, LimitRangeAmounts<'_>> = BTreeMap::new();
     for list in LISTS {
         let entries = item.get(list).and_then(Value::as_object);
@@ -72,7 +72,7 @@ fn one(item: &Value, place: &str, causes: &mut Vec<StatusCause>) {
             match text.parse::<Milli>() {
                 Ok(milli) => _ = lists.entry(list).or_default().insert(name, (text, milli)),
                 Err(error) => {
-                    let at = format!("{place}.{list}[{name}]");
+                    let at = format!("{path}.{list}[{name}]");
                     causes.push(StatusCause::invalid(at, amount, &error.to_string()));
                 }
             }
@@ -119,14 +119,14 @@ fn one(item: &Value, place: &str, causes: &mut Vec<StatusCause>) {
             if low > high {
                 let value = get(field).map_or("", |(text, _)| text);
                 let text = format!("{less_words} {small} is greater than {more_words} {large}");
-                let at = format!("{place}.{field}[{name}]");
+                let at = format!("{path}.{field}[{name}]");
                 causes.push(StatusCause::invalid(at, &value.into(), &text));
             }
         }
         if let Some((text, ratio)) = get("maxLimitRequestRatio")
-            && Milli::whole(1).is_some_and(|one| ratio < one)
+            && Milli::from_units(1).is_some_and(|one| ratio < one)
         {
-            let at = format!("{place}.maxLimitRequestRatio[{name}]");
+            let at = format!("{path}.maxLimitRequestRatio[{name}]");
             causes.push(StatusCause::invalid(
                 at,
                 &text.into(),

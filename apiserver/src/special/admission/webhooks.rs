@@ -2,11 +2,12 @@
 
 use manifests::names;
 use objects::status::StatusCause;
-use objects::webhook::check_client;
+use objects::webhook::check_client_config;
 use serde_json::{Value, json};
 
 use super::{
-    default, duplicate, items, items_mut, matching, not_supported, one_of, policies, word,
+    check_one_of, duplicate, items, items_mut, matching, not_supported, policies, set_default,
+    str_field,
 };
 
 const SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
@@ -17,10 +18,10 @@ pub(crate) const TIMEOUT_S_MAX: i64 = 30;
 /// Fills in the policies, the timeout and the selectors.
 pub(super) fn complete(object: &mut Value, mutating: bool) {
     for hook in items_mut(object, "/webhooks") {
-        default(hook, "failurePolicy", json!("Fail"));
-        default(hook, "timeoutSeconds", json!(10));
+        set_default(hook, "failurePolicy", json!("Fail"));
+        set_default(hook, "timeoutSeconds", json!(10));
         if mutating {
-            default(hook, "reinvocationPolicy", json!("Never"));
+            set_default(hook, "reinvocationPolicy", json!("Never"));
         }
         matching::complete(hook, &["rules"]);
     }
@@ -31,27 +32,27 @@ pub(super) fn check(object: &Value, mutating: bool) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let mut names = Vec::new();
     for (n, hook) in items(object, "webhooks").iter().enumerate() {
-        let place = format!("webhooks[{n}]");
-        one(hook, &place, mutating, &mut causes);
-        let name = word(hook, "name");
+        let path = format!("webhooks[{n}]");
+        check_webhook(hook, &path, mutating, &mut causes);
+        let name = str_field(hook, "name");
         if names.contains(&name) {
-            causes.push(duplicate(format!("{place}.name"), name));
+            causes.push(duplicate(format!("{path}.name"), name));
         }
         names.push(name);
     }
     causes
 }
 
-fn one(hook: &Value, place: &str, mutating: bool, causes: &mut Vec<StatusCause>) {
-    qualified(word(hook, "name"), place, causes);
-    matching::check(hook, &["rules"], place, causes);
-    one_of(hook, "failurePolicy", &["Fail", "Ignore"], place, causes);
+fn check_webhook(hook: &Value, path: &str, mutating: bool, causes: &mut Vec<StatusCause>) {
+    check_name(str_field(hook, "name"), path, causes);
+    matching::check(hook, &["rules"], path, causes);
+    check_one_of(hook, "failurePolicy", &["Fail", "Ignore"], path, causes);
     if mutating {
         let words = ["IfNeeded", "Never"];
-        one_of(hook, "reinvocationPolicy", &words, place, causes);
+        check_one_of(hook, "reinvocationPolicy", &words, path, causes);
     }
-    let effects = word(hook, "sideEffects");
-    let at = format!("{place}.sideEffects");
+    let effects = str_field(hook, "sideEffects");
+    let at = format!("{path}.sideEffects");
     if effects.is_empty() {
         let text = format!("must specify one of {}", SIDE_EFFECTS.join(", "));
         causes.push(StatusCause::required(at, &text));
@@ -62,44 +63,44 @@ fn one(hook: &Value, place: &str, mutating: bool, causes: &mut Vec<StatusCause>)
     if let Some(seconds) = timeout.filter(|s| !(1..=TIMEOUT_S_MAX).contains(s)) {
         const TEXT: &str = "the timeout value must be between 1 and 30 seconds";
         causes.push(StatusCause::invalid(
-            format!("{place}.timeoutSeconds"),
+            format!("{path}.timeoutSeconds"),
             &seconds.into(),
             TEXT,
         ));
     }
-    versions(hook, &format!("{place}.admissionReviewVersions"), causes);
-    policies::conditions(hook, place, false, causes);
-    check_client(
+    check_review_versions(hook, &format!("{path}.admissionReviewVersions"), causes);
+    policies::check_conditions(hook, path, false, causes);
+    check_client_config(
         &hook["clientConfig"],
-        &format!("{place}.clientConfig"),
+        &format!("{path}.clientConfig"),
         causes,
     );
 }
 
-fn qualified(name: &str, place: &str, causes: &mut Vec<StatusCause>) {
-    let place = format!("{place}.name");
+fn check_name(name: &str, path: &str, causes: &mut Vec<StatusCause>) {
+    let path = format!("{path}.name");
     if name.is_empty() {
-        return causes.push(StatusCause::required(place, ""));
+        return causes.push(StatusCause::required(path, ""));
     }
     if let Some(problem) = names::dns_subdomain(name) {
-        causes.push(StatusCause::invalid(place, &name.into(), &problem));
+        causes.push(StatusCause::invalid(path, &name.into(), &problem));
     } else if name.split('.').count() < 3 {
         const TEXT: &str = "should be a domain with at least three segments separated by dots";
-        causes.push(StatusCause::invalid(place, &name.into(), TEXT));
+        causes.push(StatusCause::invalid(path, &name.into(), TEXT));
     }
 }
 
-fn versions(hook: &Value, place: &str, causes: &mut Vec<StatusCause>) {
+fn check_review_versions(hook: &Value, path: &str, causes: &mut Vec<StatusCause>) {
     let all = items(hook, "admissionReviewVersions");
     if all.is_empty() {
         causes.push(StatusCause::required(
-            place,
+            path,
             "must specify one of v1, v1beta1",
         ));
     } else if !all.iter().any(|version| version == "v1") {
         // This server speaks v1 only, and so does every current webhook.
         causes.push(StatusCause::invalid(
-            place,
+            path,
             &json!(all),
             "must include at least one of v1",
         ));

@@ -15,28 +15,28 @@ pub(super) const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 const FIELD: &str = "status.conditions";
 
 /// The conditions of a request.
-pub(super) fn of(object: &Value) -> impl Iterator<Item = &Value> + Clone {
+pub(super) fn iter(object: &Value) -> impl Iterator<Item = &Value> + Clone {
     let all = object["status"]["conditions"].as_array();
     all.into_iter().flatten()
 }
 
-fn of_mut(object: &mut Value) -> impl Iterator<Item = &mut Value> {
+fn iter_mut(object: &mut Value) -> impl Iterator<Item = &mut Value> {
     let all = object.pointer_mut("/status/conditions");
     all.and_then(Value::as_array_mut).into_iter().flatten()
 }
 
 /// True if the request has this condition.
-pub(super) fn is(object: &Value, kind: &str) -> bool {
-    of(object).any(|one| one["type"] == kind && one["status"] == "True")
+pub(super) fn has_condition(object: &Value, kind: &str) -> bool {
+    iter(object).any(|one| one["type"] == kind && one["status"] == "True")
 }
 
 /// Restores the stored Approved or Denied condition in a write that only repeats it. An added or
 /// removed one is left in place, so that validation rejects it.
 pub(super) fn keep_decisions(old: &Value, new: &mut Value) {
     for kind in DECISIONS {
-        let before = of(old).filter(|one| one["type"] == kind);
-        if before.clone().count() == of(new).filter(|one| one["type"] == kind).count() {
-            let now = of_mut(new).filter(|one| one["type"] == kind);
+        let before = iter(old).filter(|one| one["type"] == kind);
+        if before.clone().count() == iter(new).filter(|one| one["type"] == kind).count() {
+            let now = iter_mut(new).filter(|one| one["type"] == kind);
             now.zip(before)
                 .for_each(|(now, before)| now.clone_from(before));
         }
@@ -45,14 +45,14 @@ pub(super) fn keep_decisions(old: &Value, new: &mut Value) {
 
 /// Sets missing times. A condition that had this status before keeps the time of its transition.
 pub(super) fn stamp(old: &Value, new: &mut Value, now: Timestamp) {
-    let now = Value::from(metadata::stamp(now));
-    for condition in of_mut(new).filter(|one| one.is_object()) {
+    let now = Value::from(metadata::format_time(now));
+    for condition in iter_mut(new).filter(|one| one.is_object()) {
         let is_same = |one: &&Value| {
             ["type", "status"]
                 .iter()
                 .all(|field| one[*field] == condition[*field])
         };
-        let before = of(old)
+        let before = iter(old)
             .find(is_same)
             .map(|one| one["lastTransitionTime"].clone());
         let since = before
@@ -71,8 +71,8 @@ pub(super) fn stamp(old: &Value, new: &mut Value, now: Timestamp) {
 
 /// Returns an error for each forbidden change to the conditions. `decides` allows adding Approved
 /// or Denied.
-pub(super) fn changes(old: &Value, new: &Value, decides: bool) -> Vec<StatusCause> {
-    let count = |object: &Value, kind: &str| of(object).filter(|one| one["type"] == kind).count();
+pub(super) fn check_changes(old: &Value, new: &Value, decides: bool) -> Vec<StatusCause> {
+    let count = |object: &Value, kind: &str| iter(object).filter(|one| one["type"] == kind).count();
     let mut causes = Vec::new();
     for kind in FINAL {
         let (before, after) = (count(old, kind), count(new, kind));
@@ -92,35 +92,35 @@ pub(super) fn changes(old: &Value, new: &Value, decides: bool) -> Vec<StatusCaus
 /// Returns all validation errors of the conditions.
 pub(super) fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
-    for (n, condition) in of(object).enumerate() {
+    for (n, condition) in iter(object).enumerate() {
         let kind = condition["type"].as_str().unwrap_or_default();
         let status = condition["status"].as_str().unwrap_or_default();
-        let place = |field: &str| format!("{FIELD}[{n}].{field}");
+        let path = |field: &str| format!("{FIELD}[{n}].{field}");
         if kind.is_empty() {
-            causes.push(StatusCause::required(place("type"), ""));
+            causes.push(StatusCause::required(path("type"), ""));
         }
         let statuses: &[&str] = match FINAL.contains(&kind) {
             true => &["True"],
             false => &["False", "True", "Unknown"],
         };
         if status.is_empty() {
-            causes.push(StatusCause::required(place("status"), ""));
+            causes.push(StatusCause::required(path("status"), ""));
         } else if !statuses.contains(&status) {
             let known: Vec<String> = statuses.iter().map(|one| format!("{one:?}")).collect();
             let known = known.join(", ");
             let text = format!("Unsupported value: {status:?}: supported values: {known}");
-            causes.push(StatusCause::of(place("status"), text));
+            causes.push(StatusCause::new(path("status"), text));
         }
-        let mut earlier = of(object).take(n);
+        let mut earlier = iter(object).take(n);
         let is_opposite =
             |one: &Value| one["type"] != kind && DECISIONS.iter().any(|word| one["type"] == *word);
         if DECISIONS.contains(&kind) && earlier.clone().any(is_opposite) {
             const TEXT: &str = "Approved and Denied conditions are mutually exclusive";
-            causes.push(StatusCause::invalid(place("type"), &kind.into(), TEXT));
+            causes.push(StatusCause::invalid(path("type"), &kind.into(), TEXT));
         }
         if earlier.any(|one| one["type"] == condition["type"]) {
-            causes.push(StatusCause::of(
-                place("type"),
+            causes.push(StatusCause::new(
+                path("type"),
                 format!("Duplicate value: {kind:?}"),
             ));
         }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_change_what() {
+    fn allowed_changes_per_subresource() {
         for (before, after, approval, status) in [
             ("", "Approved", "", "add Approved"),
             ("", "Failed", "", ""),
@@ -160,7 +160,7 @@ mod tests {
             ("Approved", "Approved Failed", "", ""),
         ] {
             for (decides, expected) in [(true, approval), (false, status)] {
-                let found = changes(&request(before), &request(after), decides);
+                let found = check_changes(&request(before), &request(after), decides);
                 let short = |cause: &StatusCause| {
                     let text = cause.message.replace("Forbidden: updates may not ", "");
                     text.replace("a condition of type ", "").replace('"', "")
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_is_repeated_and_dated() {
+    fn existing_decisions_are_kept_and_timestamped() {
         let now: Timestamp = "2026-01-02T00:00:00Z".parse().unwrap();
         let old = json!({"status": {"conditions": [
             {"type": "Approved", "status": "True", "reason": "Boss", "lastTransitionTime": "then"},

@@ -10,7 +10,7 @@ use objects::user::RequestAttributes;
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use crate::special::token::{self, NAME, UID};
+use crate::special::token::{self, NAME_ANNOTATION, UID_ANNOTATION};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -37,7 +37,7 @@ pub(crate) fn admit(
     if write.resource.special != SpecialKind::Secret || !is_login && secret["type"] != token::TYPE {
         return Ok(());
     }
-    let Some(account) = annotation(secret, NAME).map(str::to_owned) else {
+    let Some(account) = annotation(secret, NAME_ANNOTATION).map(str::to_owned) else {
         return Ok(());
     };
     let unchanged = old.filter(|old| credential(old) == credential(secret));
@@ -50,7 +50,7 @@ pub(crate) fn admit(
     let (issued_at, uid) = match unchanged {
         Some(old) => {
             let kept = |name| annotation(old, name).map(str::to_owned);
-            (kept(ISSUED_AT), kept(UID))
+            (kept(ISSUED_AT), kept(UID_ANNOTATION))
         }
         None => (
             Some(context.now.to_string()),
@@ -58,7 +58,7 @@ pub(crate) fn admit(
         ),
     };
     annotate(secret, ISSUED_AT, issued_at);
-    annotate(secret, UID, uid);
+    annotate(secret, UID_ANNOTATION, uid);
     Ok(())
 }
 
@@ -66,14 +66,15 @@ pub(crate) fn admit(
 /// up to cc235a3.
 #[must_use]
 pub(crate) fn unbound_account(secret: &Value) -> Option<&str> {
-    annotation(secret, NAME).filter(|_| secret["type"] == TYPE && annotation(secret, UID).is_none())
+    annotation(secret, NAME_ANNOTATION)
+        .filter(|_| secret["type"] == TYPE && annotation(secret, UID_ANNOTATION).is_none())
 }
 
 /// The login with the uid of its account. None if it has one already, or the account does not exist.
-pub(crate) fn bound(staged: &mut StagedTxn, secret: &Value) -> Option<Value> {
+pub(crate) fn with_account_uid(staged: &mut StagedTxn, secret: &Value) -> Option<Value> {
     let uid = account_uid(staged, secret, unbound_account(secret)?)?;
     let mut bound = secret.clone();
-    annotate(&mut bound, UID, Some(uid));
+    annotate(&mut bound, UID_ANNOTATION, Some(uid));
     Some(bound)
 }
 
@@ -83,9 +84,14 @@ fn credential(secret: &Value) -> [&Value; 4] {
     let (holder, proof) = if secret["type"] == TYPE {
         (&data["username"], &data["password"])
     } else {
-        (&annotations[UID], &data["token"])
+        (&annotations[UID_ANNOTATION], &data["token"])
     };
-    [&secret["type"], &annotations[NAME], holder, proof]
+    [
+        &secret["type"],
+        &annotations[NAME_ANNOTATION],
+        holder,
+        proof,
+    ]
 }
 
 fn authorize(
@@ -105,7 +111,10 @@ fn authorize(
             name: account.to_owned(),
             ..RequestAttributes::default()
         };
-        context.authorizer.why(context.user, &attributes).is_some()
+        context
+            .authorizer
+            .allow_reason(context.user, &attributes)
+            .is_some()
     };
     if may("impersonate", "") || may("create", "token") {
         return Ok(());

@@ -3,21 +3,21 @@
 use objects::registry::ServiceColumn;
 use serde_json::Value;
 
-use super::word;
+use super::as_str;
 
 const NONE: &str = "<none>";
 
 /// The text of a column.
 #[must_use]
-pub(crate) fn shown(object: &Value, facet: ServiceColumn) -> String {
+pub(crate) fn column_text(object: &Value, column: ServiceColumn) -> String {
     let spec = &object["spec"];
-    let text = match facet {
-        ServiceColumn::ClusterIp => word(&spec["clusterIP"]).to_owned(),
-        ServiceColumn::ExternalIp => outside(object),
+    let text = match column {
+        ServiceColumn::ClusterIp => as_str(&spec["clusterIP"]).to_owned(),
+        ServiceColumn::ExternalIp => external_ip(object),
         ServiceColumn::Ports => joined(&spec["ports"], port),
         ServiceColumn::Selector => {
             let labels = spec["selector"].as_object().into_iter().flatten();
-            let labels = labels.map(|(key, value)| format!("{key}={}", word(value)));
+            let labels = labels.map(|(key, value)| format!("{key}={}", as_str(value)));
             labels.collect::<Vec<_>>().join(",")
         }
     };
@@ -34,16 +34,16 @@ fn joined(list: &Value, text: fn(&Value) -> String) -> String {
 }
 
 /// The EXTERNAL-IP column.
-fn outside(object: &Value) -> String {
+fn external_ip(object: &Value) -> String {
     let spec = &object["spec"];
-    let own = joined(&spec["externalIPs"], |address| word(address).to_owned());
-    match word(&spec["type"]) {
-        "ExternalName" => word(&spec["externalName"]).to_owned(),
+    let own = joined(&spec["externalIPs"], |address| as_str(address).to_owned());
+    match as_str(&spec["type"]) {
+        "ExternalName" => as_str(&spec["externalName"]).to_owned(),
         "LoadBalancer" => {
             let given = joined(&object["status"]["loadBalancer"]["ingress"], |one| {
-                let address = word(&one["ip"]);
+                let address = as_str(&one["ip"]);
                 if address.is_empty() {
-                    word(&one["hostname"])
+                    as_str(&one["hostname"])
                 } else {
                     address
                 }
@@ -63,7 +63,7 @@ fn outside(object: &Value) -> String {
 fn port(port: &Value) -> String {
     let node = port["nodePort"].as_i64().filter(|number| *number != 0);
     let node = node.map_or_else(String::new, |number| format!(":{number}"));
-    format!("{}{node}/{}", port["port"], word(&port["protocol"]))
+    format!("{}{node}/{}", port["port"], as_str(&port["protocol"]))
 }
 
 #[cfg(test)]
@@ -106,7 +106,7 @@ mod tests {
                 ServiceColumn::Ports,
                 ServiceColumn::Selector,
             ];
-            let found = all.map(|facet| shown(&object, facet)).join(" ");
+            let found = all.map(|facet| column_text(&object, facet)).join(" ");
             assert_eq!(found, expected, "{object}");
         }
     }

@@ -6,7 +6,7 @@ use manifests::names;
 use objects::status::StatusCause;
 use serde_json::{Value, json};
 
-use super::{is_set, word};
+use super::{as_str, is_set};
 
 /// The value of `clusterIP` in a Service without an address.
 const HEADLESS: &str = "None";
@@ -26,13 +26,13 @@ pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     if let Some(old) = old {
         let known = errors(&old["spec"]);
         causes.retain(|cause| !known.contains(cause));
-        causes.extend(moved(&object["spec"], &old["spec"]));
+        causes.extend(check_cluster_ip_unchanged(&object["spec"], &old["spec"]));
     }
     causes
 }
 
 /// The cluster IP is immutable, because clients cache it.
-fn moved(spec: &Value, old: &Value) -> Option<StatusCause> {
+fn check_cluster_ip_unchanged(spec: &Value, old: &Value) -> Option<StatusCause> {
     let fixed = is_set(&old["clusterIP"]) && spec["type"] != "ExternalName";
     let changed = fixed && old["type"] != "ExternalName" && spec["clusterIP"] != old["clusterIP"];
     changed
@@ -49,7 +49,7 @@ fn errors(spec: &Value) -> Vec<StatusCause> {
     ] {
         causes.extend(unsupported(&spec[field], words, format!("spec.{field}")));
     }
-    causes.extend(address(spec));
+    causes.extend(check_address(spec));
     let selector = spec["selector"].as_object().into_iter().flatten();
     for (key, value) in selector {
         let text = value.as_str().unwrap_or_default();
@@ -74,9 +74,13 @@ fn errors(spec: &Value) -> Vec<StatusCause> {
             &format!("spec.ports[{n}]"),
             ports.len() > 1,
         ));
-        causes.extend(repeated(&ports[..n], port, &format!("spec.ports[{n}]")));
+        causes.extend(check_duplicates(
+            &ports[..n],
+            port,
+            &format!("spec.ports[{n}]"),
+        ));
         if port["nodePort"].as_i64().is_some_and(|number| number != 0) && !has_node_ports(spec) {
-            let text = format!("may not be used when `type` is '{}'", word(&spec["type"]));
+            let text = format!("may not be used when `type` is '{}'", as_str(&spec["type"]));
             causes.push(StatusCause::forbidden(
                 format!("spec.ports[{n}].nodePort"),
                 &text,
@@ -87,12 +91,12 @@ fn errors(spec: &Value) -> Vec<StatusCause> {
 }
 
 fn has_node_ports(spec: &Value) -> bool {
-    matches!(word(&spec["type"]), "NodePort" | "LoadBalancer")
+    matches!(as_str(&spec["type"]), "NodePort" | "LoadBalancer")
 }
 
 /// Returns an error if the value is set and is not one of `words`.
-fn unsupported(value: &Value, words: &[&str], place: String) -> Option<StatusCause> {
-    if !is_set(value) || words.contains(&word(value)) {
+fn unsupported(value: &Value, words: &[&str], path: String) -> Option<StatusCause> {
+    if !is_set(value) || words.contains(&as_str(value)) {
         return None;
     }
     let words: Vec<String> = words.iter().map(|word| format!("{word:?}")).collect();
@@ -100,16 +104,16 @@ fn unsupported(value: &Value, words: &[&str], place: String) -> Option<StatusCau
         "Unsupported value: {value}: supported values: {}",
         words.join(", ")
     );
-    Some(StatusCause::of(place, text))
+    Some(StatusCause::new(path, text))
 }
 
 /// Validates `clusterIP`, or `externalName` for an ExternalName Service.
-fn address(spec: &Value) -> Option<StatusCause> {
+fn check_address(spec: &Value) -> Option<StatusCause> {
     const FIELD: &str = "spec.clusterIP";
     const TEXT: &str = "must be empty, 'None', or a valid IP address";
-    let (own, type_) = (word(&spec["clusterIP"]), word(&spec["type"]));
+    let (own, type_) = (as_str(&spec["clusterIP"]), as_str(&spec["type"]));
     if type_ == "ExternalName" {
-        let name = word(&spec["externalName"]);
+        let name = as_str(&spec["externalName"]);
         return match (own, name) {
             ("", "") => Some(StatusCause::required("spec.externalName", "")),
             ("", name) => names::dns_subdomain(name.trim_end_matches('.'))
@@ -128,30 +132,30 @@ fn address(spec: &Value) -> Option<StatusCause> {
     (!good).then(|| StatusCause::invalid(FIELD, &own.into(), TEXT))
 }
 
-fn port_errors(port: &Value, place: &str, needs_name: bool) -> Vec<StatusCause> {
+fn port_errors(port: &Value, path: &str, needs_name: bool) -> Vec<StatusCause> {
     const RANGE: &str = "must be between 1 and 65535, inclusive";
     let is_port = |value: &Value| value.as_i64().is_some_and(|n| (1..=65_535).contains(&n));
     let mut causes = Vec::new();
-    let name = word(&port["name"]);
+    let name = as_str(&port["name"]);
     if name.is_empty() && needs_name {
-        causes.push(StatusCause::required(format!("{place}.name"), ""));
+        causes.push(StatusCause::required(format!("{path}.name"), ""));
     } else if let Some(problem) = names::dns_label(name).filter(|_| !name.is_empty()) {
         causes.push(StatusCause::invalid(
-            format!("{place}.name"),
+            format!("{path}.name"),
             &name.into(),
             &problem,
         ));
     }
     if !is_port(&port["port"]) {
         causes.push(StatusCause::invalid(
-            format!("{place}.port"),
+            format!("{path}.port"),
             &port["port"],
             RANGE,
         ));
     }
     if port["targetPort"].is_number() && !is_port(&port["targetPort"]) && is_port(&port["port"]) {
         causes.push(StatusCause::invalid(
-            format!("{place}.targetPort"),
+            format!("{path}.targetPort"),
             &port["targetPort"],
             RANGE,
         ));
@@ -159,18 +163,18 @@ fn port_errors(port: &Value, place: &str, needs_name: bool) -> Vec<StatusCause> 
     causes.extend(unsupported(
         &port["protocol"],
         PROTOCOLS,
-        format!("{place}.protocol"),
+        format!("{path}.protocol"),
     ));
     causes
 }
 
 /// Checks a port for duplicates among those before it.
-fn repeated(before: &[Value], port: &Value, place: &str) -> Vec<StatusCause> {
+fn check_duplicates(before: &[Value], port: &Value, path: &str) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let name = &port["name"];
     if is_set(name) && before.iter().any(|other| other["name"] == *name) {
-        causes.push(StatusCause::of(
-            format!("{place}.name"),
+        causes.push(StatusCause::new(
+            format!("{path}.name"),
             format!("Duplicate value: {name}"),
         ));
     }
@@ -181,7 +185,7 @@ fn repeated(before: &[Value], port: &Value, place: &str) -> Vec<StatusCause> {
     };
     if before.iter().any(same) {
         let value = json!({"port": port["port"], "protocol": port["protocol"]});
-        causes.push(StatusCause::of(place, format!("Duplicate value: {value}")));
+        causes.push(StatusCause::new(path, format!("Duplicate value: {value}")));
     }
     causes
 }

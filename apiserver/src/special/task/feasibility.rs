@@ -14,7 +14,7 @@ use serde_json::json;
 use store::StoreView;
 
 /// The alternative that an error offers to a user who requests too much.
-const INSTEAD: &str = "or delete and recreate it to let it wait as Pending";
+const RECREATE_HINT: &str = "or delete and recreate it to let it wait as Pending";
 
 /// The updated resource request of a running task or group member.
 #[derive(Debug)]
@@ -45,8 +45,8 @@ impl UpdatedRequest {
         let mut written = self.spec.resources.iter();
         let written = written.find(|(name, _)| canonical(name) == resource);
         let (name, amount) = written.unzip();
-        let place = format!("{}.resources.{}", self.path, name.unwrap_or(resource));
-        StatusCause::invalid(place, &json!(amount), detail)
+        let path = format!("{}.resources.{}", self.path, name.unwrap_or(resource));
+        StatusCause::invalid(path, &json!(amount), detail)
     }
 }
 
@@ -57,68 +57,75 @@ pub(super) fn is_met_by(view: &StoreView, agent: Option<&str>, constraints: &[Co
 }
 
 /// Returns the reasons why no agent could ever run them; empty if one could.
-pub(super) fn misfits(
+pub(super) fn infeasibility_causes(
     view: &StoreView,
     namespace: &str,
-    wants: &[UpdatedRequest],
+    requests: &[UpdatedRequest],
 ) -> Vec<StatusCause> {
-    if wants.is_empty() {
+    if requests.is_empty() {
         return Vec::new();
     }
     // A group may have as many members as there are agents, so these are read once.
-    let prefix = keys::resource(GROUP, "agents");
+    let prefix = keys::resource_prefix(GROUP, "agents");
     let items = view.prefix(&prefix);
     let agents = items.filter_map(|item| serde_json::from_value(object::decode(&item)).ok());
     let agents: Vec<Agent> = agents.collect();
     let mut causes = Vec::new();
-    for want in wants {
-        let found = too_large(&agents, want);
+    for request in requests {
+        let found = too_large(&agents, request);
         if found.is_empty() {
-            causes.extend(over_limits(view, namespace, want));
+            causes.extend(over_limits(view, namespace, request));
         }
         causes.extend(found);
     }
     causes
 }
 
-fn too_large(agents: &[Agent], want: &UpdatedRequest) -> Vec<StatusCause> {
-    let able = agents.iter().filter(|a| meets(a, &want.spec.constraints));
+fn too_large(agents: &[Agent], request: &UpdatedRequest) -> Vec<StatusCause> {
+    let able = agents
+        .iter()
+        .filter(|a| meets(a, &request.spec.constraints));
     let capacities: Vec<Resources> = able.map(capacity).collect();
     if agents.is_empty()
         || capacities
             .iter()
-            .any(|capacity| capacity.contains(&want.resources))
+            .any(|capacity| capacity.contains(&request.resources))
     {
         return Vec::new();
     }
     let Some(largest) = capacities.into_iter().reduce(|a, b| a.max(&b)) else {
-        let text = format!("no agent meets these constraints: change them, {INSTEAD}");
-        let constraints = json!(want.spec.constraints);
-        let place = format!("{}.constraints", want.path);
-        return vec![StatusCause::invalid(place, &constraints, &text)];
+        let text = format!("no agent meets these constraints: change them, {RECREATE_HINT}");
+        let constraints = json!(request.spec.constraints);
+        let path = format!("{}.constraints", request.path);
+        return vec![StatusCause::invalid(path, &constraints, &text)];
     };
-    let shorts = want.resources.fits_in(&largest).err().unwrap_or_default();
-    if shorts.is_empty() {
-        let text = format!("no single agent has all of these resources: request less, {INSTEAD}");
-        let resources = json!(want.spec.resources);
-        let place = format!("{}.resources", want.path);
-        return vec![StatusCause::invalid(place, &resources, &text)];
+    let shortfalls = request
+        .resources
+        .fits_in(&largest)
+        .err()
+        .unwrap_or_default();
+    if shortfalls.is_empty() {
+        let text =
+            format!("no single agent has all of these resources: request less, {RECREATE_HINT}");
+        let resources = json!(request.spec.resources);
+        let path = format!("{}.resources", request.path);
+        return vec![StatusCause::invalid(path, &resources, &text)];
     }
-    let one = |short: &ResourceShortfall| {
-        let (have, what) = (&short.have, &short.resource);
-        let text = format!("the largest agent has {have} {what}: request less, {INSTEAD}");
-        want.cause(what, &text)
+    let one = |shortfall: &ResourceShortfall| {
+        let (have, what) = (&shortfall.have, &shortfall.resource);
+        let text = format!("the largest agent has {have} {what}: request less, {RECREATE_HINT}");
+        request.cause(what, &text)
     };
-    shorts.iter().map(one).collect()
+    shortfalls.iter().map(one).collect()
 }
 
 /// Returns an error for each resource whose request alone exceeds the limit of its pool or of an
 /// ancestor.
-fn over_limits(view: &StoreView, namespace: &str, want: &UpdatedRequest) -> Vec<StatusCause> {
-    let framework = &want.spec.framework;
+fn over_limits(view: &StoreView, namespace: &str, request: &UpdatedRequest) -> Vec<StatusCause> {
+    let framework = &request.spec.framework;
     let framework = read::<Framework>(view, "frameworks", Some(namespace), framework);
     let first = || framework.map(|framework| framework.spec.pool);
-    let home = want.spec.pool.clone().or_else(first).unwrap_or_default();
+    let home = request.spec.pool.clone().or_else(first).unwrap_or_default();
     let lineage = std::iter::successors(Some(&*home), |pool| {
         pool.rsplit_once('.').map(|(parent, _)| parent)
     });
@@ -127,14 +134,15 @@ fn over_limits(view: &StoreView, namespace: &str, want: &UpdatedRequest) -> Vec<
         let pool = read::<ResourcePool>(view, "resourcepools", None, name);
         let limits = pool.and_then(|pool| pool.spec.quota);
         let limits = limits.map_or_else(ResourceList::default, |quota| quota.limits);
-        let Ok(most) = limits.exact() else { continue };
+        let Ok(max) = limits.exact() else { continue };
         let named = limits.iter().map(|(name, _)| canonical(name));
         for resource in named.filter(|name| *name != PORTS) {
-            if want.resources.get(resource) > most.get(resource) {
-                let limit = manifests::resources::amount_text(resource, most.get(resource));
-                let text =
-                    format!("pool {name} may have {limit} {resource}: request less, {INSTEAD}");
-                causes.push(want.cause(resource, &text));
+            if request.resources.get(resource) > max.get(resource) {
+                let limit = manifests::resources::amount_text(resource, max.get(resource));
+                let text = format!(
+                    "pool {name} may have {limit} {resource}: request less, {RECREATE_HINT}"
+                );
+                causes.push(request.cause(resource, &text));
             }
         }
     }
@@ -154,7 +162,9 @@ fn read<T: DeserializeOwned>(
 fn meets(agent: &Agent, constraints: &[Constraint]) -> bool {
     let name = agent.metadata.name.as_deref().unwrap_or_default();
     let attributes: &BTreeMap<String, String> = &agent.spec.attributes;
-    constraints.iter().all(|c| c.holds(name, attributes))
+    constraints
+        .iter()
+        .all(|c| c.is_satisfied_by(name, attributes))
 }
 
 /// Returns an agent's allocatable resources.

@@ -35,26 +35,26 @@ const LISTED_MAX: usize = 20;
 
 /// Returns a message that lists the permissions that these specs need and the requester lacks. Each
 /// spec comes with its path.
-pub(super) fn missing(
+pub(super) fn missing_permissions(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
     specs: &[(String, TaskSpec)],
 ) -> Option<String> {
     let missing = specs.iter().flat_map(|(path, spec)| {
-        let needs = needs(spec).into_iter();
+        let needs = required_permissions(spec).into_iter();
         let denied = needs.filter(|(permission, _)| !may_use(write, context, permission));
         denied.map(move |(permission, field)| format!("{path}.{field} needs {permission}"))
     });
-    let (missing, user) = (listed(missing)?, &context.requester().name);
-    let place = write.namespace.as_deref().unwrap_or_default();
+    let (missing, user) = (join_findings(missing)?, &context.requester().name);
+    let namespace = write.namespace.as_deref().unwrap_or_default();
     Some(format!(
-        "{missing}, which user {user:?} may not use in namespace {place:?}; a role grants it by the verb use on that \
+        "{missing}, which user {user:?} may not use in namespace {namespace:?}; a role grants it by the verb use on that \
          resource of {GROUP}"
     ))
 }
 
 /// The first findings, separated by commas; none if there are none.
-pub(super) fn listed(mut findings: impl Iterator<Item = String>) -> Option<String> {
+pub(super) fn join_findings(mut findings: impl Iterator<Item = String>) -> Option<String> {
     let mut first: Vec<String> = findings.by_ref().take(LISTED_MAX).collect();
     first.extend(findings.next().map(|_| "and more".to_owned()));
     (!first.is_empty()).then(|| first.join(", "))
@@ -72,12 +72,12 @@ pub(super) fn may_use(write: &ObjectWrite, context: &WriteContext<'_>, permissio
     };
     context
         .authorizer
-        .why(context.requester(), &attrs)
+        .allow_reason(context.requester(), &attrs)
         .is_some()
 }
 
 /// Returns the permissions that a task needs, each with a field that requires it.
-fn needs(spec: &TaskSpec) -> BTreeMap<&'static str, String> {
+fn required_permissions(spec: &TaskSpec) -> BTreeMap<&'static str, String> {
     // With cgroup v2 the agent does not restrict devices, so a device node would open the host's disks.
     let is_common = |name: &str| name != "MKNOD" && BASELINE_CAPABILITIES.contains(&name);
     let mut needs = vec![(HOST_PATHS, process::host_paths(spec).into_iter().next())];
@@ -85,12 +85,12 @@ fn needs(spec: &TaskSpec) -> BTreeMap<&'static str, String> {
         needs.push((PRIVILEGED, process.privileged().or(process.unconfined())));
         needs.push((CAPABILITIES, process.adds_beyond(is_common)));
         if process.image.is_some() {
-            let network = ports::is_on_host(spec).then(|| "network".to_owned());
+            let network = ports::uses_host_network(spec).then(|| "network".to_owned());
             needs.extend([(HOST_NETWORKS, network), (USERS, process.identity())]);
         }
     }
     if spec.has_host_command() && !spec.runs_as_namespace_user() {
-        let field = process::conflict(spec);
+        let field = process::namespace_user_conflict(spec);
         needs.push((AGENT_USERS, field.or(Some("namespaceUser".to_owned()))));
     }
     let needs = needs.into_iter();
@@ -169,7 +169,7 @@ mod tests {
                 "agentusers:containers[0].securityContext.privileged privileged:containers[0].securityContext.privileged",
             ),
         ] {
-            let needs = needs(&serde_json::from_value(spec.clone()).unwrap());
+            let needs = required_permissions(&serde_json::from_value(spec.clone()).unwrap());
             let needs: Vec<_> = needs
                 .iter()
                 .map(|(right, field)| format!("{right}:{field}"))

@@ -53,7 +53,7 @@ pub(super) struct PodSecurityLevels {
 impl PodSecurityLevels {
     /// Reads the labels. As in Kubernetes, a stored value that is not a level counts as
     /// `restricted`.
-    pub(super) fn of(namespace: &Value) -> Self {
+    pub(super) fn from_namespace(namespace: &Value) -> Self {
         let level =
             |text: &str| PodSecurityLevel::parse(text).unwrap_or(PodSecurityLevel::Restricted);
         let [enforce, warn, audit] = MODES.map(|mode| {
@@ -121,16 +121,16 @@ impl PodSecurityLevel {
                     "{field} must be set if another process has an image"
                 ));
             }
-            found.extend(baseline(spec, &process));
+            found.extend(baseline_violations(spec, &process));
             if self == Self::Restricted {
-                found.extend(restricted(&process));
+                found.extend(restricted_violations(&process));
             }
         }
         found
     }
 }
 
-fn baseline(
+fn baseline_violations(
     spec: &TaskSpec,
     process: &TaskProcessSpec<'_>,
 ) -> impl Iterator<Item = String> + use<> {
@@ -138,7 +138,7 @@ fn baseline(
     let field = |name: &str, is_violated: bool| is_violated.then(|| name.to_owned());
     violated([
         (
-            field("network.mode", has_image && ports::is_on_host(spec)),
+            field("network.mode", has_image && ports::uses_host_network(spec)),
             "must not be Host",
         ),
         (
@@ -158,7 +158,7 @@ fn baseline(
     ])
 }
 
-fn restricted(process: &TaskProcessSpec<'_>) -> impl Iterator<Item = String> + use<> {
+fn restricted_violations(process: &TaskProcessSpec<'_>) -> impl Iterator<Item = String> + use<> {
     let unless = |is_met: bool, name: &str| (!is_met).then(|| process.field(name));
     let drops_all = process.capabilities().is_some_and(|(_, list)| {
         let mut dropped = list.drop.iter().flatten();

@@ -53,7 +53,7 @@ pub(super) fn host_paths(spec: &TaskSpec) -> Vec<String> {
     let volumes = volumes.filter(|(_, volume)| volume.host_path.is_some());
     let files = spec.uris.iter().enumerate();
     let files =
-        files.filter(|(_, uri)| !matches!(uris::parse_source(&uri.value), Ok(UriSource::Web(_))));
+        files.filter(|(_, uri)| !matches!(uris::parse_source(&uri.value), Ok(UriSource::Http(_))));
     let is_local = |image: &str| {
         let mut forms = LOCAL_IMAGES.iter();
         forms.any(|form| image.trim_start().starts_with(form))
@@ -69,7 +69,7 @@ pub(super) fn host_paths(spec: &TaskSpec) -> Vec<String> {
 
 /// Returns a field that conflicts with running an imageless command as its namespace's unprivileged
 /// user.
-pub(super) fn conflict(spec: &TaskSpec) -> Option<String> {
+pub(super) fn namespace_user_conflict(spec: &TaskSpec) -> Option<String> {
     all(spec)
         .iter()
         .find_map(TaskProcessSpec::beyond_namespace_user)

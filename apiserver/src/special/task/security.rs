@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::host_permissions::{self, AGENT_USERS};
 use super::pod_security::{self, PodSecurityLevel, PodSecurityLevels};
-use super::process::{self, conflict};
+use super::process::{self, namespace_user_conflict};
 use crate::authorize::is_superuser;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteContext};
@@ -25,7 +25,7 @@ const NAMESPACE_USER: &str = "namespaceUser";
 
 /// Keeps `namespaceUser: true` if an update leaves it out. Otherwise an administrator who applies a tenant's manifest
 /// again would run its command as root.
-pub(crate) fn keep(resource: &ResourceDescriptor, object: &mut Value, old: &Value) {
+pub(crate) fn keep_namespace_user(resource: &ResourceDescriptor, object: &mut Value, old: &Value) {
     let confined = specs(resource, object, Some(old)).into_iter();
     let confined =
         confined.filter(|spec| spec.before.is_some_and(|old| old[NAMESPACE_USER] == true));
@@ -50,11 +50,14 @@ pub(crate) fn confine(
     if !is_enforced && host_permissions::may_use(write, context, AGENT_USERS) {
         return;
     }
-    for (pointer, _, spec) in changed(&write.resource, object, old) {
+    for (pointer, _, spec) in changed_specs(&write.resource, object, old) {
         let Some(fields) = object.pointer_mut(&pointer) else {
             continue;
         };
-        if spec.has_host_command() && spec.namespace_user.is_none() && conflict(&spec).is_none() {
+        if spec.has_host_command()
+            && spec.namespace_user.is_none()
+            && namespace_user_conflict(&spec).is_none()
+        {
             fields[NAMESPACE_USER] = true.into();
         }
         let has_image = process::all(&spec).iter().any(|one| one.image.is_some());
@@ -80,19 +83,18 @@ pub(crate) fn check(
     if levels == PodSecurityLevels::default() && is_superuser(context.requester()) {
         return Ok(Vec::new());
     }
-    let specs = changed(resource, object, old).into_iter();
+    let specs = changed_specs(resource, object, old).into_iter();
     let specs: Vec<(String, TaskSpec)> = specs.map(|(_, path, spec)| (path, spec)).collect();
     let forbidden = |text: &str| StatusError::forbidden(&resource.group_resource(), name, text);
-    if let Some(text) = host_permissions::missing(write, context, &specs) {
+    if let Some(text) = host_permissions::missing_permissions(write, context, &specs) {
         return Err(forbidden(&text));
     }
     if let Some(text) = violations(levels.audit, &specs)
         && let Some(webhook_calls) = context.admission.webhook_calls
     {
         let text = format!("would violate {text}");
-        webhook_calls.with_annotations(|notes| {
-            notes.publish(pod_security::PREFIX, "audit-violations", &text)
-        });
+        webhook_calls
+            .with_annotations(|notes| notes.add(pod_security::PREFIX, "audit-violations", &text));
     }
     if let Some(text) = violations(levels.enforce, &specs) {
         return Err(forbidden(&format!("violates {text}")));
@@ -105,7 +107,7 @@ fn levels(staged: &mut StagedTxn, write: &ObjectWrite) -> PodSecurityLevels {
     let name = write.namespace.as_deref().unwrap_or_default();
     let namespace = staged.read(&keys::object("", "namespaces", None, name));
     namespace
-        .map(|found| PodSecurityLevels::of(&found))
+        .map(|found| PodSecurityLevels::from_namespace(&found))
         .unwrap_or_default()
 }
 
@@ -115,7 +117,7 @@ fn violations(level: PodSecurityLevel, specs: &[(String, TaskSpec)]) -> Option<S
         let found = level.violations(spec).into_iter();
         found.map(move |violation| format!("{path}.{violation}"))
     });
-    let found = host_permissions::listed(found)?;
+    let found = host_permissions::join_findings(found)?;
     Some(format!("PodSecurity \"{level}:latest\": {found}"))
 }
 
@@ -161,7 +163,7 @@ fn members(group: &Value) -> impl Iterator<Item = &Value> {
 
 /// Returns the pointer, path and content of each spec whose process is new or has changed in more
 /// than its resources. A spec that cannot be decoded is rejected by the schema.
-fn changed(
+fn changed_specs(
     resource: &ResourceDescriptor,
     object: &Value,
     old: Option<&Value>,

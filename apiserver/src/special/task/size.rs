@@ -24,18 +24,18 @@ pub(super) fn complete(object: &mut Value, old: &Value) {
         return;
     };
     let before = TaskSpec::deserialize(&old["spec"]).ok();
-    for (field, of) in SIZES {
+    for (field, compute) in SIZES {
         let (has, had) = (&object["spec"][field], &old["spec"][field]);
         let is_absent = has.is_null() || has.as_object().is_some_and(Map::is_empty);
         let was_computed = || {
-            let before = before.as_ref().map(|before| json!(of(before)));
+            let before = before.as_ref().map(|before| json!(compute(before)));
             has == had && before.as_ref() == Some(had)
         };
         if !is_absent && !was_computed() {
             continue;
         }
         let size = match is_several {
-            true => of(&spec),
+            true => compute(&spec),
             false => ResourceList::default(),
         };
         if let Some(spec) = object["spec"].as_object_mut() {
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_said_follows_the_containers() {
+    fn unset_resources_follow_the_containers() {
         let task = |cpu: &str, resources: &Value| {
             let requests = json!({"requests": {"cpu": cpu}});
             let container = json!({"name": "a", "image": "i", "resources": requests});

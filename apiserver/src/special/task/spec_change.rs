@@ -18,7 +18,7 @@ use crate::staged_txn::StagedTxn;
 ///
 /// # Errors
 /// 422 if a task is running and no agent could run its new spec.
-pub(crate) fn settle(
+pub(crate) fn apply_spec_change(
     staged: &StagedTxn,
     resource: &ResourceDescriptor,
     object: &mut Value,
@@ -28,9 +28,9 @@ pub(crate) fn settle(
     if resource.group != manifests::kinds::GROUP || old["spec"] == object["spec"] {
         return Ok(());
     }
-    let wants = match resource.kind.as_str() {
-        "Task" => task(staged, object, old).into_iter().collect(),
-        "TaskGroup" => members(object, old),
+    let requests = match resource.kind.as_str() {
+        "Task" => on_task_change(staged, object, old).into_iter().collect(),
+        "TaskGroup" => member_requests(object, old),
         _ => return Ok(()),
     };
     // The controllers only write what a user was already allowed to request.
@@ -38,7 +38,7 @@ pub(crate) fn settle(
         return Ok(());
     }
     let namespace = metadata::text(old, "namespace");
-    let causes = feasibility::misfits(staged.view(), namespace, &wants);
+    let causes = feasibility::infeasibility_causes(staged.view(), namespace, &requests);
     if causes.is_empty() {
         return Ok(());
     }
@@ -53,7 +53,7 @@ pub(crate) fn settle(
 
 /// Records in a task's status which spec its run was started from. Returns what must fit on an
 /// agent.
-fn task(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option<UpdatedRequest> {
+fn on_task_change(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option<UpdatedRequest> {
     // Only changes that need a new process or another agent matter.
     let mut fields = lifecycle::restarting_fields().chain(["constraints", "killed"]);
     if fields.all(|field| old["spec"].get(field) == object["spec"].get(field)) {
@@ -64,10 +64,10 @@ fn task(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option<UpdatedRe
     let now = TaskSpec::deserialize(&object["spec"]).ok()?;
     let status = TaskStatus::deserialize(&object["status"]).ok()?;
     // For an evicted run, the digest no longer identifies the spec it was started from.
-    let mended = lifecycle::is_evicted(&status)
+    let is_changed_after_eviction = lifecycle::is_evicted(&status)
         && lifecycle::restarting_fields()
             .any(|field| old["spec"].get(field) != object["spec"].get(field));
-    if status.state == TaskState::Pending && !mended {
+    if status.state == TaskState::Pending && !is_changed_after_eviction {
         return None;
     }
     let runs = status.state.is_active();
@@ -75,11 +75,11 @@ fn task(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option<UpdatedRe
     let moves = runs
         && before.constraints != now.constraints
         && !feasibility::is_met_by(staged.view(), now.agent.as_deref(), &now.constraints);
-    let process = if revived || moves || mended {
-        Some(lifecycle::outdated(&before, &status))
+    let process = if revived || moves || is_changed_after_eviction {
+        Some(lifecycle::outdated_process(&before, &status))
     } else if status.process.is_none() {
         // The run was started by a release before e71228b, which did not record this.
-        Some(lifecycle::bound(&before, &status))
+        Some(lifecycle::process_at_bind(&before, &status))
     } else {
         None
     };
@@ -98,7 +98,7 @@ fn was_killed(status: &TaskStatus) -> bool {
 }
 
 /// Returns what must fit on an agent for each member of a running group.
-fn members(object: &Value, old: &Value) -> Vec<UpdatedRequest> {
+fn member_requests(object: &Value, old: &Value) -> Vec<UpdatedRequest> {
     let runs = old["status"]["running"].as_i64().unwrap_or(0) > 0;
     let list = |object: &Value| object["spec"]["tasks"].as_array().cloned();
     let (Some(before), Some(now)) = (list(old).filter(|_| runs), list(object)) else {
@@ -111,7 +111,7 @@ fn members(object: &Value, old: &Value) -> Vec<UpdatedRequest> {
         }
         Some(spec)
     };
-    let want = |(n, member): (usize, &Value)| {
+    let request = |(n, member): (usize, &Value)| {
         let known = before
             .iter()
             .find(|known| known["name"] == member["name"])?;
@@ -121,5 +121,5 @@ fn members(object: &Value, old: &Value) -> Vec<UpdatedRequest> {
             spec(member)?,
         )
     };
-    now.iter().enumerate().filter_map(want).collect()
+    now.iter().enumerate().filter_map(request).collect()
 }

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 
 /// Maximum number of updates kept per task. A framework that acknowledges none receives only the
 /// newest.
-const KEPT: usize = 64;
+const UPDATES_MAX: usize = 64;
 
 /// Appends the state changes of a write to `status.updates`.
 pub(crate) fn queue_updates(object: &mut Value, old: &Value) {
@@ -27,12 +27,12 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value) {
         return;
     };
     let before = TaskStatus::deserialize(&old["status"]).unwrap_or_default();
-    let id = launch::id(info).to_owned();
+    let id = launch::task_id(info).to_owned();
     let uid = metadata::text(object, "uid").to_owned();
     let mut new_updates = Vec::new();
     let uuid = |status: &Value| status["uuid"].as_str().map(str::to_owned);
-    let said = now.report.as_ref().and_then(uuid);
-    if said.is_some() && said != before.report.as_ref().and_then(uuid) {
+    let reported_uuid = now.report.as_ref().and_then(uuid);
+    if reported_uuid.is_some() && reported_uuid != before.report.as_ref().and_then(uuid) {
         // Use the executor's own status update.
         new_updates.extend(now.report.clone());
     } else if is_reportable(before.state, now.state) {
@@ -50,7 +50,7 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value) {
                 };
             }
             let mut update = status::from_status(&shown, &id, &uid, Some(info));
-            update["uuid"] = draw(&seed, state).into();
+            update["uuid"] = update_uuid(&seed, state).into();
             new_updates.push(update);
         };
         let unseen = matches!(before.state, TaskState::Staging | TaskState::Starting);
@@ -64,7 +64,7 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value) {
     }
     let mut updates = now.updates;
     updates.extend(new_updates);
-    let surplus = updates.len().saturating_sub(KEPT);
+    let surplus = updates.len().saturating_sub(UPDATES_MAX);
     updates.drain(..surplus);
     object["status"]["updates"] = json!(updates);
 }
@@ -75,7 +75,7 @@ fn is_reportable(before: TaskState, now: TaskState) -> bool {
 }
 
 /// Derives the update's uuid, which stays the same if the write is planned again.
-fn draw(seed: &str, state: TaskState) -> String {
+fn update_uuid(seed: &str, state: TaskState) -> String {
     let digest = Sha256::digest(format!("{seed} {state}").as_bytes());
     let bytes: [u8; 16] = std::array::from_fn(|n| digest[n]);
     STANDARD.encode(
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_was_quick_has_run_all_the_same() {
+    fn a_short_task_still_reports_running() {
         let staged = task(&json!({"state": "Staging"}));
         let started = "2026-01-01T00:00:00.000000Z";
         let mut quick = task(&json!({"state": "Finished", "startedAt": started, "exitCode": 0}));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_executor_says_is_passed_on_as_it_is() {
+    fn executor_updates_are_forwarded_unchanged() {
         let running =
             task(&json!({"state": "Running", "report": {"uuid": "QQ==", "state": "TASK_RUNNING"}}));
         let mut again = running.clone();

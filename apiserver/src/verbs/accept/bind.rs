@@ -17,7 +17,7 @@ use super::fit;
 use super::placement::TaskPlacement;
 
 /// The default `refuse_seconds` of the offer filter, as in Mesos.
-const REFUSE_SECONDS: f64 = 5.0;
+const REFUSE_SECONDS_DEFAULT: f64 = 5.0;
 
 /// The maximum `refuse_seconds`: 365 days, as in Mesos.
 const REFUSE_SECONDS_MAX: f64 = 31_536_000.0;
@@ -28,7 +28,7 @@ pub(crate) struct AcceptedOffers<'a> {
     /// The offer that the request is about.
     pub offer: &'a Value,
     /// The offers that are accepted with it.
-    pub further: &'a [Arc<Value>],
+    pub additional: &'a [Arc<Value>],
     /// Executors that run on the agent already.
     pub executors: BTreeSet<String>,
 }
@@ -77,8 +77,8 @@ pub(crate) fn bind(
     now: Timestamp,
 ) -> Result<BindResult, BindError> {
     check_open(accepted.offer, now)?;
-    for (n, offer) in accepted.further.iter().enumerate() {
-        check_open(offer, now).map_err(|refusal| refusal.of(n))?;
+    for (n, offer) in accepted.additional.iter().enumerate() {
+        check_open(offer, now).map_err(|refusal| refusal.for_offer(n))?;
     }
     let tasks = tasks.into_iter().enumerate();
     let tasks = tasks.map(|(n, task)| candidate(n, task));
@@ -87,18 +87,18 @@ pub(crate) fn bind(
         check_pending(task, spec, before, now)?;
     }
     let mut causes = Vec::new();
-    let offered_resources = fit::of(accepted, &mut causes);
-    let taker = taker(accepted.offer, acceptance);
-    check_taker(accepted, taker, &mut causes);
+    let offered_resources = fit::offered_total(accepted, &mut causes);
+    let taker = acceptor(accepted.offer, acceptance);
+    check_acceptor(accepted, taker, &mut causes);
     check_tasks(taker, &tasks, &mut causes);
-    let taken = fit::check(&offered_resources, &tasks, &accepted.executors, &mut causes);
+    let taken = fit::allocate(&offered_resources, &tasks, &accepted.executors, &mut causes);
     if !causes.is_empty() {
         return Err(BindError::Invalid(causes));
     }
     let tasks: Vec<Value> = tasks
         .into_iter()
         .zip(taken)
-        .map(|(task, taken)| staged(task, &taken, accepted, now))
+        .map(|(task, taken)| to_staging(task, &taken, accepted, now))
         .collect();
     let offers = mark_accepted(accepted, &offered_resources, &tasks, acceptance);
     Ok(BindResult { offers, tasks })
@@ -106,14 +106,14 @@ pub(crate) fn bind(
 
 /// The framework that accepts: the one that the acceptance names, or else the one that the offer was made for.
 #[must_use]
-pub(crate) fn taker<'a>(offer: &'a Value, acceptance: &'a Acceptance) -> &'a str {
+pub(crate) fn acceptor<'a>(offer: &'a Value, acceptance: &'a Acceptance) -> &'a str {
     let addressee = offer["spec"]["framework"].as_str().unwrap_or_default();
     acceptance.framework.as_deref().unwrap_or(addressee)
 }
 
 impl BindError {
     /// Attributes the error to the n-th additional offer.
-    fn of(self, n: usize) -> Self {
+    fn for_offer(self, n: usize) -> Self {
         match self {
             Self::Stale(text) => Self::Stale(format!("offers[{n}]: {text}")),
             Self::Invalid(causes) => Self::Invalid(causes),
@@ -129,19 +129,19 @@ fn mark_accepted(
     acceptance: &Acceptance,
 ) -> Vec<Value> {
     let name = metadata::text(accepted.offer, "name");
-    let further = accepted.further.iter().map(|offer| {
+    let additional = accepted.additional.iter().map(|offer| {
         let mut offer = Value::clone(offer);
         offer["status"] = json!({"phase": "Accepted", "acceptedWith": name});
         offer
     });
-    let mut offers: Vec<Value> = further.collect();
-    let launched: Vec<Value> = tasks.iter().map(launched).collect();
+    let mut offers: Vec<Value> = additional.collect();
+    let launched: Vec<Value> = tasks.iter().map(launched_entry).collect();
     let mut offer = accepted.offer.clone();
     offer["status"] = json!({
         "phase": "Accepted", "launched": launched,
         "refuseSeconds": refuse_seconds(acceptance.refuse_seconds),
     });
-    let taker = taker(accepted.offer, acceptance);
+    let taker = acceptor(accepted.offer, acceptance);
     if offer["spec"]["framework"] != taker {
         offer["status"]["acceptedBy"] = taker.into();
     }
@@ -181,14 +181,14 @@ pub(crate) fn check_open(offer: &Value, now: Timestamp) -> Result<(), BindError>
 pub(crate) fn refuse_seconds(requested: Option<f64>) -> f64 {
     match requested {
         Some(seconds) if seconds >= 0.0 => seconds.min(REFUSE_SECONDS_MAX),
-        Some(_) | None => REFUSE_SECONDS,
+        Some(_) | None => REFUSE_SECONDS_DEFAULT,
     }
 }
 
 fn candidate(n: usize, task: Value) -> Result<TaskToBind, BindError> {
     let spec = TaskSpec::deserialize(&task["spec"]).map_err(|error| {
         let text = format!("Invalid value: {error}");
-        BindError::Invalid(vec![StatusCause::of(format!("tasks[{n}].spec"), text)])
+        BindError::Invalid(vec![StatusCause::new(format!("tasks[{n}].spec"), text)])
     })?;
     // Only what binding needs: this is the hot path.
     let status = &task["status"];
@@ -230,23 +230,23 @@ pub(super) fn check_pending(
 }
 
 /// Checks that every offer was made for the framework, or is shared with it.
-fn check_taker(accepted: &AcceptedOffers<'_>, taker: &str, causes: &mut Vec<StatusCause>) {
+fn check_acceptor(accepted: &AcceptedOffers<'_>, acceptor: &str, causes: &mut Vec<StatusCause>) {
     let is_for = |offer: &Value| {
         let spec = &offer["spec"];
         let mut others = spec["sharedWith"].as_array().into_iter().flatten();
-        spec["framework"] == taker || others.any(|other| other == taker)
+        spec["framework"] == acceptor || others.any(|other| other == acceptor)
     };
     if !is_for(accepted.offer) {
         let addressee = &accepted.offer["spec"]["framework"];
         let text = format!("the offer is for framework {addressee}, and not shared with this one");
-        causes.push(StatusCause::invalid("framework", &json!(taker), &text));
+        causes.push(StatusCause::invalid("framework", &json!(acceptor), &text));
         return;
     }
-    let further = accepted.further.iter().enumerate();
-    for (n, offer) in further.filter(|(_, offer)| !is_for(offer)) {
+    let additional = accepted.additional.iter().enumerate();
+    for (n, offer) in additional.filter(|(_, offer)| !is_for(offer)) {
         let name = metadata::text(offer, "name");
         let text = format!("Invalid value: {name:?}: it belongs to another framework");
-        causes.push(StatusCause::of(format!("offers[{n}]"), text));
+        causes.push(StatusCause::new(format!("offers[{n}]"), text));
     }
 }
 
@@ -264,15 +264,15 @@ fn check_tasks(framework: &str, tasks: &[TaskToBind], causes: &mut Vec<StatusCau
         }
         if !uids.insert(metadata::text(task, "uid")) {
             let text = format!("Duplicate value: {:?}", metadata::text(task, "name"));
-            causes.push(StatusCause::of(format!("tasks[{n}].name"), text));
+            causes.push(StatusCause::new(format!("tasks[{n}].name"), text));
         }
     }
 }
 
 /// Pending → Staging.
-fn staged(
+fn to_staging(
     candidate: TaskToBind,
-    taken: &TaskAllocation,
+    allocation: &TaskAllocation,
     accepted: &AcceptedOffers<'_>,
     now: Timestamp,
 ) -> Value {
@@ -283,12 +283,12 @@ fn staged(
         reservation: offered.get("reservation").filter(|name| !name.is_null()),
         pool: offered.get("pool"),
         reason: "OfferAccepted",
-        taken,
+        allocation,
     };
     placement.bind(task, &spec, &before, now)
 }
 
-fn launched(task: &Value) -> Value {
+fn launched_entry(task: &Value) -> Value {
     json!({
         "name": metadata::text(task, "name"), "uid": metadata::text(task, "uid"),
         "attempt": task["status"]["attempt"],
@@ -314,7 +314,7 @@ mod tests {
     fn accept(offer: &Value, tasks: Vec<Value>) -> Result<BindResult, BindError> {
         let accepted = AcceptedOffers {
             offer,
-            further: &[],
+            additional: &[],
             executors: BTreeSet::new(),
         };
         bind(&accepted, tasks, &Acceptance::default(), now())
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_run_was_made_from_shows_when_the_spec_changes() {
+    fn a_run_records_the_spec_it_was_started_from() {
         let read = |task: &Value| -> (TaskSpec, TaskStatus) {
             let (spec, status) = (task["spec"].clone(), task["status"].clone());
             let spec = serde_json::from_value(spec).unwrap();
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_by_a_clock_that_was_ahead_holds_nobody_up() {
+    fn a_backoff_from_a_fast_clock_is_ignored() {
         for (until, waits) in [
             ("2026-01-01T00:00:10Z", false),
             ("2026-01-01T00:00:12Z", true),
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses() {
+    fn rejects_invalid_accepts() {
         let with = |path: &str, value: Value, mut object: Value| {
             let (parent, key) = path.rsplit_once('/').unwrap();
             object.pointer_mut(parent).unwrap()[key] = value;

@@ -12,8 +12,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::bind::check_pending;
+use super::bind_failure;
 use super::placement::TaskPlacement;
-use super::refuse;
 use crate::staged_txn::StagedTxn;
 use crate::verbs::{PlannedResult, versions};
 use crate::write::{ObjectWrite, WriteContext};
@@ -68,7 +68,7 @@ pub(crate) fn bind(
     let version = metadata::text(&task, "resourceVersion");
     if binding
         .resource_version
-        .is_some_and(|judged| judged != version)
+        .is_some_and(|expected| expected != version)
     {
         return Err(StatusError::modified(
             &resource.group_resource(),
@@ -76,14 +76,15 @@ pub(crate) fn bind(
         ));
     }
     let invalid = |field: &str, text: String| {
-        let causes = vec![StatusCause::of(field, text)];
+        let causes = vec![StatusCause::new(field, text)];
         StatusError::invalid(&resource.group, &resource.kind, &write.name, causes)
     };
     let spec = TaskSpec::deserialize(&task["spec"])
         .map_err(|error| invalid("spec", format!("Invalid value: {error}")))?;
     let before = Option::<TaskStatus>::deserialize(&task["status"]);
     let before = before.unwrap_or_default().unwrap_or_default();
-    check_pending(&task, &spec, &before, context.now).map_err(|refusal| refuse(write, refusal))?;
+    check_pending(&task, &spec, &before, context.now)
+        .map_err(|refusal| bind_failure(write, refusal))?;
     let requested = spec.resources.exact().map_err(|problems| {
         let first = problems.first().map(ToString::to_string);
         invalid("spec.resources", first.unwrap_or_default())
@@ -94,17 +95,17 @@ pub(crate) fn bind(
         let ports = ports.map_err(|e| invalid("ports", format!("Invalid value: {text:?}: {e}")))?;
         available.set_ports(ports);
     }
-    let kept = ports::named([&spec]);
-    let taken = ports::take(&spec, requested, &available, &kept).map_err(|shorts| {
-        let shorts: Vec<String> = shorts.iter().map(ToString::to_string).collect();
-        invalid("ports", format!("Invalid value: {}", shorts.join("; ")))
+    let kept = ports::fixed_ports([&spec]);
+    let taken = ports::allocate(&spec, requested, &available, &kept).map_err(|shortfalls| {
+        let shortfalls: Vec<String> = shortfalls.iter().map(ToString::to_string).collect();
+        invalid("ports", format!("Invalid value: {}", shortfalls.join("; ")))
     })?;
     let placement = TaskPlacement {
         agent: &binding.agent,
         reservation: binding.reservation.as_ref(),
         pool: binding.pool.as_ref(),
         reason: "Scheduled",
-        taken: &taken,
+        allocation: &taken,
     };
     let bound = placement.bind((*task).clone(), &spec, &before, context.now);
     let key = write.key();

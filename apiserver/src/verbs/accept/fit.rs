@@ -20,23 +20,26 @@ use super::bind::{AcceptedOffers, TaskToBind};
 const MUST_MATCH: [&str; 3] = ["agent", "pool", "reservation"];
 
 /// Returns the sum of the accepted offers' resources.
-pub(super) fn of(accepted: &AcceptedOffers<'_>, causes: &mut Vec<StatusCause>) -> Resources {
+pub(super) fn offered_total(
+    accepted: &AcceptedOffers<'_>,
+    causes: &mut Vec<StatusCause>,
+) -> Resources {
     let first = accepted.offer;
     let mut names = BTreeSet::from([metadata::text(first, "name")]);
     let mut available = offered(first);
-    for (n, offer) in accepted.further.iter().enumerate() {
-        let (name, place) = (metadata::text(offer, "name"), format!("offers[{n}]"));
+    for (n, offer) in accepted.additional.iter().enumerate() {
+        let (name, path) = (metadata::text(offer, "name"), format!("offers[{n}]"));
         let differs = |field: &&&str| offer["spec"][**field] != first["spec"][**field];
         if !names.insert(name) {
-            causes.push(StatusCause::of(place, format!("Duplicate value: {name:?}")));
+            causes.push(StatusCause::new(path, format!("Duplicate value: {name:?}")));
         } else if let Some(field) = MUST_MATCH.iter().find(differs) {
             let text = format!("Invalid value: {name:?}: it has a different {field}");
-            causes.push(StatusCause::of(place, text));
+            causes.push(StatusCause::new(path, text));
         } else {
             match available.checked_add(&offered(offer)) {
                 Ok(sum) => available = sum,
                 Err(error) => {
-                    causes.push(StatusCause::of(place, format!("Invalid value: {error}")))
+                    causes.push(StatusCause::new(path, format!("Invalid value: {error}")))
                 }
             }
         }
@@ -53,14 +56,14 @@ fn offered(offer: &Value) -> Resources {
 
 /// Allocates resources to each task, and returns what each takes, in the same order. Executors go
 /// first, because other tasks depend on them.
-pub(super) fn check(
+pub(super) fn allocate(
     available: &Resources,
     tasks: &[TaskToBind],
     running: &BTreeSet<String>,
     causes: &mut Vec<StatusCause>,
 ) -> Vec<TaskAllocation> {
     let mut left = available.clone();
-    let kept = ports::named(tasks.iter().map(|task| &task.spec));
+    let kept = ports::fixed_ports(tasks.iter().map(|task| &task.spec));
     let mut taken = vec![TaskAllocation::default(); tasks.len()];
     let mut executors: BTreeSet<&str> = running.iter().map(String::as_str).collect();
     let needs_none = |(_, task): &(usize, &TaskToBind)| task.spec.executor.is_none();
@@ -69,8 +72,8 @@ pub(super) fn check(
         match fit(&task.spec, &left, &kept, &executors) {
             Ok(own) => {
                 left = left.saturating_sub(&own.resources);
-                if let Some(place) = taken.get_mut(n) {
-                    *place = own;
+                if let Some(slot) = taken.get_mut(n) {
+                    *slot = own;
                 }
                 let mesos = task.spec.mesos.as_ref();
                 let is_executor = mesos.is_some_and(|mesos| mesos.executor.is_some());
@@ -98,18 +101,24 @@ fn fit(
         let text = format!(
             "Not found: executor {executor:?} does not run on the agent, and is not launched with the task"
         );
-        return Err(StatusCause::of("spec.executor", text));
+        return Err(StatusCause::new("spec.executor", text));
     }
     let requested = task.resources.exact().map_err(|problems| {
         let (keys, texts): (Vec<_>, Vec<_>) =
             problems.into_iter().map(|p| (p.key, p.message)).unzip();
-        let place = format!("spec.resources.{}", keys.join(","));
-        StatusCause::of(place, format!("Invalid value: {}", texts.join("; ")))
+        let path = format!("spec.resources.{}", keys.join(","));
+        StatusCause::new(path, format!("Invalid value: {}", texts.join("; ")))
     })?;
-    ports::take(task, requested, left, kept).map_err(|shorts| {
-        let shorts: Vec<String> = shorts.iter().map(ResourceShortfall::to_string).collect();
-        let text = format!("Invalid value: {} of what was offered", shorts.join("; "));
-        StatusCause::of("spec.resources", text)
+    ports::allocate(task, requested, left, kept).map_err(|shortfalls| {
+        let shortfalls: Vec<String> = shortfalls
+            .iter()
+            .map(ResourceShortfall::to_string)
+            .collect();
+        let text = format!(
+            "Invalid value: {} of what was offered",
+            shortfalls.join("; ")
+        );
+        StatusCause::new("spec.resources", text)
     })
 }
 
@@ -151,10 +160,10 @@ mod tests {
     }
 
     /// Accepts offer `o` with these offers and tasks. Returns the updated offers, or the causes.
-    fn accept(further: &[Arc<Value>], tasks: Vec<Value>) -> Result<Vec<Value>, Vec<String>> {
+    fn accept(additional: &[Arc<Value>], tasks: Vec<Value>) -> Result<Vec<Value>, Vec<String>> {
         let accepted = AcceptedOffers {
             offer: &offer("o", "a1", "1-2"),
-            further,
+            additional,
             executors: BTreeSet::from(["e9".to_owned()]),
         };
         let now = "2026-01-01T00:00:00Z".parse().unwrap();
@@ -173,8 +182,12 @@ mod tests {
 
     #[test]
     fn tasks_may_use_all_offers_together() {
-        let further = [offer("p", "a1", "3"), offer("q", "a1", "4")].map(Arc::new);
-        let offers = accept(&further, vec![task("x", "5", None), task("y", "1", None)]).unwrap();
+        let additional = [offer("p", "a1", "3"), offer("q", "a1", "4")].map(Arc::new);
+        let offers = accept(
+            &additional,
+            vec![task("x", "5", None), task("y", "1", None)],
+        )
+        .unwrap();
         let took: Vec<&Value> = offers
             .iter()
             .map(|o| &o["status"]["acceptedWith"])
@@ -234,7 +247,7 @@ mod tests {
         let accept = |tasks: Vec<Value>| {
             let accepted = AcceptedOffers {
                 offer: &offer("o", "a1", "100-110"),
-                further: &[],
+                additional: &[],
                 executors: BTreeSet::new(),
             };
             let now = "2026-01-01T00:00:00Z".parse().unwrap();

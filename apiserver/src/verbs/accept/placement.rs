@@ -22,7 +22,7 @@ pub(crate) struct TaskPlacement<'a> {
     /// The reason for the `Scheduled` condition.
     pub reason: &'static str,
     /// The resources that it takes from the agent, with concrete port numbers.
-    pub taken: &'a TaskAllocation,
+    pub allocation: &'a TaskAllocation,
 }
 
 impl TaskPlacement<'_> {
@@ -49,25 +49,25 @@ impl TaskPlacement<'_> {
         }
         let condition = json!({
             "type": "Scheduled", "status": "True", "reason": self.reason,
-            "lastTransitionTime": metadata::stamp(now),
+            "lastTransitionTime": metadata::format_time(now),
         });
-        let mut process = lifecycle::bound(spec, before);
-        self.taken.record_ports(&mut process);
+        let mut process = lifecycle::process_at_bind(spec, before);
+        self.allocation.record_ports(&mut process);
         task["status"] = json!({
             "state": "Staging", "source": "Scheduler", "agent": self.agent, "attempt": before.attempt,
             "boundAt": now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string(),
             "process": process,
             "conditions": [condition],
         });
-        if !self.taken.ports.is_empty() {
-            task["status"]["ports"] = json!(self.taken.ports);
+        if !self.allocation.ports.is_empty() {
+            task["status"]["ports"] = json!(self.allocation.ports);
         }
         let mut finalizers = metadata::finalizers(&task);
         if !finalizers.iter().any(|own| own == AGENT_FINALIZER) {
             finalizers.push(AGENT_FINALIZER.to_owned());
         }
         metadata::set_finalizers(&mut task, &finalizers);
-        metadata::next_generation(&mut task);
+        metadata::increment_generation(&mut task);
         task
     }
 }

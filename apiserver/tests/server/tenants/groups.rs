@@ -20,7 +20,7 @@ async fn start() -> (TenantFixture, kube::Client) {
     assert_eq!(group["status"]["author"]["username"], JANE);
     assert_eq!(group["spec"]["tasks"][0]["spec"]["namespaceUser"], true);
     let controllers = tenant
-        .rig
+        .server
         .as_subject(&CertSubject::Server("s".into()))
         .await;
     (tenant, controllers)
@@ -50,7 +50,7 @@ async fn members_need_the_permissions_of_the_author() {
     assert_refused(&response, 403, "needs hostpaths, which user \"jane\"");
     let (_, member) = make_member(&controllers, json!({"command": ["id"]})).await;
     assert_eq!(member["spec"]["namespaceUser"], true);
-    tenant.rig.stop().await;
+    tenant.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,7 +84,7 @@ async fn policies_see_members_and_their_author() {
     )
     .await;
     assert_refused(&response, 403, "denied");
-    tenant.rig.stop().await;
+    tenant.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,5 +127,5 @@ async fn a_webhook_that_is_down_refuses_members_and_lets_tasks_end() {
     }
     let response = make_member(&controllers, json!({"command": ["id"]})).await;
     assert_refused(&response, 403, "down.example.com");
-    tenant.rig.stop().await;
+    tenant.server.stop().await;
 }

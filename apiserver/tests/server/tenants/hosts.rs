@@ -58,11 +58,11 @@ async fn a_command_runs_as_the_namespace_user_without_the_permission() {
     let rule = json!({"apiGroups": ["stoa.dev"], "resources": ["agentusers"], "verbs": ["use"]});
     tenant.grant(JANE, "root", rule).await;
     assert_eq!(confined(&dry_run(&tenant, JANE, &json!({})).await.1), None);
-    tenant.rig.stop().await;
+    tenant.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_opens_the_host_needs_a_permission() {
+async fn host_access_needs_a_permission() {
     let tenant = TenantFixture::start().await;
     let adds = |name: &str| json!({"capabilities": {"add": [name]}});
     for (spec, words) in [
@@ -91,11 +91,11 @@ async fn what_opens_the_host_needs_a_permission() {
         assert_refused(&dry_run(&tenant, JANE, &spec).await, 403, words);
         assert_eq!(dry_run(&tenant, ADMIN, &spec).await.0, 201, "{spec}");
     }
-    tenant.rig.stop().await;
+    tenant.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_enforced_level_holds_for_everybody() {
+async fn the_enforced_level_applies_to_all_users() {
     let tenant = TenantFixture::start().await;
     let image = json!({"image": "app"});
     tenant.create(ADMIN, TASKS, &task("earlier", &image)).await;
@@ -161,7 +161,7 @@ async fn the_enforced_level_holds_for_everybody() {
     assert_refused(&dry_run(&tenant, JANE, &spec).await, 403, words);
     let kill = json!({"spec": {"killed": true}});
     tenant.patch(JANE, &format!("{TASKS}/earlier"), &kill).await;
-    tenant.rig.stop().await;
+    tenant.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,7 +181,7 @@ async fn the_other_levels_warn_and_are_audited() {
         "{warning}"
     );
     drop(response);
-    let _dir = tenant.rig.stop().await;
+    let _dir = tenant.server.stop().await;
     let log = std::fs::read_to_string(path).unwrap();
     let annotation =
         r#""pod-security.kubernetes.io/audit-violations":"would violate PodSecurity \"restricted"#;

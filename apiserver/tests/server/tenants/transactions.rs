@@ -46,7 +46,7 @@ async fn a_repeated_request_id_returns_only_its_own_objects() {
     assert_eq!(tenant.send(ADMIN, "DELETE", &path, &json!({})).await.0, 200);
     let (_, second) = create("db").await;
     assert!(!second.to_string().contains("marker"), "{second}");
-    tenant.rig.stop().await;
+    tenant.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,7 +64,7 @@ async fn a_name_that_is_taken_is_not_replaced_by_a_generated_one() {
         let response = submit(&tenant, "bot", name, &[operation]).await;
         assert_refused(&response, 409, "already exists");
     }
-    tenant.rig.stop().await;
+    tenant.server.stop().await;
 }
 
 const POLICY: &str = "
@@ -95,7 +95,7 @@ async fn each_operation_is_audited_at_the_level_of_its_resource() {
         submit(&tenant, "nobody", "2", &operations[..1]).await.0,
         403
     );
-    let _dir = tenant.rig.stop().await;
+    let _dir = tenant.server.stop().await;
 
     let text = std::fs::read_to_string(&path).unwrap();
     assert!(!text.contains("marker"));

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use super::smuggling::{MAPS, hides_nothing, quick, shape};
+use super::smuggling::{MAPS, assert_not_smuggled, framed_post, short_body_timeout};
 use super::{TENANT, admins, anonymous, get, populated_server, post, smuggled};
 use crate::raw_client::RawDialer;
 use crate::rig::raw;
@@ -11,7 +11,7 @@ use crate::rig::raw;
 /// The hidden request is a body, or follows the end of the connection.
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_look_like_requests() {
-    let (rig, admin) = populated_server(quick).await;
+    let (server, admin) = populated_server(short_body_timeout).await;
     let hidden = smuggled();
     let length = hidden.len();
     let own = "/api/v1/namespaces/a/configmaps/own";
@@ -40,7 +40,7 @@ async fn bodies_that_look_like_requests() {
             "a body of no version",
             with("GET", own, "").replacen("HTTP/1.1", "HTTP/2.0", 1),
         ),
-        ("a body too long", shape(long, &hidden)),
+        ("a body too long", framed_post(long, &hidden)),
         (
             "what follows the last request",
             format!("GET {own} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n{hidden}"),
@@ -73,16 +73,16 @@ async fn bodies_that_look_like_requests() {
         ),
     ] {
         let codes = [200, 400, 401, 404, 405, 408, 413, 415, 505];
-        hides_nothing(&rig, &admin, what, &bytes, &codes).await;
+        assert_not_smuggled(&server, &admin, what, &bytes, &codes).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// The same server does serve two pipelined requests.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_framed_well_is_served() {
-    let (rig, admin) = populated_server(|_| {}).await;
-    let dialer = admins(&rig);
+async fn well_framed_requests_are_served() {
+    let (server, admin) = populated_server(|_| {}).await;
+    let dialer = admins(&server);
     let own = "GET /api/v1/namespaces/a/configmaps/own HTTP/1.1\r\nHost: x\r\n\r\n";
     let body = json!({"metadata": {"name": "chunked"}}).to_string();
     let (head, tail) = body.split_at(7);
@@ -90,7 +90,7 @@ async fn what_is_framed_well_is_served() {
         "7;a=b\r\n{head}\r\n{:X}\r\n{tail}\r\n0\r\nX-Trailer: y\r\n\r\n",
         tail.len()
     );
-    let chunked = shape("Transfer-Encoding: chunked\r\n", &chunks);
+    let chunked = framed_post("Transfer-Encoding: chunked\r\n", &chunks);
     let in_row = [own, &chunked, "\r\n", own, &post("last")].concat();
     let responses = dialer.send_request(in_row.as_bytes()).await;
     assert_eq!(
@@ -105,12 +105,12 @@ async fn what_is_framed_well_is_served() {
             .0;
         assert_eq!(code, 200, "{name}");
     }
-    expects(&dialer, &anonymous(&rig)).await;
-    rig.stop().await;
+    check_expect_continue(&dialer, &anonymous(&server)).await;
+    server.stop().await;
 }
 
 /// `100 Continue` is sent only to clients that may send the body.
-async fn expects(dialer: &RawDialer, anonymous: &RawDialer) {
+async fn check_expect_continue(dialer: &RawDialer, anonymous: &RawDialer) {
     let waits = |name: &str| post(name).replacen("Host", "Expect: 100-continue\r\nHost", 1);
     let responses = dialer.send_request(waits("continued").as_bytes()).await;
     assert_eq!(responses.codes(), [100, 201], "{}", responses.text());

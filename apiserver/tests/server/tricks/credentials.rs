@@ -6,9 +6,9 @@ use super::{anonymous, get, populated_server};
 const OWN: &str = "/api/v1/namespaces/a/configmaps/own";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn odd_bearers() {
-    let (rig, _admin) = populated_server(|_| {}).await;
-    let dialer = anonymous(&rig);
+async fn malformed_bearer_tokens() {
+    let (server, _admin) = populated_server(|_| {}).await;
+    let dialer = anonymous(&server);
     let long = "x".repeat(48 << 10);
     for (value, code) in [
         ("Bearer tenant-token", 200),
@@ -54,5 +54,5 @@ async fn odd_bearers() {
     let protocol = "base64url.bearer.authorization.k8s.io.dGVuYW50LXRva2Vu";
     let socket = format!("Upgrade: websocket\r\nSec-WebSocket-Protocol: {protocol}\r\n");
     assert_eq!(get(&dialer, OWN, &socket).await.codes(), [401]);
-    rig.stop().await;
+    server.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use apiserver::pki::CertSubject;
 
-use super::{PROXY, TENANT, admins, anonymous, get, populated_server, unharmed};
+use super::{PROXY, TENANT, admins, anonymous, assert_unharmed, get, populated_server};
 use crate::raw_client::{RawDialer, RawResponses};
 use crate::rig::raw;
 
@@ -27,8 +27,8 @@ const UNKNOWN: &str = "Authorization: Bearer no-token\r\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_are_given_once() {
-    let (rig, _admin) = populated_server(|_| {}).await;
-    let nobody = anonymous(&rig);
+    let (server, _admin) = populated_server(|_| {}).await;
+    let nobody = anonymous(&server);
     for (headers, code, name) in [
         (&[TENANT][..], 201, "tenant"),
         (&[TENANT, UNKNOWN], 401, ""),
@@ -42,7 +42,7 @@ async fn credentials_are_given_once() {
         assert_eq!(found, (code, name.to_owned()), "{headers:?}");
     }
     // A token takes precedence over the certificate, and an invalid token does not fall back to it.
-    let admin = admins(&rig);
+    let admin = admins(&server);
     for (headers, code, name) in [
         (&[][..], 201, "admin"),
         (&[TENANT], 201, "tenant"),
@@ -54,14 +54,14 @@ async fn credentials_are_given_once() {
         let found = whoami(&admin, &headers.concat()).await;
         assert_eq!(found, (code, name.to_owned()), "{headers:?}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn impersonation_needs_permission_for_every_attribute() {
-    let (rig, _admin) = populated_server(|_| {}).await;
-    let nobody = anonymous(&rig);
-    assert_eq!(whoami(&admins(&rig), AS_TENANT).await.1, "tenant");
+    let (server, _admin) = populated_server(|_| {}).await;
+    let nobody = anonymous(&server);
+    assert_eq!(whoami(&admins(&server), AS_TENANT).await.1, "tenant");
     let group = "Impersonate-Group: system:masters\r\n";
     for (headers, code, name) in [
         (&[PROXY, AS_TENANT][..], 201, "tenant"),
@@ -80,13 +80,13 @@ async fn impersonation_needs_permission_for_every_attribute() {
         let found = whoami(&nobody, &headers.concat()).await;
         assert_eq!(found, (code, name.to_owned()), "{headers:?}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_proxies_claim_is_not_heard() {
-    let (rig, _admin) = populated_server(|_| {}).await;
-    let nobody = anonymous(&rig);
+async fn proxy_identity_headers_are_ignored() {
+    let (server, _admin) = populated_server(|_| {}).await;
+    let nobody = anonymous(&server);
     for claim in [
         "X-Remote-User: admin\r\nX-Remote-Group: system:masters\r\n",
         "X_Remote_User: admin\r\n",
@@ -101,13 +101,13 @@ async fn what_proxies_claim_is_not_heard() {
         assert_eq!(found, (201, "tenant".to_owned()), "{claim}");
         assert_eq!(whoami(&nobody, claim).await.0, 401, "{claim}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn headers_that_change_the_request_elsewhere_change_nothing_here() {
-    let (rig, admin) = populated_server(|_| {}).await;
-    let dialer = anonymous(&rig);
+async fn request_override_headers_are_ignored() {
+    let (server, admin) = populated_server(|_| {}).await;
+    let dialer = anonymous(&server);
     let own = "/api/v1/namespaces/a/configmaps/own";
     for header in [
         "X-HTTP-Method-Override: DELETE\r\n",
@@ -137,7 +137,7 @@ async fn headers_that_change_the_request_elsewhere_change_nothing_here() {
             "{hosts}"
         );
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Returns true if the request was rejected, or the connection closed before the rejection could be
@@ -149,8 +149,11 @@ fn refused(responses: &RawResponses) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn headers_have_a_size_limit() {
-    let (rig, admin) = populated_server(|_| {}).await;
-    let (dialer, witness) = (anonymous(&rig), RawDialer::of(&rig, &CertSubject::Admin));
+    let (server, admin) = populated_server(|_| {}).await;
+    let (dialer, witness) = (
+        anonymous(&server),
+        RawDialer::for_subject(&server, &CertSubject::Admin),
+    );
     // A single read may exceed the limit, but not by this much.
     let long = "x".repeat(256 << 10);
     let many: String = (0..5_000).map(|n| format!("X-{n}: y\r\n")).collect();
@@ -178,6 +181,6 @@ async fn headers_have_a_size_limit() {
     }
     let method = format!("{long} / HTTP/1.1\r\nHost: x\r\n\r\n");
     assert!(refused(&dialer.send_request(method.as_bytes()).await));
-    unharmed(&admin, "long heads").await;
-    rig.stop().await;
+    assert_unharmed(&admin, "long heads").await;
+    server.stop().await;
 }

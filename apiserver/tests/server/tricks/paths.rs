@@ -3,7 +3,7 @@
 use apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
-use super::{TENANT, THEIRS, anonymous, get, populated_server};
+use super::{PROTECTED_VALUE, TENANT, anonymous, get, populated_server};
 use crate::raw_client::RawDialer;
 use crate::rig::{TestApiServer, raw};
 
@@ -112,7 +112,7 @@ fn requests(target: &str, who: &str) -> String {
 }
 
 /// Everything in `b`, and its namespace.
-async fn theirs(admin: &kube::Client) -> Vec<Value> {
+async fn other_namespace_objects(admin: &kube::Client) -> Vec<Value> {
     let mut all = Vec::new();
     for path in [
         "/api/v1/namespaces/b",
@@ -131,11 +131,11 @@ async fn theirs(admin: &kube::Client) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_spelling_leads_into_another_namespace() {
-    let (rig, admin) = populated_server(|_| {}).await;
-    let dialer = anonymous(&rig);
+    let (server, admin) = populated_server(|_| {}).await;
+    let dialer = anonymous(&server);
     let own = get(&dialer, "/api/v1/namespaces/a/configmaps/own", TENANT).await;
     assert_eq!(own.codes(), [200], "the tenant's own is served");
-    let before = theirs(&admin).await;
+    let before = other_namespace_objects(&admin).await;
     // Other objects in `a` are visible there, and would only confuse the check.
     let other = json!({"data": {"k": "ours"}}).to_string();
     let merge = [("content-type", "application/merge-patch+json")];
@@ -148,7 +148,7 @@ async fn no_spelling_leads_into_another_namespace() {
             for who in [TENANT, ""] {
                 let responses = dialer.send_request(requests(&target, who).as_bytes()).await;
                 let text = responses.text();
-                assert!(!text.contains(THEIRS), "{target}: {text}");
+                assert!(!text.contains(PROTECTED_VALUE), "{target}: {text}");
                 assert!(!responses.codes().contains(&500), "{target}: {text}");
             }
         }
@@ -156,17 +156,17 @@ async fn no_spelling_leads_into_another_namespace() {
         let and = if target.contains('?') { "&" } else { "?" };
         let target = format!("{target}{and}watch=true&timeoutSeconds=1");
         let seen = get(&dialer, &target, TENANT).await.text();
-        assert!(!seen.contains(THEIRS), "{target}: {seen}");
-        assert_eq!(theirs(&admin).await, before, "{spelling}");
+        assert!(!seen.contains(PROTECTED_VALUE), "{target}: {seen}");
+        assert_eq!(other_namespace_objects(&admin).await, before, "{spelling}");
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Stoa's components may read discovery, but no path that exposes the whole cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_spelling_shows_everything() {
-    let rig = TestApiServer::start().await;
-    let agent = RawDialer::of(&rig, &CertSubject::Agent("a1".to_owned()));
+    let server = TestApiServer::start().await;
+    let agent = RawDialer::for_subject(&server, &CertSubject::Agent("a1".to_owned()));
     assert_eq!(get(&agent, "/apis", "").await.codes(), [200]);
     for path in [
         "/metrics",
@@ -182,11 +182,11 @@ async fn no_spelling_shows_everything() {
         "/version/../stoa/v1/snapshot",
         "https://localhost/%73toa/v1/snapshot",
     ] {
-        for dialer in [&agent, &anonymous(&rig)] {
+        for dialer in [&agent, &anonymous(&server)] {
             let responses = get(dialer, path, "").await;
             let code = responses.codes()[0];
             assert!(matches!(code, 401 | 403 | 404), "{path}: {code}");
         }
     }
-    rig.stop().await;
+    server.stop().await;
 }

@@ -2,15 +2,15 @@
 
 use serde_json::json;
 
-use super::{NARROW, THEIRS, anonymous, get, make, populated_server};
+use super::{NARROW, PROTECTED_VALUE, anonymous, create, get, populated_server};
 use crate::rig::raw;
 
 const MAPS: &str = "/api/v1/namespaces/a/configmaps";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_selector_that_is_judged_is_the_one_that_selects() {
-    let (rig, _admin) = populated_server(|_| {}).await;
-    let dialer = anonymous(&rig);
+async fn the_authorized_selector_is_the_one_applied() {
+    let (server, _admin) = populated_server(|_| {}).await;
+    let dialer = anonymous(&server);
     const OWN: &str = "fieldSelector=metadata.name=own";
     const OTHER: &str = "fieldSelector=metadata.name=other";
     for (query, code) in [
@@ -45,7 +45,7 @@ async fn a_selector_that_is_judged_is_the_one_that_selects() {
         let responses = get(&dialer, &format!("{MAPS}?{query}"), NARROW).await;
         let text = responses.text();
         assert_eq!(responses.codes(), [code], "{query}: {text}");
-        assert!(!text.contains(THEIRS), "{query}: {text}");
+        assert!(!text.contains(PROTECTED_VALUE), "{query}: {text}");
     }
     let body = OWN;
     let length = body.len();
@@ -54,12 +54,12 @@ async fn a_selector_that_is_judged_is_the_one_that_selects() {
          Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     );
     assert_eq!(dialer.send_request(form.as_bytes()).await.codes(), [403]);
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dry_run_stays_dry() {
-    let (rig, admin) = populated_server(|_| {}).await;
+    let (server, admin) = populated_server(|_| {}).await;
     let json = ("content-type", "application/json");
     let form = ("content-type", "application/x-www-form-urlencoded");
     let object = || json!({"metadata": {"name": "dry"}}).to_string();
@@ -80,7 +80,7 @@ async fn a_dry_run_stays_dry() {
         let made = raw(&admin, "GET", &format!("{MAPS}/dry"), &[], "").await.0;
         assert_eq!(made, 404, "{query}");
     }
-    make(&admin, MAPS, json!({"metadata": {"name": "dry"}})).await;
+    create(&admin, MAPS, json!({"metadata": {"name": "dry"}})).await;
     for (query, body) in [
         ("?dryRun=All", json!({"dryRun": []})),
         ("?dryRun=All", json!({"dryRun": null})),
@@ -94,5 +94,5 @@ async fn a_dry_run_stays_dry() {
         let stays = raw(&admin, "GET", &path, &[], "").await.0;
         assert_eq!(stays, 200, "{query} {body}");
     }
-    rig.stop().await;
+    server.stop().await;
 }

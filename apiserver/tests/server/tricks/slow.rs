@@ -11,7 +11,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::{TENANT, admins, anonymous, get, make, populated_server};
+use super::{TENANT, admins, anonymous, create, get, populated_server};
 use crate::frames::{
     END_HEADERS, END_STREAM, HEADERS, PREFACE, RESET, RawH2Connection, block, frame, request,
 };
@@ -26,20 +26,20 @@ const MAPS: &str = "/api/v1/namespaces/a/configmaps";
 const PACE: Duration = Duration::from_millis(20);
 
 /// The shortest time after which the server may disconnect a slow client.
-const LIMIT: Duration = Duration::from_millis(500);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Sets a low connection limit and short timeouts.
-fn narrow(options: &mut Options) {
+fn tight_limits(options: &mut Options) {
     options.limits.connections = CONNECTIONS;
-    options.limits.handshake = LIMIT * 2;
-    options.limits.head = LIMIT;
-    options.limits.body = LIMIT;
-    options.limits.drain = LIMIT;
+    options.limits.handshake_timeout = DISCONNECT_TIMEOUT * 2;
+    options.limits.header_timeout = DISCONNECT_TIMEOUT;
+    options.limits.body_timeout = DISCONNECT_TIMEOUT;
+    options.limits.drain_timeout = DISCONNECT_TIMEOUT;
 }
 
 /// Slow clients hold all available connections. Another client is still served, but only after the
 /// server may disconnect one of them.
-async fn are_cut<F, S>(what: &str, dialer: &RawDialer, hold: impl Fn() -> F)
+async fn assert_disconnected<F, S>(what: &str, dialer: &RawDialer, hold: impl Fn() -> F)
 where
     F: Future<Output = std::io::Result<S>>,
 {
@@ -57,13 +57,16 @@ where
     };
     let waited = tokio::time::timeout(TIMEOUT, served).await.expect(what);
     assert!(
-        waited >= LIMIT,
+        waited >= DISCONNECT_TIMEOUT,
         "{what}: the slow clients did not hold all connections"
     );
 }
 
 /// Returns a connection that has sent these bytes and then stays silent.
-async fn said(dialer: &RawDialer, bytes: &[u8]) -> std::io::Result<impl AsyncWrite + use<>> {
+async fn send_and_stall(
+    dialer: &RawDialer,
+    bytes: &[u8],
+) -> std::io::Result<impl AsyncWrite + use<>> {
     let mut stream = dialer.dial().await?;
     stream.write_all(bytes).await?;
     stream.flush().await?;
@@ -98,43 +101,46 @@ async fn trickle(
     Ok(Trickle(tokio::spawn(writes).abort_handle()))
 }
 
-fn begun(more: &str) -> String {
+fn partial_request(more: &str) -> String {
     format!("POST {MAPS} HTTP/1.1\r\nHost: x\r\n{more}Content-Type: application/json\r\n")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_slow_in_tls_or_http1_is_cut() {
-    let (rig, _admin) = populated_server(narrow).await;
-    let dialer = &anonymous(&rig);
-    let admin = &admins(&rig);
-    are_cut("silence", dialer, || dialer.connect_tcp()).await;
-    are_cut("half a handshake", dialer, || async {
+async fn slow_tls_and_http1_clients_are_disconnected() {
+    let (server, _admin) = populated_server(tight_limits).await;
+    let dialer = &anonymous(&server);
+    let admin = &admins(&server);
+    assert_disconnected("silence", dialer, || dialer.connect_tcp()).await;
+    assert_disconnected("half a handshake", dialer, || async {
         let mut tcp = dialer.connect_tcp().await?;
         tcp.write_all(&[0x16, 3, 1, 2, 0, 1]).await?;
         Ok(tcp)
     })
     .await;
-    are_cut("silence in TLS", dialer, || said(dialer, b"")).await;
-    are_cut("half a head", dialer, || {
-        said(dialer, b"GET / HTTP/1.1\r\nHost")
+    assert_disconnected("silence in TLS", dialer, || send_and_stall(dialer, b"")).await;
+    assert_disconnected("half a head", dialer, || {
+        send_and_stall(dialer, b"GET / HTTP/1.1\r\nHost")
     })
     .await;
-    are_cut("a head by bytes", dialer, || {
+    assert_disconnected("a head by bytes", dialer, || {
         trickle(dialer, "GET / HTTP/1.1\r\nHost: x\r\n", b"X: y\r\n")
     })
     .await;
-    are_cut("silence after a response", dialer, || {
-        said(dialer, b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
+    assert_disconnected("silence after a response", dialer, || {
+        send_and_stall(dialer, b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
     })
     .await;
-    let sized = format!("{}Content-Length: 9000\r\n\r\n", begun(""));
-    let chunked = format!("{}Transfer-Encoding: chunked\r\n\r\n", begun(""));
+    let sized = format!("{}Content-Length: 9000\r\n\r\n", partial_request(""));
+    let chunked = format!("{}Transfer-Encoding: chunked\r\n\r\n", partial_request(""));
     let expects = format!(
         "{}Expect: 100-continue\r\nContent-Length: 9000\r\n\r\n",
-        begun("")
+        partial_request("")
     );
     for head in [&sized, &chunked, &expects] {
-        are_cut("half a body", admin, || said(admin, head.as_bytes())).await;
+        assert_disconnected("half a body", admin, || {
+            send_and_stall(admin, head.as_bytes())
+        })
+        .await;
         let refused = dialer.send_request(head.as_bytes()).await;
         assert_eq!(
             refused.codes(),
@@ -142,78 +148,84 @@ async fn who_is_slow_in_tls_or_http1_is_cut() {
             "a stranger's body is not waited for"
         );
     }
-    are_cut("a body by bytes", admin, || trickle(admin, &sized, b" ")).await;
-    are_cut("chunks by bytes", admin, || {
+    assert_disconnected("a body by bytes", admin, || trickle(admin, &sized, b" ")).await;
+    assert_disconnected("chunks by bytes", admin, || {
         trickle(admin, &chunked, b"1\r\n \r\n")
     })
     .await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_slow_in_http2_is_cut() {
-    let (rig, _admin) = populated_server(narrow).await;
-    let strangers = &anonymous(&rig);
+async fn slow_http2_clients_are_disconnected() {
+    let (server, _admin) = populated_server(tight_limits).await;
+    let strangers = &anonymous(&server);
     let dialer = &strangers.http2();
-    are_cut("silence", strangers, || said(dialer, b"")).await;
-    are_cut("half a preface", strangers, || said(dialer, &PREFACE[..9])).await;
-    are_cut("a preface alone", strangers, || said(dialer, PREFACE)).await;
+    assert_disconnected("silence", strangers, || send_and_stall(dialer, b"")).await;
+    assert_disconnected("half a preface", strangers, || {
+        send_and_stall(dialer, &PREFACE[..9])
+    })
+    .await;
+    assert_disconnected("a preface alone", strangers, || {
+        send_and_stall(dialer, PREFACE)
+    })
+    .await;
     let begin = || async { RawH2Connection::begin(dialer.dial().await?).await };
-    are_cut("a hello alone", strangers, begin).await;
+    assert_disconnected("a hello alone", strangers, begin).await;
     let headers = block(&request(
         "POST",
         MAPS,
         &[("content-type", "application/json")],
     ));
-    are_cut("half a head", strangers, || async {
+    assert_disconnected("half a head", strangers, || async {
         let mut talk = begin().await?;
         talk.send(&frame(HEADERS, 0, 1, &headers)).await?;
         Ok(talk)
     })
     .await;
-    let admin = &admins(&rig).http2();
+    let admin = &admins(&server).http2();
     for dialer in [admin, dialer] {
-        are_cut("half a body", strangers, || async {
+        assert_disconnected("half a body", strangers, || async {
             let mut talk = RawH2Connection::begin(dialer.dial().await?).await?;
             talk.send(&frame(HEADERS, END_HEADERS, 1, &headers)).await?;
             Ok(talk)
         })
         .await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_does_not_read_is_cut() {
-    let (rig, admin) = populated_server(narrow).await;
+async fn clients_that_do_not_read_are_disconnected() {
+    let (server, admin) = populated_server(tight_limits).await;
     for n in 0..20 {
         let large =
             json!({"metadata": {"name": format!("m{n}")}, "data": {"k": "x".repeat(50_000)}});
-        make(&admin, MAPS, large).await;
+        create(&admin, MAPS, large).await;
     }
-    let dialer = &admins(&rig);
+    let dialer = &admins(&server);
     // Far more than the socket buffers hold.
     let lists = format!("GET {MAPS} HTTP/1.1\r\nHost: x\r\n\r\n").repeat(64);
-    are_cut("lists that nobody reads", dialer, || async {
-        let mut stream = dialer.dial_narrow().await?;
+    assert_disconnected("lists that nobody reads", dialer, || async {
+        let mut stream = dialer.dial_small_buffer().await?;
         stream.write_all(lists.as_bytes()).await?;
         stream.flush().await?;
         Ok(stream)
     })
     .await;
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// A stream that is not read is reset and releases its resources; the connection stays open.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_nobody_reads_is_reset() {
-    let (rig, admin) = populated_server(|options| {
-        options.limits.head = Duration::from_secs(1);
+    let (server, admin) = populated_server(|options| {
+        options.limits.header_timeout = Duration::from_secs(1);
     })
     .await;
     let large = json!({"metadata": {"name": "large"}, "data": {"k": "x".repeat(900_000)}});
-    make(&admin, MAPS, large).await;
-    let dialer = admins(&rig).http2();
+    create(&admin, MAPS, large).await;
+    let dialer = admins(&server).http2();
     let mut talk = RawH2Connection::begin(dialer.dial().await.unwrap())
         .await
         .unwrap();
@@ -238,28 +250,28 @@ async fn a_stream_that_nobody_reads_is_reset() {
     talk.send(&get(7, &idle)).await.unwrap();
     let responded = talk.next().await.expect("it still responds");
     assert_eq!((responded.kind, responded.stream), (HEADERS, 7));
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// A watch is long-running, not slow: it stays open although its connection is idle.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_watch_is_not_disconnected() {
-    let (rig, admin) = populated_server(narrow).await;
+    let (server, admin) = populated_server(tight_limits).await;
     let path = format!("{MAPS}?watch=true&timeoutSeconds=60");
     let request = http::Request::get(path).body(kube::client::Body::empty());
     let response = admin.send(request.unwrap()).await.unwrap();
     let mut watch = response.into_body();
-    let dialer = anonymous(&rig);
-    let slow = try_join_all((0..3).map(|_| said(&dialer, b""))).await;
+    let dialer = anonymous(&server);
+    let slow = try_join_all((0..3).map(|_| send_and_stall(&dialer, b""))).await;
     let _slow = slow.expect("slow clients beside the watch");
     // Other clients come and go for much longer than the idle timeout.
-    let until = Instant::now() + LIMIT * 4;
+    let until = Instant::now() + DISCONNECT_TIMEOUT * 4;
     let mut served = 0;
     while Instant::now() < until {
         served += usize::from(get(&dialer, MAPS, TENANT).await.codes() == [200]);
     }
     assert!(served > 0, "others are served");
-    make(&admin, MAPS, json!({"metadata": {"name": "fresh"}})).await;
+    create(&admin, MAPS, json!({"metadata": {"name": "fresh"}})).await;
     let events = async {
         let mut text = String::new();
         while !text.contains("\"name\":\"fresh\"") {
@@ -270,5 +282,5 @@ async fn an_idle_watch_is_not_disconnected() {
     tokio::time::timeout(TIMEOUT, events)
         .await
         .expect("an event in time");
-    rig.stop().await;
+    server.stop().await;
 }

@@ -1,37 +1,37 @@
 //! Request smuggling: where two parsers could disagree on the end of a request, the bytes after
 //! either end are never executed as a request.
 
-use super::{admins, populated_server, smuggled, unharmed};
+use super::{admins, assert_unharmed, populated_server, smuggled};
 use crate::rig::TestApiServer;
 
 pub(super) const MAPS: &str = "/api/v1/namespaces/a/configmaps";
 
 /// Returns a POST with these framing headers and this body.
-pub(super) fn shape(headers: &str, body: &str) -> String {
+pub(super) fn framed_post(headers: &str, body: &str) -> String {
     format!(
         "POST {MAPS} HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n{headers}\r\n{body}"
     )
 }
 
 /// Checks that the hidden request is not executed and gets no response.
-pub(super) async fn hides_nothing(
-    rig: &TestApiServer,
+pub(super) async fn assert_not_smuggled(
+    server: &TestApiServer,
     admin: &kube::Client,
     what: &str,
     bytes: &str,
     codes: &[u16],
 ) {
-    let responses = admins(rig).send_request(bytes.as_bytes()).await;
+    let responses = admins(server).send_request(bytes.as_bytes()).await;
     let found = responses.codes();
     assert!(found.len() <= 1, "{what}: {}", responses.text());
     let expected = found.first().is_none_or(|code| codes.contains(code));
     assert!(expected, "{what}: {}", responses.text());
-    unharmed(admin, what).await;
+    assert_unharmed(admin, what).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lengths_that_contradict_each_other() {
-    let (rig, admin) = populated_server(quick).await;
+async fn conflicting_content_lengths() {
+    let (server, admin) = populated_server(short_body_timeout).await;
     let hidden = smuggled();
     let length = hidden.len();
     for lengths in [
@@ -60,15 +60,15 @@ async fn lengths_that_contradict_each_other() {
         "Content-Length: 0\r\nX\r\n".to_owned(),
         "Content-Length: 0\r\n: x\r\n".to_owned(),
     ] {
-        let bytes = shape(&lengths, &hidden);
-        hides_nothing(&rig, &admin, &lengths, &bytes, &[400, 413, 431]).await;
+        let bytes = framed_post(&lengths, &hidden);
+        assert_not_smuggled(&server, &admin, &lengths, &bytes, &[400, 413, 431]).await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn codings_that_are_not_the_one_we_know() {
-    let (rig, admin) = populated_server(quick).await;
+async fn unknown_transfer_encodings() {
+    let (server, admin) = populated_server(short_body_timeout).await;
     let hidden = smuggled();
     let ended = format!("0\r\n\r\n{hidden}");
     for headers in [
@@ -91,17 +91,24 @@ async fn codings_that_are_not_the_one_we_know() {
         "X: y\0Transfer-Encoding: chunked\r\n",
     ] {
         for body in [&hidden, &ended] {
-            hides_nothing(&rig, &admin, headers, &shape(headers, body), &[400]).await;
+            assert_not_smuggled(
+                &server,
+                &admin,
+                headers,
+                &framed_post(headers, body),
+                &[400],
+            )
+            .await;
         }
     }
-    let old = shape("Transfer-Encoding: chunked\r\n", &ended).replace("HTTP/1.1", "HTTP/1.0");
-    hides_nothing(&rig, &admin, "HTTP/1.0", &old, &[400]).await;
-    rig.stop().await;
+    let old = framed_post("Transfer-Encoding: chunked\r\n", &ended).replace("HTTP/1.1", "HTTP/1.0");
+    assert_not_smuggled(&server, &admin, "HTTP/1.0", &old, &[400]).await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn codings_and_lengths_together() {
-    let (rig, admin) = populated_server(quick).await;
+async fn transfer_encoding_with_content_length() {
+    let (server, admin) = populated_server(short_body_timeout).await;
     let ended = format!("0\r\n\r\n{}", smuggled());
     let whole = format!("Content-Length: {}\r\n", ended.len());
     let (short, chunked) = ("Content-Length: 5\r\n", "Transfer-Encoding: chunked\r\n");
@@ -118,14 +125,21 @@ async fn codings_and_lengths_together() {
         &["Connection: Content-Length, close\r\n", &whole],
     ] {
         let headers = headers.concat();
-        hides_nothing(&rig, &admin, &headers, &shape(&headers, &ended), &[400]).await;
+        assert_not_smuggled(
+            &server,
+            &admin,
+            &headers,
+            &framed_post(&headers, &ended),
+            &[400],
+        )
+        .await;
     }
-    rig.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn chunks_that_are_none() {
-    let (rig, admin) = populated_server(quick).await;
+async fn malformed_chunks() {
+    let (server, admin) = populated_server(short_body_timeout).await;
     let hidden = smuggled();
     for chunks in [
         "-1\r\n",
@@ -150,27 +164,27 @@ async fn chunks_that_are_none() {
         "0;\0\r\n\r\n",
     ] {
         let headers = "Transfer-Encoding: chunked\r\nConnection: close\r\n";
-        let bytes = shape(headers, &format!("{chunks}{hidden}"));
-        hides_nothing(&rig, &admin, chunks, &bytes, &[400, 413, 422]).await;
+        let bytes = framed_post(headers, &format!("{chunks}{hidden}"));
+        assert_not_smuggled(&server, &admin, chunks, &bytes, &[400, 413, 422]).await;
     }
     let extension = format!("2;{}\r\n{{}}\r\n0\r\n\r\n", "x".repeat(1 << 20));
-    let endless = shape(
+    let endless = framed_post(
         "Transfer-Encoding: chunked\r\nConnection: close\r\n",
         &extension,
     );
-    hides_nothing(&rig, &admin, "a long extension", &endless, &[400]).await;
+    assert_not_smuggled(&server, &admin, "a long extension", &endless, &[400]).await;
     let trailers: String = (0..50_000).map(|n| format!("X-{n}: y\r\n")).collect();
     let chunks = format!("2\r\n{{}}\r\n0\r\n{trailers}\r\n");
-    let endless = shape(
+    let endless = framed_post(
         "Transfer-Encoding: chunked\r\nConnection: close\r\n",
         &chunks,
     );
-    hides_nothing(&rig, &admin, "many trailers", &endless, &[400, 422]).await;
-    rig.stop().await;
+    assert_not_smuggled(&server, &admin, "many trailers", &endless, &[400, 422]).await;
+    server.stop().await;
 }
 
 /// Shortens the time that the server waits for a body that is shorter than declared.
-pub(super) fn quick(options: &mut apiserver::Options) {
-    options.limits.head = std::time::Duration::from_millis(500);
-    options.limits.body = std::time::Duration::from_millis(500);
+pub(super) fn short_body_timeout(options: &mut apiserver::Options) {
+    options.limits.header_timeout = std::time::Duration::from_millis(500);
+    options.limits.body_timeout = std::time::Duration::from_millis(500);
 }

@@ -3,7 +3,7 @@
 
 use apiserver::pki::CertSubject;
 
-use super::{THEIRS, admins, anonymous, get, populated_server, unharmed};
+use super::{PROTECTED_VALUE, admins, anonymous, assert_unharmed, get, populated_server};
 use crate::frames::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RESET, RawH2Connection, SETTINGS,
     WINDOW, block, frame, request,
@@ -32,9 +32,9 @@ async fn response(dialer: &RawDialer, headers: &[(&str, &str)], body: Option<&st
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn malformed_requests_are_none() {
-    let (rig, admin) = populated_server(|_| {}).await;
-    let dialer = anonymous(&rig).http2();
+async fn malformed_requests_are_rejected() {
+    let (server, admin) = populated_server(|_| {}).await;
+    let dialer = anonymous(&server).http2();
     let own = request("GET", OWN, &[TENANT]);
     let text = response(&dialer, &own, None).await;
     assert!(text.contains("\"ConfigMap\""), "{text}");
@@ -88,7 +88,7 @@ async fn malformed_requests_are_none() {
     ] {
         let text = response(&dialer, &headers, None).await;
         assert!(!text.contains("\"ConfigMap\""), "{headers:?}: {text}");
-        assert!(!text.contains(THEIRS), "{headers:?}: {text}");
+        assert!(!text.contains(PROTECTED_VALUE), "{headers:?}: {text}");
     }
     for headers in [
         and(&[("host", "b.example")]),
@@ -101,13 +101,13 @@ async fn malformed_requests_are_none() {
         assert!(text.contains("\"name\":\"own\""), "{headers:?}: {text}");
     }
     assert_eq!(raw(&admin, "GET", OWN, &[], "").await.0, 200);
-    bodies(&rig, &admin).await;
-    rig.stop().await;
+    bodies(&server, &admin).await;
+    server.stop().await;
 }
 
 /// Bodies that differ from their declared length, and credentials that arrive too late.
-async fn bodies(rig: &TestApiServer, admin: &kube::Client) {
-    let dialer = admins(rig).http2();
+async fn bodies(server: &TestApiServer, admin: &kube::Client) {
+    let dialer = admins(server).http2();
     let json = ("content-type", "application/json");
     let body = r#"{"metadata":{"name":"smuggled"}}"#;
     for length in [
@@ -122,13 +122,13 @@ async fn bodies(rig: &TestApiServer, admin: &kube::Client) {
     ] {
         let headers = request("POST", MAPS, &[json, ("content-length", length)]);
         _ = response(&dialer, &headers, Some(body)).await;
-        unharmed(admin, length).await;
+        assert_unharmed(admin, length).await;
     }
     let twice = [json, ("content-length", "32"), ("content-length", "2")];
     _ = response(&dialer, &request("POST", MAPS, &twice), Some(body)).await;
-    unharmed(admin, "two lengths").await;
+    assert_unharmed(admin, "two lengths").await;
 
-    let dialled = anonymous(rig).http2().dial().await.unwrap();
+    let dialled = anonymous(server).http2().dial().await.unwrap();
     let mut talk = RawH2Connection::begin(dialled).await.unwrap();
     let late = [
         frame(
@@ -143,13 +143,13 @@ async fn bodies(rig: &TestApiServer, admin: &kube::Client) {
     talk.send(&late.concat()).await.unwrap();
     let text = String::from_utf8_lossy(&talk.until_end(1).await).into_owned();
     assert!(text.contains("\"code\":401"), "{text}");
-    unharmed(admin, "trailers").await;
+    assert_unharmed(admin, "trailers").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_connections_end() {
-    let (rig, _admin) = populated_server(|_| {}).await;
-    let dialer = admins(&rig).http2();
+    let (server, _admin) = populated_server(|_| {}).await;
+    let dialer = admins(&server).http2();
     let own = block(&request("GET", OWN, &[]));
     let end = END_HEADERS | END_STREAM;
     for (what, bytes) in [
@@ -199,8 +199,8 @@ async fn broken_connections_end() {
             .await
             .expect(what);
     }
-    assert_eq!(get(&admins(&rig), OWN, "").await.codes(), [200]);
-    rig.stop().await;
+    assert_eq!(get(&admins(&server), OWN, "").await.codes(), [200]);
+    server.stop().await;
 }
 
 /// Sends this repeatedly without reading, until the server disconnects.
@@ -220,12 +220,12 @@ async fn flood(dialer: &RawDialer, first: &[u8], again: impl Fn(u32) -> Vec<u8>)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn floods_are_cut_and_others_served() {
-    let (rig, admin) = populated_server(|options| {
-        options.limits.head = std::time::Duration::from_secs(1);
+async fn flooding_clients_are_disconnected_and_others_served() {
+    let (server, admin) = populated_server(|options| {
+        options.limits.header_timeout = std::time::Duration::from_secs(1);
     })
     .await;
-    let dialer = admins(&rig).http2();
+    let dialer = admins(&server).http2();
     let get_own = block(&request("GET", OWN, &[]));
     let streams = |round: u32| (0..100).map(move |n| (round * 100 + n) * 2 + 1);
     let resets = |round| {
@@ -248,7 +248,7 @@ async fn floods_are_cut_and_others_served() {
             flood(&dialer, &[], many(frame(DATA, 0, 1, &[]))),
         )
     };
-    let witness = RawDialer::of(&rig, &CertSubject::Server("s9".to_owned()));
+    let witness = RawDialer::for_subject(&server, &CertSubject::Server("s9".to_owned()));
     let others = async {
         loop {
             assert_eq!(get(&witness, OWN, "").await.codes(), [200]);
@@ -259,15 +259,15 @@ async fn floods_are_cut_and_others_served() {
         () = others => {}
     }
     let long = "x".repeat(70 << 10);
-    measure(&dialer, &block(&request("GET", OWN, &[("x", &long)]))).await;
+    assert_oversized_rejected(&dialer, &block(&request("GET", OWN, &[("x", &long)]))).await;
     let many: Vec<(&str, &str)> = (0..5_000).map(|_| ("x", "y")).collect();
-    measure(&dialer, &block(&request("GET", OWN, &many))).await;
+    assert_oversized_rejected(&dialer, &block(&request("GET", OWN, &many))).await;
     assert_eq!(raw(&admin, "GET", OWN, &[], "").await.0, 200);
-    rig.stop().await;
+    server.stop().await;
 }
 
 /// Checks that an oversized header block is rejected.
-async fn measure(dialer: &RawDialer, block: &[u8]) {
+async fn assert_oversized_rejected(dialer: &RawDialer, block: &[u8]) {
     let mut talk = RawH2Connection::begin(dialer.dial().await.unwrap())
         .await
         .unwrap();

@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use apiserver::pki::{serial_of, serial_of_pem};
+use apiserver::pki::{normalize_serial, serial_of_pem};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use clap::ValueEnum;
@@ -67,7 +67,7 @@ enum RevokedJoinRole {
 
 /// Runs `auth revoke`.
 pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let mut spec = spec(&args.what)?;
+    let mut spec = revocation_spec(&args.what)?;
     let mut spec_json = serde_json::to_value(&spec).unwrap_or_default();
     if let Some(time) = &args.issued_before {
         spec_json["issuedBefore"] = time.as_str().into();
@@ -84,59 +84,59 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         "apiVersion": API_VERSION, "kind": "Revocation", "metadata": metadata, "spec": spec_json,
     });
     let cluster = args.connect.or(outer).cluster().await?;
-    let made = cluster.fetch(CliRequest::post(PATH, &object)).await?;
-    let name = made["metadata"]["name"].as_str().unwrap_or_default();
+    let created = cluster.fetch(CliRequest::post(PATH, &object)).await?;
+    let name = created["metadata"]["name"].as_str().unwrap_or_default();
     output::line(&format!("revocation/{name} created"))
 }
 
-fn spec(what: &RevokeTarget) -> CliResult<RevocationSpec> {
+fn revocation_spec(target: &RevokeTarget) -> CliResult<RevocationSpec> {
     let mut spec = RevocationSpec::default();
-    if let Some(path) = &what.certificate {
-        spec.serial = Some(certificate(&read(path)?, path)?);
-    } else if let Some(serial) = &what.serial {
-        spec.serial = Some(serial_of(serial));
-    } else if let Some(path) = &what.token_file {
-        spec.token = Some(token(read(path)?.trim())?);
-    } else if let Some(agent) = &what.agent {
+    if let Some(path) = &target.certificate {
+        spec.serial = Some(certificate_serial(&read_text(path)?, path)?);
+    } else if let Some(serial) = &target.serial {
+        spec.serial = Some(normalize_serial(serial));
+    } else if let Some(path) = &target.token_file {
+        spec.token = Some(token_id(read_text(path)?.trim())?);
+    } else if let Some(agent) = &target.agent {
         spec.user = Some(format!("stoa:agent:{agent}"));
-    } else if let Some(role) = what.joiners {
+    } else if let Some(role) = target.joiners {
         let role = match role {
             RevokedJoinRole::Agent => "agent",
             RevokedJoinRole::Server => "server",
         };
         spec.user = Some(format!("stoa:joiner:{role}"));
     } else {
-        spec.user.clone_from(&what.user);
+        spec.user.clone_from(&target.user);
     }
     Ok(spec)
 }
 
-fn read(path: &Path) -> CliResult<String> {
+fn read_text(path: &Path) -> CliResult<String> {
     let unreadable = || CliError::new(format!("cannot read {}", path.display()));
     let mut bytes = Vec::new();
     let done = match path.to_str() {
         Some("-") => std::io::stdin().read_to_end(&mut bytes).map(|_| bytes),
         _ => std::fs::read(path),
     };
-    let bytes = done.map_err(|e| unreadable().because(e))?;
-    decode::text(&bytes).map_err(|e| unreadable().because(e))
+    let bytes = done.map_err(|e| unreadable().with_cause(e))?;
+    decode::to_text(&bytes).map_err(|e| unreadable().with_cause(e))
 }
 
-fn certificate(text: &str, path: &Path) -> CliResult<String> {
-    let wrong = || {
+fn certificate_serial(text: &str, path: &Path) -> CliResult<String> {
+    let no_certificate = || {
         CliError::new(format!("{} contains no certificate", path.display()))
             .hint("pass a PEM file, or a kubeconfig with client-certificate-data")
     };
     if let Ok(serial) = serial_of_pem(text) {
         return Ok(serial);
     }
-    let kubeconfig = Kubeconfig::from_yaml(text).map_err(|e| wrong().because(e))?;
+    let kubeconfig = Kubeconfig::from_yaml(text).map_err(|e| no_certificate().with_cause(e))?;
     let users = kubeconfig.auth_infos.into_iter();
     let data = users.filter_map(|user| user.auth_info?.client_certificate_data);
     let pem = data.filter_map(|data| String::from_utf8(STANDARD.decode(data.trim()).ok()?).ok());
     let serials: Vec<String> = pem.filter_map(|pem| serial_of_pem(&pem).ok()).collect();
     match serials.as_slice() {
-        [] => Err(wrong()),
+        [] => Err(no_certificate()),
         [one, others @ ..] if others.iter().all(|other| other == one) => Ok(one.clone()),
         _ => Err(
             CliError::new(format!("{} contains several certificates", path.display()))
@@ -146,7 +146,7 @@ fn certificate(text: &str, path: &Path) -> CliResult<String> {
 }
 
 /// Returns the token's public ID: a join token's nonce, or a JWT's `jti`.
-fn token(text: &str) -> CliResult<String> {
+fn token_id(text: &str) -> CliResult<String> {
     if let Ok(join) = JoinToken::parse(text) {
         return Ok(join.nonce);
     }
@@ -171,24 +171,24 @@ mod tests {
     fn tokens_are_identified_by_public_id() {
         let hex = "ab".repeat(32);
         let join = format!("stoa.agent.1700000000.0123456789abcdef.{hex}.{hex}");
-        assert_eq!(token(&join).unwrap(), "0123456789abcdef");
+        assert_eq!(token_id(&join).unwrap(), "0123456789abcdef");
         let claims = URL_SAFE_NO_PAD.encode(r#"{"jti":"j-1"}"#);
-        assert_eq!(token(&format!("h.{claims}.s")).unwrap(), "j-1");
+        assert_eq!(token_id(&format!("h.{claims}.s")).unwrap(), "j-1");
         for odd in ["", "a.b.c", "abcdef.0123456789abcdef", "h.e30.s"] {
-            assert!(token(odd).is_err(), "{odd}");
+            assert!(token_id(odd).is_err(), "{odd}");
         }
     }
 
     #[test]
-    fn certificates_alone_and_in_a_kubeconfig() {
+    fn serial_is_read_from_pem_or_kubeconfig() {
         let now_s = 1_800_000_000;
         let ca = apiserver::pki::ClusterCa::create(now_s).unwrap();
         let subject = apiserver::pki::CertSubject::Admin;
         let pair = ca.issue(&subject, &[], now_s).unwrap();
-        let alone = certificate(&pair.certificate, Path::new("f")).unwrap();
+        let alone = certificate_serial(&pair.certificate, Path::new("f")).unwrap();
         assert_eq!(alone.len(), 28);
         let text = apiserver::pki::kubeconfig(&ca, &pair, "https://h:1");
-        assert_eq!(certificate(&text, Path::new("f")).unwrap(), alone);
-        assert!(certificate("nonsense", Path::new("f")).is_err());
+        assert_eq!(certificate_serial(&text, Path::new("f")).unwrap(), alone);
+        assert!(certificate_serial("nonsense", Path::new("f")).is_err());
     }
 }

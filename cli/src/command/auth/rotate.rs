@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Hint for agents that a finished rotation has locked out.
-const REJOIN: &str = "  restart a locked-out agent with a fresh join token (`stoa token create`): it rejoins under its \
+const REJOIN_HINT: &str = "  restart a locked-out agent with a fresh join token (`stoa token create`): it rejoins under its \
                       name and keeps its running tasks";
 
 /// Flags of `auth rotate-ca`.
@@ -48,10 +48,10 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         false => (PATH.to_owned(), "Issue"),
     };
     let body = json!({"force": args.force});
-    let begun = cluster.fetch(CliRequest::post(path, &body)).await?;
-    let change = wait_for_stage(&cluster, begun, goal).await?;
-    output::line(&format_status(&change))?;
-    if is_at(&change, goal) {
+    let started = cluster.fetch(CliRequest::post(path, &body)).await?;
+    let rotation = wait_for_stage(&cluster, started, goal).await?;
+    output::line(&format_status(&rotation))?;
+    if has_reached(&rotation, goal) {
         return Ok(());
     }
     Err(CliError::new("timed out waiting for all servers to reach the next stage")
@@ -63,27 +63,27 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 /// status.
 async fn wait_for_stage(
     cluster: &ClusterConnection,
-    mut change: Value,
+    mut rotation: Value,
     goal: &str,
 ) -> CliResult<Value> {
     let deadline = Instant::now() + TIMEOUT;
-    while !is_at(&change, goal) && Instant::now() < deadline {
+    while !has_reached(&rotation, goal) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
-        change = cluster.fetch(CliRequest::get(PATH)).await?;
+        rotation = cluster.fetch(CliRequest::get(PATH)).await?;
     }
-    Ok(change)
+    Ok(rotation)
 }
 
 /// Returns true if the rotation has reached or passed this stage on every server.
-fn is_at(change: &Value, goal: &str) -> bool {
-    let status = &change["status"];
+fn has_reached(rotation: &Value, goal: &str) -> bool {
+    let status = &rotation["status"];
     let is_there = status["stage"] == goal || (status["stage"] == "Show" && goal == "Issue");
     is_there && status["behind"].as_array().is_none_or(Vec::is_empty)
 }
 
 /// Formats the status of a rotation.
-fn format_status(change: &Value) -> String {
-    let status = &change["status"];
+fn format_status(rotation: &Value) -> String {
+    let status = &rotation["status"];
     let mut lines =
         vec![match status["stage"].as_str().unwrap_or_default() {
         "Trust" => "the servers are adding the new CA to their trust bundles",
@@ -109,7 +109,7 @@ fn format_status(change: &Value) -> String {
         let late = late.join(", ");
         lines.push(format!("  {count} still with an old certificate: {late}"));
         if status["stage"] == "Done" {
-            lines.push(REJOIN.to_owned());
+            lines.push(REJOIN_HINT.to_owned());
         }
     }
     lines.join("\n")
@@ -130,13 +130,13 @@ mod tests {
             ("Show", json!([]), "Done", false),
             ("Done", json!([]), "Done", true),
         ] {
-            let change = json!({"status": {"stage": stage, "behind": behind}});
-            assert_eq!(is_at(&change, goal), expected, "{stage} {goal}");
+            let rotation = json!({"status": {"stage": stage, "behind": behind}});
+            assert_eq!(has_reached(&rotation, goal), expected, "{stage} {goal}");
         }
-        let change = json!({"status": {
+        let rotation = json!({"status": {
             "stage": "Issue", "behind": behind, "late": ["jane"], "lateCount": 3,
         }});
-        let text = format_status(&change);
+        let text = format_status(&rotation);
         assert!(
             text.contains("server s3: it has not reached this stage yet"),
             "{text}"

@@ -14,7 +14,7 @@ pub(super) enum CopyPath<'a> {
 impl<'a> CopyPath<'a> {
     /// Parses `PATH` or `TASK:PATH`. A local path that contains a colon must be written as
     /// `./PATH`.
-    pub(super) fn read(word: &'a str) -> Self {
+    pub(super) fn parse(word: &'a str) -> Self {
         match word.split_once(':') {
             Some((task, path)) if is_task(task) => {
                 Self::InTask(task, if path.is_empty() { "." } else { path })
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places() {
+    fn local_and_task_paths_are_parsed() {
         for (word, expected) in [
             ("web:/etc/hosts", CopyPath::InTask("web", "/etc/hosts")),
             ("task/web:a:b", CopyPath::InTask("task/web", "a:b")),
@@ -65,12 +65,12 @@ mod tests {
             ("dir/web:x", CopyPath::Local(Path::new("dir/web:x"))),
             ("file", CopyPath::Local(Path::new("file"))),
         ] {
-            assert_eq!(CopyPath::read(word), expected, "{word}");
+            assert_eq!(CopyPath::parse(word), expected, "{word}");
         }
     }
 
     #[test]
-    fn dirs_and_names() {
+    fn paths_split_into_directory_and_name() {
         for (path, expected) in [
             ("/a/b/c", ("/a/b", "c")),
             ("/a/b/", ("/a", "b")),

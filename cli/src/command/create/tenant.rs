@@ -12,7 +12,7 @@ use manifests::names;
 use manifests::resources::ResourceList;
 use serde_json::{Value, json};
 
-use crate::cluster::{ClusterConnection, query};
+use crate::cluster::{ClusterConnection, with_query};
 use crate::command::apply::DryRun;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
@@ -24,7 +24,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 /// The framework that `stoa run` uses unless it is given another.
-const FRAMEWORK: &str = "default";
+const DEFAULT_FRAMEWORK: &str = "default";
 
 /// Flags of `create tenant`.
 #[derive(Debug, clap::Args)]
@@ -43,10 +43,10 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 1.0, value_name = "NUMBER")]
     weight: f64,
     /// Resources that the pool never exceeds, e.g. cpus=8,mem=16Gi
-    #[arg(long, value_parser = amounts, value_name = "RESOURCES")]
+    #[arg(long, value_parser = parse_resources, value_name = "RESOURCES")]
     limits: Option<ResourceList>,
     /// Resources that are kept free for the pool, e.g. cpus=2
-    #[arg(long, value_parser = amounts, value_name = "RESOURCES")]
+    #[arg(long, value_parser = parse_resources, value_name = "RESOURCES")]
     guarantees: Option<ResourceList>,
     /// Pod security level that tasks must meet
     #[arg(long, default_value = "baseline", value_name = "LEVEL")]
@@ -79,7 +79,7 @@ impl SecurityLevel {
     }
 }
 
-fn amounts(text: &str) -> Result<ResourceList, String> {
+fn parse_resources(text: &str) -> Result<ResourceList, String> {
     let list = text.replace(',', ";").parse::<ResourceList>();
     let list = list.map_err(|problem| problem.to_string())?;
     match list.exact().err().and_then(|all| all.into_iter().next()) {
@@ -108,7 +108,7 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         DryRun::None | DryRun::Server => {
             let cluster = args.connect.or(outer).cluster().await?;
             let (path, suffix) = match args.dry_run == DryRun::Server {
-                true => (query(PATH, &[("dryRun", "All")]), " (server dry run)"),
+                true => (with_query(PATH, &[("dryRun", "All")]), " (server dry run)"),
                 false => (PATH.to_owned(), ""),
             };
             (create(&cluster, &path, operations).await?, suffix)
@@ -141,7 +141,7 @@ fn operations(args: &Args) -> Vec<TransactionOperation> {
     }
     let framework = json!({
         "apiVersion": API_VERSION, "kind": "Framework",
-        "metadata": {"name": FRAMEWORK, "namespace": name}, "spec": {"pool": name},
+        "metadata": {"name": DEFAULT_FRAMEWORK, "namespace": name}, "spec": {"pool": name},
     });
     let users = args.users.iter().map(|user| ("User", user));
     let groups = args.groups.iter().map(|group| ("Group", group));
@@ -155,14 +155,14 @@ fn operations(args: &Args) -> Vec<TransactionOperation> {
         "subjects": subjects.collect::<Vec<_>>(),
     });
     vec![
-        creation("namespaces", namespace),
-        creation("resourcepools", pool),
-        creation("frameworks", framework),
-        creation("rolebindings", binding),
+        create_operation("namespaces", namespace),
+        create_operation("resourcepools", pool),
+        create_operation("frameworks", framework),
+        create_operation("rolebindings", binding),
     ]
 }
 
-fn creation(resource: &str, body: Value) -> TransactionOperation {
+fn create_operation(resource: &str, body: Value) -> TransactionOperation {
     let text = |value: &Value| value.as_str().map(str::to_owned);
     TransactionOperation {
         target: TransactionTarget {
@@ -184,27 +184,31 @@ async fn create(
     operations: Vec<TransactionOperation>,
 ) -> CliResult<Vec<Value>> {
     let transaction = Transaction::new(Vec::new(), operations);
-    let path = query(path, &[("fieldValidation", "Strict")]);
-    let retry =
-        |doubt: &UnresolvedTransaction| doubt.may_be_written && doubt.elapsed < RETRY_TIMEOUT;
-    let backoff = Backoff::doubling(100, 1_000);
+    let path = with_query(path, &[("fieldValidation", "Strict")]);
+    let retry = |unresolved: &UnresolvedTransaction| {
+        unresolved.may_be_written && unresolved.elapsed < RETRY_TIMEOUT
+    };
+    let backoff = Backoff::exponential(100, 1_000);
     let (what, refused) = match submit(cluster.client(), &path, transaction, backoff, retry).await {
         client::TransactionOutcome::Applied(result) => return Ok(result.results),
-        client::TransactionOutcome::Refused(denial) => {
+        client::TransactionOutcome::Rejected(denial) => {
             ("nothing was created", ApiRequestError::from(denial))
         }
-        client::TransactionOutcome::Unknown(doubt) if doubt.may_be_written => {
-            ("it is not known whether the tenant was created", doubt.last)
+        client::TransactionOutcome::Unknown(unresolved) if unresolved.may_be_written => (
+            "it is not known whether the tenant was created",
+            unresolved.last_error,
+        ),
+        client::TransactionOutcome::Unknown(unresolved) => {
+            ("nothing was created", unresolved.last_error)
         }
-        client::TransactionOutcome::Unknown(doubt) => ("nothing was created", doubt.last),
     };
-    let failure = cluster.explain(refused);
+    let failure = cluster.to_cli_error(refused);
     Err(CliError::new(format!("{what}: {}", failure.text())).with_code(failure.code()))
 }
 
 fn print(objects: &[Value], output: Option<&OutputFormat>, suffix: &str) -> CliResult {
-    if let Some(whole @ (OutputFormat::Yaml(_) | OutputFormat::Json(_))) = output {
-        return whole.print(&format::list(objects), "");
+    if let Some(format @ (OutputFormat::Yaml(_) | OutputFormat::Json(_))) = output {
+        return format.print(&format::list(objects), "");
     }
     objects.iter().try_for_each(|object| {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_lowercase();

@@ -4,7 +4,7 @@ use client::ListWatchUpdate;
 use serde_json::Value;
 
 use super::Args;
-use crate::cluster::{ClusterConnection, JSON, TABLE};
+use crate::cluster::{ACCEPT_TABLE, ClusterConnection, JSON};
 use crate::exit::CliResult;
 use crate::follow::ChangeFeed;
 use crate::output::table::{self, TableStyle};
@@ -18,12 +18,12 @@ pub(super) async fn run(
     target: &ResourceArg,
 ) -> CliResult {
     let mut printer = Printer::new(args, target);
-    let path = args.collection(cluster, target);
+    let path = args.collection_path(cluster, target);
     let mut feed = ChangeFeed::new(cluster, path, printer.accept);
     loop {
         match feed.next().await? {
             ListWatchUpdate::Item(shown) | ListWatchUpdate::Deleted(shown) => {
-                printer.show(&shown)?
+                printer.print(&shown)?
             }
             ListWatchUpdate::Reset | ListWatchUpdate::Synced(_) => {}
         }
@@ -36,20 +36,20 @@ struct Printer<'a> {
     accept: &'static str,
     grid: Grid,
     columns: Value,
-    headed: bool,
+    header_printed: bool,
 }
 
 impl<'a> Printer<'a> {
     fn new(args: &'a Args, target: &'a ResourceArg) -> Self {
         let as_table = matches!(args.output, None | Some(OutputFormat::Wide));
-        let accept = if as_table { TABLE } else { JSON };
+        let accept = if as_table { ACCEPT_TABLE } else { JSON };
         Self {
             args,
             target,
             accept,
             grid: Grid::default(),
             columns: Value::Null,
-            headed: false,
+            header_printed: false,
         }
     }
 
@@ -58,15 +58,15 @@ impl<'a> Printer<'a> {
     }
 
     /// Prints an object or the rows of a table.
-    fn show(&mut self, shown: &Value) -> CliResult {
-        if self.accept == TABLE {
-            self.table(shown)
+    fn print(&mut self, item: &Value) -> CliResult {
+        if self.accept == ACCEPT_TABLE {
+            self.print_table(item)
         } else {
-            self.object(shown)
+            self.print_object(item)
         }
     }
 
-    fn table(&mut self, table: &Value) -> CliResult {
+    fn print_table(&mut self, table: &Value) -> CliResult {
         let style = self.style();
         // Only the first table of a watch carries the columns.
         if table["columnDefinitions"]
@@ -76,19 +76,19 @@ impl<'a> Printer<'a> {
             self.columns = serde_json::json!({"columnDefinitions": table["columnDefinitions"]});
         }
         let rows = table::rows(table, &self.columns, style);
-        if !self.headed && !self.args.no_headers && !rows.is_empty() {
-            self.grid.row(table::headings(&self.columns, style));
-            self.headed = true;
+        if !self.header_printed && !self.args.no_headers && !rows.is_empty() {
+            self.grid.add_row(table::headings(&self.columns, style));
+            self.header_printed = true;
         }
-        rows.into_iter().for_each(|row| self.grid.row(row));
+        rows.into_iter().for_each(|row| self.grid.add_row(row));
         self.grid
             .drain()
             .iter()
             .try_for_each(|line| output::line(line))
     }
 
-    fn object(&self, object: &Value) -> CliResult {
-        let object = super::typed(object.clone(), &self.target.kind);
+    fn print_object(&self, object: &Value) -> CliResult {
+        let object = super::with_type_meta(object.clone(), &self.target.kind);
         match &self.args.output {
             Some(form @ OutputFormat::Yaml(_)) => {
                 output::line("---")?;

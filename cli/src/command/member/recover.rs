@@ -33,10 +33,10 @@ pub(super) struct Args {
 pub(super) async fn run(args: Args) -> CliResult {
     let dir = &args.data_dir;
     let failed = |error: backup::RecoverError| {
-        CliError::new(format!("cannot recover {}", dir.display())).because(error)
+        CliError::new(format!("cannot recover {}", dir.display())).with_cause(error)
     };
     ensure_owner(dir)?;
-    let survivor = backup::survivor(dir).await.map_err(failed)?;
+    let survivor = backup::open_survivor(dir).await.map_err(failed)?;
     let name = survivor.name().to_owned();
     if let Some(expected) = args.name.filter(|expected| *expected != name) {
         let what = format!(
@@ -46,10 +46,10 @@ pub(super) async fn run(args: Args) -> CliResult {
         return Err(CliError::usage(what).hint("check --data-dir and --name"));
     }
     if !args.force {
-        ensure_lost(&survivor).await?;
+        ensure_quorum_lost(&survivor).await?;
     }
     let lost: Vec<String> = survivor
-        .left_behind()
+        .other_members()
         .map(|node| node.name.clone())
         .collect();
     eprintln!("{}", warning(&survivor, dir));
@@ -67,22 +67,22 @@ pub(super) async fn run(args: Args) -> CliResult {
          cluster is healthy.",
         lost.join(", "),
         quoted(dir.join("tokens/server")),
-        quoted(&recovered.kept),
+        quoted(&recovered.old_data_dir),
     );
     Ok(())
 }
 
 /// Refuses to abandon a working cluster, or to revive an abandoned one.
-async fn ensure_lost(survivor: &SurvivingMember) -> CliResult {
+async fn ensure_quorum_lost(survivor: &SurvivingMember) -> CliResult {
     let name = survivor.name();
-    if let Some(why) = survivor.left() {
-        let what = format!("{name} no longer belongs to its cluster: {why}");
+    if let Some(reason) = survivor.removal_reason() {
+        let what = format!("{name} no longer belongs to its cluster: {reason}");
         let hint = "to use this server's data instead of that cluster's, stop that cluster and add --force";
         return Err(CliError::new(what).hint(hint));
     }
-    if let Some(there) = survivor.majority().await {
-        let there = there.join(", ");
-        let what = format!("the cluster of {name} is not lost: {there} can be reached");
+    if let Some(reachable) = survivor.reachable_majority().await {
+        let reachable = reachable.join(", ");
+        let what = format!("the cluster of {name} is not lost: {reachable} can be reached");
         let hint = "start this server normally. If other programs are listening on those addresses, add \
              --force";
         return Err(CliError::new(what).hint(hint));
@@ -97,8 +97,8 @@ fn ensure_owner(dir: &Path) -> CliResult {
         // Opening the store reports a missing directory.
         return Ok(());
     };
-    let (owner, own) = (found.uid(), rustix::process::geteuid().as_raw());
-    if owner == own {
+    let (owner, euid) = (found.uid(), rustix::process::geteuid().as_raw());
+    if owner == euid {
         return Ok(());
     }
     let what = format!("{} is owned by UID {owner}", dir.display());
@@ -110,11 +110,11 @@ fn ensure_owner(dir: &Path) -> CliResult {
 
 /// Returns the warning that is shown before the old cluster is abandoned.
 fn warning(survivor: &SurvivingMember, dir: &Path) -> String {
-    let lost = survivor.left_behind();
+    let lost = survivor.other_members();
     let lost: Vec<String> = lost
         .map(|node| format!("{} ({})", node.name, node.peer_addr))
         .collect();
-    let unsure = match survivor.unconfirmed() {
+    let unconfirmed_note = match survivor.unconfirmed_entries() {
         0 => String::new(),
         entries => format!(
             "\n  It includes the last {entries} log entries, which may never have been acknowledged."
@@ -123,7 +123,7 @@ fn warning(survivor: &SurvivingMember, dir: &Path) -> String {
     format!(
         "This abandons the cluster of {name} and creates a new one with {name} as its only \
          member, from the data in {dir}.\n  The data: revision {revision}, {items} \
-         objects.{unsure}\n  Writes that only other servers have will be lost. If a majority of \
+         objects.{unconfirmed_note}\n  Writes that only other servers have will be lost. If a majority of \
          the servers can still be started, start them instead.\n  Left behind: {lost}. Never \
          restart them with their current data. Any that are still running, e.g. behind a network \
          partition, will stop permanently once they reach this server.",

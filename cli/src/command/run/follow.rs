@@ -6,8 +6,8 @@ use client::ListWatchUpdate;
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 
-use super::collection;
-use crate::cluster::{ClusterConnection, JSON, query};
+use super::collection_path;
+use crate::cluster::{ClusterConnection, JSON, with_query};
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::follow::ChangeFeed;
 use crate::resume::{self, LogStreamError};
@@ -29,7 +29,10 @@ impl<'a> TaskFollower<'a> {
     /// Creates a follower. Sends no request yet.
     pub(super) fn new(cluster: &'a ClusterConnection, name: &'a str) -> Self {
         let field = format!("metadata.name={name}");
-        let path = query(&collection(cluster, "tasks"), &[("fieldSelector", &field)]);
+        let path = with_query(
+            &collection_path(cluster, "tasks"),
+            &[("fieldSelector", &field)],
+        );
         Self {
             cluster,
             name,
@@ -45,7 +48,7 @@ impl<'a> TaskFollower<'a> {
         let mut next = 0;
         loop {
             let task = self
-                .until(|task| has_ended(task) || has_started(task, next))
+                .wait_until(|task| has_ended(task) || has_started(task, next))
                 .await?;
             let attempt = attempt(&task);
             // A task that never started has no output.
@@ -53,11 +56,11 @@ impl<'a> TaskFollower<'a> {
                 .status
                 .is_some_and(|status| status.started_at.is_some())
             {
-                self.print(attempt).await?;
+                self.print_output(attempt).await?;
             }
             next = attempt.saturating_add(1);
             let task = self
-                .until(|task| has_ended(task) || self::attempt(task) >= next)
+                .wait_until(|task| has_ended(task) || self::attempt(task) >= next)
                 .await?;
             if has_ended(&task) {
                 return Ok(task);
@@ -71,14 +74,18 @@ impl<'a> TaskFollower<'a> {
             let status = task.status.as_ref();
             status.is_some_and(|status| status.state == TaskState::Running)
         };
-        self.until(|task| has_ended(task) || runs(task)).await
+        self.wait_until(|task| has_ended(task) || runs(task)).await
     }
 
     /// Reads watch events until the predicate holds for the task.
-    async fn until(&mut self, holds: impl Fn(&Task) -> bool) -> CliResult<Task> {
+    async fn wait_until(&mut self, predicate: impl Fn(&Task) -> bool) -> CliResult<Task> {
         let mut is_listed = true;
         loop {
-            if let Some(task) = self.task.as_ref().filter(|task| is_listed && holds(task)) {
+            if let Some(task) = self
+                .task
+                .as_ref()
+                .filter(|task| is_listed && predicate(task))
+            {
                 return Ok(task.clone());
             }
             match self.feed.next().await? {
@@ -86,21 +93,21 @@ impl<'a> TaskFollower<'a> {
                 ListWatchUpdate::Item(object) => {
                     let task: Task = serde_json::from_value(object).map_err(|e| {
                         CliError::new("cannot decode the object that the server returned")
-                            .because(e)
+                            .with_cause(e)
                     })?;
                     self.report_pending(&task);
                     (self.task, self.was_seen) = (Some(task), true);
                 }
-                ListWatchUpdate::Deleted(_) => return Err(self.deleted()),
+                ListWatchUpdate::Deleted(_) => return Err(self.deleted_error()),
                 ListWatchUpdate::Synced(_) if self.was_seen && self.task.is_none() => {
-                    return Err(self.deleted());
+                    return Err(self.deleted_error());
                 }
                 ListWatchUpdate::Synced(_) => is_listed = true,
             }
         }
     }
 
-    fn deleted(&self) -> CliError {
+    fn deleted_error(&self) -> CliError {
         CliError::new(format!("task/{} was deleted", self.name)).with_code(CliExitCode::NotFound)
     }
 
@@ -131,9 +138,9 @@ impl<'a> TaskFollower<'a> {
     }
 
     /// Streams a run's stdout and stderr to this process's stdout and stderr.
-    async fn print(&self, attempt: u32) -> CliResult {
-        let out = self.copy("Stdout", attempt, output::raw);
-        let err = self.copy("Stderr", attempt, |bytes| {
+    async fn print_output(&self, attempt: u32) -> CliResult {
+        let out = self.copy_stream("Stdout", attempt, output::raw);
+        let err = self.copy_stream("Stderr", attempt, |bytes| {
             Ok(io::stderr().lock().write_all(bytes)?)
         });
         let (out, err) = futures::join!(out, err);
@@ -142,29 +149,33 @@ impl<'a> TaskFollower<'a> {
 
     /// Streams one output of a run, resuming from another server if the connection drops. An
     /// unreadable log is only a warning, because the task keeps running.
-    async fn copy(
+    async fn copy_stream(
         &self,
         stream: &str,
         attempt: u32,
         write: impl Fn(&[u8]) -> CliResult,
     ) -> CliResult {
-        let path = format!("{}/{}/log", collection(self.cluster, "tasks"), self.name);
+        let path = format!(
+            "{}/{}/log",
+            collection_path(self.cluster, "tasks"),
+            self.name
+        );
         let attempt = attempt.to_string();
-        let how = [
+        let params = [
             ("stream", stream),
             ("follow", "true"),
             ("attempt", &attempt),
         ];
-        let path = query(&path, &how);
-        match resume::copy(self.cluster, &path, write).await? {
+        let path = with_query(&path, &params);
+        match resume::copy_log(self.cluster, &path, write).await? {
             None => {}
-            Some(LogStreamError::Refused(refused)) => {
+            Some(LogStreamError::Rejected(refused)) => {
                 eprintln!(
                     "warning: cannot read the log: {}",
-                    self.cluster.explain(refused).text()
+                    self.cluster.to_cli_error(refused).text()
                 );
             }
-            Some(LogStreamError::Broken(why)) => {
+            Some(LogStreamError::Interrupted(why)) => {
                 let again = format!("`stoa logs {}` shows the full log", self.name);
                 eprintln!("warning: the log stream was interrupted: {why}; {again}");
             }
@@ -175,7 +186,7 @@ impl<'a> TaskFollower<'a> {
 
 /// Returns true if the task has terminated and will not be restarted.
 fn has_ended(task: &Task) -> bool {
-    final_state::of_task(task).is_some()
+    final_state::task_result(task).is_some()
 }
 
 /// Returns the number of the latest attempt, from 0.

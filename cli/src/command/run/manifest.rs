@@ -76,7 +76,11 @@ pub(super) struct TaskFlags {
 ///
 /// # Errors
 /// A flag has an invalid value. The error shows the expected form.
-pub(super) fn task(shape: &TaskFlags, name: Option<&str>, command: &[String]) -> CliResult<Value> {
+pub(super) fn task_manifest(
+    flags: &TaskFlags,
+    name: Option<&str>,
+    command: &[String],
+) -> CliResult<Value> {
     let mut spec = Map::new();
     let mut set = |field: &str, value: Value| {
         let is_empty = match &value {
@@ -89,22 +93,22 @@ pub(super) fn task(shape: &TaskFlags, name: Option<&str>, command: &[String]) ->
             spec.insert(field.to_owned(), value);
         }
     };
-    set("framework", json!(shape.framework));
-    if shape.image.is_some() {
-        let program: Vec<&String> = shape.entrypoint.iter().collect();
-        set("image", json!(shape.image));
+    set("framework", json!(flags.framework));
+    if flags.image.is_some() {
+        let program: Vec<&String> = flags.entrypoint.iter().collect();
+        set("image", json!(flags.image));
         set("command", json!(program));
         set("args", json!(command));
     } else {
         set("command", json!(command));
     }
-    set("imagePullPolicy", json!(shape.pull));
-    set("resources", resources(shape));
-    set("env", Value::Object(environment(&shape.env)));
-    let ports = each("--publish", &shape.publish, port)?;
-    set("network", network(shape, !ports.is_empty()));
+    set("imagePullPolicy", json!(flags.pull));
+    set("resources", resources(flags));
+    set("env", Value::Object(parse_env(&flags.env)));
+    let ports = parse_each("--publish", &flags.publish, parse_port)?;
+    set("network", network(flags, !ports.is_empty()));
     set("ports", Value::Array(ports));
-    let volumes = each("--volume", &shape.volume, volume)?;
+    let volumes = parse_each("--volume", &flags.volume, parse_volume)?;
     let mut mounts = Vec::new();
     let volumes = volumes
         .into_iter()
@@ -117,11 +121,11 @@ pub(super) fn task(shape: &TaskFlags, name: Option<&str>, command: &[String]) ->
         });
     set("volumes", Value::Array(volumes.collect()));
     set("volumeMounts", Value::Array(mounts));
-    set("user", json!(shape.user));
-    set("workingDir", json!(shape.workdir));
-    set("securityContext", security(shape));
-    let (policy, runs) =
-        restart(&shape.restart).map_err(|why| invalid_flag("--restart", &shape.restart, &why))?;
+    set("user", json!(flags.user));
+    set("workingDir", json!(flags.workdir));
+    set("securityContext", security_context(flags));
+    let (policy, runs) = parse_restart(&flags.restart)
+        .map_err(|reason| invalid_flag("--restart", &flags.restart, &reason))?;
     set("restartPolicy", json!(policy));
     set(
         "retry",
@@ -131,7 +135,7 @@ pub(super) fn task(shape: &TaskFlags, name: Option<&str>, command: &[String]) ->
         Some(name) => json!({ "name": name }),
         None => json!({"generateName": "run-"}),
     };
-    let labels = each("--label", &shape.label, label)?;
+    let labels = parse_each("--label", &flags.label, parse_label)?;
     if !labels.is_empty() {
         metadata["labels"] = Value::Object(labels.into_iter().collect());
     }
@@ -139,25 +143,25 @@ pub(super) fn task(shape: &TaskFlags, name: Option<&str>, command: &[String]) ->
 }
 
 /// Parses every value of a repeated flag.
-fn each<T>(
+fn parse_each<T>(
     flag: &str,
     values: &[String],
     read: impl Fn(&str) -> Result<T, String>,
 ) -> CliResult<Vec<T>> {
-    let read = |value: &String| read(value).map_err(|why| invalid_flag(flag, value, &why));
+    let read = |value: &String| read(value).map_err(|reason| invalid_flag(flag, value, &reason));
     values.iter().map(read).collect()
 }
 
-fn invalid_flag(flag: &str, value: &str, why: &str) -> CliError {
-    CliError::usage(format!("{flag} {value}: {why}"))
+fn invalid_flag(flag: &str, value: &str, reason: &str) -> CliError {
+    CliError::usage(format!("{flag} {value}: {reason}"))
 }
 
-fn resources(shape: &TaskFlags) -> Value {
-    let mem = shape.mem.as_deref().map(bytes);
+fn resources(flags: &TaskFlags) -> Value {
+    let mem = flags.mem.as_deref().map(docker_size_to_quantity);
     let all = [
-        ("cpus", Some(shape.cpus.clone())),
+        ("cpus", Some(flags.cpus.clone())),
         ("mem", mem),
-        ("gpus", shape.gpus.clone()),
+        ("gpus", flags.gpus.clone()),
     ];
     let given = all
         .into_iter()
@@ -167,7 +171,7 @@ fn resources(shape: &TaskFlags) -> Value {
 
 /// Converts Docker's size suffixes. `512m` means 512 MiB to Docker, but 0.512 bytes as a Kubernetes
 /// quantity.
-fn bytes(size: &str) -> String {
+fn docker_size_to_quantity(size: &str) -> String {
     let (number, unit) = size.split_at(
         size.trim_end_matches(|c: char| c.is_ascii_lowercase())
             .len(),
@@ -181,7 +185,7 @@ fn bytes(size: &str) -> String {
     }
 }
 
-fn environment(pairs: &[String]) -> Map<String, Value> {
+fn parse_env(pairs: &[String]) -> Map<String, Value> {
     let read = |pair: &String| match pair.split_once('=') {
         Some((key, value)) => Some((key.to_owned(), json!(value))),
         None => Some((pair.clone(), json!(std::env::var(pair).ok()?))),
@@ -189,22 +193,26 @@ fn environment(pairs: &[String]) -> Map<String, Value> {
     pairs.iter().filter_map(read).collect()
 }
 
-fn label(pair: &str) -> Result<(String, Value), String> {
+fn parse_label(pair: &str) -> Result<(String, Value), String> {
     let pair = pair.split_once('=').ok_or("expected KEY=VALUE")?;
     Ok((pair.0.to_owned(), json!(pair.1)))
 }
 
 /// Parses `[[ADDRESS:]PORT:]PORT[/PROTOCOL]`.
-fn port(text: &str) -> Result<Value, String> {
+fn parse_port(text: &str) -> Result<Value, String> {
     let (text, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let (outer, inner) = text.rsplit_once(':').unwrap_or(("", text));
-    let (address, outer) = outer.rsplit_once(':').unwrap_or(("", outer));
+    let (host_port, container_port) = text.rsplit_once(':').unwrap_or(("", text));
+    let (address, host_port) = host_port.rsplit_once(':').unwrap_or(("", host_port));
     let number = |text: &str| {
         let port = text.parse::<u16>();
         port.map_err(|_digits| format!("{text:?} is not a valid port; expected e.g. 8080:80"))
     };
-    let outer = if outer.is_empty() { 0 } else { number(outer)? };
-    let mut port = json!({"containerPort": number(inner)?, "hostPort": outer});
+    let host_port = if host_port.is_empty() {
+        0
+    } else {
+        number(host_port)?
+    };
+    let mut port = json!({"containerPort": number(container_port)?, "hostPort": host_port});
     if !protocol.eq_ignore_ascii_case("tcp") {
         port["protocol"] = json!(protocol.to_ascii_uppercase());
     }
@@ -218,15 +226,15 @@ fn port(text: &str) -> Result<Value, String> {
 }
 
 /// Parses `--volume` into a volume and its mount, both still unnamed.
-fn volume(text: &str) -> Result<(Value, Value), String> {
+fn parse_volume(text: &str) -> Result<(Value, Value), String> {
     let parts: Vec<&str> = text.split(':').collect();
-    let (source, place, mode) = match parts.as_slice() {
-        [place] => (None, *place, ""),
-        [source, place] => (Some(*source), *place, ""),
-        [source, place, mode] => (Some(*source), *place, *mode),
+    let (source, mount_path, mode) = match parts.as_slice() {
+        [mount_path] => (None, *mount_path, ""),
+        [source, mount_path] => (Some(*source), *mount_path, ""),
+        [source, mount_path, mode] => (Some(*source), *mount_path, *mode),
         _ => return Err("expected HOST_PATH:TASK_PATH[:ro]".to_owned()),
     };
-    let mut mount = json!({ "mountPath": place });
+    let mut mount = json!({ "mountPath": mount_path });
     match mode {
         "" | "rw" => {}
         "ro" => mount["readOnly"] = json!(true),
@@ -241,8 +249,8 @@ fn volume(text: &str) -> Result<(Value, Value), String> {
     }
 }
 
-fn network(shape: &TaskFlags, is_published: bool) -> Value {
-    let mode = match shape.network.as_deref() {
+fn network(flags: &TaskFlags, is_published: bool) -> Value {
+    let mode = match flags.network.as_deref() {
         None if is_published => "Bridge",
         None => return Value::Null,
         Some("host") => "Host",
@@ -253,15 +261,15 @@ fn network(shape: &TaskFlags, is_published: bool) -> Value {
     json!({ "mode": mode })
 }
 
-fn security(shape: &TaskFlags) -> Value {
+fn security_context(flags: &TaskFlags) -> Value {
     let mut context = json!({});
-    if shape.read_only {
+    if flags.read_only {
         context["readOnlyRootFilesystem"] = json!(true);
     }
-    if shape.privileged {
+    if flags.privileged {
         context["privileged"] = json!(true);
     }
-    for (field, names) in [("add", &shape.cap_add), ("drop", &shape.cap_drop)] {
+    for (field, names) in [("add", &flags.cap_add), ("drop", &flags.cap_drop)] {
         if !names.is_empty() {
             context["capabilities"][field] = json!(names);
         }
@@ -270,7 +278,7 @@ fn security(shape: &TaskFlags) -> Value {
 }
 
 /// Parses `--restart` into the policy and the maximum number of attempts.
-fn restart(text: &str) -> Result<(&'static str, Option<u32>), String> {
+fn parse_restart(text: &str) -> Result<(&'static str, Option<u32>), String> {
     let (word, count) = text.split_once(':').unwrap_or((text, ""));
     let policy = match word {
         "Never" | "never" | "no" => "Never",
@@ -282,9 +290,9 @@ fn restart(text: &str) -> Result<(&'static str, Option<u32>), String> {
         return Ok((policy, None));
     }
     // Docker counts restarts, not attempts.
-    let again = count.parse::<u32>();
-    let again = again.map_err(|_digits| format!("{count:?} is not a valid restart count"))?;
-    Ok((policy, Some(again.saturating_add(1))))
+    let restarts = count.parse::<u32>();
+    let restarts = restarts.map_err(|_digits| format!("{count:?} is not a valid restart count"))?;
+    Ok((policy, Some(restarts.saturating_add(1))))
 }
 
 #[cfg(test)]
@@ -304,7 +312,7 @@ mod tests {
     fn spec(line: &str) -> Result<Value, String> {
         let words = std::iter::once("run").chain(line.split_whitespace());
         let line = TaskFlagsParser::try_parse_from(words).unwrap();
-        let task = task(&line.shape, Some("x"), &line.command);
+        let task = task_manifest(&line.shape, Some("x"), &line.command);
         let mut task = task.map_err(|failure| failure.text())?;
         let found = manifests::validate::validate("Task", &task);
         assert_eq!(found, [], "{task}");

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::follow::TaskFollower;
-use super::{exit_with_task_status, stop};
+use super::{exit_with_task_status, stop_task};
 use crate::cluster::ClusterConnection;
 use crate::command::task_stream::{self, LocalStreams};
 use crate::exit::{CliError, CliExitCode, CliResult};
@@ -23,10 +23,10 @@ const PLACEHOLDER: [&str; 3] = ["/bin/sh", "-c", r#"read -r code && exit "$code"
 const SHELL: &str = "sh";
 
 /// Exit code after SIGINT, as in shells.
-const INTERRUPTED: u8 = 130;
+const EXIT_SIGINT: u8 = 130;
 
 /// Exit code after SIGHUP.
-const HUNG_UP: u8 = 129;
+const EXIT_SIGHUP: u8 = 129;
 
 /// Flags for running the command interactively.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -40,7 +40,7 @@ pub(super) struct InteractiveFlags {
 }
 
 impl InteractiveFlags {
-    pub(super) const fn ends(self) -> LocalStreams {
+    pub(super) const fn streams(self) -> LocalStreams {
         LocalStreams {
             stdin: self.stdin,
             tty: self.tty,
@@ -52,7 +52,7 @@ impl InteractiveFlags {
 ///
 /// # Errors
 /// The restart policy is not `Never`: a restarted task would have no terminal attached.
-pub(super) fn prepare(spec: &mut Map<String, Value>) -> CliResult<Vec<String>> {
+pub(super) fn install_placeholder(spec: &mut Map<String, Value>) -> CliResult<Vec<String>> {
     if spec.get("restartPolicy").is_some_and(|it| it != "Never") {
         let hint = "omit --restart, or -i and -t";
         return Err(CliError::usage("an interactive task cannot be restarted").hint(hint));
@@ -88,22 +88,22 @@ pub(super) async fn run_interactive(
     cluster: &ClusterConnection,
     name: &str,
     words: &[String],
-    ends: LocalStreams,
+    streams: LocalStreams,
 ) -> CliResult {
     // In raw mode, Ctrl-C goes to the command and raises no signal here.
-    let interrupted = runtime::shutdown(false)?;
+    let interrupted = runtime::shutdown_token(false)?;
     let mut hung_up = signal(SignalKind::hangup())?;
-    let ending = tokio::select! {
-        ending = Box::pin(enter(cluster, name, words, ends)) => ending,
-        () = interrupted.cancelled() => Err(CliError::exit(INTERRUPTED)),
-        _ = hung_up.recv() => Err(CliError::exit(HUNG_UP)),
+    let result = tokio::select! {
+        result = Box::pin(exec_when_running(cluster, name, words, streams)) => result,
+        () = interrupted.cancelled() => Err(CliError::exit(EXIT_SIGINT)),
+        _ = hung_up.recv() => Err(CliError::exit(EXIT_SIGHUP)),
     };
-    let is_reported = match &ending {
+    let is_reported = match &result {
         Ok(ExecResult::Exit(code)) => send_exit_code(cluster, name, *code).await.is_ok(),
         Ok(ExecResult::Failed(_)) | Err(_) => false,
     };
     if !is_reported
-        && let Err(failure) = stop(cluster, name).await
+        && let Err(failure) = stop_task(cluster, name).await
         && failure.code() != CliExitCode::NotFound
     {
         eprintln!(
@@ -111,15 +111,15 @@ pub(super) async fn run_interactive(
             failure.text()
         );
     }
-    task_stream::exit_with(ending?)
+    task_stream::exit_with(result?)
 }
 
 /// Waits for the task to start, then execs the command in it.
-async fn enter(
+async fn exec_when_running(
     cluster: &ClusterConnection,
     name: &str,
     words: &[String],
-    ends: LocalStreams,
+    streams: LocalStreams,
 ) -> CliResult<ExecResult> {
     let task = TaskFollower::new(cluster, name)
         .wait_until_running()
@@ -127,23 +127,23 @@ async fn enter(
     let state = task.status.as_ref().map(|status| status.state);
     if state != Some(TaskState::Running) {
         exit_with_task_status(name, &task)?;
-        let why = format!("task/{name} terminated before the command could run");
-        return Err(CliError::new(why));
+        let message = format!("task/{name} terminated before the command could run");
+        return Err(CliError::new(message));
     }
     let words = words.iter().map(|word| ("command", word.as_str()));
-    let pairs: Vec<(&str, &str)> = words.chain(ends.pairs()).collect();
-    let talk = task_stream::open(cluster, name, "exec", &pairs).await?;
-    talk.run(ends).await
+    let pairs: Vec<(&str, &str)> = words.chain(streams.query_params()).collect();
+    let session = task_stream::open(cluster, name, "exec", &pairs).await?;
+    session.run(streams).await
 }
 
 /// Sends the command's exit code to the placeholder, and waits for it to exit.
 async fn send_exit_code(cluster: &ClusterConnection, name: &str, code: i32) -> CliResult {
     let pairs = [("stdin", "true"), ("stdout", "true")];
-    let mut talk = task_stream::open(cluster, name, "attach", &pairs).await?;
+    let mut session = task_stream::open(cluster, name, "attach", &pairs).await?;
     let word = ChannelFrame::Data(STDIN, format!("{code}\n").into());
-    let said = talk.writer.send_frame(&word).await;
-    said.ok_or_else(|| CliError::new("lost the connection to the task"))?;
-    while let Some(frame) = talk.reader.recv_frame().await {
+    let sent = session.writer.send_frame(&word).await;
+    sent.ok_or_else(|| CliError::new("lost the connection to the task"))?;
+    while let Some(frame) = session.reader.recv_frame().await {
         if matches!(frame, ChannelFrame::Data(ERROR, _)) {
             break;
         }
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_keeps_the_task_and_has_the_surroundings_of_the_command() {
+    fn placeholder_shell_inherits_the_container_settings() {
         let table = [
             (
                 json!({"framework": "f", "command": ["top", "-b"], "env": {"A": "1"}, "user": "7"}),
@@ -176,7 +176,7 @@ mod tests {
         ];
         for (mut spec, words, mut placeholder) in table {
             let spec = spec.as_object_mut().unwrap();
-            assert_eq!(prepare(spec).unwrap().join(" "), words);
+            assert_eq!(install_placeholder(spec).unwrap().join(" "), words);
             placeholder["name"] = json!("main");
             placeholder["stdin"] = json!(true);
             placeholder["command"] = json!(PLACEHOLDER);
@@ -186,6 +186,6 @@ mod tests {
             }
         }
         let mut again = json!({"command": ["sh"], "restartPolicy": "Always"});
-        assert!(prepare(again.as_object_mut().unwrap()).is_err());
+        assert!(install_placeholder(again.as_object_mut().unwrap()).is_err());
     }
 }

@@ -8,7 +8,7 @@ use crate::output::Grid;
 const ROWS_MAX: usize = 30;
 
 /// Formats the whole report.
-pub(super) fn text(report: &ReplayReport) -> String {
+pub(super) fn render(report: &ReplayReport) -> String {
     let tasks = &report.tasks;
     let mut parts = vec![format!(
         "{}: {} tasks arrived, {} finished, {} running and {} pending at the end",
@@ -17,9 +17,9 @@ pub(super) fn text(report: &ReplayReport) -> String {
     let mut resources = Grid::new(&["RESOURCE", "MEAN", "PEAK"]);
     for usage in &report.resources {
         let name = usage.name.clone();
-        resources.row(vec![name, percent(usage.mean), percent(usage.peak)]);
+        resources.add_row(vec![name, percent(usage.mean), percent(usage.peak)]);
     }
-    parts.push(resources.text());
+    parts.push(resources.render());
     let mut pools = Grid::new(&[
         "POOL", "WEIGHT", "SHARE", "DUE", "WAITS", "P50", "P90", "P99", "LONGEST",
     ]);
@@ -27,15 +27,15 @@ pub(super) fn text(report: &ReplayReport) -> String {
         let (share, due) = (percent(pool.share), percent(pool.due));
         let mut row = vec![pool.name.clone(), pool.weight.to_string(), share, due];
         row.extend(cells(&pool.waits));
-        pools.row(row);
+        pools.add_row(row);
     }
-    parts.push(pools.text());
+    parts.push(pools.render());
     let mut classes = Grid::new(&["TASKS", "WAITS", "P50", "P90", "P99", "LONGEST"]);
     for class in report.classes.iter().take(ROWS_MAX) {
-        classes.row(row(&class.name, &class.waits));
+        classes.add_row(row(&class.name, &class.waits));
     }
-    classes.row(row("all", &report.waits));
-    parts.push(classes.text());
+    classes.add_row(row("all", &report.waits));
+    parts.push(classes.render());
     let left =
         [report.pools.len(), report.classes.len()].map(|count| count.saturating_sub(ROWS_MAX));
     if left != [0, 0] {

@@ -10,12 +10,12 @@ use manifests::resources::{Milli, ResourceList};
 use super::TopSortOrder;
 use crate::ambient;
 use crate::cluster::{CliRequest, ClusterConnection, items};
-use crate::command::events::age;
+use crate::command::events::format_age;
 use crate::exit::CliResult;
-use crate::explain::pool::{lineage, name, text};
+use crate::explain::pool::{format_resources, name, with_ancestors};
 use crate::output::{self, Grid};
 
-const POOLS: &str = "/apis/stoa.dev/v1/resourcepools";
+const POOLS_PATH: &str = "/apis/stoa.dev/v1/resourcepools";
 
 /// A table row, with its sort keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +34,8 @@ impl ShareRow {
 }
 
 /// Prints the pools.
-pub(super) async fn pools(cluster: &ClusterConnection, order: TopSortOrder) -> CliResult {
-    let pools: Vec<ResourcePool> = items(cluster.fetch(CliRequest::get(POOLS)).await?);
+pub(super) async fn print_pools(cluster: &ClusterConnection, order: TopSortOrder) -> CliResult {
+    let pools: Vec<ResourcePool> = items(cluster.fetch(CliRequest::get(POOLS_PATH)).await?);
     // Without permission to list all frameworks, wait times are omitted.
     let frameworks = cluster.fetch(CliRequest::get("/apis/stoa.dev/v1/frameworks"));
     let frameworks: Vec<Framework> = frameworks.await.map(items).unwrap_or_default();
@@ -58,12 +58,12 @@ pub(super) async fn pools(cluster: &ClusterConnection, order: TopSortOrder) -> C
 }
 
 /// Prints the frameworks, of one namespace or of all.
-pub(super) async fn frameworks(
+pub(super) async fn print_frameworks(
     cluster: &ClusterConnection,
-    everywhere: bool,
+    all_namespaces: bool,
     order: TopSortOrder,
 ) -> CliResult {
-    let path = if everywhere {
+    let path = if all_namespaces {
         "/apis/stoa.dev/v1/frameworks".to_owned()
     } else {
         let namespace = &cluster.namespace;
@@ -79,9 +79,9 @@ pub(super) async fn frameworks(
         "WAITING",
         "OLDEST",
     ];
-    let headings = &headings[usize::from(!everywhere)..];
+    let headings = &headings[usize::from(!all_namespaces)..];
     let rows = frameworks.iter();
-    let rows = rows.map(|one| framework_row(one, everywhere, ambient::now()));
+    let rows = rows.map(|one| framework_row(one, all_namespaces, ambient::now()));
     print(headings, rows.collect(), order)
 }
 
@@ -93,18 +93,18 @@ fn print(headings: &[&str], mut rows: Vec<ShareRow>, order: TopSortOrder) -> Cli
     }
     let mut grid = Grid::new(headings);
     for row in rows {
-        grid.row(row.cells);
+        grid.add_row(row.cells);
     }
-    output::line(&grid.text())
+    output::line(&grid.render())
 }
 
 fn pool_rows(pools: &[ResourcePool], frameworks: &[Framework], now: Timestamp) -> Vec<ShareRow> {
     let mut oldest: BTreeMap<&str, Timestamp> = BTreeMap::new();
     for framework in frameworks {
-        let Some(since) = since(framework) else {
+        let Some(since) = waiting_since(framework) else {
             continue;
         };
-        for pool in lineage(&framework.spec.pool) {
+        for pool in with_ancestors(&framework.spec.pool) {
             let known = oldest.entry(pool).or_insert(since);
             *known = since.min(*known);
         }
@@ -116,49 +116,49 @@ fn pool_rows(pools: &[ResourcePool], frameworks: &[Framework], now: Timestamp) -
             name(pool).to_owned(),
             status.dominant_share.unwrap_or_else(|| "0.000".to_owned()),
             pool.spec.weight.to_string(),
-            amounts(&quota.guarantees),
-            amounts(&quota.limits),
-            amounts(&status.allocated),
+            format_amounts(&quota.guarantees),
+            format_amounts(&quota.limits),
+            format_amounts(&status.allocated),
             status.running.to_string(),
             status.waiting.to_string(),
-            waited(oldest.get(name(pool)).copied(), now),
+            format_wait(oldest.get(name(pool)).copied(), now),
         ];
         ShareRow::new(cells, &status.allocated)
     };
     pools.iter().map(row).collect()
 }
 
-fn framework_row(of: &Framework, with_namespace: bool, now: Timestamp) -> ShareRow {
-    let status = of.status.clone().unwrap_or_default();
-    let metadata = &of.metadata;
+fn framework_row(framework: &Framework, with_namespace: bool, now: Timestamp) -> ShareRow {
+    let status = framework.status.clone().unwrap_or_default();
+    let metadata = &framework.metadata;
     let cells = [
         metadata.namespace.clone().unwrap_or_default(),
         metadata.name.clone().unwrap_or_default(),
-        of.spec.pool.clone(),
-        amounts(&status.used),
+        framework.spec.pool.clone(),
+        format_amounts(&status.used),
         status.running.to_string(),
         status.waiting.to_string(),
-        waited(since(of), now),
+        format_wait(waiting_since(framework), now),
     ];
     let cells = cells.into_iter().skip(usize::from(!with_namespace));
     ShareRow::new(cells.collect(), &status.used)
 }
 
-fn since(framework: &Framework) -> Option<Timestamp> {
+fn waiting_since(framework: &Framework) -> Option<Timestamp> {
     let since = framework.status.as_ref()?.waiting_since.as_ref()?;
     Some(since.0)
 }
 
-fn waited(since: Option<Timestamp>, now: Timestamp) -> String {
-    since.map_or_else(|| "-".to_owned(), |since| age(since, now))
+fn format_wait(since: Option<Timestamp>, now: Timestamp) -> String {
+    since.map_or_else(|| "-".to_owned(), |since| format_age(since, now))
 }
 
 /// Formats amounts without spaces, so that scripts can split columns.
-fn amounts(list: &ResourceList) -> String {
+fn format_amounts(list: &ResourceList) -> String {
     if list.is_empty() {
         return "-".to_owned();
     }
-    text(list).replace(", ", ",").replace(' ', ":")
+    format_resources(list).replace(", ", ",").replace(' ', ":")
 }
 
 #[cfg(test)]
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pools_show_the_longest_wait_below_them() {
+    fn pools_show_the_longest_wait_in_their_subtree() {
         let pool = |name: &str| {
             let pool = json!({
                 "apiVersion": "stoa.dev/v1", "kind": "ResourcePool", "metadata": { "name": name },

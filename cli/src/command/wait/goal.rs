@@ -36,9 +36,9 @@ pub(crate) enum GoalStatus {
     /// The goal is met.
     Met,
     /// The goal may still be met.
-    Open,
+    Pending,
     /// The goal will never be met, because the object has terminated with this result.
-    Never(FinalResult),
+    Unsatisfiable(FinalResult),
 }
 
 impl FromStr for WaitGoal {
@@ -109,7 +109,7 @@ impl WaitGoal {
     }
 
     /// Returns true if the object, or its absence, meets the goal.
-    pub(crate) fn met(&self, object: Option<&Value>) -> bool {
+    pub(crate) fn is_met(&self, object: Option<&Value>) -> bool {
         let Some(object) = object else {
             return matches!(self, Self::Deleted { .. });
         };
@@ -120,7 +120,7 @@ impl WaitGoal {
                 .is_some_and(|uid| object["metadata"]["uid"] != uid),
             Self::Condition { name, value } => {
                 let conditions = object["status"]["conditions"].as_array();
-                conditions.is_some_and(|all| all.iter().any(|c| holds(c, name, value)))
+                conditions.is_some_and(|all| all.iter().any(|c| condition_matches(c, name, value)))
             }
             Self::Path {
                 template, value, ..
@@ -140,23 +140,23 @@ impl WaitGoal {
     /// Evaluates the goal against an object of this kind. A terminal status is final, and the
     /// status of an earlier run is ignored.
     pub(super) fn evaluate(&self, kind: &str, object: &Value) -> GoalStatus {
-        let met = self.met(Some(object));
+        let met = self.is_met(Some(object));
         let open = if met {
             GoalStatus::Met
         } else {
-            GoalStatus::Open
+            GoalStatus::Pending
         };
         if !self.is_about_status() {
             return open;
         }
         match final_state::finality(kind, object) {
             StatusFinality::Open => open,
-            StatusFinality::Stale => GoalStatus::Open,
+            StatusFinality::Stale => GoalStatus::Pending,
             StatusFinality::Final(end, conditions) => {
                 if self.met_by_conditions(&conditions).unwrap_or(met) {
                     GoalStatus::Met
                 } else {
-                    GoalStatus::Never(end)
+                    GoalStatus::Unsatisfiable(end)
                 }
             }
         }
@@ -195,7 +195,7 @@ impl WaitGoal {
     pub(super) fn typo_hint(&self, kind: &DiscoveredKind, object: &Value) -> Option<String> {
         match self {
             Self::Condition { name, .. } => {
-                let known = conditions(&kind.kind, object);
+                let known = known_conditions(&kind.kind, object);
                 let is_known = known.iter().any(|known| known.eq_ignore_ascii_case(name));
                 (!is_known && !known.is_empty()).then(|| {
                     let (kind, known) = (&kind.singular, known.join(", "));
@@ -213,7 +213,7 @@ impl WaitGoal {
     }
 }
 
-fn holds(condition: &Value, name: &str, value: &str) -> bool {
+fn condition_matches(condition: &Value, name: &str, value: &str) -> bool {
     let is = |key: &str, expected: &str| {
         condition[key]
             .as_str()
@@ -223,7 +223,7 @@ fn holds(condition: &Value, name: &str, value: &str) -> bool {
 }
 
 /// Returns the known condition types of a kind.
-fn conditions(kind: &str, object: &Value) -> Vec<String> {
+fn known_conditions(kind: &str, object: &Value) -> Vec<String> {
     let usual: &[&str] = match kind {
         "Task" => &["Scheduled", "Started", "Complete", "Failed"],
         "TaskGroup" => &["Created", "Complete", "Failed"],
@@ -248,7 +248,7 @@ mod tests {
     use crate::kinds::Kinds;
 
     #[test]
-    fn goals_are_met_when_they_say() {
+    fn goals_match_the_expected_objects() {
         let object = json!({
             "metadata": {"name": "x", "uid": "u1"},
             "status": {"state": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
@@ -272,18 +272,21 @@ mod tests {
         ];
         for (text, present, absent) in table {
             let goal: WaitGoal = text.parse().unwrap();
-            assert_eq!(goal.met(Some(&object)), present, "{text}");
-            assert_eq!(goal.met(None), absent, "{text} without an object");
+            assert_eq!(goal.is_met(Some(&object)), present, "{text}");
+            assert_eq!(goal.is_met(None), absent, "{text} without an object");
         }
         let gone: WaitGoal = "Delete".parse().unwrap();
         let gone = gone.pinned_to(Some(&json!({"metadata": {"uid": "u0"}})));
-        assert!(gone.met(Some(&object)), "another object of the same name");
+        assert!(
+            gone.is_met(Some(&object)),
+            "another object of the same name"
+        );
         assert!("ready".parse::<WaitGoal>().is_err());
     }
 
     #[test]
-    fn a_goal_that_no_object_can_meet_is_doubted() {
-        let kinds = Kinds::offline();
+    fn misspelled_goal_gets_a_hint() {
+        let kinds = Kinds::built_in();
         let object = json!({"status": {"conditions": [{"type": "Odd", "status": "True"}]}});
         for (kind, goal, expected) in [
             ("task", "condition=Scheduled", None),

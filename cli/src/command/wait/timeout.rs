@@ -38,7 +38,7 @@ impl WaitTimeout {
     }
 
     /// Replaces zero with one week, for commands in which 0 means no limit.
-    pub(crate) fn or_a_week(self) -> Self {
+    pub(crate) fn zero_as_unlimited(self) -> Self {
         if self.0.is_zero() { Self(WEEK) } else { self }
     }
 }
@@ -67,6 +67,9 @@ mod tests {
         }
         let endless: WaitTimeout = "30500568904w".parse().unwrap();
         assert!(endless.deadline() > Instant::now());
-        assert_eq!("0s".parse::<WaitTimeout>().unwrap().or_a_week().0, WEEK);
+        assert_eq!(
+            "0s".parse::<WaitTimeout>().unwrap().zero_as_unlimited().0,
+            WEEK
+        );
     }
 }

@@ -7,7 +7,7 @@ use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 use serde::de::DeserializeOwned;
 
-use crate::cluster::{CliRequest, ClusterConnection, items, query};
+use crate::cluster::{CliRequest, ClusterConnection, items, with_query};
 use crate::exit::CliResult;
 use crate::explain::queue::{self, ExplainedQueueOrder, Price};
 use crate::explain::{agent, pool};
@@ -30,35 +30,38 @@ impl<'a> RelatedObjects<'a> {
     }
 
     /// Explains a pending task's queue position, and the usage and quota of its pools.
-    pub(super) async fn task(&self, task: &Task) -> Vec<String> {
+    pub(super) async fn explain_task(&self, task: &Task) -> Vec<String> {
         let status = task.status.as_ref();
         if status.is_some_and(|status| status.state != TaskState::Pending) {
             return Vec::new();
         }
-        let framework = self.one::<Framework>("frameworks", &task.spec.framework);
+        let framework = self.get::<Framework>("frameworks", &task.spec.framework);
         let Some(framework) = framework.await else {
             return Vec::new();
         };
-        let levels = self.levels(&framework).await;
-        let Some(own) = levels.first() else {
+        let levels = self.pool_chain(&framework).await;
+        let Some(primary_pool) = levels.first() else {
             return Vec::new();
         };
-        let bids = queue::policy(&framework, own) == QueuePolicy::LimitedPrice;
+        let bids = queue::policy(&framework, primary_pool) == QueuePolicy::LimitedPrice;
         let total = if bids {
-            self.total().await
+            self.total_resources().await
         } else {
             Resources::default()
         };
         let mut lines = Vec::new();
-        lines.extend(self.queue_position(task, &framework, own, &total).await);
+        lines.extend(
+            self.queue_position(task, &framework, primary_pool, &total)
+                .await,
+        );
         if bids {
-            lines.extend(self.market(task, &framework, &total).await);
+            lines.extend(self.explain_bid(task, &framework, &total).await);
         }
-        lines.extend(levels.iter().map(pool::level));
+        lines.extend(levels.iter().map(pool::usage_line));
         let waiting = status.and_then(|status| status.waiting.as_ref());
         let mut refusals = waiting.into_iter().flat_map(|waiting| &waiting.refusals);
         if refusals.any(|refused| refused.cause == Cause::Insufficient) {
-            lines.push(pool::preemption(own));
+            lines.push(pool::preemption(primary_pool));
         }
         lines
     }
@@ -67,7 +70,7 @@ impl<'a> RelatedObjects<'a> {
         &self,
         task: &Task,
         framework: &Framework,
-        own: &ResourcePool,
+        primary_pool: &ResourcePool,
         total: &Resources,
     ) -> Option<String> {
         let name = &task.spec.framework;
@@ -78,64 +81,78 @@ impl<'a> RelatedObjects<'a> {
         let fields = format!("spec.framework={name},status.state=Pending");
         let waiting = self.list("tasks", Some(&self.cluster.namespace), &fields);
         let waiting = waiting.await.ok()?;
-        ExplainedQueueOrder::of(framework, own, total.clone()).position(task, &waiting)
+        ExplainedQueueOrder::new(framework, primary_pool, total.clone()).position(task, &waiting)
     }
 
     /// Explains the task's bid, and the capacity and price of each pool that its framework may use.
-    async fn market(&self, task: &Task, framework: &Framework, total: &Resources) -> Vec<String> {
-        let price = Price::of(task, total);
+    async fn explain_bid(
+        &self,
+        task: &Task,
+        framework: &Framework,
+        total: &Resources,
+    ) -> Vec<String> {
+        let price = Price::new(task, total);
         let mut lines = vec![price.describe()];
         let Some((resource, _)) = &price.dominant else {
             return lines;
         };
         let spec = &framework.spec;
         for name in std::iter::once(&spec.pool).chain(&spec.pools) {
-            let found = self.one::<ResourcePool>("resourcepools", name).await;
-            lines.extend(found.and_then(|found| pool::market(&found, total, resource)));
+            let found = self.get::<ResourcePool>("resourcepools", name).await;
+            lines.extend(found.and_then(|found| pool::price_line(&found, total, resource)));
         }
         lines
     }
 
     /// Explains a pool's share and quota, its ancestors, and which pools are scheduled before it.
-    pub(super) async fn pool(&self, of: &ResourcePool) -> Vec<String> {
-        let mut lines = vec![pool::level(of)];
-        for name in pool::lineage(pool::name(of)).skip(1) {
-            let above = self.one::<ResourcePool>("resourcepools", name).await;
-            lines.extend(above.as_ref().map(pool::level));
+    pub(super) async fn explain_pool(&self, resource_pool: &ResourcePool) -> Vec<String> {
+        let mut lines = vec![pool::usage_line(resource_pool)];
+        for name in pool::with_ancestors(pool::name(resource_pool)).skip(1) {
+            let above = self.get::<ResourcePool>("resourcepools", name).await;
+            lines.extend(above.as_ref().map(pool::usage_line));
         }
-        if let Some(status) = of.status.as_ref() {
+        if let Some(status) = resource_pool.status.as_ref() {
             let (running, waiting) = (status.running, status.waiting);
             lines.push(format!(
                 "{running} of its tasks are placed, {waiting} pending"
             ));
         }
         if let Ok(all) = self.list::<ResourcePool>("resourcepools", None, "").await {
-            lines.extend(pool::siblings_ahead(of, &all, &self.total().await));
+            lines.extend(pool::siblings_ahead(
+                resource_pool,
+                &all,
+                &self.total_resources().await,
+            ));
         }
         lines
     }
 
     /// Explains a framework's tasks, and the usage and quota of its pools.
-    pub(super) async fn framework(&self, of: &Framework) -> Vec<String> {
+    pub(super) async fn explain_framework(&self, framework: &Framework) -> Vec<String> {
         let mut lines = Vec::new();
-        if let Some(status) = of.status.as_ref() {
+        if let Some(status) = framework.status.as_ref() {
             let since = status.waiting_since.as_ref();
             let since = since.map(|since| format!(", the oldest since {}", since.0));
             lines.push(format!(
                 "{} of its tasks are placed and use {}; {} pending{}",
                 status.running,
-                pool::text(&status.used),
+                pool::format_resources(&status.used),
                 status.waiting,
                 since.unwrap_or_default()
             ));
         }
-        lines.extend(self.levels(of).await.iter().map(pool::level));
+        lines.extend(
+            self.pool_chain(framework)
+                .await
+                .iter()
+                .map(pool::usage_line),
+        );
         lines
     }
 
     /// Explains an agent's tasks and reservations, and why it accepts no new tasks.
-    pub(super) async fn agent(&self, of: &Agent) -> Vec<String> {
-        let name = of.metadata.name.as_deref().unwrap_or_default();
+    pub(super) async fn explain_agent(&self, agent: &Agent) -> Vec<String> {
+        let name = agent.metadata.name.as_deref().unwrap_or_default();
         let fields = format!("spec.agent={name}");
         let tasks = self.list::<Task>("tasks", None, &fields).await;
         let reservations = self.list::<Reservation>("reservations", None, "").await;
@@ -149,27 +166,27 @@ impl<'a> RelatedObjects<'a> {
             let status = task.status.as_ref();
             status.is_some_and(|status| status.state.is_active())
         });
-        agent::describe(of, &tasks, &reservations)
+        agent::describe(agent, &tasks, &reservations)
     }
 
     /// Returns the framework's primary pool and its ancestors.
-    async fn levels(&self, of: &Framework) -> Vec<ResourcePool> {
+    async fn pool_chain(&self, framework: &Framework) -> Vec<ResourcePool> {
         let mut levels = Vec::new();
-        for name in pool::lineage(&of.spec.pool) {
-            levels.extend(self.one::<ResourcePool>("resourcepools", name).await);
+        for name in pool::with_ancestors(&framework.spec.pool) {
+            levels.extend(self.get::<ResourcePool>("resourcepools", name).await);
         }
         levels
     }
 
     /// Returns the total resources of all agents.
-    async fn total(&self) -> Resources {
+    async fn total_resources(&self) -> Resources {
         let agents = self.list::<Agent>("agents", None, "").await;
-        pool::total(&agents.unwrap_or_default())
+        pool::total_allocatable(&agents.unwrap_or_default())
     }
 
-    async fn one<K: DeserializeOwned>(&self, plural: &str, name: &str) -> Option<K> {
+    async fn get<K: DeserializeOwned>(&self, plural: &str, name: &str) -> Option<K> {
         let kind = self.kinds.resolve(&format!("{plural}.stoa.dev")).ok()?;
-        let path = kind.object(&self.cluster.namespace, name);
+        let path = kind.object_path(&self.cluster.namespace, name);
         let found = self.cluster.find(&path).await.ok().flatten()?;
         serde_json::from_value(found).ok()
     }
@@ -182,9 +199,9 @@ impl<'a> RelatedObjects<'a> {
         fields: &str,
     ) -> CliResult<Vec<K>> {
         let kind = self.kinds.resolve(&format!("{plural}.stoa.dev"))?;
-        let mut path = kind.path(namespace);
+        let mut path = kind.collection_path(namespace);
         if !fields.is_empty() {
-            path = query(&path, &[("fieldSelector", fields)]);
+            path = with_query(&path, &[("fieldSelector", fields)]);
         }
         Ok(items(self.cluster.fetch(CliRequest::get(path)).await?))
     }

@@ -12,34 +12,37 @@ pub(super) struct TrackedGroup {
     /// Why its tasks cannot be created.
     creation_error: Option<String>,
     /// The group's final result, if it does not follow from its tasks.
-    end: Option<FinalResult>,
+    result: Option<FinalResult>,
     /// The final result according to the group's status, and when it was first seen.
-    reported_end: Option<(FinalResult, u64)>,
+    reported_result: Option<(FinalResult, u64)>,
 }
 
 impl TrackedGroup {
     /// Handles an update of the group.
-    pub(super) fn seen(
+    pub(super) fn on_update(
         &mut self,
         key: &TrackedKey,
         group: &TaskGroup,
         now_ms: u64,
     ) -> Option<ProgressLine> {
-        let since_ms = self.reported_end.as_ref().map_or(now_ms, |claim| claim.1);
-        self.reported_end = final_state::of_group(group).map(|end| (end, since_ms));
+        let since_ms = self
+            .reported_result
+            .as_ref()
+            .map_or(now_ms, |claim| claim.1);
+        self.reported_result = final_state::group_result(group).map(|end| (end, since_ms));
         let obstacle = final_state::creation_error(group);
         let is_new = obstacle != self.creation_error;
         self.creation_error = obstacle;
         let new_error = self.creation_error.as_deref().filter(|_| is_new);
-        new_error.map(|why| line(key, why))
+        new_error.map(|reason| line(key, reason))
     }
 
     /// Handles the deletion of the group.
-    pub(super) fn deleted(&mut self, key: &TrackedKey) -> Option<ProgressLine> {
-        if self.end.is_some() || self.reported_end.is_some() {
+    pub(super) fn on_delete(&mut self, key: &TrackedKey) -> Option<ProgressLine> {
+        if self.result.is_some() || self.reported_result.is_some() {
             return None;
         }
-        self.end = Some(FinalResult::Failed(
+        self.result = Some(FinalResult::Failed(
             "was deleted before it finished".to_owned(),
         ));
         Some(line(key, "was deleted"))
@@ -47,28 +50,28 @@ impl TrackedGroup {
 
     /// Accepts the reported result once it has been stable for a while. At first it may predate a
     /// change to the group.
-    pub(super) fn accept_reported_end(&mut self, now_ms: u64) {
-        if let Some((end, since_ms)) = &self.reported_end
+    pub(super) fn accept_reported_result(&mut self, now_ms: u64) {
+        if let Some((end, since_ms)) = &self.reported_result
             && now_ms.saturating_sub(*since_ms) >= TRUST_STATUS_AFTER_MS
         {
-            self.end = Some(end.clone());
+            self.result = Some(end.clone());
         }
     }
 
     /// Returns true if there is no need to wait for the group's tasks.
     pub(super) const fn has_ended(&self) -> bool {
-        self.creation_error.is_some() || self.end.is_some()
+        self.creation_error.is_some() || self.result.is_some()
     }
 
     /// Returns the group's failure, if it failed.
     pub(super) fn failure(&self, key: &TrackedKey) -> Option<FailedWorkload> {
-        let why = match (&self.creation_error, &self.end) {
-            (Some(why), _) | (None, Some(FinalResult::Failed(why))) => why.clone(),
+        let reason = match (&self.creation_error, &self.result) {
+            (Some(reason), _) | (None, Some(FinalResult::Failed(reason))) => reason.clone(),
             (None, Some(FinalResult::Succeeded) | None) => return None,
         };
         Some(FailedWorkload {
-            subject: key.shown("taskgroup"),
-            why,
+            subject: key.format_as("taskgroup"),
+            reason,
             log: None,
         })
     }
@@ -76,7 +79,7 @@ impl TrackedGroup {
 
 fn line(key: &TrackedKey, what: &str) -> ProgressLine {
     ProgressLine {
-        text: format!("{}  {what}", key.shown("taskgroup")),
+        text: format!("{}  {what}", key.format_as("taskgroup")),
         persistent: true,
     }
 }

@@ -1,7 +1,7 @@
 //! Table tests of the progress tracker: events in, lines out.
 
 use manifests::kinds::RestartPolicy;
-use manifests::lifecycle::bound;
+use manifests::lifecycle::process_at_bind;
 use serde_json::{Value, json};
 
 use super::*;
@@ -32,7 +32,7 @@ fn task(name: &str, state: TaskState, attempt: u32, policy: RestartPolicy) -> Ev
         status.agent = Some("a1".into());
     }
     task.status = Some(status);
-    Event::Seen(Box::new(task))
+    Event::TaskUpdated(Box::new(task))
 }
 
 fn key(name: &str) -> TrackedKey {
@@ -42,7 +42,7 @@ fn key(name: &str) -> TrackedKey {
     }
 }
 
-fn board(names: &[&str]) -> ProgressTracker {
+fn tracker_for(names: &[&str]) -> ProgressTracker {
     ProgressTracker::new(
         names
             .iter()
@@ -57,7 +57,7 @@ fn texts(lines: Vec<ProgressLine>) -> Vec<String> {
 
 #[test]
 fn each_transition_is_printed() {
-    let mut board = board(&["t"]);
+    let mut board = tracker_for(&["t"]);
     let never = RestartPolicy::Never;
     let mut see = |state, now| texts(board.observe(task("t", state, 0, never), now));
     assert_eq!(see(TaskState::Pending, 0), ["task/t  Pending"]);
@@ -67,40 +67,40 @@ fn each_transition_is_printed() {
         ["task/t  Pending → Running  on a1"]
     );
     assert_eq!(see(TaskState::Finished, 3), ["task/t  Running → Finished"]);
-    assert!(board.done() && board.failures().is_empty());
+    assert!(board.is_done() && board.failures().is_empty());
     assert_eq!(board.summary(), "1 task: 1 Finished");
 }
 
 #[test]
-fn a_failure_that_is_retried_is_not_the_end() {
-    let mut board = board(&["t"]);
+fn retried_failure_is_not_final() {
+    let mut board = tracker_for(&["t"]);
     board.observe(task("t", TaskState::Failed, 0, RestartPolicy::OnFailure), 0);
-    assert!(!board.done());
+    assert!(!board.is_done());
     board.observe(
         task("t", TaskState::Finished, 1, RestartPolicy::OnFailure),
         9,
     );
-    assert!(board.done() && board.failures().is_empty());
+    assert!(board.is_done() && board.failures().is_empty());
 }
 
 #[test]
-fn a_permanent_failure_says_why() {
-    let mut board = board(&["t", "u"]);
+fn permanent_failure_reports_its_reason() {
+    let mut board = tracker_for(&["t", "u"]);
     board.observe(task("t", TaskState::Failed, 0, RestartPolicy::Never), 0);
-    assert!(!board.done(), "u has not been seen");
+    assert!(!board.is_done(), "u has not been seen");
     board.observe(task("u", TaskState::Running, 0, RestartPolicy::Never), 0);
     assert_eq!(
         texts(board.observe(Event::Listed(vec![key("t")]), 1)),
         ["task/u  was deleted"]
     );
     let failures = board.failures();
-    assert_eq!(failures[0].why, "Failed: exit code 3");
-    assert!(failures[1].log.is_none() && board.done());
+    assert_eq!(failures[0].reason, "Failed: exit code 3");
+    assert!(failures[1].log.is_none() && board.is_done());
 }
 
 #[test]
-fn a_wait_is_explained_once_and_only_when_it_lasts() {
-    let mut board = board(&["t"]);
+fn pending_reason_is_printed_once_after_a_delay() {
+    let mut board = tracker_for(&["t"]);
     board.observe(
         task("t", TaskState::Pending, 0, RestartPolicy::Never),
         1_000,
@@ -116,14 +116,14 @@ fn a_wait_is_explained_once_and_only_when_it_lasts() {
 }
 
 #[test]
-fn strangers_are_ignored() {
-    let mut board = board(&["t"]);
+fn untracked_tasks_are_ignored() {
+    let mut board = tracker_for(&["t"]);
     assert!(
         board
             .observe(task("x", TaskState::Failed, 0, RestartPolicy::Never), 0)
             .is_empty()
     );
-    assert!(board.observe(Event::Gone(key("x")), 0).is_empty());
+    assert!(board.observe(Event::TaskDeleted(key("x")), 0).is_empty());
 }
 
 /// Returns a task of group `g` that should run `word`, and whose last run ran `made`.
@@ -137,9 +137,9 @@ fn member(name: &str, state: &str, word: &str, made: &str, version: u32) -> Even
             "ownerReferences": [{"apiVersion": "stoa.dev/v1", "kind": "TaskGroup", "name": "g", "uid": "u"}],
         },
         "spec": spec(word),
-        "status": {"state": state, "process": bound(&before, &TaskStatus::default())},
+        "status": {"state": state, "process": process_at_bind(&before, &TaskStatus::default())},
     });
-    Event::Seen(Box::new(serde_json::from_value(task).unwrap()))
+    Event::TaskUpdated(Box::new(serde_json::from_value(task).unwrap()))
 }
 
 fn group(status: &Value) -> Event {
@@ -147,7 +147,7 @@ fn group(status: &Value) -> Event {
         "apiVersion": "stoa.dev/v1", "kind": "TaskGroup", "metadata": {"namespace": "default", "name": "g"},
         "spec": {"framework": "f", "tasks": []}, "status": status,
     });
-    Event::Group(Box::new(serde_json::from_value(group).unwrap()))
+    Event::GroupUpdated(Box::new(serde_json::from_value(group).unwrap()))
 }
 
 /// Follows the group `g` of the tasks `g-a` and `g-b`, which both run `word`.
@@ -163,7 +163,7 @@ fn follow(word: &str) -> ProgressTracker {
 }
 
 #[test]
-fn what_an_earlier_group_has_left_is_no_end() {
+fn tasks_of_an_earlier_group_are_ignored() {
     let members = vec![(key("g-a"), None)];
     let mut board = ProgressTracker::new(vec![ProgressTarget::Group(
         key("g"),
@@ -171,23 +171,23 @@ fn what_an_earlier_group_has_left_is_no_end() {
         members,
     )]);
     board.observe(member("g-a", "Finished", "1", "1", 1), 0);
-    assert!(!board.done());
-    assert!(board.observe(Event::Gone(key("g-a")), 1).is_empty());
-    assert!(!board.done() && board.failures().is_empty());
+    assert!(!board.is_done());
+    assert!(board.observe(Event::TaskDeleted(key("g-a")), 1).is_empty());
+    assert!(!board.is_done() && board.failures().is_empty());
 }
 
 #[test]
 fn a_group_ends_with_its_tasks() {
     let mut board = follow("1");
     board.observe(member("g-a", "Finished", "1", "1", 1), 0);
-    assert!(!board.done());
+    assert!(!board.is_done());
     board.observe(member("g-b", "Finished", "1", "1", 2), 0);
-    assert!(board.done() && board.failures().is_empty());
+    assert!(board.is_done() && board.failures().is_empty());
     assert_eq!(board.summary(), "2 tasks: 2 Finished");
 }
 
 #[test]
-fn a_task_of_somebody_else_is_none_of_the_group_s() {
+fn task_with_another_owner_is_ignored() {
     let mut board = follow("1");
     let never = RestartPolicy::Never;
     assert!(
@@ -196,7 +196,7 @@ fn a_task_of_somebody_else_is_none_of_the_group_s() {
             .is_empty()
     );
     board.observe(member("g-b", "Pending", "1", "1", 1), 0);
-    assert!(!board.done());
+    assert!(!board.is_done());
     let taken = json!({"phase": "Pending", "conditions": [
         {"type": "Created", "status": "False", "reason": "NameTaken", "message": "g-a is there"},
     ]});
@@ -206,42 +206,42 @@ fn a_task_of_somebody_else_is_none_of_the_group_s() {
         board.observe(group(&taken), 2).is_empty(),
         "it is printed once"
     );
-    assert!(board.done());
+    assert!(board.is_done());
     let failures = board.failures();
     assert_eq!(failures.len(), 1);
     assert_eq!(failures[0].subject, "taskgroup/g");
 }
 
 #[test]
-fn a_changed_group_is_waited_for_although_its_tasks_have_ended() {
+fn changed_group_waits_for_its_tasks_to_rerun() {
     let mut board = follow("2");
     board.observe(group(&json!({"phase": "Finished"})), 0);
     for name in ["g-a", "g-b"] {
         board.observe(member(name, "Finished", "1", "1", 1), 0);
     }
     board.tick(1_000);
-    assert!(!board.done(), "the change is on its way");
+    assert!(!board.is_done(), "the change is on its way");
     for name in ["g-a", "g-b"] {
         board.observe(member(name, "Running", "2", "2", 5), 2_000);
         // A delayed event.
         board.observe(member(name, "Finished", "1", "1", 3), 2_001);
     }
     board.tick(9_000);
-    assert!(!board.done());
+    assert!(!board.is_done());
     for name in ["g-a", "g-b"] {
         board.observe(member(name, "Finished", "2", "2", 7), 9_500);
     }
-    assert!(board.done());
+    assert!(board.is_done());
 }
 
 #[test]
-fn a_change_that_never_comes_is_not_waited_for() {
+fn tentative_result_is_accepted_after_a_timeout() {
     let mut board = follow("2");
     for name in ["g-a", "g-b"] {
         board.observe(member(name, "Finished", "1", "1", 1), 0);
     }
     board.tick(TRUST_STATUS_AFTER_MS);
-    assert!(board.done());
+    assert!(board.is_done());
 }
 
 #[test]
@@ -254,12 +254,12 @@ fn the_group_status_covers_missing_tasks() {
         board.observe(group(&status), 0);
         board.observe(member("g-a", "Finished", "1", "1", 1), 0);
         board.tick(TRUST_STATUS_AFTER_MS - 1);
-        assert!(!board.done(), "the status may be an old one");
+        assert!(!board.is_done(), "the status may be an old one");
         board.tick(TRUST_STATUS_AFTER_MS);
-        assert!(board.done());
+        assert!(board.is_done());
         assert_eq!(board.failures().len(), failures, "{status}");
     }
     let mut board = follow("1");
     board.observe(Event::GroupDeleted(key("g")), 0);
-    assert!(board.done() && board.failures().len() == 1);
+    assert!(board.is_done() && board.failures().len() == 1);
 }

@@ -19,13 +19,13 @@ use controllers::queue::QueuePosition;
 use manifests::kinds::{Preemption, QueuePolicy, Scheduler};
 use manifests::resources::Resources;
 
-use super::is_below;
+use super::is_in_subtree;
 
 /// Bisection steps for finding the water level.
-const HALVINGS: usize = 60;
+const BISECTION_STEPS: usize = 60;
 
 /// Returns the tasks with a pending binding.
-pub(crate) fn in_flight(core: &ControllerCore) -> BTreeSet<ObjectKey> {
+pub(crate) fn pending_bindings(core: &ControllerCore) -> BTreeSet<ObjectKey> {
     if core.allocator.pending_bindings.is_empty() {
         return BTreeSet::new();
     }
@@ -39,35 +39,35 @@ pub(crate) fn fairness_violations(
     core: &ControllerCore,
     before: &BTreeSet<ObjectKey>,
 ) -> Vec<String> {
-    let after = in_flight(core);
+    let after = pending_bindings(core);
     let given: BTreeSet<&ObjectKey> = after.difference(before).collect();
-    if given.is_empty() || !shares_decide(core) {
+    if given.is_empty() || !only_shares_decide(core) {
         return Vec::new();
     }
-    let Some(size) = size(core) else {
+    let Some(task_request) = uniform_request(core) else {
         return Vec::new();
     };
     // A guarantee of a resource that no task requests is never met, so the check does not apply.
     let guarantees = core.cache.pools.iter();
     let mut guarantees = guarantees.flat_map(|pool| pool.guarantees.scalars());
-    if guarantees.any(|(resource, _)| size.get(resource).is_zero()) {
+    if guarantees.any(|(resource, _)| task_request.get(resource).is_zero()) {
         return Vec::new();
     }
-    let mut judge = FairnessChecker {
+    let mut checker = FairnessChecker {
         core,
-        size,
+        task_request,
         participants: BTreeMap::new(),
-        faults: Vec::new(),
+        violations: Vec::new(),
     };
     for task in core.cache.tasks.iter() {
-        judge.count(task, after.contains(&task.key), given.contains(&task.key));
+        checker.count_task(task, after.contains(&task.key), given.contains(&task.key));
     }
-    judge.check_subtree("");
-    judge.faults
+    checker.check_subtree("");
+    checker.violations
 }
 
 /// Whether only shares, limits and guarantees determine the allocation.
-fn shares_decide(core: &ControllerCore) -> bool {
+fn only_shares_decide(core: &ControllerCore) -> bool {
     let cache = &core.cache;
     let plain_pool = |pool: &CachedPool| {
         pool.preemption == Preemption::Never
@@ -94,7 +94,7 @@ fn shares_decide(core: &ControllerCore) -> bool {
 }
 
 /// Returns the request of each task, if all tasks are identical and have no other requirements.
-fn size(core: &ControllerCore) -> Option<&Resources> {
+fn uniform_request(core: &ControllerCore) -> Option<&Resources> {
     let tasks = core.cache.tasks.iter();
     let mut tasks = tasks.filter(|task| !task.state.is_terminal() || task.retries_now);
     let size = &tasks.next()?.shape.resources;
@@ -107,7 +107,7 @@ fn size(core: &ControllerCore) -> Option<&Resources> {
             && shape.rules.is_none()
             && task.group.is_none()
             && task.eviction.is_none()
-            && task.fault.is_none()
+            && task.request_error.is_none()
             && !task.retries_now
             && core.cache.frameworks.get(&task.framework).is_some()
     };
@@ -122,10 +122,10 @@ struct FairShareParticipant {
     name: String,
     weight: f64,
     /// Allocation before the round.
-    had: f64,
-    has: f64,
+    before: f64,
+    after: f64,
     /// Allocation with unlimited capacity: the demand, capped by limits.
-    most: f64,
+    demand: f64,
     /// The guarantee, which counts only up to the demand.
     guaranteed: f64,
 }
@@ -140,42 +140,42 @@ impl FairShareParticipant {
     }
 
     /// Combines several participants into one.
-    fn of(name: String, weight: f64, parts: &[Self]) -> Self {
+    fn combine(name: String, weight: f64, parts: &[Self]) -> Self {
         let sum = |amount: fn(&Self) -> f64| -> f64 { parts.iter().map(amount).sum() };
         Self {
-            had: sum(|part| part.had),
-            has: sum(|part| part.has),
-            most: sum(|part| part.most),
+            before: sum(|part| part.before),
+            after: sum(|part| part.after),
+            demand: sum(|part| part.demand),
             guaranteed: sum(|part| part.guaranteed),
             ..Self::new(name, weight)
         }
     }
 
     /// Returns the starting allocation once guarantees are honoured.
-    fn kept(&self) -> f64 {
-        self.had.max(self.guaranteed.min(self.most))
+    fn baseline(&self) -> f64 {
+        self.before.max(self.guaranteed.min(self.demand))
     }
 }
 
 struct FairnessChecker<'a> {
     core: &'a ControllerCore,
-    size: &'a Resources,
+    task_request: &'a Resources,
     participants: BTreeMap<ObjectKey, FairShareParticipant>,
-    faults: Vec<String>,
+    violations: Vec<String>,
 }
 
 impl FairnessChecker<'_> {
-    fn count(&mut self, task: &CachedTask, flies: bool, given: bool) {
-        let holds = flies || task.is_active();
-        let standing = self.core.queue.position(&task.key);
-        let waits = !holds && matches!(standing, Some(QueuePosition::Queued { .. }));
+    fn count_task(&mut self, task: &CachedTask, binding_pending: bool, newly_bound: bool) {
+        let holds = binding_pending || task.is_active();
+        let position = self.core.queue.position(&task.key);
+        let waits = !holds && matches!(position, Some(QueuePosition::Queued { .. }));
         let key = task.framework.clone();
         let name = format!("framework {key}");
         let participant = self.participants.entry(key);
         let participant = participant.or_insert_with(|| FairShareParticipant::new(name, 1.0));
-        participant.has += f64::from(u8::from(holds));
-        participant.had += f64::from(u8::from(holds && !given));
-        participant.most += f64::from(u8::from(holds || waits));
+        participant.after += f64::from(u8::from(holds));
+        participant.before += f64::from(u8::from(holds && !newly_bound));
+        participant.demand += f64::from(u8::from(holds || waits));
     }
 
     /// Checks the subtree of this pool, and returns it as one participant.
@@ -187,22 +187,22 @@ impl FairnessChecker<'_> {
         });
         let own: Vec<FairShareParticipant> =
             homes.map(|(_, participant)| participant.clone()).collect();
-        self.compare(&own);
+        self.check_siblings(&own);
         // A pool's own frameworks compete with its children as one child of weight 1.
-        let own = FairShareParticipant::of(format!("the frameworks of {name}"), 1.0, &own);
+        let own = FairShareParticipant::combine(format!("the frameworks of {name}"), 1.0, &own);
         let mut level = vec![own];
         for child in self.children(name) {
             level.push(self.check_subtree(&child));
         }
-        self.compare(&level);
+        self.check_siblings(&level);
         let pool = self.core.cache.pools.get(name);
         let weight = pool.map_or(1_000, |pool| pool.weight_milli);
         let weight = f64::from(u32::try_from(weight).unwrap_or(u32::MAX)) / 1_000.0;
-        let mut all = FairShareParticipant::of(format!("pool {name}"), weight, &level);
+        let mut all = FairShareParticipant::combine(format!("pool {name}"), weight, &level);
         if let Some(pool) = pool {
-            let guaranteed = self.guaranteed(pool);
+            let guaranteed = self.guarantee_in_tasks(pool);
             all.guaranteed = all.guaranteed.max(guaranteed);
-            all.most = all.most.min(self.limit(pool)).max(all.has);
+            all.demand = all.demand.min(self.limit_in_tasks(pool)).max(all.after);
         }
         all
     }
@@ -213,7 +213,7 @@ impl FairnessChecker<'_> {
         let below = pools.filter_map(|pool| {
             let rest = if above.is_empty() {
                 &*pool.name
-            } else if is_below(&pool.name, above) {
+            } else if is_in_subtree(&pool.name, above) {
                 pool.name.get(above.len() + 1..)?
             } else {
                 return None;
@@ -229,8 +229,8 @@ impl FairnessChecker<'_> {
     }
 
     /// Returns the pool's limit as a number of tasks.
-    fn limit(&self, pool: &CachedPool) -> f64 {
-        let counts = self.size.scalars().filter_map(|(name, each)| {
+    fn limit_in_tasks(&self, pool: &CachedPool) -> f64 {
+        let counts = self.task_request.scalars().filter_map(|(name, each)| {
             let limit = pool.limits.get(name)?;
             u32::try_from(limit / each.get()).ok()
         });
@@ -238,48 +238,48 @@ impl FairnessChecker<'_> {
     }
 
     /// Returns the pool's guarantee as a fractional number of tasks.
-    fn guaranteed(&self, pool: &CachedPool) -> f64 {
+    fn guarantee_in_tasks(&self, pool: &CachedPool) -> f64 {
         let parts = pool.guarantees.scalars().map(|(name, guaranteed)| {
-            let each = self.size.get(name);
+            let each = self.task_request.get(name);
             // A guarantee of an unused resource is never met, so the pool always goes first.
             if each.is_zero() {
                 f64::INFINITY
             } else {
-                wide(guaranteed.get()) / wide(each.get())
+                milli_to_f64(guaranteed.get()) / milli_to_f64(each.get())
             }
         });
         parts.fold(0.0, f64::max)
     }
 
     /// Redistributes the siblings' total by water-filling, and reports any excess.
-    fn compare(&mut self, level: &[FairShareParticipant]) {
-        let total: f64 = level.iter().map(|participant| participant.has).sum();
-        let guarantees: f64 = level.iter().map(FairShareParticipant::kept).sum();
+    fn check_siblings(&mut self, level: &[FairShareParticipant]) {
+        let total: f64 = level.iter().map(|participant| participant.after).sum();
+        let guarantees: f64 = level.iter().map(FairShareParticipant::baseline).sum();
         // Guarantees come first. If the total does not cover them, no participant gets more than
         // its guarantee.
         let range = |participant: &FairShareParticipant| {
             if guarantees > total {
-                (participant.had, participant.kept())
+                (participant.before, participant.baseline())
             } else {
-                (participant.kept(), participant.most)
+                (participant.baseline(), participant.demand)
             }
         };
         let participants: Vec<(f64, f64, f64)> = level
             .iter()
             .map(|participant| {
-                let (least, most) = range(participant);
-                (participant.weight, least, most)
+                let (min, max) = range(participant);
+                (participant.weight, min, max)
             })
             .collect();
-        let height = height(&participants, total);
-        for (participant, (weight, least, most)) in level.iter().zip(participants) {
-            let due = filled(weight, least, most, height);
-            if participant.has > participant.had && participant.has > due + 1.001 {
-                self.faults.push(format!(
+        let height = water_level(&participants, total);
+        for (participant, (weight, min, max)) in level.iter().zip(participants) {
+            let due = allocation_at(weight, min, max, height);
+            if participant.after > participant.before && participant.after > due + 1.001 {
+                self.violations.push(format!(
                     "{} was given {} tasks and has {} now, where water-filling gives it {due:.2}",
                     participant.name,
-                    participant.has - participant.had,
-                    participant.has
+                    participant.after - participant.before,
+                    participant.after
                 ));
             }
         }
@@ -287,27 +287,27 @@ impl FairnessChecker<'_> {
 }
 
 /// Converts thousandths to a float. Exact for the amounts used in scenarios.
-fn wide(milli: i64) -> f64 {
+fn milli_to_f64(milli: i64) -> f64 {
     f64::from(i32::try_from(milli / 1_000).unwrap_or(i32::MAX))
         + f64::from(i32::try_from(milli % 1_000).unwrap_or_default()) / 1_000.0
 }
 
 /// Returns a participant's allocation at this water level.
-fn filled(weight: f64, least: f64, most: f64, height: f64) -> f64 {
-    (weight * height).min(most).max(least)
+fn allocation_at(weight: f64, min: f64, max: f64, height: f64) -> f64 {
+    (weight * height).min(max).max(min)
 }
 
 /// Returns the water level at which the allocations sum to `total`. Each participant is (weight,
 /// minimum, maximum).
-fn height(participants: &[(f64, f64, f64)], total: f64) -> f64 {
+fn water_level(participants: &[(f64, f64, f64)], total: f64) -> f64 {
     let weights = participants.iter().map(|(weight, ..)| *weight);
     let lightest = weights.fold(f64::INFINITY, f64::min).max(0.001);
     let (mut low, mut high) = (0.0, total / lightest + 1.0);
-    for _ in 0..HALVINGS {
+    for _ in 0..BISECTION_STEPS {
         let middle = f64::midpoint(low, high);
         let parts = participants
             .iter()
-            .map(|(w, least, most)| filled(*w, *least, *most, middle));
+            .map(|(w, min, max)| allocation_at(*w, *min, *max, middle));
         if parts.sum::<f64>() < total {
             low = middle;
         } else {
@@ -329,10 +329,10 @@ mod tests {
             (vec![(1.0, 5.0, 9.0), (3.0, 0.0, 9.0)], 8.0, [5.0, 3.0]),
             (vec![(1.0, 0.0, 2.0), (1.0, 0.0, 2.0)], 4.0, [2.0, 2.0]),
         ] {
-            let height = height(&participants, total);
+            let height = water_level(&participants, total);
             let found = participants
                 .iter()
-                .map(|(w, least, most)| filled(*w, *least, *most, height));
+                .map(|(w, min, max)| allocation_at(*w, *min, *max, height));
             for (found, expected) in found.zip(expected) {
                 assert!(
                     (found - expected).abs() < 0.01,

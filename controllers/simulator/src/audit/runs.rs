@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::server::state;
 
 /// Default timeout for an unreachable agent.
-const USUAL_MS: u64 = 300_000;
+const DEFAULT_UNREACHABLE_TIMEOUT_MS: u64 = 300_000;
 
 /// Returns the violation in a task change, if any. `agent` is the agent of the previous run.
 pub(crate) fn attempt_violation(
@@ -35,17 +35,17 @@ pub(crate) fn attempt_violation(
         ));
     }
     let given_up = left != entered && after["status"]["reason"] == AGENT_LOST;
-    let early = given_up && !is_due(after, agent, now_ms);
+    let early = given_up && !unreachable_timed_out(after, agent, now_ms);
     early.then(|| format!("attempt {old} of task {name} was given up before its time"))
 }
 
 /// Whether the agent has been unreachable for as long as the task tolerates.
-fn is_due(task: &Value, agent: Option<&Value>, now_ms: u64) -> bool {
+fn unreachable_timed_out(task: &Value, agent: Option<&Value>, now_ms: u64) -> bool {
     let Some(status) = agent.map(|agent| &agent["status"]) else {
         return false;
     };
-    let waits = &task["spec"]["unreachable"];
-    let said: Option<Span> = serde_json::from_value(waits["replaceAfter"].clone()).ok();
+    let policy = &task["spec"]["unreachable"];
+    let replace_after: Option<Span> = serde_json::from_value(policy["replaceAfter"].clone()).ok();
     let since = status["since"].as_str();
     let since: Option<jiff::Timestamp> = since.and_then(|since| since.parse().ok());
     let since_ms = since.and_then(|since| u64::try_from(since.as_millisecond()).ok());
@@ -53,6 +53,6 @@ fn is_due(task: &Value, agent: Option<&Value>, now_ms: u64) -> bool {
     let since_ms = since_ms.filter(|since_ms| *since_ms <= now_ms);
     let silent_ms = now_ms - since_ms.unwrap_or(0);
     status["phase"] == "Unreachable"
-        && waits["wait"] != true
-        && silent_ms >= said.map_or(USUAL_MS, Span::ms)
+        && policy["wait"] != true
+        && silent_ms >= replace_after.map_or(DEFAULT_UNREACHABLE_TIMEOUT_MS, Span::ms)
 }

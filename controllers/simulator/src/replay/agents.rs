@@ -17,7 +17,7 @@ use super::meter::{MeteredState, ReplayMeter};
 /// A pending or running task.
 #[derive(Debug)]
 struct SimulatedTask {
-    standing: MeteredState,
+    state: MeteredState,
     since_ms: u64,
     pool: ObjectName,
     amount: Resources,
@@ -27,7 +27,7 @@ struct SimulatedTask {
 #[derive(Clone, Debug)]
 struct TaskProfile {
     class: ObjectName,
-    lasts_ms: Option<u64>,
+    duration_ms: Option<u64>,
 }
 
 /// Simulates all agents.
@@ -37,22 +37,22 @@ pub(super) struct ReplayAgents {
     profiles: BTreeMap<ObjectKey, TaskProfile>,
     tracked: BTreeMap<ObjectKey, SimulatedTask>,
     /// When each run ends, with its attempt.
-    ends: BTreeSet<(u64, ObjectKey, u32)>,
+    run_ends: BTreeSet<(u64, ObjectKey, u32)>,
 }
 
 impl ReplayAgents {
     /// Registers a task that is about to be created.
-    pub(super) fn expect(&mut self, job: &ReplayJob) {
+    pub(super) fn register(&mut self, job: &ReplayJob) {
         let profile = TaskProfile {
-            class: job.model.class.clone(),
-            lasts_ms: job.lasts_ms,
+            class: job.template.class.clone(),
+            duration_ms: job.duration_ms,
         };
         self.profiles.insert(job.key.clone(), profile);
     }
 
     /// Returns when the next run ends.
-    pub(super) fn next_ms(&self) -> Option<u64> {
-        self.ends.first().map(|(at_ms, ..)| *at_ms)
+    pub(super) fn next_end_ms(&self) -> Option<u64> {
+        self.run_ends.first().map(|(at_ms, ..)| *at_ms)
     }
 
     /// Handles a task change. Returns the status patch that its agent reports, if any.
@@ -63,23 +63,18 @@ impl ReplayAgents {
         now_ms: u64,
     ) -> Option<Value> {
         let Some(task) = cache.tasks.get(key) else {
-            self.settle(cache, key, None, now_ms);
+            self.record_state(cache, key, None, now_ms);
             self.profiles.remove(key);
             return None;
         };
-        let standing = if task.is_active() {
+        let state = if task.is_active() {
             Some(MeteredState::Running)
-        } else if task.is_waiting() || task.retry_at_ms.is_some() {
+        } else if task.is_pending() || task.retry_at_ms.is_some() {
             Some(MeteredState::Pending)
         } else {
             None
         };
-        self.settle(
-            cache,
-            key,
-            standing.map(|standing| (&**task, standing)),
-            now_ms,
-        );
+        self.record_state(cache, key, state.map(|state| (&**task, state)), now_ms);
         if !task.is_active() {
             return None;
         }
@@ -89,44 +84,52 @@ impl ReplayAgents {
         if task.state != TaskState::Staging {
             return None;
         }
-        let lasts_ms = self.profile(task).lasts_ms;
-        if let Some(lasts_ms) = lasts_ms {
-            let end = (now_ms.saturating_add(lasts_ms), key.clone(), task.attempt);
-            self.ends.insert(end);
+        let duration_ms = self.profile(task).duration_ms;
+        if let Some(duration_ms) = duration_ms {
+            let end = (
+                now_ms.saturating_add(duration_ms),
+                key.clone(),
+                task.attempt,
+            );
+            self.run_ends.insert(end);
         }
-        let started = ops::micro_time(now_ms);
+        let started = ops::format_micro_time(now_ms);
         Some(json!({ "status": { "state": TaskState::Running, "startedAt": started } }))
     }
 
     fn stop(&mut self, task: &CachedTask, now_ms: u64) -> Value {
-        let by_person = task.killed || task.meta.deleting;
-        let eviction = task.eviction.as_ref().filter(|_| !by_person);
+        let by_user = task.killed || task.meta.deleting;
+        let eviction = task.eviction.as_ref().filter(|_| !by_user);
         if let Some(eviction) = eviction {
             let since_ms = self
                 .tracked
                 .get(&task.key)
                 .map_or(now_ms, |entry| entry.since_ms);
             let ran_ms = now_ms.saturating_sub(since_ms);
-            self.meter.evicted(&eviction.reason, ran_ms);
+            self.meter.record_eviction(&eviction.reason, ran_ms);
         }
-        let reason = if by_person {
+        let reason = if by_user {
             KILL_REQUESTED
         } else {
             SPEC_CHANGED
         };
-        let at = ops::micro_time(now_ms);
+        let at = ops::format_micro_time(now_ms);
         json!({ "status": { "state": TaskState::Killed, "reason": reason, "finishedAt": at } })
     }
 
     /// Returns the status patches for the runs that finish now.
-    pub(super) fn ended(&mut self, cache: &ObjectCache, now_ms: u64) -> Vec<(ObjectKey, Value)> {
+    pub(super) fn finish_due_runs(
+        &mut self,
+        cache: &ObjectCache,
+        now_ms: u64,
+    ) -> Vec<(ObjectKey, Value)> {
         let mut ended = Vec::new();
         while self
-            .ends
+            .run_ends
             .first()
             .is_some_and(|(at_ms, ..)| *at_ms <= now_ms)
         {
-            let Some((_, key, attempt)) = self.ends.pop_first() else {
+            let Some((_, key, attempt)) = self.run_ends.pop_first() else {
                 break;
             };
             let Some(task) = cache.tasks.get(&key) else {
@@ -137,7 +140,7 @@ impl ReplayAgents {
                 continue;
             }
             self.meter.tasks.finished += 1;
-            let at = ops::micro_time(now_ms);
+            let at = ops::format_micro_time(now_ms);
             let report = json!({
                 // Prevent a restart, regardless of the restart policy.
                 "spec": { "killed": true },
@@ -152,49 +155,49 @@ impl ReplayAgents {
     pub(super) fn close(mut self, now_ms: u64) -> ReplayMeter {
         let tracked = std::mem::take(&mut self.tracked);
         for (key, entry) in tracked {
-            if entry.standing == MeteredState::Pending {
+            if entry.state == MeteredState::Pending {
                 let class = self.profiles.get(&key).map(|profile| profile.class.clone());
                 let class = class.unwrap_or_default();
                 let waited_ms = now_ms.saturating_sub(entry.since_ms);
-                self.meter.waits.note(&entry.pool, &class, waited_ms);
+                self.meter.waits.record(&entry.pool, &class, waited_ms);
             }
         }
         self.meter
     }
 
     /// Records the task's new state in the meter. `None` means that it has terminated.
-    fn settle(
+    fn record_state(
         &mut self,
         cache: &ObjectCache,
         key: &ObjectKey,
         now: Option<(&CachedTask, MeteredState)>,
         now_ms: u64,
     ) {
-        let before = self.tracked.get(key).map(|entry| entry.standing);
-        if before == now.map(|(_, standing)| standing) {
+        let before = self.tracked.get(key).map(|entry| entry.state);
+        if before == now.map(|(_, state)| state) {
             return;
         }
         let entry = self.tracked.remove(key);
         if let Some(entry) = &entry {
-            self.meter.leave(&entry.pool, &entry.amount, entry.standing);
+            self.meter.leave(&entry.pool, &entry.amount, entry.state);
         }
-        let Some((task, standing)) = now else { return };
+        let Some((task, state)) = now else { return };
         if entry.is_none() && task.attempt == 0 {
             self.meter.tasks.arrived += 1;
         }
         let profile = self.profile(task);
-        let pool = pool(cache, task);
-        let waited = entry.filter(|entry| entry.standing == MeteredState::Pending);
-        if standing == MeteredState::Running {
+        let pool = charged_pool(cache, task);
+        let waited = entry.filter(|entry| entry.state == MeteredState::Pending);
+        if state == MeteredState::Running {
             let waited_ms = waited.map_or(0, |entry| now_ms.saturating_sub(entry.since_ms));
-            self.meter.waits.note(&pool, &profile.class, waited_ms);
+            self.meter.waits.record(&pool, &profile.class, waited_ms);
         }
         // A task created by its group has no profile of its own yet.
         self.profiles.entry(key.clone()).or_insert(profile);
         let amount = task.charged_resources().without_ports();
-        self.meter.enter(&pool, &amount, standing);
+        self.meter.enter(&pool, &amount, state);
         let entry = SimulatedTask {
-            standing,
+            state,
             since_ms: now_ms,
             pool,
             amount,
@@ -211,13 +214,13 @@ impl ReplayAgents {
         let known = self.profiles.get(&task.key).or(group);
         known.cloned().unwrap_or_else(|| TaskProfile {
             class: task.framework.name.clone(),
-            lasts_ms: task.expected_ms,
+            duration_ms: task.expected_ms,
         })
     }
 }
 
 /// Returns the pool that is charged for the task.
-fn pool(cache: &ObjectCache, task: &CachedTask) -> ObjectName {
+fn charged_pool(cache: &ObjectCache, task: &CachedTask) -> ObjectName {
     let first = || Some(cache.frameworks.get(&task.framework)?.pool.clone());
     let pool = task.pool.clone().or_else(first);
     pool.unwrap_or_default()

@@ -4,8 +4,8 @@
 
 use std::fmt::Write;
 
-use super::real;
 use super::report::{ReplayReport, ReportSample};
+use super::to_f64;
 
 const WIDTH: f64 = 960.0;
 
@@ -15,7 +15,7 @@ const RIGHT: f64 = 150.0;
 const HEIGHT: f64 = 170.0;
 
 /// Vertical distance between panels.
-const STEP: f64 = 250.0;
+const PANEL_SPACING: f64 = 250.0;
 
 /// Maximum lines per panel. More would be hard to distinguish.
 const LINES_MAX: usize = 6;
@@ -38,18 +38,18 @@ impl ReplayReport {
     /// Renders the report as SVG.
     #[must_use]
     pub fn svg(&self) -> String {
-        let parts = |moment: &ReportSample, name: &str| moment.used.get(name).copied();
+        let parts = |sample: &ReportSample, name: &str| sample.used.get(name).copied();
         let used = self.resources.iter().take(LINES_MAX).enumerate();
-        let used = used.map(|(colour, usage)| self.line(&usage.name, colour, parts));
+        let used = used.map(|(colour, usage)| self.series(&usage.name, colour, parts));
         let mut pools: Vec<_> = self.pools.iter().collect();
         pools.sort_by(|one, other| other.share.total_cmp(&one.share));
         let pools = pools.into_iter().take(LINES_MAX).enumerate();
         let shares = pools.flat_map(|(colour, pool)| {
-            let has = self.line(&pool.name, colour, |moment, name| {
-                moment.shares.get(name).copied()
+            let has = self.series(&pool.name, colour, |sample, name| {
+                sample.shares.get(name).copied()
             });
-            let due = self.line(&pool.name, colour, |moment, name| {
-                moment.dues.get(name).copied()
+            let due = self.series(&pool.name, colour, |sample, name| {
+                sample.dues.get(name).copied()
             });
             let due = ChartSeries {
                 name: String::new(),
@@ -58,8 +58,8 @@ impl ReplayReport {
             };
             [has, due]
         });
-        let waiting = self.line("waiting", 5, |moment, _| Some(moment.waiting));
-        let running = self.line("running", 0, |moment, _| Some(moment.running));
+        let waiting = self.series("waiting", 5, |sample, _| Some(sample.waiting));
+        let running = self.series("running", 0, |sample, _| Some(sample.running));
         let panels = [
             ("In use", used.collect::<Vec<ChartSeries>>(), true),
             (
@@ -69,22 +69,22 @@ impl ReplayReport {
             ),
             ("Tasks", vec![running, waiting], false),
         ];
-        let height = STEP * 3.0;
+        let height = PANEL_SPACING * 3.0;
         let mut svg = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" \
              aria-label=\"Simulation of a cluster over {}\"><style>{STYLE}</style>\n",
             self.lasted
         );
         let mut top = 46.0;
-        for (title, lines, in_parts) in panels {
-            self.panel(&mut svg, top, title, &lines, in_parts);
-            top += STEP;
+        for (title, lines, as_percent) in panels {
+            self.draw_panel(&mut svg, top, title, &lines, as_percent);
+            top += PANEL_SPACING;
         }
         svg.push_str("</svg>\n");
         svg
     }
 
-    fn line(
+    fn series(
         &self,
         name: &str,
         colour: usize,
@@ -96,25 +96,25 @@ impl ReplayReport {
             colour,
             is_dashed: false,
             values: values
-                .map(|moment| value(moment, name).unwrap_or(0.0))
+                .map(|sample| value(sample, name).unwrap_or(0.0))
                 .collect(),
         }
     }
 
-    /// Draws a panel with its grid, lines and legend. With `in_parts`, values are fractions of the
-    /// cluster, shown as percentages.
-    fn panel(
+    /// Draws a panel with its grid, lines and legend. With `as_percent`, values are fractions of
+    /// the cluster, shown as percentages.
+    fn draw_panel(
         &self,
         svg: &mut String,
         top: f64,
         title: &str,
         lines: &[ChartSeries],
-        in_parts: bool,
+        as_percent: bool,
     ) {
         let values = lines.iter().flat_map(|line| &line.values).copied();
         let highest = values.fold(1.0, f64::max);
         let (width, bottom) = (WIDTH - LEFT - RIGHT, top + HEIGHT);
-        text(svg, LEFT, top - 14.0, "t", title);
+        draw_text(svg, LEFT, top - 14.0, "t", title);
         for quarter in [0.0, 0.25, 0.5, 0.75, 1.0] {
             let (y, right) = (bottom - HEIGHT * quarter, LEFT + width);
             push(
@@ -124,15 +124,15 @@ impl ReplayReport {
                 ),
             );
             let value = highest * quarter;
-            let label = if in_parts {
+            let label = if as_percent {
                 format!("{:.0} %", value * 100.0)
             } else {
                 format!("{value:.0}")
             };
-            text(svg, 8.0, y + 4.0, "", &label);
+            draw_text(svg, 8.0, y + 4.0, "", &label);
         }
-        text(svg, LEFT, bottom + 18.0, "", "0");
-        text(
+        draw_text(svg, LEFT, bottom + 18.0, "", "0");
+        draw_text(
             svg,
             LEFT + width - 24.0,
             bottom + 18.0,
@@ -142,7 +142,7 @@ impl ReplayReport {
         let mut legend = top + 10.0;
         for line in lines {
             let count = u64::try_from(line.values.len()).unwrap_or(0);
-            let step = width / real(count.saturating_sub(1).max(1));
+            let step = width / to_f64(count.saturating_sub(1).max(1));
             let mut points = String::new();
             let mut x = LEFT;
             for value in &line.values {
@@ -166,14 +166,14 @@ impl ReplayReport {
                         "<polyline class=\"c{colour}\" points=\"{from},{legend} {to},{legend}\"/>"
                     ),
                 );
-                text(svg, to + 6.0, legend + 4.0, "", &line.name);
+                draw_text(svg, to + 6.0, legend + 4.0, "", &line.name);
                 legend += 20.0;
             }
         }
     }
 }
 
-fn text(svg: &mut String, x: f64, y: f64, class: &str, text: &str) {
+fn draw_text(svg: &mut String, x: f64, y: f64, class: &str, text: &str) {
     let text = text.replace('&', "&amp;").replace('<', "&lt;");
     push(
         svg,

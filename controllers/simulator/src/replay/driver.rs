@@ -24,10 +24,10 @@ const START_MS: u64 = 1_767_225_600_000;
 
 /// Controller timers are rounded up to whole seconds. Most only drive status updates, and a
 /// simulated day has many.
-const TIMER_MS: u64 = 1_000;
+const TIMER_RESOLUTION_MS: u64 = 1_000;
 
 /// After the last planned event, how long the controllers may keep placing pending tasks.
-const QUIET_MS: u64 = 60_000;
+const IDLE_TIMEOUT_MS: u64 = 60_000;
 
 /// Steps at one instant after which the controllers are considered not to converge.
 const ROUNDS_MAX: usize = 100_000;
@@ -42,8 +42,8 @@ pub fn run(mut plan: ReplayPlan) -> Result<ReplayReport, ReplayError> {
     for (resource, object) in std::mem::take(&mut plan.objects) {
         driver.write(resource, object)?;
     }
-    driver.settle()?;
-    driver.play(&plan)?;
+    driver.run_until_idle()?;
+    driver.run_plan(&plan)?;
     let meter = driver.agents.close(driver.now_ms);
     Ok(meter.report(&driver.core.cache, plan.notes))
 }
@@ -79,7 +79,7 @@ impl ReplayDriver {
         }
     }
 
-    fn play(&mut self, plan: &ReplayPlan) -> Result<(), ReplayError> {
+    fn run_plan(&mut self, plan: &ReplayPlan) -> Result<(), ReplayError> {
         let mut jobs = plan.jobs.iter().peekable();
         let mut host_events = plan.host_events.iter().peekable();
         let end_ms = plan.until_ms.map(|ms| START_MS.saturating_add(ms));
@@ -89,44 +89,48 @@ impl ReplayDriver {
             let changes_ms = host_events.peek().map(|(at_ms, ..)| *at_ms);
             let planned = [comes_ms, changes_ms].into_iter().flatten();
             let planned = planned.map(|ms| START_MS.saturating_add(ms));
-            let next_ms = planned.chain(self.agents.next_ms()).min();
-            let timer_ms = self.wake_ms.map(|at_ms| at_ms.next_multiple_of(TIMER_MS));
+            let next_ms = planned.chain(self.agents.next_end_ms()).min();
+            let timer_ms = self
+                .wake_ms
+                .map(|at_ms| at_ms.next_multiple_of(TIMER_RESOLUTION_MS));
             if next_ms.is_some() {
                 quiet_ms = self.now_ms;
             }
             let last_ms = match end_ms {
                 Some(end_ms) => end_ms,
                 None if next_ms.is_some() => u64::MAX,
-                None => quiet_ms.saturating_add(QUIET_MS),
+                None => quiet_ms.saturating_add(IDLE_TIMEOUT_MS),
             };
             let due_ms = next_ms.into_iter().chain(timer_ms).min();
             let due_ms = due_ms.filter(|due_ms| *due_ms <= last_ms);
             let Some(due_ms) = due_ms else {
                 // Tasks without a duration keep running until the plan's end.
-                self.pass(end_ms.unwrap_or(self.now_ms));
+                self.advance_to(end_ms.unwrap_or(self.now_ms));
                 return Ok(());
             };
-            self.pass(due_ms);
+            self.advance_to(due_ms);
             let past_ms = self.now_ms - START_MS;
             while let Some((_, key, agent)) = host_events.next_if(|(at_ms, ..)| *at_ms <= past_ms) {
                 self.apply_host_event(key, agent.as_ref())?;
             }
             while let Some(job) = jobs.next_if(|job| job.at_ms <= past_ms) {
-                self.agents.expect(job);
+                self.agents.register(job);
                 let (resource, object) = job.object();
                 self.write(resource, object)?;
             }
-            self.end();
+            self.finish_due_tasks();
             self.core.handle(Event::Tick, self.now_ms);
-            self.settle()?;
+            self.run_until_idle()?;
         }
     }
 
     /// Advances the clock to `at_ms`. It never goes backwards.
-    fn pass(&mut self, at_ms: u64) {
+    fn advance_to(&mut self, at_ms: u64) {
         let passed_ms = at_ms.saturating_sub(self.now_ms);
         let total = self.core.allocator.ledger.total();
-        self.agents.meter.pass(passed_ms, &self.core.cache, total);
+        self.agents
+            .meter
+            .advance(passed_ms, &self.core.cache, total);
         self.now_ms += passed_ms;
         self.server.now_ms = self.now_ms;
     }
@@ -138,9 +142,9 @@ impl ReplayDriver {
             key_of(&object)
         );
         let written = self.server.put(resource, object);
-        written.map_err(|refusal| ReplayError::Refused {
+        written.map_err(|rejection| ReplayError::Rejected {
             what,
-            why: refusal.message,
+            why: rejection.message,
         })
     }
 
@@ -163,8 +167,8 @@ impl ReplayDriver {
 
     /// Finishes the runs that are due and deletes their tasks. Group members are kept, because
     /// their group counts them.
-    fn end(&mut self) {
-        for (key, mut report) in self.agents.ended(&self.core.cache, self.now_ms) {
+    fn finish_due_tasks(&mut self) {
+        for (key, mut report) in self.agents.finish_due_runs(&self.core.cache, self.now_ms) {
             let task = self.core.cache.tasks.get(&key);
             let grouped = task.is_some_and(|task| task.group.is_some());
             if !grouped {
@@ -184,7 +188,7 @@ impl ReplayDriver {
 
     /// Delivers events, steps the core and applies writes until nothing is left to do at this
     /// instant.
-    fn settle(&mut self) -> Result<(), ReplayError> {
+    fn run_until_idle(&mut self) -> Result<(), ReplayError> {
         for _ in 0..ROUNDS_MAX {
             let mut busy = self.deliver_events();
             for response in std::mem::take(&mut self.responses) {
@@ -214,7 +218,7 @@ impl ReplayDriver {
         for resource in resources() {
             while let Some(event) = self.server.deliver(resource) {
                 busy = true;
-                touched.extend(task(&event));
+                touched.extend(task_key(&event));
                 self.core.handle(event, self.now_ms);
             }
         }
@@ -231,8 +235,10 @@ impl ReplayDriver {
 
     fn perform(&mut self, effect: Effect) {
         let response = match effect {
-            Effect::Submit(batch, operations) => Event::Done(batch, self.transact(&operations)),
-            Effect::Verify(owners) => {
+            Effect::Submit(batch, operations) => {
+                Event::BatchCompleted(batch, self.transact(&operations))
+            }
+            Effect::VerifyOwners(owners) => {
                 let exists = |of: &OwnerRef| {
                     let object = self
                         .server
@@ -243,7 +249,7 @@ impl ReplayDriver {
                     let there = exists(&owner);
                     (owner, Some(there))
                 });
-                Event::Verified(verified.collect())
+                Event::OwnersVerified(verified.collect())
             }
             Effect::PurgeNamespace(namespace) => {
                 Event::NamespacePurged(namespace, NamespaceContents::default())
@@ -265,9 +271,10 @@ impl ReplayDriver {
 }
 
 /// Returns the task that a watch event concerns.
-fn task(event: &Event) -> Option<ObjectKey> {
-    let Event::Watched(WatchedEvent::Task(ListWatchEvent::Item(task) | ListWatchEvent::Gone(task))) =
-        event
+fn task_key(event: &Event) -> Option<ObjectKey> {
+    let Event::Watched(WatchedEvent::Task(
+        ListWatchEvent::Item(task) | ListWatchEvent::Deleted(task),
+    )) = event
     else {
         return None;
     };

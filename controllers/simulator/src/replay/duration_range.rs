@@ -15,16 +15,16 @@ pub(super) struct DurationRange {
 
 /// The fractional part of the golden ratio, scaled to 2^32. Its multiples form an evenly spread,
 /// low-discrepancy sequence.
-const GOLDEN: u32 = 2_654_435_769;
+const GOLDEN_RATIO_FRACTION: u32 = 2_654_435_769;
 
 /// The same for the square root of 2, which gives an independent second sequence.
-const SILVER: u32 = 1_779_033_703;
+const SQRT_2_FRACTION: u32 = 1_779_033_703;
 
 impl TryFrom<Value> for DurationRange {
     type Error = String;
 
     fn try_from(value: Value) -> Result<Self, String> {
-        let Some((least, most)) = value.as_str().and_then(|text| text.split_once("..")) else {
+        let Some((min, max)) = value.as_str().and_then(|text| text.split_once("..")) else {
             let span = Span::deserialize(&value).map_err(|error| error.to_string())?;
             return Ok(Self {
                 least_ms: span.ms(),
@@ -32,26 +32,26 @@ impl TryFrom<Value> for DurationRange {
             });
         };
         let read = |text: &str| text.parse::<Span>().map_err(|error| error.to_string());
-        let (least, most) = (read(least)?, read(most)?);
-        if most < least {
+        let (min, max) = (read(min)?, read(max)?);
+        if max < min {
             return Err(format!("{value} ends before it starts"));
         }
         Ok(Self {
-            least_ms: least.ms(),
-            most_ms: most.ms(),
+            least_ms: min.ms(),
+            most_ms: max.ms(),
         })
     }
 }
 
 impl DurationRange {
     /// Returns the duration of task `number`.
-    pub(super) fn length_ms(self, number: u32) -> u64 {
-        self.pick(number, SILVER)
+    pub(super) fn duration_ms(self, number: u32) -> u64 {
+        self.pick(number, SQRT_2_FRACTION)
     }
 
     /// Returns the interval between task `number` and the previous one.
-    pub(super) fn gap_ms(self, number: u32) -> u64 {
-        self.pick(number, GOLDEN)
+    pub(super) fn interval_ms(self, number: u32) -> u64 {
+        self.pick(number, GOLDEN_RATIO_FRACTION)
     }
 
     fn pick(self, number: u32, factor: u32) -> u64 {
@@ -69,18 +69,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_is_spread_evenly_and_a_duration_is_itself() {
+    fn ranges_are_spread_evenly_and_single_durations_are_constant() {
         let range: DurationRange = serde_json::from_value(json!("10s..20s")).unwrap();
-        let lengths: Vec<u64> = (0..1_000).map(|n| range.length_ms(n)).collect();
+        let lengths: Vec<u64> = (0..1_000).map(|n| range.duration_ms(n)).collect();
         assert!(lengths.iter().all(|ms| (10_000..20_000).contains(ms)));
         let low = lengths.iter().filter(|ms| **ms < 15_000).count();
         assert!((495..=505).contains(&low), "{low}");
         let fixed: DurationRange = serde_json::from_value(json!("90s")).unwrap();
-        assert_eq!((fixed.length_ms(7), fixed.gap_ms(8)), (90_000, 90_000));
+        assert_eq!(
+            (fixed.duration_ms(7), fixed.interval_ms(8)),
+            (90_000, 90_000)
+        );
     }
 
     #[test]
-    fn what_is_no_duration_is_refused() {
+    fn invalid_durations_are_rejected() {
         for text in ["soon", "1m..", "20s..10s", "-1s"] {
             let read = serde_json::from_value::<DurationRange>(json!(text));
             assert!(read.is_err(), "{text}");

@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use controllers::ledger::lineage;
+use controllers::ledger::self_and_ancestors;
 use controllers::model::ObjectName;
 
 /// The allocation and demand of a pool's own frameworks, as shares of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct PoolUsage {
     /// Current allocation.
-    pub(super) has: f64,
+    pub(super) allocated: f64,
     /// Allocation plus pending requests.
-    pub(super) wants: f64,
+    pub(super) demand: f64,
 }
 
 /// A pool's weight and limit.
@@ -22,34 +22,34 @@ pub(super) struct PoolUsage {
 pub(super) struct PoolShareSettings {
     pub(super) weight: f64,
     /// The limit, as a share of the cluster.
-    pub(super) most: f64,
+    pub(super) limit: f64,
 }
 
 /// The actual and fair share of a pool, including its descendants.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct PoolFairShare {
-    pub(super) has: f64,
-    pub(super) due: f64,
+    pub(super) actual: f64,
+    pub(super) fair: f64,
 }
 
 #[derive(Debug, Default)]
 struct FairShareNode {
     own: PoolUsage,
-    has: f64,
-    wants: f64,
-    due: f64,
+    allocated: f64,
+    demand: f64,
+    fair: f64,
 }
 
 /// Returns each pool's actual and fair share, and a fairness index: 1 if all pools have their fair
 /// share, 0 if none has any of it.
-pub(super) fn divide(
+pub(super) fn fair_shares(
     usages: &BTreeMap<ObjectName, PoolUsage>,
-    terms: impl Fn(&str) -> PoolShareSettings,
+    settings: impl Fn(&str) -> PoolShareSettings,
 ) -> (BTreeMap<ObjectName, PoolFairShare>, f64) {
     // A pool sorts after its ancestors. The root's name is empty.
     let mut nodes: BTreeMap<&str, FairShareNode> = BTreeMap::from([("", FairShareNode::default())]);
     for (pool, usage) in usages {
-        for level in lineage(pool) {
+        for level in self_and_ancestors(pool) {
             nodes.entry(level).or_default();
         }
         nodes.entry(pool).or_default().own = *usage;
@@ -60,44 +60,44 @@ pub(super) fn divide(
         let Some(node) = nodes.get_mut(name) else {
             continue;
         };
-        node.has += node.own.has;
-        node.wants += node.own.wants;
+        node.allocated += node.own.allocated;
+        node.demand += node.own.demand;
         if name.is_empty() {
             continue;
         }
-        node.wants = node.wants.min(terms(name).most);
-        let (has, wants) = (node.has, node.wants);
+        node.demand = node.demand.min(settings(name).limit);
+        let (has, wants) = (node.allocated, node.demand);
         let parent = name.rsplit_once('.').map_or("", |(parent, _)| parent);
         if let Some(above) = nodes.get_mut(parent) {
-            above.has += has;
-            above.wants += wants;
+            above.allocated += has;
+            above.demand += wants;
         }
         children.entry(parent).or_default().push(name);
     }
     let mut gap = 0.0;
-    let all = nodes.get("").map_or(0.0, |root| root.has);
+    let all = nodes.get("").map_or(0.0, |root| root.allocated);
     for name in names {
         let Some(node) = nodes.get_mut(name) else {
             continue;
         };
         if name.is_empty() {
-            node.due = node.has;
+            node.fair = node.allocated;
         }
-        let (own, amount) = (node.own, node.due);
+        let (own, amount) = (node.own, node.fair);
         let below = children.remove(name).unwrap_or_default().into_iter();
         let wanting = below.map(|child| {
-            let wants = nodes.get(child).map_or(0.0, |node| node.wants);
-            (Some(child), terms(child).weight, wants)
+            let wants = nodes.get(child).map_or(0.0, |node| node.demand);
+            (Some(child), settings(child).weight, wants)
         });
         // A pool's own frameworks compete with its children as one child of weight 1.
-        let wanting = wanting.chain([(None, 1.0, own.wants)]).collect();
-        for (child, part) in fill(amount, wanting) {
+        let wanting = wanting.chain([(None, 1.0, own.demand)]).collect();
+        for (child, part) in water_fill(amount, wanting) {
             let Some(child) = child else {
-                gap += (own.has - part).abs();
+                gap += (own.allocated - part).abs();
                 continue;
             };
             if let Some(node) = nodes.get_mut(child) {
-                node.due = part;
+                node.fair = part;
             }
         }
     }
@@ -108,8 +108,8 @@ pub(super) fn divide(
     };
     let dues = nodes.into_iter().filter(|(name, _)| !name.is_empty());
     let due = |node: FairShareNode| PoolFairShare {
-        has: node.has,
-        due: node.due,
+        actual: node.allocated,
+        fair: node.fair,
     };
     (
         dues.map(|(name, node)| (name.into(), due(node))).collect(),
@@ -118,12 +118,12 @@ pub(super) fn divide(
 }
 
 /// Water-filling: divides `amount` in proportion to the weights, capped by each demand.
-fn fill<T>(mut amount: f64, mut wanting: Vec<(T, f64, f64)>) -> Vec<(T, f64)> {
-    wanting.sort_by(|(_, weight, wants), (_, other_weight, other_wants)| {
+fn water_fill<T>(mut amount: f64, mut claimants: Vec<(T, f64, f64)>) -> Vec<(T, f64)> {
+    claimants.sort_by(|(_, weight, wants), (_, other_weight, other_wants)| {
         (wants / weight).total_cmp(&(other_wants / other_weight))
     });
-    let mut weights: f64 = wanting.iter().map(|(_, weight, _)| weight).sum();
-    let parts = wanting.into_iter().map(|(who, weight, wants)| {
+    let mut weights: f64 = claimants.iter().map(|(_, weight, _)| weight).sum();
+    let parts = claimants.into_iter().map(|(who, weight, wants)| {
         let part = (amount * weight / weights).min(wants).max(0.0);
         amount -= part;
         weights -= weight;
@@ -141,25 +141,25 @@ mod tests {
     fn check(usages: &[(&str, f64, f64)], heavy: &str, expected: &str, fair: f64) {
         let usages = usages.iter().map(|(pool, has, wants)| {
             let usage = PoolUsage {
-                has: *has,
-                wants: *wants,
+                allocated: *has,
+                demand: *wants,
             };
             ((*pool).into(), usage)
         });
         let terms = |pool: &str| PoolShareSettings {
             weight: if pool == heavy { 3.0 } else { 1.0 },
-            most: if pool == "limited" { 0.1 } else { f64::MAX },
+            limit: if pool == "limited" { 0.1 } else { f64::MAX },
         };
-        let (dues, found) = divide(&usages.collect(), terms);
+        let (dues, found) = fair_shares(&usages.collect(), terms);
         let dues = dues
             .iter()
-            .map(|(pool, due)| format!("{pool} {:.2}", due.due));
+            .map(|(pool, due)| format!("{pool} {:.2}", due.fair));
         assert_eq!(dues.collect::<Vec<_>>().join(", "), expected);
         assert!((found - fair).abs() < 0.001, "{found}");
     }
 
     #[test]
-    fn what_is_in_use_is_due_by_weight_to_those_who_want_it() {
+    fn used_resources_are_divided_by_weight_among_pools_with_demand() {
         check(
             &[("a", 0.8, 1.0), ("b", 0.0, 1.0)],
             "",
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_shares_with_those_below_it() {
+    fn a_pool_shares_with_its_children() {
         check(
             &[("a", 0.2, 1.0), ("a.x", 0.2, 1.0), ("b", 0.4, 1.0)],
             "",

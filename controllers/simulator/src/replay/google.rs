@@ -17,7 +17,7 @@ use controllers::model::{ObjectKey, ObjectName};
 use serde_json::{Value, json};
 
 use self::row::{
-    HostEventKind, HostTraceRow, NEVER_US, TaskEventKind, TaskTraceRow, TraceResources,
+    AFTER_TRACE_US, HostEventKind, HostTraceRow, TaskEventKind, TaskTraceRow, TraceResources,
 };
 use super::job::{JobTemplate, ReplayJob};
 use super::plan::{ReplayPlan, agent, object};
@@ -34,60 +34,60 @@ const POOLS: [(&str, i32); 3] = [("production", 2), ("batch", 1), ("free", 0)];
 /// Parser for a trace's task table.
 #[derive(Debug)]
 pub struct TaskTrace {
-    most: usize,
+    tasks_max: usize,
     jobs: Vec<ReplayJob>,
     /// Each unfinished task's index in `jobs`, and the start of its current run in µs.
-    open: BTreeMap<(u64, u64), (usize, Option<u64>)>,
-    models: BTreeMap<(TraceResources, i32), Arc<JobTemplate>>,
-    left_out: usize,
+    unfinished: BTreeMap<(u64, u64), (usize, Option<u64>)>,
+    templates: BTreeMap<(TraceResources, i32), Arc<JobTemplate>>,
+    skipped: usize,
 }
 
 impl TaskTrace {
-    /// Creates a parser that keeps the first `most` tasks.
+    /// Creates a parser that keeps the first `tasks_max` tasks.
     #[must_use]
-    pub fn new(most: usize) -> Self {
+    pub fn new(tasks_max: usize) -> Self {
         Self {
-            most,
+            tasks_max,
             jobs: Vec::new(),
-            open: BTreeMap::new(),
-            models: BTreeMap::new(),
-            left_out: 0,
+            unfinished: BTreeMap::new(),
+            templates: BTreeMap::new(),
+            skipped: 0,
         }
     }
 
     /// Whether the line looks like a row of a task table.
     #[must_use]
-    pub fn is_one(line: &str) -> bool {
-        TaskTraceRow::read(line).is_ok()
+    pub fn is_task_row(line: &str) -> bool {
+        TaskTraceRow::parse(line).is_ok()
     }
 
     /// Parses the next line.
     ///
     /// # Errors
     /// Returns a message if the line is malformed.
-    pub fn line(&mut self, line: &str) -> Result<(), String> {
-        let row = TaskTraceRow::read(line)?;
-        if row.at_us >= NEVER_US {
+    pub fn parse_line(&mut self, line: &str) -> Result<(), String> {
+        let row = TaskTraceRow::parse(line)?;
+        if row.at_us >= AFTER_TRACE_US {
             return Ok(());
         }
         let id = (row.job, row.index);
-        let known = self.open.get(&id).copied();
+        let known = self.unfinished.get(&id).copied();
         match (row.kind, known) {
             (TaskEventKind::Submitted, None) => self.submit(&row),
             // A resubmission after an eviction is the same task.
             (TaskEventKind::Submitted | TaskEventKind::Other, _) | (_, None) => {}
             (TaskEventKind::Scheduled, Some((at, _))) => {
-                self.open.insert(id, (at, Some(row.at_us)));
+                self.unfinished.insert(id, (at, Some(row.at_us)));
             }
             (TaskEventKind::Evicted, Some((at, _))) => {
-                self.open.insert(id, (at, None));
+                self.unfinished.insert(id, (at, None));
             }
             (TaskEventKind::Ended, Some((at, since_us))) => {
-                self.open.remove(&id);
+                self.unfinished.remove(&id);
                 // A task that was cancelled before it ran has a duration of zero.
-                let lasted_us = since_us.map_or(0, |since_us| row.at_us.saturating_sub(since_us));
+                let elapsed_us = since_us.map_or(0, |since_us| row.at_us.saturating_sub(since_us));
                 if let Some(job) = self.jobs.get_mut(at) {
-                    job.lasts_ms = Some(lasted_us.div_ceil(1_000));
+                    job.duration_ms = Some(elapsed_us.div_ceil(1_000));
                 }
             }
         }
@@ -95,12 +95,12 @@ impl TaskTrace {
     }
 
     fn submit(&mut self, row: &TaskTraceRow) {
-        if self.jobs.len() >= self.most {
-            self.left_out += 1;
+        if self.jobs.len() >= self.tasks_max {
+            self.skipped += 1;
             return;
         }
         let pool = row.pool();
-        let models = self.models.entry((row.size, row.priority));
+        let models = self.templates.entry((row.size, row.priority));
         let model = models.or_insert_with(|| {
             Arc::new(JobTemplate {
                 class: format!("priority {}", row.priority).into(),
@@ -113,27 +113,28 @@ impl TaskTrace {
         });
         // A finished task may be resubmitted, so the name includes a sequence number.
         let name = format!("{}-{}-{}", row.job, row.index, self.jobs.len());
-        self.open
+        self.unfinished
             .insert((row.job, row.index), (self.jobs.len(), None));
         self.jobs.push(ReplayJob {
             at_ms: row.at_us / 1_000,
             key: ObjectKey::new("default", &name),
-            lasts_ms: None,
-            model: Arc::clone(model),
+            duration_ms: None,
+            template: Arc::clone(model),
         });
     }
 
     /// Adds the tasks to a plan, with their pools and frameworks unless the plan already has them.
-    pub fn enter(self, plan: &mut ReplayPlan) {
-        if self.left_out > 0 {
-            let (count, most) = (self.left_out, self.most);
+    pub fn add_to(self, plan: &mut ReplayPlan) {
+        if self.skipped > 0 {
+            let (count, max) = (self.skipped, self.tasks_max);
             plan.notes.push(format!(
-                "{count} tasks of the trace are left out: it has more than {most}"
+                "{count} tasks of the trace are left out: it has more than {max}"
             ));
         }
         let jobs = self.jobs.into_iter();
         // Drop the tasks that were cancelled before they ran.
-        plan.jobs.extend(jobs.filter(|job| job.lasts_ms != Some(0)));
+        plan.jobs
+            .extend(jobs.filter(|job| job.duration_ms != Some(0)));
         for (name, priority) in POOLS {
             let is_it = |(plural, known): &(&str, Value)| {
                 *plural == "resourcepools" && known["metadata"]["name"] == name
@@ -158,14 +159,14 @@ impl HostTrace {
     ///
     /// # Errors
     /// Returns a message if the line is malformed.
-    pub fn line(&mut self, line: &str) -> Result<(), String> {
+    pub fn parse_line(&mut self, line: &str) -> Result<(), String> {
         let HostTraceRow {
             at_us,
             id,
             change,
             size,
-        } = HostTraceRow::read(line)?;
-        if at_us >= NEVER_US {
+        } = HostTraceRow::parse(line)?;
+        if at_us >= AFTER_TRACE_US {
             return Ok(());
         }
         let size = match change {
@@ -178,7 +179,7 @@ impl HostTrace {
     }
 
     /// Adds the hosts to a plan.
-    pub fn enter(self, plan: &mut ReplayPlan) {
+    pub fn add_to(self, plan: &mut ReplayPlan) {
         let changes = self.changes.into_iter().map(|(at_ms, name, size)| {
             let resources = size.map(TraceResources::resources);
             let agent = resources.map(|resources| agent(&name, &json!({}), &resources));

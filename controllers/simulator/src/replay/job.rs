@@ -15,8 +15,8 @@ pub(super) struct ReplayJob {
     /// Namespace and name.
     pub(super) key: ObjectKey,
     /// Duration of a run. `None` means until the simulation ends.
-    pub(super) lasts_ms: Option<u64>,
-    pub(super) model: Arc<JobTemplate>,
+    pub(super) duration_ms: Option<u64>,
+    pub(super) template: Arc<JobTemplate>,
 }
 
 /// The fields that identical jobs share.
@@ -31,19 +31,19 @@ pub(super) struct JobTemplate {
     /// Whether to give the scheduler the duration, as `expectedDuration`.
     pub(super) declares_duration: bool,
     /// Gang size, or 0 for single tasks.
-    pub(super) gang: u32,
+    pub(super) gang_size: u32,
 }
 
 impl ReplayJob {
     /// Returns the resource name and the object to apply.
     pub(super) fn object(&self) -> (&'static str, Value) {
-        let mut spec = self.model.spec.clone();
-        if self.model.declares_duration
-            && let Some(ms) = self.lasts_ms
+        let mut spec = self.template.spec.clone();
+        if self.template.declares_duration
+            && let Some(ms) = self.duration_ms
         {
             spec["expectedDuration"] = json!(Span::from_ms(ms));
         }
-        let (resource, kind, spec) = match self.model.gang {
+        let (resource, kind, spec) = match self.template.gang_size {
             0 => ("tasks", "Task", spec),
             size => {
                 let members = (1..=size).map(|n| json!({ "name": n.to_string(), "spec": spec }));
@@ -54,7 +54,7 @@ impl ReplayJob {
                 ("taskgroups", "TaskGroup", group)
             }
         };
-        let mut metadata = self.model.metadata.clone();
+        let mut metadata = self.template.metadata.clone();
         metadata["namespace"] = Value::from(&*self.key.namespace);
         metadata["name"] = Value::from(&*self.key.name);
         let object = json!({
@@ -64,7 +64,7 @@ impl ReplayJob {
     }
 
     /// Returns the number of tasks.
-    pub(super) fn size(&self) -> usize {
-        usize::try_from(self.model.gang.max(1)).unwrap_or(usize::MAX)
+    pub(super) fn task_count(&self) -> usize {
+        usize::try_from(self.template.gang_size.max(1)).unwrap_or(usize::MAX)
     }
 }

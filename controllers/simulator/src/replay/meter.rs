@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use controllers::model::{ObjectName, plus};
+use controllers::model::{ObjectName, saturating_add};
 use controllers::object_cache::ObjectCache;
 use manifests::duration::Span;
 use manifests::resources::{Ratio, Resources};
 
-use super::fair_share::{PoolShareSettings, PoolUsage, divide};
-use super::real;
+use super::fair_share::{PoolShareSettings, PoolUsage, fair_shares};
 use super::report::{
     FairnessIndex, PoolReport, ReplayReport, ReportSample, ReportTaskCounts, ResourceUtilisation,
     TaskClassReport,
 };
 use super::series::TimeSeries;
+use super::to_f64;
 use super::waits::WaitTimes;
 
 /// Whether a task is pending or running.
@@ -28,8 +28,8 @@ pub(super) enum MeteredState {
 /// The resources of a pool's running and pending tasks.
 #[derive(Debug, Default)]
 struct PoolTotals {
-    has: Resources,
-    waits: Resources,
+    running: Resources,
+    pending: Resources,
 }
 
 /// Collects the measurements of a simulation.
@@ -43,35 +43,35 @@ pub(super) struct ReplayMeter {
     series: TimeSeries,
     /// The cached current sample. `None` if it must be recomputed.
     snapshot: Option<ReportSample>,
-    lasted_ms: u64,
+    elapsed_ms: u64,
 }
 
 impl ReplayMeter {
     /// Records that a task of the pool entered this state.
-    pub(super) fn enter(&mut self, pool: &ObjectName, amount: &Resources, standing: MeteredState) {
-        let (sum, count) = self.entry(pool, standing);
-        *sum = plus(sum, amount);
+    pub(super) fn enter(&mut self, pool: &ObjectName, amount: &Resources, state: MeteredState) {
+        let (sum, count) = self.entry(pool, state);
+        *sum = saturating_add(sum, amount);
         *count += 1;
     }
 
     /// Records that a task of the pool left this state.
-    pub(super) fn leave(&mut self, pool: &ObjectName, amount: &Resources, standing: MeteredState) {
-        let (sum, count) = self.entry(pool, standing);
+    pub(super) fn leave(&mut self, pool: &ObjectName, amount: &Resources, state: MeteredState) {
+        let (sum, count) = self.entry(pool, state);
         *sum = sum.saturating_sub(amount);
         *count = count.saturating_sub(1);
     }
 
-    fn entry(&mut self, pool: &ObjectName, standing: MeteredState) -> (&mut Resources, &mut u64) {
+    fn entry(&mut self, pool: &ObjectName, state: MeteredState) -> (&mut Resources, &mut u64) {
         self.snapshot = None;
-        let book = self.totals.entry(pool.clone()).or_default();
-        match standing {
-            MeteredState::Pending => (&mut book.waits, &mut self.tasks.waiting),
-            MeteredState::Running => (&mut book.has, &mut self.tasks.running),
+        let totals = self.totals.entry(pool.clone()).or_default();
+        match state {
+            MeteredState::Pending => (&mut totals.pending, &mut self.tasks.waiting),
+            MeteredState::Running => (&mut totals.running, &mut self.tasks.running),
         }
     }
 
     /// Records an eviction, with its reason and the run time lost.
-    pub(super) fn evicted(&mut self, reason: &str, ran_ms: u64) {
+    pub(super) fn record_eviction(&mut self, reason: &str, ran_ms: u64) {
         *self.evictions.entry(reason.to_owned()).or_default() += 1;
         self.lost_ms = self.lost_ms.saturating_add(ran_ms);
     }
@@ -82,11 +82,11 @@ impl ReplayMeter {
     }
 
     /// Records that the current state lasted for `ms`.
-    pub(super) fn pass(&mut self, ms: u64, cache: &ObjectCache, total: &Resources) {
+    pub(super) fn advance(&mut self, ms: u64, cache: &ObjectCache, total: &Resources) {
         if ms == 0 {
             return;
         }
-        self.lasted_ms += ms;
+        self.elapsed_ms += ms;
         let snapshot = self.snapshot.take();
         let snapshot = snapshot.unwrap_or_else(|| self.recompute(cache, total));
         self.series.add(&snapshot, ms);
@@ -95,16 +95,19 @@ impl ReplayMeter {
 
     fn recompute(&self, cache: &ObjectCache, total: &Resources) -> ReportSample {
         let totals = self.totals.values();
-        let used = totals.fold(Resources::default(), |sum, book| plus(&sum, &book.has));
+        let used = totals.fold(Resources::default(), |sum, book| {
+            saturating_add(&sum, &book.running)
+        });
         let usages = self.totals.iter().map(|(pool, book)| {
             let usage = PoolUsage {
-                has: share(&book.has, total),
-                wants: share(&plus(&book.has, &book.waits), total),
+                allocated: share(&book.running, total),
+                demand: share(&saturating_add(&book.running, &book.pending), total),
             };
             (pool.clone(), usage)
         });
-        let (pools, fairness) = divide(&usages.collect(), |pool| terms(cache, pool, total));
-        let part = |name: &str| fraction(used.get(name).wide(), total.get(name).wide());
+        let (pools, fairness) =
+            fair_shares(&usages.collect(), |pool| share_settings(cache, pool, total));
+        let part = |name: &str| fraction(used.get(name).as_u128(), total.get(name).as_u128());
         let used = total
             .scalars()
             .map(|(name, _)| (name.to_owned(), part(name)));
@@ -113,27 +116,27 @@ impl ReplayMeter {
             used: used.collect(),
             shares: pools
                 .iter()
-                .map(|(pool, it)| (pool.to_string(), it.has))
+                .map(|(pool, it)| (pool.to_string(), it.actual))
                 .collect(),
             dues: pools
                 .iter()
-                .map(|(pool, it)| (pool.to_string(), it.due))
+                .map(|(pool, it)| (pool.to_string(), it.fair))
                 .collect(),
             fairness,
-            running: real(self.tasks.running),
-            waiting: real(self.tasks.waiting),
+            running: to_f64(self.tasks.running),
+            waiting: to_f64(self.tasks.waiting),
         }
     }
 
     /// Builds the report.
     pub(super) fn report(self, cache: &ObjectCache, notes: Vec<String>) -> ReplayReport {
-        let (course, mean) = (self.series.moments(), self.series.mean());
+        let (course, mean) = (self.series.samples(), self.series.mean());
         let resources = mean.used.iter().map(|(name, mean)| {
-            let moments = course.iter().filter_map(|moment| moment.used.get(name));
+            let samples = course.iter().filter_map(|sample| sample.used.get(name));
             ResourceUtilisation {
                 name: name.clone(),
                 mean: *mean,
-                peak: moments.copied().fold(0.0, f64::max),
+                peak: samples.copied().fold(0.0, f64::max),
             }
         });
         let pools = mean.shares.iter().map(|(name, share)| PoolReport {
@@ -141,7 +144,7 @@ impl ReplayMeter {
             weight: weight(cache, name),
             share: *share,
             due: mean.dues.get(name).copied().unwrap_or(0.0),
-            waits: self.waits.of_pool(name),
+            waits: self.waits.for_pool(name),
         });
         let classes = self
             .waits
@@ -151,9 +154,9 @@ impl ReplayMeter {
                 name: name.to_string(),
                 waits,
             });
-        let fairness = course.iter().map(|moment| moment.fairness);
+        let fairness = course.iter().map(|sample| sample.fairness);
         ReplayReport {
-            lasted: Span::from_ms(self.lasted_ms),
+            lasted: Span::from_ms(self.elapsed_ms),
             tasks: self.tasks,
             resources: resources.collect(),
             fairness: FairnessIndex {
@@ -186,20 +189,20 @@ fn weight(cache: &ObjectCache, pool: &str) -> f64 {
         .pools
         .get(pool)
         .map_or(1_000, |pool| pool.weight_milli);
-    real(milli.max(1)) / 1_000.0
+    to_f64(milli.max(1)) / 1_000.0
 }
 
 /// Returns a pool's weight and limit. The pool's dominant resource may change, so the highest limit
 /// is used.
-fn terms(cache: &ObjectCache, pool: &str, total: &Resources) -> PoolShareSettings {
+fn share_settings(cache: &ObjectCache, pool: &str, total: &Resources) -> PoolShareSettings {
     let limits = cache.pools.get(pool).map(|pool| &pool.limits);
     let limits = limits.into_iter().flatten();
     let limits = limits.map(|(name, limit)| {
         let limit = u128::from(limit.unsigned_abs());
-        fraction(limit, total.get(name).wide())
+        fraction(limit, total.get(name).as_u128())
     });
     PoolShareSettings {
         weight: weight(cache, pool),
-        most: limits.reduce(f64::max).unwrap_or(f64::MAX),
+        limit: limits.reduce(f64::max).unwrap_or(f64::MAX),
     }
 }

@@ -73,13 +73,13 @@ impl ReplayPlan {
     /// Returns all problems in the document, each with its line.
     pub fn add(&mut self, document: &ManifestDocument) -> Result<(), Vec<ManifestProblem>> {
         if document.object["kind"] == "Simulation" {
-            return self.simulation(document);
+            return self.add_simulation(document);
         }
         let found = decode::check(document);
         if found.iter().any(|problem| !problem.warning) {
             return Err(found.into_iter().filter(|one| !one.warning).collect());
         }
-        self.manifest(&document.object);
+        self.add_manifest(&document.object);
         Ok(())
     }
 
@@ -88,7 +88,7 @@ impl ReplayPlan {
         self.until_ms = Some(until.ms());
     }
 
-    fn simulation(&mut self, document: &ManifestDocument) -> Result<(), Vec<ManifestProblem>> {
+    fn add_simulation(&mut self, document: &ManifestDocument) -> Result<(), Vec<ManifestProblem>> {
         let spec = document.object.get("spec").unwrap_or(&Value::Null);
         let spec = Option::<SimulationSpec>::deserialize(spec);
         let spec = spec.map_err(|error| vec![problem(document, "spec", error.to_string())])?;
@@ -96,7 +96,7 @@ impl ReplayPlan {
         let mut problems = Vec::new();
         for (index, value) in spec.agents.iter().enumerate() {
             let path = format!("spec.agents[{index}]");
-            match AgentSetSpec::read(value) {
+            match AgentSetSpec::parse(value) {
                 Ok(nodes) if self.objects.len() + nodes.count() <= AGENTS_MAX => {
                     self.objects.extend(nodes.objects());
                 }
@@ -110,8 +110,8 @@ impl ReplayPlan {
         }
         for (index, value) in spec.tasks.iter().enumerate() {
             let path = format!("spec.tasks[{index}]");
-            match TaskSetSpec::read(value) {
-                Ok(batch) if self.size() + batch.size() <= TASKS_MAX => {
+            match TaskSetSpec::parse(value) {
+                Ok(batch) if self.task_count() + batch.task_count() <= TASKS_MAX => {
                     self.jobs.extend(batch.jobs());
                 }
                 Ok(_) => {
@@ -119,10 +119,10 @@ impl ReplayPlan {
                         format!("this entry brings the total to more than {TASKS_MAX} tasks");
                     problems.push(problem(document, &path, text));
                 }
-                Err(faults) => {
-                    let faults = faults.into_iter();
+                Err(errors) => {
+                    let errors = errors.into_iter();
                     problems.extend(
-                        faults.map(|(inner, text)| {
+                        errors.map(|(inner, text)| {
                             problem(document, &format!("{path}{inner}"), text)
                         }),
                     );
@@ -139,13 +139,13 @@ impl ReplayPlan {
         }
     }
 
-    fn size(&self) -> usize {
-        self.jobs.iter().map(ReplayJob::size).sum()
+    fn task_count(&self) -> usize {
+        self.jobs.iter().map(ReplayJob::task_count).sum()
     }
 
     /// Adds a manifest. An object exported from a server is reset to its initial state.
-    fn manifest(&mut self, object: &Value) {
-        let Some(kind) = ImportedKind::of(object) else {
+    fn add_manifest(&mut self, object: &Value) {
+        let Some(kind) = ImportedKind::from_object(object) else {
             let (kind, name) = (&object["kind"], &object["metadata"]["name"]);
             let (kind, name) = (kind.as_str(), name.as_str());
             self.notes.push(format!(
@@ -155,7 +155,7 @@ impl ReplayPlan {
             ));
             return;
         };
-        let object = kind.fresh(object);
+        let object = kind.reset(object);
         if kind.plural != "tasks" {
             self.objects.push((kind.plural, object));
             return;
@@ -171,13 +171,13 @@ impl ReplayPlan {
             metadata: object["metadata"].clone(),
             spec: object["spec"].clone(),
             declares_duration: false,
-            gang: 0,
+            gang_size: 0,
         };
         self.jobs.push(ReplayJob {
             at_ms: 0,
             key,
-            lasts_ms: expected.and_then(Result::ok).map(Span::ms),
-            model: Arc::new(model),
+            duration_ms: expected.and_then(Result::ok).map(Span::ms),
+            template: Arc::new(model),
         });
     }
 
@@ -193,9 +193,9 @@ impl ReplayPlan {
         }
         self.jobs.sort_by_key(|job| job.at_ms);
         self.host_events.sort_by_key(|(at_ms, ..)| *at_ms);
-        let known = self.names("frameworks");
+        let known = self.keys("frameworks");
         let named = self.jobs.iter().filter_map(|job| {
-            let framework = job.model.spec["framework"].as_str()?;
+            let framework = job.template.spec["framework"].as_str()?;
             Some(job.key.sibling(framework))
         });
         let missing: BTreeSet<ObjectKey> = named.filter(|key| !known.contains(key)).collect();
@@ -204,7 +204,7 @@ impl ReplayPlan {
             self.objects
                 .push(("frameworks", object("Framework", &key, &spec)));
         }
-        let known = self.names("resourcepools");
+        let known = self.keys("resourcepools");
         let frameworks = self.objects.iter().filter(|(of, _)| *of == "frameworks");
         let pools = frameworks.filter_map(|(_, object)| object["spec"]["pool"].as_str());
         let pools = pools.map(|pool| ObjectKey::new("", pool));
@@ -216,7 +216,7 @@ impl ReplayPlan {
         Ok(())
     }
 
-    fn names(&self, plural: &str) -> BTreeSet<ObjectKey> {
+    fn keys(&self, plural: &str) -> BTreeSet<ObjectKey> {
         let objects = self.objects.iter().filter(|(of, _)| *of == plural);
         let text = |object: &Value, field: &str| {
             let text = object["metadata"][field].as_str();

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use manifests::duration::Span;
 
-use super::real;
 use super::report::ReportSample;
+use super::to_f64;
 
 /// Maximum number of buckets, about the resolution of the chart.
-const FRAMES_MAX: usize = 480;
+const BUCKETS_MAX: usize = 480;
 
 /// Initial bucket length.
-const FRAME_MS: u64 = 1_000;
+const BUCKET_MS: u64 = 1_000;
 
 /// One time bucket: each value multiplied by the milliseconds for which it held.
 #[derive(Clone, Debug, Default)]
@@ -24,15 +24,15 @@ struct SeriesBucket {
 /// The buckets in time order. All but the last are full.
 #[derive(Debug)]
 pub(super) struct TimeSeries {
-    frame_ms: u64,
-    frames: Vec<SeriesBucket>,
+    bucket_ms: u64,
+    buckets: Vec<SeriesBucket>,
 }
 
 impl Default for TimeSeries {
     fn default() -> Self {
         Self {
-            frame_ms: FRAME_MS,
-            frames: Vec::new(),
+            bucket_ms: BUCKET_MS,
+            buckets: Vec::new(),
         }
     }
 }
@@ -41,55 +41,55 @@ impl TimeSeries {
     /// Appends a sample that held for `ms`.
     pub(super) fn add(&mut self, sample: &ReportSample, mut ms: u64) {
         while ms > 0 {
-            let frame_ms = self.frame_ms;
-            if self.frames.last().is_none_or(|last| last.ms >= frame_ms) {
-                if self.frames.len() >= FRAMES_MAX {
-                    self.halve();
+            let bucket_ms = self.bucket_ms;
+            if self.buckets.last().is_none_or(|last| last.ms >= bucket_ms) {
+                if self.buckets.len() >= BUCKETS_MAX {
+                    self.merge_pairs();
                     continue;
                 }
-                self.frames.push(SeriesBucket::default());
+                self.buckets.push(SeriesBucket::default());
             }
-            if let Some(last) = self.frames.last_mut() {
-                let part = ms.min(frame_ms - last.ms);
+            if let Some(last) = self.buckets.last_mut() {
+                let part = ms.min(bucket_ms - last.ms);
                 last.ms += part;
-                add(&mut last.sums, sample, real(part));
+                add(&mut last.sums, sample, to_f64(part));
                 ms -= part;
             }
         }
     }
 
-    fn halve(&mut self) {
-        self.frame_ms *= 2;
-        let mut frames = std::mem::take(&mut self.frames).into_iter();
-        while let Some(mut first) = frames.next() {
-            if let Some(second) = frames.next() {
+    fn merge_pairs(&mut self) {
+        self.bucket_ms *= 2;
+        let mut buckets = std::mem::take(&mut self.buckets).into_iter();
+        while let Some(mut first) = buckets.next() {
+            if let Some(second) = buckets.next() {
                 first.ms += second.ms;
                 add(&mut first.sums, &second.sums, 1.0);
             }
-            self.frames.push(first);
+            self.buckets.push(first);
         }
     }
 
     /// Returns the mean of each bucket.
-    pub(super) fn moments(&self) -> Vec<ReportSample> {
+    pub(super) fn samples(&self) -> Vec<ReportSample> {
         let mut at_ms = 0;
-        let moment = |frame: &SeriesBucket| {
+        let sample = |bucket: &SeriesBucket| {
             let at = Span::from_ms(at_ms);
-            at_ms += frame.ms;
+            at_ms += bucket.ms;
             ReportSample {
                 at,
-                ..mean(&frame.sums, frame.ms)
+                ..mean(&bucket.sums, bucket.ms)
             }
         };
-        self.frames.iter().map(moment).collect()
+        self.buckets.iter().map(sample).collect()
     }
 
     /// Returns the mean over the whole series.
     pub(super) fn mean(&self) -> ReportSample {
         let (mut ms, mut sums) = (0, ReportSample::default());
-        for frame in &self.frames {
-            ms += frame.ms;
-            add(&mut sums, &frame.sums, 1.0);
+        for bucket in &self.buckets {
+            ms += bucket.ms;
+            add(&mut sums, &bucket.sums, 1.0);
         }
         mean(&sums, ms)
     }
@@ -115,7 +115,7 @@ fn add(into: &mut ReportSample, more: &ReportSample, factor: f64) {
 }
 
 fn mean(sums: &ReportSample, ms: u64) -> ReportSample {
-    let ms = real(ms.max(1));
+    let ms = to_f64(ms.max(1));
     let each = |sums: &BTreeMap<String, f64>| {
         let sums = sums.iter();
         sums.map(|(name, sum)| (name.clone(), sum / ms)).collect()
@@ -143,18 +143,18 @@ mod tests {
     }
 
     #[test]
-    fn frames_stay_few_and_keep_the_mean() {
+    fn buckets_are_bounded_and_preserve_the_mean() {
         let mut series = TimeSeries::default();
         series.add(&running(4.0), 1_500);
         series.add(&running(0.0), 500);
         let first: Vec<f64> = series
-            .moments()
+            .samples()
             .iter()
-            .map(|moment| moment.running)
+            .map(|sample| sample.running)
             .collect();
         assert_eq!(first, [4.0, 2.0]);
         series.add(&running(1.0), 86_400_000);
-        assert!(series.moments().len() <= FRAMES_MAX);
+        assert!(series.samples().len() <= BUCKETS_MAX);
         let mean = series.mean().running;
         assert!((mean - 1.0).abs() < 0.001, "{mean}");
     }

@@ -62,7 +62,7 @@ fn a_plan_is_deterministic_and_stops_at_its_end_time() {
 }
 
 #[test]
-fn who_is_stopped_for_others_is_counted_and_runs_again() {
+fn preempted_tasks_are_counted_and_run_again() {
     let text = simulation(
         "  agents: [{name: n, resources: {cpus: 2}}]
   tasks:
@@ -77,7 +77,7 @@ fn who_is_stopped_for_others_is_counted_and_runs_again() {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_its_place() {
+fn plan_errors_name_their_location() {
     for (spec, path, part) in [
         (
             "  agents: [{name: n, resources: {cpus: many}}]",
@@ -118,11 +118,11 @@ fn what_is_wrong_is_said_with_its_place() {
 }
 
 #[test]
-fn traces_of_google_are_read_in_both_forms() {
+fn google_traces_are_parsed_as_csv_and_json() {
     let mut plan = ReplayPlan::default();
     let (mut agents, mut trace) = (HostTrace::default(), TaskTrace::new(2));
-    agents.line("0,5,0,x,0.5,0.25").unwrap();
-    agents.line("9000000000,5,1,x,,").unwrap();
+    agents.parse_line("0,5,0,x,0.5,0.25").unwrap();
+    agents.parse_line("9000000000,5,1,x,,").unwrap();
     let rows = [
         "0,,1,0,,0,u,2,0,0.25,0.1,0,0",
         "1000000,,1,0,5,1,u,2,0,0.25,0.1,0,0",
@@ -132,14 +132,14 @@ fn traces_of_google_are_read_in_both_forms() {
         r#"{"time":"4000000","type":"6","collection_id":"7","instance_index":"1"}"#,
         "5000000,,9,0,,0,u,2,0,0.25,0.1,0,0",
     ];
-    assert!(rows.iter().all(|row| TaskTrace::is_one(row)));
+    assert!(rows.iter().all(|row| TaskTrace::is_task_row(row)));
     for row in rows {
-        trace.line(row).unwrap();
+        trace.parse_line(row).unwrap();
     }
-    assert!(!TaskTrace::is_one("apiVersion: stoa.dev/v1"));
-    assert!(trace.line("1,2,3").unwrap_err().contains("3 columns"));
-    agents.enter(&mut plan);
-    trace.enter(&mut plan);
+    assert!(!TaskTrace::is_task_row("apiVersion: stoa.dev/v1"));
+    assert!(trace.parse_line("1,2,3").unwrap_err().contains("3 columns"));
+    agents.add_to(&mut plan);
+    trace.add_to(&mut plan);
     assert_eq!(plan.notes.len(), 1, "the third task is one too many");
     let report = run(plan).unwrap();
     assert_eq!(report.tasks.finished, 2);

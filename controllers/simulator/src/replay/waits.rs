@@ -13,18 +13,18 @@ pub(super) struct WaitTimes(BTreeMap<(ObjectName, ObjectName), Vec<u64>>);
 
 impl WaitTimes {
     /// Records a wait of a task of this pool and class.
-    pub(super) fn note(&mut self, pool: &ObjectName, class: &ObjectName, ms: u64) {
+    pub(super) fn record(&mut self, pool: &ObjectName, class: &ObjectName, ms: u64) {
         let kind = (pool.clone(), class.clone());
         self.0.entry(kind).or_default().push(ms);
     }
 
     pub(super) fn all(&self) -> WaitStats {
-        sum(self.0.values())
+        summarize(self.0.values())
     }
 
-    pub(super) fn of_pool(&self, pool: &str) -> WaitStats {
+    pub(super) fn for_pool(&self, pool: &str) -> WaitStats {
         let own = self.0.iter().filter(|((of, _), _)| **of == *pool);
-        sum(own.map(|(_, waits)| waits))
+        summarize(own.map(|(_, waits)| waits))
     }
 
     pub(super) fn by_class(&self) -> BTreeMap<ObjectName, WaitStats> {
@@ -34,18 +34,18 @@ impl WaitTimes {
         }
         let classes = classes.into_iter();
         classes
-            .map(|(class, waits)| (class.clone(), sum(waits.into_iter())))
+            .map(|(class, waits)| (class.clone(), summarize(waits.into_iter())))
             .collect()
     }
 }
 
-fn sum<'a>(waits: impl Iterator<Item = &'a Vec<u64>>) -> WaitStats {
+fn summarize<'a>(waits: impl Iterator<Item = &'a Vec<u64>>) -> WaitStats {
     let mut all: Vec<u64> = waits.flatten().copied().collect();
     all.sort_unstable();
     // Nearest-rank percentile.
     let percentile = |percent: usize| {
-        let place = (all.len() * percent).div_ceil(100).saturating_sub(1);
-        Span::from_ms(all.get(place).copied().unwrap_or(0))
+        let rank = (all.len() * percent).div_ceil(100).saturating_sub(1);
+        Span::from_ms(all.get(rank).copied().unwrap_or(0))
     };
     WaitStats {
         count: all.len(),
@@ -61,11 +61,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_waits_that_somebody_had() {
+    fn percentiles_are_recorded_wait_times() {
         let mut waits = WaitTimes::default();
         for second in 1..=100 {
             let pool = if second > 50 { "late" } else { "early" };
-            waits.note(&pool.into(), &"c".into(), second * 1_000);
+            waits.record(&pool.into(), &"c".into(), second * 1_000);
         }
         let all = waits.all();
         let reported = [all.p50, all.p90, all.p99, all.longest].map(Span::ms);
@@ -73,8 +73,8 @@ mod tests {
             (all.count, reported),
             (100, [50_000, 90_000, 99_000, 100_000])
         );
-        assert_eq!(waits.of_pool("late").p50.ms(), 75_000);
-        assert_eq!(waits.of_pool("none"), WaitStats::default());
+        assert_eq!(waits.for_pool("late").p50.ms(), 75_000);
+        assert_eq!(waits.for_pool("none"), WaitStats::default());
         assert_eq!(waits.by_class().len(), 1);
     }
 }

@@ -25,18 +25,18 @@ impl ControllerSimulation {
             ScenarioCommand::Write { resource, objects } => {
                 for object in objects {
                     let written = self.server.put(resource, object.clone());
-                    written.map_err(ScenarioProblem::Refused)?;
+                    written.map_err(ScenarioProblem::Rejected)?;
                 }
             }
             ScenarioCommand::Delete(resource, key) => {
                 let deleted = self.server.delete(resource, key);
-                deleted.map_err(ScenarioProblem::Refused)?;
+                deleted.map_err(ScenarioProblem::Rejected)?;
             }
             ScenarioCommand::Report(task, state) => {
                 let mut status = json!({ "status": { "state": state } });
                 if *state == TaskState::Running {
                     status["status"]["startedAt"] =
-                        controllers::ops::micro_time(self.now_ms).into();
+                        controllers::ops::format_micro_time(self.now_ms).into();
                 }
                 if *state == TaskState::Killed {
                     // Report the reason as an agent would: a requested kill, or an outdated run.
@@ -46,25 +46,25 @@ impl ControllerSimulation {
                         if killed { KILL_REQUESTED } else { SPEC_CHANGED }.into();
                 }
                 let reported = self.server.patch("tasks", task, &status);
-                reported.map_err(ScenarioProblem::Refused)?;
+                reported.map_err(ScenarioProblem::Rejected)?;
             }
             ScenarioCommand::Reply(response) => {
-                self.settle()?;
+                self.run_until_idle()?;
                 self.reply_to_offer(response)?;
             }
             ScenarioCommand::Mesos(event) => event
-                .write(&mut self.server)
-                .map_err(ScenarioProblem::Refused)?,
+                .apply(&mut self.server)
+                .map_err(ScenarioProblem::Rejected)?,
             ScenarioCommand::Heartbeats(agents, ago_ms) => {
-                self.settle()?;
+                self.run_until_idle()?;
                 self.deliver_heartbeats(agents, *ago_ms);
-                self.settle()?;
+                self.run_until_idle()?;
             }
-            ScenarioCommand::Pass(ms) => self.pass(*ms)?,
-            ScenarioCommand::Lead(epoch) => self.depose(*epoch),
+            ScenarioCommand::AdvanceTime(ms) => self.advance(*ms)?,
+            ScenarioCommand::NewLeader(epoch) => self.change_leader(*epoch),
             ScenarioCommand::Show(view) => {
-                self.settle()?;
-                return Ok(view.of(&self.server));
+                self.run_until_idle()?;
+                return Ok(view.render(&self.server));
             }
         }
         Ok(Vec::new())
@@ -93,7 +93,7 @@ impl ControllerSimulation {
         };
         match self.server.transact(&[operation]) {
             BatchResponse::Applied(_) => Ok(()),
-            BatchResponse::Refused(refusal) => Err(ScenarioProblem::Refused(refusal)),
+            BatchResponse::Rejected(refusal) => Err(ScenarioProblem::Rejected(refusal)),
         }
     }
 
@@ -114,7 +114,7 @@ impl ControllerSimulation {
             let pool = response.pool.as_ref();
             spec["agent"] == response.agent
                 && pool.is_none_or(|pool| spec["pool"] == *pool)
-                && ResourceClaim::of_offer(offer).is_some()
+                && ResourceClaim::from_offer(offer).is_some()
         };
         let open: Vec<&Value> = self.server.all("offers").filter(open).collect();
         let like = |offer: &&&Value| {
@@ -142,7 +142,7 @@ impl ControllerSimulation {
         let items = named.chain(others.map(|agent| item(agent, 0))).collect();
         let beats = HeartbeatAges {
             epoch: self.settings.epoch,
-            leading_ms: self.now_ms.saturating_sub(self.led_since_ms),
+            leading_ms: self.now_ms.saturating_sub(self.term_start_ms),
             cluster: "1".to_owned(),
             items,
         };

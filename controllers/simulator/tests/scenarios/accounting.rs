@@ -13,7 +13,7 @@ fn cluster() -> ControllerSimulation {
          framework f pool=p
          agent n1 cpus=4",
     );
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     sim
 }
 
@@ -62,7 +62,7 @@ fn the_offer_is_seen_first() {
     while sim.deliver("tasks") {}
     sim.step().unwrap();
     assert_eq!(free(&sim), "cpus 3");
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     assert_eq!(sim.core.allocator.offers.iter().count(), 0);
 }
 
@@ -80,12 +80,12 @@ fn the_task_is_seen_first() {
     while sim.deliver("offers") {}
     sim.step().unwrap();
     assert_eq!(free(&sim), "cpus 3");
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     assert_eq!(sim.core.allocator.offers.iter().count(), 0);
 }
 
 #[test]
-fn the_task_came_and_went_before_the_offer_is_seen() {
+fn the_task_is_created_and_deleted_before_the_offer_is_seen() {
     let mut sim = cluster();
     accept(&mut sim, "t");
     play(&mut sim, "finish t");
@@ -93,7 +93,7 @@ fn the_task_came_and_went_before_the_offer_is_seen() {
     while sim.deliver("tasks") {}
     sim.step().unwrap();
     while sim.deliver("offers") {}
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     // The task's resources were offered again before the acceptance was observed. The rest is
     // filtered.
     assert_eq!(free(&sim), "cpus 3");
@@ -103,17 +103,17 @@ fn the_task_came_and_went_before_the_offer_is_seen() {
 }
 
 #[test]
-fn the_task_came_and_went_between_two_lists() {
+fn the_task_is_created_and_deleted_between_two_lists() {
     let mut sim = cluster();
     accept(&mut sim, "t");
     remove(&mut sim, "t");
     sim.server.relist("tasks");
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     assert_eq!(free(&sim), "cpus 4");
 }
 
 #[test]
-fn a_task_whose_run_nobody_saw_runs_again() {
+fn a_task_whose_run_was_never_observed_runs_again() {
     let mut sim = ControllerSimulation::default();
     play(
         &mut sim,
@@ -121,7 +121,7 @@ fn a_task_whose_run_nobody_saw_runs_again() {
          framework f pool=p
          agent n1 cpus=4",
     );
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     play(&mut sim, "task t framework=f cpus=1");
     while sim.deliver("tasks") {}
     sim.step().unwrap();
@@ -136,17 +136,17 @@ fn a_task_whose_run_nobody_saw_runs_again() {
         json!({ "spec": { "agent": null }, "status": { "state": "Pending", "attempt": 1 } });
     sim.server.patch("tasks", &task, &again).unwrap();
     sim.server.relist("tasks");
-    sim.pass(1_000).unwrap();
+    sim.advance(1_000).unwrap();
     assert_eq!(agent(&sim), "n1");
 }
 
 #[test]
-fn a_withdrawal_loses_against_an_acceptance() {
+fn an_acceptance_wins_a_race_with_a_rescind() {
     let mut sim = cluster();
-    sim.jump(sim.now_ms() + 30_000);
+    sim.set_clock(sim.now_ms() + 30_000);
     sim.step().unwrap();
     accept(&mut sim, "t");
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     assert_eq!(free(&sim), "cpus 3");
     assert!(
         sim.server
@@ -156,10 +156,10 @@ fn a_withdrawal_loses_against_an_acceptance() {
 }
 
 #[test]
-fn an_accepted_offer_goes_though_its_withdrawal_was_refused() {
+fn an_accepted_offer_is_deleted_after_its_rescind_was_rejected() {
     let mut sim = cluster();
     accept(&mut sim, "t");
-    sim.jump(sim.now_ms() + 30_000);
+    sim.set_clock(sim.now_ms() + 30_000);
     sim.step().unwrap();
     while sim.serve() {}
     while sim.deliver("offers") {}
@@ -167,7 +167,7 @@ fn an_accepted_offer_goes_though_its_withdrawal_was_refused() {
     // charge.
     while sim.deliver("tasks") {}
     while sim.deliver_response() {}
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     assert_eq!(sim.server.all("offers").count(), 0);
     assert_eq!(sim.core.allocator.offers.iter().count(), 0);
 }
@@ -182,9 +182,9 @@ fn the_tasks_of_an_offer_that_is_gone_are_forgotten() {
         .unwrap();
     let uid = task["metadata"]["uid"].as_str().unwrap().to_owned();
     while sim.deliver("offers") {}
-    assert!(sim.core.allocator.offers.launcher(&uid).is_some());
-    sim.settle().unwrap();
-    assert!(sim.core.allocator.offers.launcher(&uid).is_none());
+    assert!(sim.core.allocator.offers.launching_offer(&uid).is_some());
+    sim.run_until_idle().unwrap();
+    assert!(sim.core.allocator.offers.launching_offer(&uid).is_none());
 }
 
 #[test]
@@ -199,15 +199,15 @@ fn a_removal_that_the_server_refuses_is_repeated() {
         sim.step().unwrap();
         let other = json!({ "metadata": { "uid": "other" } });
         sim.server.patch("offers", &offer, &other).unwrap();
-        sim.settle().unwrap();
+        sim.run_until_idle().unwrap();
         assert!(sim.server.get("offers", &offer).is_some(), "{verb}");
-        sim.pass(1_000).unwrap();
+        sim.advance(1_000).unwrap();
         assert!(sim.server.get("offers", &offer).is_none(), "{verb}");
     }
 }
 
 #[test]
-fn every_class_has_its_turn_to_get_what_is_hoarded() {
+fn every_class_gets_a_turn_at_hoarded_resources() {
     let mut sim = cluster();
     for cpus in 100..120 {
         let task = format!("task large{cpus} framework=f cpus={cpus}");
@@ -218,7 +218,7 @@ fn every_class_has_its_turn_to_get_what_is_hoarded() {
         "framework g pool=p
          task t framework=g cpus=1",
     );
-    sim.pass(2_000).unwrap();
+    sim.advance(2_000).unwrap();
     let task = sim
         .server
         .get("tasks", &ObjectKey::new("default", "t"))
@@ -227,13 +227,13 @@ fn every_class_has_its_turn_to_get_what_is_hoarded() {
 }
 
 #[test]
-fn many_frameworks_that_find_nothing_let_the_controllers_sleep() {
+fn many_unplaceable_frameworks_do_not_keep_the_controllers_busy() {
     let mut sim = cluster();
     for n in 0..80 {
         play(&mut sim, &format!("framework e{n} pool=p external"));
     }
     play(&mut sim, "agent n1 cpus=4");
-    sim.pass(1_000).unwrap();
+    sim.advance(1_000).unwrap();
     let now_ms = sim.now_ms();
     let wake_ms = sim.core.step(now_ms).wake_ms;
     assert!(wake_ms.is_none_or(|at_ms| at_ms > now_ms), "{wake_ms:?}");
@@ -243,10 +243,10 @@ fn many_frameworks_that_find_nothing_let_the_controllers_sleep() {
 fn a_thousand_tasks_take_few_transactions() {
     let mut sim = cluster();
     play(&mut sim, "framework e pool=p external suppressed");
-    sim.pass(31_000).unwrap();
+    sim.advance(31_000).unwrap();
     let before = sim.served();
     play(&mut sim, "task t count=1000 framework=f cpus=0.004");
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     let bound = sim.server.all("tasks");
     let bound = bound.filter(|task| task["spec"]["agent"] == "n1").count();
     assert_eq!(bound, 1_000);
@@ -261,10 +261,10 @@ fn a_namespace_that_is_deleted_is_emptied() {
     let metadata = json!({ "name": "default", "finalizers": ["example.com/keep"] });
     let namespace = json!({ "metadata": metadata });
     sim.server.put("namespaces", namespace).unwrap();
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     sim.server
         .delete("namespaces", &ObjectKey::new("", "default"))
         .unwrap();
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     assert_eq!(sim.server.all("tasks").count(), 0);
 }

@@ -35,7 +35,7 @@ impl SpecChangeFixture {
         let scenario: SimScenario = script.parse().unwrap();
         for (_, command) in &scenario.commands {
             self.sim.execute(command).unwrap();
-            self.sim.settle().unwrap();
+            self.sim.run_until_idle().unwrap();
         }
     }
 
@@ -58,25 +58,25 @@ impl SpecChangeFixture {
 
     /// Lets the agent stop an outdated run, and runs the simulation to quiescence.
     fn settle(&mut self) -> (TaskState, u32, Option<String>) {
-        self.sim.settle().unwrap();
+        self.sim.run_until_idle().unwrap();
         let (spec, status) = self.task();
         if status.state.is_active() && lifecycle::is_outdated(&spec, &status) {
             self.patch(&json!({ "status": { "state": "Killed", "reason": SPEC_CHANGED } }));
         }
-        self.sim.pass(2_000).unwrap();
+        self.sim.advance(2_000).unwrap();
         let (spec, status) = self.task();
         assert!(!status.state.is_active() || !lifecycle::is_outdated(&spec, &status));
         (status.state, status.attempt, spec.agent)
     }
 
     /// Marks the current or last run as outdated, as the server would.
-    fn mark(&mut self) {
+    fn mark_outdated(&mut self) {
         self.patch(&json!({ "status": { "process": { "digest": "" } } }));
     }
 }
 
 /// Returns a different value for a field of the task spec.
-fn other(field: &str) -> Value {
+fn different_value(field: &str) -> Value {
     let rack = json!({ "attribute": "rack", "operator": "In", "values": ["r2"] });
     let value = match field {
         "command" => json!(["other"]),
@@ -129,7 +129,7 @@ fn other(field: &str) -> Value {
 /// Returns the task rows whose change the server accepts.
 fn rows() -> impl Iterator<Item = &'static SpecChangeRule> {
     let rows = CHANGES.iter().filter(|change| change.kind == "Task");
-    rows.filter(|change| change.waiting != Effect::Refused)
+    rows.filter(|change| change.waiting != Effect::Rejected)
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_pending_task_runs_with_its_latest_spec() {
              agent n2 cpus=4 mem=4Gi rack=r2 cordoned
              task t framework=f cpus=1",
         );
-        stage.patch(&other(row.field));
+        stage.patch(&different_value(row.field));
         stage.play(CLUSTER);
         let (state, attempt, agent) = stage.settle();
         assert_eq!(row.waiting, Effect::Applies, "{}", row.field);
@@ -158,18 +158,18 @@ fn a_pending_task_runs_with_its_latest_spec() {
 fn a_running_task_is_replaced_if_the_table_says_so() {
     for row in rows() {
         let mut stage = SpecChangeFixture::new("task t framework=f cpus=1\nrun t");
-        stage.patch(&other(row.field));
-        if row.running == Effect::Moves {
-            stage.mark();
+        stage.patch(&different_value(row.field));
+        if row.running == Effect::Rescheduled {
+            stage.mark_outdated();
         }
         let (state, attempt, agent) = stage.settle();
         let expected = match row.running {
             Effect::Replaced => (TaskState::Staging, 1, None),
-            Effect::Moves => (TaskState::Staging, 1, Some("n2")),
-            Effect::Applies | Effect::NextRun | Effect::Stays => {
+            Effect::Rescheduled => (TaskState::Staging, 1, Some("n2")),
+            Effect::Applies | Effect::NextRun | Effect::Unaffected => {
                 (TaskState::Running, 0, Some("n1"))
             }
-            Effect::Refused | Effect::RunsAgain | Effect::Reevaluated | Effect::Nothing => {
+            Effect::Rejected | Effect::RunsAgain | Effect::Reevaluated | Effect::NoEffect => {
                 panic!("{row:?}")
             }
         };
@@ -197,19 +197,19 @@ fn an_ended_task_runs_again_if_the_table_says_so() {
         stage.play(end);
         let ended = stage.settle();
         assert_eq!(ended.1, 0, "{}: it has terminated permanently", row.field);
-        let mut change = other(row.field);
+        let mut change = different_value(row.field);
         if row.field == "killed" {
             // Clearing `killed` lets it run again.
             stage.patch(&change);
             change["spec"]["killed"] = false.into();
-            stage.mark();
+            stage.mark_outdated();
         }
         stage.patch(&change);
         let (state, attempt, _) = stage.settle();
         let expected = match row.ended {
             Effect::RunsAgain | Effect::Reevaluated => (TaskState::Staging, 1),
-            Effect::NextRun | Effect::Stays | Effect::Applies => (ended.0, 0),
-            Effect::Refused | Effect::Replaced | Effect::Moves | Effect::Nothing => {
+            Effect::NextRun | Effect::Unaffected | Effect::Applies => (ended.0, 0),
+            Effect::Rejected | Effect::Replaced | Effect::Rescheduled | Effect::NoEffect => {
                 panic!("{row:?}")
             }
         };
@@ -226,50 +226,50 @@ fn a_run_is_charged_what_it_was_bound_with() {
     };
     assert_eq!(free(&stage), "3");
     stage.patch(&json!({ "spec": { "resources": { "cpus": "4" } } }));
-    stage.sim.settle().unwrap();
+    stage.sim.run_until_idle().unwrap();
     assert_eq!(free(&stage), "3", "the old run is still there");
     assert_eq!(stage.settle().1, 1);
     assert_eq!(free(&stage), "0");
 }
 
 #[test]
-fn a_mended_task_does_not_wait_for_the_pause_of_the_broken_one() {
+fn a_fixed_spec_skips_the_restart_backoff() {
     let mut stage = SpecChangeFixture::new("task t framework=f cpus=1 restart=OnFailure");
     stage.patch(&json!({ "spec": { "retry": { "backoff": "4m" } } }));
     stage.play("fail t");
-    stage.sim.pass(3_000).unwrap();
+    stage.sim.advance(3_000).unwrap();
     assert_eq!(stage.task().1.state, TaskState::Pending);
-    stage.patch(&other("command"));
-    stage.sim.settle().unwrap();
+    stage.patch(&different_value("command"));
+    stage.sim.run_until_idle().unwrap();
     assert_eq!(stage.task().1.state, TaskState::Staging);
 }
 
 #[test]
-fn a_pause_that_was_written_by_a_clock_two_hours_ahead_ends_when_the_task_says() {
+fn a_backoff_written_by_a_fast_clock_is_capped_by_the_tasks_policy() {
     let mut stage = SpecChangeFixture::new("task t framework=f cpus=1 restart=OnFailure\nfail t");
     let far = json!({ "status": { "notBefore": "1970-01-01T02:16:41Z" } });
     stage.patch(&far);
-    stage.sim.settle().unwrap();
+    stage.sim.run_until_idle().unwrap();
     assert_eq!(stage.task().1.state, TaskState::Pending);
-    stage.sim.pass(2_000).unwrap();
+    stage.sim.advance(2_000).unwrap();
     assert_eq!(stage.task().1.state, TaskState::Staging);
 }
 
 #[test]
-fn a_task_that_was_stopped_with_its_agent_goes_back_to_its_old_place_at_once() {
+fn a_task_stopped_with_its_agent_is_requeued_immediately_in_its_old_position() {
     let mut stage = SpecChangeFixture::new("task t framework=f cpus=4 restart=Always");
-    stage.sim.pass(1_000).unwrap();
+    stage.sim.advance(1_000).unwrap();
     stage.play("task u count=3 framework=f cpus=4");
-    stage.sim.settle().unwrap();
+    stage.sim.run_until_idle().unwrap();
     stage.patch(&json!({ "status": { "state": "Killed", "reason": AGENT_STOPPED } }));
-    stage.sim.settle().unwrap();
+    stage.sim.run_until_idle().unwrap();
     let (_, status) = stage.task();
     assert_eq!((status.state, status.attempt), (TaskState::Staging, 1));
 }
 
 /// The effects of changes to pools, frameworks, reservations and agents: kind, field, script and
 /// expected output.
-const STORIES: &[(&str, &str, &str, &str)] = &[
+const SCENARIOS: &[(&str, &str, &str, &str)] = &[
     (
         "ResourcePool",
         "weight",
@@ -829,20 +829,20 @@ const STORIES: &[(&str, &str, &str, &str)] = &[
 ];
 
 #[test]
-fn every_other_row_has_a_story() {
+fn every_other_row_has_a_scenario() {
     let reported = |row: &&SpecChangeRule| {
-        let mut stories = STORIES.iter();
+        let mut stories = SCENARIOS.iter();
         stories.any(|(kind, field, ..)| (*kind, *field) == (row.kind, row.field))
     };
     let own = CHANGES
         .iter()
         .filter(|row| !["Task", "TaskGroup"].contains(&row.kind));
-    let acted = own.filter(|row| ![Effect::Refused, Effect::Nothing].contains(&row.waiting));
+    let acted = own.filter(|row| ![Effect::Rejected, Effect::NoEffect].contains(&row.waiting));
     // Only the server reads this field, when the pool is written.
     let acted = acted.filter(|row| row.field != "quota.force");
     let missing: Vec<_> = acted.filter(|row| !reported(row)).collect();
     assert!(missing.is_empty(), "no scenario covers {missing:?}");
-    for (_, _, script, expected) in STORIES {
+    for (_, _, script, expected) in SCENARIOS {
         check(script, expected);
     }
 }

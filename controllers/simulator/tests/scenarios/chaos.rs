@@ -101,13 +101,13 @@ impl ChaosFixture {
             ChaosAction::Serve => _ = self.sim.serve(),
             ChaosAction::Response => _ = self.sim.deliver_response(),
             ChaosAction::Step => _ = self.sim.step().unwrap(),
-            ChaosAction::Settle => self.sim.settle().unwrap(),
+            ChaosAction::Settle => self.sim.run_until_idle().unwrap(),
             ChaosAction::Create => self.create(choice),
             ChaosAction::Delete => self.delete("tasks", choice),
             ChaosAction::Advance => self.advance(choice),
             ChaosAction::Accept => self.accept(choice),
             ChaosAction::Decline => {
-                if let Some(offer) = self.some("offers", choice) {
+                if let Some(offer) = self.pick("offers", choice) {
                     // Rejected if the offer was already accepted or declined.
                     _ = self
                         .sim
@@ -126,16 +126,16 @@ impl ChaosFixture {
             }
             ChaosAction::Pass => {
                 let ms = u64::try_from(choice).unwrap() * 10;
-                self.sim.jump(self.sim.now_ms() + ms);
+                self.sim.set_clock(self.sim.now_ms() + ms);
             }
             ChaosAction::Relist => self.sim.server.relist(kind),
             ChaosAction::Depose => {
                 self.epoch += 1;
-                self.sim.depose(self.epoch);
+                self.sim.change_leader(self.epoch);
             }
             ChaosAction::Gang => self.gang(choice),
             ChaosAction::Touch => {
-                if let Some(task) = self.some("tasks", choice) {
+                if let Some(task) = self.pick("tasks", choice) {
                     let label = json!({ "touched": choice.to_string() });
                     let label = json!({ "metadata": { "labels": label } });
                     self.sim.server.patch("tasks", &task, &label).unwrap();
@@ -144,7 +144,7 @@ impl ChaosFixture {
             ChaosAction::Silence => self.play(&format!("silence n{}", choice % 3 + 1)),
             ChaosAction::Return => self.play(&format!("beat n{}", choice % 3 + 1)),
             ChaosAction::Change => {
-                if let Some(task) = self.some("tasks", choice) {
+                if let Some(task) = self.pick("tasks", choice) {
                     let cpus = ["0.5", "1", "2"][choice / 7 % 3];
                     let spec = json!({ "spec": { "resources": { "cpus": cpus } } });
                     self.sim.server.patch("tasks", &task, &spec).unwrap();
@@ -161,13 +161,13 @@ impl ChaosFixture {
             .collect()
     }
 
-    fn some(&self, resource: &str, choice: usize) -> Option<ObjectKey> {
+    fn pick(&self, resource: &str, choice: usize) -> Option<ObjectKey> {
         let keys = self.keys(resource, |_| true);
         (!keys.is_empty()).then(|| keys[choice % keys.len()].clone())
     }
 
     fn delete(&mut self, resource: &str, choice: usize) {
-        if let Some(key) = self.some(resource, choice) {
+        if let Some(key) = self.pick(resource, choice) {
             self.sim.server.delete(resource, &key).unwrap();
         }
     }
@@ -252,9 +252,9 @@ impl ChaosFixture {
 
     /// Stops the faults. The system must converge, with no placeable task left pending.
     fn heal(&mut self) {
-        self.calm();
+        self.remove_other_demand();
         for _ in 0..200 {
-            self.sim.pass(40_000).unwrap();
+            self.sim.advance(40_000).unwrap();
             let open = self.keys("tasks", |task| {
                 ["Staging", "Running", "Unreachable"].contains(&state(task))
             });
@@ -267,12 +267,12 @@ impl ChaosFixture {
                 break;
             }
         }
-        self.sim.pass(40_000).unwrap();
+        self.sim.advance(40_000).unwrap();
         self.expect_nothing_left();
     }
 
     /// Removes all demand other than tasks.
-    fn calm(&mut self) {
+    fn remove_other_demand(&mut self) {
         self.play(
             "framework e pool=b pools=a external suppressed
              pool b weight=3

@@ -4,7 +4,7 @@ use crate::check;
 
 /// Two tasks on two agents in a pool with `defragment`, and a larger task that arrives later.
 #[track_caller]
-fn stay(more: &str, small: &str, large: &str) {
+fn assert_nothing_moves(more: &str, small: &str, large: &str) {
     let script = format!(
         "pool p defrag
          {more}
@@ -36,21 +36,21 @@ fn stay(more: &str, small: &str, large: &str) {
 
 #[test]
 fn tasks_that_would_not_run_again_stay() {
-    stay("", "restart=Never", "framework=f cpus=4");
+    assert_nothing_moves("", "restart=Never", "framework=f cpus=4");
 }
 
 #[test]
-fn disruption_budgets_are_kept() {
-    stay("budget all min=2", "restart=Always", "framework=f cpus=4");
+fn disruption_budgets_are_respected() {
+    assert_nothing_moves("budget all min=2", "restart=Always", "framework=f cpus=4");
 }
 
 #[test]
 fn nothing_moves_for_a_task_that_lacks_more_than_capacity() {
-    stay(
+    assert_nothing_moves(
         "pool q limits=cpus:3
          framework g pool=q",
         "restart=Always",
         "framework=g cpus=4",
     );
-    stay("", "restart=Always", "framework=f cpus=5");
+    assert_nothing_moves("", "restart=Always", "framework=f cpus=5");
 }

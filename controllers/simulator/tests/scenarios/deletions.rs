@@ -20,7 +20,7 @@ const START: &str = "namespace default
 const ALL: &str = "f 3\n";
 
 #[test]
-fn in_any_order() {
+fn deletion_completes_in_any_order() {
     // Each case has the steps and the remaining tasks. `finish` stands for the agent stopping the
     // process.
     let table = [
@@ -86,7 +86,7 @@ fn in_any_order() {
 }
 
 #[test]
-fn an_empty_namespace_goes() {
+fn an_empty_namespace_is_deleted() {
     check(
         &format!(
             "{START}

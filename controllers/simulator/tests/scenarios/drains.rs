@@ -3,7 +3,7 @@
 use super::check;
 
 #[test]
-fn a_drained_agent_loses_what_runs_elsewhere_again_and_says_what_is_left() {
+fn a_drain_evicts_restartable_tasks_and_reports_the_rest() {
     check(
         "pool p
          agent n1 cpus=4
@@ -62,7 +62,7 @@ fn after_the_deadline_everything_is_stopped() {
 }
 
 #[test]
-fn maintenance_drains_an_agent_and_gives_it_back() {
+fn an_agent_is_drained_for_maintenance_and_returns_afterwards() {
     check(
         "pool p
          agent n1 cpus=4 away=1010..1060
@@ -87,7 +87,7 @@ fn maintenance_drains_an_agent_and_gives_it_back() {
 }
 
 #[test]
-fn a_taint_stops_those_that_do_not_tolerate_it() {
+fn a_taint_evicts_tasks_that_do_not_tolerate_it() {
     check(
         "pool p
          agent n1 cpus=4
@@ -112,7 +112,7 @@ fn a_taint_stops_those_that_do_not_tolerate_it() {
 }
 
 #[test]
-fn the_next_leader_goes_on_with_a_drain() {
+fn the_next_leader_continues_a_drain() {
     check(
         "pool p
          agent n1 cpus=4
@@ -131,7 +131,7 @@ fn the_next_leader_goes_on_with_a_drain() {
 }
 
 #[test]
-fn a_budget_holds_a_drain_up_until_the_deadline() {
+fn a_budget_blocks_a_drain_until_the_deadline() {
     check(
         "pool p
          agent n1 cpus=4

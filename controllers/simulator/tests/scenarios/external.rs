@@ -26,7 +26,7 @@ fn an_external_framework_is_offered_agents_and_accepts() {
 }
 
 #[test]
-fn a_declined_offer_is_not_made_again_before_its_time() {
+fn a_declined_offer_is_not_repeated_until_its_filter_expires() {
     check(
         "pool p
          agent n1 cpus=4
@@ -42,7 +42,7 @@ fn a_declined_offer_is_not_made_again_before_its_time() {
 }
 
 #[test]
-fn an_external_framework_gets_its_part_beside_builtin_demand() {
+fn an_external_framework_gets_its_share_alongside_builtin_demand() {
     check(
         "pool a
          pool b
@@ -61,7 +61,7 @@ fn an_external_framework_gets_its_part_beside_builtin_demand() {
 
 /// More tasks are pending than one round places.
 #[test]
-fn an_external_framework_gets_no_more_because_a_round_is_full() {
+fn a_full_round_does_not_increase_an_external_frameworks_share() {
     check(
         "pool a
          pool b
@@ -110,7 +110,7 @@ fn an_ignored_offer_expires() {
 }
 
 #[test]
-fn an_agent_that_shrinks_takes_its_offers_back() {
+fn offers_are_rescinded_when_their_agent_shrinks() {
     check(
         "pool p
          agent n1 cpus=8
@@ -124,7 +124,7 @@ fn an_agent_that_shrinks_takes_its_offers_back() {
 }
 
 #[test]
-fn an_offer_makes_way_for_a_task_that_needs_all_of_it() {
+fn an_offer_is_rescinded_for_a_task_that_needs_all_of_it() {
     check(
         "pool p
          agent n1 cpus=4
@@ -140,7 +140,7 @@ fn an_offer_makes_way_for_a_task_that_needs_all_of_it() {
 }
 
 #[test]
-fn no_offer_makes_way_for_a_task_that_a_limit_keeps_waiting() {
+fn no_offer_is_rescinded_for_a_task_blocked_by_a_limit() {
     check(
         "pool a limits=cpus:1
          pool b
@@ -193,7 +193,7 @@ fn offers_are_shared_within_a_pool_among_frameworks_that_opt_in() {
 }
 
 #[test]
-fn a_framework_that_shares_no_more_loses_what_was_shared_with_it() {
+fn a_framework_that_opts_out_loses_its_shared_offers() {
     check(
         "pool p
          framework e pool=p external shared

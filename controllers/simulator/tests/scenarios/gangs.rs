@@ -7,7 +7,7 @@ use simulator::{ControllerSimulation, SimScenario};
 use crate::check;
 
 #[test]
-fn a_gang_starts_whole_or_not_at_all() {
+fn a_gang_starts_all_or_nothing() {
     check(
         "pool p
          agent n1 cpus=3
@@ -39,7 +39,7 @@ fn a_gang_starts_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_gang_may_have_to_be_together() {
+fn a_gang_can_require_a_single_agent() {
     check(
         "pool p
          agent n1 cpus=3
@@ -53,7 +53,7 @@ fn a_gang_may_have_to_be_together() {
 }
 
 #[test]
-fn members_go_with_their_group() {
+fn members_are_deleted_with_their_group() {
     check(
         "pool p
          agent n1 cpus=8
@@ -140,7 +140,7 @@ fn members_that_are_deleted_before_the_start_are_left_out() {
 }
 
 #[test]
-fn a_group_waits_for_a_name_that_somebody_else_has() {
+fn a_group_waits_while_a_member_name_is_taken() {
     check(
         "pool p
          agent n1 cpus=8
@@ -160,7 +160,7 @@ fn a_group_waits_for_a_name_that_somebody_else_has() {
 }
 
 #[test]
-fn members_that_have_to_be_together_run_again_together() {
+fn same_agent_members_restart_together() {
     check(
         "pool p
          agent n1 cpus=2
@@ -186,7 +186,7 @@ fn members_that_have_to_be_together_run_again_together() {
 
 /// The second member is requeued while the first one's binding is pending.
 #[test]
-fn members_that_have_to_be_together_do_not_part_on_their_way_back() {
+fn same_agent_members_stay_together_when_requeued() {
     let mut sim = ControllerSimulation::default();
     let script = "pool p
         agent n1 cpus=2
@@ -196,7 +196,7 @@ fn members_that_have_to_be_together_do_not_part_on_their_way_back() {
     let scenario: SimScenario = script.parse().unwrap();
     for (_, command) in &scenario.commands {
         sim.execute(command).unwrap();
-        sim.settle().unwrap();
+        sim.run_until_idle().unwrap();
     }
     let members = ["g-1", "g-2"].map(|name| ObjectKey::new("default", name));
     let back = json!({ "spec": { "agent": null }, "status": { "state": "Pending", "attempt": 1 } });
@@ -206,7 +206,7 @@ fn members_that_have_to_be_together_do_not_part_on_their_way_back() {
         sim.step().unwrap();
         assert_eq!(sim.core.queue.claimed(), 1, "the first is under way");
     }
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     for key in &members {
         let task = sim.server.get("tasks", key).unwrap();
         assert_eq!(task["spec"]["agent"], "n1", "{key}");

@@ -3,26 +3,26 @@
 use simulator::{SimScenario, run};
 
 #[track_caller]
-fn wrong(script: &str, expected: &str) {
+fn assert_error(script: &str, expected: &str) {
     let error = run(script).expect_err("the scenario is wrong");
     assert_eq!(error.to_string(), expected);
 }
 
 #[test]
-fn a_wrong_line_is_named_with_what_would_be_right() {
-    wrong(
+fn an_invalid_line_is_reported_with_the_valid_alternatives() {
+    assert_error(
         "pool p\n\nshow taks",
         "line 3: unknown word `taks`; expected one of tasks, offers, shares, why, events, status",
     );
-    wrong(
+    assert_error(
         "reservation r pool=p cpu=4",
         "line 1: unknown field `cpu=`; this command takes pool, count, exclusive, drain, from, \
          expires, select, cpus, mem, disk, gpus, network, ports",
     );
-    wrong("framework f", "line 1: `pool=` is missing");
-    wrong("delete", "line 1: the word after `delete` is missing");
-    wrong("pass soon", "line 1: `soon` is not a number that fits here");
-    wrong(
+    assert_error("framework f", "line 1: `pool=` is missing");
+    assert_error("delete", "line 1: the word after `delete` is missing");
+    assert_error("pass soon", "line 1: `soon` is not a number that fits here");
+    assert_error(
         "task t constraint=rack",
         "line 1: `rack` is not an attribute and its values, as in `rack:r1,r2`",
     );
@@ -31,16 +31,16 @@ fn a_wrong_line_is_named_with_what_would_be_right() {
 }
 
 #[test]
-fn what_the_server_refuses_is_said() {
-    wrong(
+fn server_rejections_are_reported() {
+    assert_error(
         "task t\ntask t",
         "line 2: the server responded with 409: task default/t exists",
     );
-    wrong(
+    assert_error(
         "finish t",
         "line 1: the server responded with 404: tasks default/t is not there",
     );
-    wrong("accept n1 tasks=x", "line 1: no open offer of agent n1");
+    assert_error("accept n1 tasks=x", "line 1: no open offer of agent n1");
     let bad = run("pool p policy=Random").unwrap_err();
     assert!(
         bad.to_string()

@@ -20,7 +20,7 @@ const START: &str = "
 
 /// Checks the task states after these steps.
 #[track_caller]
-fn after(steps: &str, expected: &str) {
+fn assert_states_after(steps: &str, expected: &str) {
     check(&format!("{START}\n{steps}\nshow tasks"), expected);
 }
 
@@ -43,23 +43,23 @@ const MOVES: &str = "once Unreachable n1\nt Staging n2";
 
 #[test]
 fn a_task_that_may_run_again_moves_after_five_minutes() {
-    after("silence n1\npass 299000", STAYS);
-    after("silence n1\npass 300000", MOVES);
+    assert_states_after("silence n1\npass 299000", STAYS);
+    assert_states_after("silence n1\npass 300000", MOVES);
     // Its first run is over, even if it is still running on the host.
-    after("silence n1\npass 300000\nbeat n1", MOVES);
+    assert_states_after("silence n1\npass 300000\nbeat n1", MOVES);
     // The agent returned in time, or an operator deleted it.
-    after(
+    assert_states_after(
         "silence n1\npass 299000\nbeat n1\nrun t\nrun once\npass 60000",
         "once Running n1\nt Running n1",
     );
-    after(
+    assert_states_after(
         "silence n1\ndelete n1 kind=agents",
         "once GoneByOperator n1\nt Pending -",
     );
 }
 
 #[test]
-fn a_task_says_for_how_long_it_waits() {
+fn a_task_can_set_its_unreachable_timeout() {
     for (more, moved) in [
         ("replace=10s", true),
         ("restart=Always replace=10s", true),
@@ -108,7 +108,7 @@ fn the_scheduler_of_an_external_framework_decides_by_itself() {
 }
 
 #[test]
-fn the_status_says_since_when_and_until_when() {
+fn the_status_shows_the_unreachable_time_and_the_deadline() {
     let script = format!(
         "{START}
          silence n1
@@ -127,14 +127,14 @@ fn the_status_says_since_when_and_until_when() {
 }
 
 #[test]
-fn a_new_leader_goes_on_with_the_time_but_listens_first() {
-    after("silence n1\npass 200000\nleader 2\npass 200000", STAYS);
-    after(
+fn a_new_leader_keeps_the_deadline_but_waits_for_heartbeats_first() {
+    assert_states_after("silence n1\npass 200000\nleader 2\npass 200000", STAYS);
+    assert_states_after(
         "silence n1\npass 200000\nleader 2\npass 100000\nsilence n1\npass 2000",
         MOVES,
     );
     // The new leader waits for the agent's heartbeat before it decides anything.
-    after(
+    assert_states_after(
         "silence n1\npass 290000\nleader 2\npass 20000\nbeat n1\nrun t\nrun once\npass 60000",
         "once Running n1\nt Running n1",
     );
@@ -143,8 +143,8 @@ fn a_new_leader_goes_on_with_the_time_but_listens_first() {
 #[test]
 fn nothing_moves_while_most_agents_are_silent() {
     let cut = "agent n3 cpus=0.5\nsilence n1,n2\npass 900000";
-    after(cut, STAYS);
-    after(&format!("{cut}\nbeat n2\npass 11000"), MOVES);
+    assert_states_after(cut, STAYS);
+    assert_states_after(&format!("{cut}\nbeat n2\npass 11000"), MOVES);
     let mut sim = ControllerSimulation::default();
     play(&mut sim, &format!("{START}\n{cut}"));
     let reasons = |sim: &ControllerSimulation| {
@@ -158,7 +158,7 @@ fn nothing_moves_while_most_agents_are_silent() {
 }
 
 #[test]
-fn many_that_are_lost_at_once_move_one_after_another() {
+fn replacement_after_many_losses_is_rate_limited() {
     let mut sim = ControllerSimulation::default();
     play(
         &mut sim,
@@ -183,7 +183,7 @@ fn many_that_are_lost_at_once_move_one_after_another() {
 }
 
 #[test]
-fn members_that_have_to_be_together_move_together() {
+fn same_agent_members_move_together() {
     check(
         "pool p
          framework f pool=p
@@ -200,7 +200,7 @@ fn members_that_have_to_be_together_move_together() {
 }
 
 #[test]
-fn a_clock_that_was_ahead_makes_nobody_wait_for_hours() {
+fn a_timestamp_from_a_fast_clock_does_not_delay_replacement() {
     let mut sim = ControllerSimulation::default();
     play(&mut sim, START);
     let lost = json!({ "status": { "phase": "Unreachable", "since": "1970-01-01T09:00:00Z" } });
@@ -215,14 +215,14 @@ fn a_clock_that_was_ahead_makes_nobody_wait_for_hours() {
 }
 
 #[test]
-fn an_agent_that_says_that_it_stops_gets_no_tasks() {
+fn an_agent_that_is_shutting_down_gets_no_tasks() {
     let mut sim = ControllerSimulation::default();
     play(&mut sim, START);
     let stopped = json!({ "type": "Ready", "status": "False", "reason": "Stopped" });
     let stopped = json!({ "status": { "conditions": [stopped] } });
     let agent = ObjectKey::new("", "n2");
     sim.server.patch("agents", &agent, &stopped).unwrap();
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     play(&mut sim, "task u count=3 framework=f cpus=1\npass 1000");
     let on_n2 = |task: &&Value| task["spec"]["agent"] == "n2";
     assert_eq!(sim.server.all("tasks").filter(on_n2).count(), 0);

@@ -10,17 +10,17 @@ use crate::check;
 /// Runs a script on a new cluster.
 fn play(script: &str) -> ControllerSimulation {
     let mut sim = ControllerSimulation::default();
-    go_on(&mut sim, script);
+    play_more(&mut sim, script);
     sim
 }
 
-fn go_on(sim: &mut ControllerSimulation, script: &str) {
+fn play_more(sim: &mut ControllerSimulation, script: &str) {
     let scenario: SimScenario = script.parse().unwrap();
     for (line, command) in &scenario.commands {
         let done = sim.execute(command);
         done.unwrap_or_else(|problem| panic!("line {line}: {problem}\n{script}"));
     }
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
 }
 
 fn names(
@@ -34,7 +34,7 @@ fn names(
 }
 
 #[test]
-fn a_framework_gets_offers_for_each_of_its_pools_which_pays_for_them() {
+fn a_framework_gets_offers_for_each_pool_charged_to_that_pool() {
     check(
         "pool a
          pool b
@@ -59,7 +59,7 @@ fn a_framework_gets_offers_for_each_of_its_pools_which_pays_for_them() {
 }
 
 #[test]
-fn the_limit_of_each_pool_binds_its_own_offers() {
+fn each_pools_limit_applies_to_its_own_offers() {
     check(
         "pool a
          pool b limits=cpus:1
@@ -74,7 +74,7 @@ fn the_limit_of_each_pool_binds_its_own_offers() {
 }
 
 #[test]
-fn what_is_offered_for_a_suppressed_pool_is_withdrawn() {
+fn offers_for_a_suppressed_pool_are_rescinded() {
     check(
         "pool a
          pool b
@@ -104,7 +104,7 @@ fn a_revive_clears_filters_and_keeps_outstanding_offers() {
     );
     let before = names(&sim, "offers", |_| true);
     assert_eq!(before.len(), 1);
-    go_on(&mut sim, "framework e pool=p external revived=1");
+    play_more(&mut sim, "framework e pool=p external revived=1");
     let after = names(&sim, "offers", |_| true);
     assert_eq!(after.len(), 2);
     assert!(after.contains(&before[0]), "{before:?} {after:?}");
@@ -167,7 +167,7 @@ fn an_agent_that_is_offered_in_slices_has_ports_in_each() {
 }
 
 #[test]
-fn an_offer_from_a_reservation_without_ports_has_some_of_the_others() {
+fn an_offer_from_a_reservation_without_ports_gets_unreserved_ports() {
     check(
         "pool p
          agent n1 cpus=8 ports=1-16
@@ -181,7 +181,7 @@ fn an_offer_from_a_reservation_without_ports_has_some_of_the_others() {
 }
 
 #[test]
-fn agents_with_gpus_are_for_those_who_can_use_them() {
+fn gpu_agents_are_offered_only_to_gpu_capable_frameworks() {
     check(
         "pool p
          agent n1 cpus=4 gpus=1
@@ -199,7 +199,7 @@ fn agents_with_gpus_are_for_those_who_can_use_them() {
 }
 
 #[test]
-fn offers_are_for_a_scheduler_that_is_connected() {
+fn only_connected_schedulers_get_offers() {
     check(
         "pool p
          agent n1 cpus=4
@@ -224,7 +224,7 @@ fn offers_are_for_a_scheduler_that_is_connected() {
 }
 
 #[test]
-fn a_server_that_is_back_may_have_a_stream_before_its_lease_is_renewed() {
+fn a_restarted_server_may_hold_a_stream_before_renewing_its_lease() {
     check(
         "pool p
          agent n1 cpus=4
@@ -243,7 +243,7 @@ fn a_server_that_is_back_may_have_a_stream_before_its_lease_is_renewed() {
 }
 
 #[test]
-fn a_leader_that_stood_still_takes_no_server_for_dead() {
+fn a_stalled_leader_does_not_declare_servers_dead() {
     let mut sim = play("pool p\nframework e pool=p external mesos failover=1h\nconnect e");
     let connected = |sim: &ControllerSimulation| {
         let framework = sim
@@ -251,12 +251,12 @@ fn a_leader_that_stood_still_takes_no_server_for_dead() {
             .get("frameworks", &ObjectKey::new("default", "e"));
         framework.unwrap()["status"]["connection"]["connected"] == true
     };
-    sim.jump(sim.now_ms() + 60_000);
-    sim.settle().unwrap();
+    sim.set_clock(sim.now_ms() + 60_000);
+    sim.run_until_idle().unwrap();
     assert!(connected(&sim));
-    sim.pass(9_999).unwrap();
+    sim.advance(9_999).unwrap();
     assert!(connected(&sim));
-    sim.pass(1).unwrap();
+    sim.advance(1).unwrap();
     assert!(!connected(&sim));
 }
 
@@ -270,7 +270,7 @@ const BUSY: &str = "pool p
 ";
 
 #[test]
-fn a_framework_ends_when_its_scheduler_stays_away() {
+fn a_framework_is_torn_down_after_its_failover_timeout() {
     let killed =
         |sim: &ControllerSimulation| names(sim, "tasks", |task| task["spec"]["killed"] == true);
     for (end, expected) in [
@@ -315,7 +315,7 @@ fn a_termination_is_reported_once_with_its_reason() {
 }
 
 #[test]
-fn whoever_deletes_a_mesos_framework_deletes_its_tasks() {
+fn deleting_a_mesos_framework_deletes_its_tasks() {
     check(
         &format!(
             "{BUSY}
@@ -333,7 +333,7 @@ fn whoever_deletes_a_mesos_framework_deletes_its_tasks() {
 }
 
 #[test]
-fn a_framework_says_why_it_is_offered_nothing() {
+fn a_framework_reports_why_it_gets_no_offers() {
     let mesos = "framework e pool=p external mesos failover=1h";
     let connected = format!("{mesos}\nconnect e");
     let ended = format!("{connected}\nend e");

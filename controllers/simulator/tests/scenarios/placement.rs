@@ -31,7 +31,7 @@ fn work_is_spread_or_packed_as_the_pool_says() {
 }
 
 #[test]
-fn a_taint_keeps_away_who_does_not_tolerate_it() {
+fn a_taint_repels_tasks_that_do_not_tolerate_it() {
     check(
         "pool p
          agent n1 cpus=4 taint=gpu
@@ -49,7 +49,7 @@ fn a_taint_keeps_away_who_does_not_tolerate_it() {
 }
 
 #[test]
-fn a_soft_taint_keeps_away_who_has_another_place() {
+fn a_soft_taint_repels_tasks_that_fit_elsewhere() {
     check(
         "pool p
          agent n1 cpus=2 taint=old:PreferNoSchedule
@@ -66,7 +66,7 @@ fn a_soft_taint_keeps_away_who_has_another_place() {
 }
 
 #[test]
-fn a_spread_allows_so_many_more_than_where_there_are_fewest() {
+fn topology_spread_respects_max_skew() {
     check(
         "pool p
          agent n1 cpus=9 rack=r1
@@ -103,7 +103,7 @@ fn anti_affinity_is_symmetric() {
 }
 
 #[test]
-fn a_task_waits_for_the_company_that_it_wants() {
+fn a_task_waits_until_its_affinity_is_met() {
     check(
         "pool p
          agent n1 cpus=9
@@ -122,7 +122,7 @@ fn a_task_waits_for_the_company_that_it_wants() {
 }
 
 #[test]
-fn who_runs_keeps_those_away_whom_it_avoids() {
+fn the_anti_affinity_of_running_tasks_is_honoured() {
     check(
         "pool p
          agent n1 cpus=9

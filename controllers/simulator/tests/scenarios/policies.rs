@@ -19,7 +19,7 @@ fn fifo_is_oldest_first() {
 }
 
 #[test]
-fn waiting_makes_up_for_priority() {
+fn ageing_compensates_for_low_priority() {
     check(
         "pool p policy=Priority ageing=2s
          framework f pool=p
@@ -41,7 +41,7 @@ fn waiting_makes_up_for_priority() {
 }
 
 #[test]
-fn the_shortest_job_goes_first_and_those_that_do_not_say_go_last() {
+fn the_shortest_job_goes_first_and_jobs_without_a_duration_last() {
     check(
         "pool p policy=ShortestJobFirst
          framework f pool=p
@@ -62,7 +62,7 @@ fn the_shortest_job_goes_first_and_those_that_do_not_say_go_last() {
 }
 
 #[test]
-fn a_long_job_goes_before_all_that_come_after_it_has_aged() {
+fn an_aged_long_job_goes_before_later_arrivals() {
     check(
         "pool p policy=ShortestJobFirst ageing=2s
          framework f pool=p
@@ -102,7 +102,7 @@ fn the_lower_price_goes_first_and_each_gets_the_pool_with_most_headroom() {
 }
 
 #[test]
-fn urgency_decides_between_equal_prices_and_who_bids_nothing_is_last() {
+fn urgency_breaks_price_ties_and_tasks_without_a_bid_go_last() {
     check(
         "pool p policy=LimitedPrice
          framework f pool=p
@@ -123,7 +123,7 @@ fn urgency_decides_between_equal_prices_and_who_bids_nothing_is_last() {
 }
 
 #[test]
-fn a_gang_that_does_not_fit_holds_up_neither_gangs_nor_tasks() {
+fn a_gang_that_does_not_fit_blocks_neither_gangs_nor_tasks() {
     check(
         "pool p
          agent n1 cpus=3
@@ -149,7 +149,7 @@ fn a_gang_that_does_not_fit_holds_up_neither_gangs_nor_tasks() {
 
 /// Each gang could start two of its three tasks, and then both would deadlock.
 #[test]
-fn two_gangs_never_hold_half_of_what_both_need() {
+fn two_gangs_never_deadlock_on_partial_allocations() {
     check(
         "pool p
          framework f pool=p

@@ -8,7 +8,7 @@ fn play(sim: &mut ControllerSimulation, script: &str) {
     let scenario: SimScenario = script.parse().unwrap();
     for (_, command) in &scenario.commands {
         sim.execute(command).unwrap();
-        sim.settle().unwrap();
+        sim.run_until_idle().unwrap();
     }
 }
 
@@ -85,7 +85,7 @@ fn a_group_has_ports_of_both_kinds_on_one_agent() {
     }
     let patch = json!({"spec": {"tasks": tasks}});
     sim.server.patch("taskgroups", &key, &patch).unwrap();
-    sim.settle().unwrap();
+    sim.run_until_idle().unwrap();
     play(&mut sim, "agent n1 cpus=9 ports=100-101");
     assert_eq!(shown(&sim, 2), ["Staging 101", "Staging 100"]);
 }

@@ -50,16 +50,16 @@ impl PreemptionFixture {
     /// Returns the tasks that are being evicted.
     fn stopping(&self) -> String {
         let tasks = self.tasks().into_iter();
-        let stopping = tasks.filter(|(_, task)| is_to_stop(task));
+        let stopping = tasks.filter(|(_, task)| should_stop(task));
         let names = stopping.map(|(key, _)| key.name.to_string());
         names.collect::<Vec<_>>().join(" ")
     }
 
     /// Lets the agents stop the tasks that should stop.
-    fn obey(&mut self) {
+    fn stop_requested_tasks(&mut self) {
         for (key, task) in self.tasks() {
             let killed = task["spec"]["killed"] == true;
-            if is_to_stop(&task) {
+            if should_stop(&task) {
                 let reason = if killed { KILL_REQUESTED } else { SPEC_CHANGED };
                 let end = json!({ "state": "Killed", "reason": reason, "message": "stopped" });
                 self.report(&key, &end);
@@ -81,7 +81,7 @@ impl PreemptionFixture {
     }
 }
 
-fn is_to_stop(task: &Value) -> bool {
+fn should_stop(task: &Value) -> bool {
     task["status"]["state"] == "Running" && task["status"]["process"]["digest"] == EVICTED
 }
 
@@ -114,14 +114,14 @@ fn the_fewest_are_evicted_and_the_capacity_is_held_for_the_preemptor() {
     // Another task arrives meanwhile, and is ahead in the queue.
     stage.play("task late framework=f cpus=1");
     assert_eq!(stage.state("urgent"), "Pending -");
-    stage.obey();
+    stage.stop_requested_tasks();
     assert_eq!(stage.state("urgent"), "Staging n2");
     assert_eq!(stage.state("large"), "Pending -");
     assert_eq!(stage.state("late"), "Staging n2");
 }
 
 #[test]
-fn the_lowest_priority_goes_first_and_then_those_that_run_again() {
+fn victims_are_chosen_by_lowest_priority_then_restartability() {
     const START: &str = "
         pool p preempts
         framework f pool=p
@@ -138,7 +138,7 @@ fn the_lowest_priority_goes_first_and_then_those_that_run_again() {
 }
 
 #[test]
-fn nobody_is_stopped_where_that_would_not_help() {
+fn nothing_is_evicted_if_that_would_not_help() {
     for (pool, urgent) in [
         // The pool does not allow preemption.
         ("pool p", URGENT),
@@ -165,7 +165,7 @@ fn nobody_is_stopped_where_that_would_not_help() {
 }
 
 #[test]
-fn a_victim_stops_nobody_of_its_own_priority() {
+fn a_victim_does_not_preempt_tasks_of_equal_priority() {
     let mut stage = victims(
         "pool p preempts
          framework f pool=p
@@ -174,7 +174,7 @@ fn a_victim_stops_nobody_of_its_own_priority() {
         URGENT,
         "low-1",
     );
-    stage.obey();
+    stage.stop_requested_tasks();
     assert_eq!(stage.state("urgent"), "Staging n1");
     stage.play("pass 120000");
     assert_eq!(stage.stopping(), "");
@@ -182,7 +182,7 @@ fn a_victim_stops_nobody_of_its_own_priority() {
 }
 
 #[test]
-fn budgets_are_kept() {
+fn disruption_budgets_are_respected() {
     let before = "
         pool p preempts
         framework f pool=p
@@ -192,7 +192,7 @@ fn budgets_are_kept() {
     victims(before, URGENT, "");
     let one = "task urgent count=2 framework=f cpus=1 priority=9";
     let mut stage = victims(before, one, "web-1");
-    stage.obey();
+    stage.stop_requested_tasks();
     stage.play("pass 120000");
     assert_eq!(stage.stopping(), "", "the other one is all that is left");
     let budget = stage
@@ -217,7 +217,7 @@ fn a_pool_gets_back_what_it_lent_and_no_more() {
         "task own count=3 framework=f cpus=1",
         "low-1 low-2",
     );
-    stage.obey();
+    stage.stop_requested_tasks();
     stage.play("pass 5000");
     assert_eq!(stage.stopping(), "");
     assert_eq!(stage.state("own-1"), "Staging n1");
@@ -226,7 +226,7 @@ fn a_pool_gets_back_what_it_lent_and_no_more() {
 }
 
 #[test]
-fn a_task_that_runs_once_ends_and_says_for_whom() {
+fn a_non_restartable_victim_terminates_and_names_its_preemptor() {
     let mut stage = victims(
         "pool p preempts
          framework f pool=p
@@ -235,7 +235,7 @@ fn a_task_that_runs_once_ends_and_says_for_whom() {
         URGENT,
         "once",
     );
-    stage.obey();
+    stage.stop_requested_tasks();
     assert_eq!(stage.state("once"), "Killed n1");
     let once = stage
         .sim
@@ -250,7 +250,7 @@ fn a_task_that_runs_once_ends_and_says_for_whom() {
 }
 
 #[test]
-fn a_person_who_kills_a_victim_has_the_last_word() {
+fn a_user_kill_overrides_an_eviction() {
     let mut stage = victims(
         "pool p preempts
          framework f pool=p
@@ -262,7 +262,7 @@ fn a_person_who_kills_a_victim_has_the_last_word() {
     let kill = json!({ "spec": { "killed": true } });
     let low = ObjectKey::new("default", "low");
     stage.sim.server.patch("tasks", &low, &kill).unwrap();
-    stage.obey();
+    stage.stop_requested_tasks();
     stage.play("pass 5000");
     assert_eq!(stage.state("low"), "Killed n1");
     assert_eq!(stage.state("urgent"), "Staging n1");
@@ -279,7 +279,7 @@ fn a_gang_preempts_for_all_members_or_for_none() {
     victims(before, "group g framework=f size=3 cpus=2 priority=9", "");
     let pair = "group g framework=f size=2 cpus=2 priority=9";
     let mut stage = victims(before, pair, "low-1 low-2");
-    stage.obey();
+    stage.stop_requested_tasks();
     let gang = ["g-1", "g-2"].map(|member| stage.state(member));
     assert!(
         gang.iter().all(|state| state.starts_with("Staging")),
@@ -288,7 +288,7 @@ fn a_gang_preempts_for_all_members_or_for_none() {
 }
 
 #[test]
-fn the_next_leader_finishes_what_the_last_one_began() {
+fn the_next_leader_completes_a_preemption() {
     let mut stage = victims(
         "pool p preempts policy=Priority
          framework f pool=p
@@ -299,7 +299,7 @@ fn the_next_leader_finishes_what_the_last_one_began() {
     );
     stage.play("leader 2\nbeat n1\npass 2000");
     assert_eq!(stage.stopping(), "low", "nobody else is stopped");
-    stage.obey();
+    stage.stop_requested_tasks();
     stage.play("beat n1\npass 10000");
     assert_eq!(stage.state("urgent"), "Staging n1");
     assert_eq!(stage.state("low"), "Pending -");

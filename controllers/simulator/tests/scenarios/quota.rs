@@ -3,7 +3,7 @@
 use super::check;
 
 #[test]
-fn a_limit_holds_for_all_pools_below_it_together() {
+fn a_limit_applies_to_the_whole_subtree() {
     check(
         "pool a limits=cpus:4
          pool a.b
@@ -20,7 +20,7 @@ fn a_limit_holds_for_all_pools_below_it_together() {
 }
 
 #[test]
-fn a_pool_is_served_first_until_it_has_what_it_was_promised() {
+fn a_pool_is_served_first_until_its_guarantee_is_met() {
     check(
         "pool a guarantees=cpus:3
          pool b weight=3
@@ -36,7 +36,7 @@ fn a_pool_is_served_first_until_it_has_what_it_was_promised() {
 }
 
 #[test]
-fn a_promise_that_is_used_up_in_one_resource_puts_nobody_first() {
+fn a_guarantee_met_in_one_resource_gives_no_precedence() {
     check(
         "pool a guarantees=cpus:2,mem:8Gi
          pool b
@@ -52,7 +52,7 @@ fn a_promise_that_is_used_up_in_one_resource_puts_nobody_first() {
 }
 
 #[test]
-fn a_promise_of_one_resource_puts_nobody_first_for_all_of_another() {
+fn a_guarantee_of_one_resource_gives_no_precedence_for_all_of_another() {
     check(
         "pool a guarantees=mem:8Gi
          pool b
@@ -68,7 +68,7 @@ fn a_promise_of_one_resource_puts_nobody_first_for_all_of_another() {
 }
 
 #[test]
-fn what_was_kept_for_others_is_given_when_another_agent_has_it() {
+fn withheld_resources_are_released_when_another_agent_covers_the_guarantee() {
     check(
         "pool a guarantees=cpus:2
          pool b
@@ -83,7 +83,7 @@ fn what_was_kept_for_others_is_given_when_another_agent_has_it() {
 }
 
 #[test]
-fn what_a_child_is_promised_is_kept_from_its_parent() {
+fn a_childs_guarantee_is_withheld_from_its_parent() {
     check(
         "pool a
          pool a.b guarantees=cpus:3

@@ -3,7 +3,7 @@
 use crate::check;
 
 #[test]
-fn a_gang_larger_than_the_cluster_waits_whole_and_holds_up_nobody() {
+fn a_gang_larger_than_the_cluster_stays_pending_and_blocks_nothing() {
     check(
         "pool p
          agent n1 cpus=2
@@ -17,7 +17,7 @@ fn a_gang_larger_than_the_cluster_waits_whole_and_holds_up_nobody() {
 }
 
 #[test]
-fn a_task_whose_constraint_nobody_meets_holds_up_nobody() {
+fn a_task_with_an_unsatisfiable_constraint_blocks_nothing() {
     check(
         "pool p
          agent n1 cpus=2 rack=r1
@@ -31,7 +31,7 @@ fn a_task_whose_constraint_nobody_meets_holds_up_nobody() {
 }
 
 #[test]
-fn an_offer_is_accepted_once_and_not_after_its_time() {
+fn an_offer_is_accepted_once_and_not_after_it_expires() {
     for (script, line) in [
         (
             "accept n1 tasks=a cpus=2 refuse=60\naccept n1 tasks=b cpus=1",

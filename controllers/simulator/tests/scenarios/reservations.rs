@@ -3,7 +3,7 @@
 use super::check;
 
 #[test]
-fn an_exclusive_reservation_that_drains_moves_others_away() {
+fn a_draining_exclusive_reservation_evicts_other_tasks() {
     check(
         "pool a
          pool b
@@ -26,7 +26,7 @@ fn an_exclusive_reservation_that_drains_moves_others_away() {
 }
 
 #[test]
-fn a_reservation_is_cut_out_of_another_down_the_tree() {
+fn a_child_pools_reservation_is_nested_in_its_ancestors() {
     check(
         "pool eng
          pool eng.web
@@ -55,7 +55,7 @@ fn a_reservation_is_cut_out_of_another_down_the_tree() {
 }
 
 #[test]
-fn a_reservation_that_expires_says_so_before_and_after() {
+fn a_reservation_reports_its_expiry_before_and_after() {
     check(
         "pool a
          agent n1 cpus=4
@@ -71,7 +71,7 @@ fn a_reservation_that_expires_says_so_before_and_after() {
 }
 
 #[test]
-fn one_that_waits_counts_agents_by_reason() {
+fn a_pending_reservation_counts_agents_by_reason() {
     check(
         "pool a
          agent n1 cpus=1

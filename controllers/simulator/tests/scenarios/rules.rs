@@ -56,7 +56,7 @@ fn an_agent_whose_disk_is_nearly_full_is_given_neither_tasks_nor_offers() {
 }
 
 #[test]
-fn a_limit_binds_external_frameworks_over_all_agents() {
+fn a_limit_applies_to_external_frameworks_across_all_agents() {
     check(
         "pool eng limits=cpus:3
          pool eng.a
@@ -103,7 +103,7 @@ fn memory_is_not_offered_alone_where_a_guarantee_keeps_the_cpus() {
 }
 
 #[test]
-fn of_nested_guarantees_the_larger_is_held_back_once() {
+fn only_the_larger_of_nested_guarantees_is_held_back() {
     check(
         "pool big
          pool eng guarantees=cpus:4
@@ -167,7 +167,7 @@ fn shares_are_fractions_of_the_whole_cluster() {
 }
 
 #[test]
-fn a_framework_says_how_long_its_offers_stand() {
+fn a_framework_can_set_its_offer_timeout() {
     check(
         "pool p
          agent n1 cpus=8
@@ -205,7 +205,7 @@ fn a_slice_holds_only_what_is_free() {
 }
 
 #[test]
-fn of_a_large_agent_an_external_framework_is_offered_what_no_guarantee_keeps() {
+fn an_offer_of_a_large_agent_excludes_resources_held_for_guarantees() {
     check(
         "pool big
          pool small guarantees=cpus:4

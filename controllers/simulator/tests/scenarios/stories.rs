@@ -3,7 +3,7 @@
 use crate::check;
 
 #[test]
-fn a_task_is_offered_accepted_and_bound_and_its_offer_goes() {
+fn a_task_is_offered_accepted_and_bound_and_its_offer_is_deleted() {
     check(
         "pool p
          agent n1 cpus=4 mem=8Gi
@@ -16,7 +16,7 @@ fn a_task_is_offered_accepted_and_bound_and_its_offer_goes() {
 }
 
 #[test]
-fn shares_settle_at_the_weights() {
+fn shares_converge_to_the_weights() {
     check(
         "pool a weight=1
          pool b weight=3
@@ -94,7 +94,7 @@ fn a_guarantee_is_held_back() {
 }
 
 #[test]
-fn a_reservation_is_kept_for_its_pool_and_why_says_so() {
+fn a_reservation_is_kept_for_its_pool_and_explained() {
     check(
         "pool a
          pool b
@@ -118,7 +118,7 @@ fn a_reservation_is_kept_for_its_pool_and_why_says_so() {
 }
 
 #[test]
-fn what_is_reserved_is_used_first() {
+fn reserved_resources_are_used_first() {
     check(
         "pool a
          agent n1 cpus=4
@@ -159,7 +159,7 @@ fn an_exclusive_reservation_waits_for_an_empty_agent() {
 }
 
 #[test]
-fn priority_leaves_a_priority_queue_first_and_a_large_task_holds_up_nobody() {
+fn high_priority_goes_first_and_a_large_task_blocks_nothing() {
     check(
         "pool p policy=Priority
          agent n1 cpus=2
@@ -224,7 +224,7 @@ fn a_silent_agent_loses_its_offers_and_its_tasks_are_unreachable() {
 }
 
 #[test]
-fn what_a_returning_agent_reports_stands_while_its_heartbeat_is_awaited() {
+fn a_returning_agents_reports_are_kept_while_its_heartbeat_is_awaited() {
     check(
         "pool p
          agent n1 cpus=8
@@ -252,7 +252,7 @@ fn what_a_returning_agent_reports_stands_while_its_heartbeat_is_awaited() {
 }
 
 #[test]
-fn a_registering_agent_is_ready_once_heard() {
+fn a_registering_agent_is_ready_after_its_first_heartbeat() {
     check(
         "pool p
          agent n1 cpus=8 phase=Registering
@@ -267,7 +267,7 @@ fn a_registering_agent_is_ready_once_heard() {
 }
 
 #[test]
-fn a_failed_task_is_retried_after_its_pause() {
+fn a_failed_task_is_retried_after_its_backoff() {
     check(
         "pool p
          agent n1 cpus=8
@@ -290,7 +290,7 @@ fn a_failed_task_is_retried_after_its_pause() {
 }
 
 #[test]
-fn a_deleted_task_is_let_go_when_it_is_over() {
+fn a_deleted_task_is_removed_once_it_terminates() {
     check(
         "pool p
          agent n1 cpus=8
@@ -307,7 +307,7 @@ fn a_deleted_task_is_let_go_when_it_is_over() {
 }
 
 #[test]
-fn the_next_leader_withdraws_old_offers_and_carries_on() {
+fn the_next_leader_rescinds_old_offers_and_continues() {
     check(
         "pool p
          agent n1 cpus=8

@@ -39,7 +39,7 @@ fn a_framework_gets_nothing_more_in_a_pool_that_is_closed_to_it() {
 }
 
 #[test]
-fn offers_end_when_the_pool_is_closed_and_everybody_says_why() {
+fn closing_a_pool_ends_its_offers_and_reports_the_reason() {
     let shown = simulator::run(
         "pool p
          agent n1 cpus=4
@@ -166,7 +166,7 @@ fn reservations_count_against_the_limits_of_their_pool_and_those_above() {
 }
 
 #[test]
-fn a_reservation_over_its_limit_drains_nobody() {
+fn a_reservation_over_its_limit_drains_no_agent() {
     check(
         "pool prod
          pool small limits=cpus:1
@@ -185,7 +185,7 @@ fn a_reservation_over_its_limit_drains_nobody() {
 }
 
 #[test]
-fn tasks_use_what_is_reserved_and_nothing_beside_it_beyond_the_limit() {
+fn tasks_use_reserved_resources_and_stay_within_the_limit() {
     check(
         "pool p limits=cpus:4
          agent n1 cpus=4 rack=r1
@@ -235,7 +235,7 @@ fn tasks_stay_charged_when_their_framework_is_deleted_or_replaced() {
 }
 
 #[test]
-fn anti_affinity_keeps_no_task_of_another_namespace_away() {
+fn anti_affinity_does_not_repel_tasks_of_other_namespaces() {
     check(
         "pool p
          agent n1 cpus=4

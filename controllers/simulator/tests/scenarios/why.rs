@@ -20,7 +20,7 @@ fn the_best_of_the_full_agents_is_reported() {
 }
 
 #[test]
-fn only_the_limit_can_help_a_task_that_is_larger_than_it() {
+fn a_task_larger_than_the_limit_is_explained_by_the_limit() {
     check(
         "pool p limits=cpus:2
          agent n1 cpus=8
@@ -61,7 +61,7 @@ fn the_reason_changes_with_the_cluster() {
 }
 
 #[test]
-fn a_group_says_that_all_of_it_has_to_fit() {
+fn a_group_reports_that_all_members_must_fit() {
     check(
         "pool p
          agent n1 cpus=5
@@ -81,7 +81,7 @@ fn a_group_says_that_all_of_it_has_to_fit() {
 }
 
 #[test]
-fn what_is_guaranteed_to_others_is_named() {
+fn guarantees_of_other_pools_are_reported() {
     check(
         "pool big
          pool small guarantees=cpus:3
@@ -95,7 +95,7 @@ fn what_is_guaranteed_to_others_is_named() {
 }
 
 #[test]
-fn a_pool_says_whether_it_has_what_it_is_guaranteed() {
+fn a_pool_reports_whether_its_guarantee_is_met() {
     check(
         "pool p guarantees=cpus:4
          agent n1 cpus=2
@@ -113,7 +113,7 @@ fn a_pool_says_whether_it_has_what_it_is_guaranteed() {
 }
 
 #[test]
-fn pools_above_count_what_is_below_them_and_follow_each_change() {
+fn ancestor_pools_count_their_descendants_after_each_change() {
     check(
         "pool eng
          pool eng.batch

@@ -16,7 +16,7 @@ const VERSION: &str = "7";
 
 /// The initial objects: a framework without a status, which the core must write, and an expired
 /// Event, which the sweeper must delete.
-fn listed(path: &str) -> Option<Value> {
+fn initial_objects(path: &str) -> Option<Value> {
     match path.rsplit_once('/')? {
         ("/apis/stoa.dev/v1", "frameworks") => Some(json!([{
             "apiVersion": "stoa.dev/v1", "kind": "Framework",
@@ -59,7 +59,7 @@ async fn response(
     if request.uri().query().unwrap_or_default().contains("watch") {
         return std::future::pending().await;
     }
-    match listed(request.uri().path()) {
+    match initial_objects(request.uri().path()) {
         Some(items) => {
             let metadata = json!({ "resourceVersion": "5" });
             let list =
@@ -128,10 +128,14 @@ async fn every_write_is_guarded_by_the_epoch_and_the_lease_of_the_run() {
 }
 
 #[tokio::test]
-async fn a_run_whose_wall_clock_was_set_ends_and_the_next_begins_by_the_new_time() {
+async fn clock_step_restarts_the_run_with_the_new_time() {
     let (client, mut seen) = server();
     let (options, shutdown) = (Options::new(client, 4), CancellationToken::new());
-    let run = run_once(&options, MonotonicClock::ahead(7_200_000), &shutdown);
+    let run = run_once(
+        &options,
+        MonotonicClock::ahead_of_wall_clock(7_200_000),
+        &shutdown,
+    );
     let end = tokio::time::timeout(Duration::from_secs(20), run).await;
     assert_eq!(
         end.expect("the run ends by itself"),
@@ -145,7 +149,7 @@ async fn a_run_whose_wall_clock_was_set_ends_and_the_next_begins_by_the_new_time
 #[tokio::test]
 async fn a_panic_in_a_background_task_ends_the_term() {
     let (client, _seen) = server();
-    let (clock, now) = (MonotonicClock::start(), crate::ops::micro_time(0));
+    let (clock, now) = (MonotonicClock::start(), crate::ops::format_micro_time(0));
     let raised = Fence::acquire(&client, 4, request_id(1, 4, BatchId(0)), &now).await;
     let mut runner = ControllerLoop::start(Options::new(client, 4), clock, 1, raised.ok().unwrap());
     runner.tasks.spawn(async { panic!("a bug in a watch") });

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{ExplainContext, Explainer, INITIAL_DELAY_MS, STEPS_MAX};
 use crate::effect::{QueuedWrite, WriteTag};
 use crate::explain::reasons;
-use crate::explain::summary::simple;
+use crate::explain::summary::single_cause;
 use crate::model::{CachedTask, ObjectKey};
 use crate::ops;
 use crate::queue::QueuePosition;
@@ -18,7 +18,7 @@ const WRITES_MAX: usize = 50;
 const IN_FLIGHT_MAX: usize = 500;
 
 /// Delay before a written explanation is verified, since the write may have been rejected.
-const CHECK_MS: u64 = 10_000;
+const VERIFY_DELAY_MS: u64 = 10_000;
 
 impl Explainer {
     /// Writes the end of the backoff to the status of tasks in retry backoff.
@@ -38,13 +38,15 @@ impl Explainer {
             };
             let text = format!(
                 "in backoff: its next run starts no earlier than {}",
-                ops::time(at)
+                ops::format_time(at)
             );
-            let why = simple(Cause::Backoff, text, None);
+            let explanation = single_cause(Cause::Backoff, text, None);
             let task = view.cache.tasks.get(&key);
-            if let Some(task) = task.filter(|task| task.waiting != Some(why.fingerprint())) {
-                self.send(task, &why, writes);
-                self.schedule_visit(&key, view.now_ms + CHECK_MS);
+            if let Some(task) =
+                task.filter(|task| task.explanation_hash != Some(explanation.fingerprint()))
+            {
+                self.send(task, &explanation, writes);
+                self.schedule_visit(&key, view.now_ms + VERIFY_DELAY_MS);
             }
         }
     }
@@ -61,22 +63,26 @@ impl Explainer {
             if full || idle >= self.classes.outdated_count() {
                 return;
             }
-            let Some(subject) = self.classes.next_outdated() else {
+            let Some(class_key) = self.classes.next_outdated() else {
                 return;
             };
             self.steps += 1;
             // A write would change the task's resourceVersion and make the imminent binding
             // conflict.
-            if self.suspended.is_none() && reasons::is_next(view.cache, view.queue, &subject) {
+            if self.suspended.is_none()
+                && reasons::is_about_to_be_tried(view.cache, view.queue, &class_key)
+            {
                 idle += 1;
                 continue;
             }
             idle = 0;
-            let Some((key, said)) = self.classes.pop_outdated(&subject) else {
+            let Some((key, explanation)) = self.classes.pop_outdated(&class_key) else {
                 continue;
             };
             let task = view.cache.tasks.get(&key);
-            let Some(task) = task.filter(|task| task.waiting != Some(said.mark)) else {
+            let Some(task) =
+                task.filter(|task| task.explanation_hash != Some(explanation.fingerprint))
+            else {
                 continue;
             };
             let stays = matches!(
@@ -84,33 +90,39 @@ impl Explainer {
                 Some(QueuePosition::Queued { .. })
             );
             if stays && !self.in_flight.contains(&key) {
-                self.send(task, &said.text, writes);
-                self.schedule_visit(&key, view.now_ms + CHECK_MS);
+                self.send(task, &explanation.text, writes);
+                self.schedule_visit(&key, view.now_ms + VERIFY_DELAY_MS);
             } else {
                 self.schedule_visit(&key, view.now_ms + INITIAL_DELAY_MS);
             }
         }
     }
 
-    fn send(&mut self, task: &CachedTask, why: &Explanation, writes: &mut Vec<QueuedWrite>) {
+    fn send(
+        &mut self,
+        task: &CachedTask,
+        explanation: &Explanation,
+        writes: &mut Vec<QueuedWrite>,
+    ) {
         self.in_flight.insert(task.key.clone());
-        writes.push(write(task, why));
+        writes.push(explanation_write(task, explanation));
     }
 
     /// Handles the completion of an explanation write.
-    pub(crate) fn settled(&mut self, task: &ObjectKey) {
+    pub(crate) fn on_write_result(&mut self, task: &ObjectKey) {
         self.in_flight.remove(task);
     }
 }
 
-fn write(task: &CachedTask, explanation: &Explanation) -> QueuedWrite {
+fn explanation_write(task: &CachedTask, explanation: &Explanation) -> QueuedWrite {
     // A merge patch keeps omitted fields, so send empty ones as explicit nulls.
     let waiting = json!({
         "summary": explanation.summary,
         "waitsFor": explanation.waits_for,
         "refusals": explanation.refusals,
     });
-    let body = json!({ "metadata": ops::guarded(task), "status": { "waiting": waiting } });
+    let body =
+        json!({ "metadata": ops::task_preconditions(task), "status": { "waiting": waiting } });
     QueuedWrite::background(
         WriteTag::Explain(task.key.clone()),
         vec![ops::patch_status("tasks", &task.key, body)],

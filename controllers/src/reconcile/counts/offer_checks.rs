@@ -13,7 +13,7 @@ use crate::object_cache::ObjectDelta;
 const AGENTS_MAX: usize = 200_000;
 
 /// Minimum and maximum number of frameworks checked per pass.
-const FRAMEWORKS: (usize, usize) = (4, 500);
+const FRAMEWORKS_PER_PASS: (usize, usize) = (4, 500);
 
 /// The frameworks whose `Offered` condition is due for a check.
 #[derive(Debug, Default)]
@@ -21,10 +21,10 @@ pub(super) struct OfferCheckQueue {
     /// All external frameworks.
     externals: BTreeSet<ObjectKey>,
     /// All frameworks, indexed by each of their pools.
-    users: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
+    frameworks_by_pool: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
     marked: BTreeSet<ObjectKey>,
     /// Number of external frameworks left in the current round-robin sweep.
-    left: usize,
+    sweep_remaining: usize,
     /// The framework that the sweep checked last.
     last: Option<ObjectKey>,
 }
@@ -34,13 +34,13 @@ impl OfferCheckQueue {
     pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedFramework>) {
         if let Some(old) = &delta.old {
             for pool in old.all_pools() {
-                let users = self.users.get_mut(pool);
+                let users = self.frameworks_by_pool.get_mut(pool);
                 let is_last = users.is_some_and(|users| {
                     users.remove(&old.key);
                     users.is_empty()
                 });
                 if is_last {
-                    self.users.remove(pool);
+                    self.frameworks_by_pool.remove(pool);
                 }
             }
         }
@@ -51,7 +51,7 @@ impl OfferCheckQueue {
             return;
         };
         for pool in new.all_pools() {
-            let users = self.users.entry(pool.clone()).or_default();
+            let users = self.frameworks_by_pool.entry(pool.clone()).or_default();
             users.insert(new.key.clone());
         }
         if new.scheduler == Scheduler::External {
@@ -63,8 +63,8 @@ impl OfferCheckQueue {
     }
 
     /// Returns the frameworks that list the pool.
-    pub(super) fn users(&self, pool: &ObjectName) -> Vec<ObjectKey> {
-        let users = self.users.get(pool).into_iter().flatten();
+    pub(super) fn frameworks_in(&self, pool: &ObjectName) -> Vec<ObjectKey> {
+        let users = self.frameworks_by_pool.get(pool).into_iter().flatten();
         users.cloned().collect()
     }
 
@@ -78,26 +78,26 @@ impl OfferCheckQueue {
     /// Starts a sweep over all external frameworks, since other frameworks may have taken the
     /// resources that they had not declined.
     pub(super) fn mark_all(&mut self) {
-        self.left = self.externals.len();
+        self.sweep_remaining = self.externals.len();
     }
 
     /// Whether any check is due.
     pub(super) fn has_work(&self) -> bool {
-        self.left > 0 || !self.marked.is_empty()
+        self.sweep_remaining > 0 || !self.marked.is_empty()
     }
 
     /// Returns the frameworks to check now, given the number of agents.
     pub(super) fn take(&mut self, agents: usize) -> BTreeSet<ObjectKey> {
-        let (least, most) = FRAMEWORKS;
-        let count = (AGENTS_MAX / agents.max(1)).clamp(least, most);
+        let (min, max) = FRAMEWORKS_PER_PASS;
+        let count = (AGENTS_MAX / agents.max(1)).clamp(min, max);
         let mut taken = BTreeSet::new();
         while taken.len() < count
             && let Some(key) = self.marked.pop_first()
         {
             taken.insert(key);
         }
-        let turns = self.left.min(count - taken.len());
-        self.left -= turns;
+        let turns = self.sweep_remaining.min(count - taken.len());
+        self.sweep_remaining -= turns;
         let from = self.last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let rest = self
             .externals
@@ -119,7 +119,7 @@ mod tests {
     use crate::model::Cacheable;
 
     #[test]
-    fn everybody_has_a_turn_in_a_large_cluster() {
+    fn every_framework_is_checked_in_a_large_cluster() {
         let mut offers = OfferCheckQueue::default();
         for name in ["a", "b", "c", "d", "e", "f"] {
             let framework = json!({
@@ -136,7 +136,7 @@ mod tests {
         let names = |taken: BTreeSet<ObjectKey>| -> String {
             taken.iter().map(|key| key.name.to_string()).collect()
         };
-        assert_eq!(offers.users(&"p".into()).len(), 6);
+        assert_eq!(offers.frameworks_in(&"p".into()).len(), 6);
         assert_eq!(names(offers.take(1_000_000)), "abcd");
         assert_eq!(names(offers.take(1_000_000)), "ef");
         assert!(!offers.has_work());

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::resources::Resources;
 
-use crate::ledger::lineage;
-use crate::model::{CachedTask, ObjectKey, ObjectName, plus};
+use crate::ledger::self_and_ancestors;
+use crate::model::{CachedTask, ObjectKey, ObjectName, saturating_add};
 use crate::object_cache::ObjectDelta;
 
 /// Numbers of running and pending tasks.
@@ -17,14 +17,14 @@ pub(super) struct TaskCounts {
 }
 
 impl TaskCounts {
-    fn of(task: &CachedTask) -> Self {
+    fn from_task(task: &CachedTask) -> Self {
         Self {
             running: i64::from(task.is_active()),
-            waiting: i64::from(task.is_waiting()),
+            waiting: i64::from(task.is_pending()),
         }
     }
 
-    fn times(self, by: i64) -> Self {
+    fn scaled(self, by: i64) -> Self {
         Self {
             running: self.running * by,
             waiting: self.waiting * by,
@@ -50,29 +50,29 @@ pub(super) struct TaskCountIndex {
     /// The resources held by each framework's active tasks.
     used: BTreeMap<ObjectKey, Resources>,
     /// Each framework's pending tasks, ordered by the start of their wait.
-    waits: BTreeMap<ObjectKey, BTreeSet<(u64, ObjectKey)>>,
+    pending: BTreeMap<ObjectKey, BTreeSet<(u64, ObjectKey)>>,
 }
 
 impl TaskCountIndex {
     /// Applies a task change. Returns the frameworks and pools whose counts changed.
-    pub(super) fn count(
+    pub(super) fn observe(
         &mut self,
         delta: &ObjectDelta<CachedTask>,
     ) -> Vec<(ObjectKey, Option<ObjectName>)> {
         if let (Some(old), Some(new)) = (&delta.old, &delta.new)
-            && is_alike(old, new)
+            && has_same_counts(old, new)
         {
             return Vec::new();
         }
         let mut changed = Vec::new();
         for (task, by) in [(&delta.old, -1), (&delta.new, 1)] {
             let Some(task) = task else { continue };
-            self.hold(task, by > 0);
-            self.wait(task, by > 0);
-            let tally = TaskCounts::of(task);
-            if tally != TaskCounts::default() {
-                self.shift(&task.framework, task.pool.as_ref(), tally.times(by));
-                let pool = self.payer(&task.framework, task.pool.as_ref());
+            self.update_used(task, by > 0);
+            self.update_pending(task, by > 0);
+            let counts = TaskCounts::from_task(task);
+            if counts != TaskCounts::default() {
+                self.adjust(&task.framework, task.pool.as_ref(), counts.scaled(by));
+                let pool = self.charged_pool(&task.framework, task.pool.as_ref());
                 changed.push((task.framework.clone(), pool));
             }
         }
@@ -84,17 +84,19 @@ impl TaskCountIndex {
     pub(super) fn set_default_pool(
         &mut self,
         framework: &ObjectKey,
-        home: Option<&ObjectName>,
+        default_pool: Option<&ObjectName>,
     ) -> Vec<ObjectName> {
-        if self.default_pools.get(framework) == home {
+        if self.default_pools.get(framework) == default_pool {
             return Vec::new();
         }
         // Tasks that name their pool stay charged to it.
         let parts = self.frameworks.get(framework);
         let unnamed = parts.and_then(|parts| parts.get(&None)).copied();
         let mut changed = Vec::from_iter(self.charge(framework, unnamed, -1));
-        match home {
-            Some(home) => self.default_pools.insert(framework.clone(), home.clone()),
+        match default_pool {
+            Some(default_pool) => self
+                .default_pools
+                .insert(framework.clone(), default_pool.clone()),
             None => self.default_pools.remove(framework),
         };
         changed.extend(self.charge(framework, unnamed, 1));
@@ -104,13 +106,13 @@ impl TaskCountIndex {
     /// Returns a framework's counts.
     pub(super) fn framework(&self, key: &ObjectKey) -> TaskCounts {
         let mut sum = TaskCounts::default();
-        for tally in self
+        for counts in self
             .frameworks
             .get(key)
             .into_iter()
             .flat_map(BTreeMap::values)
         {
-            sum.add(*tally);
+            sum.add(*counts);
         }
         sum
     }
@@ -126,19 +128,19 @@ impl TaskCountIndex {
     }
 
     /// Returns when the framework's longest-pending task started to wait, in Unix milliseconds.
-    pub(super) fn since_ms(&self, key: &ObjectKey) -> Option<u64> {
-        let first = self.waits.get(key)?.first();
+    pub(super) fn pending_since_ms(&self, key: &ObjectKey) -> Option<u64> {
+        let first = self.pending.get(key)?.first();
         first.map(|(since_ms, _)| *since_ms)
     }
 
-    fn hold(&mut self, task: &CachedTask, add: bool) {
+    fn update_used(&mut self, task: &CachedTask, add: bool) {
         if !task.is_active() {
             return;
         }
         let before = self.used.remove(&task.framework).unwrap_or_default();
         let taken = task.charged_resources().without_ports();
         let after = if add {
-            plus(&before, &taken)
+            saturating_add(&before, &taken)
         } else {
             before.saturating_sub(&taken)
         };
@@ -147,34 +149,38 @@ impl TaskCountIndex {
         }
     }
 
-    fn wait(&mut self, task: &CachedTask, add: bool) {
-        if !task.is_waiting() {
+    fn update_pending(&mut self, task: &CachedTask, add: bool) {
+        if !task.is_pending() {
             return;
         }
-        let one = (since_ms(task), task.key.clone());
-        let waits = self.waits.entry(task.framework.clone()).or_default();
+        let one = (wait_start_ms(task), task.key.clone());
+        let waits = self.pending.entry(task.framework.clone()).or_default();
         if add {
             waits.insert(one);
         } else {
             waits.remove(&one);
         }
         if waits.is_empty() {
-            self.waits.remove(&task.framework);
+            self.pending.remove(&task.framework);
         }
     }
 
-    fn payer(&self, framework: &ObjectKey, named: Option<&ObjectName>) -> Option<ObjectName> {
+    fn charged_pool(
+        &self,
+        framework: &ObjectKey,
+        named: Option<&ObjectName>,
+    ) -> Option<ObjectName> {
         named.or_else(|| self.default_pools.get(framework)).cloned()
     }
 
-    fn shift(&mut self, framework: &ObjectKey, named: Option<&ObjectName>, by: TaskCounts) {
+    fn adjust(&mut self, framework: &ObjectKey, named: Option<&ObjectName>, by: TaskCounts) {
         let parts = self.frameworks.entry(framework.clone()).or_default();
         add(parts, &named.cloned(), by);
         if parts.is_empty() {
             self.frameworks.remove(framework);
         }
-        if let Some(pool) = self.payer(framework, named) {
-            self.shift_with_ancestors(&pool, by);
+        if let Some(pool) = self.charged_pool(framework, named) {
+            self.adjust_with_ancestors(&pool, by);
         }
     }
 
@@ -182,41 +188,41 @@ impl TaskCountIndex {
     fn charge(
         &mut self,
         framework: &ObjectKey,
-        tally: Option<TaskCounts>,
+        counts: Option<TaskCounts>,
         by: i64,
     ) -> Option<ObjectName> {
-        let pool = self.payer(framework, None)?;
-        self.shift_with_ancestors(&pool, tally?.times(by));
+        let pool = self.charged_pool(framework, None)?;
+        self.adjust_with_ancestors(&pool, counts?.scaled(by));
         Some(pool)
     }
 
-    fn shift_with_ancestors(&mut self, pool: &str, by: TaskCounts) {
-        for name in lineage(pool) {
+    fn adjust_with_ancestors(&mut self, pool: &str, by: TaskCounts) {
+        for name in self_and_ancestors(pool) {
             add(&mut self.pools, &ObjectName::from(name), by);
         }
     }
 }
 
-fn add<K: Ord + Clone>(tallies: &mut BTreeMap<K, TaskCounts>, at: &K, by: TaskCounts) {
-    let tally = tallies.entry(at.clone()).or_default();
-    tally.add(by);
-    if *tally == TaskCounts::default() {
-        tallies.remove(at);
+fn add<K: Ord + Clone>(task_counts: &mut BTreeMap<K, TaskCounts>, at: &K, by: TaskCounts) {
+    let counts = task_counts.entry(at.clone()).or_default();
+    counts.add(by);
+    if *counts == TaskCounts::default() {
+        task_counts.remove(at);
     }
 }
 
 /// Returns when the task started to wait: at creation, or at the end of its backoff.
-fn since_ms(task: &CachedTask) -> u64 {
+fn wait_start_ms(task: &CachedTask) -> u64 {
     task.not_before_ms.max(task.meta.created_ms)
 }
 
 /// Whether a task change leaves all counts unchanged, as most status updates do.
-fn is_alike(old: &CachedTask, new: &CachedTask) -> bool {
-    TaskCounts::of(old) == TaskCounts::of(new)
+fn has_same_counts(old: &CachedTask, new: &CachedTask) -> bool {
+    TaskCounts::from_task(old) == TaskCounts::from_task(new)
         && old.framework == new.framework
         && old.pool == new.pool
         && old.charged_resources() == new.charged_resources()
-        && since_ms(old) == since_ms(new)
+        && wait_start_ms(old) == wait_start_ms(new)
 }
 
 #[cfg(test)]
@@ -224,38 +230,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pool_counts_what_is_below_it_once_the_framework_is_known() {
-        let (f, mut tallies) = (ObjectKey::new("default", "f"), TaskCountIndex::default());
+    fn pool_counts_descendants_once_the_framework_is_known() {
+        let (f, mut task_counts) = (ObjectKey::new("default", "f"), TaskCountIndex::default());
         let one = TaskCounts {
             running: 1,
             waiting: 2,
         };
-        tallies.shift(&f, None, one);
-        tallies.shift(&f, Some(&"b".into()), one);
-        assert_eq!(tallies.pool("eng"), TaskCounts::default());
+        task_counts.adjust(&f, None, one);
+        task_counts.adjust(&f, Some(&"b".into()), one);
+        assert_eq!(task_counts.pool("eng"), TaskCounts::default());
         assert_eq!(
-            tallies.pool("b"),
+            task_counts.pool("b"),
             one,
             "a task that names its pool counts at once"
         );
-        let changed = tallies.set_default_pool(&f, Some(&"eng.a".into()));
+        let changed = task_counts.set_default_pool(&f, Some(&"eng.a".into()));
         assert_eq!(changed, [ObjectName::from("eng.a")]);
         let metrics =
-            |tallies: &TaskCountIndex| ["eng", "eng.a", "b"].map(|pool| tallies.pool(pool));
-        assert_eq!(metrics(&tallies), [one; 3]);
-        assert_eq!(tallies.framework(&f), {
+            |task_counts: &TaskCountIndex| ["eng", "eng.a", "b"].map(|pool| task_counts.pool(pool));
+        assert_eq!(metrics(&task_counts), [one; 3]);
+        assert_eq!(task_counts.framework(&f), {
             let mut two = one;
             two.add(one);
             two
         });
-        tallies.shift(&f, None, one.times(-1));
+        task_counts.adjust(&f, None, one.scaled(-1));
         assert_eq!(
-            metrics(&tallies),
+            metrics(&task_counts),
             [TaskCounts::default(), TaskCounts::default(), one]
         );
-        tallies.set_default_pool(&f, None);
-        assert_eq!(tallies.pool("b"), one, "it outlasts the framework");
-        tallies.shift(&f, Some(&"b".into()), one.times(-1));
-        assert!(tallies.pools.is_empty());
+        task_counts.set_default_pool(&f, None);
+        assert_eq!(task_counts.pool("b"), one, "it outlasts the framework");
+        task_counts.adjust(&f, Some(&"b".into()), one.scaled(-1));
+        assert!(task_counts.pools.is_empty());
     }
 }

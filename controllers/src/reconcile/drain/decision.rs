@@ -6,10 +6,10 @@ use manifests::kinds::AgentPhase;
 use super::{taints, transitions};
 use crate::evict::is_stopping;
 use crate::model::{CachedAgent, CachedTask, ObjectKey};
-use crate::reconcile::pending_evictions::moves;
+use crate::reconcile::pending_evictions::restarts_elsewhere;
 
 /// A task that still runs this long after its eviction is reported as slow.
-const SLOW_MS: u64 = 30_000;
+const SLOW_EVICTION_MS: u64 = 30_000;
 
 /// The drain decision for one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,15 +39,15 @@ pub(super) enum DrainBlocker {
 
 impl DrainBlocker {
     /// Returns the user-facing text that follows the task's name.
-    pub(super) fn text(&self, now_ms: u64) -> String {
+    pub(super) fn describe(&self, now_ms: u64) -> String {
         match self {
             Self::Budget(budget) => format!("waits for disruption budget {budget}"),
             Self::RunsToCompletion => {
                 "runs until it ends, because its restartPolicy is Never".to_owned()
             }
             Self::Unreachable => "cannot be stopped while the agent is unreachable".to_owned(),
-            Self::Stopping(Some(at_ms)) if now_ms >= at_ms.saturating_add(SLOW_MS) => {
-                let at = crate::ops::time(*at_ms);
+            Self::Stopping(Some(at_ms)) if now_ms >= at_ms.saturating_add(SLOW_EVICTION_MS) => {
+                let at = crate::ops::format_time(*at_ms);
                 format!("was evicted at {at} but is still running")
             }
             Self::Stopping(_) => "is stopping".to_owned(),
@@ -60,7 +60,7 @@ impl DrainBlocker {
         match self {
             Self::Budget(_) | Self::Throttled => Some(now_ms.saturating_add(retry_ms)),
             Self::Stopping(at_ms) => {
-                let slow_ms = at_ms.map(|at_ms| at_ms.saturating_add(SLOW_MS));
+                let slow_ms = at_ms.map(|at_ms| at_ms.saturating_add(SLOW_EVICTION_MS));
                 slow_ms.filter(|slow_ms| *slow_ms > now_ms)
             }
             Self::RunsToCompletion | Self::Unreachable => None,
@@ -77,7 +77,7 @@ pub(super) fn decide(
     now_ms: u64,
 ) -> DrainDecision {
     let (drain, taint) = (
-        transitions::in_force(agent),
+        transitions::active_drain(agent),
         taints::first_eviction(task, &agent.taints, now_ms),
     );
     let tainted = taint.filter(|(at_ms, _)| *at_ms <= now_ms);
@@ -94,11 +94,11 @@ pub(super) fn decide(
         return DrainDecision::Evict(format!(
             "agent {} has the taint {}, which the task does not tolerate",
             agent.name,
-            text(taint)
+            format_taint(taint)
         ));
     }
-    let is_late = drain.is_some_and(|drain| transitions::is_late(drain, now_ms));
-    if !is_late && !moves(task) {
+    let is_late = drain.is_some_and(|drain| transitions::is_past_deadline(drain, now_ms));
+    if !is_late && !restarts_elsewhere(task) {
         return DrainDecision::Blocked(DrainBlocker::RunsToCompletion);
     }
     if !is_late && let Err(budget) = may_stop(task) {
@@ -118,7 +118,7 @@ fn evicted_at_ms(task: &CachedTask) -> Option<u64> {
 }
 
 /// Formats a taint as `key=value:NoExecute`.
-fn text(taint: &Taint) -> String {
+fn format_taint(taint: &Taint) -> String {
     let value = taint.value.as_deref().filter(|value| !value.is_empty());
     let value = value.map_or(String::new(), |value| format!("={value}"));
     format!("{}{value}:{}", taint.key, taint.effect)

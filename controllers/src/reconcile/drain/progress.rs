@@ -4,22 +4,22 @@ use manifests::condition::{self, Condition};
 use manifests::kinds::agent::DRAINED;
 
 use super::decision::DrainBlocker;
-use super::transitions::{agent_event, in_force};
+use super::transitions::{active_drain, agent_event};
 use crate::effect::EventRecord;
 use crate::model::{CachedAgent, ObjectKey};
 use crate::ops;
 
 /// Maximum tasks named in the message. The rest are counted.
-const EXAMPLES: usize = 3;
+const EXAMPLES_MAX: usize = 3;
 
 /// Returns the agent's new conditions if they changed. `left` lists the tasks that are still on it.
-pub(super) fn condition(
+pub(super) fn updated_conditions(
     agent: &CachedAgent,
     left: Vec<(DrainBlocker, &ObjectKey)>,
     now_ms: u64,
 ) -> Option<Vec<Condition>> {
     let mut conditions = agent.conditions.clone();
-    if in_force(agent).is_none() {
+    if active_drain(agent).is_none() {
         conditions.retain(|known| known.kind != DRAINED);
         return (conditions.len() < agent.conditions.len()).then_some(conditions);
     }
@@ -33,7 +33,7 @@ pub(super) fn condition(
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(summary(left, now_ms)),
-        last_transition_time: Some(ops::moment(now_ms)),
+        last_transition_time: Some(ops::condition_time(now_ms)),
     };
     condition::set(&mut conditions, wanted).then_some(conditions)
 }
@@ -45,18 +45,18 @@ fn summary(mut left: Vec<(DrainBlocker, &ObjectKey)>, now_ms: u64) -> String {
         1 => "1 task is left".to_owned(),
         many => format!("{many} tasks are left"),
     };
-    let named = left.iter().take(EXAMPLES);
+    let named = left.iter().take(EXAMPLES_MAX);
     let mut parts: Vec<String> = named
-        .map(|(stay, task)| format!("{task} {}", stay.text(now_ms)))
+        .map(|(blocker, task)| format!("{task} {}", blocker.describe(now_ms)))
         .collect();
-    let others = left.len().saturating_sub(EXAMPLES);
+    let others = left.len().saturating_sub(EXAMPLES_MAX);
     parts.extend((others > 0).then(|| format!("and {others} more")));
     format!("{count}: {}", parts.join("; "))
 }
 
 /// Returns the `AgentDrained` Event if the condition has just become true.
-pub(super) fn record(agent: &CachedAgent, conditions: &[Condition]) -> Option<EventRecord> {
+pub(super) fn drained_event(agent: &CachedAgent, conditions: &[Condition]) -> Option<EventRecord> {
     let is_true = |known: &Condition| known.kind == DRAINED && known.status == "True";
-    let turned = conditions.iter().any(is_true) && !agent.conditions.iter().any(is_true);
-    turned.then(|| agent_event(agent, "AgentDrained", "no task is left".to_owned()))
+    let changed = conditions.iter().any(is_true) && !agent.conditions.iter().any(is_true);
+    changed.then(|| agent_event(agent, "AgentDrained", "no task is left".to_owned()))
 }

@@ -27,7 +27,7 @@ fn time(seconds: i64) -> String {
 }
 
 #[test]
-fn drains_begin_and_end_as_the_spec_says() {
+fn drains_start_and_end_according_to_the_spec() {
     let now = json!({ "from": time(-5), "until": time(5) });
     let (later, over) = (json!({ "from": time(5) }), json!({ "until": time(-5) }));
     let since = time(-9);
@@ -93,7 +93,7 @@ fn drains_begin_and_end_as_the_spec_says() {
 }
 
 #[test]
-fn a_task_leaves_when_nothing_keeps_it_or_the_deadline_has_passed() {
+fn task_is_evicted_when_unblocked_or_after_the_deadline() {
     let drained = |deadline: &str| {
         let drain = json!({ "since": time(-10), "deadline": deadline });
         agent(&json!({ "unschedulable": true, "drain": drain }))

@@ -25,7 +25,7 @@ impl DrainTimers {
     }
 
     /// Removes and returns the agents whose timers have expired.
-    pub(super) fn due(&mut self, now_ms: u64) -> Vec<ObjectName> {
+    pub(super) fn pop_expired(&mut self, now_ms: u64) -> Vec<ObjectName> {
         let mut due = Vec::new();
         while self.next_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             let Some((_, agent)) = self.order.pop_first() else {
@@ -48,15 +48,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_has_one_time() {
+    fn agent_has_at_most_one_timer() {
         let (mut alarms, [a, b]) = (DrainTimers::default(), ["a", "b"].map(ObjectName::from));
         alarms.set(&a, Some(5));
         alarms.set(&b, Some(7));
         alarms.set(&a, Some(9));
         assert_eq!(alarms.next_ms(), Some(7));
-        assert_eq!(alarms.due(8), [b]);
+        assert_eq!(alarms.pop_expired(8), [b]);
         alarms.set(&a, None);
-        assert_eq!(alarms.due(100), [""; 0].map(ObjectName::from));
+        assert_eq!(alarms.pop_expired(100), [""; 0].map(ObjectName::from));
         assert!(alarms.times.is_empty());
     }
 }

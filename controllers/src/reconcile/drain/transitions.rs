@@ -33,13 +33,13 @@ pub(super) fn next_transition(agent: &CachedAgent, now_ms: u64) -> Option<DrainT
     if agent.taints.iter().any(undated) {
         return Some(DrainTransition::TimestampTaints);
     }
-    let window = agent.maintenance.iter().find(|one| is_now(one, now_ms));
+    let window = agent.maintenance.iter().find(|one| is_current(one, now_ms));
     match (&agent.drain, window) {
         // In service → draining, for the duration of the window.
         (None, Some(window)) => Some(DrainTransition::Start(Drain {
-            since: Some(ops::moment(now_ms)),
+            since: Some(ops::condition_time(now_ms)),
             deadline: None,
-            reason: Some(purpose(window)),
+            reason: Some(drain_reason(window)),
             afterwards: Some(if agent.unschedulable {
                 Afterwards::StayCordoned
             } else {
@@ -49,7 +49,7 @@ pub(super) fn next_transition(agent: &CachedAgent, now_ms: u64) -> Option<DrainT
         (None, None) => None,
         // Requested → draining.
         (Some(drain), _) if drain.since.is_none() => Some(DrainTransition::Start(Drain {
-            since: Some(ops::moment(now_ms)),
+            since: Some(ops::condition_time(now_ms)),
             ..drain.clone()
         })),
         // Draining → in service, because the agent was uncordoned.
@@ -61,13 +61,13 @@ pub(super) fn next_transition(agent: &CachedAgent, now_ms: u64) -> Option<DrainT
 }
 
 /// Returns the drain that is currently in effect.
-pub(super) fn in_force(agent: &CachedAgent) -> Option<&Drain> {
+pub(super) fn active_drain(agent: &CachedAgent) -> Option<&Drain> {
     let drain = agent.drain.as_ref();
     drain.filter(|drain| drain.since.is_some() && agent.unschedulable)
 }
 
 /// Whether the deadline of the drain has passed.
-pub(super) fn is_late(drain: &Drain, now_ms: u64) -> bool {
+pub(super) fn is_past_deadline(drain: &Drain, now_ms: u64) -> bool {
     deadline_ms(drain).is_some_and(|at_ms| at_ms <= now_ms)
 }
 
@@ -75,42 +75,45 @@ pub(super) fn is_late(drain: &Drain, now_ms: u64) -> bool {
 pub(super) fn next_ms(agent: &CachedAgent, now_ms: u64) -> Option<u64> {
     let windows = agent.maintenance.iter();
     let edges = windows.flat_map(|window| [&window.from, &window.until]);
-    let edges = edges.flatten().map(ms);
+    let edges = edges.flatten().map(unix_ms);
     let deadline = agent.drain.as_ref().and_then(deadline_ms);
     edges.chain(deadline).filter(|at_ms| *at_ms > now_ms).min()
 }
 
 fn deadline_ms(drain: &Drain) -> Option<u64> {
     let (since, span) = (drain.since.as_ref()?, drain.deadline?);
-    Some(ms(since).saturating_add(span.ms()))
+    Some(unix_ms(since).saturating_add(span.ms()))
 }
 
-fn ms(time: &Time) -> u64 {
+fn unix_ms(time: &Time) -> u64 {
     u64::try_from(time.0.as_millisecond()).unwrap_or(0)
 }
 
 /// Whether the window is current. A missing start means already started; a missing end means until
 /// removed.
-fn is_now(window: &Maintenance, now_ms: u64) -> bool {
-    has_begun(window, now_ms) && !is_over(window, now_ms)
+fn is_current(window: &Maintenance, now_ms: u64) -> bool {
+    has_started(window, now_ms) && !has_ended(window, now_ms)
 }
 
-fn has_begun(window: &Maintenance, now_ms: u64) -> bool {
-    window.from.as_ref().is_none_or(|from| ms(from) <= now_ms)
+fn has_started(window: &Maintenance, now_ms: u64) -> bool {
+    window
+        .from
+        .as_ref()
+        .is_none_or(|from| unix_ms(from) <= now_ms)
 }
 
-fn is_over(window: &Maintenance, now_ms: u64) -> bool {
+fn has_ended(window: &Maintenance, now_ms: u64) -> bool {
     let until = window.until.as_ref();
-    until.is_some_and(|until| ms(until) <= now_ms)
+    until.is_some_and(|until| unix_ms(until) <= now_ms)
 }
 
-/// Returns the windows that `stays` accepts.
-fn windows(agent: &CachedAgent, stays: impl Fn(&Maintenance) -> bool) -> Vec<&Maintenance> {
+/// Returns the windows that `keep` accepts.
+fn filter_windows(agent: &CachedAgent, keep: impl Fn(&Maintenance) -> bool) -> Vec<&Maintenance> {
     let windows = agent.maintenance.iter();
-    windows.filter(|window| stays(window)).collect()
+    windows.filter(|window| keep(window)).collect()
 }
 
-fn purpose(window: &Maintenance) -> String {
+fn drain_reason(window: &Maintenance) -> String {
     let until = window.until.as_ref().map(|until| until.0);
     let until = until.map_or(String::new(), |until: Timestamp| format!(" until {until}"));
     format!("maintenance{until}")
@@ -122,11 +125,11 @@ impl DrainTransition {
         let spec = match self {
             Self::Start(drain) => json!({ "unschedulable": true, "drain": drain }),
             Self::Cancel => {
-                let later = windows(agent, |window| !has_begun(window, now_ms));
+                let later = filter_windows(agent, |window| !has_started(window, now_ms));
                 json!({ "drain": Value::Null, "maintenance": later })
             }
             Self::EndMaintenance(afterwards) => {
-                let left = windows(agent, |window| !is_over(window, now_ms));
+                let left = filter_windows(agent, |window| !has_ended(window, now_ms));
                 let cordoned = *afterwards == Afterwards::StayCordoned;
                 json!({ "drain": Value::Null, "unschedulable": cordoned, "maintenance": left })
             }
@@ -134,19 +137,21 @@ impl DrainTransition {
                 let mut taints = agent.taints.clone();
                 let new = taints.iter_mut().filter(|taint| taints::evicts(taint));
                 for taint in new {
-                    taint.time_added.get_or_insert_with(|| ops::moment(now_ms));
+                    taint
+                        .time_added
+                        .get_or_insert_with(|| ops::condition_time(now_ms));
                 }
                 json!({ "taints": taints })
             }
         };
-        let about = object_ref(agent);
-        let body = json!({ "metadata": ops::unchanged(&agent.meta), "spec": spec });
-        let operations = vec![ops::patch_object(&about, body)];
-        ReconcileWrite { about, operations }
+        let object = object_ref(agent);
+        let body = json!({ "metadata": ops::preconditions(&agent.meta), "spec": spec });
+        let operations = vec![ops::patch_object(&object, body)];
+        ReconcileWrite { object, operations }
     }
 
     /// Returns the Event for the transition, if any.
-    pub(super) fn record(&self, agent: &CachedAgent) -> Option<EventRecord> {
+    pub(super) fn event(&self, agent: &CachedAgent) -> Option<EventRecord> {
         let (reason, message) = match self {
             Self::Start(drain) => {
                 let why = drain.reason.as_deref();

@@ -15,7 +15,7 @@ pub(super) const ENDED: &str = "Ended";
 
 /// Minimum time for a scheduler to reconnect after its server died or restarted. Mesos's driver
 /// waits up to 2 s between attempts, and pymesos 2 s, then 4 s.
-const GRACE_MS: u64 = 10_000;
+const RECONNECT_GRACE_MS: u64 = 10_000;
 
 /// The action to take for a framework.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,41 +46,41 @@ pub(super) struct ConnectionObservation {
 /// terminating a framework that has only just disconnected, it is used only for disconnects that
 /// precede this leader.
 pub(super) fn decide(
-    of: &CachedFramework,
+    framework: &CachedFramework,
     servers: &ServerLeases,
     seen: ConnectionObservation,
     now_ms: u64,
 ) -> FailoverAction {
-    if of.has_ended() {
-        let has_condition = of.status.conditions.iter().any(|c| c.kind == ENDED);
+    if framework.has_ended() {
+        let has_condition = framework.status.conditions.iter().any(|c| c.kind == ENDED);
         return if has_condition {
             FailoverAction::Wait(None)
         } else {
             FailoverAction::RecordTeardown
         };
     }
-    if !of.is_mesos {
+    if !framework.is_mesos {
         return FailoverAction::Wait(None);
     }
-    let since_ms = match &of.status.connection {
+    let since_ms = match &framework.status.connection {
         Some(connection) if connection.connected => {
-            let until_ms = servers.until(&connection.server, seen.at_ms);
-            return stays_until(until_ms, now_ms, FailoverAction::Disconnect);
+            let until_ms = servers.stream_expiry_ms(&connection.server, seen.at_ms);
+            return wait_until(until_ms, now_ms, FailoverAction::Disconnect);
         }
-        Some(connection) => match gone_since(connection, seen, now_ms) {
+        Some(connection) => match disconnected_since(connection, seen, now_ms) {
             Some(since_ms) => since_ms,
             None => return FailoverAction::Disconnect,
         },
         // The server that created the framework has not recorded the stream yet, or died before it
         // could.
-        None => of.meta.created_ms,
+        None => framework.meta.created_ms,
     };
-    let deadline_ms = since_ms.saturating_add(of.failover_ms);
-    let at_ms = deadline_ms.max(seen.at_ms.saturating_add(GRACE_MS));
-    stays_until(at_ms, now_ms, FailoverAction::Terminate)
+    let deadline_ms = since_ms.saturating_add(framework.failover_ms);
+    let at_ms = deadline_ms.max(seen.at_ms.saturating_add(RECONNECT_GRACE_MS));
+    wait_until(at_ms, now_ms, FailoverAction::Terminate)
 }
 
-fn stays_until(at_ms: u64, now_ms: u64, then: FailoverAction) -> FailoverAction {
+fn wait_until(at_ms: u64, now_ms: u64, then: FailoverAction) -> FailoverAction {
     if now_ms < at_ms {
         FailoverAction::Wait(Some(at_ms))
     } else {
@@ -89,47 +89,56 @@ fn stays_until(at_ms: u64, now_ms: u64, then: FailoverAction) -> FailoverAction 
 }
 
 /// Returns the disconnect time, or `None` if it is missing or in the future.
-fn gone_since(connection: &Connection, seen: ConnectionObservation, now_ms: u64) -> Option<u64> {
+fn disconnected_since(
+    connection: &Connection,
+    seen: ConnectionObservation,
+    now_ms: u64,
+) -> Option<u64> {
     let since = connection.since.as_ref()?;
     let since_ms = u64::try_from(since.0.as_millisecond()).ok()?;
-    let was_before = since_ms <= now_ms.saturating_add(GRACE_MS);
+    let was_before = since_ms <= now_ms.saturating_add(RECONNECT_GRACE_MS);
     was_before.then_some(if seen.changed { seen.at_ms } else { since_ms })
 }
 
 /// Returns the status write for the action. It is conditional, so a concurrent reconnect wins.
-pub(super) fn write(
-    of: &CachedFramework,
+pub(super) fn status_write(
+    framework: &CachedFramework,
     action: FailoverAction,
     now_ms: u64,
 ) -> Option<ReconcileWrite> {
-    let now = ops::micro_time(now_ms);
+    let now = ops::format_micro_time(now_ms);
     let status = match action {
         FailoverAction::Wait(_) => return None,
         FailoverAction::Disconnect => json!({ "connection": { "connected": false, "since": now } }),
         FailoverAction::Terminate => {
             let message = format!(
                 "its scheduler disconnected and did not reconnect in time: failoverTimeout is {} s",
-                of.failover_ms / 1_000
+                framework.failover_ms / 1_000
             );
-            let conditions = ended(of, "SchedulerAway", message, now_ms);
+            let conditions = with_ended_condition(framework, "SchedulerAway", message, now_ms);
             json!({ "endedAt": now, "conditions": conditions })
         }
         FailoverAction::RecordTeardown => {
             let message = "it was torn down".to_owned();
-            json!({ "conditions": ended(of, "TornDown", message, now_ms) })
+            json!({ "conditions": with_ended_condition(framework, "TornDown", message, now_ms) })
         }
     };
-    Some(ReconcileWrite::status_if_unchanged(of, &status))
+    Some(ReconcileWrite::status_if_unchanged(framework, &status))
 }
 
-fn ended(of: &CachedFramework, reason: &str, message: String, now_ms: u64) -> Vec<Condition> {
-    let mut conditions = of.status.conditions.clone();
+fn with_ended_condition(
+    framework: &CachedFramework,
+    reason: &str,
+    message: String,
+    now_ms: u64,
+) -> Vec<Condition> {
+    let mut conditions = framework.status.conditions.clone();
     let ended = Condition {
         kind: ENDED.to_owned(),
         status: "True".to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message),
-        last_transition_time: serde_json::from_value(Value::String(ops::time(now_ms))).ok(),
+        last_transition_time: serde_json::from_value(Value::String(ops::format_time(now_ms))).ok(),
     };
     condition::set(&mut conditions, ended);
     conditions
@@ -157,7 +166,7 @@ mod tests {
 
     /// Builds a connection whose state has not changed for `for_ms`.
     fn connection(connected: bool, for_ms: u64) -> Value {
-        let since = ops::micro_time(NOW - for_ms);
+        let since = ops::format_micro_time(NOW - for_ms);
         json!({ "connection": {
             "stream": "s", "server": "s1", "connected": connected, "since": since,
         } })
@@ -172,16 +181,21 @@ mod tests {
     }
 
     #[test]
-    fn a_framework_ends_once_its_scheduler_was_away_for_too_long() {
-        let ended = json!({ "endedAt": ops::micro_time(NOW) });
-        let ahead = ops::micro_time(NOW + 3_600_000);
+    fn framework_terminates_after_the_failover_timeout() {
+        let ended = json!({ "endedAt": ops::format_micro_time(NOW) });
+        let ahead = ops::format_micro_time(NOW + 3_600_000);
         let ahead = json!({ "connection": { "stream": "s", "since": ahead } });
         let undated = json!({ "connection": { "stream": "s" } });
-        let stays = |ms: u64| FailoverAction::Wait(Some(ms));
+        let blockers = |ms: u64| FailoverAction::Wait(Some(ms));
         let table = [
             // Without a timeout: ten seconds by the leader's own clock, regardless of the status.
-            ("0s", connection(false, 9_000), 9_000, stays(NOW + 1_000)),
-            ("0s", connection(false, 60_000), 9_000, stays(NOW + 1_000)),
+            ("0s", connection(false, 9_000), 9_000, blockers(NOW + 1_000)),
+            (
+                "0s",
+                connection(false, 60_000),
+                9_000,
+                blockers(NOW + 1_000),
+            ),
             (
                 "0s",
                 connection(false, 10_000),
@@ -189,18 +203,23 @@ mod tests {
                 FailoverAction::Terminate,
             ),
             // With a timeout, regardless of which leader saw the disconnect.
-            ("60s", connection(false, 59_000), 20_000, stays(NOW + 1_000)),
+            (
+                "60s",
+                connection(false, 59_000),
+                20_000,
+                blockers(NOW + 1_000),
+            ),
             (
                 "60s",
                 connection(false, 60_000),
                 20_000,
                 FailoverAction::Terminate,
             ),
-            ("60s", connection(false, 60_000), 0, stays(NOW + 10_000)),
+            ("60s", connection(false, 60_000), 0, blockers(NOW + 10_000)),
             ("0s", undated, 9_000, FailoverAction::Disconnect),
             ("0s", ahead, 9_000, FailoverAction::Disconnect),
             // Never connected.
-            ("0s", json!({}), 9_000, stays(NOW + 1_000)),
+            ("0s", json!({}), 9_000, blockers(NOW + 1_000)),
             ("0s", json!({}), 10_000, FailoverAction::Terminate),
             ("0s", ended, 0, FailoverAction::RecordTeardown),
         ];
@@ -216,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_of_a_server_ends_nothing_that_this_leader_saw_begin() {
+    fn observed_disconnect_is_timed_by_the_leaders_clock() {
         let slow = connection(false, 900_000);
         let framework = framework(true, "60s", &slow);
         let seen = ConnectionObservation {
@@ -228,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_ends_with_its_server() {
+    fn framework_is_disconnected_when_its_servers_lease_expires() {
         let away = [9_999, 10_000].map(|ago_ms| {
             // Its server's Lease is not renewed, so the status is ignored.
             let framework = framework(true, "0s", &connection(true, 60_000));

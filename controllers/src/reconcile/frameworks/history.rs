@@ -18,55 +18,57 @@ const TASKS_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct CompletedHistory {
     /// By framework, oldest first.
-    kept: BTreeMap<ObjectKey, BTreeSet<(u64, ObjectKey)>>,
+    by_framework: BTreeMap<ObjectKey, BTreeSet<(u64, ObjectKey)>>,
     /// Tasks that were displaced from the history and must be deleted.
-    dropped: BTreeSet<ObjectKey>,
+    displaced: BTreeSet<ObjectKey>,
 }
 
 impl CompletedHistory {
     /// Adds a terminated task, and returns an older one that it displaces. A task is added only
-    /// once its updates are acknowledged, or if `is_over`: its framework has terminated and will
-    /// acknowledge nothing.
-    pub(super) fn note(&mut self, task: &CachedTask, is_over: bool) -> Option<ObjectKey> {
-        let heard = task.mesos.filter(|heard| heard.all_acked || is_over)?;
-        if !task.state.is_terminal() || task.meta.deleting || self.dropped.contains(&task.key) {
+    /// once its updates are acknowledged, or if `framework_ended`, since a terminated framework
+    /// acknowledges nothing.
+    pub(super) fn insert(&mut self, task: &CachedTask, framework_ended: bool) -> Option<ObjectKey> {
+        let acks = task
+            .mesos
+            .filter(|acks| acks.all_acked || framework_ended)?;
+        if !task.state.is_terminal() || task.meta.deleting || self.displaced.contains(&task.key) {
             return None;
         }
-        let kept = self.kept.entry(task.framework.clone()).or_default();
-        kept.insert((heard.finished_ms, task.key.clone()));
+        let kept = self.by_framework.entry(task.framework.clone()).or_default();
+        kept.insert((acks.finished_ms, task.key.clone()));
         if kept.len() <= TASKS_MAX {
             return None;
         }
         let (_, oldest) = kept.pop_first()?;
-        self.dropped.insert(oldest.clone());
+        self.displaced.insert(oldest.clone());
         Some(oldest)
     }
 
     /// Removes the entry for an old version of a task.
-    pub(super) fn forget(&mut self, task: &CachedTask) {
-        let Some(heard) = task.mesos else { return };
-        if let Some(kept) = self.kept.get_mut(&task.framework) {
-            kept.remove(&(heard.finished_ms, task.key.clone()));
+    pub(super) fn remove(&mut self, task: &CachedTask) {
+        let Some(acks) = task.mesos else { return };
+        if let Some(kept) = self.by_framework.get_mut(&task.framework) {
+            kept.remove(&(acks.finished_ms, task.key.clone()));
             if kept.is_empty() {
-                self.kept.remove(&task.framework);
+                self.by_framework.remove(&task.framework);
             }
         }
     }
 
     /// Handles the deletion of a task.
-    pub(super) fn gone(&mut self, task: &ObjectKey) {
-        self.dropped.remove(task);
+    pub(super) fn on_deleted(&mut self, task: &ObjectKey) {
+        self.displaced.remove(task);
     }
 
     /// Whether the task was displaced and must be deleted.
-    pub(super) fn drops(&self, task: &ObjectKey) -> bool {
-        self.dropped.contains(task)
+    pub(super) fn is_displaced(&self, task: &ObjectKey) -> bool {
+        self.displaced.contains(task)
     }
 }
 
 /// Returns the namespace's terminated Mesos frameworks that exceed the history limit. Other
 /// frameworks stay until their creator deletes them.
-pub(super) fn forgotten(cache: &ObjectCache, namespace: &str) -> Vec<ObjectKey> {
+pub(super) fn displaced_frameworks(cache: &ObjectCache, namespace: &str) -> Vec<ObjectKey> {
     let ended = |f: &&Arc<CachedFramework>| *f.key.namespace == *namespace && f.is_mesos;
     let frameworks = cache.frameworks.iter().filter(ended);
     let ended = frameworks.filter_map(|f| Some((Reverse(f.status.ended_at.as_ref()?.0), &f.key)));
@@ -91,38 +93,38 @@ mod tests {
             "apiVersion": "stoa.dev/v1", "kind": "Task",
             "metadata": { "name": name, "namespace": "n" },
             "spec": { "framework": "f", "mesos": {} },
-            "status": { "state": "Finished", "finishedAt": ops::micro_time(at_ms), "updates": updates },
+            "status": { "state": "Finished", "finishedAt": ops::format_micro_time(at_ms), "updates": updates },
         });
         let task: kinds::Task = serde_json::from_value(object).unwrap();
         CachedTask::parse(task, at_ms)
     }
 
     #[test]
-    fn the_newest_tasks_are_remembered_and_those_of_which_nobody_has_heard() {
+    fn history_keeps_the_newest_and_unacknowledged_tasks() {
         let (mut history, none) = (CompletedHistory::default(), json!([]));
         let unheard = task("unheard", 1, &json!([{}]));
-        assert_eq!(history.note(&unheard, false), None);
+        assert_eq!(history.insert(&unheard, false), None);
         for n in 0..TASKS_MAX as u64 {
             // The oldest task is observed last.
             let one = task(&format!("t{n}"), 9_000 - n, &none);
-            assert_eq!(history.note(&one, false), None);
+            assert_eq!(history.insert(&one, false), None);
         }
         let oldest = ObjectKey::new("n", "t999");
         assert_eq!(
-            history.note(&task("new", 9_999, &none), false),
+            history.insert(&task("new", 9_999, &none), false),
             Some(oldest.clone())
         );
-        assert!(history.drops(&oldest));
+        assert!(history.is_displaced(&oldest));
         assert_eq!(
-            history.note(&task("t999", 8_001, &none), false),
+            history.insert(&task("t999", 8_001, &none), false),
             None,
             "it is on its way out"
         );
-        assert_eq!(history.note(&unheard, true), Some(unheard.key.clone()));
+        assert_eq!(history.insert(&unheard, true), Some(unheard.key.clone()));
     }
 
     #[test]
-    fn the_newest_frameworks_of_a_namespace_are_remembered() {
+    fn history_keeps_the_newest_frameworks_per_namespace() {
         let mut cache = ObjectCache::default();
         for n in 0..FRAMEWORKS_MAX as u64 + 2 {
             for (namespace, mesos) in [("a", json!({})), ("b", Value::Null)] {
@@ -130,14 +132,14 @@ mod tests {
                     "apiVersion": "stoa.dev/v1", "kind": "Framework",
                     "metadata": { "name": format!("f{n}"), "namespace": namespace },
                     "spec": { "pool": "p", "mesos": mesos },
-                    "status": { "endedAt": ops::micro_time(1_000 + n) },
+                    "status": { "endedAt": ops::format_micro_time(1_000 + n) },
                 });
                 let framework = serde_json::from_value(object).unwrap();
                 cache.apply(WatchedEvent::Framework(ListWatchEvent::Item(framework)), 0);
             }
         }
         let old = ["f1", "f0"].map(|name| ObjectKey::new("a", name));
-        assert_eq!(forgotten(&cache, "a"), old);
-        assert_eq!(forgotten(&cache, "b"), []);
+        assert_eq!(displaced_frameworks(&cache, "a"), old);
+        assert_eq!(displaced_frameworks(&cache, "b"), []);
     }
 }

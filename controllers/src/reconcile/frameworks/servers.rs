@@ -19,12 +19,12 @@ const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "stoa-mesos-";
 
 /// Default Lease duration. Servers renew every 2 s.
-const LEASE_MS: u64 = 10_000;
+const DEFAULT_LEASE_MS: u64 = 10_000;
 
 /// The Lease expiry of each server.
 #[derive(Debug, Default)]
 pub(super) struct ServerLeases {
-    until: BTreeMap<String, u64>,
+    expiries: BTreeMap<String, u64>,
 }
 
 impl ServerLeases {
@@ -40,21 +40,23 @@ impl ServerLeases {
             // A relist, not a renewal.
             return;
         }
-        let spec = lease.kind.spec.as_ref();
+        let spec = lease.object.spec.as_ref();
         let seconds = spec.and_then(|spec| spec.lease_duration_seconds);
         let seconds = seconds.and_then(|seconds| u64::try_from(seconds).ok());
-        let holds_ms = seconds.map_or(LEASE_MS, |seconds| seconds.saturating_mul(1_000));
+        let duration_ms = seconds.map_or(DEFAULT_LEASE_MS, |seconds| seconds.saturating_mul(1_000));
         // Forget servers whose Lease expired long ago.
-        self.until
-            .retain(|_, until| until.saturating_add(LEASE_MS) > now_ms);
-        self.until
-            .insert(server.to_owned(), now_ms.saturating_add(holds_ms));
+        self.expiries
+            .retain(|_, until| until.saturating_add(DEFAULT_LEASE_MS) > now_ms);
+        self.expiries
+            .insert(server.to_owned(), now_ms.saturating_add(duration_ms));
     }
 
     /// Returns until when a stream first observed at `seen_ms` counts as open without a further
     /// renewal. A recovered server may accept a stream before its renewal is observed.
-    pub(super) fn until(&self, server: &str, seen_ms: u64) -> u64 {
-        let known = self.until.get(server).copied();
-        known.unwrap_or(0).max(seen_ms.saturating_add(LEASE_MS))
+    pub(super) fn stream_expiry_ms(&self, server: &str, seen_ms: u64) -> u64 {
+        let known = self.expiries.get(server).copied();
+        known
+            .unwrap_or(0)
+            .max(seen_ms.saturating_add(DEFAULT_LEASE_MS))
     }
 }

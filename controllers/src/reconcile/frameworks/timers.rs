@@ -13,13 +13,13 @@ pub(super) struct FrameworkTimers {
 
 impl FrameworkTimers {
     /// Sets or clears a framework's timer.
-    pub(super) fn set(&mut self, of: &ObjectKey, at_ms: Option<u64>) {
-        if let Some(before) = self.times.remove(of) {
-            self.order.remove(&(before, of.clone()));
+    pub(super) fn set(&mut self, framework: &ObjectKey, at_ms: Option<u64>) {
+        if let Some(before) = self.times.remove(framework) {
+            self.order.remove(&(before, framework.clone()));
         }
         if let Some(at_ms) = at_ms {
-            self.times.insert(of.clone(), at_ms);
-            self.order.insert((at_ms, of.clone()));
+            self.times.insert(framework.clone(), at_ms);
+            self.order.insert((at_ms, framework.clone()));
         }
     }
 

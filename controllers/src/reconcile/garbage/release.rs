@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{GarbageCollector, waits, write, writes};
+use super::{GarbageCollector, is_foreground_deleting, reconcile_write, writes};
 use crate::effect::WriteOutcome;
 use crate::model::{
     AGENT_FINALIZER, CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectKey, ObjectRef,
@@ -41,14 +41,14 @@ impl Default for BlockedDeletionReports {
 
 impl BlockedDeletionReports {
     /// Handles a write result. A permanent rejection is reported as blocking the deletion.
-    pub(super) fn settled(&mut self, about: &ObjectRef, outcome: &WriteOutcome) {
-        if let Err(refusal) = outcome
-            && matches!(refusal.code, 400 | 403 | 413 | 422)
+    pub(super) fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome) {
+        if let Err(rejection) = outcome
+            && matches!(rejection.code, 400 | 403 | 413 | 422)
             && about.resource_type.kind != "Event"
         {
             let text = format!(
                 "the deletion is blocked by a rejected write: {}",
-                refusal.message
+                rejection.message
             );
             self.pending.insert(about.clone(), text);
         }
@@ -66,7 +66,7 @@ impl BlockedDeletionReports {
 
 impl GarbageCollector {
     /// Returns the writes that advance the object's deletion.
-    pub(super) fn release(
+    pub(super) fn advance_deletion(
         &mut self,
         cache: &ObjectCache,
         object: &ObjectRef,
@@ -74,17 +74,17 @@ impl GarbageCollector {
         now_ms: u64,
     ) -> Vec<ReconcileWrite> {
         let orphans = meta.finalizers.iter().any(|f| f == ORPHAN_FINALIZER);
-        if !waits(meta) && !orphans {
+        if !is_foreground_deleting(meta) && !orphans {
             return Vec::new();
         }
         if !self.is_synced() {
-            self.held.insert(object.clone());
+            self.deferred.insert(object.clone());
             if self.reports.waiting.insert(object.clone()) {
                 self.reports.unlisted.postpone(object.clone(), now_ms);
             }
             return Vec::new();
         }
-        if waits(meta) {
+        if is_foreground_deleting(meta) {
             self.delete_foreground(cache, object, meta)
         } else {
             self.orphan(cache, object, meta)
@@ -98,22 +98,22 @@ impl GarbageCollector {
         object: &ObjectRef,
         meta: &CachedMeta,
     ) -> Vec<ReconcileWrite> {
-        let blocking = self.blocking(cache, object, meta);
+        let blocking = self.blocking_dependents(cache, object, meta);
         if blocking.is_empty() {
-            let free = writes::unfinalize(object, meta, FOREGROUND_FINALIZER);
-            return vec![write(object, free)];
+            let free = writes::remove_finalizer(object, meta, FOREGROUND_FINALIZER);
+            return vec![reconcile_write(object, free)];
         }
         let mut writes = Vec::new();
         for (one, dependent) in blocking {
             if !dependent.deleting {
                 let operation = self.check_owners(cache, &one, &dependent);
-                writes.extend(operation.map(|operation| write(object, operation)));
-            } else if let Some(finalizer) = foreign(&dependent) {
+                writes.extend(operation.map(|operation| reconcile_write(object, operation)));
+            } else if let Some(finalizer) = foreign_finalizer(&dependent) {
                 let (kind, name) = (&one.resource_type.kind, &one.key.name);
                 // Events about a cluster-scoped owner go to the `default` namespace.
-                let is_near = object.resource_type.namespaced
+                let same_namespace = object.resource_type.namespaced
                     || ["", "default"].contains(&&*one.key.namespace);
-                let text = if is_near {
+                let text = if same_namespace {
                     format!(
                         "waits for {kind} {name}, which has the finalizer {finalizer}: the \
                          controller that added it must remove it"
@@ -137,25 +137,26 @@ impl GarbageCollector {
         meta: &CachedMeta,
     ) -> Vec<ReconcileWrite> {
         // An object in another namespace that cites this uid is not a dependent.
-        let is_near = |one: &&ObjectRef| {
+        let same_namespace = |one: &&ObjectRef| {
             !object.resource_type.namespaced || one.key.namespace == object.key.namespace
         };
         let dependents = self.dependents.get(&meta.uid).into_iter().flatten();
-        let mut dependents = dependents.filter(is_near).peekable();
+        let mut dependents = dependents.filter(same_namespace).peekable();
         if dependents.peek().is_none() {
-            let free = writes::unfinalize(object, meta, ORPHAN_FINALIZER);
-            return vec![write(object, free)];
+            let free = writes::remove_finalizer(object, meta, ORPHAN_FINALIZER);
+            return vec![reconcile_write(object, free)];
         }
         let each = dependents.filter_map(|one| {
             let dependent = self.meta(cache, one)?;
             Some(writes::remove_owners(one, dependent, &[&meta.uid]))
         });
-        each.map(|operation| write(object, operation)).collect()
+        each.map(|operation| reconcile_write(object, operation))
+            .collect()
     }
 
     /// Returns the dependents that block the deletion. One that itself waits for this object is
     /// excluded, or an ownership cycle would deadlock.
-    fn blocking(
+    fn blocking_dependents(
         &self,
         cache: &ObjectCache,
         object: &ObjectRef,
@@ -189,7 +190,7 @@ impl GarbageCollector {
             if meta.uid == uid {
                 return true;
             }
-            if waits(meta) && known.insert(&*meta.uid) {
+            if is_foreground_deleting(meta) && known.insert(&*meta.uid) {
                 open.extend(self.dependents.get(&meta.uid).into_iter().flatten());
             }
         }
@@ -198,12 +199,15 @@ impl GarbageCollector {
 
     /// Reports the deletions that have waited too long for a kind to be listed.
     pub(super) fn report_unlisted(&mut self, now_ms: u64) {
-        for object in self.reports.unlisted.take(now_ms) {
+        for object in self.reports.unlisted.take_due(now_ms) {
             self.reports.waiting.remove(&object);
-            if let Some(resource_type) = self.unlisted().filter(|_| self.held.contains(&object)) {
+            if let Some(resource_type) = self
+                .unlisted_type()
+                .filter(|_| self.deferred.contains(&object))
+            {
                 let text = format!(
                     "waits until all {} can be listed, because they may be its dependents",
-                    resource(resource_type)
+                    qualified_resource(resource_type)
                 );
                 self.reports.pending.insert(object, text);
             }
@@ -242,7 +246,7 @@ impl GarbageCollector {
                 .into(),
                 key: ObjectKey::new("", &operation.target.name),
             };
-            writes.push(write(&about, operation));
+            writes.push(reconcile_write(&about, operation));
             self.reports.last.insert(uid, text);
         }
         writes
@@ -250,14 +254,14 @@ impl GarbageCollector {
 }
 
 /// Returns a finalizer that these controllers do not remove.
-fn foreign(meta: &CachedMeta) -> Option<&String> {
+fn foreign_finalizer(meta: &CachedMeta) -> Option<&String> {
     let ours = [FOREGROUND_FINALIZER, ORPHAN_FINALIZER, AGENT_FINALIZER];
     let mut finalizers = meta.finalizers.iter();
     finalizers.find(|finalizer| !ours.contains(&finalizer.as_str()))
 }
 
 /// Formats the qualified resource name, such as `tasks.stoa.dev`.
-fn resource(resource_type: &ResourceType) -> String {
+fn qualified_resource(resource_type: &ResourceType) -> String {
     match resource_type.group() {
         "" => resource_type.plural.clone(),
         group => format!("{}.{group}", resource_type.plural),

@@ -11,19 +11,23 @@ use crate::object_cache::{ListWatchEvent, RESOURCE_TYPES};
 impl GarbageCollector {
     /// Applies a discovery result. Objects of a removed kind count as deleted.
     pub(super) fn set_resource_types(&mut self, resource_types: Vec<Arc<ResourceType>>) {
-        let went: Vec<Arc<ResourceType>> = self.partial_objects.keys().cloned().collect();
-        for resource_type in went
+        let known: Vec<Arc<ResourceType>> = self.partial_objects.keys().cloned().collect();
+        for resource_type in known
             .into_iter()
             .filter(|resource_type| !resource_types.contains(resource_type))
         {
-            let heads = self
+            let partials = self
                 .partial_objects
                 .remove(&resource_type)
                 .unwrap_or_default();
-            for head in heads.iter() {
-                self.note(|| object_ref(&resource_type, head), Some(&head.meta), None);
+            for partial in partials.iter() {
+                self.update_graph(
+                    || object_ref(&resource_type, partial),
+                    Some(&partial.meta),
+                    None,
+                );
             }
-            self.alive.retain(|_, of| *of != resource_type);
+            self.live_owners.retain(|_, of| *of != resource_type);
         }
         self.resource_types = resource_types;
         self.mark_all();
@@ -42,35 +46,43 @@ impl GarbageCollector {
         match seen {
             ListWatchEvent::Reset => objects.reset(),
             ListWatchEvent::Item(item) => {
-                let head = PartialObject::of(&item.metadata);
-                let known = if head.matters() {
-                    let Some(delta) = objects.put(head.clone()) else {
+                let partial = PartialObject::from_metadata(&item.metadata);
+                let known = if partial.is_gc_relevant() {
+                    let Some(delta) = objects.upsert(partial.clone()) else {
                         return;
                     };
                     delta.old
-                } else if let Some(delta) = objects.remove(&head.key) {
+                } else if let Some(delta) = objects.remove(&partial.key) {
                     delta.old
                 } else {
                     return;
                 };
                 let old = known.as_deref().map(|old| &old.meta);
-                self.note(|| object_ref(resource_type, &head), old, Some(&head.meta));
+                self.update_graph(
+                    || object_ref(resource_type, &partial),
+                    old,
+                    Some(&partial.meta),
+                );
             }
-            ListWatchEvent::Gone(item) => {
-                let head = PartialObject::of(&item.metadata);
-                let known = objects.remove(&head.key).and_then(|delta| delta.old);
-                self.departed(&head.meta.uid);
+            ListWatchEvent::Deleted(item) => {
+                let partial = PartialObject::from_metadata(&item.metadata);
+                let known = objects.remove(&partial.key).and_then(|delta| delta.old);
+                self.on_deleted(&partial.meta.uid);
                 if let Some(old) = known {
-                    self.note(|| object_ref(resource_type, &head), Some(&old.meta), None);
+                    self.update_graph(
+                        || object_ref(resource_type, &partial),
+                        Some(&old.meta),
+                        None,
+                    );
                 }
             }
             ListWatchEvent::Synced(version) => {
-                let gone = objects.sync(*version);
+                let gone = objects.finish_list(*version);
                 for old in gone.into_iter().filter_map(|delta| delta.old) {
-                    self.note(|| object_ref(resource_type, &old), Some(&old.meta), None);
+                    self.update_graph(|| object_ref(resource_type, &old), Some(&old.meta), None);
                 }
                 // Deletions may have been missed between two watches.
-                self.alive.retain(|_, of| of != resource_type);
+                self.live_owners.retain(|_, of| of != resource_type);
                 self.mark_all();
             }
         }
@@ -78,15 +90,15 @@ impl GarbageCollector {
 
     /// Whether all kinds have been listed, so that every possible dependent is known.
     pub(super) fn is_synced(&self) -> bool {
-        !self.resource_types.is_empty() && self.unlisted().is_none()
+        !self.resource_types.is_empty() && self.unlisted_type().is_none()
     }
 
     /// Returns a kind that has not been listed yet.
-    pub(super) fn unlisted(&self) -> Option<&Arc<ResourceType>> {
+    pub(super) fn unlisted_type(&self) -> Option<&Arc<ResourceType>> {
         let known = |resource_type: &Arc<ResourceType>| {
             self.partial_objects
                 .get(resource_type)
-                .is_some_and(|heads| heads.synced())
+                .is_some_and(|partials| partials.synced())
         };
         let mut resource_types = self.resource_types.iter();
         resource_types
@@ -95,15 +107,18 @@ impl GarbageCollector {
 
     fn mark_all(&mut self) {
         let dependents = self.dependents.values().flatten().cloned();
-        for object in std::mem::take(&mut self.held).into_iter().chain(dependents) {
-            self.agenda.mark(object);
+        for object in std::mem::take(&mut self.deferred)
+            .into_iter()
+            .chain(dependents)
+        {
+            self.work_queue.mark(object);
         }
     }
 }
 
-fn object_ref(resource_type: &Arc<ResourceType>, head: &PartialObject) -> ObjectRef {
+fn object_ref(resource_type: &Arc<ResourceType>, partial: &PartialObject) -> ObjectRef {
     ObjectRef {
         resource_type: Arc::clone(resource_type),
-        key: head.key.clone(),
+        key: partial.key.clone(),
     }
 }

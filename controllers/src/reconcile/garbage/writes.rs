@@ -7,27 +7,34 @@ use serde_json::{Value, json};
 use crate::model::{CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectKey, ObjectRef};
 use crate::ops;
 
-/// Deletes a dependent, in the foreground if `first` is set. The object's own orphan or foreground
-/// finalizer is honoured.
-pub(super) fn remove(object: &ObjectRef, meta: &CachedMeta, first: bool) -> TransactionOperation {
+/// Deletes a dependent, in the foreground if `foreground` is set. The object's own orphan or
+/// foreground finalizer is honoured.
+pub(super) fn delete(
+    object: &ObjectRef,
+    meta: &CachedMeta,
+    foreground: bool,
+) -> TransactionOperation {
     let has = |finalizer: &str| meta.finalizers.iter().any(|f| f == finalizer);
-    let policy = match (has(ORPHAN_FINALIZER), first || has(FOREGROUND_FINALIZER)) {
+    let policy = match (
+        has(ORPHAN_FINALIZER),
+        foreground || has(FOREGROUND_FINALIZER),
+    ) {
         (true, _) => "Orphan",
         (false, true) => "Foreground",
         (false, false) => "Background",
     };
-    let mut operation = ops::delete_of(ops::object_target(object), &meta.uid, None);
+    let mut operation = ops::delete_target(ops::object_target(object), &meta.uid, None);
     operation.body["propagationPolicy"] = policy.into();
     operation
 }
 
-pub(super) fn unfinalize(
+pub(super) fn remove_finalizer(
     object: &ObjectRef,
     meta: &CachedMeta,
     finalizer: &str,
 ) -> TransactionOperation {
     let kept: Vec<&String> = meta.finalizers.iter().filter(|f| *f != finalizer).collect();
-    metadata(object, meta, "finalizers", json!(kept))
+    patch_metadata(object, meta, "finalizers", json!(kept))
 }
 
 /// Removes these owner references from a dependent.
@@ -38,40 +45,45 @@ pub(super) fn remove_owners(
 ) -> TransactionOperation {
     let kept = meta.owners.iter().filter(|o| !owners.contains(&&*o.uid));
     let kept: Vec<&OwnerReference> = kept.collect();
-    metadata(object, meta, "ownerReferences", json!(kept))
+    patch_metadata(object, meta, "ownerReferences", json!(kept))
 }
 
-fn metadata(
+fn patch_metadata(
     object: &ObjectRef,
     meta: &CachedMeta,
     field: &str,
     value: Value,
 ) -> TransactionOperation {
-    let mut metadata = ops::unchanged(meta);
+    let mut metadata = ops::preconditions(meta);
     metadata[field] = value;
     ops::patch_object(object, json!({ "metadata": metadata }))
 }
 
 /// Builds an Event about an object of any kind. A newer message overwrites it.
-pub(super) fn event(of: &ObjectRef, uid: &str, message: &str, now_ms: u64) -> TransactionOperation {
-    let name = format!("{}.{uid}", of.resource_type.plural);
-    let namespace = match &*of.key.namespace {
+pub(super) fn event(
+    object: &ObjectRef,
+    uid: &str,
+    message: &str,
+    now_ms: u64,
+) -> TransactionOperation {
+    let name = format!("{}.{uid}", object.resource_type.plural);
+    let namespace = match &*object.key.namespace {
         // As in Kubernetes.
         "" => "default",
         namespace => namespace,
     };
-    let now = ops::time(now_ms);
+    let now = ops::format_time(now_ms);
     let mut involved = json!({
-        "apiVersion": of.resource_type.api_version,
-        "kind": of.resource_type.kind,
-        "name": &*of.key.name,
+        "apiVersion": object.resource_type.api_version,
+        "kind": object.resource_type.kind,
+        "name": &*object.key.name,
         "uid": uid,
     });
-    if of.resource_type.namespaced {
+    if object.resource_type.namespaced {
         involved["namespace"] = namespace.into();
     }
     TransactionOperation {
-        target: ops::core("events", &ObjectKey::new(namespace, &name)),
+        target: ops::core_target("events", &ObjectKey::new(namespace, &name)),
         subresource: None,
         verb: TransactionVerb::Apply,
         body: json!({

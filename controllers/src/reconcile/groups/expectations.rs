@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use manifests::lifecycle::TaskState;
 use serde_json::Value;
 
-use super::members::end;
+use super::members::final_state;
 use crate::effect::WriteOutcome;
 use crate::model::{CachedGroup, CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
@@ -17,38 +17,38 @@ pub(super) struct GroupExpectations {
     /// Members that were written, and the minimum resourceVersion at which each must be observed.
     awaited: BTreeMap<ObjectKey, u64>,
     /// The group's resourceVersion after the last write.
-    written: u64,
+    written_version: u64,
     /// The final states of members that have since been deleted.
-    left: BTreeMap<ObjectKey, TaskState>,
+    final_states: BTreeMap<ObjectKey, TaskState>,
     /// The server's message if it rejected the members.
-    pub(super) refused: Option<String>,
+    pub(super) rejection: Option<String>,
     /// Whether a delayed retry is scheduled.
     pub(super) retry_scheduled: bool,
 }
 
 impl GroupExpectations {
     /// Records the members that are about to be written.
-    pub(super) fn sent(&mut self, awaited: Vec<(ObjectKey, u64)>) {
+    pub(super) fn expect_versions(&mut self, awaited: Vec<(ObjectKey, u64)>) {
         self.awaited.extend(awaited);
     }
 
     /// Handles a write result. Returns true for a new, permanent rejection that the user should
     /// see.
-    pub(super) fn settled(&mut self, outcome: &WriteOutcome) -> bool {
+    pub(super) fn on_write_result(&mut self, outcome: &WriteOutcome) -> bool {
         match outcome {
             Ok(results) => {
                 for result in results {
-                    self.take_in(result);
+                    self.record_version(result);
                 }
                 false
             }
-            Err(refusal) => {
+            Err(rejection) => {
                 self.awaited.clear();
                 // Other rejections are conflicts with changes that have not been observed yet.
-                let permanent = matches!(refusal.code, 400 | 403 | 413 | 422);
-                let is_new = permanent && self.refused.as_ref() != Some(&refusal.message);
+                let permanent = matches!(rejection.code, 400 | 403 | 413 | 422);
+                let is_new = permanent && self.rejection.as_ref() != Some(&rejection.message);
                 if is_new {
-                    self.refused = Some(refusal.message.clone());
+                    self.rejection = Some(rejection.message.clone());
                 }
                 is_new
             }
@@ -57,25 +57,25 @@ impl GroupExpectations {
 
     /// Records the resulting resourceVersion of the group or a member. A no-op write causes no
     /// watch event, so wait for the version instead of an event.
-    fn take_in(&mut self, result: &Value) {
+    fn record_version(&mut self, result: &Value) {
         let text = |field: &str| result["metadata"][field].as_str().unwrap_or_default();
         let Ok(version) = text("resourceVersion").parse::<u64>() else {
             return;
         };
         let key = ObjectKey::new(text("namespace"), text("name"));
         if result["kind"] == "TaskGroup" {
-            self.written = self.written.max(version);
-        } else if let Some(least) = self.awaited.get_mut(&key) {
-            *least = version;
+            self.written_version = self.written_version.max(version);
+        } else if let Some(min) = self.awaited.get_mut(&key) {
+            *min = version;
         }
     }
 
     /// Handles a change of a task in the group.
     pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedTask>) {
         let key = &delta.latest().key;
-        let is_there = |least: &u64| {
+        let is_there = |min: &u64| {
             let new = delta.new.as_ref();
-            new.is_none_or(|new| new.meta.version >= *least)
+            new.is_none_or(|new| new.meta.version >= *min)
         };
         if self.awaited.get(key).is_some_and(is_there) {
             self.awaited.remove(key);
@@ -86,28 +86,28 @@ impl GroupExpectations {
         };
         if let Some(old) = delta.old.as_deref().filter(|old| gone(old)) {
             // Overwrite the final state of any earlier task with this name.
-            match end(old) {
-                Some(state) => self.left.insert(key.clone(), state),
-                None => self.left.remove(key),
+            match final_state(old) {
+                Some(state) => self.final_states.insert(key.clone(), state),
+                None => self.final_states.remove(key),
             };
         }
     }
 
     /// Whether the cache reflects the last write. Until then, a missing member may be about to
     /// appear.
-    pub(super) fn has_seen_all(&mut self, cache: &ObjectCache, group: &CachedGroup) -> bool {
-        if self.written > 0 && cache.tasks.listed() >= self.written {
+    pub(super) fn is_satisfied(&mut self, cache: &ObjectCache, group: &CachedGroup) -> bool {
+        if self.written_version > 0 && cache.tasks.list_version() >= self.written_version {
             self.awaited.clear();
         }
-        self.awaited.retain(|key, least| {
+        self.awaited.retain(|key, min| {
             let task = cache.tasks.get(key);
-            task.is_none_or(|task| task.meta.version < *least)
+            task.is_none_or(|task| task.meta.version < *min)
         });
-        self.awaited.is_empty() && group.meta.version >= self.written
+        self.awaited.is_empty() && group.meta.version >= self.written_version
     }
 
     /// Returns the final state of a deleted member, if it was observed.
-    pub(super) fn left(&self, task: &ObjectKey) -> Option<TaskState> {
-        self.left.get(task).copied()
+    pub(super) fn final_state(&self, task: &ObjectKey) -> Option<TaskState> {
+        self.final_states.get(task).copied()
     }
 }

@@ -50,21 +50,21 @@ pub(super) enum MemberAction {
 }
 
 /// Returns a diff for every entry of the group's spec, in order.
-pub(super) fn of<'a>(
+pub(super) fn diff_all<'a>(
     cache: &ObjectCache,
     group: &'a CachedGroup,
-    notes: &GroupExpectations,
+    expectations: &GroupExpectations,
 ) -> Vec<MemberDiff<'a>> {
     let entries = group.spec.tasks.iter();
     entries
-        .map(|entry| member(cache, group, notes, entry))
+        .map(|entry| diff_member(cache, group, expectations, entry))
         .collect()
 }
 
-fn member<'a>(
+fn diff_member<'a>(
     cache: &ObjectCache,
     group: &'a CachedGroup,
-    notes: &GroupExpectations,
+    expectations: &GroupExpectations,
     entry: &'a GroupMember,
 ) -> MemberDiff<'a> {
     let name = format!("{}-{}", group.key.name, entry.name);
@@ -96,7 +96,9 @@ fn member<'a>(
             // A new task is created once this one is gone.
             (true, true) => MemberAction::AwaitName(own),
         };
-    } else if let Some(end) = gone(group, notes, &member).filter(|_| !changed) {
+    } else if let Some(end) =
+        deleted_member_state(group, expectations, &member).filter(|_| !changed)
+    {
         member.phase = MemberPhase::Ended(end);
     } else {
         member.action = task.map_or(MemberAction::Create, |other| {
@@ -118,29 +120,29 @@ fn is_up_to_date(group: &CachedGroup) -> bool {
 }
 
 /// Returns the final state of a deleted member, or `None` if it was never created.
-fn gone(
+fn deleted_member_state(
     group: &CachedGroup,
-    notes: &GroupExpectations,
+    expectations: &GroupExpectations,
     member: &MemberDiff<'_>,
 ) -> Option<TaskState> {
     if let Some(record) = member.record {
-        let end = notes.left(&member.key).or(record.ended);
+        let end = expectations.final_state(&member.key).or(record.ended);
         return Some(end.unwrap_or(TaskState::Killed));
     }
     // Releases before c43fded kept no member records, and created no members after the group had
     // started.
-    let unnoted = group.status.members.is_empty() && group.has_started();
+    let unrecorded = group.status.members.is_empty() && group.has_started();
     let finished = group.status.phase.as_deref() == Some("Finished");
     let end = if finished {
         TaskState::Finished
     } else {
         TaskState::Killed
     };
-    unnoted.then_some(end)
+    unrecorded.then_some(end)
 }
 
 fn member_phase(task: &CachedTask) -> MemberPhase {
-    if let Some(state) = end(task) {
+    if let Some(state) = final_state(task) {
         MemberPhase::Ended(state)
     } else if task.state.is_active() || task.state == TaskState::Unknown {
         MemberPhase::Running
@@ -150,7 +152,7 @@ fn member_phase(task: &CachedTask) -> MemberPhase {
 }
 
 /// Returns the task's final state if it has terminated permanently.
-pub(super) fn end(task: &CachedTask) -> Option<TaskState> {
+pub(super) fn final_state(task: &CachedTask) -> Option<TaskState> {
     let last = task.retry_at_ms.is_none() || task.meta.deleting;
     (task.state.is_terminal() && last).then_some(task.state)
 }

@@ -1,5 +1,4 @@
-//! The status of a group: its phase, and the conditions `CreatedCondition`, `Complete` and
-//! `Failed`.
+//! The status of a group: its phase, and the conditions `Created`, `Complete` and `Failed`.
 //!
 //! | members | phase | `Complete` | `Failed` |
 //! |---|---|---|---|
@@ -11,7 +10,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use manifests::condition::{self, Condition};
 use manifests::kinds::TaskGroupStatus;
-use manifests::lifecycle::{TaskState, outcome};
+use manifests::lifecycle::{TaskState, terminal_conditions};
 use serde_json::json;
 
 use super::members::{MemberAction, MemberDiff, MemberPhase};
@@ -27,29 +26,34 @@ pub(super) const CREATED: &str = "Created";
 /// Maximum members named in one message.
 const NAMED_MAX: usize = 3;
 
-/// Computes the current status. `refused` is the server's message if it rejected the members.
-pub(super) fn status(
+/// Computes the current status. `rejection` is the server's message if it rejected the members.
+pub(super) fn compute(
     group: &CachedGroup,
     members: &[MemberDiff<'_>],
-    refused: Option<&str>,
+    rejection: Option<&str>,
     now_ms: u64,
 ) -> TaskGroupStatus {
-    let lives: Vec<MemberPhase> = members.iter().map(|member| member.phase).collect();
+    let phases: Vec<MemberPhase> = members.iter().map(|member| member.phase).collect();
     let count = |which: fn(&MemberPhase) -> bool| {
-        let count = lives.iter().filter(|life| which(life)).count();
+        let count = phases
+            .iter()
+            .filter(|member_phase| which(member_phase))
+            .count();
         i64::try_from(count).unwrap_or(i64::MAX)
     };
-    let phase = phase(&lives, group.has_started());
-    let now = ops::moment(now_ms);
+    let phase = phase(&phases, group.has_started());
+    let now = ops::condition_time(now_ms);
     let mut conditions = group.status.conditions.clone();
-    let created = created(group, members, refused);
-    condition::set(&mut conditions, created.at(&now));
-    end(&mut conditions, phase, members, &now);
+    let created = created_condition(group, members, rejection);
+    condition::set(&mut conditions, created.into_condition(&now));
+    set_terminal_conditions(&mut conditions, phase, members, &now);
     TaskGroupStatus {
         phase: Some(phase.to_owned()),
-        running: count(|life| *life == MemberPhase::Running),
-        finished: count(|life| *life == FINISHED),
-        failed: count(|life| matches!(life, MemberPhase::Ended(_)) && *life != FINISHED),
+        running: count(|member_phase| *member_phase == MemberPhase::Running),
+        finished: count(|member_phase| *member_phase == FINISHED),
+        failed: count(|member_phase| {
+            matches!(member_phase, MemberPhase::Ended(_)) && *member_phase != FINISHED
+        }),
         observed_generation: group.generation,
         author: group.status.author.clone(),
         members: members.iter().filter_map(record).collect(),
@@ -59,22 +63,28 @@ pub(super) fn status(
 
 const FINISHED: MemberPhase = MemberPhase::Ended(TaskState::Finished);
 
-/// Returns the group's phase given its members' phases. `begun` says whether a member was ever
+/// Returns the group's phase given its members' phases. `started` says whether a member was ever
 /// placed.
-pub(super) fn phase(lives: &[MemberPhase], begun: bool) -> &'static str {
-    let open = |life: &MemberPhase| matches!(life, MemberPhase::Pending | MemberPhase::Running);
-    let placed = |life: &MemberPhase| match life {
+pub(super) fn phase(phases: &[MemberPhase], started: bool) -> &'static str {
+    let open = |member_phase: &MemberPhase| {
+        matches!(member_phase, MemberPhase::Pending | MemberPhase::Running)
+    };
+    let placed = |member_phase: &MemberPhase| match member_phase {
         MemberPhase::Running => true,
         // A killed task may never have been placed.
         MemberPhase::Ended(state) => *state != TaskState::Killed,
         MemberPhase::Absent | MemberPhase::Pending => false,
     };
-    let begun = begun || lives.iter().any(placed);
-    if lives.iter().any(open) {
-        if begun { "Running" } else { "Pending" }
-    } else if lives.iter().all(|life| *life == FINISHED) {
+    let started = started || phases.iter().any(placed);
+    if phases.iter().any(open) {
+        if started { "Running" } else { "Pending" }
+    } else if phases.iter().all(|member_phase| *member_phase == FINISHED) {
         "Finished"
-    } else if !begun && lives.iter().all(|life| *life == MemberPhase::Absent) {
+    } else if !started
+        && phases
+            .iter()
+            .all(|member_phase| *member_phase == MemberPhase::Absent)
+    {
         "Pending"
     } else {
         "Failed"
@@ -82,12 +92,17 @@ pub(super) fn phase(lives: &[MemberPhase], begun: bool) -> &'static str {
 }
 
 /// Sets `Complete` and `Failed` if the group has terminated, and removes them otherwise.
-fn end(conditions: &mut Vec<Condition>, phase: &str, members: &[MemberDiff<'_>], now: &Time) {
+fn set_terminal_conditions(
+    conditions: &mut Vec<Condition>,
+    phase: &str,
+    members: &[MemberDiff<'_>],
+    now: &Time,
+) {
     let terminal = match phase {
-        "Finished" => outcome(TaskState::Finished, Some("Finished"), None, Some(now)),
+        "Finished" => terminal_conditions(TaskState::Finished, Some("Finished"), None, Some(now)),
         "Failed" => {
-            let why = list(members.iter().filter_map(unfinished).collect());
-            outcome(
+            let why = format_list(members.iter().filter_map(describe_unfinished).collect());
+            terminal_conditions(
                 TaskState::Failed,
                 Some("MembersFailed"),
                 Some(&why),
@@ -107,7 +122,7 @@ fn end(conditions: &mut Vec<Condition>, phase: &str, members: &[MemberDiff<'_>],
     }
 }
 
-fn unfinished(member: &MemberDiff<'_>) -> Option<String> {
+fn describe_unfinished(member: &MemberDiff<'_>) -> Option<String> {
     let name = &member.key.name;
     match member.phase {
         FINISHED => None,
@@ -119,7 +134,7 @@ fn unfinished(member: &MemberDiff<'_>) -> Option<String> {
 }
 
 /// Formats a list as `a, b, c and 2 more`.
-fn list(texts: Vec<String>) -> String {
+fn format_list(texts: Vec<String>) -> String {
     let more = texts.len().saturating_sub(NAMED_MAX);
     let named = texts.into_iter().take(NAMED_MAX).collect::<Vec<_>>();
     let named = named.join(", ");
@@ -139,7 +154,7 @@ struct CreatedCondition {
 }
 
 impl CreatedCondition {
-    fn at(self, now: &Time) -> Condition {
+    fn into_condition(self, now: &Time) -> Condition {
         Condition {
             kind: CREATED.to_owned(),
             status: self.status.to_owned(),
@@ -150,16 +165,16 @@ impl CreatedCondition {
     }
 }
 
-fn created(
+fn created_condition(
     group: &CachedGroup,
     members: &[MemberDiff<'_>],
-    refused: Option<&str>,
+    rejection: Option<&str>,
 ) -> CreatedCondition {
     let (mut taken, mut leaving) = (Vec::new(), Vec::new());
     for member in members {
         let name = &member.key.name;
         match &member.action {
-            MemberAction::AwaitName(task) if is_leaving(group, task) => {
+            MemberAction::AwaitName(task) if is_being_removed(group, task) => {
                 leaving.push(name.to_string())
             }
             MemberAction::AwaitName(_) => taken.push((&*member.entry.name, name.to_string())),
@@ -174,15 +189,18 @@ fn created(
             ),
             _several => format!(
                 "tasks exist that do not belong to this group: rename its members, or delete {}",
-                list(taken.into_iter().map(|(_, task)| task).collect())
+                format_list(taken.into_iter().map(|(_, task)| task).collect())
             ),
         };
         ("False", "NameTaken", text)
-    } else if let Some(refused) = refused {
-        let text = format!("the server rejected the group's tasks: {refused}");
+    } else if let Some(rejection) = rejection {
+        let text = format!("the server rejected the group's tasks: {rejection}");
         ("False", "Refused", text)
     } else if !leaving.is_empty() {
-        let text = format!("earlier tasks are still being deleted: {}", list(leaving));
+        let text = format!(
+            "earlier tasks are still being deleted: {}",
+            format_list(leaving)
+        );
         ("Unknown", "NameInUse", text)
     } else {
         return CreatedCondition {
@@ -200,7 +218,7 @@ fn created(
 
 /// Whether the task will go away by itself: it is being deleted, or belongs to an earlier group of
 /// this name.
-fn is_leaving(group: &CachedGroup, task: &CachedTask) -> bool {
+fn is_being_removed(group: &CachedGroup, task: &CachedTask) -> bool {
     let earlier =
         |owner: &OwnerReference| owner.kind == "TaskGroup" && owner.name == *group.key.name;
     task.meta.deleting || task.meta.owners.iter().any(earlier)

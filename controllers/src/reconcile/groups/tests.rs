@@ -7,7 +7,7 @@ use manifests::schema::structural;
 use serde_json::{Value, json};
 
 use super::GroupReconciler;
-use super::writes::{ABSENT, EMPTIED};
+use super::writes::{MAP_FIELDS, OPTIONAL_FIELDS};
 use crate::reconcile::tests::ReconcilerFixture;
 
 const UID: &str = "uid-g";
@@ -41,21 +41,21 @@ fn group(members: &[&str], status: &Value) -> Value {
 }
 
 /// Sets up a group with these members, and a task `g-NAME` for each of `tasks`.
-fn rig(
+fn fixture(
     members: &[&str],
     status: &Value,
     tasks: &[(&str, Value)],
 ) -> ReconcilerFixture<GroupReconciler> {
-    let mut rig = ReconcilerFixture::new(GroupReconciler::default());
+    let mut fixture = ReconcilerFixture::new(GroupReconciler::default());
     for (name, task) in tasks {
-        rig.see("tasks", &format!("g-{name}"), task.clone());
+        fixture.observe("tasks", &format!("g-{name}"), task.clone());
     }
-    rig.see("taskgroups", "g", group(members, status));
-    rig
+    fixture.observe("taskgroups", "g", group(members, status));
+    fixture
 }
 
 /// Summarises the phase and conditions, e.g. `Failed Created=True Complete=False Failed=True`.
-fn words(status: &Value) -> String {
+fn summarise(status: &Value) -> String {
     let conditions = status["conditions"].as_array().into_iter().flatten();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let conditions = conditions.map(|c| format!("{}={}", text(&c["type"]), text(&c["status"])));
@@ -95,13 +95,13 @@ fn a_group_is_complete_when_all_its_members_finished() {
             ("a", task(UID, TaskState::Finished)),
             ("b", task(UID, state)),
         ];
-        let mut rig = rig(&["a", "b"], &json!({}), &tasks);
-        assert_eq!(words(&rig.writes()[0]["status"]), expected, "{state}");
+        let mut rig = fixture(&["a", "b"], &json!({}), &tasks);
+        assert_eq!(summarise(&rig.writes()[0]["status"]), expected, "{state}");
     }
 }
 
 #[test]
-fn a_member_that_was_deleted_counts_as_it_ended() {
+fn deleted_member_keeps_its_final_state() {
     let (pending, running) = (TaskState::Pending, TaskState::Running);
     for (ended, other, expected) in [
         (json!("Finished"), TaskState::Finished, FINISHED),
@@ -113,16 +113,20 @@ fn a_member_that_was_deleted_counts_as_it_ended() {
     ] {
         let record = json!({ "name": "a", "digest": digest("a"), "ended": ended });
         let status = json!({ "members": [record] });
-        let mut rig = rig(&["a", "b"], &status, &[("b", task(UID, other))]);
+        let mut rig = fixture(&["a", "b"], &status, &[("b", task(UID, other))]);
         let written = rig.writes();
-        assert_eq!(words(&written[0]["status"]), expected, "{ended} {other}");
+        assert_eq!(
+            summarise(&written[0]["status"]),
+            expected,
+            "{ended} {other}"
+        );
     }
 }
 
 #[test]
 fn a_name_conflict_is_reported_and_nothing_is_created() {
     let stranger = json!({ "spec": { "framework": "f", "group": "g", "command": ["true"] } });
-    let mut rig = rig(&["a", "b"], &json!({}), &[("b", stranger)]);
+    let mut rig = fixture(&["a", "b"], &json!({}), &[("b", stranger)]);
     let written = rig.writes();
     assert_eq!(written.len(), 1);
     let created = &written[0]["status"]["conditions"][0];
@@ -136,22 +140,25 @@ fn a_name_conflict_is_reported_and_nothing_is_created() {
 }
 
 #[test]
-fn what_an_earlier_group_of_the_name_left_goes_by_itself() {
+fn group_waits_for_tasks_of_an_earlier_group_of_the_same_name() {
     let left = task("uid-before", TaskState::Running);
-    let mut rig = rig(&["a"], &json!({}), &[("a", left)]);
-    assert_eq!(words(&rig.writes()[0]["status"]), "Pending Created=Unknown");
+    let mut rig = fixture(&["a"], &json!({}), &[("a", left)]);
+    assert_eq!(
+        summarise(&rig.writes()[0]["status"]),
+        "Pending Created=Unknown"
+    );
 }
 
 #[test]
-fn an_entry_that_comes_back_while_its_task_goes_gets_another() {
+fn entry_readded_while_its_task_terminates_gets_a_new_task() {
     let record = json!({ "name": "a", "digest": digest("a") });
     let status = json!({ "phase": "Running", "members": [record] });
     let mut going = task(UID, TaskState::Killing);
     going["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     let tasks = [("a", task(UID, TaskState::Running)), ("b", going)];
-    let mut rig = rig(&["a", "b"], &status, &tasks);
+    let mut rig = fixture(&["a", "b"], &status, &tasks);
     let written = rig.writes();
-    assert_eq!(words(&written[0]["status"]), "Running Created=Unknown");
+    assert_eq!(summarise(&written[0]["status"]), "Running Created=Unknown");
     // With a record, the second would count as killed by a user.
     let members = written[0]["status"]["members"].as_array().unwrap();
     assert_eq!(members.len(), 1, "{members:?}");
@@ -159,8 +166,8 @@ fn an_entry_that_comes_back_while_its_task_goes_gets_another() {
 
 #[test]
 fn a_rejection_is_reported_and_retried() {
-    let mut rig = rig(&["a"], &json!({}), &[]);
-    assert_eq!(rig.refused(403, "exceeded quota"), 1);
+    let mut rig = fixture(&["a"], &json!({}), &[]);
+    assert_eq!(rig.reject_writes(403, "exceeded quota"), 1);
     let written = rig.writes();
     let created = &written[0]["status"]["conditions"][0];
     assert!(
@@ -169,7 +176,7 @@ fn a_rejection_is_reported_and_retried() {
             .unwrap()
             .contains("exceeded quota")
     );
-    rig.see("taskgroups", "g", group(&["a"], &written[0]["status"]));
+    rig.observe("taskgroups", "g", group(&["a"], &written[0]["status"]));
     assert!(rig.writes().is_empty(), "it is reported once");
     rig.now_ms += 10_000;
     let kinds: Vec<_> = rig
@@ -195,7 +202,7 @@ fn a_changed_entry_changes_its_task_and_no_other() {
         ("removed", task(UID, TaskState::Running)),
     ];
     let status = json!({ "phase": "Running", "members": members });
-    let mut rig = rig(&["a", "b", "gone", "stays-away", "new"], &status, &tasks);
+    let mut rig = fixture(&["a", "b", "gone", "stays-away", "new"], &status, &tasks);
     let writes = rig.reconcile().writes;
     let operations = writes.iter().flat_map(|write| &write.operations);
     let reported = operations.map(|o| format!("{:?} {}", o.verb, o.target.name));
@@ -224,11 +231,11 @@ fn every_field_of_a_member_follows_its_entry() {
         .as_object()
         .unwrap();
     let always = json!(TaskSpec::default());
-    let apart = ["killed"];
+    let anti_affinity = ["killed"];
     for field in fields.keys().map(String::as_str) {
-        let known = EMPTIED.contains(&field)
-            || ABSENT.contains(&field)
-            || apart.contains(&field)
+        let known = MAP_FIELDS.contains(&field)
+            || OPTIONAL_FIELDS.contains(&field)
+            || anti_affinity.contains(&field)
             || kinds::group::SYSTEM_SET_FIELDS.contains(&field)
             || always.get(field).is_some();
         assert!(known, "{field} is to be emptied before it is written");

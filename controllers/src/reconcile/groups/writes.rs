@@ -11,7 +11,7 @@ use crate::ops;
 
 /// Map-valued fields of a task spec. A merge patch keeps omitted keys, so these are cleared before
 /// the entry's values are written.
-pub(super) const EMPTIED: [&str; 12] = [
+pub(super) const MAP_FIELDS: [&str; 12] = [
     "affinity",
     "env",
     "resources",
@@ -27,7 +27,7 @@ pub(super) const EMPTIED: [&str; 12] = [
 ];
 
 /// Optional fields that are replaced as a whole.
-pub(super) const ABSENT: [&str; 24] = [
+pub(super) const OPTIONAL_FIELDS: [&str; 24] = [
     "bid",
     "expectedDuration",
     "revocable",
@@ -78,19 +78,20 @@ pub(super) fn plan(
         }
     }
     let taken = |member: &MemberDiff<'_>| matches!(member.action, MemberAction::AwaitName(_));
-    let whole = !members.iter().any(taken);
+    let names_free = !members.iter().any(taken);
     for member in members {
         match &member.action {
-            MemberAction::Create if whole => {
-                plan.operations.push(make(group, member));
+            MemberAction::Create if names_free => {
+                plan.operations.push(create_task(group, member));
                 plan.awaited.push((member.key.clone(), 0));
             }
-            MemberAction::Update(task) => plan.add(task, follow(task, member)),
+            MemberAction::Update(task) => plan.add(task, update_task(task, member)),
             MemberAction::Create | MemberAction::Nothing | MemberAction::AwaitName(_) => {}
         }
     }
     if !plan.operations.is_empty() {
-        plan.operations.insert(0, note(group, members, whole));
+        plan.operations
+            .insert(0, record_members(group, members, names_free));
     }
     plan
 }
@@ -109,14 +110,18 @@ impl GroupWritePlan {
 
 /// Records the members' entries in the status, in the same transaction and on condition that the
 /// group is unchanged.
-fn note(group: &CachedGroup, members: &[MemberDiff<'_>], whole: bool) -> TransactionOperation {
+fn record_members(
+    group: &CachedGroup,
+    members: &[MemberDiff<'_>],
+    names_free: bool,
+) -> TransactionOperation {
     let records = members.iter().filter_map(|member| match member.action {
-        MemberAction::Create if whole => Some(new_record(member)),
+        MemberAction::Create if names_free => Some(new_record(member)),
         MemberAction::Update(_) => Some(new_record(member)),
         MemberAction::Create | MemberAction::Nothing | MemberAction::AwaitName(_) => record(member),
     });
     let status = json!({ "members": records.collect::<Vec<_>>() });
-    let body = json!({ "metadata": ops::unchanged(&group.meta), "status": status });
+    let body = json!({ "metadata": ops::preconditions(&group.meta), "status": status });
     ops::patch_status("taskgroups", &group.key, body)
 }
 
@@ -139,12 +144,12 @@ pub(super) fn record(member: &MemberDiff<'_>) -> Option<MemberStatus> {
     // unless it merely occupies the name.
     let is_own =
         member.phase != MemberPhase::Absent && !matches!(member.action, MemberAction::AwaitName(_));
-    let unnoted = is_own.then(|| new_record(member));
-    let known = member.record.cloned().or(unnoted)?;
+    let unrecorded = is_own.then(|| new_record(member));
+    let known = member.record.cloned().or(unrecorded)?;
     Some(MemberStatus { ended, ..known })
 }
 
-fn make(group: &CachedGroup, member: &MemberDiff<'_>) -> TransactionOperation {
+fn create_task(group: &CachedGroup, member: &MemberDiff<'_>) -> TransactionOperation {
     let mut spec = member.entry.fields();
     spec.insert("framework".to_owned(), json!(group.spec.framework));
     spec.insert("group".to_owned(), json!(&*group.key.name));
@@ -171,10 +176,10 @@ fn make(group: &CachedGroup, member: &MemberDiff<'_>) -> TransactionOperation {
 }
 
 /// Returns the patches that update a task to its current entry.
-fn follow(task: &CachedTask, member: &MemberDiff<'_>) -> [TransactionOperation; 2] {
-    let emptied: Value = EMPTIED.iter().map(|name| (*name, Value::Null)).collect();
+fn update_task(task: &CachedTask, member: &MemberDiff<'_>) -> [TransactionOperation; 2] {
+    let emptied: Value = MAP_FIELDS.iter().map(|name| (*name, Value::Null)).collect();
     let mut spec = member.entry.fields();
-    for field in ABSENT {
+    for field in OPTIONAL_FIELDS {
         spec.entry(field).or_insert(Value::Null);
     }
     // `network` is not cleared first, because that would change the meaning of the task's ports in
@@ -191,7 +196,7 @@ fn follow(task: &CachedTask, member: &MemberDiff<'_>) -> [TransactionOperation; 
     } else {
         spec.insert("killed".to_owned(), json!(now));
     }
-    let first = json!({ "metadata": ops::guarded(task), "spec": emptied });
+    let first = json!({ "metadata": ops::task_preconditions(task), "spec": emptied });
     let second = json!({ "metadata": { "uid": task.meta.uid }, "spec": spec });
     [first, second].map(|body| ops::patch("tasks", &task.key, body))
 }

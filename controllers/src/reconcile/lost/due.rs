@@ -23,26 +23,29 @@ pub(super) struct ReplacementUnit<'a> {
 
 impl ReplacementUnit<'_> {
     /// Returns the object that identifies the unit's write.
-    pub(super) fn about(&self) -> ObjectRef {
+    pub(super) fn object_ref(&self) -> ObjectRef {
         object_ref(&**self.first)
     }
 }
 
 /// Returns the units that will be replaced if the agent stays unreachable. Tasks are included only
 /// once their state is Unreachable.
-pub(super) fn units<'a>(cache: &'a ObjectCache, agent: &CachedAgent) -> Vec<ReplacementUnit<'a>> {
+pub(super) fn replacement_units<'a>(
+    cache: &'a ObjectCache,
+    agent: &CachedAgent,
+) -> Vec<ReplacementUnit<'a>> {
     let mut seen: BTreeSet<&ObjectKey> = BTreeSet::new();
     let mut units = Vec::new();
     for task in cache.tasks_on(&agent.name) {
         if seen.contains(&task.key) {
             continue;
         }
-        let tasks = companions(cache, task);
+        let tasks = colocated_tasks(cache, task);
         seen.extend(tasks.iter().map(|task| &task.key));
         let silent = tasks
             .iter()
             .all(|task| task.state == TaskState::Unreachable);
-        if let Some(at_ms) = at_ms(cache, agent, &tasks).filter(|_| silent) {
+        if let Some(at_ms) = replacement_ms(cache, agent, &tasks).filter(|_| silent) {
             units.push(ReplacementUnit {
                 first: task,
                 tasks,
@@ -54,11 +57,14 @@ pub(super) fn units<'a>(cache: &'a ObjectCache, agent: &CachedAgent) -> Vec<Repl
 }
 
 /// Returns the task, or all members of its colocated group on this agent.
-fn companions<'a>(cache: &'a ObjectCache, task: &'a Arc<CachedTask>) -> Vec<&'a Arc<CachedTask>> {
+fn colocated_tasks<'a>(
+    cache: &'a ObjectCache,
+    task: &'a Arc<CachedTask>,
+) -> Vec<&'a Arc<CachedTask>> {
     let group = cache.group_of(task);
     match group.filter(|group| group.placement == GroupPlacement::SameAgent) {
         Some(group) => {
-            let here = |mate: &&Arc<CachedTask>| mate.is_active() && mate.agent == task.agent;
+            let here = |member: &&Arc<CachedTask>| member.is_active() && member.agent == task.agent;
             cache.members_of(&group.key).filter(here).collect()
         }
         None => vec![task],
@@ -66,12 +72,16 @@ fn companions<'a>(cache: &'a ObjectCache, task: &'a Arc<CachedTask>) -> Vec<&'a 
 }
 
 /// Returns when all these tasks may be replaced, or `None` if any waits for the agent indefinitely.
-fn at_ms(cache: &ObjectCache, agent: &CachedAgent, tasks: &[&Arc<CachedTask>]) -> Option<u64> {
+fn replacement_ms(
+    cache: &ObjectCache,
+    agent: &CachedAgent,
+    tasks: &[&Arc<CachedTask>],
+) -> Option<u64> {
     let spans = tasks.iter().map(|task| {
         let framework = cache.frameworks.get(&task.framework);
         let external = framework.is_some_and(|of| of.scheduler == Scheduler::External);
-        task.lost_timeout
-            .span(external)
+        task.unreachable_timeout
+            .duration(external)
             .filter(|_| !task.meta.deleting)
     });
     let longest = spans.collect::<Option<Vec<_>>>()?.into_iter().max()?;
@@ -85,9 +95,9 @@ pub(in crate::reconcile) fn unreachable_message(
     agent: &CachedAgent,
     task: &Arc<CachedTask>,
 ) -> String {
-    let (name, since) = (&agent.name, ops::time(agent.since_ms));
-    let next = match at_ms(cache, agent, &companions(cache, task)) {
-        Some(at_ms) => format!("the task is replaced at {}", ops::time(at_ms)),
+    let (name, since) = (&agent.name, ops::format_time(agent.since_ms));
+    let next = match replacement_ms(cache, agent, &colocated_tasks(cache, task)) {
+        Some(at_ms) => format!("the task is replaced at {}", ops::format_time(at_ms)),
         None => "the task waits for the agent".to_owned(),
     };
     let what = if agent.is_stopped() {

@@ -49,7 +49,7 @@ impl ReplacementDelay {
                 format!(
                     "many hosts were lost, so task replacement is rate-limited: this agent's \
                      tasks are replaced at {}",
-                    ops::time(at_ms)
+                    ops::format_time(at_ms)
                 ),
             ),
         };
@@ -58,7 +58,7 @@ impl ReplacementDelay {
             status: "False".to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
-            last_transition_time: Some(ops::moment(now_ms)),
+            last_transition_time: Some(ops::condition_time(now_ms)),
         })
     }
 }
@@ -66,16 +66,16 @@ impl ReplacementDelay {
 /// Returns the write that updates the agent's `TasksReplaced` condition, if it changed.
 pub(super) fn condition_write(
     agent: &CachedAgent,
-    hold: Option<ReplacementDelay>,
+    delay: Option<ReplacementDelay>,
     now_ms: u64,
 ) -> Option<ReconcileWrite> {
     let mut conditions = agent.conditions.clone();
-    let changed = match hold {
+    let changed = match delay {
         None => {
             conditions.retain(|known| known.kind != TASKS_REPLACED);
             conditions.len() != agent.conditions.len()
         }
-        Some(hold) => condition::set(&mut conditions, hold.condition(&agent.name, now_ms)?),
+        Some(delay) => condition::set(&mut conditions, delay.condition(&agent.name, now_ms)?),
     };
     changed
         .then(|| ReconcileWrite::status_if_unchanged(agent, &json!({ "conditions": conditions })))

@@ -10,44 +10,46 @@ use crate::object_cache::ObjectCache;
 
 /// Agents that became unreachable within this window count as one incident. Agents lost long ago
 /// and never deleted are ignored.
-const TOGETHER_MS: u64 = 600_000;
+const INCIDENT_WINDOW_MS: u64 = 600_000;
 
 /// The number of ready agents, and since when the others have been unreachable.
 #[derive(Debug)]
 pub(super) struct PartitionDetector {
     ready: usize,
     /// Ascending.
-    silent_since_ms: Vec<u64>,
+    unreachable_since_ms: Vec<u64>,
 }
 
 impl PartitionDetector {
-    /// Counts the agents. Those that reported their shutdown are ignored. Those in `quiet` count as
-    /// unreachable, although their phase is still Ready.
-    pub(super) fn of(cache: &ObjectCache, quiet: &BTreeSet<ObjectName>) -> Self {
-        let (mut ready, mut silent_since_ms) = (0, Vec::new());
+    /// Counts the agents. Those that reported their shutdown are ignored. Those in
+    /// `missing_heartbeats` count as unreachable, although their phase is still Ready.
+    pub(super) fn new(cache: &ObjectCache, missing_heartbeats: &BTreeSet<ObjectName>) -> Self {
+        let (mut ready, mut unreachable_since_ms) = (0, Vec::new());
         for agent in cache.agents.iter().filter(|agent| !agent.is_stopped()) {
             match agent.phase {
                 AgentPhase::Registering => {}
-                AgentPhase::Ready if quiet.contains(&agent.name) => silent_since_ms.push(u64::MAX),
+                AgentPhase::Ready if missing_heartbeats.contains(&agent.name) => {
+                    unreachable_since_ms.push(u64::MAX)
+                }
                 AgentPhase::Ready => ready += 1,
-                AgentPhase::Unreachable => silent_since_ms.push(agent.since_ms),
+                AgentPhase::Unreachable => unreachable_since_ms.push(agent.since_ms),
             }
         }
-        silent_since_ms.sort_unstable();
+        unreachable_since_ms.sort_unstable();
         Self {
             ready,
-            silent_since_ms,
+            unreachable_since_ms,
         }
     }
 
     /// Whether more than half of the agents became unreachable around the same time as this one,
     /// which suggests a partition instead of host failures.
     pub(super) fn is_partitioned(&self, agent: &CachedAgent) -> bool {
-        let from_ms = agent.since_ms.saturating_sub(TOGETHER_MS);
+        let from_ms = agent.since_ms.saturating_sub(INCIDENT_WINDOW_MS);
         let before = self
-            .silent_since_ms
+            .unreachable_since_ms
             .partition_point(|since_ms| *since_ms < from_ms);
-        self.silent_since_ms.len() - before > self.ready
+        self.unreachable_since_ms.len() - before > self.ready
     }
 }
 
@@ -104,9 +106,9 @@ mod tests {
             let quiet: BTreeSet<ObjectName> = quiet
                 .map(|(index, _)| ObjectName::from(format!("n{index}")))
                 .collect();
-            let census = PartitionDetector::of(&world, &quiet);
+            let counts = PartitionDetector::new(&world, &quiet);
             let first = world.agents.get("n0").unwrap();
-            assert_eq!(census.is_partitioned(first), cut, "{agents}");
+            assert_eq!(counts.is_partitioned(first), cut, "{agents}");
         }
     }
 }

@@ -6,22 +6,22 @@ const BURST: u64 = 200;
 /// Beyond the burst, 600 tasks per minute. A rack is replaced within minutes without saturating the
 /// other hosts with image pulls and starts, and agents that return meanwhile keep most of their
 /// tasks. Deleting the agents bypasses the limit.
-const EACH_MS: u64 = 100;
+const MS_PER_TASK: u64 = 100;
 
 /// A first-come, first-served rate limiter for task replacement.
 #[derive(Debug, Default)]
 pub(super) struct ReplacementRateLimiter {
     /// When the last reserved slot would start, ignoring the burst.
-    booked_ms: u64,
+    reserved_until_ms: u64,
 }
 
 impl ReplacementRateLimiter {
     /// Reserves slots for this many tasks. Returns when they may start.
     pub(super) fn reserve(&mut self, tasks: usize, now_ms: u64) -> u64 {
-        let from_ms = self.booked_ms.max(now_ms);
+        let from_ms = self.reserved_until_ms.max(now_ms);
         let tasks = u64::try_from(tasks).unwrap_or(u64::MAX);
-        self.booked_ms = from_ms.saturating_add(tasks.saturating_mul(EACH_MS));
-        from_ms.saturating_sub(BURST * EACH_MS).max(now_ms)
+        self.reserved_until_ms = from_ms.saturating_add(tasks.saturating_mul(MS_PER_TASK));
+        from_ms.saturating_sub(BURST * MS_PER_TASK).max(now_ms)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::ops;
 use crate::reconcile::ReconcileWrite;
 
 /// The controllers' own finalizer. In Kubernetes it is in `spec.finalizers`.
-const OURS: &str = "kubernetes";
+const KUBERNETES_FINALIZER: &str = "kubernetes";
 
 /// The reason and message of a condition that is True.
 type DeletionProblem = Option<(&'static str, String)>;
@@ -23,22 +23,22 @@ type DeletionProblem = Option<(&'static str, String)>;
 /// Returns the status write for what remains, if the conditions changed.
 pub(super) fn write(
     cache: &ObjectCache,
-    of: &RawObject<Namespace>,
-    left: &NamespaceContents,
+    namespace: &RawObject<Namespace>,
+    contents: &NamespaceContents,
     now_ms: u64,
 ) -> Option<ReconcileWrite> {
-    let own = own(of);
-    if left.is_empty() && own.is_empty() {
+    let own = foreign_finalizers(namespace);
+    if contents.is_empty() && own.is_empty() {
         return None; // The namespace is about to be removed.
     }
-    let status = of.kind.status.as_ref();
+    let status = namespace.object.status.as_ref();
     let known = status.and_then(|status| status.conditions.as_ref());
     let mut conditions: Vec<Condition> =
         serde_json::from_value(json!(known.map_or(&[][..], Vec::as_slice))).unwrap_or_default();
     let mut changed = false;
-    for (kind, healthy, trouble) in evaluate(cache, left, &own) {
-        let (status, (reason, message)) = match trouble {
-            Some(trouble) => ("True", trouble),
+    for (kind, healthy, problem) in evaluate(cache, contents, &own) {
+        let (status, (reason, message)) = match problem {
+            Some(problem) => ("True", problem),
             None => ("False", (healthy.0, healthy.1.to_owned())),
         };
         let wanted = Condition {
@@ -46,28 +46,34 @@ pub(super) fn write(
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
-            last_transition_time: Some(ops::moment(now_ms)),
+            last_transition_time: Some(ops::condition_time(now_ms)),
         };
         changed |= condition::set(&mut conditions, wanted);
     }
-    changed.then(|| ReconcileWrite::status(of, &json!({ "conditions": conditions })))
+    changed.then(|| ReconcileWrite::status(namespace, &json!({ "conditions": conditions })))
 }
 
 /// Returns the namespace's own finalizers that other controllers must remove.
-fn own(of: &RawObject<Namespace>) -> Vec<&str> {
-    let spec = of.kind.spec.as_ref();
+fn foreign_finalizers(namespace: &RawObject<Namespace>) -> Vec<&str> {
+    let spec = namespace.object.spec.as_ref();
     let spec = spec.and_then(|spec| spec.finalizers.as_ref());
-    let all = of.meta.finalizers.iter().chain(spec.into_iter().flatten());
-    all.map(String::as_str).filter(|f| *f != OURS).collect()
+    let all = namespace
+        .meta
+        .finalizers
+        .iter()
+        .chain(spec.into_iter().flatten());
+    all.map(String::as_str)
+        .filter(|f| *f != KUBERNETES_FINALIZER)
+        .collect()
 }
 
 /// Returns each condition type with its healthy reason and message, and its problem if any.
 fn evaluate(
     cache: &ObjectCache,
-    left: &NamespaceContents,
+    contents: &NamespaceContents,
     own: &[&str],
 ) -> [(&'static str, (&'static str, &'static str), DeletionProblem); 5] {
-    let discovery = left.discovery_error.clone();
+    let discovery = contents.discovery_error.clone();
     [
         (
             "NamespaceDeletionDiscoveryFailure",
@@ -75,7 +81,7 @@ fn evaluate(
                 "ResourcesDiscovered",
                 "All resources successfully discovered",
             ),
-            discovery.map(|why| ("DiscoveryFailed", why)),
+            discovery.map(|reason| ("DiscoveryFailed", reason)),
         ),
         (
             "NamespaceDeletionGroupVersionParsingFailure",
@@ -91,12 +97,12 @@ fn evaluate(
                 "ContentDeleted",
                 "All content successfully deleted, may be waiting on finalization",
             ),
-            failures(left),
+            deletion_failures(contents),
         ),
         (
             "NamespaceContentRemaining",
             ("ContentRemoved", "All content successfully removed"),
-            remaining(left),
+            remaining_content(contents),
         ),
         (
             "NamespaceFinalizersRemaining",
@@ -104,29 +110,33 @@ fn evaluate(
                 "ContentHasNoFinalizers",
                 "All content-preserving finalizers finished",
             ),
-            finalizers(cache, left, own),
+            remaining_finalizers(cache, contents, own),
         ),
     ]
 }
 
-fn failures(left: &NamespaceContents) -> DeletionProblem {
-    let (count, all) = (left.failures.len(), left.failures.join(", "));
+fn deletion_failures(contents: &NamespaceContents) -> DeletionProblem {
+    let (count, all) = (contents.failures.len(), contents.failures.join(", "));
     let text = format!("Failed to delete all resource types, {count} remaining: {all}");
     (count > 0).then_some(("ContentDeletionFailed", text))
 }
 
-fn remaining(left: &NamespaceContents) -> DeletionProblem {
-    let one = |(resource, heap): (&String, &RemainingObjects)| {
-        format!("{resource} has {} resource instances", heap.count)
+fn remaining_content(contents: &NamespaceContents) -> DeletionProblem {
+    let one = |(resource, remaining): (&String, &RemainingObjects)| {
+        format!("{resource} has {} resource instances", remaining.count)
     };
-    let all: Vec<String> = left.by_resource.iter().map(one).collect();
+    let all: Vec<String> = contents.by_resource.iter().map(one).collect();
     let text = format!("Some resources are remaining: {}", all.join(", "));
     (!all.is_empty()).then_some(("SomeResourcesRemain", text))
 }
 
-fn finalizers(cache: &ObjectCache, left: &NamespaceContents, own: &[&str]) -> DeletionProblem {
+fn remaining_finalizers(
+    cache: &ObjectCache,
+    contents: &NamespaceContents,
+    own: &[&str],
+) -> DeletionProblem {
     const REASON: &str = "SomeFinalizersRemain";
-    if left.is_empty() && !own.is_empty() {
+    if contents.is_empty() && !own.is_empty() {
         let own = own.join(", ");
         let text = format!(
             "The namespace itself has the finalizers {own}: the controllers that added them \
@@ -135,12 +145,13 @@ fn finalizers(cache: &ObjectCache, left: &NamespaceContents, own: &[&str]) -> De
         return Some((REASON, text));
     }
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    let heaps = left.by_resource.iter();
-    let heads = heaps.flat_map(|(resource, heap)| heap.items.iter().map(move |h| (resource, h)));
-    let held: Vec<(&String, &PartialObject, &str)> = heads
-        .flat_map(|(resource, head)| {
-            let finalizers = head.meta.finalizers.iter();
-            finalizers.map(move |finalizer| (resource, head, finalizer.as_str()))
+    let remainings = contents.by_resource.iter();
+    let objects = remainings
+        .flat_map(|(resource, remaining)| remaining.items.iter().map(move |h| (resource, h)));
+    let held: Vec<(&String, &PartialObject, &str)> = objects
+        .flat_map(|(resource, object)| {
+            let finalizers = object.meta.finalizers.iter();
+            finalizers.map(move |finalizer| (resource, object, finalizer.as_str()))
         })
         .collect();
     for (.., finalizer) in held.iter().copied() {
@@ -152,19 +163,19 @@ fn finalizers(cache: &ObjectCache, left: &NamespaceContents, own: &[&str]) -> De
         .collect();
     // Prefer an example with a foreign finalizer, since the agent's finalizer resolves by itself.
     let mut others = held.iter().filter(|(.., f)| *f != AGENT_FINALIZER);
-    let (resource, head, finalizer) = others.next().or(held.first())?;
+    let (resource, object, finalizer) = others.next().or(held.first())?;
     let text = format!(
         "Some content in the namespace has finalizers remaining: {}; for example {resource} {}, {}",
         counts.join(", "),
-        head.key.name,
-        describe_finalizer(cache, head, finalizer),
+        object.key.name,
+        describe_finalizer(cache, object, finalizer),
     );
     Some((REASON, text))
 }
 
 /// Describes who must remove the finalizer.
-fn describe_finalizer(cache: &ObjectCache, head: &PartialObject, finalizer: &str) -> String {
-    let task = cache.tasks.get(&head.key);
+fn describe_finalizer(cache: &ObjectCache, object: &PartialObject, finalizer: &str) -> String {
+    let task = cache.tasks.get(&object.key);
     let agent = task.and_then(|task| task.agent.as_deref());
     match agent.filter(|_| finalizer == AGENT_FINALIZER) {
         Some(agent) => format!("which agent {agent} has to stop"),
@@ -192,28 +203,28 @@ mod tests {
         RawObject::parse(serde_json::from_value(object).unwrap(), 0)
     }
 
-    fn left(resource: &str, names: &[&str], finalizer: &str) -> NamespaceContents {
-        let head = |name: &&str| {
-            PartialObject::of(&ObjectMeta {
+    fn contents(resource: &str, names: &[&str], finalizer: &str) -> NamespaceContents {
+        let object = |name: &&str| {
+            PartialObject::from_metadata(&ObjectMeta {
                 name: Some((*name).to_owned()),
                 namespace: Some("n".to_owned()),
                 finalizers: Some(vec![finalizer.to_owned()]),
                 ..ObjectMeta::default()
             })
         };
-        let heap = RemainingObjects {
+        let remaining = RemainingObjects {
             count: names.len(),
-            items: names.iter().map(head).collect(),
+            items: names.iter().map(object).collect(),
         };
         NamespaceContents {
-            by_resource: [(resource.to_owned(), heap)].into(),
+            by_resource: [(resource.to_owned(), remaining)].into(),
             ..NamespaceContents::default()
         }
     }
 
     /// Returns the type, reason and message of each condition that is True.
-    fn reported(of: &RawObject<Namespace>, left: &NamespaceContents) -> Vec<String> {
-        let Some(write) = write(&ObjectCache::default(), of, left, 0) else {
+    fn reported(namespace: &RawObject<Namespace>, contents: &NamespaceContents) -> Vec<String> {
+        let Some(write) = write(&ObjectCache::default(), namespace, contents, 0) else {
             return Vec::new();
         };
         let conditions = &write.operations[0].body["status"]["conditions"];
@@ -225,11 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_reported_as_in_kubernetes() {
+    fn remaining_content_is_reported_as_in_kubernetes() {
         let plain = namespace(&json!({}));
         assert_eq!(reported(&plain, &NamespaceContents::default()), [""; 0]);
         assert_eq!(
-            reported(&plain, &left("configmaps", &["a", "b"], "example.com/f")),
+            reported(
+                &plain,
+                &contents("configmaps", &["a", "b"], "example.com/f")
+            ),
             [
                 "NamespaceContentRemaining SomeResourcesRemain: Some resources are remaining: \
                  configmaps has 2 resource instances",
@@ -261,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_may_have_finalizers_of_its_own() {
+    fn a_namespace_may_have_finalizers_namespace_its_own() {
         let spec = json!({ "spec": { "finalizers": ["kubernetes", "example.com/own"] } });
         let output = reported(&namespace(&spec), &NamespaceContents::default());
         assert!(
@@ -271,8 +285,8 @@ mod tests {
     }
 
     #[test]
-    fn the_same_is_reported_once() {
-        let left = left("configmaps", &["a"], "example.com/f");
+    fn unchanged_conditions_are_not_rewritten() {
+        let left = contents("configmaps", &["a"], "example.com/f");
         let first = write(&ObjectCache::default(), &namespace(&json!({})), &left, 0).unwrap();
         let status = json!({ "status": first.operations[0].body["status"] });
         let again = write(&ObjectCache::default(), &namespace(&status), &left, 60_000);

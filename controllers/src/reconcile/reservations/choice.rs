@@ -5,7 +5,7 @@ use manifests::kinds::ReservationStatus;
 use super::agent_fit::{self, ReservationObstacle, ReservationShortfall};
 use super::headroom::ReservationHeadroom;
 use super::nested::ReservationOrigin;
-use super::report::describe;
+use super::report::build_status;
 use crate::ledger::Ledger;
 use crate::model::{CachedReservation, ObjectName};
 use crate::object_cache::ObjectCache;
@@ -21,99 +21,111 @@ pub(super) struct ReservationChoice {
     /// Chosen agents that cannot provide the full amount, and why.
     pub(super) lacking: Vec<(ObjectName, ReservationObstacle)>,
     /// Agents that were not chosen, and why.
-    pub(super) refused: Vec<(ObjectName, ReservationObstacle)>,
+    pub(super) rejected: Vec<(ObjectName, ReservationObstacle)>,
     /// An error that applies to all agents.
-    pub(super) never: Option<String>,
+    pub(super) error: Option<String>,
 }
 
 /// Computes the reservation's status. Chosen agents are kept while they satisfy the current spec.
 /// One that lacks capacity is replaced, unless the reservation is in use there.
-pub(super) fn bind(
+pub(super) fn compute_status(
     cluster: &ReconcileContext<'_>,
-    of: &CachedReservation,
+    reservation: &CachedReservation,
     now_ms: u64,
 ) -> ReservationStatus {
     let (cache, ledger) = (cluster.cache, &*cluster.ledger);
-    let origin = match ReservationOrigin::of(cache, of) {
+    let origin = match ReservationOrigin::resolve(cache, reservation) {
         Ok(origin) => origin,
-        Err(why) => {
+        Err(obstacle) => {
             let choice = ReservationChoice {
-                never: Some(why),
+                error: Some(obstacle),
                 ..ReservationChoice::default()
             };
-            return describe(of, &choice, now_ms);
+            return build_status(reservation, &choice, now_ms);
         }
     };
-    let (mut choice, spare) = keep(cache, ledger, of, &origin);
-    choice.shrink(of.count, |agent| is_used(ledger, of, agent));
-    let mut headroom = ReservationHeadroom::new(cluster, of);
-    choice.limit(&mut headroom);
+    let (mut choice, spare) = split_chosen(cache, ledger, reservation, &origin);
+    choice.shrink(reservation.count, |agent| {
+        is_used(ledger, reservation, agent)
+    });
+    let mut headroom = ReservationHeadroom::new(cluster, reservation);
+    choice.enforce_limits(&mut headroom);
     for agent in cache.agents.iter() {
-        if choice.agents.len() >= of.count {
+        if choice.agents.len() >= reservation.count {
             break;
         }
-        if of.status.agents.iter().any(|known| **known == *agent.name) {
+        if reservation
+            .status
+            .agents
+            .iter()
+            .any(|known| **known == *agent.name)
+        {
             continue;
         }
-        match agent_fit::suits(cache, ledger, of, &origin, agent)
+        match agent_fit::check_candidate(cache, ledger, reservation, &origin, agent)
             .and_then(|()| headroom.admit(&agent.name))
         {
             Ok(()) => choice.agents.push(agent.name.to_string()),
-            Err(why) => choice.refused.push((agent.name.clone(), why)),
+            Err(obstacle) => choice.rejected.push((agent.name.clone(), obstacle)),
         }
     }
-    for (agent, why) in spare {
-        if choice.agents.len() < of.count {
-            choice.take_within(&mut headroom, &agent, why);
+    for (agent, obstacle) in spare {
+        if choice.agents.len() < reservation.count {
+            choice.add_within_limits(&mut headroom, &agent, obstacle);
         }
     }
-    if of.exclusive && of.drain {
-        choice.clear_out(cache, ledger, of, &mut headroom);
+    if reservation.exclusive && reservation.drain {
+        choice.choose_by_eviction(cache, ledger, reservation, &mut headroom);
     }
-    describe(of, &choice, now_ms)
+    build_status(reservation, &choice, now_ms)
 }
 
 /// Whether the reservation holds agents for a pool that it may not use, or beyond a limit.
-pub(super) fn holds_too_much(cluster: &ReconcileContext<'_>, of: &CachedReservation) -> bool {
-    if of.status.agents.is_empty() {
+pub(super) fn holds_too_much(
+    cluster: &ReconcileContext<'_>,
+    reservation: &CachedReservation,
+) -> bool {
+    if reservation.status.agents.is_empty() {
         return false;
     }
-    let mut headroom = ReservationHeadroom::new(cluster, of);
-    let mut agents = of.status.agents.iter();
-    ReservationOrigin::of(cluster.cache, of).is_err()
+    let mut headroom = ReservationHeadroom::new(cluster, reservation);
+    let mut agents = reservation.status.agents.iter();
+    ReservationOrigin::resolve(cluster.cache, reservation).is_err()
         || agents.any(|agent| headroom.admit(agent).is_err())
 }
 
 /// Splits the previously chosen agents into those to keep and fallbacks to use if no better agent
 /// exists.
-fn keep(
+fn split_chosen(
     cache: &ObjectCache,
     ledger: &Ledger,
-    of: &CachedReservation,
+    reservation: &CachedReservation,
     origin: &ReservationOrigin<'_>,
 ) -> (ReservationChoice, Vec<(ObjectName, ReservationObstacle)>) {
     let (mut choice, mut spare) = (ReservationChoice::default(), Vec::new());
-    for name in &of.status.agents {
+    for name in &reservation.status.agents {
         let Some(agent) = cache.agents.get(name.as_str()) else {
             choice.lost += 1;
             continue;
         };
-        match agent_fit::holds(cache, ledger, of, origin, agent) {
+        match agent_fit::check_chosen(cache, ledger, reservation, origin, agent) {
             Ok(()) => choice.agents.push(name.clone()),
-            Err(ReservationShortfall::Permanent(why)) => {
-                choice.refused.push((agent.name.clone(), why))
+            Err(ReservationShortfall::Permanent(obstacle)) => {
+                choice.rejected.push((agent.name.clone(), obstacle))
             }
             Err(ReservationShortfall::Unreachable) => {
-                choice.take(&agent.name, ReservationObstacle::Unreachable)
+                choice.add_lacking(&agent.name, ReservationObstacle::Unreachable)
             }
             // Keep the agent if the reservation is in use there, or its other tasks are being
             // evicted.
-            Err(ReservationShortfall::Temporary(why))
-                if is_used(ledger, of, &agent.name) || of.drain =>
+            Err(ReservationShortfall::Temporary(obstacle))
+                if is_used(ledger, reservation, &agent.name) || reservation.drain =>
             {
-                choice.take(&agent.name, why);
+                choice.add_lacking(&agent.name, obstacle);
             }
-            Err(ReservationShortfall::Temporary(why)) => spare.push((agent.name.clone(), why)),
+            Err(ReservationShortfall::Temporary(obstacle)) => {
+                spare.push((agent.name.clone(), obstacle))
+            }
         }
     }
     (choice, spare)
@@ -121,32 +133,32 @@ fn keep(
 
 impl ReservationChoice {
     /// Chooses an agent that cannot provide the full amount yet.
-    fn take(&mut self, agent: &ObjectName, why: ReservationObstacle) {
+    fn add_lacking(&mut self, agent: &ObjectName, obstacle: ReservationObstacle) {
         self.agents.push(agent.to_string());
-        self.lacking.push((agent.clone(), why));
+        self.lacking.push((agent.clone(), obstacle));
     }
 
-    /// Like `take`, if the limits allow it.
-    fn take_within(
+    /// Like `add_lacking`, if the limits allow it.
+    fn add_within_limits(
         &mut self,
         headroom: &mut ReservationHeadroom<'_>,
         agent: &ObjectName,
-        why: ReservationObstacle,
+        obstacle: ReservationObstacle,
     ) {
         match headroom.admit(agent) {
-            Ok(()) => self.take(agent, why),
-            Err(limit) => self.refused.push((agent.clone(), limit)),
+            Ok(()) => self.add_lacking(agent, obstacle),
+            Err(limit) => self.rejected.push((agent.clone(), limit)),
         }
     }
 
     /// Releases the agents that the limits do not allow.
-    fn limit(&mut self, headroom: &mut ReservationHeadroom<'_>) {
+    fn enforce_limits(&mut self, headroom: &mut ReservationHeadroom<'_>) {
         for agent in std::mem::take(&mut self.agents) {
             match headroom.admit(&agent) {
                 Ok(()) => self.agents.push(agent),
                 Err(limit) => {
                     self.lacking.retain(|(lacking, _)| **lacking != *agent);
-                    self.refused.push((agent.as_str().into(), limit));
+                    self.rejected.push((agent.as_str().into(), limit));
                 }
             }
         }
@@ -165,47 +177,52 @@ impl ReservationChoice {
     }
 
     /// Chooses agents whose foreign tasks can be evicted, fewest tasks first.
-    fn clear_out(
+    fn choose_by_eviction(
         &mut self,
         cache: &ObjectCache,
         ledger: &Ledger,
-        of: &CachedReservation,
+        reservation: &CachedReservation,
         headroom: &mut ReservationHeadroom<'_>,
     ) {
-        let missing = of.count.saturating_sub(self.agents.len());
+        let missing = reservation.count.saturating_sub(self.agents.len());
         if missing == 0 {
             return;
         }
-        let refused = self.refused.iter().enumerate();
-        let busy =
-            refused.filter(|(_, (_, why))| matches!(why, ReservationObstacle::ForeignTask(_)));
+        let refused = self.rejected.iter().enumerate();
+        let busy = refused
+            .filter(|(_, (_, obstacle))| matches!(obstacle, ReservationObstacle::ForeignTask(_)));
         let mut movable: Vec<(usize, usize)> = busy
             .filter_map(|(at, (agent, _))| {
-                let count = agent_fit::movable(cache, ledger, of, agent)?;
+                let count = agent_fit::evictions_needed(cache, ledger, reservation, agent)?;
                 Some((count, at))
             })
             .collect();
         movable.sort_unstable();
-        let mut places = Vec::new();
+        let mut indexes = Vec::new();
         for (_, at) in movable {
-            let refused = self.refused.get_mut(at).filter(|_| places.len() < missing);
-            let Some((agent, why)) = refused else { break };
+            let refused = self
+                .rejected
+                .get_mut(at)
+                .filter(|_| indexes.len() < missing);
+            let Some((agent, obstacle)) = refused else {
+                break;
+            };
             match headroom.admit(agent) {
-                Ok(()) => places.push(at),
-                Err(limit) => *why = limit,
+                Ok(()) => indexes.push(at),
+                Err(limit) => *obstacle = limit,
             }
         }
         // Remove from the back, so that the remaining indexes stay valid.
-        places.sort_unstable_by(|a, b| b.cmp(a));
-        for at in places {
-            let (agent, why) = self.refused.remove(at);
-            self.take(&agent, why);
+        indexes.sort_unstable_by(|a, b| b.cmp(a));
+        for at in indexes {
+            let (agent, obstacle) = self.rejected.remove(at);
+            self.add_lacking(&agent, obstacle);
         }
     }
 }
 
 /// Whether any task or offer uses the reservation on this agent.
-fn is_used(ledger: &Ledger, of: &CachedReservation, agent: &ObjectName) -> bool {
+fn is_used(ledger: &Ledger, reservation: &CachedReservation, agent: &ObjectName) -> bool {
     let account = ledger.get(agent);
-    account.is_some_and(|account| !account.charged(&Some(of.key.clone())).is_zero())
+    account.is_some_and(|account| !account.charged(&Some(reservation.key.clone())).is_zero())
 }

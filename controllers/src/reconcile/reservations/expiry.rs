@@ -16,32 +16,44 @@ const NOTICE_MS: u64 = 600_000;
 pub(super) const EXPIRING: &str = "Expiring";
 
 /// Returns when to reconcile next: at the notice time, or at expiry.
-pub(super) fn next_ms(of: &CachedReservation, now_ms: u64) -> Option<u64> {
-    let end_ms = of.expires_ms?;
+pub(super) fn next_ms(reservation: &CachedReservation, now_ms: u64) -> Option<u64> {
+    let end_ms = reservation.expires_ms?;
     let times = [end_ms.saturating_sub(NOTICE_MS), end_ms];
     times.into_iter().find(|at_ms| *at_ms > now_ms)
 }
 
 /// Returns the deletion and the Event for an expired reservation.
-pub(super) fn end(of: &CachedReservation, now_ms: u64) -> Option<(ReconcileWrite, EventRecord)> {
-    of.expires_ms.filter(|end_ms| *end_ms <= now_ms)?;
-    let version = Some(of.meta.version);
-    let operation = ops::delete("reservations", &of.key, &of.meta.uid, version);
+pub(super) fn delete_if_expired(
+    reservation: &CachedReservation,
+    now_ms: u64,
+) -> Option<(ReconcileWrite, EventRecord)> {
+    reservation.expires_ms.filter(|end_ms| *end_ms <= now_ms)?;
+    let version = Some(reservation.meta.version);
+    let operation = ops::delete(
+        "reservations",
+        &reservation.key,
+        &reservation.meta.uid,
+        version,
+    );
     let write = ReconcileWrite {
-        about: object_ref(of),
+        object: object_ref(reservation),
         operations: vec![operation],
     };
     let message = "the reservation expired; tasks that use it keep running".to_owned();
     Some((
         write,
-        reservation_event(of, false, "ReservationExpired", message),
+        reservation_event(reservation, false, "ReservationExpired", message),
     ))
 }
 
 /// Sets or removes the `Expiring` condition.
-pub(super) fn announce(of: &CachedReservation, conditions: &mut Vec<Condition>, now_ms: u64) {
+pub(super) fn update_expiring_condition(
+    reservation: &CachedReservation,
+    conditions: &mut Vec<Condition>,
+    now_ms: u64,
+) {
     let near = |end_ms: &u64| end_ms.saturating_sub(NOTICE_MS) <= now_ms;
-    let Some(end_ms) = of.expires_ms.filter(near) else {
+    let Some(end_ms) = reservation.expires_ms.filter(near) else {
         conditions.retain(|known| known.kind != EXPIRING);
         return;
     };
@@ -49,8 +61,8 @@ pub(super) fn announce(of: &CachedReservation, conditions: &mut Vec<Condition>, 
         kind: EXPIRING.to_owned(),
         status: "True".to_owned(),
         reason: Some("ExpiresAt".to_owned()),
-        message: Some(format!("is deleted at {}", ops::time(end_ms))),
-        last_transition_time: Some(ops::moment(now_ms)),
+        message: Some(format!("is deleted at {}", ops::format_time(end_ms))),
+        last_transition_time: Some(ops::condition_time(now_ms)),
     };
     condition::set(conditions, wanted);
 }

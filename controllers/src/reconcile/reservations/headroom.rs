@@ -5,40 +5,48 @@ use manifests::resources::{Milli, Resources};
 
 use super::agent_fit::{ReservationObstacle, foreign_tasks};
 use crate::fairness::LimitExceeded;
-use crate::ledger::{AgentAccount, lineage};
-use crate::model::{CachedPool, CachedReservation, ObjectName, ReservationHold, plus};
+use crate::ledger::{AgentAccount, self_and_ancestors};
+use crate::model::{CachedPool, CachedReservation, ObjectName, ReservationHold, saturating_add};
 use crate::reconcile::ReconcileContext;
 
 /// Admits agents for one reservation, one at a time, within the pool limits.
 pub(super) struct ReservationHeadroom<'a> {
     cluster: &'a ReconcileContext<'a>,
-    of: &'a CachedReservation,
+    reservation: &'a CachedReservation,
     /// Each pool with limits, and its used plus reserved resources. For this reservation, only
     /// admitted agents count.
     levels: Vec<(&'a CachedPool, Resources)>,
 }
 
 impl<'a> ReservationHeadroom<'a> {
-    pub(super) fn new(cluster: &'a ReconcileContext<'a>, of: &'a CachedReservation) -> Self {
-        let pools = lineage(&of.pool).filter_map(|name| cluster.cache.pools.get(name));
+    pub(super) fn new(
+        cluster: &'a ReconcileContext<'a>,
+        reservation: &'a CachedReservation,
+    ) -> Self {
+        let pools =
+            self_and_ancestors(&reservation.pool).filter_map(|name| cluster.cache.pools.get(name));
         let levels = pools.filter(|pool| !pool.limits.is_empty()).map(|pool| {
             let unused = cluster.ledger.unused_reserved(&pool.name);
             let mut unused = unused.cloned().unwrap_or_default();
-            for agent in &of.status.agents {
+            for agent in &reservation.status.agents {
                 let Some(account) = cluster.ledger.get(agent) else {
                     continue;
                 };
-                let others = without(cluster, of, account, agent).unused_reserved(&pool.name);
-                unused = plus(
+                let others = account_without(cluster, reservation, account, agent)
+                    .unused_reserved(&pool.name);
+                unused = saturating_add(
                     &unused.saturating_sub(&account.unused_reserved(&pool.name)),
                     &others,
                 );
             }
-            (&**pool, plus(&cluster.usage.subtree(&pool.name), &unused))
+            (
+                &**pool,
+                saturating_add(&cluster.shares.subtree_allocation(&pool.name), &unused),
+            )
         });
         Self {
             cluster,
-            of,
+            reservation,
             levels: levels.collect(),
         }
     }
@@ -48,26 +56,28 @@ impl<'a> ReservationHeadroom<'a> {
     /// # Errors
     /// Returns the limit that would be exceeded. Nothing is counted in that case.
     pub(super) fn admit(&mut self, agent: &str) -> Result<(), ReservationObstacle> {
-        let (cache, of) = (self.cluster.cache, self.of);
+        let (cache, reservation) = (self.cluster.cache, self.reservation);
         let account = self.cluster.ledger.get(agent);
         let Some(account) = account.filter(|_| !self.levels.is_empty()) else {
             return Ok(());
         };
-        let before = without(self.cluster, of, account, agent);
-        let held = cache.held(of, agent);
-        let after = resize_outer(&before, of, |outer| outer.saturating_sub(&of.resources));
-        let after = after.holding(&of.key, Some(held));
+        let before = account_without(self.cluster, reservation, account, agent);
+        let held = cache.hold_on(reservation, agent);
+        let after = resize_parent(&before, reservation, |parent| {
+            parent.saturating_sub(&reservation.resources)
+        });
+        let after = after.with_hold(&reservation.key, Some(held));
         // Resources of other pools' tasks pass to the reservation when those tasks end.
-        let leaving = foreign_tasks(cache, of, agent).filter(|_| of.exclusive);
+        let leaving = foreign_tasks(cache, reservation, agent).filter(|_| reservation.exclusive);
         let leaving = leaving.fold(Resources::default(), |sum, task| {
-            plus(&sum, &task.charged_resources().without_ports())
+            saturating_add(&sum, &task.charged_resources().without_ports())
         });
         let mut sums = Vec::new();
         for (pool, has) in &self.levels {
-            let more = plus(&after.unused_reserved(&pool.name), &leaving);
+            let more = saturating_add(&after.unused_reserved(&pool.name), &leaving);
             let more = more.saturating_sub(&before.unused_reserved(&pool.name));
-            check(pool, has, &more).map_err(ReservationObstacle::Limit)?;
-            sums.push((*pool, plus(has, &more)));
+            check_limits(pool, has, &more).map_err(ReservationObstacle::Limit)?;
+            sums.push((*pool, saturating_add(has, &more)));
         }
         self.levels = sums;
         Ok(())
@@ -75,57 +85,64 @@ impl<'a> ReservationHeadroom<'a> {
 }
 
 /// Returns the agent's account without this reservation.
-fn without(
+fn account_without(
     cluster: &ReconcileContext<'_>,
-    of: &CachedReservation,
+    reservation: &CachedReservation,
     account: &AgentAccount,
     agent: &str,
 ) -> AgentAccount {
-    let outer = of
-        .from
+    let parent = reservation
+        .parent
         .as_ref()
         .and_then(|from| cluster.cache.reservations.get(from));
-    let rest = account.holding(&of.key, None);
-    match outer.filter(|_| of.is_on(agent)) {
+    let rest = account.with_hold(&reservation.key, None);
+    match parent.filter(|_| reservation.is_on(agent)) {
         // A nested reservation's resources return to its parent.
-        Some(outer) => resize_outer(&rest, of, |held| {
-            Resources::min(&plus(held, &of.resources), &outer.resources)
+        Some(parent) => resize_parent(&rest, reservation, |held| {
+            Resources::min(
+                &saturating_add(held, &reservation.resources),
+                &parent.resources,
+            )
         }),
         None => rest,
     }
 }
 
 /// Returns the account with the parent reservation's hold resized, if it has one on this agent.
-fn resize_outer(
+fn resize_parent(
     account: &AgentAccount,
-    of: &CachedReservation,
+    reservation: &CachedReservation,
     resize: impl Fn(&Resources) -> Resources,
 ) -> AgentAccount {
-    let outer = of
-        .from
+    let parent = reservation
+        .parent
         .as_ref()
         .and_then(|from| account.holds().get_key_value(from));
-    let Some((key, held)) = outer else {
+    let Some((key, held)) = parent else {
         return account.clone();
     };
     let held = ReservationHold {
         resources: resize(&held.resources),
         ..held.clone()
     };
-    account.holding(key, Some(held))
+    account.with_hold(key, Some(held))
 }
 
-fn check(pool: &CachedPool, has: &Resources, more: &Resources) -> Result<(), LimitExceeded> {
+fn check_limits(
+    pool: &CachedPool,
+    used: &Resources,
+    requested: &Resources,
+) -> Result<(), LimitExceeded> {
     for (resource, limit) in &pool.limits {
         let limit = Milli::new(*limit).unwrap_or_default();
-        let (has, more) = (has.get(resource), more.get(resource));
-        if !more.is_zero() && has.wide() + more.wide() > limit.wide() {
+        let (used, requested) = (used.get(resource), requested.get(resource));
+        if !requested.is_zero() && used.as_u128() + requested.as_u128() > limit.as_u128() {
             return Err(LimitExceeded {
                 pool: ObjectName::clone(&pool.name),
                 resource: resource.clone(),
                 limit,
-                has,
-                more,
+                used,
+                requested,
             });
         }
     }

@@ -25,82 +25,92 @@ impl<'a> ReservationOrigin<'a> {
     ///
     /// # Errors
     /// Returns a message that says why it cannot hold any resources.
-    pub(super) fn of(cache: &'a ObjectCache, of: &CachedReservation) -> Result<Self, String> {
-        let namespace = &of.key.namespace;
-        if let Some(denied) = cache.pool_denied(namespace, &of.pool) {
+    pub(super) fn resolve(
+        cache: &'a ObjectCache,
+        reservation: &CachedReservation,
+    ) -> Result<Self, String> {
+        let namespace = &reservation.key.namespace;
+        if let Some(denied) = cache.pool_denied(namespace, &reservation.pool) {
             return Err(denied.to_string());
         }
-        let Some(from) = &of.from else {
+        let Some(from) = &reservation.parent else {
             return Ok(Self::Unreserved);
         };
-        if *from == of.key {
+        if *from == reservation.key {
             return Err(
                 "it cannot be its own parent: `from` must name another reservation".to_owned(),
             );
         }
         let named = from.describe("reservation", namespace);
-        let Some(outer) = cache.reservations.get(from) else {
+        let Some(parent) = cache.reservations.get(from) else {
             return Err(if from.namespace == *namespace {
                 format!("its parent, {named}, does not exist")
             } else {
                 "the reservation that `from` names does not exist".to_owned()
             });
         };
-        if cache.pool_denied(namespace, &outer.pool).is_some() {
+        if cache.pool_denied(namespace, &parent.pool).is_some() {
             return Err(format!(
                 "{named} is for a pool that this namespace may not use"
             ));
         }
-        if !is_within(&of.pool, &outer.pool) {
+        if !is_within(&reservation.pool, &parent.pool) {
             return Err(format!(
                 "pool {} is not below pool {}, which {named} is for",
-                of.pool, outer.pool
+                reservation.pool, parent.pool
             ));
         }
-        let shorts = of.resources.fits_in(&outer.resources).err();
-        match shorts.as_ref().and_then(|shorts| shorts.first()) {
+        let shortfalls = reservation.resources.fits_in(&parent.resources).err();
+        match shortfalls
+            .as_ref()
+            .and_then(|shortfalls| shortfalls.first())
+        {
             Some(short) => Err(format!(
                 "needs {} {}, and {named} holds {} on each agent",
                 short.need, short.resource, short.have
             )),
-            None => Ok(Self::Parent(outer)),
+            None => Ok(Self::Parent(parent)),
         }
     }
 
     /// Returns the parent reservation, if any.
-    pub(super) fn outer(&self) -> Option<&'a Arc<CachedReservation>> {
+    pub(super) fn parent(&self) -> Option<&'a Arc<CachedReservation>> {
         match self {
             Self::Unreserved => None,
-            Self::Parent(outer) => Some(*outer),
+            Self::Parent(parent) => Some(*parent),
         }
     }
 
     /// Checks that the parent reservation has enough left on the agent.
-    pub(super) fn allows(
+    pub(super) fn check_parent(
         &self,
         cache: &ObjectCache,
-        of: &CachedReservation,
+        reservation: &CachedReservation,
         agent: &ObjectName,
     ) -> Result<(), ReservationObstacle> {
-        let Some(outer) = self.outer() else {
+        let Some(parent) = self.parent() else {
             return Ok(());
         };
-        if !outer.is_on(agent) {
-            return Err(ReservationObstacle::ParentAbsent(outer.key.clone()));
+        if !parent.is_on(agent) {
+            return Err(ReservationObstacle::ParentAbsent(parent.key.clone()));
         }
-        let is_there = of.is_on(agent);
+        let is_there = reservation.is_on(agent);
         let age = |one: &CachedReservation| (one.meta.created_ms, one.key.clone());
         // A child that is already on the agent yields only to older children.
-        let before = cache
-            .parts_of(outer, agent)
-            .filter(|part| part.key != of.key && (!is_there || age(part) < age(of)));
-        let left = before.fold(outer.resources.clone(), |left, part| {
+        let before = cache.nested_in(parent, agent).filter(|part| {
+            part.key != reservation.key && (!is_there || age(part) < age(reservation))
+        });
+        let left = before.fold(parent.resources.clone(), |left, part| {
             left.saturating_sub(&part.resources)
         });
-        let shorts = of.resources.fits_in(&left).err().unwrap_or_default();
-        match shorts.into_iter().next() {
+        let shortfalls = reservation
+            .resources
+            .fits_in(&left)
+            .err()
+            .unwrap_or_default();
+        match shortfalls.into_iter().next() {
             Some(short) => Err(ReservationObstacle::ParentExhausted(
-                outer.key.clone(),
+                parent.key.clone(),
                 short,
             )),
             None => Ok(()),

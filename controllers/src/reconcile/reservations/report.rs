@@ -8,27 +8,27 @@ use serde_json::json;
 
 use super::agent_fit::ReservationObstacle;
 use super::choice::ReservationChoice;
-use super::expiry::{EXPIRING, announce};
+use super::expiry::{EXPIRING, update_expiring_condition};
 use crate::effect::EventRecord;
 use crate::model::{CachedReservation, ObjectName};
 use crate::ops;
 use crate::reconcile::ReconcileWrite;
 
 /// Maximum agents listed individually. More are grouped by reason.
-const NAMED: usize = 3;
+const NAMED_MAX: usize = 3;
 
 /// Builds the status for a choice of agents.
-pub(super) fn describe(
-    of: &CachedReservation,
+pub(super) fn build_status(
+    reservation: &CachedReservation,
     choice: &ReservationChoice,
     now_ms: u64,
 ) -> ReservationStatus {
     let bound = u32::try_from(choice.agents.len()).unwrap_or(u32::MAX);
-    let whole = choice.lost == 0 && choice.lacking.is_empty() && choice.never.is_none();
+    let whole = choice.lost == 0 && choice.lacking.is_empty() && choice.error.is_none();
     let was_bound = ["Bound", "Degraded"]
         .map(Some)
-        .contains(&of.status.phase.as_deref());
-    let phase = if whole && choice.agents.len() >= of.count {
+        .contains(&reservation.status.phase.as_deref());
+    let phase = if whole && choice.agents.len() >= reservation.count {
         "Bound"
     } else if was_bound {
         "Degraded"
@@ -38,20 +38,20 @@ pub(super) fn describe(
     let message = (phase != "Bound").then(|| {
         format!(
             "{bound} of {} agents: {}",
-            of.count,
-            why(choice, &of.key.namespace)
+            reservation.count,
+            explain(choice, &reservation.key.namespace)
         )
     });
-    let mut conditions = of.status.conditions.clone();
+    let mut conditions = reservation.status.conditions.clone();
     let wanted = Condition {
         kind: "Bound".to_owned(),
         status: if phase == "Bound" { "True" } else { "False" }.to_owned(),
         reason: Some(phase.to_owned()),
         message: message.clone(),
-        last_transition_time: Some(ops::moment(now_ms)),
+        last_transition_time: Some(ops::condition_time(now_ms)),
     };
     condition::set(&mut conditions, wanted);
-    announce(of, &mut conditions, now_ms);
+    update_expiring_condition(reservation, &mut conditions, now_ms);
     ReservationStatus {
         phase: Some(phase.to_owned()),
         bound,
@@ -61,25 +61,28 @@ pub(super) fn describe(
     }
 }
 
-fn why(choice: &ReservationChoice, namespace: &str) -> String {
-    if let Some(never) = &choice.never {
+fn explain(choice: &ReservationChoice, namespace: &str) -> String {
+    if let Some(never) = &choice.error {
         return never.clone();
     }
     let reasons: Vec<&(ObjectName, ReservationObstacle)> =
-        choice.lacking.iter().chain(&choice.refused).collect();
+        choice.lacking.iter().chain(&choice.rejected).collect();
     if reasons.is_empty() {
         return "there are no other agents".to_owned();
     }
-    if reasons.len() <= NAMED {
-        let one = |(agent, why): &&(ObjectName, ReservationObstacle)| {
-            format!("agent {agent} {}", why.text(namespace))
+    if reasons.len() <= NAMED_MAX {
+        let one = |(agent, reason): &&(ObjectName, ReservationObstacle)| {
+            format!("agent {agent} {}", reason.describe(namespace))
         };
         return reasons.iter().map(one).collect::<Vec<_>>().join("; ");
     }
     let mut groups: BTreeMap<&str, (usize, String)> = BTreeMap::new();
-    for (agent, why) in reasons {
-        let example = || (0, format!("agent {agent} {}", why.text(namespace)));
-        groups.entry(why.of_many()).or_insert_with(example).0 += 1;
+    for (agent, reason) in reasons {
+        let example = || (0, format!("agent {agent} {}", reason.describe(namespace)));
+        groups
+            .entry(reason.describe_plural())
+            .or_insert_with(example)
+            .0 += 1;
     }
     let mut groups: Vec<(usize, &str, String)> = groups
         .into_iter()
@@ -95,19 +98,26 @@ fn why(choice: &ReservationChoice, namespace: &str) -> String {
 }
 
 /// Returns the Events for a status change.
-pub(super) fn records(of: &CachedReservation, status: &ReservationStatus) -> Vec<EventRecord> {
+pub(super) fn events(
+    reservation: &CachedReservation,
+    status: &ReservationStatus,
+) -> Vec<EventRecord> {
     let expiring = |status: &ReservationStatus| {
         let mut conditions = status.conditions.iter();
         let found = conditions.find(|known| known.kind == EXPIRING);
         found.and_then(|known| known.message.clone())
     };
-    let soon = expiring(status).filter(|_| expiring(&of.status).is_none());
-    let soon = soon.map(|message| reservation_event(of, false, "ReservationExpires", message));
-    phase(of, status).into_iter().chain(soon).collect()
+    let soon = expiring(status).filter(|_| expiring(&reservation.status).is_none());
+    let soon =
+        soon.map(|message| reservation_event(reservation, false, "ReservationExpires", message));
+    phase_event(reservation, status)
+        .into_iter()
+        .chain(soon)
+        .collect()
 }
 
-fn phase(of: &CachedReservation, status: &ReservationStatus) -> Option<EventRecord> {
-    if of.status.phase == status.phase {
+fn phase_event(reservation: &CachedReservation, status: &ReservationStatus) -> Option<EventRecord> {
+    if reservation.status.phase == status.phase {
         return None;
     }
     let phase = status.phase.as_deref().unwrap_or_default();
@@ -118,21 +128,21 @@ fn phase(of: &CachedReservation, status: &ReservationStatus) -> Option<EventReco
     };
     let message = status.message.clone();
     let message = message.unwrap_or_else(|| format!("holds on {}", status.agents.join(", ")));
-    Some(reservation_event(of, warning, reason, message))
+    Some(reservation_event(reservation, warning, reason, message))
 }
 
 /// Builds an Event about the reservation.
 pub(super) fn reservation_event(
-    of: &CachedReservation,
+    reservation: &CachedReservation,
     warning: bool,
     reason: &'static str,
     message: String,
 ) -> EventRecord {
     EventRecord {
         kind: "Reservation",
-        namespace: of.key.namespace.to_string(),
-        name: of.key.name.to_string(),
-        uid: of.meta.uid.clone(),
+        namespace: reservation.key.namespace.to_string(),
+        name: reservation.key.name.to_string(),
+        uid: reservation.meta.uid.clone(),
         framework: None,
         warning,
         reason,
@@ -141,7 +151,7 @@ pub(super) fn reservation_event(
 }
 
 /// Writes the status, on condition that the reservation is unchanged.
-pub(super) fn write(of: &CachedReservation, status: &ReservationStatus) -> ReconcileWrite {
+pub(super) fn write(reservation: &CachedReservation, status: &ReservationStatus) -> ReconcileWrite {
     // A merge patch keeps omitted fields, so send a cleared message as null.
     let status = json!({
         "phase": status.phase,
@@ -150,5 +160,5 @@ pub(super) fn write(of: &CachedReservation, status: &ReservationStatus) -> Recon
         "message": status.message,
         "conditions": status.conditions,
     });
-    ReconcileWrite::status_if_unchanged(of, &status)
+    ReconcileWrite::status_if_unchanged(reservation, &status)
 }

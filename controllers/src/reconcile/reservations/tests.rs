@@ -7,18 +7,18 @@ use crate::reconcile::tests::ReconcilerFixture;
 
 #[test]
 fn agents_are_rechecked_only_after_capacity_may_have_been_freed() {
-    let mut rig = ReconcilerFixture::new(ReservationReconciler::default());
+    let mut fixture = ReconcilerFixture::new(ReservationReconciler::default());
     let spec = json!({ "pool": "p", "count": 1, "resources": { "cpus": 1 } });
-    rig.see("reservations", "r", json!({ "spec": spec }));
-    let status = &rig.writes()[0]["status"];
+    fixture.observe("reservations", "r", json!({ "spec": spec }));
+    let status = &fixture.writes()[0]["status"];
     assert_eq!(status["phase"], "Pending");
-    rig.see(
+    fixture.observe(
         "reservations",
         "r",
         json!({ "spec": spec, "status": status }),
     );
     for _ in 0..50 {
-        let result = rig.reconcile();
+        let result = fixture.reconcile();
         assert_eq!((result.writes.len(), result.wake_ms), (0, None));
     }
 }

@@ -11,9 +11,10 @@ use crate::ops;
 /// Resets a pending task's `notBefore` to what its spec allows.
 pub(super) fn shorten(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
     let due_ms = task
-        .overlong_ms
+        .capped_backoff_end_ms
         .filter(|_| task.state == TaskState::Pending && !task.meta.deleting)?;
-    let until = lifecycle::not_before(due_ms, now_ms).map(ops::time);
-    let body = json!({ "metadata": ops::guarded(task), "status": { "notBefore": until } });
+    let until = lifecycle::not_before(due_ms, now_ms).map(ops::format_time);
+    let body =
+        json!({ "metadata": ops::task_preconditions(task), "status": { "notBefore": until } });
     Some(vec![ops::patch_status("tasks", &task.key, body)])
 }

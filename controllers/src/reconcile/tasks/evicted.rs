@@ -26,6 +26,6 @@ pub(super) fn report_eviction(task: &CachedTask) -> Option<Vec<TransactionOperat
         return None;
     }
     let status = json!({ "reason": eviction.reason, "message": eviction.message });
-    let body = json!({ "metadata": ops::guarded(task), "status": status });
+    let body = json!({ "metadata": ops::task_preconditions(task), "status": status });
     Some(vec![ops::patch_status("tasks", &task.key, body)])
 }

@@ -28,7 +28,7 @@ pub(in crate::reconcile) fn remove_agent_finalizer(task: &CachedTask) -> Transac
         .iter()
         .filter(|f| *f != AGENT_FINALIZER)
         .collect();
-    let mut metadata = ops::guarded(task);
+    let mut metadata = ops::task_preconditions(task);
     metadata["finalizers"] = json!(kept);
     ops::patch("tasks", &task.key, json!({ "metadata": metadata }))
 }
@@ -42,11 +42,11 @@ fn kill(task: &CachedTask, now_ms: u64) -> TransactionOperation {
         "source": "Controller",
         "reason": reason,
         "message": message,
-        "finishedAt": ops::micro_time(now_ms),
+        "finishedAt": ops::format_micro_time(now_ms),
         "notBefore": Value::Null,
         "waiting": Value::Null,
-        "conditions": lifecycle::outcome(state, Some(reason), Some(message), Some(&ops::moment(now_ms))),
+        "conditions": lifecycle::terminal_conditions(state, Some(reason), Some(message), Some(&ops::condition_time(now_ms))),
     });
-    let body = json!({ "metadata": ops::guarded(task), "status": status });
+    let body = json!({ "metadata": ops::task_preconditions(task), "status": status });
     ops::patch_status("tasks", &task.key, body)
 }

@@ -21,7 +21,7 @@ pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOpe
         .iter()
         .filter(|f| *f != AGENT_FINALIZER)
         .collect();
-    let mut metadata = ops::guarded(task);
+    let mut metadata = ops::task_preconditions(task);
     metadata["finalizers"] = json!(finalizers);
     let spec = json!({ "agent": Value::Null, "reservation": Value::Null, "pool": Value::Null });
     let release = ops::patch(
@@ -43,16 +43,16 @@ pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOpe
     };
     // The retry overwrites the status, so carry the last run's error over into the message.
     let known = evicted.and_then(|eviction| eviction.message.as_ref());
-    let why = known
+    let obstacle = known
         .or(task.status_text.as_ref())
-        .map_or(String::new(), |said| format!(": {said}"));
+        .map_or(String::new(), |text| format!(": {text}"));
     let mut status = json!({
         "state": TaskState::Pending,
         "source": "Controller",
         "reason": reason,
-        "message": format!("run {attempt} ended as {}{why}; {follows}", task.state),
+        "message": format!("run {attempt} ended as {}{obstacle}; {follows}", task.state),
         "attempt": attempt,
-        "notBefore": lifecycle::not_before(at, now_ms).map(ops::time),
+        "notBefore": lifecycle::not_before(at, now_ms).map(ops::format_time),
         "startedAt": Value::Null,
         "finishedAt": Value::Null,
         "boundAt": Value::Null,
@@ -67,10 +67,10 @@ pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOpe
             "type": "Scheduled",
             "status": "False",
             "reason": reason,
-            "lastTransitionTime": ops::time(now_ms),
+            "lastTransitionTime": ops::format_time(now_ms),
         }],
     });
-    if let Some(since) = task.counts_from {
+    if let Some(since) = task.retry_base_attempt {
         status["process"] = json!({ "since": since });
     }
     let body = json!({ "metadata": { "uid": task.meta.uid }, "status": status });

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use harness::measurement::number;
+use harness::measurement::to_f64;
 use harness::{TestResult, command};
 use serde_json::{Value, json};
 
@@ -21,23 +21,23 @@ seq -f \"stoa-bench-$$-%g\" \"$3\" | xargs -P 4 -n 1 \"$1\" --root \"$4\" run --
 
 /// Returns how many `/bin/true` containers complete per second, four at a time.
 pub(super) async fn rate(runtime: &str, root: &Path, dir: &Path, count: usize) -> TestResult<f64> {
-    let (bundle, records) = (dir.join(runtime), dir.join(format!("{runtime}-records")));
+    let (bundle, state_dir) = (dir.join(runtime), dir.join(format!("{runtime}-records")));
     fs::create_dir(&bundle)?;
     fs::write(bundle.join("config.json"), config(root).to_string())?;
-    let [bundle, records] = [bundle, records].map(|path| path.display().to_string());
+    let [bundle, state_dir] = [bundle, state_dir].map(|path| path.display().to_string());
     let run = async |count: usize| {
         let count = count.to_string();
-        let words = [
-            "-m", "sh", "-c", SCRIPT, "sh", runtime, &bundle, &count, &records,
+        let args = [
+            "-m", "sh", "-c", SCRIPT, "sh", runtime, &bundle, &count, &state_dir,
         ];
-        let done = command::run(Path::new("unshare"), &words, &[], dir, "").await?;
+        let done = command::run(Path::new("unshare"), &args, &[], dir, "").await?;
         done.ok()
     };
     // Warm-up: loads the binary into the page cache.
     run(1).await?;
     let started = Instant::now();
     run(count).await?;
-    Ok(number(count) / started.elapsed().as_secs_f64())
+    Ok(to_f64(count) / started.elapsed().as_secs_f64())
 }
 
 /// Returns an OCI config with the isolation of a Stoa container: namespaces, limits and kernel file

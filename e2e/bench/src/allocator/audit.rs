@@ -39,15 +39,17 @@ impl AllocationAudit {
     }
 
     /// Records resources of the agent that a task uses or an offer holds.
-    pub(super) fn allocate(&mut self, agent: &str, amount: &Resources, to: &str) {
-        let Some(page) = self.agents.get_mut(agent) else {
+    pub(super) fn allocate(&mut self, agent: &str, amount: &Resources, owner: &str) {
+        let Some(entry) = self.agents.get_mut(agent) else {
             self.violations
-                .push(format!("{to} is placed on unknown agent {agent}"));
+                .push(format!("{owner} is placed on unknown agent {agent}"));
             return;
         };
-        match page.allocated.checked_add(amount) {
-            Ok(sum) => page.allocated = sum,
-            Err(twice) => self.violations.push(format!("{agent}, with {to}: {twice}")),
+        match entry.allocated.checked_add(amount) {
+            Ok(sum) => entry.allocated = sum,
+            Err(twice) => self
+                .violations
+                .push(format!("{agent}, with {owner}: {twice}")),
         }
     }
 
@@ -77,16 +79,16 @@ impl AllocationAudit {
                 ));
             }
         }
-        let faults = &self.violations;
-        error::ensure(faults.is_empty(), || {
-            let named: Vec<&str> = faults
+        let violations = &self.violations;
+        error::ensure(violations.is_empty(), || {
+            let named: Vec<&str> = violations
                 .iter()
                 .take(REPORTED_MAX)
                 .map(String::as_str)
                 .collect();
             format!(
                 "the audit found {} violations: {}",
-                faults.len(),
+                violations.len(),
                 named.join("; ")
             )
         })
@@ -94,7 +96,7 @@ impl AllocationAudit {
 }
 
 /// Parses a resource list that the server has already validated.
-pub(super) fn exact(list: &ResourceList) -> TestResult<Resources> {
+pub(super) fn parse_resources(list: &ResourceList) -> TestResult<Resources> {
     list.exact().map_err(|problems| {
         let texts: Vec<String> = problems.iter().map(ToString::to_string).collect();
         TestError::new(texts.join("; "))
@@ -107,8 +109,8 @@ mod tests {
     use harness::objects::resources;
 
     #[test]
-    fn each_kind_of_fault_is_found() {
-        let cpus = |text| exact(&resources(text)).unwrap();
+    fn each_kind_of_violation_is_detected() {
+        let cpus = |text| parse_resources(&resources(text)).unwrap();
         for (claims, runs, fault) in [
             (vec![("a", "cpus=1"), ("a", "cpus=1")], vec![], None),
             (

@@ -28,18 +28,20 @@ pub(super) fn measure(
 ) -> TestResult<Vec<Measurement>> {
     let server = fixtures::with_external_frameworks(options.agents, frameworks, options.pools)?;
     let mut leader = SimulatedLeader::new(server)?;
-    let listed = leader.spent();
+    let listed = leader.total_cpu_time();
     let cold = leader.plan(listed)?;
     progress(&format!(
         "  {frameworks} frameworks: lists read in {listed:.0?}, then {} offers in {:.0?}",
-        cold.placed, cold.took
+        cold.placed, cold.cpu_time
     ));
-    leader.settle()?;
+    leader.run_until_stable()?;
     leader.server.audit()?;
-    let changed = median(&mut leader, |leader, round| grow(leader, options, round))?;
+    let changed = measure_median(&mut leader, |leader, round| {
+        grow_agents(leader, options, round)
+    })?;
     leader.server.audit()?;
-    let declined = median(&mut leader, |leader, _| decline(leader, options.changes))?;
-    let revived = median(&mut leader, |leader, round| {
+    let declined = measure_median(&mut leader, |leader, _| decline(leader, options.changes))?;
+    let revived = measure_median(&mut leader, |leader, round| {
         revive(leader, frameworks, round)
     })?;
     leader.server.audit()?;
@@ -50,7 +52,7 @@ pub(super) fn measure(
     ));
     let measurement = |what: &str, plan: CycleResult, bar| {
         let name = format!("{frameworks} frameworks: {what}");
-        Measurement::new(name, milliseconds(plan.took), "ms", bar)
+        Measurement::new(name, milliseconds(plan.cpu_time), "ms", bar)
     };
     Ok(vec![
         measurement(
@@ -74,7 +76,7 @@ pub(super) fn measure(
 
 /// Applies the change in several rounds. Returns the median time and the placements of the last
 /// round.
-fn median(
+fn measure_median(
     leader: &mut SimulatedLeader,
     mut change: impl FnMut(&mut SimulatedLeader, usize) -> TestResult<()>,
 ) -> TestResult<CycleResult> {
@@ -82,19 +84,19 @@ fn median(
     let mut samples: Vec<Duration> = Vec::with_capacity(ROUNDS);
     for round in 1..=ROUNDS {
         change(leader, round)?;
-        last = leader.react()?;
-        samples.push(last.took);
-        leader.settle()?;
+        last = leader.deliver_and_plan()?;
+        samples.push(last.cpu_time);
+        leader.run_until_stable()?;
         leader.advance(ROUND_INTERVAL_MS)?;
     }
     Ok(CycleResult {
-        took: percentile(&samples, 50),
+        cpu_time: percentile(&samples, 50),
         ..last
     })
 }
 
 /// Increases the capacity of some agents.
-fn grow(leader: &mut SimulatedLeader, options: &Options, round: usize) -> TestResult<()> {
+fn grow_agents(leader: &mut SimulatedLeader, options: &Options, round: usize) -> TestResult<()> {
     let first = (round - 1) * options.changes;
     for number in first..first + options.changes {
         let agent = fixtures::agent(number % options.agents, round);

@@ -10,13 +10,13 @@ use super::server::FakeApiServer;
 pub(super) const CPUS: usize = 8;
 
 /// Child pools per top-level pool.
-const CHILDREN: usize = 49;
+const CHILD_POOLS: usize = 49;
 
 /// Returns agent `number`, with `more` extra CPUs and GiB of memory.
-pub(super) fn agent(number: usize, more: usize) -> Value {
+pub(super) fn agent(number: usize, extra: usize) -> Value {
     let capacity = json!({
-        "cpus": (CPUS + more).to_string(),
-        "mem": format!("{}Gi", 32 + more),
+        "cpus": (CPUS + extra).to_string(),
+        "mem": format!("{}Gi", 32 + extra),
         "disk": "500Gi",
         "ports": "[31000-32000]",
     });
@@ -65,7 +65,7 @@ pub(super) fn framework(name: &str, pool: &str, scheduler: &str) -> Value {
 }
 
 /// Returns a cluster with no agents and one framework that uses the built-in scheduler.
-pub(super) fn bare() -> TestResult<FakeApiServer> {
+pub(super) fn without_agents() -> TestResult<FakeApiServer> {
     let mut server = FakeApiServer::default();
     let pool = json!({
         "apiVersion": "stoa.dev/v1", "kind": "ResourcePool",
@@ -88,17 +88,17 @@ pub(super) fn with_external_frameworks(
     })?;
     let mut server = FakeApiServer::default();
     let cpus = agents * CPUS;
-    let promised = (cpus / 8 / pools).max(1);
-    let most = (4 * cpus / frameworks.clamp(1, pools)).max(CPUS);
+    let guarantee = (cpus / 8 / pools).max(1);
+    let limit = (4 * cpus / frameworks.clamp(1, pools)).max(CPUS);
     let mut leaves = Vec::with_capacity(pools);
     for number in 0..pools {
-        let branch = format!("d{:03}", number / (CHILDREN + 1));
-        let pool = if number % (CHILDREN + 1) == 0 {
-            let children = CHILDREN.min(pools - number - 1);
-            pool(&branch, promised * children, None)
+        let branch = format!("d{:03}", number / (CHILD_POOLS + 1));
+        let pool = if number % (CHILD_POOLS + 1) == 0 {
+            let children = CHILD_POOLS.min(pools - number - 1);
+            pool(&branch, guarantee * children, None)
         } else {
             let leaf = format!("{branch}.p{number:05}");
-            let pool = pool(&leaf, promised, Some(most));
+            let pool = pool(&leaf, guarantee, Some(limit));
             leaves.push(leaf);
             pool
         };

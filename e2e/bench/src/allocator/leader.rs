@@ -13,19 +13,19 @@ use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::wire::{HeartbeatAge, HeartbeatAges};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::server::{CREATED, FakeApiServer};
+use super::server::{CREATION_TIMESTAMP, FakeApiServer};
 
 /// Events handled per step, as in the controllers' real event loop.
-const EVENTS: usize = 1_024;
+const EVENTS_PER_STEP: usize = 1_024;
 
 /// Interval at which the real event loop polls heartbeats.
-const BEAT_MS: u64 = 1_000;
+const HEARTBEAT_POLL_MS: u64 = 1_000;
 
 /// Simulated time since the election: long enough to detect agents that missed their heartbeats.
-const LED_MS: u64 = 600_000;
+const LEADING_MS: u64 = 600_000;
 
 /// Number of steps at one instant after which the controllers are considered livelocked.
-const PLANS_MAX: usize = 100_000;
+const STEPS_MAX: usize = 100_000;
 
 const EPOCH: u64 = 1;
 
@@ -42,7 +42,7 @@ pub(super) struct SimulatedLeader {
 #[derive(Debug)]
 struct TimedControllers {
     core: ControllerCore,
-    spent: Duration,
+    cpu_time: Duration,
     now_ms: u64,
     wake_ms: Option<u64>,
 }
@@ -53,15 +53,15 @@ pub(super) struct CycleResult {
     /// Offers made and tasks bound.
     pub(super) placed: usize,
     /// CPU time until the last placement was planned.
-    pub(super) took: Duration,
+    pub(super) cpu_time: Duration,
 }
 
 impl SimulatedLeader {
     /// Creates a leader that has listed all objects but not yet planned anything.
     pub(super) fn new(mut server: FakeApiServer) -> TestResult<Self> {
         server.discard_events();
-        let created: jiff::Timestamp = CREATED.parse()?;
-        let now_ms = u64::try_from(created.as_millisecond())? + LED_MS;
+        let created: jiff::Timestamp = CREATION_TIMESTAMP.parse()?;
+        let now_ms = u64::try_from(created.as_millisecond())? + LEADING_MS;
         let mut timed = TimedControllers {
             core: ControllerCore::new(CoreSettings {
                 epoch: EPOCH,
@@ -69,15 +69,15 @@ impl SimulatedLeader {
                 agent_timeout_ms: 75_000,
                 offer_timeout_ms: 30_000,
             }),
-            spent: Duration::ZERO,
+            cpu_time: Duration::ZERO,
             now_ms,
             wake_ms: None,
         };
-        let mut events = Vec::with_capacity(EVENTS);
-        for sort in RESOURCE_TYPES.iter() {
-            for event in server.list(&sort.plural) {
+        let mut events = Vec::with_capacity(EVENTS_PER_STEP);
+        for resource_type in RESOURCE_TYPES.iter() {
+            for event in server.list(&resource_type.plural) {
                 events.push(event?);
-                if events.len() == EVENTS {
+                if events.len() == EVENTS_PER_STEP {
                     timed.handle(&mut events);
                 }
             }
@@ -92,14 +92,14 @@ impl SimulatedLeader {
     }
 
     /// Returns the controllers' CPU time so far.
-    pub(super) fn spent(&self) -> Duration {
-        self.timed.spent
+    pub(super) fn total_cpu_time(&self) -> Duration {
+        self.timed.cpu_time
     }
 
     /// Delivers pending watch events, then runs the controllers.
-    pub(super) fn react(&mut self) -> TestResult<CycleResult> {
-        let since = self.spent();
-        self.catch_up()?;
+    pub(super) fn deliver_and_plan(&mut self) -> TestResult<CycleResult> {
+        let since = self.total_cpu_time();
+        self.deliver_events()?;
         self.plan(since)
     }
 
@@ -107,20 +107,22 @@ impl SimulatedLeader {
     /// watch events are not delivered yet. CPU time is counted from `since`.
     pub(super) fn plan(&mut self, since: Duration) -> TestResult<CycleResult> {
         let mut plan = CycleResult::default();
-        for turn in 0..PLANS_MAX {
+        for turn in 0..STEPS_MAX {
             self.step();
             let operations = self.sent.iter().flat_map(|(_, operations)| operations);
-            let placed = operations.filter(|operation| places(operation)).count();
+            let placed = operations
+                .filter(|operation| is_placement(operation))
+                .count();
             if placed > 0 || turn == 0 {
                 plan.placed += placed;
-                plan.took = self.spent().saturating_sub(since);
+                plan.cpu_time = self.total_cpu_time().saturating_sub(since);
             }
             if self.sent.is_empty() && self.responses.is_empty() {
                 return Ok(plan);
             }
             for (batch, operations) in self.sent.drain(..) {
                 let response = self.server.transact(&operations);
-                self.responses.push(Event::Done(batch, response));
+                self.responses.push(Event::BatchCompleted(batch, response));
             }
             self.timed.handle(&mut self.responses);
         }
@@ -128,10 +130,10 @@ impl SimulatedLeader {
     }
 
     /// Delivers events and runs the controllers until nothing changes.
-    pub(super) fn settle(&mut self) -> TestResult<()> {
-        for _ in 0..PLANS_MAX {
+    pub(super) fn run_until_stable(&mut self) -> TestResult<()> {
+        for _ in 0..STEPS_MAX {
             self.plan(Duration::ZERO)?;
-            if !self.catch_up()? {
+            if !self.deliver_events()? {
                 return Ok(());
             }
         }
@@ -143,29 +145,29 @@ impl SimulatedLeader {
     /// Advances the clock. All agents send heartbeats, and the controllers' timers fire.
     pub(super) fn advance(&mut self, ms: u64) -> TestResult<()> {
         let end_ms = self.timed.now_ms + ms;
-        let mut beat_ms = self.timed.now_ms + BEAT_MS;
+        let mut beat_ms = self.timed.now_ms + HEARTBEAT_POLL_MS;
         while self.timed.now_ms < end_ms {
             let next_ms = self.timed.wake_ms.unwrap_or(end_ms).min(beat_ms);
             self.timed.now_ms = next_ms.clamp(self.timed.now_ms + 1, end_ms);
             let mut events = vec![Event::Tick];
             if self.timed.now_ms >= beat_ms {
-                beat_ms += BEAT_MS;
+                beat_ms += HEARTBEAT_POLL_MS;
                 events = vec![self.heartbeats()];
             }
             self.timed.handle(&mut events);
-            self.settle()?;
+            self.run_until_stable()?;
         }
         Ok(())
     }
 
     /// Delivers pending watch events. Returns false if there were none.
-    fn catch_up(&mut self) -> TestResult<bool> {
+    fn deliver_events(&mut self) -> TestResult<bool> {
         let mut events = Vec::new();
         let mut has_events = false;
         while let Some(event) = self.server.next_event()? {
             has_events = true;
             events.push(event);
-            if events.len() == EVENTS {
+            if events.len() == EVENTS_PER_STEP {
                 self.timed.handle(&mut events);
             }
         }
@@ -177,9 +179,10 @@ impl SimulatedLeader {
         for effect in self.timed.step() {
             match effect {
                 Effect::Submit(batch, operations) => self.sent.push((batch, operations)),
-                Effect::Verify(owners) => {
+                Effect::VerifyOwners(owners) => {
                     let verified = owners.into_iter().map(|owner| (owner, Some(true)));
-                    self.responses.push(Event::Verified(verified.collect()));
+                    self.responses
+                        .push(Event::OwnersVerified(verified.collect()));
                 }
                 Effect::PurgeNamespace(namespace) => {
                     let left = NamespaceContents::default();
@@ -199,7 +202,7 @@ impl SimulatedLeader {
         };
         Event::Heartbeats(HeartbeatAges {
             epoch: EPOCH,
-            leading_ms: LED_MS,
+            leading_ms: LEADING_MS,
             cluster: String::new(),
             items: self.server.keys("agents").map(item).collect(),
         })
@@ -209,24 +212,24 @@ impl SimulatedLeader {
 impl TimedControllers {
     /// Drains the events into the controllers.
     fn handle(&mut self, events: &mut Vec<Event>) {
-        let start = cpu_time();
+        let start = thread_cpu_time();
         for event in events.drain(..) {
             self.core.handle(event, self.now_ms);
         }
-        self.spent += cpu_time().saturating_sub(start);
+        self.cpu_time += thread_cpu_time().saturating_sub(start);
     }
 
     fn step(&mut self) -> Vec<Effect> {
-        let start = cpu_time();
+        let start = thread_cpu_time();
         let step = self.core.step(self.now_ms);
-        self.spent += cpu_time().saturating_sub(start);
+        self.cpu_time += thread_cpu_time().saturating_sub(start);
         self.wake_ms = step.wake_ms;
         step.effects
     }
 }
 
 /// True if the write makes an offer, or binds a task.
-fn places(operation: &TransactionOperation) -> bool {
+fn is_placement(operation: &TransactionOperation) -> bool {
     let (resource, verb) = (operation.target.resource.as_str(), operation.verb);
     matches!(
         (verb, resource, operation.subresource.as_deref()),
@@ -236,7 +239,7 @@ fn places(operation: &TransactionOperation) -> bool {
 }
 
 /// Returns this thread's CPU time, which excludes other load on the host.
-fn cpu_time() -> Duration {
+fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     let (whole_s, rest_ns) = (u64::try_from(time.tv_sec), u32::try_from(time.tv_nsec));
     Duration::new(whole_s.unwrap_or(0), rest_ns.unwrap_or(0))

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use harness::measurement::{Measurement, PerfTarget, milliseconds, number, percentile};
+use harness::measurement::{Measurement, PerfTarget, milliseconds, percentile, to_f64};
 use harness::{ClusterConfig, TestCluster, TestError, TestResult, error, objects};
 use jiff::Timestamp;
 use kube::api::ListParams;
@@ -11,7 +11,7 @@ use manifests::bundle::TransactionOperation;
 use manifests::kinds::{Agent, Task};
 use serde::de::DeserializeOwned;
 
-use super::audit::exact;
+use super::audit::parse_resources;
 use super::simulated_agents::{SimulatedAgents, write_all};
 use super::{BenchProgress, BindingRound, Options};
 use crate::mesos_api::operation;
@@ -21,13 +21,13 @@ use crate::usage;
 const BATCH: usize = 250;
 
 /// Timeout for all tasks to be bound.
-const BOUND_MAX: Duration = Duration::from_secs(900);
+const BIND_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Interval between single tasks, so that they do not queue behind each other.
-const PACE: Duration = Duration::from_millis(20);
+const CREATE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Page size of list requests.
-const PAGE: u32 = 5_000;
+const PAGE_SIZE: u32 = 5_000;
 
 /// Measures one round on a new cluster.
 pub(super) async fn measure(
@@ -40,7 +40,7 @@ pub(super) async fn measure(
     })?;
     let cluster = TestCluster::start(ClusterConfig::new(options.replicas, 0)).await?;
     if options.replicas > 1 {
-        cluster.all_voters_ready().await?;
+        cluster.wait_all_voters().await?;
     }
     let leader = cluster.leader().await?;
     let (client, pid) = (cluster.client(&leader).await?, cluster.pid(&leader)?);
@@ -48,12 +48,12 @@ pub(super) async fn measure(
     // Twice the needed capacity, so that only the allocator limits the rate.
     let cpus = 2 * (round.tasks + options.singles).div_ceil(round.agents);
     let mut agents = SimulatedAgents::start(&client, round.agents, cpus).await?;
-    create(&client, round.tasks).await?;
+    create_backlog(&client, round.tasks).await?;
     progress(&format!(
         "  {round}: all tasks are pending; uncordoning the agents"
     ));
-    let mut measurements = backlog(&client, &mut agents, round, pid).await?;
-    measurements.extend(singles(&client, &mut agents, options, round).await?);
+    let mut measurements = measure_backlog(&client, &mut agents, round, pid).await?;
+    measurements.extend(measure_latency(&client, &mut agents, options, round).await?);
     audit(&client, &agents, round.tasks + options.singles).await?;
     error::ensure(cluster.leader().await? == leader, || {
         "the leader changed during the benchmark, so the results are invalid".to_owned()
@@ -63,7 +63,7 @@ pub(super) async fn measure(
     Ok(measurements)
 }
 
-async fn create(client: &Client, count: usize) -> TestResult<()> {
+async fn create_backlog(client: &Client, count: usize) -> TestResult<()> {
     let one = |number: usize| -> TestResult<TransactionOperation> {
         let name = format!("backlog-{number:06}");
         let task = objects::task(&name, "bench", "exit 0", "1");
@@ -78,30 +78,30 @@ async fn create(client: &Client, count: usize) -> TestResult<()> {
 }
 
 /// Uncordons the agents and waits until all tasks are bound.
-async fn backlog(
+async fn measure_backlog(
     client: &Client,
     agents: &mut SimulatedAgents,
     round: BindingRound,
     leader: u32,
 ) -> TestResult<Vec<Measurement>> {
-    let before = usage::times(&[leader])?;
+    let before = usage::cpu_times(&[leader])?;
     let (opened, opened_at) = (Instant::now(), Timestamp::now());
     agents.uncordon(client).await?;
     let opening = opened.elapsed();
-    agents.all_bound(round.tasks, BOUND_MAX).await?;
+    agents.wait_all_bound(round.tasks, BIND_TIMEOUT).await?;
     let used = usage::since(&before, &[leader])?;
-    let board = agents.bindings();
-    let last_at = board.bound.values().filter_map(|bound| bound.at).max();
-    let last_seen = board.bound.values().map(|bound| bound.seen).max();
-    drop(board);
+    let tracker = agents.bindings();
+    let last_at = tracker.bound.values().filter_map(|bound| bound.at).max();
+    let last_seen = tracker.bound.values().map(|bound| bound.seen_at).max();
+    drop(tracker);
     let (Some(last_at), Some(last_seen)) = (last_at, last_seen) else {
         return Err(TestError::new("no task has status.boundAt"));
     };
     let bound_s = last_at.duration_since(opened_at).as_secs_f64();
     let seen_s = last_seen.duration_since(opened).as_secs_f64();
     // All timestamps come from one host. The 1 ms floor guards against a clock step.
-    let rate = |seconds: f64| number(round.tasks) / seconds.max(0.001);
-    let each_us = |time: Duration| time.as_secs_f64() * 1e6 / number(round.tasks);
+    let rate = |seconds: f64| to_f64(round.tasks) / seconds.max(0.001);
+    let each_us = |time: Duration| time.as_secs_f64() * 1e6 / to_f64(round.tasks);
     let measurement = |what: &str, value, unit, bar| {
         let name = format!("{round}: {what}");
         Measurement::new(name, value, unit, bar)
@@ -123,13 +123,13 @@ async fn backlog(
 }
 
 /// Creates tasks sequentially and measures the latency until each is seen bound.
-async fn singles(
+async fn measure_latency(
     client: &Client,
     agents: &mut SimulatedAgents,
     options: &Options,
     round: BindingRound,
 ) -> TestResult<Vec<Measurement>> {
-    let mut ticks = tokio::time::interval(PACE);
+    let mut ticks = tokio::time::interval(CREATE_INTERVAL);
     let mut created = Vec::with_capacity(options.singles);
     for number in 0..options.singles {
         ticks.tick().await;
@@ -138,9 +138,9 @@ async fn singles(
         objects::create(client, &task).await?;
     }
     let all = round.tasks + options.singles;
-    agents.all_bound(all, BOUND_MAX).await?;
-    let board = agents.bindings();
-    let took = |(name, at): &(String, Instant)| Some(board.bound.get(name)?.seen - *at);
+    agents.wait_all_bound(all, BIND_TIMEOUT).await?;
+    let tracker = agents.bindings();
+    let took = |(name, at): &(String, Instant)| Some(tracker.bound.get(name)?.seen_at - *at);
     let samples: Vec<Duration> = created.iter().filter_map(took).collect();
     let measurement = |percent| {
         let name = format!("{round}: create to bound, p{percent}");
@@ -152,10 +152,13 @@ async fn singles(
 
 /// Checks the final objects for overcommitted agents.
 async fn audit(client: &Client, agents: &SimulatedAgents, expected: usize) -> TestResult<()> {
-    let mut audit = std::mem::take(&mut agents.bindings().books);
+    let mut audit = std::mem::take(&mut agents.bindings().audit);
     for_each_object(client, |agent: &Agent| {
         let allocatable = agent.status.as_ref().map(|status| &status.allocatable);
-        let allocatable = allocatable.map(exact).transpose()?.unwrap_or_default();
+        let allocatable = allocatable
+            .map(parse_resources)
+            .transpose()?
+            .unwrap_or_default();
         audit.add_agent(&agent.name_any(), allocatable);
         Ok(())
     })
@@ -164,7 +167,11 @@ async fn audit(client: &Client, agents: &SimulatedAgents, expected: usize) -> Te
     for_each_object(client, |task: &Task| {
         if let Some(agent) = &task.spec.agent {
             bound += 1;
-            audit.allocate(agent, &exact(&task.spec.resources)?, &task.name_any());
+            audit.allocate(
+                agent,
+                &parse_resources(&task.spec.resources)?,
+                &task.name_any(),
+            );
         }
         Ok(())
     })
@@ -175,19 +182,19 @@ async fn audit(client: &Client, agents: &SimulatedAgents, expected: usize) -> Te
     audit.finish()
 }
 
-/// Calls `see` on every object of a kind, using paginated lists.
+/// Calls `visit` on every object of a kind, using paginated lists.
 async fn for_each_object<K>(
     client: &Client,
-    mut see: impl FnMut(&K) -> TestResult<()>,
+    mut visit: impl FnMut(&K) -> TestResult<()>,
 ) -> TestResult<()>
 where
     K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned,
 {
     let api: Api<K> = Api::all(client.clone());
-    let mut params = ListParams::default().limit(PAGE);
+    let mut params = ListParams::default().limit(PAGE_SIZE);
     loop {
         let page = api.list(&params).await?;
-        page.items.iter().try_for_each(&mut see)?;
+        page.items.iter().try_for_each(&mut visit)?;
         match page.metadata.continue_.filter(|token| !token.is_empty()) {
             Some(token) => params = params.continue_token(&token),
             None => return Ok(()),

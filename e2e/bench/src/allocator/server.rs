@@ -15,13 +15,13 @@ use manifests::kinds::{Agent, Offer, OfferPhase, Task};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::audit::{AllocationAudit, exact};
+use super::audit::{AllocationAudit, parse_resources};
 
 /// An object as JSON text, which takes a tenth of the memory of a `Value` tree.
 type JsonBytes = Box<[u8]>;
 
 /// The creationTimestamp of every object.
-pub(super) const CREATED: &str = "2027-01-15T08:00:00Z";
+pub(super) const CREATION_TIMESTAMP: &str = "2027-01-15T08:00:00Z";
 
 /// Memory overhead per object: the map entry, the name and allocator padding.
 const ENTRY_BYTES: usize = 144;
@@ -33,7 +33,7 @@ pub(super) struct FakeApiServer {
     revision: u64,
     pending_events: VecDeque<PendingWatchEvent>,
     /// Undo log of the current transaction.
-    replaced: Vec<(&'static str, ObjectKey, Option<JsonBytes>)>,
+    undo_log: Vec<(&'static str, ObjectKey, Option<JsonBytes>)>,
     /// Tasks that the controllers tried to bind a second time.
     bound_twice: Vec<ObjectKey>,
 }
@@ -44,19 +44,19 @@ struct PendingWatchEvent {
     resource: &'static str,
     key: ObjectKey,
     /// The object's last content, if it was deleted.
-    gone: Option<JsonBytes>,
+    deleted: Option<JsonBytes>,
 }
 
 impl FakeApiServer {
     /// Writes a whole object on behalf of an external client.
     pub(super) fn write(&mut self, resource: &str, object: Value) -> TestResult<()> {
-        let followed = watched_resource(resource);
-        let followed = followed
+        let watched = watched_resource(resource);
+        let watched = watched
             .ok_or_else(|| TestError::new(format!("the controllers do not watch {resource}")))?;
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
         let key = ObjectKey::new(text("namespace"), text("name"));
-        let stored = self.store(followed, &key, object);
-        self.replaced.clear();
+        let stored = self.store(watched, &key, object);
+        self.undo_log.clear();
         stored
             .map(drop)
             .map_err(|refusal| TestError::new(refusal.message))
@@ -66,7 +66,7 @@ impl FakeApiServer {
     pub(super) fn commit(&mut self, operations: &[TransactionOperation]) -> TestResult<()> {
         match self.transact(operations) {
             BatchResponse::Applied(_) => Ok(()),
-            BatchResponse::Refused(refusal) => Err(TestError::new(refusal.message)),
+            BatchResponse::Rejected(refusal) => Err(TestError::new(refusal.message)),
         }
     }
 
@@ -109,20 +109,20 @@ impl FakeApiServer {
         while let Some(PendingWatchEvent {
             resource,
             key,
-            gone,
+            deleted,
         }) = self.pending_events.pop_front()
         {
             let present = self
                 .objects
                 .get(resource)
                 .and_then(|objects| objects.get(&key));
-            let Some(text) = gone.as_ref().or(present) else {
+            let Some(text) = deleted.as_ref().or(present) else {
                 // The object has since been deleted; a later event reports that.
                 continue;
             };
             let object: Value = serde_json::from_slice(text)?;
-            let seen = match gone {
-                Some(_) => ListWatchEvent::Gone(Box::new(&object)),
+            let seen = match deleted {
+                Some(_) => ListWatchEvent::Deleted(Box::new(&object)),
                 None => ListWatchEvent::Item(Box::new(&object)),
             };
             return event(resource, seen).map(Some);
@@ -134,27 +134,33 @@ impl FakeApiServer {
     pub(super) fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
         let (revision, events) = (self.revision, self.pending_events.len());
         let mut results = Vec::with_capacity(operations.len());
-        for (at, operation) in operations.iter().enumerate() {
-            match self.run(operation) {
+        for (operation_index, operation) in operations.iter().enumerate() {
+            match self.apply_operation(operation) {
                 Ok(result) => results.push(result),
                 Err(refusal) => {
                     for (resource, key, text) in
-                        std::mem::take(&mut self.replaced).into_iter().rev()
+                        std::mem::take(&mut self.undo_log).into_iter().rev()
                     {
                         self.set(resource, &key, text);
                     }
                     self.pending_events.truncate(events);
                     self.revision = revision;
-                    let at = Some(at);
-                    return BatchResponse::Refused(WriteRejection { at, ..refusal });
+                    let operation_index = Some(operation_index);
+                    return BatchResponse::Rejected(WriteRejection {
+                        operation_index,
+                        ..refusal
+                    });
                 }
             }
         }
-        self.replaced.clear();
+        self.undo_log.clear();
         BatchResponse::Applied(results)
     }
 
-    fn run(&mut self, operation: &TransactionOperation) -> Result<Value, WriteRejection> {
+    fn apply_operation(
+        &mut self,
+        operation: &TransactionOperation,
+    ) -> Result<Value, WriteRejection> {
         let (target, body) = (&operation.target, &operation.body);
         // The controllers do not watch some resources, such as Events.
         let Some(resource) = watched_resource(&target.resource) else {
@@ -165,7 +171,7 @@ impl FakeApiServer {
         match (operation.verb, operation.subresource.as_deref()) {
             (TransactionVerb::Create, None) => {
                 if self.read(resource, &key).is_ok() {
-                    return Err(refusal(409, format!("{resource} {key} exists")));
+                    return Err(rejection(409, format!("{resource} {key} exists")));
                 }
                 let mut object = body.clone();
                 object["status"] = Value::Null;
@@ -181,19 +187,19 @@ impl FakeApiServer {
             }
             (TransactionVerb::Patch, _) => {
                 let mut object = self.read(resource, &key)?;
-                expect(&object, &body["metadata"])?;
-                merge(&mut object, body);
+                check_preconditions(&object, &body["metadata"])?;
+                merge_patch(&mut object, body);
                 self.store(resource, &key, object)
             }
             (TransactionVerb::Delete, _) => {
                 let object = self.read(resource, &key)?;
-                expect(&object, &body["preconditions"])?;
+                check_preconditions(&object, &body["preconditions"])?;
                 self.remove(resource, &key);
                 Ok(object)
             }
             (TransactionVerb::Create | TransactionVerb::Update | TransactionVerb::Apply, _) => {
                 let text = format!("the fake server does not support this operation on {resource}");
-                Err(refusal(405, text))
+                Err(rejection(405, text))
             }
         }
     }
@@ -203,9 +209,9 @@ impl FakeApiServer {
         let mut task = self.read("tasks", key)?;
         if task["spec"]["agent"].is_string() {
             self.bound_twice.push(key.clone());
-            return Err(refusal(409, format!("task {key} is bound")));
+            return Err(rejection(409, format!("task {key} is bound")));
         }
-        expect(&task, body)?;
+        check_preconditions(&task, body)?;
         for field in ["agent", "pool", "reservation"] {
             if body[field].is_string() {
                 task["spec"][field] = body[field].clone();
@@ -244,8 +250,8 @@ impl FakeApiServer {
             .objects
             .get(resource)
             .and_then(|objects| objects.get(key));
-        let text = text.ok_or_else(|| refusal(404, format!("{resource} {key} not found")))?;
-        serde_json::from_slice(text).map_err(|error| refusal(500, error.to_string()))
+        let text = text.ok_or_else(|| rejection(404, format!("{resource} {key} not found")))?;
+        serde_json::from_slice(text).map_err(|error| rejection(500, error.to_string()))
     }
 
     /// Stores the object with the next resourceVersion and returns the stored object.
@@ -259,27 +265,28 @@ impl FakeApiServer {
         let metadata = &mut object["metadata"];
         // Names are never reused here, so the name can serve as the UID.
         metadata["uid"] = format!("{resource}-{}", key.name).into();
-        metadata["creationTimestamp"] = CREATED.into();
+        metadata["creationTimestamp"] = CREATION_TIMESTAMP.into();
         metadata["resourceVersion"] = self.revision.to_string().into();
-        let text = serde_json::to_vec(&object).map_err(|error| refusal(500, error.to_string()))?;
+        let text =
+            serde_json::to_vec(&object).map_err(|error| rejection(500, error.to_string()))?;
         let before = self.set(resource, key, Some(text.into_boxed_slice()));
-        self.replaced.push((resource, key.clone(), before));
-        self.announce(resource, key, None);
+        self.undo_log.push((resource, key.clone(), before));
+        self.queue_event(resource, key, None);
         Ok(object)
     }
 
     fn remove(&mut self, resource: &'static str, key: &ObjectKey) {
         let before = self.set(resource, key, None);
-        self.replaced.push((resource, key.clone(), before.clone()));
-        self.announce(resource, key, before);
+        self.undo_log.push((resource, key.clone(), before.clone()));
+        self.queue_event(resource, key, before);
     }
 
-    fn announce(&mut self, resource: &'static str, key: &ObjectKey, gone: Option<JsonBytes>) {
+    fn queue_event(&mut self, resource: &'static str, key: &ObjectKey, deleted: Option<JsonBytes>) {
         let key = key.clone();
         self.pending_events.push_back(PendingWatchEvent {
             resource,
             key,
-            gone,
+            deleted,
         });
     }
 
@@ -303,7 +310,7 @@ impl FakeApiServer {
     }
 
     /// Returns the number of unbound tasks.
-    pub(super) fn waiting(&self) -> TestResult<usize> {
+    pub(super) fn unbound_count(&self) -> TestResult<usize> {
         let mut waiting = 0;
         for task in self.all::<Task>("tasks") {
             waiting += usize::from(task?.spec.agent.is_none());
@@ -320,20 +327,24 @@ impl FakeApiServer {
         for agent in self.all::<Agent>("agents") {
             let agent = agent?;
             let all = agent.status.as_ref().map(|status| &status.allocatable);
-            let all = all.map(exact).transpose()?.unwrap_or_default();
+            let all = all.map(parse_resources).transpose()?.unwrap_or_default();
             audit.add_agent(&agent.name_any(), all);
         }
         for task in self.all::<Task>("tasks") {
             let task = task?;
             if let Some(agent) = &task.spec.agent {
-                audit.allocate(agent, &exact(&task.spec.resources)?, &task.name_any());
+                audit.allocate(
+                    agent,
+                    &parse_resources(&task.spec.resources)?,
+                    &task.name_any(),
+                );
             }
         }
         for offer in self.all::<Offer>("offers") {
             let offer = offer?;
             let phase = offer.status.as_ref().map(|status| status.phase);
             if phase.unwrap_or_default() == OfferPhase::Open {
-                let amount = exact(&offer.spec.resources)?;
+                let amount = parse_resources(&offer.spec.resources)?;
                 audit.allocate(&offer.spec.agent, &amount, &offer.name_any());
             }
         }
@@ -348,9 +359,9 @@ impl FakeApiServer {
 
 /// Returns the resource's static plural name if the controllers watch it.
 fn watched_resource(resource: &str) -> Option<&'static str> {
-    let mut sorts = RESOURCE_TYPES.iter();
-    let sort = sorts.find(|sort| sort.plural == resource)?;
-    Some(sort.plural.as_str())
+    let mut resource_types = RESOURCE_TYPES.iter();
+    let resource_type = resource_types.find(|resource_type| resource_type.plural == resource)?;
+    Some(resource_type.plural.as_str())
 }
 
 fn event(resource: &str, seen: ListWatchEvent<&Value>) -> TestResult<Event> {
@@ -360,19 +371,19 @@ fn event(resource: &str, seen: ListWatchEvent<&Value>) -> TestResult<Event> {
     Ok(Event::Watched(watched?))
 }
 
-fn refusal(code: u16, message: String) -> WriteRejection {
+fn rejection(code: u16, message: String) -> WriteRejection {
     WriteRejection {
         code,
         message,
-        at: None,
+        operation_index: None,
     }
 }
 
 /// Checks the UID and resourceVersion preconditions.
-fn expect(object: &Value, wanted: &Value) -> Result<(), WriteRejection> {
+fn check_preconditions(object: &Value, preconditions: &Value) -> Result<(), WriteRejection> {
     for field in ["uid", "resourceVersion"] {
-        if !wanted[field].is_null() && wanted[field] != object["metadata"][field] {
-            return Err(refusal(
+        if !preconditions[field].is_null() && preconditions[field] != object["metadata"][field] {
+            return Err(rejection(
                 409,
                 format!("precondition failed: {field} does not match"),
             ));
@@ -382,7 +393,7 @@ fn expect(object: &Value, wanted: &Value) -> Result<(), WriteRejection> {
 }
 
 /// A merge patch (RFC 7396).
-fn merge(into: &mut Value, patch: &Value) {
+fn merge_patch(into: &mut Value, patch: &Value) {
     let Value::Object(changes) = patch else {
         *into = patch.clone();
         return;
@@ -392,7 +403,7 @@ fn merge(into: &mut Value, patch: &Value) {
     }
     for (name, change) in changes {
         if !change.is_null() {
-            merge(&mut into[name.as_str()], change);
+            merge_patch(&mut into[name.as_str()], change);
         } else if let Some(fields) = into.as_object_mut() {
             fields.remove(name);
         }

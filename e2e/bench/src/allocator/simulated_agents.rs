@@ -30,27 +30,27 @@ use binding_tracker::{BindingTracker, TaskWatchEvent};
 
 /// Agents per transaction, and concurrent transactions.
 const BATCH: usize = 500;
-const WRITES: usize = 4;
+const CONCURRENT_WRITES: usize = 4;
 
 /// Concurrent heartbeats.
-const BEATS: usize = 32;
+const CONCURRENT_HEARTBEATS: usize = 32;
 
 /// Heartbeat interval of each agent. The servers' agent timeout is 75 seconds.
-const BEAT_EVERY_S: usize = 30;
+const HEARTBEAT_INTERVAL_S: usize = 30;
 
 /// Task acknowledgements per transaction, and the capacity of their queue.
-const REPORTS: usize = 500;
-const REPORTS_WAITING: usize = 10_000;
+const REPORT_BATCH: usize = 500;
+const REPORT_QUEUE_CAPACITY: usize = 10_000;
 
 /// Timeout for all agents to become Ready.
-const READY_MAX: Duration = Duration::from_secs(300);
+const READY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The simulated agents. Dropping this stops their reports.
 #[derive(Debug)]
 pub(super) struct SimulatedAgents {
     count: usize,
     bindings: Arc<Mutex<BindingTracker>>,
-    work: JoinSet<TestResult<()>>,
+    workers: JoinSet<TestResult<()>>,
 }
 
 impl SimulatedAgents {
@@ -58,15 +58,15 @@ impl SimulatedAgents {
     pub(super) async fn start(client: &Client, count: usize, cpus: usize) -> TestResult<Self> {
         register(client, count, cpus).await?;
         let bindings = Arc::<Mutex<BindingTracker>>::default();
-        let (send, bound) = mpsc::channel(REPORTS_WAITING);
-        let mut work = JoinSet::new();
-        work.spawn(heartbeat_loop(client.clone(), count));
-        work.spawn(watch(client.clone(), Arc::clone(&bindings), send));
-        work.spawn(report(client.clone(), bound));
+        let (send, bound) = mpsc::channel(REPORT_QUEUE_CAPACITY);
+        let mut workers = JoinSet::new();
+        workers.spawn(heartbeat_loop(client.clone(), count));
+        workers.spawn(watch(client.clone(), Arc::clone(&bindings), send));
+        workers.spawn(report_running(client.clone(), bound));
         Ok(Self {
             count,
             bindings,
-            work,
+            workers,
         })
     }
 
@@ -95,11 +95,11 @@ impl SimulatedAgents {
     }
 
     /// Waits until the watch has shown `count` tasks as bound.
-    pub(super) async fn all_bound(&mut self, count: usize, limit: Duration) -> TestResult<()> {
+    pub(super) async fn wait_all_bound(&mut self, count: usize, limit: Duration) -> TestResult<()> {
         wait::until("the tasks to be bound", limit, async || {
             // Stop waiting if the simulated agents have failed.
-            if let Err(fault) = self.ensure_working() {
-                return Ok(Err(fault));
+            if let Err(error) = self.check_workers() {
+                return Ok(Err(error));
             }
             let bound = self.bindings().bound.len();
             error::ensure(bound >= count, || format!("{bound} of {count} are")).map(Ok)
@@ -107,16 +107,16 @@ impl SimulatedAgents {
         .await?
     }
 
-    fn ensure_working(&mut self) -> TestResult<()> {
-        match self.work.try_join_next() {
+    fn check_workers(&mut self) -> TestResult<()> {
+        match self.workers.try_join_next() {
             Some(ended) => ended?,
             None => Ok(()),
         }
     }
 }
 
-fn lock(board: &Mutex<BindingTracker>) -> MutexGuard<'_, BindingTracker> {
-    board.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(tracker: &Mutex<BindingTracker>) -> MutexGuard<'_, BindingTracker> {
+    tracker.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn names(count: usize) -> Vec<String> {
@@ -129,7 +129,10 @@ pub(super) async fn write_all(
     batches: Vec<Vec<TransactionOperation>>,
 ) -> TestResult<()> {
     let writes = futures::stream::iter(batches).map(|batch| commit(client, batch));
-    writes.buffer_unordered(WRITES).try_collect().await
+    writes
+        .buffer_unordered(CONCURRENT_WRITES)
+        .try_collect()
+        .await
 }
 
 async fn register(client: &Client, count: usize, cpus: usize) -> TestResult<()> {
@@ -150,9 +153,9 @@ async fn register(client: &Client, count: usize, cpus: usize) -> TestResult<()> 
         .map(|batch| batch.iter().flat_map(both).collect())
         .collect();
     write_all(client, batches).await?;
-    beat_all(client, names).await?;
+    send_heartbeats(client, names).await?;
     let agents: Api<Agent> = Api::all(client.clone());
-    wait::until("all agents to be Ready", READY_MAX, async || {
+    wait::until("all agents to be Ready", READY_TIMEOUT, async || {
         let all = agents.list(&ListParams::default()).await?;
         let phases = all.iter().filter_map(|agent| agent.status.as_ref());
         let ready = phases.filter(|status| status.phase == AgentPhase::Ready);
@@ -162,15 +165,18 @@ async fn register(client: &Client, count: usize, cpus: usize) -> TestResult<()> 
     .await
 }
 
-async fn beat_all(client: &Client, names: Vec<String>) -> TestResult<()> {
-    let beats = futures::stream::iter(names).map(|name| beat(client.clone(), name));
-    beats.buffer_unordered(BEATS).try_collect().await
+async fn send_heartbeats(client: &Client, names: Vec<String>) -> TestResult<()> {
+    let beats = futures::stream::iter(names).map(|name| send_heartbeat(client.clone(), name));
+    beats
+        .buffer_unordered(CONCURRENT_HEARTBEATS)
+        .try_collect()
+        .await
 }
 
-async fn beat(client: Client, name: String) -> TestResult<()> {
+async fn send_heartbeat(client: Client, name: String) -> TestResult<()> {
     let path = format!("/apis/stoa.dev/v1/agents/{name}/heartbeat");
     let body = br#"{"bootId":"b"}"#.to_vec();
-    let response = connect::write(&client, "POST", &path, "application/json", body).await?;
+    let response = connect::send_body(&client, "POST", &path, "application/json", body).await?;
     error::ensure(response.status.is_success(), || {
         format!("{path}: {} {}", response.status, response.text())
     })
@@ -182,9 +188,9 @@ async fn heartbeat_loop(client: Client, count: usize) -> TestResult<()> {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let names = names(count);
     loop {
-        for part in names.chunks(count.div_ceil(BEAT_EVERY_S).max(1)) {
+        for part in names.chunks(count.div_ceil(HEARTBEAT_INTERVAL_S).max(1)) {
             ticks.tick().await;
-            beat_all(&client, part.to_vec()).await?;
+            send_heartbeats(&client, part.to_vec()).await?;
         }
     }
 }
@@ -192,7 +198,7 @@ async fn heartbeat_loop(client: Client, count: usize) -> TestResult<()> {
 /// Watches all tasks, records bindings and queues them for acknowledgement.
 async fn watch(
     client: Client,
-    board: Arc<Mutex<BindingTracker>>,
+    tracker: Arc<Mutex<BindingTracker>>,
     send: mpsc::Sender<String>,
 ) -> TestResult<()> {
     let mut version = "0".to_owned();
@@ -210,9 +216,9 @@ async fn watch(
             }
             let line: TaskWatchEvent = serde_json::from_slice(&text)?;
             text.clear();
-            let task = line.task()?;
+            let task = line.into_task()?;
             version.clone_from(&task.metadata.resource_version);
-            let bound = lock(&board).record(task);
+            let bound = lock(&tracker).record(task);
             if let Some(name) = bound
                 && send.send(name).await.is_err()
             {
@@ -223,9 +229,9 @@ async fn watch(
 }
 
 /// Reports bound tasks as Running.
-async fn report(client: Client, mut bound: mpsc::Receiver<String>) -> TestResult<()> {
-    let mut names = Vec::with_capacity(REPORTS);
-    while bound.recv_many(&mut names, REPORTS).await > 0 {
+async fn report_running(client: Client, mut bound: mpsc::Receiver<String>) -> TestResult<()> {
+    let mut names = Vec::with_capacity(REPORT_BATCH);
+    while bound.recv_many(&mut names, REPORT_BATCH).await > 0 {
         let now = MicroTime(Timestamp::now());
         let status = json!({"status": {"state": "Running", "source": "Agent", "startedAt": now}});
         let one = |name: String| operation("tasks", &name, Some("status"), status.clone());

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use harness::measurement::{Measurement, PerfTarget, number};
+use harness::measurement::{Measurement, PerfTarget, to_f64};
 use harness::{TestResult, error, process};
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ use super::{BenchProgress, Options, fixtures};
 const BATCH: usize = 250;
 
 /// Time for scheduling explanations to be written and freed memory to be released.
-const QUIET_MS: u64 = 60_000;
+const SETTLE_MS: u64 = 60_000;
 
 /// Duration of the idle CPU measurement.
 const IDLE_MS: u64 = 60_000;
@@ -30,31 +30,31 @@ pub(super) fn measure(
     progress: BenchProgress<'_>,
 ) -> TestResult<Vec<Measurement>> {
     let (tasks, agents) = (options.waiting, options.waiting.div_ceil(10));
-    let mut leader = SimulatedLeader::new(fixtures::bare()?)?;
-    leader.advance(QUIET_MS)?;
+    let mut leader = SimulatedLeader::new(fixtures::without_agents()?)?;
+    leader.advance(SETTLE_MS)?;
     let empty = memory_bytes(&leader)?;
-    add(
+    add_objects(
         &mut leader,
         "agents",
         (0..agents).map(|n| fixtures::agent(n, 0)),
     )?;
-    let manned = memory_bytes(&leader)?;
+    let with_agents = memory_bytes(&leader)?;
     let filler = |n: usize| fixtures::task(&format!("filler-{n:06}"));
-    add(&mut leader, "tasks", (0..agents).map(filler))?;
+    add_objects(&mut leader, "tasks", (0..agents).map(filler))?;
     let (full, idle) = (memory_bytes(&leader)?, idle_cpu_time(&mut leader)?);
     progress(&format!("  {agents} agents are full; adding {tasks} tasks"));
     let waiter = |n: usize| fixtures::task(&format!("waiter-{n:06}"));
-    add(&mut leader, "tasks", (0..tasks).map(waiter))?;
-    let waiting = leader.server.waiting()?;
+    add_objects(&mut leader, "tasks", (0..tasks).map(waiter))?;
+    let waiting = leader.server.unbound_count()?;
     error::ensure(waiting == tasks, || {
         format!(
             "{waiting} tasks are pending, expected {tasks}: the other tasks should fill all agents"
         )
     })?;
-    let (crowded, busy) = (memory_bytes(&leader)?, idle_cpu_time(&mut leader)?);
+    let (with_pending, busy) = (memory_bytes(&leader)?, idle_cpu_time(&mut leader)?);
     leader.server.audit()?;
     let bytes = |name: &str, more: f64, count: usize| {
-        let each = more / number(count.max(1));
+        let each = more / to_f64(count.max(1));
         Measurement::new(name, each, "bytes", PerfTarget::AtMost(BYTES_MAX))
     };
     let share = |name: String, time: Duration, bar| {
@@ -64,12 +64,12 @@ pub(super) fn measure(
     Ok(vec![
         bytes(
             "memory of the controllers for an agent",
-            manned - empty,
+            with_agents - empty,
             agents,
         ),
         bytes(
             "memory of the controllers for a waiting task",
-            crowded - full,
+            with_pending - full,
             tasks,
         ),
         share(
@@ -86,7 +86,7 @@ pub(super) fn measure(
 }
 
 /// Writes the objects in batches, runs the controllers after each, then waits until they are idle.
-fn add(
+fn add_objects(
     leader: &mut SimulatedLeader,
     resource: &str,
     objects: impl Iterator<Item = Value>,
@@ -94,21 +94,21 @@ fn add(
     for (count, object) in objects.enumerate() {
         leader.server.write(resource, object)?;
         if count % BATCH == BATCH - 1 {
-            leader.settle()?;
+            leader.run_until_stable()?;
         }
     }
-    leader.advance(QUIET_MS)
+    leader.advance(SETTLE_MS)
 }
 
 /// Returns this process's memory in bytes, excluding the fake server's objects.
 fn memory_bytes(leader: &SimulatedLeader) -> TestResult<f64> {
     let kib = process::memory_kib(std::process::id(), "RssAnon")?;
-    Ok(number(usize::try_from(kib)?) * 1_024.0 - number(leader.server.bytes()))
+    Ok(to_f64(usize::try_from(kib)?) * 1_024.0 - to_f64(leader.server.bytes()))
 }
 
 /// Returns the controllers' CPU time over an idle period.
 fn idle_cpu_time(leader: &mut SimulatedLeader) -> TestResult<Duration> {
-    let before = leader.spent();
+    let before = leader.total_cpu_time();
     leader.advance(IDLE_MS)?;
-    Ok(leader.spent().saturating_sub(before))
+    Ok(leader.total_cpu_time().saturating_sub(before))
 }

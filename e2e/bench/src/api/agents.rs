@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
-use harness::measurement::{milliseconds, number, percentile};
+use harness::measurement::{milliseconds, percentile, to_f64};
 use harness::{TestError, TestResult, error, wait};
 use http::{Method, StatusCode};
 use tokio::task::JoinSet;
@@ -24,20 +24,20 @@ use crate::usage;
 const NAMESPACE: &str = "default";
 
 /// Interval at which agents ping an idle server.
-const PING: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Concurrent TLS handshakes.
-const DIALING: usize = 64;
+const CONCURRENT_DIALS: usize = 64;
 
 /// Connections used for status updates, and concurrent writes during task creation.
 const WRITERS: usize = 8;
 const CREATORS: usize = 64;
 
 /// Time for the servers to release the memory used by handshakes.
-const SETTLE: Duration = Duration::from_secs(10);
+const MEMORY_SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// Interval between batches of updates. The batch size follows from the rate.
-const TICK: Duration = Duration::from_millis(5);
+const BATCH_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Timeout for a change to be delivered.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -68,8 +68,8 @@ const SHARED: AgentRowNames = AgentRowNames {
 struct DeliveryTracker {
     start: Instant,
     /// Time of each agent's last update, in microseconds since `start`. Reset to 0 on delivery.
-    sent: Vec<AtomicU64>,
-    delivered: Vec<AtomicU64>,
+    sent_at_us: Vec<AtomicU64>,
+    latency_us: Vec<AtomicU64>,
 }
 
 pub(super) async fn measure(
@@ -85,47 +85,47 @@ pub(super) async fn measure(
     } else {
         DEDICATED
     };
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(MEMORY_SETTLE_TIME).await;
     let before = total_kib(&bench.pids)?;
     let start = Instant::now();
     let conns = dial(bench, endpoints, connections.min(agents)).await?;
     let tracker = Arc::new(DeliveryTracker {
         start,
-        sent: (0..agents).map(|_| AtomicU64::new(0)).collect(),
-        delivered: (0..agents).map(|_| AtomicU64::new(0)).collect(),
+        sent_at_us: (0..agents).map(|_| AtomicU64::new(0)).collect(),
+        latency_us: (0..agents).map(|_| AtomicU64::new(0)).collect(),
     });
-    let mut watches = watch(&conns, &tracker).await?;
+    let mut watches = start_watches(&conns, &tracker).await?;
     progress(&format!(
         "  {agents} watches over {} connections after {:?}",
         conns.len(),
         start.elapsed()
     ));
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(MEMORY_SETTLE_TIME).await;
     let grown = total_kib(&bench.pids)?.saturating_sub(before);
     let mut measurements = ApiResults::new();
-    measurements.insert(names.memory, number(grown) * 1.024 / number(agents.max(1)));
+    measurements.insert(names.memory, to_f64(grown) * 1.024 / to_f64(agents.max(1)));
     let writers = bench.dialer.dial_all(&bench.endpoints, WRITERS).await?;
-    load::drive(
+    load::run(
         &writers,
         CREATORS,
         0..agents,
         StatusCode::CREATED,
-        &created(),
+        &create_requests(),
     )
     .await?;
-    all_delivered(&tracker, &mut watches).await?;
-    load::drive(
+    wait_for_all_and_reset(&tracker, &mut watches).await?;
+    load::run(
         &writers,
         CREATORS,
         0..agents,
         StatusCode::OK,
-        &set_unknown(),
+        &set_unknown_requests(),
     )
     .await?;
-    all_delivered(&tracker, &mut watches).await?;
-    let before = usage::times(&bench.pids)?;
-    let (samples, rate) = update(&writers, &tracker, options, &mut watches).await?;
-    let used = usage::since(&before, &bench.pids)?.each(samples.len());
+    wait_for_all_and_reset(&tracker, &mut watches).await?;
+    let before = usage::cpu_times(&bench.pids)?;
+    let (samples, rate) = run_updates(&writers, &tracker, options, &mut watches).await?;
+    let used = usage::since(&before, &bench.pids)?.format_per_op(samples.len());
     measurements.insert(names.rate, rate);
     measurements.insert(names.p50, milliseconds(percentile(&samples, 50)));
     measurements.insert(names.p99, milliseconds(percentile(&samples, 99)));
@@ -142,26 +142,26 @@ async fn dial(
     endpoints: &[String],
     count: usize,
 ) -> TestResult<Vec<BenchConnection>> {
-    let dialer = bench.dialer.clone().pinging(PING);
+    let dialer = bench.dialer.clone().with_keepalive(PING_INTERVAL);
     let addresses: Vec<String> = endpoints.iter().cycle().take(count).cloned().collect();
     let dialing = futures::stream::iter(addresses).map(|address| {
         let dialer = dialer.clone();
         async move { dialer.dial(&address).await }
     });
     let dialed: Vec<TestResult<BenchConnection>> =
-        dialing.buffer_unordered(DIALING).collect().await;
+        dialing.buffer_unordered(CONCURRENT_DIALS).collect().await;
     dialed.into_iter().collect()
 }
 
 /// Starts every agent's watch. The tasks run until the connections close.
-async fn watch(
+async fn start_watches(
     connections: &[BenchConnection],
     tracker: &Arc<DeliveryTracker>,
 ) -> TestResult<JoinSet<TestResult<()>>> {
     let all = connections
         .iter()
         .cycle()
-        .take(tracker.sent.len())
+        .take(tracker.sent_at_us.len())
         .enumerate();
     let opening = futures::stream::iter(all).map(|(agent, connection)| async move {
         let path = format!(
@@ -170,16 +170,16 @@ async fn watch(
         );
         Ok::<_, TestError>((agent, WatchLineCounter::open(connection, path).await?))
     });
-    let mut opening = opening.buffer_unordered(DIALING);
+    let mut opening = opening.buffer_unordered(CONCURRENT_DIALS);
     let mut watches = JoinSet::new();
     while let Some(opened) = opening.next().await {
         let (agent, lines) = opened?;
-        watches.spawn(follow(agent, lines, Arc::clone(tracker)));
+        watches.spawn(record_deliveries(agent, lines, Arc::clone(tracker)));
     }
     Ok(watches)
 }
 
-async fn follow(
+async fn record_deliveries(
     agent: usize,
     mut lines: WatchLineCounter,
     tracker: Arc<DeliveryTracker>,
@@ -197,37 +197,37 @@ impl DeliveryTracker {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    fn send(&self, agent: usize) {
-        self.sent[agent].store(self.now_us(), Ordering::Relaxed);
+    fn record_send(&self, agent: usize) {
+        self.sent_at_us[agent].store(self.now_us(), Ordering::Relaxed);
     }
 
     /// Records the delivery of a change and its latency.
     fn record_delivery(&self, agent: usize) {
-        let sent = self.sent[agent].swap(0, Ordering::Relaxed);
+        let sent = self.sent_at_us[agent].swap(0, Ordering::Relaxed);
         // A change by another writer counts only if no delivery is recorded yet.
         if sent > 0 || !self.is_delivered(agent) {
             let took = if sent == 0 { 1 } else { self.now_us() - sent };
-            self.delivered[agent].store(took.max(1), Ordering::Relaxed);
+            self.latency_us[agent].store(took.max(1), Ordering::Relaxed);
         }
     }
 
     fn is_delivered(&self, agent: usize) -> bool {
-        self.delivered[agent].load(Ordering::Relaxed) > 0
+        self.latency_us[agent].load(Ordering::Relaxed) > 0
     }
 
-    fn take(&self, agent: usize) -> Duration {
-        Duration::from_micros(self.delivered[agent].swap(0, Ordering::Relaxed))
+    fn take_latency(&self, agent: usize) -> Duration {
+        Duration::from_micros(self.latency_us[agent].swap(0, Ordering::Relaxed))
     }
 }
 
 /// Waits until every agent has received an event, then resets the tracker.
-async fn all_delivered(
+async fn wait_for_all_and_reset(
     tracker: &DeliveryTracker,
     watches: &mut JoinSet<TestResult<()>>,
 ) -> TestResult<()> {
     wait_for_all(tracker, watches).await?;
-    for agent in 0..tracker.delivered.len() {
-        tracker.take(agent);
+    for agent in 0..tracker.latency_us.len() {
+        tracker.take_latency(agent);
     }
     Ok(())
 }
@@ -240,8 +240,9 @@ async fn wait_for_all(
         "every agent to receive an event for its task",
         DELIVERY_TIMEOUT,
         async || {
-            none_ended(watches)?;
-            let silent = (0..tracker.delivered.len()).filter(|agent| !tracker.is_delivered(*agent));
+            check_watches_alive(watches)?;
+            let silent =
+                (0..tracker.latency_us.len()).filter(|agent| !tracker.is_delivered(*agent));
             match silent.count() {
                 0 => Ok(()),
                 silent => Err(TestError::new(format!("{silent} received nothing"))),
@@ -251,7 +252,7 @@ async fn wait_for_all(
     .await
 }
 
-fn none_ended(watches: &mut JoinSet<TestResult<()>>) -> TestResult<()> {
+fn check_watches_alive(watches: &mut JoinSet<TestResult<()>>) -> TestResult<()> {
     match watches.try_join_next() {
         Some(ended) => ended?,
         None => Ok(()),
@@ -259,7 +260,7 @@ fn none_ended(watches: &mut JoinSet<TestResult<()>>) -> TestResult<()> {
 }
 
 /// Builds the requests that create one bound task per agent.
-fn created() -> RequestFactory {
+fn create_requests() -> RequestFactory {
     Arc::new(|agent| {
         let name = name(agent);
         let text = format!(
@@ -272,13 +273,13 @@ fn created() -> RequestFactory {
 }
 
 /// Builds the requests that put the tasks in a state that the controllers ignore.
-fn set_unknown() -> RequestFactory {
+fn set_unknown_requests() -> RequestFactory {
     Arc::new(|agent| patch(agent, "{\"status\":{\"state\":\"Unknown\"}}"))
 }
 
 /// Updates the statuses round robin at the configured rate. Returns the delivery latencies and the
 /// achieved rate.
-async fn update(
+async fn run_updates(
     connections: &[BenchConnection],
     tracker: &Arc<DeliveryTracker>,
     options: &Options,
@@ -289,7 +290,7 @@ async fn update(
     let start = Instant::now();
     let mut writes = JoinSet::new();
     let mut samples = Vec::with_capacity(total);
-    let mut ticks = tokio::time::interval(TICK);
+    let mut ticks = tokio::time::interval(BATCH_INTERVAL);
     let mut sent = 0;
     while sent < total {
         ticks.tick().await;
@@ -299,7 +300,7 @@ async fn update(
             if sent >= agents {
                 samples.push(delivery_latency(tracker, agent).await?);
             }
-            tracker.send(agent);
+            tracker.record_send(agent);
             let connection = connections[sent % connections.len()].clone();
             let request = patch(agent, &format!("{{\"status\":{{\"message\":\"{sent}\"}}}}"));
             writes.spawn(async move { connection.call(request, StatusCode::OK).await });
@@ -308,9 +309,9 @@ async fn update(
         while let Some(written) = writes.try_join_next() {
             written??;
         }
-        none_ended(watches)?;
+        check_watches_alive(watches)?;
     }
-    let rate = number(total) / start.elapsed().as_secs_f64();
+    let rate = to_f64(total) / start.elapsed().as_secs_f64();
     for written in writes.join_all().await {
         written?;
     }
@@ -336,7 +337,7 @@ async fn delivery_latency(tracker: &DeliveryTracker, agent: usize) -> TestResult
         })
         .await?;
     }
-    Ok(tracker.take(agent))
+    Ok(tracker.take_latency(agent))
 }
 
 fn patch(agent: usize, body: &str) -> BenchRequest {

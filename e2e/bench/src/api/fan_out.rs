@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use harness::measurement::number;
+use harness::measurement::to_f64;
 use harness::{TestError, TestResult, wait};
 use http::StatusCode;
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ const CONNECTIONS: usize = 32;
 const CREATORS: usize = 64;
 
 /// Timeout for the last watcher to receive all events.
-const DELIVERED_MAX: Duration = Duration::from_secs(300);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Adds results to `measurements` as it goes, so that they survive a later failure.
 pub(super) async fn measure(
@@ -29,19 +29,19 @@ pub(super) async fn measure(
     measurements: &mut ApiResults,
     progress: BenchProgress<'_>,
 ) -> TestResult<()> {
-    let names = [table::FAN_FEW, table::FAN_MANY];
-    for (turn, ((watchers, events), name)) in options.fans.into_iter().zip(names).enumerate() {
+    let names = [table::FAN_OUT_FEW, table::FAN_OUT_MANY];
+    for (turn, ((watchers, events), name)) in options.fan_outs.into_iter().zip(names).enumerate() {
         let namespace = format!("fan-{turn}");
         bench.create_namespace(&namespace).await?;
-        let before = usage::times(&bench.pids)?;
+        let before = usage::cpu_times(&bench.pids)?;
         let rate = run(bench, &namespace, watchers, events).await?;
-        let used = usage::since(&before, &bench.pids)?.each(watchers * events);
+        let used = usage::since(&before, &bench.pids)?.format_per_op(watchers * events);
         progress(&format!(
             "  {watchers} watchers, {events} events: {rate:.0}/s; {used}"
         ));
         measurements.insert(name, rate);
     }
-    measurements.insert(table::FANNED, bench.resident_mb()?);
+    measurements.insert(table::MEMORY_AFTER_FAN_OUT, bench.resident_mb()?);
     Ok(())
 }
 
@@ -56,27 +56,27 @@ async fn run(
     let creators = bench.dialer.dial_all(&bench.endpoints, CONNECTIONS).await?;
     let mut watches = JoinSet::new();
     for connection in connections.iter().cycle().take(watchers) {
-        let lines = open(connection, namespace).await?;
-        watches.spawn(follow(lines, events));
+        let lines = open_watch(connection, namespace).await?;
+        watches.spawn(wait_for_events(lines, events));
     }
     let create: RequestFactory = Arc::new({
         let namespace = namespace.to_owned();
         move |n| objects::post(&namespace, n)
     });
     let start = Instant::now();
-    load::drive(&creators, CREATORS, 0..events, StatusCode::CREATED, &create).await?;
+    load::run(&creators, CREATORS, 0..events, StatusCode::CREATED, &create).await?;
     while let Some(one) = watches.join_next().await {
         one??;
     }
-    Ok(number(watchers * events) / start.elapsed().as_secs_f64())
+    Ok(to_f64(watchers * events) / start.elapsed().as_secs_f64())
 }
 
-async fn open(connection: &BenchConnection, namespace: &str) -> TestResult<WatchLineCounter> {
+async fn open_watch(connection: &BenchConnection, namespace: &str) -> TestResult<WatchLineCounter> {
     let path = format!("/api/v1/namespaces/{namespace}/configmaps?watch=1");
     WatchLineCounter::open(connection, path).await
 }
 
-async fn follow(mut lines: WatchLineCounter, events: usize) -> TestResult<()> {
+async fn wait_for_events(mut lines: WatchLineCounter, events: usize) -> TestResult<()> {
     let all = async {
         let mut seen = 0;
         while seen < events {
@@ -87,5 +87,5 @@ async fn follow(mut lines: WatchLineCounter, events: usize) -> TestResult<()> {
         }
         Ok(())
     };
-    wait::at_most("the delivery of all events", DELIVERED_MAX, all).await?
+    wait::timeout("the delivery of all events", DELIVERY_TIMEOUT, all).await?
 }

@@ -40,17 +40,17 @@ const H2: &[u8] = b"h2";
 pub(super) struct BenchDialer {
     tls: TlsConnector,
     /// Interval at which an idle connection is pinged.
-    ping: Option<Duration>,
+    ping_interval: Option<Duration>,
 }
 
 impl BenchDialer {
     /// Creates a dialer with a certificate for `subject`, issued by the CA in `pki`.
     pub(super) fn new(pki: &Path, subject: &CertSubject) -> TestResult<Self> {
         let now_s = now_s()?;
-        Self::signed(&ClusterCa::load_or_create(pki, now_s)?, subject, now_s)
+        Self::from_ca(&ClusterCa::load_or_create(pki, now_s)?, subject, now_s)
     }
 
-    pub(super) fn signed(ca: &ClusterCa, subject: &CertSubject, now_s: u64) -> TestResult<Self> {
+    pub(super) fn from_ca(ca: &ClusterCa, subject: &CertSubject, now_s: u64) -> TestResult<Self> {
         let pair = ca.issue(subject, &[], now_s)?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.certificate().clone())?;
@@ -62,14 +62,14 @@ impl BenchDialer {
         config.alpn_protocols = vec![H2.to_vec()];
         Ok(Self {
             tls: TlsConnector::from(Arc::new(config)),
-            ping: None,
+            ping_interval: None,
         })
     }
 
     /// Enables keepalive pings, as agents use.
-    pub(super) fn pinging(self, every: Duration) -> Self {
+    pub(super) fn with_keepalive(self, interval: Duration) -> Self {
         Self {
-            ping: Some(every),
+            ping_interval: Some(interval),
             ..self
         }
     }
@@ -86,7 +86,9 @@ impl BenchDialer {
             format!("{address} did not negotiate HTTP/2")
         })?;
         Ok(BenchConnection(ConnectionGuard::start(
-            stream, address, self.ping,
+            stream,
+            address,
+            self.ping_interval,
         )))
     }
 
@@ -119,7 +121,7 @@ pub(super) struct BenchConnection(Arc<ConnectionGuard>);
 pub(super) struct BenchRequest {
     pub(super) method: Method,
     pub(super) path: String,
-    pub(super) media: &'static str,
+    pub(super) content_type: &'static str,
     pub(super) body: Bytes,
     pub(super) gzip: bool,
 }
@@ -129,11 +131,16 @@ impl BenchRequest {
         Self::new(Method::GET, path, "", Bytes::new())
     }
 
-    pub(super) fn new(method: Method, path: String, media: &'static str, body: Bytes) -> Self {
+    pub(super) fn new(
+        method: Method,
+        path: String,
+        content_type: &'static str,
+        body: Bytes,
+    ) -> Self {
         Self {
             method,
             path,
-            media,
+            content_type,
             body,
             gzip: false,
         }

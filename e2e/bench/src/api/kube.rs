@@ -18,7 +18,7 @@ use super::http2_client::{self, BenchDialer, BenchRequest};
 use crate::etcd::EtcdCluster;
 
 /// Start-up timeout. kube-apiserver first writes its bootstrap objects.
-const READY_MAX: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Paths of the baseline binaries.
 #[derive(Clone, Debug)]
@@ -56,12 +56,12 @@ impl KubeApiServer {
     ///
     /// Also returns a dialer with admin credentials.
     pub(super) async fn start(
-        programs: &KubeBinaries,
+        binaries: &KubeBinaries,
         members: usize,
         root: &Path,
     ) -> TestResult<(Self, BenchDialer)> {
         let dir = tempfile::tempdir_in(root)?;
-        let etcd = EtcdCluster::start(&programs.etcd, members, dir.path()).await?;
+        let etcd = EtcdCluster::start(&binaries.etcd, members, dir.path()).await?;
         let now_s = http2_client::now_s()?;
         let ca = ClusterCa::create(now_s)?;
         ca.save(dir.path())?;
@@ -70,13 +70,13 @@ impl KubeApiServer {
         pair.save(dir.path(), "server")?;
         let port = host::free_port()?;
         let mut server = TestProcess::start(ProcessSpec {
-            program: programs.apiserver.clone(),
+            program: binaries.apiserver.clone(),
             args: arguments(dir.path(), port, etcd.addrs()),
             log: dir.path().join("kube-apiserver.log"),
         })?;
         let address = format!("127.0.0.1:{port}");
-        let dialer = BenchDialer::signed(&ca, &CertSubject::Admin, now_s)?;
-        wait::until("kube-apiserver to be ready", READY_MAX, async || {
+        let dialer = BenchDialer::from_ca(&ca, &CertSubject::Admin, now_s)?;
+        wait::until("kube-apiserver to be ready", READY_TIMEOUT, async || {
             server.ensure_alive()?;
             let connection = dialer.dial(&address).await?;
             connection
@@ -119,7 +119,7 @@ impl KubeApiServer {
 
 fn arguments(dir: &Path, port: u16, etcd: &[SocketAddr]) -> Vec<OsString> {
     let members: Vec<_> = etcd.iter().map(|addr| format!("http://{addr}")).collect();
-    let words = [
+    let flags = [
         ("--bind-address", "127.0.0.1".to_owned()),
         ("--secure-port", port.to_string()),
         ("--etcd-servers", members.join(",")),
@@ -143,13 +143,13 @@ fn arguments(dir: &Path, port: u16, etcd: &[SocketAddr]) -> Vec<OsString> {
         ("--service-account-key-file", "server.crt"),
         ("--service-account-signing-key-file", "server.key"),
     ];
-    let words = words.map(|(flag, value)| (flag, OsString::from(value)));
+    let flags = flags.map(|(flag, value)| (flag, OsString::from(value)));
     let files = files.map(|(flag, file)| (flag, dir.join(file).into_os_string()));
-    let whole = |(flag, value): (&str, OsString)| {
-        let mut whole = OsString::from(flag);
-        whole.push("=");
-        whole.push(value);
-        whole
+    let join = |(flag, value): (&str, OsString)| {
+        let mut join = OsString::from(flag);
+        join.push("=");
+        join.push(value);
+        join
     };
-    words.into_iter().chain(files).map(whole).collect()
+    flags.into_iter().chain(files).map(join).collect()
 }

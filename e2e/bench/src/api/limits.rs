@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Instant;
 
 use apiserver::pki::{self, CertSubject, ClusterCa};
-use harness::measurement::number;
+use harness::measurement::to_f64;
 use harness::{TestError, TestResult};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -29,9 +29,9 @@ pub(super) async fn measure(options: &Options) -> TestResult<ApiResults> {
     let bytes = options.limit_rounds << 20;
     let rate = tls_throughput(bytes).await?;
     Ok(ApiResults::from([
-        (table::BARE_WRITE, floor.p50_ms),
-        (table::BARE_WRITE_P99, floor.p99_ms),
-        (table::BARE_TLS, rate / 1e6),
+        (table::RAW_WRITE, floor.p50_ms),
+        (table::RAW_WRITE_P99, floor.p99_ms),
+        (table::RAW_TLS, rate / 1e6),
     ]))
 }
 
@@ -78,5 +78,5 @@ async fn drain(address: SocketAddr, connector: TlsConnector, bytes: usize) -> Te
             more => read += more,
         }
     }
-    Ok(number(read) / start.elapsed().as_secs_f64())
+    Ok(to_f64(read) / start.elapsed().as_secs_f64())
 }

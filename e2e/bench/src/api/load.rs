@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use harness::measurement::{milliseconds, number, percentile};
+use harness::measurement::{milliseconds, percentile, to_f64};
 use harness::{TestResult, wait};
 use http::StatusCode;
 use tokio::task::JoinSet;
@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::http2_client::{BenchConnection, BenchRequest};
 
 /// Request timeout. A server that exceeds it is considered stuck.
-const CALL_MAX: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Builds the n-th request.
 pub(super) type RequestFactory = Arc<dyn Fn(usize) -> BenchRequest + Send + Sync>;
@@ -20,17 +20,17 @@ pub(super) type RequestFactory = Arc<dyn Fn(usize) -> BenchRequest + Send + Sync
 /// Latencies and total duration of one load run.
 pub(super) struct ApiLoadResult {
     samples: Vec<Duration>,
-    took: Duration,
+    elapsed: Duration,
 }
 
 impl ApiLoadResult {
     /// Calls per second.
     pub(super) fn rate(&self) -> f64 {
-        number(self.samples.len()) / self.took.as_secs_f64()
+        to_f64(self.samples.len()) / self.elapsed.as_secs_f64()
     }
 
     /// Returns the latency at this percentile.
-    pub(super) fn milliseconds(&self, percent: usize) -> f64 {
+    pub(super) fn percentile_ms(&self, percent: usize) -> f64 {
         milliseconds(percentile(&self.samples, percent))
     }
 }
@@ -41,16 +41,16 @@ impl std::fmt::Display for ApiLoadResult {
             f,
             "{:.0}/s, p50 {:.2} ms, p99 {:.2} ms, longest {:.1} ms",
             self.rate(),
-            self.milliseconds(50),
-            self.milliseconds(99),
-            self.milliseconds(100)
+            self.percentile_ms(50),
+            self.percentile_ms(99),
+            self.percentile_ms(100)
         )
     }
 }
 
 /// Sends the requests in `range` from `clients` concurrent clients, and checks each response's
 /// status.
-pub(super) async fn drive(
+pub(super) async fn run(
     connections: &[BenchConnection],
     clients: usize,
     range: std::ops::Range<usize>,
@@ -62,7 +62,7 @@ pub(super) async fn drive(
     let mut running = JoinSet::new();
     for connection in connections.iter().cycle().take(clients) {
         let (connection, next, make) = (connection.clone(), Arc::clone(&next), Arc::clone(make));
-        running.spawn(client(connection, next, range.end, expected, make));
+        running.spawn(run_client(connection, next, range.end, expected, make));
     }
     let mut samples = Vec::with_capacity(range.len());
     while let Some(one) = running.join_next().await {
@@ -70,11 +70,11 @@ pub(super) async fn drive(
     }
     Ok(ApiLoadResult {
         samples,
-        took: start.elapsed(),
+        elapsed: start.elapsed(),
     })
 }
 
-async fn client(
+async fn run_client(
     connection: BenchConnection,
     next: Arc<AtomicUsize>,
     end: usize,
@@ -89,7 +89,7 @@ async fn client(
         }
         let sent_at = Instant::now();
         let call = connection.call(make(number), expected);
-        wait::at_most("a call", CALL_MAX, call).await??;
+        wait::timeout("a call", REQUEST_TIMEOUT, call).await??;
         samples.push(sent_at.elapsed());
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use harness::measurement::{milliseconds, number, percentile};
+use harness::measurement::{milliseconds, percentile, to_f64};
 use harness::{TestResult, error};
 use http::{Method, StatusCode};
 
@@ -25,7 +25,7 @@ const CONNECTIONS_BUSY: usize = 32;
 const CLIENTS: usize = 64;
 
 /// Memory allocators release freed memory only after a delay.
-const SETTLE: Duration = Duration::from_secs(5);
+const MEMORY_SETTLE_TIME: Duration = Duration::from_secs(5);
 
 pub(super) async fn measure(
     bench: &ApiUnderTest,
@@ -34,18 +34,18 @@ pub(super) async fn measure(
 ) -> TestResult<ApiResults> {
     let mut measurements = ApiResults::new();
     bench.create_namespace(NAMESPACE).await?;
-    tokio::time::sleep(SETTLE).await;
-    measurements.insert(table::IDLE, bench.resident_mb()?);
+    tokio::time::sleep(MEMORY_SETTLE_TIME).await;
+    measurements.insert(table::MEMORY_IDLE, bench.resident_mb()?);
     let few = bench.dialer.dial_all(&bench.endpoints, CONNECTIONS).await?;
     let many = bench
         .dialer
         .dial_all(&bench.endpoints, CONNECTIONS_BUSY)
         .await?;
-    creates(&few, &many, options.objects, &mut measurements, progress).await?;
-    tokio::time::sleep(SETTLE).await;
-    measurements.insert(table::FILLED, bench.resident_mb()?);
-    list(&few[0], options, &mut measurements).await?;
-    gets(&many, options, &mut measurements, progress).await?;
+    measure_creates(&few, &many, options.objects, &mut measurements, progress).await?;
+    tokio::time::sleep(MEMORY_SETTLE_TIME).await;
+    measurements.insert(table::MEMORY_FILLED, bench.resident_mb()?);
+    measure_lists(&few[0], options, &mut measurements).await?;
+    measure_gets(&many, options, &mut measurements, progress).await?;
     let update: RequestFactory = Arc::new({
         let objects = options.objects;
         move |n| {
@@ -53,16 +53,16 @@ pub(super) async fn measure(
             BenchRequest::new(Method::PUT, path(&name), JSON, body(&name, n + objects))
         }
     });
-    let load = load::drive(&many, CLIENTS, 0..options.requests, StatusCode::OK, &update).await?;
+    let load = load::run(&many, CLIENTS, 0..options.requests, StatusCode::OK, &update).await?;
     record(&table::UPDATE, &load, &mut measurements, progress);
-    tokio::time::sleep(SETTLE).await;
-    measurements.insert(table::AFTER, bench.resident_mb()?);
+    tokio::time::sleep(MEMORY_SETTLE_TIME).await;
+    measurements.insert(table::MEMORY_AFTER_LOAD, bench.resident_mb()?);
     Ok(measurements)
 }
 
 /// Creates an eleventh of the objects with one client, and half of the rest each with 64 and 256
 /// clients.
-async fn creates(
+async fn measure_creates(
     few: &[BenchConnection],
     many: &[BenchConnection],
     objects: usize,
@@ -72,19 +72,19 @@ async fn creates(
     let create: RequestFactory = Arc::new(|n| post(NAMESPACE, n));
     let alone = objects / 11;
     let half = alone + (objects - alone) / 2;
-    let shapes = [
+    let workloads = [
         (&table::CREATE_1, few, 1, 0..alone),
         (&table::CREATE_64, many, 64, alone..half),
         (&table::CREATE_256, many, 256, half..objects),
     ];
-    for (names, connections, clients, range) in shapes {
-        let load = load::drive(connections, clients, range, StatusCode::CREATED, &create).await?;
+    for (names, connections, clients, range) in workloads {
+        let load = load::run(connections, clients, range, StatusCode::CREATED, &create).await?;
         record(names, &load, measurements, progress);
     }
     Ok(())
 }
 
-async fn gets(
+async fn measure_gets(
     connections: &[BenchConnection],
     options: &Options,
     measurements: &mut ApiResults,
@@ -97,36 +97,36 @@ async fn gets(
             BenchRequest::get(format!("{}{query}", path(&name(n * 7_919 % objects))))
         });
         let range = 0..options.requests;
-        let load = load::drive(connections, CLIENTS, range, StatusCode::OK, &make).await?;
+        let load = load::run(connections, CLIENTS, range, StatusCode::OK, &make).await?;
         record(names, &load, measurements, progress);
     }
     Ok(())
 }
 
 /// Measures the full list, with and without gzip.
-async fn list(
+async fn measure_lists(
     connection: &BenchConnection,
     options: &Options,
     measurements: &mut ApiResults,
 ) -> TestResult<()> {
     let mut plain = Vec::new();
-    let mut packed = Vec::new();
+    let mut gzipped = Vec::new();
     for _ in 0..options.lists {
-        let (took, bytes) = listed(connection, false).await?;
+        let (took, bytes) = time_list(connection, false).await?;
         plain.push(took);
-        measurements.insert(table::LIST_BYTES, number(bytes) / 1e6);
+        measurements.insert(table::LIST_BYTES, to_f64(bytes) / 1e6);
         let least = options.objects * VALUE_BYTES;
         error::ensure(bytes > least, || format!("a list had {bytes} bytes"))?;
-        let (took, bytes) = listed(connection, true).await?;
-        packed.push(took);
-        measurements.insert(table::LIST_GZIP_BYTES, number(bytes) / 1e6);
+        let (took, bytes) = time_list(connection, true).await?;
+        gzipped.push(took);
+        measurements.insert(table::LIST_GZIP_BYTES, to_f64(bytes) / 1e6);
     }
     measurements.insert(table::LIST, milliseconds(percentile(&plain, 50)));
-    measurements.insert(table::LIST_GZIP, milliseconds(percentile(&packed, 50)));
+    measurements.insert(table::LIST_GZIP, milliseconds(percentile(&gzipped, 50)));
     Ok(())
 }
 
-async fn listed(connection: &BenchConnection, gzip: bool) -> TestResult<(Duration, usize)> {
+async fn time_list(connection: &BenchConnection, gzip: bool) -> TestResult<(Duration, usize)> {
     let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
     let request = BenchRequest {
         gzip,
@@ -145,8 +145,8 @@ fn record(
 ) {
     progress(&format!("  {}: {load}", names.rate));
     measurements.insert(names.rate, load.rate());
-    measurements.insert(names.p50, load.milliseconds(50));
-    measurements.insert(names.p99, load.milliseconds(99));
+    measurements.insert(names.p50, load.percentile_ms(50));
+    measurements.insert(names.p99, load.percentile_ms(99));
 }
 
 /// Returns the request that creates the n-th ConfigMap in a namespace.
@@ -167,13 +167,13 @@ fn body(name: &str, seed: usize) -> Bytes {
     let text = format!(
         "{{\"apiVersion\":\"v1\",\"kind\":\"ConfigMap\",\"metadata\":{{\"name\":\"{name}\"}},\
          \"data\":{{\"payload\":\"{}\"}}}}",
-        letters(seed)
+        random_value(seed)
     );
     text.into()
 }
 
 /// Returns pseudo-random letters, so that values are distinct and do not compress well.
-fn letters(seed: usize) -> String {
+fn random_value(seed: usize) -> String {
     let mut state = seed as u64 ^ 0x9e37_79b9_7f4a_7c15;
     let mut letter = || {
         state ^= state << 13;

@@ -28,9 +28,9 @@ macro_rules! three {
     };
 }
 
-pub(super) const BARE_WRITE: &str = "limit: pwrite + fdatasync of 1 KiB, p50";
-pub(super) const BARE_WRITE_P99: &str = "limit: pwrite + fdatasync of 1 KiB, p99";
-pub(super) const BARE_TLS: &str = "limit: bare TLS over loopback";
+pub(super) const RAW_WRITE: &str = "limit: pwrite + fdatasync of 1 KiB, p50";
+pub(super) const RAW_WRITE_P99: &str = "limit: pwrite + fdatasync of 1 KiB, p99";
+pub(super) const RAW_TLS: &str = "limit: bare TLS over loopback";
 pub(super) const CREATE_1: WorkloadRows = three!("create, 1 client");
 pub(super) const CREATE_64: WorkloadRows = three!("create, 64 clients");
 pub(super) const CREATE_256: WorkloadRows = three!("create, 256 clients");
@@ -41,12 +41,12 @@ pub(super) const LIST: &str = "list of all objects";
 pub(super) const LIST_BYTES: &str = "list of all objects: size";
 pub(super) const LIST_GZIP: &str = "list of all objects, gzip accepted";
 pub(super) const LIST_GZIP_BYTES: &str = "list of all objects, gzip accepted: size";
-pub(super) const FAN_FEW: &str = "fan-out, 100 watchers x 1000 events";
-pub(super) const FAN_MANY: &str = "fan-out, 1000 watchers x 300 events";
-pub(super) const IDLE: &str = "memory of a replica, idle";
-pub(super) const FILLED: &str = "memory of a replica, all objects created";
-pub(super) const AFTER: &str = "memory of a replica, after gets, lists, updates";
-pub(super) const FANNED: &str = "memory of a replica, after the fan-out";
+pub(super) const FAN_OUT_FEW: &str = "fan-out, 100 watchers x 1000 events";
+pub(super) const FAN_OUT_MANY: &str = "fan-out, 1000 watchers x 300 events";
+pub(super) const MEMORY_IDLE: &str = "memory of a replica, idle";
+pub(super) const MEMORY_FILLED: &str = "memory of a replica, all objects created";
+pub(super) const MEMORY_AFTER_LOAD: &str = "memory of a replica, after gets, lists, updates";
+pub(super) const MEMORY_AFTER_FAN_OUT: &str = "memory of a replica, after the fan-out";
 pub(super) const AGENTS_P50: &str = "agents, one connection each: delivery, p50";
 pub(super) const AGENTS_P99: &str = "agents, one connection each: delivery, p99";
 pub(super) const AGENTS_MEMORY: &str = "agents, one connection each: memory per idle watch";
@@ -70,28 +70,28 @@ struct RowSpec {
     name: &'static str,
     unit: &'static str,
     /// Recorded kube-apiserver results with one and three etcd members, where measured.
-    peer: [Option<f64>; 2],
+    baseline: [Option<f64>; 2],
     target: RowTarget,
 }
 
 const fn row_spec(
     name: &'static str,
     unit: &'static str,
-    peer: [Option<f64>; 2],
+    baseline: [Option<f64>; 2],
     target: RowTarget,
 ) -> RowSpec {
     RowSpec {
         name,
         unit,
-        peer,
+        baseline,
         target,
     }
 }
 
-const NO_PEER: [Option<f64>; 2] = [None, None];
+const NO_BASELINE: [Option<f64>; 2] = [None, None];
 const NO_TARGET: RowTarget = RowTarget::Value(PerfTarget::None);
 
-const fn peer(one: f64, three: f64) -> [Option<f64>; 2] {
+const fn recorded(one: f64, three: f64) -> [Option<f64>; 2] {
     [Some(one), Some(three)]
 }
 
@@ -108,20 +108,25 @@ const fn at_most(target: f64) -> RowTarget {
 }
 
 const ROWS: &[RowSpec] = &[
-    row_spec(BARE_WRITE, "ms", NO_PEER, NO_TARGET),
-    row_spec(BARE_WRITE_P99, "ms", NO_PEER, NO_TARGET),
-    row_spec(BARE_TLS, "MB/s", NO_PEER, NO_TARGET),
-    row_spec(CREATE_1.rate, "/s", peer(427.0, 306.0), ratio_at_least(4.0)),
-    row_spec(CREATE_1.p50, "ms", peer(2.2, 3.0), NO_TARGET),
-    row_spec(CREATE_1.p99, "ms", peer(5.6, 8.4), NO_TARGET),
+    row_spec(RAW_WRITE, "ms", NO_BASELINE, NO_TARGET),
+    row_spec(RAW_WRITE_P99, "ms", NO_BASELINE, NO_TARGET),
+    row_spec(RAW_TLS, "MB/s", NO_BASELINE, NO_TARGET),
+    row_spec(
+        CREATE_1.rate,
+        "/s",
+        recorded(427.0, 306.0),
+        ratio_at_least(4.0),
+    ),
+    row_spec(CREATE_1.p50, "ms", recorded(2.2, 3.0), NO_TARGET),
+    row_spec(CREATE_1.p99, "ms", recorded(5.6, 8.4), NO_TARGET),
     row_spec(
         CREATE_64.rate,
         "/s",
-        peer(1_766.0, 1_001.0),
+        recorded(1_766.0, 1_001.0),
         ratio_at_least(8.0),
     ),
-    row_spec(CREATE_64.p50, "ms", peer(33.0, 59.0), NO_TARGET),
-    row_spec(CREATE_64.p99, "ms", peer(87.0, 140.0), NO_TARGET),
+    row_spec(CREATE_64.p50, "ms", recorded(33.0, 59.0), NO_TARGET),
+    row_spec(CREATE_64.p99, "ms", recorded(87.0, 140.0), NO_TARGET),
     row_spec(
         CREATE_256.rate,
         "/s",
@@ -135,44 +140,74 @@ const ROWS: &[RowSpec] = &[
         [None, Some(601.0)],
         ratio_at_most(0.2),
     ),
-    row_spec(GET.rate, "/s", peer(4_043.0, 2_639.0), ratio_at_least(8.0)),
-    row_spec(GET.p50, "ms", NO_PEER, NO_TARGET),
-    row_spec(GET.p99, "ms", peer(42.0, 59.0), NO_TARGET),
+    row_spec(
+        GET.rate,
+        "/s",
+        recorded(4_043.0, 2_639.0),
+        ratio_at_least(8.0),
+    ),
+    row_spec(GET.p50, "ms", NO_BASELINE, NO_TARGET),
+    row_spec(GET.p99, "ms", recorded(42.0, 59.0), NO_TARGET),
     row_spec(GET_ANY.rate, "/s", [Some(5_627.0), None], NO_TARGET),
-    row_spec(GET_ANY.p50, "ms", NO_PEER, NO_TARGET),
+    row_spec(GET_ANY.p50, "ms", NO_BASELINE, NO_TARGET),
     row_spec(GET_ANY.p99, "ms", [Some(33.0), None], NO_TARGET),
     row_spec(
         UPDATE.rate,
         "/s",
-        peer(1_958.0, 1_388.0),
+        recorded(1_958.0, 1_388.0),
         ratio_at_least(6.0),
     ),
-    row_spec(UPDATE.p50, "ms", NO_PEER, NO_TARGET),
-    row_spec(UPDATE.p99, "ms", peer(86.0, 98.0), NO_TARGET),
-    row_spec(LIST, "ms", peer(402.0, 357.0), ratio_at_most(1.0 / 8.0)),
+    row_spec(UPDATE.p50, "ms", NO_BASELINE, NO_TARGET),
+    row_spec(UPDATE.p99, "ms", recorded(86.0, 98.0), NO_TARGET),
+    row_spec(LIST, "ms", recorded(402.0, 357.0), ratio_at_most(1.0 / 8.0)),
     row_spec(LIST_BYTES, "MB", [Some(32.6), None], NO_TARGET),
-    row_spec(LIST_GZIP, "ms", NO_PEER, NO_TARGET),
-    row_spec(LIST_GZIP_BYTES, "MB", NO_PEER, NO_TARGET),
-    row_spec(FAN_FEW, "/s", peer(52_600.0, 43_400.0), ratio_at_least(4.0)),
+    row_spec(LIST_GZIP, "ms", NO_BASELINE, NO_TARGET),
+    row_spec(LIST_GZIP_BYTES, "MB", NO_BASELINE, NO_TARGET),
     row_spec(
-        FAN_MANY,
+        FAN_OUT_FEW,
         "/s",
-        peer(135_600.0, 100_100.0),
+        recorded(52_600.0, 43_400.0),
+        ratio_at_least(4.0),
+    ),
+    row_spec(
+        FAN_OUT_MANY,
+        "/s",
+        recorded(135_600.0, 100_100.0),
         ratio_at_least(4.0),
     ),
     // The baseline's memory is that of kube-apiserver plus all etcd members.
-    row_spec(IDLE, "MB", peer(311.0, 405.0), ratio_at_most(1.0 / 10.0)),
-    row_spec(FILLED, "MB", peer(682.0, 867.0), ratio_at_most(1.0 / 6.0)),
-    row_spec(AFTER, "MB", peer(682.0, 867.0), ratio_at_most(1.0 / 6.0)),
-    row_spec(FANNED, "MB", peer(682.0, 867.0), NO_TARGET),
-    row_spec(AGENTS_RATE, "/s", NO_PEER, NO_TARGET),
-    row_spec(AGENTS_P50, "ms", NO_PEER, NO_TARGET),
-    row_spec(AGENTS_P99, "ms", NO_PEER, at_most(20.0)),
-    row_spec(AGENTS_MEMORY, "KB", NO_PEER, at_most(20.0)),
-    row_spec(SHARED_RATE, "/s", NO_PEER, NO_TARGET),
-    row_spec(SHARED_P50, "ms", NO_PEER, NO_TARGET),
-    row_spec(SHARED_P99, "ms", NO_PEER, at_most(20.0)),
-    row_spec(SHARED_MEMORY, "KB", NO_PEER, at_most(20.0)),
+    row_spec(
+        MEMORY_IDLE,
+        "MB",
+        recorded(311.0, 405.0),
+        ratio_at_most(1.0 / 10.0),
+    ),
+    row_spec(
+        MEMORY_FILLED,
+        "MB",
+        recorded(682.0, 867.0),
+        ratio_at_most(1.0 / 6.0),
+    ),
+    row_spec(
+        MEMORY_AFTER_LOAD,
+        "MB",
+        recorded(682.0, 867.0),
+        ratio_at_most(1.0 / 6.0),
+    ),
+    row_spec(
+        MEMORY_AFTER_FAN_OUT,
+        "MB",
+        recorded(682.0, 867.0),
+        NO_TARGET,
+    ),
+    row_spec(AGENTS_RATE, "/s", NO_BASELINE, NO_TARGET),
+    row_spec(AGENTS_P50, "ms", NO_BASELINE, NO_TARGET),
+    row_spec(AGENTS_P99, "ms", NO_BASELINE, at_most(20.0)),
+    row_spec(AGENTS_MEMORY, "KB", NO_BASELINE, at_most(20.0)),
+    row_spec(SHARED_RATE, "/s", NO_BASELINE, NO_TARGET),
+    row_spec(SHARED_P50, "ms", NO_BASELINE, NO_TARGET),
+    row_spec(SHARED_P99, "ms", NO_BASELINE, at_most(20.0)),
+    row_spec(SHARED_MEMORY, "KB", NO_BASELINE, at_most(20.0)),
 ];
 
 /// A row of the result table.
@@ -183,29 +218,30 @@ pub struct ApiBenchRow {
     /// Unit of the values.
     pub unit: &'static str,
     /// Stoa's results with one and three replicas.
-    pub ours: [Option<f64>; 2],
+    pub stoa: [Option<f64>; 2],
     /// Recorded baseline results with one and three etcd members.
-    pub peer: [Option<f64>; 2],
+    pub baseline: [Option<f64>; 2],
     /// Baseline results from the same run.
-    pub live_peer: [Option<f64>; 2],
+    pub live_baseline: [Option<f64>; 2],
     target: RowTarget,
 }
 
-/// Returns the rows for which Stoa has a result. Both arguments are indexed like [`super::SIZES`].
+/// Returns the rows for which Stoa has a result. Both arguments are indexed like
+/// [`super::REPLICA_COUNTS`].
 #[must_use]
-pub fn rows(ours: &[ApiResults; 2], live_peer: &[ApiResults; 2]) -> Vec<ApiBenchRow> {
-    let cells = |measurements: &[ApiResults; 2], line: &RowSpec| {
-        [0, 1].map(|size: usize| measurements[size].get(line.name).copied())
+pub fn rows(stoa: &[ApiResults; 2], live_baseline: &[ApiResults; 2]) -> Vec<ApiBenchRow> {
+    let cells = |measurements: &[ApiResults; 2], spec: &RowSpec| {
+        [0, 1].map(|size: usize| measurements[size].get(spec.name).copied())
     };
-    let row = |line: &RowSpec| ApiBenchRow {
-        name: line.name,
-        unit: line.unit,
-        ours: cells(ours, line),
-        peer: line.peer,
-        live_peer: cells(live_peer, line),
-        target: line.target,
+    let row = |spec: &RowSpec| ApiBenchRow {
+        name: spec.name,
+        unit: spec.unit,
+        stoa: cells(stoa, spec),
+        baseline: spec.baseline,
+        live_baseline: cells(live_baseline, spec),
+        target: spec.target,
     };
-    let measured = |row: &ApiBenchRow| row.ours.iter().any(Option::is_some);
+    let measured = |row: &ApiBenchRow| row.stoa.iter().any(Option::is_some);
     ROWS.iter().map(row).filter(measured).collect()
 }
 
@@ -214,31 +250,31 @@ impl ApiBenchRow {
     /// measured.
     #[must_use]
     pub(crate) fn ratio(&self) -> Option<f64> {
-        self.ratio_to(&self.peer)
+        self.ratio_to(&self.baseline)
     }
 
     /// Returns Stoa's result divided by the baseline from the same run.
     #[must_use]
     pub(crate) fn live_ratio(&self) -> Option<f64> {
-        self.ratio_to(&self.live_peer)
+        self.ratio_to(&self.live_baseline)
     }
 
-    fn ratio_to(&self, peer: &[Option<f64>; 2]) -> Option<f64> {
-        let size = usize::from(self.ours[1].is_some());
-        Some(self.ours[size]? / peer[size]?)
+    fn ratio_to(&self, baseline: &[Option<f64>; 2]) -> Option<f64> {
+        let size = usize::from(self.stoa[1].is_some());
+        Some(self.stoa[size]? / baseline[size]?)
     }
 
     /// Returns true if the target is met or there is none.
     #[must_use]
     pub fn meets_target(&self) -> bool {
-        self.judge(self.ratio()) != Some(false)
+        self.meets_target_at(self.ratio()) != Some(false)
     }
 
     /// Returns whether the target is met at this ratio, or `None` without a target or a result.
-    fn judge(&self, ratio: Option<f64>) -> Option<bool> {
+    fn meets_target_at(&self, ratio: Option<f64>) -> Option<bool> {
         let (target, values) = match self.target {
-            RowTarget::Ratio(target) => (target, [None, self.ours[1].and(ratio)]),
-            RowTarget::Value(target) => (target, self.ours),
+            RowTarget::Ratio(target) => (target, [None, self.stoa[1].and(ratio)]),
+            RowTarget::Value(target) => (target, self.stoa),
         };
         let good = |value: &f64| Measurement::new("", *value, "", target).meets_target();
         let has_target = target != PerfTarget::None && values.iter().any(Option::is_some);
@@ -264,7 +300,7 @@ impl ApiBenchRow {
         )
     }
 
-    fn target(&self) -> String {
+    fn target_text(&self) -> String {
         let (RowTarget::Ratio(target) | RowTarget::Value(target)) = self.target;
         match target {
             PerfTarget::AtLeast(target) => format!("≥ {target}"),
@@ -279,14 +315,14 @@ impl fmt::Display for ApiBenchRow {
         let digits = |value: f64| if value < 100.0 { 2 } else { 0 };
         let cell =
             |value: Option<f64>| value.map_or(String::new(), |v| format!("{v:.*}", digits(v)));
-        let verdict = |ratio: Option<f64>| match self.judge(ratio) {
+        let verdict = |ratio: Option<f64>| match self.meets_target_at(ratio) {
             Some(true) => "met",
             Some(false) => "MISSED",
             None => "",
         };
-        let [one, three] = self.ours.map(cell);
-        let [peer_one, peer_three] = self.peer.map(cell);
-        let [beside_one, beside_three] = self.live_peer.map(cell);
+        let [one, three] = self.stoa.map(cell);
+        let [peer_one, peer_three] = self.baseline.map(cell);
+        let [beside_one, beside_three] = self.live_baseline.map(cell);
         let (ratio, beside) = (self.ratio(), self.live_ratio());
         let line = format!(
             "{:<51} {one:>9} {three:>9} {:<5} {peer_one:>9} {peer_three:>9} {:>7}  {:<8} {:<6} \
@@ -294,7 +330,7 @@ impl fmt::Display for ApiBenchRow {
             self.name,
             self.unit,
             cell(ratio),
-            self.target(),
+            self.target_text(),
             verdict(ratio),
             cell(beside),
             beside.map_or("", |ratio| verdict(Some(ratio))),
@@ -317,7 +353,7 @@ mod tests {
     const NONE: [Option<f64>; 2] = [None, None];
 
     #[test]
-    fn ratios_are_judged_with_three_replicas() {
+    fn ratio_targets_apply_to_three_replicas() {
         let row = one(CREATE_1.rate, [Some(1.0), Some(1_224.0)], NONE);
         assert_eq!(row.ratio(), Some(4.0));
         assert!(
@@ -334,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_measured_beside_us_has_a_verdict_of_its_own() {
+    fn live_baseline_gets_its_own_verdict() {
         let row = one(
             CREATE_1.rate,
             [None, Some(1_200.0)],
@@ -350,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_judged_at_every_size() {
+    fn value_targets_apply_to_every_replica_count() {
         assert!(one(AGENTS_P99, [Some(20.0), None], NONE).meets_target());
         assert!(!one(AGENTS_P99, [Some(21.0), Some(1.0)], NONE).meets_target());
     }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use ::mesos::wire::MesosWireFormat;
 use harness::Measurement;
-use harness::measurement::{PerfTarget, number};
+use harness::measurement::{PerfTarget, to_f64};
 use harness::mesos::scheduler::{self, TestScheduler};
 use harness::{TestCluster, TestResult, error, objects};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ const BATCH: usize = 250;
 struct LaunchCounts {
     offers: usize,
     launched: usize,
-    ended: usize,
+    terminal: usize,
     /// Seconds until the last launch was accepted.
     launched_s: f64,
 }
@@ -33,19 +33,19 @@ pub(super) async fn measure(
     let leader = cluster.leader().await?;
     let address = cluster.mesos_address(&leader)?;
     let start = Instant::now();
-    let seen = framework(&address, options).await?;
+    let seen = run_framework(&address, options).await?;
     let wall = start.elapsed().as_secs_f64();
     let client = cluster.client(&leader).await?;
     objects::create_tenant(&client, "builtin", 1.0).await?;
-    let before = agents.ended();
+    let before = agents.finished_count();
     let start = Instant::now();
-    builtin(&client, options.launches).await?;
-    agents.all_ended(before + options.launches).await?;
-    let beside = start.elapsed().as_secs_f64();
+    create_builtin_tasks(&client, options.launches).await?;
+    agents.wait_all_finished(before + options.launches).await?;
+    let builtin_s = start.elapsed().as_secs_f64();
     let rate = |name: &str, count: usize, seconds: f64| {
         Measurement::new(
             name,
-            number(count) / seconds.max(0.001),
+            to_f64(count) / seconds.max(0.001),
             "/s",
             PerfTarget::None,
         )
@@ -59,41 +59,45 @@ pub(super) async fn measure(
         ),
         rate(
             "Mesos: tasks ended and acknowledged per second",
-            seen.ended,
+            seen.terminal,
             wall,
         ),
         rate(
             "built-in scheduler: tasks ended per second",
             options.launches,
-            beside,
+            builtin_s,
         ),
     ])
 }
 
 /// Launches on every offer and acknowledges every update until all tasks are terminal.
-async fn framework(address: &str, options: &Options) -> TestResult<LaunchCounts> {
-    let info = scheduler::framework("bench", 600.0);
+async fn run_framework(address: &str, options: &Options) -> TestResult<LaunchCounts> {
+    let info = scheduler::framework_info("bench", 600.0);
     let mut framework = TestScheduler::start(address, MesosWireFormat::Protobuf, info).await?;
     let start = Instant::now();
     let mut seen = LaunchCounts::default();
-    while seen.ended < options.launches {
-        let event = framework.event("an offer or an update", |_| true).await?;
+    while seen.terminal < options.launches {
+        let event = framework
+            .wait_for_event("an offer or an update", |_| true)
+            .await?;
         let status = &event["update"]["status"];
         if event["type"] == "OFFER" {
             seen.offers += 1;
             let left = options.launches - seen.launched;
-            let count = left.min(options.per_offer).min(fits(&event["offer"]));
+            let count = left
+                .min(options.per_offer)
+                .min(tasks_that_fit(&event["offer"]));
             if count == 0 {
                 continue;
             }
             let tasks = seen.launched..seen.launched + count;
-            let tasks: Vec<_> = tasks.map(|n| tiny(n, &event["offer"])).collect();
+            let tasks: Vec<_> = tasks.map(|n| tiny_task(n, &event["offer"])).collect();
             framework.launch(&event["offer"], &tasks).await?;
             seen.launched += count;
             seen.launched_s = start.elapsed().as_secs_f64();
         } else if event["type"] == "UPDATE" {
             framework.acknowledge(status).await?;
-            seen.ended += usize::from(scheduler::is_terminal(status));
+            seen.terminal += usize::from(scheduler::is_terminal(status));
             let good = status["state"] == "TASK_FINISHED" || !scheduler::is_terminal(status);
             error::ensure(good, || status.to_string())?;
         }
@@ -103,18 +107,18 @@ async fn framework(address: &str, options: &Options) -> TestResult<LaunchCounts>
 }
 
 /// CPUs and MB of memory per task.
-const TINY: (f64, f64) = (0.001, 1.0);
+const TASK_RESOURCES: (f64, f64) = (0.001, 1.0);
 
 /// Returns how many tiny tasks fit in the offer. Some offers hold only what a few finished tasks
 /// freed.
-fn fits(offer: &Value) -> usize {
+fn tasks_that_fit(offer: &Value) -> usize {
     let has = |name: &str| {
         let mut resources = offer["resources"].as_array().into_iter().flatten();
         let found = resources.find(|one| one["name"] == name);
         found.and_then(|one| one["scalar"]["value"].as_f64())
     };
     let times = |name: &str, each: f64| (has(name).unwrap_or(0.0) / each + 0.001).floor();
-    let count = times("cpus", TINY.0).min(times("mem", TINY.1));
+    let count = times("cpus", TASK_RESOURCES.0).min(times("mem", TASK_RESOURCES.1));
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
@@ -124,13 +128,13 @@ fn fits(offer: &Value) -> usize {
     count
 }
 
-fn tiny(number: usize, offer: &Value) -> Value {
-    let mut task = scheduler::command(&format!("tiny-{number}"), offer, "true");
-    task["resources"] = scheduler::resources(TINY.0, TINY.1);
+fn tiny_task(number: usize, offer: &Value) -> Value {
+    let mut task = scheduler::command_task(&format!("tiny-{number}"), offer, "true");
+    task["resources"] = scheduler::resources(TASK_RESOURCES.0, TASK_RESOURCES.1);
     task
 }
 
-async fn builtin(client: &kube::Client, count: usize) -> TestResult<()> {
+async fn create_builtin_tasks(client: &kube::Client, count: usize) -> TestResult<()> {
     let names: Vec<_> = (0..count).map(|n| format!("tiny-{n:06}")).collect();
     for batch in names.chunks(BATCH) {
         let operations = batch.iter().map(|name| {

@@ -19,25 +19,25 @@ use super::{commit, operation};
 
 /// Agents per transaction, and concurrent heartbeats.
 const BATCH: usize = 500;
-const BEATS: usize = 32;
+const CONCURRENT_HEARTBEATS: usize = 32;
 
 /// Tasks reported by one transaction.
 const REPORTS_MAX: usize = 500;
 
 /// Capacity of the queue of bound tasks.
-const BOUND_MAX: usize = 100_000;
+const BOUND_QUEUE_CAPACITY: usize = 100_000;
 
 /// Timeout for all agents to become Ready.
-const READY_MAX: Duration = Duration::from_secs(300);
+const READY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Timeout for all tasks to finish.
-const ENDED_MAX: Duration = Duration::from_secs(900);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The simulated agents. Dropping this stops their reports.
 #[derive(Debug)]
 pub(super) struct InstantAgents {
-    ended: Arc<AtomicUsize>,
-    work: JoinSet<TestResult<()>>,
+    finished: Arc<AtomicUsize>,
+    workers: JoinSet<TestResult<()>>,
 }
 
 /// Registers agents with ample capacity.
@@ -57,13 +57,13 @@ pub(super) async fn register(client: &Client, count: usize) -> TestResult<()> {
         });
         commit(client, operations.collect()).await?;
     }
-    let beats = futures::stream::iter(&names).map(|name| beat(client, name));
+    let beats = futures::stream::iter(&names).map(|name| send_heartbeat(client, name));
     beats
-        .buffer_unordered(BEATS)
+        .buffer_unordered(CONCURRENT_HEARTBEATS)
         .try_collect::<Vec<_>>()
         .await?;
     let agents: Api<Agent> = Api::all(client.clone());
-    wait::until("all agents to be Ready", READY_MAX, async || {
+    wait::until("all agents to be Ready", READY_TIMEOUT, async || {
         let all = agents.list(&kube::api::ListParams::default()).await?;
         let phase = |agent: &&Agent| {
             let status = agent.status.as_ref();
@@ -80,10 +80,10 @@ pub(super) fn name(number: usize) -> String {
     format!("m{number:05}")
 }
 
-async fn beat(client: &Client, name: &str) -> TestResult<()> {
+async fn send_heartbeat(client: &Client, name: &str) -> TestResult<()> {
     let path = format!("/apis/stoa.dev/v1/agents/{name}/heartbeat");
     let body = br#"{"bootId":"b"}"#.to_vec();
-    let response = connect::write(client, "POST", &path, "application/json", body).await?;
+    let response = connect::send_body(client, "POST", &path, "application/json", body).await?;
     error::ensure(response.status.is_success(), || {
         format!("{path}: {} {}", response.status, response.text())
     })
@@ -93,26 +93,26 @@ impl InstantAgents {
     /// Registers `count` agents and starts reporting for them.
     pub(super) async fn start(client: &Client, count: usize) -> TestResult<Self> {
         register(client, count).await?;
-        let (send, bound) = mpsc::channel(BOUND_MAX);
-        let ended = Arc::new(AtomicUsize::new(0));
-        let mut work = JoinSet::new();
-        work.spawn(watch(client.clone(), send));
-        work.spawn(report(client.clone(), bound, Arc::clone(&ended)));
-        Ok(Self { ended, work })
+        let (send, bound) = mpsc::channel(BOUND_QUEUE_CAPACITY);
+        let finished = Arc::new(AtomicUsize::new(0));
+        let mut workers = JoinSet::new();
+        workers.spawn(watch(client.clone(), send));
+        workers.spawn(report(client.clone(), bound, Arc::clone(&finished)));
+        Ok(Self { finished, workers })
     }
 
     /// Returns the number of finished tasks.
-    pub(super) fn ended(&self) -> usize {
-        self.ended.load(Ordering::Relaxed)
+    pub(super) fn finished_count(&self) -> usize {
+        self.finished.load(Ordering::Relaxed)
     }
 
     /// Waits until `count` tasks have finished.
-    pub(super) async fn all_ended(&self, count: usize) -> TestResult<()> {
-        wait::until("all tasks to end", ENDED_MAX, async || {
-            let ended = self.ended();
+    pub(super) async fn wait_all_finished(&self, count: usize) -> TestResult<()> {
+        wait::until("all tasks to end", FINISH_TIMEOUT, async || {
+            let ended = self.finished_count();
             let left = format!(
                 "{ended} of {count} have finished, {} reporters are running",
-                self.work.len()
+                self.workers.len()
             );
             error::ensure(ended >= count, || left)
         })
@@ -134,7 +134,7 @@ async fn watch(client: Client, send: mpsc::Sender<String>) -> TestResult<()> {
                 continue;
             };
             version = task.resource_version().unwrap_or_default();
-            if is_new(&task) && send.send(task.name_any()).await.is_err() {
+            if is_newly_bound(&task) && send.send(task.name_any()).await.is_err() {
                 return Ok(());
             }
         }
@@ -142,7 +142,7 @@ async fn watch(client: Client, send: mpsc::Sender<String>) -> TestResult<()> {
 }
 
 /// Returns true for a bound task that has not been reported yet.
-fn is_new(task: &Task) -> bool {
+fn is_newly_bound(task: &Task) -> bool {
     task.spec.agent.is_some() && objects::state(task) == TaskState::Staging
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use harness::Measurement;
-use harness::measurement::{PerfTarget, milliseconds, number, percentile};
+use harness::measurement::{PerfTarget, milliseconds, percentile, to_f64};
 use harness::mesos::http::{self, RawHttpRequest};
 use harness::{TestCluster, TestResult, error, objects};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -25,12 +25,14 @@ pub(super) async fn measure(
     let address = cluster.mesos_address(&leader)?;
     simulated_agents::register(&client, options.agents).await?;
     objects::create_tenant(&client, "crowd", 1.0).await?;
-    fill(&client, options).await?;
+    create_running_tasks(&client, options).await?;
 
     let length = Duration::from_secs(options.seconds);
-    let alone = writes(&client, "alone", length).await?;
-    let (beside, states) =
-        tokio::join!(writes(&client, "beside", length), states(&address, length));
+    let alone = time_writes(&client, "alone", length).await?;
+    let (beside, states) = tokio::join!(
+        time_writes(&client, "beside", length),
+        time_get_state(&address, length)
+    );
     let (beside, (times, bytes)) = (beside?, states?);
     let p99 = |name: &str, samples: &[Duration]| {
         let value = milliseconds(percentile(samples, 99));
@@ -41,7 +43,7 @@ pub(super) async fn measure(
         Measurement::new("GET_STATE, p50", median, "ms", PerfTarget::None),
         Measurement::new(
             "GET_STATE, size",
-            number(bytes) / 1e6,
+            to_f64(bytes) / 1e6,
             "MB",
             PerfTarget::None,
         ),
@@ -54,7 +56,7 @@ pub(super) async fn measure(
 }
 
 /// Creates running tasks, spread over the agents.
-async fn fill(client: &Client, options: &Options) -> TestResult<()> {
+async fn create_running_tasks(client: &Client, options: &Options) -> TestResult<()> {
     let numbers: Vec<_> = (0..options.tasks).collect();
     for batch in numbers.chunks(BATCH) {
         let operations = batch.iter().flat_map(|number| {
@@ -80,7 +82,7 @@ async fn fill(client: &Client, options: &Options) -> TestResult<()> {
 }
 
 /// Creates small objects sequentially and returns the latencies.
-async fn writes(client: &Client, name: &str, length: Duration) -> TestResult<Vec<Duration>> {
+async fn time_writes(client: &Client, name: &str, length: Duration) -> TestResult<Vec<Duration>> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), objects::NAMESPACE);
     let start = Instant::now();
     let mut samples = Vec::new();
@@ -95,14 +97,16 @@ async fn writes(client: &Client, name: &str, length: Duration) -> TestResult<Vec
 }
 
 /// Calls GET_STATE repeatedly. Returns the latencies and the size of the last response.
-async fn states(address: &str, length: Duration) -> TestResult<(Vec<Duration>, usize)> {
+async fn time_get_state(address: &str, length: Duration) -> TestResult<(Vec<Duration>, usize)> {
     let request = RawHttpRequest::new("POST", "/api/v1", br#"{"type":"GET_STATE"}"#.to_vec());
-    let request = request.with("Content-Type", "application/json");
+    let request = request.with_header("Content-Type", "application/json");
     let start = Instant::now();
     let (mut samples, mut size) = (Vec::new(), 0);
     while start.elapsed() < length {
         let before = Instant::now();
-        let response = http::round_trip(address, &request).await?.expect(200)?;
+        let response = http::round_trip(address, &request)
+            .await?
+            .expect_status(200)?;
         samples.push(before.elapsed());
         size = response.body.len();
         error::ensure(size > 100, || response.text())?;

@@ -16,7 +16,7 @@ const WRITERS: [usize; 3] = [1, 16, 128];
 #[derive(Clone, Debug)]
 pub struct WriteCostRow {
     writers: usize,
-    floor: DiskLatency,
+    raw_disk: DiskLatency,
     loads: PerSystem<StoreLoadResult>,
 }
 
@@ -30,33 +30,33 @@ pub async fn measure(options: &Options) -> TestResult<Vec<WriteCostRow>> {
         let bytes = writers * VALUE_BYTES;
         rows.push(WriteCostRow {
             writers,
-            floor: floor::measure(&options.root, bytes, options.floor_rounds)?,
+            raw_disk: floor::measure(&options.root, bytes, options.raw_write_rounds)?,
             loads: PerSystem::default(),
         });
     }
     for system in StoreSystem::BOTH {
-        drive(options, system, &mut rows).await?;
+        measure_system(options, system, &mut rows).await?;
     }
     Ok(rows)
 }
 
-async fn drive(
+async fn measure_system(
     options: &Options,
     system: StoreSystem,
     rows: &mut [WriteCostRow],
 ) -> TestResult<()> {
-    let dir = options.dir(system)?;
+    let dir = options.temp_dir(system)?;
     let running = RunningSystem::start(system, dir.path()).await?;
     for row in rows {
-        let shape = StoreWorkload {
-            work: StoreBenchOp::Put,
+        let workload = StoreWorkload {
+            op: StoreBenchOp::Put,
             clients: row.writers,
             warm_up: options.warm_up,
             window: options.window,
         };
         let mut clients =
-            LoadClients::connect(&running.endpoints(options.wire)?, row.writers).await?;
-        *row.loads.of(system) = clients.drive(&shape, &running.pids()).await?;
+            LoadClients::connect(&running.endpoints(options.protocol)?, row.writers).await?;
+        *row.loads.get_mut(system) = clients.run(&workload, &running.pids()).await?;
     }
     running.stop().await
 }
@@ -83,17 +83,17 @@ impl WriteCostRow {
 
     /// True when every write succeeded.
     #[must_use]
-    pub fn is_good(&self) -> bool {
+    pub fn has_no_errors(&self) -> bool {
         self.loads.etcd.errors + self.loads.stoa.errors == 0
     }
 
-    fn side(&self, load: &StoreLoadResult) -> String {
-        let p50 = load.milliseconds(50);
+    fn format_load(&self, load: &StoreLoadResult) -> String {
+        let p50 = load.percentile_ms(50);
         format!(
             "{p50:>9.3} {:>9.3} {:>9.0} {:>8.1}",
-            load.milliseconds(99),
+            load.percentile_ms(99),
             load.rate(),
-            p50 / self.floor.p50_ms
+            p50 / self.raw_disk.p50_ms
         )
     }
 }
@@ -104,12 +104,12 @@ impl fmt::Display for WriteCostRow {
             f,
             "{:<8} {:>10.3} {:>10.3} | {} | {}",
             self.writers,
-            self.floor.p50_ms,
-            self.floor.p99_ms,
-            self.side(&self.loads.etcd),
-            self.side(&self.loads.stoa)
+            self.raw_disk.p50_ms,
+            self.raw_disk.p99_ms,
+            self.format_load(&self.loads.etcd),
+            self.format_load(&self.loads.stoa)
         )?;
-        if self.is_good() {
+        if self.has_no_errors() {
             Ok(())
         } else {
             f.write_str("  ERRORS")

@@ -18,8 +18,8 @@ struct BenchDisk {
 ///
 /// # Errors
 /// Fails if the directory is on tmpfs, where fsync is free.
-pub async fn lines(options: &Options) -> TestResult<Vec<String>> {
-    let disk = disk(&options.root)?;
+pub async fn describe(options: &Options) -> TestResult<Vec<String>> {
+    let disk = disk_of(&options.root)?;
     error::ensure(disk.kind != "tmpfs", || {
         let root = options.root.display();
         format!(
@@ -28,7 +28,11 @@ pub async fn lines(options: &Options) -> TestResult<Vec<String>> {
     })?;
     let cores = std::thread::available_parallelism()?;
     Ok(vec![
-        format!("{cores} cores ({}), Linux {}", cpu_model()?, release()?),
+        format!(
+            "{cores} cores ({}), Linux {}",
+            cpu_model()?,
+            kernel_release()?
+        ),
         format!(
             "{} on {} at {}",
             disk.kind,
@@ -38,7 +42,7 @@ pub async fn lines(options: &Options) -> TestResult<Vec<String>> {
         format!(
             "{}; stoa {}",
             etcd::version(Path::new(etcd::PROGRAM)).await?,
-            build()
+            build_version()
         ),
         format!(
             "three members each, all of them and the client on these cores; one system at a time, \
@@ -52,7 +56,7 @@ pub async fn lines(options: &Options) -> TestResult<Vec<String>> {
     ])
 }
 
-fn build() -> String {
+fn build_version() -> String {
     let profile = if cfg!(debug_assertions) {
         " (DEBUG build: the results are not meaningful)"
     } else {
@@ -61,7 +65,7 @@ fn build() -> String {
     format!("{}{profile}", env!("CARGO_PKG_VERSION"))
 }
 
-fn release() -> TestResult<String> {
+fn kernel_release() -> TestResult<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/osrelease")?
         .trim()
         .to_owned())
@@ -75,12 +79,12 @@ fn cpu_model() -> TestResult<String> {
     Ok(model.map_or("unknown", |(_, name)| name.trim()).to_owned())
 }
 
-fn disk(dir: &Path) -> TestResult<BenchDisk> {
+fn disk_of(dir: &Path) -> TestResult<BenchDisk> {
     let dir = dir.canonicalize()?;
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     let below = mounts
         .lines()
-        .filter_map(mount)
+        .filter_map(parse_mount)
         .filter(|(point, _)| dir.starts_with(point));
     // Take the last of the longest matches: a mount hides earlier ones.
     below
@@ -95,7 +99,7 @@ fn disk(dir: &Path) -> TestResult<BenchDisk> {
 }
 
 /// Mount point, type and device of a line of proc(5)'s `mountinfo`.
-fn mount(line: &str) -> Option<(&str, BenchDisk)> {
+fn parse_mount(line: &str) -> Option<(&str, BenchDisk)> {
     let (place, kind) = line.split_once(" - ")?;
     let point = place.split(' ').nth(4)?;
     let mut words = kind.split(' ');
@@ -111,9 +115,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mount_is_read_behind_its_optional_fields() {
+    fn mountinfo_optional_fields_are_skipped() {
         let line = "36 35 98:0 / /mnt rw,noatime shared:1 master:2 - ext4 /dev/vda rw";
-        let (point, disk) = mount(line).unwrap();
+        let (point, disk) = parse_mount(line).unwrap();
         assert_eq!(
             (point, &*disk.kind, &*disk.device),
             ("/mnt", "ext4", "/dev/vda")

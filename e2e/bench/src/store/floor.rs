@@ -26,7 +26,7 @@ pub(crate) fn measure(dir: &Path, bytes: usize, rounds: usize) -> TestResult<Dis
     let batch = vec![0xa5; bytes];
     let mut samples = Vec::with_capacity(rounds);
     for round in 0..rounds {
-        samples.push(write(&file, &batch, (round * bytes) as u64)?);
+        samples.push(time_write(&file, &batch, (round * bytes) as u64)?);
     }
     std::fs::remove_file(&path)?;
     Ok(DiskLatency {
@@ -35,7 +35,7 @@ pub(crate) fn measure(dir: &Path, bytes: usize, rounds: usize) -> TestResult<Dis
     })
 }
 
-fn write(file: &File, batch: &[u8], offset: u64) -> TestResult<Duration> {
+fn time_write(file: &File, batch: &[u8], offset: u64) -> TestResult<Duration> {
     let start = Instant::now();
     let mut written = 0;
     while written < batch.len() {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use harness::grpc::Consistency;
-use harness::measurement::{milliseconds, number, percentile};
+use harness::measurement::{milliseconds, percentile, to_f64};
 use harness::{TestError, TestResult, wait};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
@@ -29,7 +29,7 @@ pub(super) const VALUE_BYTES: usize = 256;
 const SHARED_KEY: &[u8] = b"the-key!";
 
 /// Request timeout. A system that exceeds it is considered stuck.
-const CALL_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Backoff after a failed request, so that a client does not spin on a dead member.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(20);
@@ -38,7 +38,7 @@ const FAILURE_BACKOFF: Duration = Duration::from_millis(20);
 const ATTEMPTS_MAX: usize = 200;
 
 /// Concurrent clients when filling a store.
-pub(super) const FILLERS: usize = 256;
+pub(super) const FILL_CLIENTS: usize = 256;
 
 /// The operation that each client repeats. Values differ between runs, since a store may skip a put
 /// that changes nothing.
@@ -53,7 +53,7 @@ pub(super) enum StoreBenchOp {
 /// An operation, its concurrency and its duration.
 #[derive(Clone, Debug)]
 pub(super) struct StoreWorkload {
-    pub(super) work: StoreBenchOp,
+    pub(super) op: StoreBenchOp,
     pub(super) clients: usize,
     pub(super) warm_up: Duration,
     pub(super) window: Duration,
@@ -61,7 +61,7 @@ pub(super) struct StoreWorkload {
 
 impl fmt::Display for StoreWorkload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let work = match self.work {
+        let work = match self.op {
             StoreBenchOp::Put => "put",
             StoreBenchOp::Get(Consistency::Linearizable) => "linearizable get",
             StoreBenchOp::Get(Consistency::Serializable) => "serializable get",
@@ -87,11 +87,11 @@ pub(super) struct StoreLoadResult {
 impl StoreLoadResult {
     /// Calls per second.
     pub(super) fn rate(&self) -> f64 {
-        number(self.samples.len()) / self.window.as_secs_f64()
+        to_f64(self.samples.len()) / self.window.as_secs_f64()
     }
 
     /// Returns the latency at this percentile.
-    pub(super) fn milliseconds(&self, percent: usize) -> f64 {
+    pub(super) fn percentile_ms(&self, percent: usize) -> f64 {
         milliseconds(percentile(&self.samples, percent))
     }
 
@@ -111,21 +111,21 @@ impl StoreLoadResult {
     }
 
     fn per_call_us(&self, time: Duration) -> f64 {
-        time.as_secs_f64() * 1_000_000.0 / number(self.samples.len().max(1))
+        time.as_secs_f64() * 1_000_000.0 / to_f64(self.samples.len().max(1))
     }
 
-    fn absorb(&mut self, other: Self) {
+    fn merge(&mut self, other: Self) {
         self.samples.extend(other.samples);
         self.errors += other.errors;
         self.last_error = other.last_error.or(self.last_error.take());
     }
 
-    fn count(&mut self, outcome: TestResult<()>, took: Duration) {
+    fn record(&mut self, outcome: TestResult<()>, took: Duration) {
         match outcome {
             Ok(()) => self.samples.push(took),
-            Err(fault) => {
+            Err(error) => {
                 self.errors += 1;
-                self.last_error = Some(fault.to_string());
+                self.last_error = Some(error.to_string());
             }
         }
     }
@@ -137,12 +137,12 @@ impl fmt::Display for StoreLoadResult {
             f,
             "{:.0}/s, p50 {:.2} ms, p99 {:.2} ms, {} errors",
             self.rate(),
-            self.milliseconds(50),
-            self.milliseconds(99),
+            self.percentile_ms(50),
+            self.percentile_ms(99),
             self.errors
         )?;
         match &self.last_error {
-            Some(fault) => write!(f, " (the last: {fault})"),
+            Some(error) => write!(f, " (the last: {error})"),
             None => Ok(()),
         }
     }
@@ -160,7 +160,7 @@ struct RoundRobinClient {
 }
 
 impl RoundRobinClient {
-    fn client(&mut self) -> &mut StoreBenchClient {
+    fn next_connection(&mut self) -> &mut StoreBenchClient {
         let turn = self.next % self.connections.len();
         self.next += 1;
         &mut self.connections[turn]
@@ -188,33 +188,33 @@ impl LoadClients {
     }
 
     /// Runs the workload and measures the resource usage of the `servers` processes.
-    pub(super) async fn drive(
+    pub(super) async fn run(
         &mut self,
-        shape: &StoreWorkload,
+        workload: &StoreWorkload,
         servers: &[u32],
     ) -> TestResult<StoreLoadResult> {
         self.0[0]
-            .client()
+            .next_connection()
             .put(SHARED_KEY, &[7; VALUE_BYTES])
             .await?;
-        let start = Instant::now() + shape.warm_up;
-        let window = start..start + shape.window;
+        let start = Instant::now() + workload.warm_up;
+        let window = start..start + workload.window;
         let mut clients = JoinSet::new();
-        for rotation in &self.0 {
-            let source = StdRng::from_os_rng();
-            clients.spawn(run(rotation.clone(), shape.work, source, window.clone()));
+        for client in &self.0 {
+            let rng = StdRng::from_os_rng();
+            clients.spawn(run_client(client.clone(), workload.op, rng, window.clone()));
         }
         tokio::time::sleep_until(window.start.into()).await;
-        let before = usage::times(servers)?;
+        let before = usage::cpu_times(servers)?;
         tokio::time::sleep_until(window.end.into()).await;
         let used = usage::since(&before, servers)?;
         let mut load = StoreLoadResult {
-            window: shape.window,
+            window: workload.window,
             usage: used,
             ..StoreLoadResult::default()
         };
         for one in clients.join_all().await {
-            load.absorb(one);
+            load.merge(one);
         }
         Ok(load)
     }
@@ -223,11 +223,11 @@ impl LoadClients {
     pub(super) async fn fill(&self, keys: usize) -> TestResult<()> {
         let next = Arc::new(AtomicU64::new(0));
         let mut clients = JoinSet::new();
-        for rotation in &self.0 {
-            let source = StdRng::from_os_rng();
-            clients.spawn(write(
-                rotation.clone(),
-                source,
+        for client in &self.0 {
+            let rng = StdRng::from_os_rng();
+            clients.spawn(run_fill_client(
+                client.clone(),
+                rng,
                 Arc::clone(&next),
                 keys as u64,
             ));
@@ -237,26 +237,26 @@ impl LoadClients {
 }
 
 /// Runs one client until the measurement window ends.
-async fn run(
-    mut rotation: RoundRobinClient,
-    work: StoreBenchOp,
-    mut source: StdRng,
+async fn run_client(
+    mut client: RoundRobinClient,
+    op: StoreBenchOp,
+    mut rng: StdRng,
     window: std::ops::Range<Instant>,
 ) -> StoreLoadResult {
     let mut load = StoreLoadResult::default();
     let mut value = [0; VALUE_BYTES];
     loop {
-        let key = source.random_range(0..KEYS).to_be_bytes();
-        source.fill_bytes(&mut value);
+        let key = rng.random_range(0..KEYS).to_be_bytes();
+        rng.fill_bytes(&mut value);
         let sent_at = Instant::now();
         if sent_at >= window.end {
             return load;
         }
-        let outcome = call(rotation.client(), work, &key, &value).await;
+        let outcome = call(client.next_connection(), op, &key, &value).await;
         let received_at = Instant::now();
         let failed = outcome.is_err();
         if window.contains(&received_at) {
-            load.count(outcome, received_at - sent_at);
+            load.record(outcome, received_at - sent_at);
         }
         if failed {
             tokio::time::sleep(FAILURE_BACKOFF).await;
@@ -266,15 +266,17 @@ async fn run(
 
 async fn call(
     client: &mut StoreBenchClient,
-    work: StoreBenchOp,
+    op: StoreBenchOp,
     key: &[u8],
     value: &[u8],
 ) -> TestResult<()> {
-    match work {
-        StoreBenchOp::Put => wait::at_most("a put", CALL_MAX, client.put(key, value)).await?,
+    match op {
+        StoreBenchOp::Put => {
+            wait::timeout("a put", REQUEST_TIMEOUT, client.put(key, value)).await?
+        }
         StoreBenchOp::Get(consistency) => {
             let found = client.get(SHARED_KEY, consistency);
-            let found = wait::at_most("a get", CALL_MAX, found).await??;
+            let found = wait::timeout("a get", REQUEST_TIMEOUT, found).await??;
             match found {
                 Some(VALUE_BYTES) => Ok(()),
                 Some(_) | None => Err(TestError::new(
@@ -286,9 +288,9 @@ async fn call(
 }
 
 /// Runs one client that fills the store, retrying failed writes.
-async fn write(
-    mut rotation: RoundRobinClient,
-    mut source: StdRng,
+async fn run_fill_client(
+    mut client: RoundRobinClient,
+    mut rng: StdRng,
     next: Arc<AtomicU64>,
     keys: u64,
 ) -> TestResult<()> {
@@ -298,21 +300,17 @@ async fn write(
         if number >= keys {
             return Ok(());
         }
-        source.fill_bytes(&mut value);
+        rng.fill_bytes(&mut value);
         let key = number.to_be_bytes();
-        put_with_retry(&mut rotation, &key, &value).await?;
+        put_with_retry(&mut client, &key, &value).await?;
     }
 }
 
-async fn put_with_retry(
-    rotation: &mut RoundRobinClient,
-    key: &[u8],
-    value: &[u8],
-) -> TestResult<()> {
+async fn put_with_retry(client: &mut RoundRobinClient, key: &[u8], value: &[u8]) -> TestResult<()> {
     let mut attempts = 1;
     loop {
-        match call(rotation.client(), StoreBenchOp::Put, key, value).await {
-            Err(fault) if attempts == ATTEMPTS_MAX => return Err(fault),
+        match call(client.next_connection(), StoreBenchOp::Put, key, value).await {
+            Err(error) if attempts == ATTEMPTS_MAX => return Err(error),
             Err(_passing) => tokio::time::sleep(FAILURE_BACKOFF).await,
             Ok(()) => return Ok(()),
         }

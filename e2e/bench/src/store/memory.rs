@@ -3,15 +3,15 @@
 use std::time::{Duration, Instant};
 
 use harness::TestResult;
-use harness::measurement::{PerfTarget, number};
+use harness::measurement::{PerfTarget, to_f64};
 
-use crate::store::load::{FILLERS, LoadClients};
+use crate::store::load::{FILL_CLIENTS, LoadClients};
 use crate::store::system::RunningSystem;
 use crate::store::{ComparisonRow, Options, PerSystem, StoreBenchProgress, StoreSystem};
 use crate::usage;
 
 /// Allocators and garbage collectors release memory only after a delay.
-const SETTLE: Duration = Duration::from_secs(20);
+const SETTLE_TIME: Duration = Duration::from_secs(20);
 
 /// Fill rate and memory use of one system.
 #[derive(Clone, Debug, Default)]
@@ -34,16 +34,16 @@ pub async fn measure(
 ) -> TestResult<Vec<ComparisonRow>> {
     let mut filled = PerSystem::<FillResult>::default();
     for system in StoreSystem::BOTH {
-        *filled.of(system) = fill(options, system).await?;
+        *filled.get_mut(system) = fill(options, system).await?;
         progress(&format!(
             "{system} with {} keys: {:?}",
             options.keys,
-            filled.of(system)
+            filled.get_mut(system)
         ));
     }
-    let row = |what: &str, unit, target, of: &dyn Fn(&FillResult) -> f64| {
+    let row = |what: &str, unit, target, metric: &dyn Fn(&FillResult) -> f64| {
         let name = format!("{} keys: {what}", options.keys);
-        ComparisonRow::new(name, unit, filled.map(of), target)
+        ComparisonRow::new(name, unit, filled.map(metric), target)
     };
     let sum = |values: &[f64]| values.iter().sum();
     Ok(vec![
@@ -73,14 +73,14 @@ pub async fn measure(
 }
 
 async fn fill(options: &Options, system: StoreSystem) -> TestResult<FillResult> {
-    let dir = options.dir(system)?;
+    let dir = options.temp_dir(system)?;
     let running = RunningSystem::start(system, dir.path()).await?;
-    let clients = LoadClients::connect(&running.endpoints(options.wire)?, FILLERS).await?;
+    let clients = LoadClients::connect(&running.endpoints(options.protocol)?, FILL_CLIENTS).await?;
     let start = Instant::now();
     clients.fill(options.keys).await?;
-    let rate = number(options.keys) / start.elapsed().as_secs_f64();
+    let rate = to_f64(options.keys) / start.elapsed().as_secs_f64();
     drop(clients);
-    tokio::time::sleep(SETTLE.min(options.window * 4)).await;
+    tokio::time::sleep(SETTLE_TIME.min(options.window * 4)).await;
     let filled = FillResult {
         rate,
         resident: usage::memory_mb(&running.pids(), "VmRSS")?,

@@ -55,7 +55,7 @@ impl StoreBenchClient {
     pub(super) async fn put(&mut self, key: &[u8], value: &[u8]) -> TestResult<()> {
         match self {
             Self::Grpc(client) => client.put(key, value).await.map(drop),
-            Self::Frames(client) => applied(&client.txn(put(key, value)).await?),
+            Self::Frames(client) => check_applied(&client.txn(put(key, value)).await?),
         }
     }
 
@@ -94,7 +94,7 @@ fn put(key: &[u8], value: &[u8]) -> Txn {
     }
 }
 
-fn applied(outcome: &TxnOutcome) -> TestResult<()> {
+fn check_applied(outcome: &TxnOutcome) -> TestResult<()> {
     match outcome {
         TxnOutcome::Applied { .. } => Ok(()),
         TxnOutcome::Refused { .. } => Err(TestError::new("a put without guards was refused")),

@@ -17,7 +17,7 @@ pub struct PerSystem<T> {
 
 impl<T> PerSystem<T> {
     /// Returns the value for this system.
-    pub fn of(&mut self, system: StoreSystem) -> &mut T {
+    pub fn get_mut(&mut self, system: StoreSystem) -> &mut T {
         match system {
             StoreSystem::Etcd => &mut self.etcd,
             StoreSystem::Stoa => &mut self.stoa,
@@ -81,7 +81,7 @@ impl ComparisonRow {
 
     /// Returns true if nothing failed and the target, if any, is met.
     #[must_use]
-    pub fn is_good(&self) -> bool {
+    pub fn meets_target(&self) -> bool {
         self.is_valid && Measurement::new("", self.ratio(), "×", self.target).meets_target()
     }
 
@@ -102,7 +102,7 @@ impl fmt::Display for ComparisonRow {
             PerfTarget::AtMost(target) => format!("≤ {target:.2}"),
             PerfTarget::None => String::new(),
         };
-        let verdict = match (self.target, self.is_good()) {
+        let verdict = match (self.target, self.meets_target()) {
             (PerfTarget::None, true) => "",
             (PerfTarget::AtLeast(_) | PerfTarget::AtMost(_), true) => "met",
             (PerfTarget::AtLeast(_) | PerfTarget::AtMost(_) | PerfTarget::None, false) => "MISSED",
@@ -130,22 +130,22 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 mod tests {
     use super::*;
 
-    const fn sides(etcd: f64, stoa: f64) -> PerSystem<f64> {
+    const fn per_system(etcd: f64, stoa: f64) -> PerSystem<f64> {
         PerSystem { etcd, stoa }
     }
 
     #[test]
     fn the_target_is_on_the_ratio() {
         let row =
-            |stoa| ComparisonRow::new("x", "/s", sides(100.0, stoa), PerfTarget::AtLeast(2.0));
-        assert!(row(200.0).is_good());
-        assert!(!row(199.0).is_good());
+            |stoa| ComparisonRow::new("x", "/s", per_system(100.0, stoa), PerfTarget::AtLeast(2.0));
+        assert!(row(200.0).meets_target());
+        assert!(!row(199.0).meets_target());
         assert!(row(199.0).to_string().ends_with("MISSED"));
     }
 
     #[test]
-    fn calls_that_failed_are_a_miss() {
-        assert!(!ComparisonRow::failed("x", sides(0.0, 1.0)).is_good());
+    fn failed_requests_miss_the_target() {
+        assert!(!ComparisonRow::failed("x", per_system(0.0, 1.0)).meets_target());
     }
 
     #[test]

@@ -53,16 +53,16 @@ impl RunningSystem {
                 Ok(Self::Etcd(etcd))
             }
             StoreSystem::Stoa => {
-                let plan = StoreClusterConfig::new(MEMBERS, root).grpc();
-                Ok(Self::Stoa(StoreCluster::start(plan).await?))
+                let config = StoreClusterConfig::new(MEMBERS, root).with_grpc();
+                Ok(Self::Stoa(StoreCluster::start(config).await?))
             }
         }
     }
 
     /// Returns the client endpoint of each member.
-    pub(super) fn endpoints(&self, wire: StoreProtocol) -> TestResult<Vec<MemberEndpoint>> {
+    pub(super) fn endpoints(&self, protocol: StoreProtocol) -> TestResult<Vec<MemberEndpoint>> {
         let grpc = |addrs: &[SocketAddr]| addrs.iter().copied().map(MemberEndpoint::Grpc).collect();
-        match (self, wire) {
+        match (self, protocol) {
             (Self::Etcd(etcd), _) => Ok(grpc(etcd.addrs())),
             (Self::Stoa(stores), StoreProtocol::Grpc) => Ok(grpc(&stores.grpc_addrs()?)),
             (Self::Stoa(stores), StoreProtocol::Frames) => Ok(stores
@@ -84,7 +84,7 @@ impl RunningSystem {
         match self {
             Self::Etcd(etcd) => etcd.stop().await,
             Self::Stoa(mut stores) => {
-                for name in stores.live() {
+                for name in stores.running_names() {
                     stores.stop(&name).await?;
                 }
                 Ok(())

@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use super::{HEAL_MAX, journal, lines};
+use super::{RECOVERY_TIMEOUT, journal, read_lines};
 use crate::{ClusterConfig, TestCluster, TestResult, error, objects, wait};
 
 const AGENTS: usize = 4;
@@ -42,8 +42,8 @@ struct ContentionTest {
 /// # Errors
 /// Fails if an operation does not complete, a task runs twice, or an agent is overcommitted.
 pub async fn run(rounds: usize, seed: u64) -> TestResult<usize> {
-    let plan = ClusterConfig::new(3, AGENTS).resources(&format!("cpus={CPUS};mem=8Gi;disk=8Gi"));
-    let cluster = TestCluster::start(plan).await?;
+    let config = ClusterConfig::new(3, AGENTS).resources(&format!("cpus={CPUS};mem=8Gi;disk=8Gi"));
+    let cluster = TestCluster::start(config).await?;
     let mut run = ContentionTest {
         journal: cluster.root().join("journal.txt"),
         random: StdRng::seed_from_u64(seed),
@@ -52,12 +52,12 @@ pub async fn run(rounds: usize, seed: u64) -> TestResult<usize> {
     };
     run.set_up().await?;
     for round in 0..rounds {
-        run.gang(round).await?;
-        run.preemption(round).await?;
-        run.reservation().await?;
-        run.drain().await?;
+        run.test_gang(round).await?;
+        run.test_preemption(round).await?;
+        run.test_reservation().await?;
+        run.test_drain().await?;
     }
-    let runs = journal::check(&lines(&run.journal), CPUS, &run.jobs)?;
+    let runs = journal::check(&read_lines(&run.journal), CPUS, &run.jobs)?;
     run.cluster.finish();
     Ok(runs)
 }
@@ -81,17 +81,21 @@ impl ContentionTest {
         spec["restartPolicy"] = "Always".into();
         all.extend((0..SERVICES).map(|n| object("Task", &format!("service-{n}"), &spec)));
         self.apply(&all).await?;
-        self.services_run().await
+        self.wait_for_services().await
     }
 
     /// Returns the spec of a task that logs its start and end to the journal and takes 200 ms to
     /// stop.
     fn spec(&self, cpus: u32, seconds: &str) -> Value {
-        let say = |word: &str| {
+        let log_command = |word: &str| {
             let journal = self.journal.display();
             format!("echo {word} $STOA_TASK $STOA_AGENT {cpus} >> {journal}")
         };
-        let (start, stop, end) = (say("start"), say("stop"), say("end"));
+        let (start, stop, end) = (
+            log_command("start"),
+            log_command("stop"),
+            log_command("end"),
+        );
         let script = format!(
             "trap 'sleep 0.2; {stop}; exit 1' TERM; {start}; sleep {seconds} & wait; {end}"
         );
@@ -111,11 +115,14 @@ impl ContentionTest {
 
     async fn apply(&self, objects: &[Value]) -> TestResult<()> {
         let list = json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string();
-        let applied = self.cluster.stoa_with(&["apply", "-f", "-"], &list).await?;
+        let applied = self
+            .cluster
+            .stoa_with_stdin(&["apply", "-f", "-"], &list)
+            .await?;
         applied.ok().map(drop)
     }
 
-    async fn gang(&mut self, round: usize) -> TestResult<()> {
+    async fn test_gang(&mut self, round: usize) -> TestResult<()> {
         let name = format!("gang-{round}");
         let member =
             |n| json!({"name": format!("m{n}"), "spec": self.job(format!("{name}-m{n}"), 2)});
@@ -123,37 +130,41 @@ impl ContentionTest {
         let spec = json!({"framework": "work", "tasks": members});
         self.apply(&[object("TaskGroup", &name, &spec)]).await?;
         self.kill_the_leader("a gang").await?;
-        self.jobs_finish().await
+        self.wait_for_jobs().await
     }
 
-    async fn preemption(&mut self, round: usize) -> TestResult<()> {
+    async fn test_preemption(&mut self, round: usize) -> TestResult<()> {
         let names = (0..2).map(|n| format!("urgent-{round}-{n}"));
         let task = |name: String| object("Task", &name, &self.job(name.clone(), CPUS));
         let tasks: Vec<Value> = names.map(task).collect();
         self.apply(&tasks).await?;
         self.kill_the_leader("a preemption").await?;
-        self.jobs_finish().await
+        self.wait_for_jobs().await
     }
 
-    async fn reservation(&mut self) -> TestResult<()> {
+    async fn test_reservation(&mut self) -> TestResult<()> {
         let spec = json!({
             "pool": "held", "count": 1, "exclusive": true, "drain": true, "resources": {"cpus": "2"},
         });
         self.apply(&[object("Reservation", "held", &spec)]).await?;
         let client = self.kill_the_leader("a reservation").await?;
         let api: Api<Reservation> = Api::namespaced(client, objects::NAMESPACE);
-        let bound = wait::until("the reservation to be Bound", HEAL_MAX, async || {
-            let status = api.get("held").await?.status.unwrap_or_default();
-            let is_bound = status.phase.as_deref() == Some("Bound") && status.agents.len() == 1;
-            error::ensure(is_bound, || format!("{status:?}"))?;
-            Ok(status.agents.concat())
-        });
-        self.services_run_elsewhere(&bound.await?).await?;
+        let bound = wait::until(
+            "the reservation to be Bound",
+            RECOVERY_TIMEOUT,
+            async || {
+                let status = api.get("held").await?.status.unwrap_or_default();
+                let is_bound = status.phase.as_deref() == Some("Bound") && status.agents.len() == 1;
+                error::ensure(is_bound, || format!("{status:?}"))?;
+                Ok(status.agents.concat())
+            },
+        );
+        self.wait_for_services_elsewhere(&bound.await?).await?;
         let deleted = self.cluster.stoa(&["delete", "reservation/held"]).await?;
         deleted.ok().map(drop)
     }
 
-    async fn drain(&mut self) -> TestResult<()> {
+    async fn test_drain(&mut self) -> TestResult<()> {
         let tasks = objects::list_tasks(&self.client().await?).await?;
         let service = format!("service-{}", self.random.random_range(0..SERVICES));
         let chosen = tasks
@@ -162,18 +173,22 @@ impl ContentionTest {
         let agent = chosen.and_then(|task| task.spec.agent.clone());
         let agent =
             agent.ok_or_else(|| error::TestError::new(format!("{service} has no agent")))?;
-        let order = ["patch", "agent", &agent, "-p", r#"{"spec": {"drain": {}}}"#];
-        self.cluster.stoa(&order).await?.ok()?;
+        let args = ["patch", "agent", &agent, "-p", r#"{"spec": {"drain": {}}}"#];
+        self.cluster.stoa(&args).await?.ok()?;
         let api: Api<Agent> = Api::all(self.kill_the_leader("a drain").await?);
-        wait::until(&format!("{agent} to be drained"), HEAL_MAX, async || {
-            let conditions = api.get(&agent).await?.status.unwrap_or_default().conditions;
-            let is_drained = conditions
-                .iter()
-                .any(|c| c.kind == DRAINED && c.status == "True");
-            error::ensure(is_drained, || format!("{conditions:?}"))
-        })
+        wait::until(
+            &format!("{agent} to be drained"),
+            RECOVERY_TIMEOUT,
+            async || {
+                let conditions = api.get(&agent).await?.status.unwrap_or_default().conditions;
+                let is_drained = conditions
+                    .iter()
+                    .any(|c| c.kind == DRAINED && c.status == "True");
+                error::ensure(is_drained, || format!("{conditions:?}"))
+            },
+        )
         .await?;
-        self.services_run_elsewhere(&agent).await?;
+        self.wait_for_services_elsewhere(&agent).await?;
         self.cluster
             .stoa(&["uncordon", &agent])
             .await?
@@ -183,14 +198,14 @@ impl ContentionTest {
 
     /// Kills and restarts the leader, and returns a client once it is back.
     async fn kill_the_leader(&mut self, during: &str) -> TestResult<Client> {
-        let pause_ms = self.random.random_range(0..KILL_MS_MAX);
-        let moment = tokio::time::sleep(Duration::from_millis(pause_ms));
-        let (leader, ()) = tokio::join!(self.cluster.leader(), moment);
+        let delay_ms = self.random.random_range(0..KILL_MS_MAX);
+        let delay = tokio::time::sleep(Duration::from_millis(delay_ms));
+        let (leader, ()) = tokio::join!(self.cluster.leader(), delay);
         let leader = leader?;
         self.cluster.kill(&leader).await?;
-        eprintln!("SIGKILL of the leader {leader}, {pause_ms} ms into {during}");
+        eprintln!("SIGKILL of the leader {leader}, {delay_ms} ms into {during}");
         self.cluster.restart(&leader)?;
-        self.cluster.servers_ready().await?;
+        self.cluster.wait_servers_ready().await?;
         self.client().await
     }
 
@@ -198,22 +213,22 @@ impl ContentionTest {
         self.cluster.client(&self.cluster.leader().await?).await
     }
 
-    async fn jobs_finish(&self) -> TestResult<()> {
+    async fn wait_for_jobs(&self) -> TestResult<()> {
         let client = self.client().await?;
         for job in &self.jobs {
-            objects::reaches(&client, job, TaskState::Finished, HEAL_MAX).await?;
+            objects::wait_for_state(&client, job, TaskState::Finished, RECOVERY_TIMEOUT).await?;
         }
-        self.services_run().await
+        self.wait_for_services().await
     }
 
-    async fn services_run(&self) -> TestResult<()> {
-        self.services_run_elsewhere("").await
+    async fn wait_for_services(&self) -> TestResult<()> {
+        self.wait_for_services_elsewhere("").await
     }
 
     /// Waits until all services are running on agents other than this one.
-    async fn services_run_elsewhere(&self, agent: &str) -> TestResult<()> {
+    async fn wait_for_services_elsewhere(&self, agent: &str) -> TestResult<()> {
         let client = self.client().await?;
-        wait::until("all services to run", HEAL_MAX, async || {
+        wait::until("all services to run", RECOVERY_TIMEOUT, async || {
             let runs = |task: &&Task| {
                 objects::state(task) == TaskState::Running
                     && task.spec.agent.as_deref() != Some(agent)

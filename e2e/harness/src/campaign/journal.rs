@@ -12,14 +12,14 @@ use crate::{TestError, TestResult, error};
 /// ran to completion once. Returns the number of runs.
 pub(super) fn check(lines: &[String], cpus: u32, jobs: &[String]) -> TestResult<usize> {
     let mut running: BTreeMap<&str, (&str, u32)> = BTreeMap::new();
-    let mut stories: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut histories: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (number, line) in (1..).zip(lines) {
         let wrong =
             |what: &str| TestError::new(format!("line {number} of the journal, `{line}`: {what}"));
         let [word, task, agent, size] = line.split(' ').collect::<Vec<_>>()[..] else {
             return Err(wrong("malformed line"));
         };
-        stories.entry(task).or_default().push(word);
+        histories.entry(task).or_default().push(word);
         if word != "start" {
             running.remove(task);
             continue;
@@ -33,10 +33,12 @@ pub(super) fn check(lines: &[String], cpus: u32, jobs: &[String]) -> TestResult<
         }
     }
     for job in jobs {
-        let story = stories.get(job.as_str()).cloned().unwrap_or_default();
-        error::ensure(story == ["start", "end"], || format!("{job}: {story:?}"))?;
+        let history = histories.get(job.as_str()).cloned().unwrap_or_default();
+        error::ensure(history == ["start", "end"], || {
+            format!("{job}: {history:?}")
+        })?;
     }
-    let words = stories.values().flatten();
+    let words = histories.values().flatten();
     Ok(words.filter(|word| **word == "start").count())
 }
 
@@ -45,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_doubled_over_committed_or_lost_is_noticed() {
+    fn duplicate_runs_overcommit_and_lost_jobs_are_detected() {
         for (journal, expected) in [
             ("start s a1 1,stop s a1 1,start j a1 2,end j a1 2", "2"),
             ("start s a1 1,start s a2 1", "runs twice"),

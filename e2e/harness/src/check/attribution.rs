@@ -23,14 +23,14 @@ pub(super) struct WriterIndex {
 }
 
 impl WriterIndex {
-    pub(super) fn of(requests: &[TxnRequest<'_>]) -> Self {
+    pub(super) fn from_requests(requests: &[TxnRequest<'_>]) -> Self {
         let mut writers = Self {
             puts: Vec::new(),
             deletes: HashMap::new(),
         };
         for (index, request) in requests.iter().enumerate() {
             for op in &request.txn.ops {
-                writers.note(index, op, request.verdict == RequestOutcome::Unknown);
+                writers.add_op(index, op, request.outcome == RequestOutcome::Unknown);
             }
         }
         writers.puts.sort_unstable();
@@ -38,7 +38,7 @@ impl WriterIndex {
         writers
     }
 
-    fn note(&mut self, index: RequestIndex, op: &HistoryOp, is_unknown: bool) {
+    fn add_op(&mut self, index: RequestIndex, op: &HistoryOp, is_unknown: bool) {
         match op {
             HistoryOp::Put { key, value } => self.puts.push((hash(key, value), index)),
             HistoryOp::Delete { key } if is_unknown => {
@@ -52,7 +52,7 @@ impl WriterIndex {
     }
 
     /// Returns the requests that put this value under the key, whatever their outcome.
-    pub(super) fn put(
+    pub(super) fn writers_of_put(
         &self,
         key: &HistoryKey,
         value: &HistoryValue,
@@ -66,7 +66,7 @@ impl WriterIndex {
     }
 
     /// Requests of unknown outcome that delete the key.
-    pub(super) fn delete(&self, key: &HistoryKey) -> &[RequestIndex] {
+    pub(super) fn writers_of_delete(&self, key: &HistoryKey) -> &[RequestIndex] {
         self.deletes.get(key).map_or(&[], Vec::as_slice)
     }
 }
@@ -81,26 +81,26 @@ fn hash(key: &HistoryKey, value: &HistoryValue) -> u64 {
 #[derive(Debug, Default)]
 pub(super) struct DeleteMatching {
     runs: Vec<Vec<RequestIndex>>,
-    taken: BTreeMap<RequestIndex, usize>,
+    matched: BTreeMap<RequestIndex, usize>,
 }
 
 impl DeleteMatching {
     /// Matches one more run to one of the candidates. Returns false if not all runs can then be
     /// matched.
-    pub(super) fn claim(&mut self, candidates: Vec<RequestIndex>) -> bool {
+    pub(super) fn add_run(&mut self, candidates: Vec<RequestIndex>) -> bool {
         self.runs.push(candidates);
         let run = self.runs.len() - 1;
-        self.place(run, &mut BTreeSet::new())
+        self.augment(run, &mut BTreeSet::new())
     }
 
-    fn place(&mut self, run: usize, tried: &mut BTreeSet<RequestIndex>) -> bool {
+    fn augment(&mut self, run: usize, tried: &mut BTreeSet<RequestIndex>) -> bool {
         for request in self.runs[run].clone() {
             if !tried.insert(request) {
                 continue;
             }
-            let holder = self.taken.get(&request).copied();
-            if holder.is_none_or(|holder| self.place(holder, tried)) {
-                self.taken.insert(request, run);
+            let holder = self.matched.get(&request).copied();
+            if holder.is_none_or(|holder| self.augment(holder, tried)) {
+                self.matched.insert(request, run);
                 return true;
             }
         }
@@ -113,14 +113,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earlier_claims_move_aside() {
+    fn earlier_matches_are_reassigned() {
         let mut claims = DeleteMatching::default();
-        assert!(claims.claim(vec![1, 2]));
-        assert!(claims.claim(vec![1, 3]));
-        assert!(claims.claim(vec![1]));
-        assert!(claims.claim(vec![1, 2, 3, 4]));
+        assert!(claims.add_run(vec![1, 2]));
+        assert!(claims.add_run(vec![1, 3]));
+        assert!(claims.add_run(vec![1]));
+        assert!(claims.add_run(vec![1, 2, 3, 4]));
         assert!(
-            !claims.claim(vec![1, 2, 3]),
+            !claims.add_run(vec![1, 2, 3]),
             "three requests cannot explain four runs"
         );
     }

@@ -19,46 +19,52 @@ pub(super) struct LoggedChange<'h> {
 #[derive(Debug)]
 pub(super) struct ObservedLog<'h> {
     base: HistoryRevision,
-    at: Vec<Option<LoggedChange<'h>>>,
+    changes: Vec<Option<LoggedChange<'h>>>,
 }
 
 impl<'h> ObservedLog<'h> {
     /// Builds the log from the final log, then the watches, then the write responses.
-    pub(super) fn of(history: &'h RecordedHistory, requests: &[TxnRequest<'h>]) -> Self {
+    pub(super) fn from_history(history: &'h RecordedHistory, requests: &[TxnRequest<'h>]) -> Self {
         let base = history.base.revision;
-        let length = history.end.snapshot.revision.saturating_sub(base);
+        let length = history.final_state.snapshot.revision.saturating_sub(base);
         // Bound the length by the number of observations, whatever the final revision claims.
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        let mut truth = Self {
+        let mut log = Self {
             base,
-            at: vec![None; length.min(observed_max(history, requests))],
+            changes: vec![None; length.min(observed_max(history, requests))],
         };
-        history.end.log.iter().for_each(|event| truth.event(event));
-        let parts = history.watches.iter().flat_map(|watch| &watch.parts);
-        for note in parts.flat_map(|part| &part.notes) {
-            match note {
-                WatchNotification::Event(event) => truth.event(event),
+        history
+            .final_state
+            .log
+            .iter()
+            .for_each(|event| log.record_event(event));
+        let segments = history.watches.iter().flat_map(|watch| &watch.segments);
+        for notification in segments.flat_map(|segment| &segment.notifications) {
+            match notification {
+                WatchNotification::Event(event) => log.record_event(event),
                 WatchNotification::Progress(_) => {}
             }
         }
-        requests.iter().for_each(|request| truth.request(request));
-        truth
+        requests
+            .iter()
+            .for_each(|request| log.record_request(request));
+        log
     }
 
     /// Returns the change at this revision, if any client observed it.
     pub(super) fn at(&self, revision: HistoryRevision) -> Option<LoggedChange<'h>> {
-        self.index(revision).and_then(|index| self.at[index])
+        self.index(revision).and_then(|index| self.changes[index])
     }
 
     /// Returns true if the log has exactly this change at its revision.
-    pub(super) fn agrees(&self, change: &ModelChange) -> bool {
+    pub(super) fn contains(&self, change: &ModelChange) -> bool {
         self.at(change.revision)
-            .is_some_and(|stands| *stands.key == change.key && stands.value == change.value())
+            .is_some_and(|logged| *logged.key == change.key && logged.value == change.value())
     }
 
     fn index(&self, revision: HistoryRevision) -> Option<usize> {
         let index = usize::try_from(revision.checked_sub(self.base + 1)?).ok()?;
-        (index < self.at.len()).then_some(index)
+        (index < self.changes.len()).then_some(index)
     }
 
     fn record(
@@ -68,16 +74,16 @@ impl<'h> ObservedLog<'h> {
         value: Option<&'h HistoryValue>,
     ) {
         if let Some(index) = self.index(revision) {
-            self.at[index].get_or_insert(LoggedChange { key, value });
+            self.changes[index].get_or_insert(LoggedChange { key, value });
         }
     }
 
-    fn event(&mut self, event: &'h RecordedEvent) {
+    fn record_event(&mut self, event: &'h RecordedEvent) {
         self.record(event.revision, &event.key, event.new.as_ref());
     }
 
-    fn request(&mut self, request: &TxnRequest<'h>) {
-        let RequestOutcome::Applied { revisions, .. } = request.verdict else {
+    fn record_request(&mut self, request: &TxnRequest<'h>) {
+        let RequestOutcome::Applied { revisions, .. } = request.outcome else {
             return;
         };
         for (op, revision) in request.txn.ops.iter().zip(revisions) {
@@ -91,8 +97,8 @@ impl<'h> ObservedLog<'h> {
 
 /// Returns an upper bound on the number of observed changes.
 fn observed_max(history: &RecordedHistory, requests: &[TxnRequest<'_>]) -> usize {
-    let parts = history.watches.iter().flat_map(|watch| &watch.parts);
-    let notes: usize = parts.map(|part| part.notes.len()).sum();
+    let segments = history.watches.iter().flat_map(|watch| &watch.segments);
+    let notes: usize = segments.map(|segment| segment.notifications.len()).sum();
     let ops: usize = requests.iter().map(|request| request.txn.ops.len()).sum();
-    history.end.log.len() + notes + ops
+    history.final_state.log.len() + notes + ops
 }

@@ -191,7 +191,7 @@ pub(crate) struct RecordedCall {
     /// Time just before the request was sent.
     pub started_at: Nanos,
     /// Time just after the response arrived, or `None` if the client stopped waiting.
-    pub ended: Option<Nanos>,
+    pub ended_at: Option<Nanos>,
     /// The request and its result.
     pub operation: CallOperation,
 }
@@ -245,7 +245,7 @@ pub(crate) struct WatchSegment {
     /// The watch requested changes after this revision.
     pub after: HistoryRevision,
     /// The delivered messages, in order of arrival.
-    pub notes: Vec<WatchNotification>,
+    pub notifications: Vec<WatchNotification>,
     /// How it ended.
     pub end: SegmentEnd,
 }
@@ -260,7 +260,7 @@ pub(crate) struct RecordedWatch {
     /// The key prefix; empty for all keys.
     pub prefix: HistoryKey,
     /// The segments, in the order they were opened.
-    pub parts: Vec<WatchSegment>,
+    pub segments: Vec<WatchSegment>,
 }
 
 /// The final state, recorded after all faults are healed and no request is in flight.
@@ -282,5 +282,5 @@ pub(crate) struct RecordedHistory {
     /// All watches, in any order.
     pub watches: Vec<RecordedWatch>,
     /// The final state.
-    pub end: FinalState,
+    pub final_state: FinalState,
 }

@@ -76,7 +76,7 @@ impl StoreModel {
         change(self.revision + 1, key, value, self.items.get(key))
     }
 
-    pub(super) fn step(&mut self, change: &ModelChange) {
+    pub(super) fn apply(&mut self, change: &ModelChange) {
         self.revision = change.revision;
         match &change.new {
             Some(item) => self

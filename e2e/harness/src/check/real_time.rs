@@ -19,9 +19,9 @@ enum RevisionSource<'h> {
 }
 
 impl From<RevisionSource<'_>> for PriorObserver {
-    fn from(witness: RevisionSource<'_>) -> Self {
-        match witness {
-            RevisionSource::Call(call) => Self::Call(CallLabel::of(call)),
+    fn from(source: RevisionSource<'_>) -> Self {
+        match source {
+            RevisionSource::Call(call) => Self::Call(CallLabel::from_call(call)),
             RevisionSource::Watch(watch) => Self::Watch {
                 client: watch.client,
                 number: watch.number,
@@ -34,7 +34,7 @@ impl From<RevisionSource<'_>> for PriorObserver {
 struct RevisionObservation<'h> {
     at: Nanos,
     revision: HistoryRevision,
-    witness: RevisionSource<'h>,
+    source: RevisionSource<'h>,
 }
 
 /// The highest revision that any client had seen, as a function of time.
@@ -47,8 +47,8 @@ pub(super) struct RevisionWatermark<'h> {
 impl<'h> RevisionWatermark<'h> {
     /// Builds the watermark from the whole history. Revisions beyond the final one are bogus and
     /// ignored.
-    pub(super) fn of(history: &'h RecordedHistory) -> Self {
-        let last = history.end.snapshot.revision;
+    pub(super) fn from_history(history: &'h RecordedHistory) -> Self {
+        let last = history.final_state.snapshot.revision;
         let calls = history.calls.iter().filter_map(observation);
         let events = history.watches.iter().flat_map(events);
         let observations = calls
@@ -63,10 +63,10 @@ impl<'h> RevisionWatermark<'h> {
         for observation in &mut observations {
             let before = highest.filter(|highest| highest.revision >= observation.revision);
             if let Some(RevisionObservation {
-                revision, witness, ..
+                revision, source, ..
             }) = before
             {
-                (observation.revision, observation.witness) = (revision, witness);
+                (observation.revision, observation.source) = (revision, source);
             }
             highest = Some(*observation);
         }
@@ -74,23 +74,21 @@ impl<'h> RevisionWatermark<'h> {
     }
 
     /// Returns the highest revision seen before `began`.
-    pub(super) fn before(&self, began: Nanos) -> HistoryRevision {
-        self.highest(began)
+    pub(super) fn before(&self, started_at: Nanos) -> HistoryRevision {
+        self.highest(started_at)
             .map_or(self.base, |observation| observation.revision.max(self.base))
     }
 
-    fn highest(&self, began: Nanos) -> Option<&RevisionObservation<'h>> {
+    fn highest(&self, started_at: Nanos) -> Option<&RevisionObservation<'h>> {
         let count = self
             .observations
-            .partition_point(|observation| observation.at < began);
+            .partition_point(|observation| observation.at < started_at);
         count.checked_sub(1).map(|last| &self.observations[last])
     }
 
-    fn witness(&self, began: Nanos) -> PriorObserver {
-        self.highest(began)
-            .map_or(PriorObserver::Base, |observation| {
-                observation.witness.into()
-            })
+    fn observer_before(&self, started_at: Nanos) -> PriorObserver {
+        self.highest(started_at)
+            .map_or(PriorObserver::Base, |observation| observation.source.into())
     }
 
     /// Checks every linearizable read and every transaction result against the watermark.
@@ -98,21 +96,21 @@ impl<'h> RevisionWatermark<'h> {
         &self,
         history: &RecordedHistory,
         requests: &[TxnRequest<'_>],
-        places: &[Option<RevisionSpan>],
+        spans: &[Option<RevisionSpan>],
         violations: &mut Violations,
     ) {
         for call in &history.calls {
-            if let Some(revision) = linearizable(call) {
-                let place = RevisionSpan {
+            if let Some(revision) = linearizable_revision(call) {
+                let span = RevisionSpan {
                     before: revision,
                     after: revision,
                 };
-                self.check_call(call, call.started_at, place, violations);
+                self.check_call(call, call.started_at, span, violations);
             }
         }
-        for (request, place) in requests.iter().zip(places) {
-            if let Some(place) = place {
-                self.check_call(request.call, request.started_at, *place, violations);
+        for (request, span) in requests.iter().zip(spans) {
+            if let Some(span) = span {
+                self.check_call(request.call, request.started_at, *span, violations);
             }
         }
     }
@@ -120,29 +118,29 @@ impl<'h> RevisionWatermark<'h> {
     fn check_call(
         &self,
         call: &RecordedCall,
-        began: Nanos,
-        place: RevisionSpan,
+        started_at: Nanos,
+        span: RevisionSpan,
         violations: &mut Violations,
     ) {
-        let seen = self.before(began);
-        if place.before >= seen {
+        let seen = self.before(started_at);
+        if span.before >= seen {
             return;
         }
-        let by = self.witness(began);
-        let fault = if place.after < seen {
+        let by = self.observer_before(started_at);
+        let violation = if span.after < seen {
             RealTimeViolation::Backwards {
-                at: place.after,
+                at: span.after,
                 seen,
                 by,
             }
         } else {
             RealTimeViolation::Future {
-                at: place.after,
+                at: span.after,
                 seen,
                 by,
             }
         };
-        violations.add(Violation::Time(CallLabel::of(call), fault));
+        violations.add(Violation::RealTime(CallLabel::from_call(call), violation));
     }
 }
 
@@ -156,7 +154,7 @@ pub(super) fn check_replicas(history: &RecordedHistory, violations: &mut Violati
             .push(call);
     }
     for calls in shown.values() {
-        let floor =
+        let watermark =
             RevisionWatermark::new(0, calls.iter().copied().filter_map(observation).collect());
         for call in calls
             .iter()
@@ -165,15 +163,15 @@ pub(super) fn check_replicas(history: &RecordedHistory, violations: &mut Violati
             let Some(revision) = response_revision(call) else {
                 continue;
             };
-            let seen = floor.before(call.started_at);
+            let seen = watermark.before(call.started_at);
             if revision < seen {
-                let by = floor.witness(call.started_at);
-                let fault = RealTimeViolation::ReplicaBackwards {
+                let by = watermark.observer_before(call.started_at);
+                let violation = RealTimeViolation::ReplicaBackwards {
                     at: revision,
                     seen,
                     by,
                 };
-                violations.add(Violation::Time(CallLabel::of(call), fault));
+                violations.add(Violation::RealTime(CallLabel::from_call(call), violation));
             }
         }
     }
@@ -181,19 +179,22 @@ pub(super) fn check_replicas(history: &RecordedHistory, violations: &mut Violati
 
 fn observation(call: &RecordedCall) -> Option<RevisionObservation<'_>> {
     Some(RevisionObservation {
-        at: call.ended?,
+        at: call.ended_at?,
         revision: response_revision(call)?,
-        witness: RevisionSource::Call(call),
+        source: RevisionSource::Call(call),
     })
 }
 
 fn events(watch: &RecordedWatch) -> impl Iterator<Item = RevisionObservation<'_>> {
-    let notes = watch.parts.iter().flat_map(|part| &part.notes);
-    notes.filter_map(|note| match note {
+    let notes = watch
+        .segments
+        .iter()
+        .flat_map(|segment| &segment.notifications);
+    notes.filter_map(|notification| match notification {
         WatchNotification::Event(event) => Some(RevisionObservation {
             at: event.at,
             revision: event.revision,
-            witness: RevisionSource::Watch(watch),
+            source: RevisionSource::Watch(watch),
         }),
         WatchNotification::Progress(_) => None,
     })
@@ -233,6 +234,6 @@ fn mode(call: &RecordedCall) -> Option<ReadConsistency> {
     }
 }
 
-fn linearizable(call: &RecordedCall) -> Option<HistoryRevision> {
+fn linearizable_revision(call: &RecordedCall) -> Option<HistoryRevision> {
     response_revision(call).filter(|_| mode(call) == Some(ReadConsistency::Linearizable))
 }

@@ -30,7 +30,7 @@ pub(super) struct ReplayResult {
     /// Every change since the base.
     pub(super) changes: Vec<ModelChange>,
     /// For each request, where it took effect, if that could be determined.
-    pub(super) places: Vec<Option<RevisionSpan>>,
+    pub(super) spans: Vec<Option<RevisionSpan>>,
     /// False if the replay stopped at a revision that no client observed.
     pub(super) complete: bool,
 }
@@ -39,31 +39,31 @@ pub(super) struct ReplayResult {
 pub(super) fn replay<'h>(
     history: &'h RecordedHistory,
     requests: &[TxnRequest<'h>],
-    floor: &RevisionWatermark<'h>,
+    watermark: &RevisionWatermark<'h>,
     violations: &mut Violations,
 ) -> ReplayResult {
     let replay = Replayer {
-        last: history.end.snapshot.revision,
+        last: history.final_state.snapshot.revision,
         boundaries: boundaries(history),
-        deleted: deleted(requests),
-        truth: ObservedLog::of(history, requests),
+        deleted: deleted_revisions(requests),
+        log: ObservedLog::from_history(history, requests),
         model: StoreModel::new(&history.base),
-        observations: PendingReadChecks::of(history, requests),
-        queue: queue(requests),
-        waiting: Vec::new(),
+        read_checks: PendingReadChecks::from_history(history, requests),
+        queue: unplaced_requests(requests),
+        unplaced: Vec::new(),
         next_step: None,
-        unlikely: None,
+        fallback_step: None,
         writers: None,
-        claims: DeleteMatching::default(),
-        spent: vec![false; requests.len()],
+        delete_matching: DeleteMatching::default(),
+        is_resolved: vec![false; requests.len()],
         authors: Vec::new(),
         result: ReplayResult {
             changes: Vec::new(),
-            places: vec![None; requests.len()],
+            spans: vec![None; requests.len()],
             complete: true,
         },
         requests,
-        floor,
+        watermark,
         violations,
     };
     replay.run(history)
@@ -84,10 +84,10 @@ struct UnplacedRequest {
 }
 
 /// Returns the acknowledged requests, latest first, so that `pop` yields the next.
-fn queue(requests: &[TxnRequest<'_>]) -> Vec<UnplacedRequest> {
+fn unplaced_requests(requests: &[TxnRequest<'_>]) -> Vec<UnplacedRequest> {
     let mut queue: Vec<_> = (requests.iter().enumerate())
         .filter_map(|(request, known)| {
-            let (earliest, revision) = known.earliest()?;
+            let (earliest, revision) = known.revision_bounds()?;
             Some(UnplacedRequest {
                 request,
                 earliest,
@@ -109,10 +109,10 @@ fn boundaries(history: &RecordedHistory) -> Vec<HistoryRevision> {
     boundaries
 }
 
-fn deleted(requests: &[TxnRequest<'_>]) -> Vec<HistoryRevision> {
+fn deleted_revisions(requests: &[TxnRequest<'_>]) -> Vec<HistoryRevision> {
     let mut deleted = Vec::new();
     for request in requests {
-        if let RequestOutcome::Applied { revisions, .. } = request.verdict {
+        if let RequestOutcome::Applied { revisions, .. } = request.outcome {
             let reported = request.txn.ops.iter().zip(revisions);
             let deletions = reported.filter(|(op, _)| matches!(op, HistoryOp::Delete { .. }));
             deleted.extend(deletions.map(|(_, revision)| *revision));
@@ -128,25 +128,25 @@ type ReplayStep = (RequestIndex, Vec<ModelChange>);
 struct Replayer<'r, 'h> {
     last: HistoryRevision,
     requests: &'r [TxnRequest<'h>],
-    floor: &'r RevisionWatermark<'h>,
+    watermark: &'r RevisionWatermark<'h>,
     /// Observed transaction boundaries, ascending.
     boundaries: Vec<HistoryRevision>,
     /// Revisions of acknowledged deletes, ascending.
     deleted: Vec<HistoryRevision>,
-    truth: ObservedLog<'h>,
+    log: ObservedLog<'h>,
     model: StoreModel,
-    observations: PendingReadChecks<'h>,
+    read_checks: PendingReadChecks<'h>,
     queue: Vec<UnplacedRequest>,
-    waiting: Vec<UnplacedRequest>,
+    unplaced: Vec<UnplacedRequest>,
     /// The request that explains the next changes, found while trying the unplaced requests.
     next_step: Option<ReplayStep>,
     /// A fallback that also explains them, but would violate another guarantee.
-    unlikely: Option<ReplayStep>,
+    fallback_step: Option<ReplayStep>,
     /// Built on first use.
     writers: Option<WriterIndex>,
-    claims: DeleteMatching,
+    delete_matching: DeleteMatching,
     /// For each request, whether it has been applied or already reported.
-    spent: Vec<bool>,
+    is_resolved: Vec<bool>,
     /// For each change, the request that made it, if known.
     authors: Vec<Option<RequestIndex>>,
     result: ReplayResult,
@@ -160,7 +160,7 @@ impl<'h> Replayer<'_, 'h> {
             if !self.step() {
                 let revision = self.model.revision + 1;
                 self.violations
-                    .add(Violation::Sequence(ChangeLogViolation::Gap { revision }));
+                    .add(Violation::ChangeLog(ChangeLogViolation::Gap { revision }));
                 self.result.complete = false;
                 return self.result;
             }
@@ -171,7 +171,7 @@ impl<'h> Replayer<'_, 'h> {
 
     /// Applies the next changes. Returns false if no client observed them.
     fn step(&mut self) -> bool {
-        let Some(observed) = self.truth.at(self.model.revision + 1) else {
+        let Some(observed) = self.log.at(self.model.revision + 1) else {
             return false;
         };
         if let Some(next) = self.next_step.take() {
@@ -179,62 +179,66 @@ impl<'h> Replayer<'_, 'h> {
             return true;
         }
         let (likely, unlikely) = self.unknown_steps(observed);
-        if let Some(next) = self.put_among(&likely) {
+        if let Some(next) = self.pick_put_step(&likely) {
             self.apply_step(next);
-        } else if let Some(changes) = self.deletions_among(likely) {
+        } else if let Some(changes) = self.pick_delete_step(likely) {
             self.advance(changes, None);
-        } else if let Some(next) = self.unlikely.take().or_else(|| self.put_among(&unlikely)) {
-            self.waiting.retain(|waiting| waiting.request != next.0);
+        } else if let Some(next) = self
+            .fallback_step
+            .take()
+            .or_else(|| self.pick_put_step(&unlikely))
+        {
+            self.unplaced.retain(|waiting| waiting.request != next.0);
             self.apply_step(next);
         } else {
             let change = self.model.change(observed.key, observed.value);
-            self.blame(&change);
+            self.report_unexplained(&change);
             self.advance(vec![change], None);
         }
         true
     }
 
     fn apply_step(&mut self, (request, changes): ReplayStep) {
-        self.place(request, &changes);
+        self.record_span(request, &changes);
         self.advance(changes, Some(request));
     }
 
-    fn place(&mut self, request: RequestIndex, changes: &[ModelChange]) {
+    fn record_span(&mut self, request: RequestIndex, changes: &[ModelChange]) {
         let before = self.model.revision;
         let after = before + changes.len() as u64;
-        self.result.places[request] = Some(RevisionSpan { before, after });
-        self.spent[request] = true;
+        self.result.spans[request] = Some(RevisionSpan { before, after });
+        self.is_resolved[request] = true;
     }
 
-    fn advance(&mut self, changes: Vec<ModelChange>, mover: Option<RequestIndex>) {
+    fn advance(&mut self, changes: Vec<ModelChange>, author: Option<RequestIndex>) {
         let last = changes.len().saturating_sub(1);
         for (number, change) in changes.into_iter().enumerate() {
-            self.model.step(&change);
+            self.model.apply(&change);
             self.result.changes.push(change);
-            self.authors.push(mover);
+            self.authors.push(author);
             self.visit(number == last);
         }
     }
 
     /// Runs at every revision. `is_boundary` is true between transactions.
     fn visit(&mut self, is_boundary: bool) {
-        self.observations
-            .visit(&self.model, is_boundary, self.violations);
+        self.read_checks
+            .check_reads(&self.model, is_boundary, self.violations);
         if !is_boundary {
             return;
         }
-        self.observations.decide(
+        self.read_checks.check_refusals(
             &self.model,
             self.requests,
-            &mut self.result.places,
+            &mut self.result.spans,
             self.violations,
         );
         let now = self.model.revision;
         while let Some(next) = self.queue.pop_if(|next| next.earliest <= now) {
-            self.waiting.push(next);
+            self.unplaced.push(next);
         }
-        self.unlikely = None;
-        let mut tried = std::mem::take(&mut self.waiting);
+        self.fallback_step = None;
+        let mut tried = std::mem::take(&mut self.unplaced);
         // If two requests put the same value, the later one was a no-op.
         tried.sort_by_key(|waiting| self.requests[waiting.request].started_at);
         for mut waiting in tried {
@@ -242,9 +246,9 @@ impl<'h> Replayer<'_, 'h> {
                 continue;
             }
             if waiting.revision <= now {
-                self.expire(&waiting);
+                self.report_unplaced(&waiting);
             } else {
-                self.waiting.push(waiting);
+                self.unplaced.push(waiting);
             }
         }
     }
@@ -256,7 +260,7 @@ impl<'h> Replayer<'_, 'h> {
         let RequestOutcome::Applied {
             revision,
             revisions: reported,
-        } = request.verdict
+        } = request.outcome
         else {
             return true;
         };
@@ -272,12 +276,12 @@ impl<'h> Replayer<'_, 'h> {
                         expected: revisions,
                     }
                 } else if changes.is_empty() {
-                    self.place(waiting.request, &changes);
+                    self.record_span(waiting.request, &changes);
                     return true;
-                } else if self.next_step.is_none() && self.match_log(&changes) {
+                } else if self.next_step.is_none() && self.matches_log(&changes) {
                     return self.choose_step((waiting.request, changes));
                 } else {
-                    PlacementFailure::content(&self.truth, &changes)
+                    PlacementFailure::content(&self.log, &changes)
                 }
             }
         };
@@ -288,30 +292,30 @@ impl<'h> Replayer<'_, 'h> {
     /// Returns true if the step is chosen as the next. A step that would violate another guarantee
     /// is only kept as a fallback: it may have been a no-op after another request's put.
     fn choose_step(&mut self, next: ReplayStep) -> bool {
-        let is_likely = self.is_likely(&next);
+        let is_likely = self.is_plausible(&next);
         if is_likely {
             self.next_step = Some(next);
         } else {
-            self.unlikely = Some(next);
+            self.fallback_step = Some(next);
         }
         is_likely
     }
 
-    fn match_log(&self, changes: &[ModelChange]) -> bool {
-        changes.iter().all(|change| self.truth.agrees(change))
+    fn matches_log(&self, changes: &[ModelChange]) -> bool {
+        changes.iter().all(|change| self.log.contains(change))
     }
 
     fn writers(&mut self) -> &WriterIndex {
         let requests = self.requests;
         self.writers
-            .get_or_insert_with(|| WriterIndex::of(requests))
+            .get_or_insert_with(|| WriterIndex::from_requests(requests))
     }
 
     /// Picks the step that is identified by a put. If two put the same value, the later one was a
     /// no-op.
-    fn put_among(&self, moves: &[ReplayStep]) -> Option<ReplayStep> {
+    fn pick_put_step(&self, steps: &[ReplayStep]) -> Option<ReplayStep> {
         let puts = |changes: &[ModelChange]| changes.iter().any(|change| change.new.is_some());
-        moves
+        steps
             .iter()
             .filter(|(_, changes)| puts(changes))
             .min_by_key(|(request, _)| self.requests[*request].started_at)
@@ -320,12 +324,12 @@ impl<'h> Replayer<'_, 'h> {
 
     /// Returns the next changes if they are deletes and can be matched to a request that explains
     /// no other change.
-    fn deletions_among(&mut self, mut moves: Vec<ReplayStep>) -> Option<Vec<ModelChange>> {
-        let longest = moves.iter().map(|(_, changes)| changes.len()).max()?;
-        moves.retain(|(_, changes)| changes.len() == longest);
-        let claimants = moves.iter().map(|(request, _)| *request).collect();
-        let (_, changes) = moves.pop()?;
-        self.claims.claim(claimants).then_some(changes)
+    fn pick_delete_step(&mut self, mut steps: Vec<ReplayStep>) -> Option<Vec<ModelChange>> {
+        let longest = steps.iter().map(|(_, changes)| changes.len()).max()?;
+        steps.retain(|(_, changes)| changes.len() == longest);
+        let claimants = steps.iter().map(|(request, _)| *request).collect();
+        let (_, changes) = steps.pop()?;
+        self.delete_matching.add_run(claimants).then_some(changes)
     }
 
     /// Returns the requests of unknown outcome that would make exactly the next changes, split into
@@ -333,17 +337,17 @@ impl<'h> Replayer<'_, 'h> {
     fn unknown_steps(&mut self, observed: LoggedChange<'h>) -> (Vec<ReplayStep>, Vec<ReplayStep>) {
         let writers = self.writers();
         let indices: Vec<RequestIndex> = match observed.value {
-            Some(value) => writers.put(observed.key, value).collect(),
-            None => writers.delete(observed.key).to_vec(),
+            Some(value) => writers.writers_of_put(observed.key, value).collect(),
+            None => writers.writers_of_delete(observed.key).to_vec(),
         };
         indices
             .into_iter()
-            .filter_map(|request| self.would_move(request))
-            .partition(|next| self.is_likely(next) && !self.takes_deletion(next))
+            .filter_map(|request| self.step_for(request))
+            .partition(|next| self.is_plausible(next) && !self.includes_acked_delete(next))
     }
 
     /// Returns true if the step includes a delete that was acknowledged to another request.
-    fn takes_deletion(&self, (_, changes): &ReplayStep) -> bool {
+    fn includes_acked_delete(&self, (_, changes): &ReplayStep) -> bool {
         let revisions = changes.iter().map(|change| &change.revision);
         let mut deleted = revisions.filter(|revision| self.deleted.binary_search(revision).is_ok());
         deleted.next().is_some()
@@ -351,25 +355,27 @@ impl<'h> Replayer<'_, 'h> {
 
     /// Returns true if the request started before any client saw its changes, and no client saw
     /// only some of them.
-    fn is_likely(&self, (request, changes): &ReplayStep) -> bool {
+    fn is_plausible(&self, (request, changes): &ReplayStep) -> bool {
         let before = self.model.revision;
         let after = before + changes.len() as u64;
-        let seen = self.boundaries.partition_point(|border| *border <= before);
-        let is_whole = self
+        let seen = self
+            .boundaries
+            .partition_point(|boundary| *boundary <= before);
+        let is_atomic = self
             .boundaries
             .get(seen)
-            .is_none_or(|border| *border >= after);
-        is_whole && self.floor.before(self.requests[*request].started_at) <= before
+            .is_none_or(|boundary| *boundary >= after);
+        is_atomic && self.watermark.before(self.requests[*request].started_at) <= before
     }
 
-    fn would_move(&self, index: RequestIndex) -> Option<ReplayStep> {
+    fn step_for(&self, index: RequestIndex) -> Option<ReplayStep> {
         let request = &self.requests[index];
-        if self.spent[index] || request.verdict != RequestOutcome::Unknown {
+        if self.is_resolved[index] || request.outcome != RequestOutcome::Unknown {
             return None;
         }
         match self.model.decide(request.txn) {
             ModelDecision::Applied { changes, .. }
-                if !changes.is_empty() && self.match_log(&changes) =>
+                if !changes.is_empty() && self.matches_log(&changes) =>
             {
                 Some((index, changes))
             }

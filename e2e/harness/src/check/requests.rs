@@ -29,18 +29,18 @@ pub(super) struct TxnRequest<'h> {
     pub(super) call: &'h RecordedCall,
     /// Start of the first attempt. The request cannot have taken effect earlier.
     pub(super) started_at: Nanos,
-    pub(super) verdict: RequestOutcome<'h>,
+    pub(super) outcome: RequestOutcome<'h>,
 }
 
 impl TxnRequest<'_> {
     /// For an applied request, returns the lowest revision at which it can have started, and its
     /// final revision. Trailing operation revisions may be its own changes or unchanged values;
     /// only the replay can distinguish them.
-    pub(super) fn earliest(&self) -> Option<(HistoryRevision, HistoryRevision)> {
+    pub(super) fn revision_bounds(&self) -> Option<(HistoryRevision, HistoryRevision)> {
         let RequestOutcome::Applied {
             revision,
             revisions,
-        } = self.verdict
+        } = self.outcome
         else {
             return None;
         };
@@ -68,7 +68,7 @@ struct TxnAttempt<'h> {
 impl TxnAttempt<'_> {
     /// Returns true for attempts of one request. A transaction without operations is evaluated on
     /// every attempt, so each counts as its own request.
-    fn continues(&self, other: &Self) -> bool {
+    fn is_same_request(&self, other: &Self) -> bool {
         self.id == other.id && !self.txn.ops.is_empty()
     }
 }
@@ -81,8 +81,8 @@ pub(super) fn group<'h>(
     let mut attempts: Vec<_> = calls.iter().filter_map(attempt).collect();
     attempts.sort_by_key(|attempt| (attempt.id, attempt.call.started_at));
     attempts
-        .chunk_by(TxnAttempt::continues)
-        .map(|attempts| join(attempts, violations))
+        .chunk_by(TxnAttempt::is_same_request)
+        .map(|attempts| merge_attempts(attempts, violations))
         .collect()
 }
 
@@ -102,7 +102,7 @@ fn attempt(call: &RecordedCall) -> Option<TxnAttempt<'_>> {
     }
 }
 
-fn join<'h>(attempts: &[TxnAttempt<'h>], violations: &mut Violations) -> TxnRequest<'h> {
+fn merge_attempts<'h>(attempts: &[TxnAttempt<'h>], violations: &mut Violations) -> TxnRequest<'h> {
     let first = &attempts[0];
     let mut known = attempts
         .iter()
@@ -114,20 +114,23 @@ fn join<'h>(attempts: &[TxnAttempt<'h>], violations: &mut Violations) -> TxnRequ
     if let Some((call, outcome)) = reported
         && let Some((other, _)) = known.find(|(_, other)| *other != outcome)
     {
-        let fault = WriteViolation::InconsistentRetry {
-            before: CallLabel::of(call),
+        let violation = WriteViolation::InconsistentRetry {
+            before: CallLabel::from_call(call),
         };
-        violations.add(Violation::Write(CallLabel::of(other), fault));
+        violations.add(Violation::Write(CallLabel::from_call(other), violation));
     }
     TxnRequest {
         txn: first.txn,
         call: reported.map_or(first.call, |(call, _)| call),
         started_at: first.call.started_at,
-        verdict: reported.map_or_else(|| unacknowledged(attempts), |(_, outcome)| verdict(outcome)),
+        outcome: reported.map_or_else(
+            || unacknowledged_outcome(attempts),
+            |(_, outcome)| known_outcome(outcome),
+        ),
     }
 }
 
-fn verdict(outcome: &HistoryOutcome) -> RequestOutcome<'_> {
+fn known_outcome(outcome: &HistoryOutcome) -> RequestOutcome<'_> {
     match outcome {
         HistoryOutcome::Applied {
             revision,
@@ -143,7 +146,7 @@ fn verdict(outcome: &HistoryOutcome) -> RequestOutcome<'_> {
     }
 }
 
-fn unacknowledged<'h>(attempts: &[TxnAttempt<'h>]) -> RequestOutcome<'h> {
+fn unacknowledged_outcome<'h>(attempts: &[TxnAttempt<'h>]) -> RequestOutcome<'h> {
     if attempts
         .iter()
         .all(|attempt| *attempt.response == CallResult::Failed)

@@ -24,7 +24,7 @@ fn describe(violations: &[Violation]) -> String {
 }
 
 #[test]
-fn good_histories_are_accepted() {
+fn valid_histories_are_accepted() {
     let mut total = HistorySummary::default();
     for seed in 0..SEEDS {
         let run = simulate(HistorySimConfig::small(seed, InjectedStoreBug::None));
@@ -32,7 +32,7 @@ fn good_histories_are_accepted() {
             .unwrap_or_else(|violations| panic!("seed {seed}:{}", describe(&violations)));
         total.applied += summary.applied;
         total.refused += summary.refused;
-        total.found += summary.found;
+        total.unknown_applied += summary.unknown_applied;
         total.without_effect += summary.without_effect;
         total.reads += summary.reads;
         total.events += summary.events;
@@ -43,7 +43,7 @@ fn good_histories_are_accepted() {
     for (count, least) in [
         (total.applied, 50),
         (total.refused, 10),
-        (total.found, 2),
+        (total.unknown_applied, 2),
         (total.without_effect, 2),
         (total.reads, 50),
         (total.events, 50),
@@ -71,7 +71,7 @@ fn found(
     assert!(wrong >= 10, "{what}: only {wrong} runs");
 }
 
-fn wrong_store(bug: InjectedStoreBug, expected: fn(&Violation) -> bool) {
+fn assert_store_bug_detected(bug: InjectedStoreBug, expected: fn(&Violation) -> bool) {
     let run = |seed| Some(simulate(HistorySimConfig::small(seed, bug))).filter(|run| run.is_wrong);
     found(&format!("{bug:?}"), run, expected);
 }
@@ -103,22 +103,22 @@ mod mutated {
 
     mutations! {
         reorder_events => is!(Violation::Watch(_, WatchViolation::OutOfOrder { .. }));
-        lose_event => is!(Violation::Watch(_, WatchViolation::Lost { count: 1, .. }));
-        repeat_event => is!(Violation::Watch(_, WatchViolation::Twice { .. }));
-        wrong_previous_value => is!(Violation::Watch(_, WatchViolation::Wrong { .. }));
-        wrong_new_value => is!(Violation::Watch(_, WatchViolation::Wrong { .. }));
+        lose_event => is!(Violation::Watch(_, WatchViolation::Skipped { count: 1, .. }));
+        repeat_event => is!(Violation::Watch(_, WatchViolation::Duplicate { .. }));
+        wrong_previous_value => is!(Violation::Watch(_, WatchViolation::WrongEvent { .. }));
+        wrong_new_value => is!(Violation::Watch(_, WatchViolation::WrongEvent { .. }));
         promise_too_much => is!(Violation::Watch(_, WatchViolation::OutOfOrder { .. }));
-        older_than_requested => is!(Violation::Watch(_, WatchViolation::Old { .. }));
-        resume_without_first => is!(Violation::Watch(_, WatchViolation::Lost { .. }));
+        older_than_requested => is!(Violation::Watch(_, WatchViolation::BeforeStart { .. }));
+        resume_without_first => is!(Violation::Watch(_, WatchViolation::Skipped { .. }));
         resume_too_late => is!(Violation::Watch(_, WatchViolation::ResumedPast { .. }));
         compact_too_much => is!(Violation::Watch(_, WatchViolation::NotCompacted { .. }));
         wrong_content => is!(Violation::Read(_, ReadViolation::Content { .. }));
         wrong_exact_content => is!(Violation::Read(_, ReadViolation::Content { .. }));
         another_revision => is!(Violation::Read(_, ReadViolation::WrongRevision { .. }));
-        read_beyond => is!(Violation::Read(_, ReadViolation::Beyond { .. }));
-        read_from_the_future => is!(Violation::Time(_, RealTimeViolation::Future { .. }));
-        travel_in_time => is!(Violation::Time(_, RealTimeViolation::Backwards { .. }));
-        swap_stale_reads => is!(Violation::Time(_, RealTimeViolation::ReplicaBackwards { .. }));
+        read_beyond => is!(Violation::Read(_, ReadViolation::BeyondFinalRevision { .. }));
+        read_from_the_future => is!(Violation::RealTime(_, RealTimeViolation::Future { .. }));
+        travel_in_time => is!(Violation::RealTime(_, RealTimeViolation::Backwards { .. }));
+        swap_stale_reads => is!(Violation::RealTime(_, RealTimeViolation::ReplicaBackwards { .. }));
         deny_success => is!(Violation::Write(_, WriteViolation::DespiteFailure { .. }));
         refuse_success => is!(Violation::Write(_, WriteViolation::DespiteRefusal { .. }));
         same_revision_twice => is!(Violation::Write(_, WriteViolation::DuplicateRevision { .. }));
@@ -126,8 +126,8 @@ mod mutated {
         acknowledge_nothing => is!(Violation::Write(_, WriteViolation::Lost { .. }));
         retry_gets_different_response => is!(Violation::Write(_, WriteViolation::InconsistentRetry { .. }));
         refuse_for_another_guard => is!(Violation::Write(_, WriteViolation::WrongGuard { .. }));
-        lose_in_the_end => is!(Violation::Sequence(ChangeLogViolation::Final { .. }));
-        forget_change => is!(Violation::Sequence(ChangeLogViolation::Gap { .. }));
+        lose_in_the_end => is!(Violation::ChangeLog(ChangeLogViolation::FinalStateMismatch { .. }));
+        forget_change => is!(Violation::ChangeLog(ChangeLogViolation::Gap { .. }));
     }
 }
 
@@ -136,7 +136,7 @@ mod wrong_stores {
 
     #[test]
     fn loses_an_acknowledged_write() {
-        wrong_store(
+        assert_store_bug_detected(
             InjectedStoreBug::Lose,
             is!(Violation::Write(_, WriteViolation::Lost { .. })),
         );
@@ -144,7 +144,7 @@ mod wrong_stores {
 
     #[test]
     fn applies_half_a_transaction() {
-        wrong_store(
+        assert_store_bug_detected(
             InjectedStoreBug::Half,
             is!(Violation::Write(_, WriteViolation::Partial { .. })),
         );
@@ -152,15 +152,15 @@ mod wrong_stores {
 
     #[test]
     fn applies_twice() {
-        wrong_store(
+        assert_store_bug_detected(
             InjectedStoreBug::Twice,
-            is!(Violation::Write(_, WriteViolation::Twice { .. })),
+            is!(Violation::Write(_, WriteViolation::AppliedTwice { .. })),
         );
     }
 
     #[test]
     fn applies_although_a_guard_does_not_hold() {
-        wrong_store(
+        assert_store_bug_detected(
             InjectedStoreBug::IgnoreGuards,
             is!(Violation::Write(_, WriteViolation::DespiteGuard { .. })),
         );
@@ -168,7 +168,7 @@ mod wrong_stores {
 
     #[test]
     fn refuses_although_all_guards_hold() {
-        wrong_store(
+        assert_store_bug_detected(
             InjectedStoreBug::RefuseInVain,
             is!(Violation::Write(_, WriteViolation::SpuriousRefusal { .. })),
         );
@@ -176,26 +176,26 @@ mod wrong_stores {
 
     #[test]
     fn forgets_its_requests() {
-        wrong_store(
+        assert_store_bug_detected(
             InjectedStoreBug::ForgetRequests,
             is!(Violation::Write(
                 _,
-                WriteViolation::Twice { .. } | WriteViolation::Elsewhere { .. }
-            ) | Violation::Sequence(ChangeLogViolation::Unexplained { .. })),
+                WriteViolation::AppliedTwice { .. } | WriteViolation::AppliedAtOtherRevision { .. }
+            ) | Violation::ChangeLog(ChangeLogViolation::Unexplained { .. })),
         );
     }
 
     #[test]
     fn reads_stale_state() {
-        wrong_store(
+        assert_store_bug_detected(
             InjectedStoreBug::StaleRead,
-            is!(Violation::Time(_, RealTimeViolation::Backwards { .. })),
+            is!(Violation::RealTime(_, RealTimeViolation::Backwards { .. })),
         );
     }
 
     #[test]
     fn reads_torn_state() {
-        wrong_store(
+        assert_store_bug_detected(
             InjectedStoreBug::TornRead,
             is!(Violation::Read(_, ReadViolation::Torn { .. })),
         );
@@ -203,9 +203,9 @@ mod wrong_stores {
 
     #[test]
     fn invents_changes() {
-        wrong_store(
+        assert_store_bug_detected(
             InjectedStoreBug::Invent,
-            is!(Violation::Sequence(ChangeLogViolation::Unexplained { .. })),
+            is!(Violation::ChangeLog(ChangeLogViolation::Unexplained { .. })),
         );
     }
 }
@@ -217,7 +217,7 @@ const CALLS: usize = 1_000_000;
 
 /// Checking time is linear: a quadratic checker would time out on this history.
 #[test]
-fn large_histories_are_judged_at_once() {
+fn large_histories_are_checked_in_linear_time() {
     let plan = HistorySimConfig {
         seed: 7,
         bug: InjectedStoreBug::None,
@@ -246,7 +246,7 @@ fn a_report_names_the_operations() {
 }
 
 #[test]
-fn nothing_is_a_good_history() {
+fn empty_history_is_valid() {
     assert_eq!(
         verify(&RecordedHistory::default()),
         Ok(HistorySummary::default())

@@ -13,7 +13,7 @@ mod display;
 
 /// Violations kept per kind. One lost write causes thousands of wrong reads, which must not bury
 /// it.
-const KIND_MAX: usize = 3;
+const PER_KIND_MAX: usize = 3;
 
 /// Identifies a call in a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,12 +27,12 @@ pub(crate) struct CallLabel {
     /// When the call started.
     pub started_at: Nanos,
     /// When it ended, if it did.
-    pub ended: Option<Nanos>,
+    pub ended_at: Option<Nanos>,
 }
 
 impl CallLabel {
     /// Returns the label of a call.
-    pub(crate) fn of(call: &RecordedCall) -> Self {
+    pub(crate) fn from_call(call: &RecordedCall) -> Self {
         Self {
             verb: match &call.operation {
                 CallOperation::Txn { .. } => "transaction",
@@ -52,7 +52,7 @@ impl CallLabel {
             client: call.client,
             number: call.number,
             started_at: call.started_at,
-            ended: call.ended,
+            ended_at: call.ended_at,
         }
     }
 }
@@ -85,7 +85,7 @@ pub(crate) enum WatchLabel {
         /// The client's sequence number for the watch.
         number: u32,
         /// Index of the watch segment, from 0.
-        part: usize,
+        segment: usize,
     },
 }
 
@@ -97,27 +97,29 @@ pub(crate) enum Violation {
     /// A read does not match the state at its revision.
     Read(CallLabel, ReadViolation),
     /// An operation violates real-time order.
-    Time(CallLabel, RealTimeViolation),
+    RealTime(CallLabel, RealTimeViolation),
     /// A watch did not deliver every change exactly once and in order.
     Watch(WatchLabel, WatchViolation),
     /// The change log is inconsistent.
-    Sequence(ChangeLogViolation),
+    ChangeLog(ChangeLogViolation),
 }
 
 impl Violation {
-    fn is_like(&self, other: &Self) -> bool {
+    fn is_same_kind(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Write(_, one), Self::Write(_, two)) => discriminant(one) == discriminant(two),
             (Self::Read(_, one), Self::Read(_, two)) => discriminant(one) == discriminant(two),
-            (Self::Time(_, one), Self::Time(_, two)) => discriminant(one) == discriminant(two),
+            (Self::RealTime(_, one), Self::RealTime(_, two)) => {
+                discriminant(one) == discriminant(two)
+            }
             (Self::Watch(_, one), Self::Watch(_, two)) => discriminant(one) == discriminant(two),
-            (Self::Sequence(one), Self::Sequence(two)) => discriminant(one) == discriminant(two),
+            (Self::ChangeLog(one), Self::ChangeLog(two)) => discriminant(one) == discriminant(two),
             (
                 Self::Write(..)
                 | Self::Read(..)
-                | Self::Time(..)
+                | Self::RealTime(..)
                 | Self::Watch(..)
-                | Self::Sequence(_),
+                | Self::ChangeLog(_),
                 _,
             ) => false,
         }
@@ -148,10 +150,10 @@ pub(crate) enum WriteViolation {
         /// The number of its changes that were found.
         present: usize,
         /// The expected number of changes.
-        of: usize,
+        total: usize,
     },
     /// The write took effect twice.
-    Twice {
+    AppliedTwice {
         /// The revision of the first application.
         first: HistoryRevision,
         /// The revision of the second application.
@@ -175,7 +177,7 @@ pub(crate) enum WriteViolation {
         revision: HistoryRevision,
     },
     /// The write took effect at a different revision than its response says.
-    Elsewhere {
+    AppliedAtOtherRevision {
         /// The revision in its response.
         reported: HistoryRevision,
         /// The revision of its change.
@@ -210,7 +212,7 @@ pub(crate) enum WriteViolation {
         at: HistoryRevision,
     },
     /// The write was decided at a revision that never existed.
-    Beyond {
+    BeyondFinalRevision {
         /// The revision it was decided at.
         at: HistoryRevision,
         /// The final revision.
@@ -243,7 +245,7 @@ pub(crate) enum ReadViolation {
         at: HistoryRevision,
     },
     /// The read saw a revision that never existed.
-    Beyond {
+    BeyondFinalRevision {
         /// The revision in the response.
         at: HistoryRevision,
         /// The final revision.
@@ -294,14 +296,14 @@ pub(crate) enum RealTimeViolation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WatchViolation {
     /// Changes were skipped.
-    Lost {
+    Skipped {
         /// The revision of the first skipped change.
         first: HistoryRevision,
         /// The number of skipped changes.
         count: usize,
     },
     /// A change was delivered twice.
-    Twice {
+    Duplicate {
         /// Its revision.
         revision: HistoryRevision,
     },
@@ -313,14 +315,14 @@ pub(crate) enum WatchViolation {
         after: HistoryRevision,
     },
     /// A change from before the requested revision was delivered.
-    Old {
+    BeforeStart {
         /// Its revision.
         revision: HistoryRevision,
         /// The watch requested changes after this revision.
         requested: HistoryRevision,
     },
     /// An event does not match the actual change.
-    Wrong {
+    WrongEvent {
         /// Its revision.
         revision: HistoryRevision,
         /// The delivered key, old value and new value.
@@ -362,7 +364,7 @@ pub(crate) enum ChangeLogViolation {
         value: Option<HistoryValue>,
     },
     /// The final state does not match the replayed changes.
-    Final {
+    FinalStateMismatch {
         /// The first key that differs.
         key: HistoryKey,
         /// The item in the final state.
@@ -375,19 +377,19 @@ pub(crate) enum ChangeLogViolation {
 /// The violations found so far, limited per kind.
 #[derive(Debug, Default)]
 pub(super) struct Violations {
-    kept: Vec<Violation>,
+    violations: Vec<Violation>,
 }
 
 impl Violations {
     pub(super) fn add(&mut self, violation: Violation) {
-        let same = |kept: &&Violation| kept.is_like(&violation);
-        if self.kept.iter().filter(same).count() < KIND_MAX {
-            self.kept.push(violation);
+        let same = |kept: &&Violation| kept.is_same_kind(&violation);
+        if self.violations.iter().filter(same).count() < PER_KIND_MAX {
+            self.violations.push(violation);
         }
     }
 
     pub(super) fn into_vec(self) -> Vec<Violation> {
-        self.kept
+        self.violations
     }
 }
 
@@ -396,9 +398,9 @@ impl fmt::Display for Violation {
         match self {
             Self::Write(name, fault) => write!(f, "{name} {fault}"),
             Self::Read(name, fault) => write!(f, "{name} {fault}"),
-            Self::Time(name, fault) => write!(f, "{name} {fault}"),
+            Self::RealTime(name, fault) => write!(f, "{name} {fault}"),
             Self::Watch(watcher, fault) => write!(f, "{watcher} {fault}"),
-            Self::Sequence(fault) => fault.fmt(f),
+            Self::ChangeLog(fault) => fault.fmt(f),
         }
     }
 }

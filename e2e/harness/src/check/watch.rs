@@ -17,49 +17,44 @@ pub(super) fn check(
     replayed: &ReplayResult,
     violations: &mut Violations,
 ) {
-    let truth = ReplayedLog {
+    let log = ReplayedLog {
         base: history.base.revision,
         changes: &replayed.changes,
         complete: replayed.complete,
     };
-    check_log(history, &truth, violations);
+    check_log(history, &log, violations);
     for watch in &history.watches {
-        check_watch(watch, &truth, violations);
+        check_watch(watch, &log, violations);
     }
 }
 
-fn check_log(history: &RecordedHistory, truth: &ReplayedLog<'_>, violations: &mut Violations) {
-    let mut follower = WatchChecker::new(
-        WatchLabel::Log,
-        truth,
-        &[],
-        history.base.revision,
-        violations,
-    );
-    for event in &history.end.log {
-        follower.event(event);
+fn check_log(history: &RecordedHistory, log: &ReplayedLog<'_>, violations: &mut Violations) {
+    let mut checker =
+        WatchChecker::new(WatchLabel::Log, log, &[], history.base.revision, violations);
+    for event in &history.final_state.log {
+        checker.check_event(event);
     }
-    follower.reach(history.end.snapshot.revision);
-    follower.finish();
+    checker.advance_to(history.final_state.snapshot.revision);
+    checker.finish();
 }
 
-fn check_watch(watch: &RecordedWatch, truth: &ReplayedLog<'_>, violations: &mut Violations) {
-    let Some(first) = watch.parts.first() else {
+fn check_watch(watch: &RecordedWatch, log: &ReplayedLog<'_>, violations: &mut Violations) {
+    let Some(first) = watch.segments.first() else {
         return;
     };
     let mut known = Some(first.after);
-    for (part, number) in watch.parts.iter().zip(0..) {
+    for (segment, number) in watch.segments.iter().zip(0..) {
         let watcher = WatchLabel::Client {
             client: watch.client,
             number: watch.number,
-            part: number,
+            segment: number,
         };
-        let start = known.unwrap_or(part.after);
-        let mut follower = WatchChecker::new(watcher, truth, &watch.prefix, start, violations);
-        follower.part(part);
-        let position = follower.finish();
+        let start = known.unwrap_or(segment.after);
+        let mut checker = WatchChecker::new(watcher, log, &watch.prefix, start, violations);
+        checker.check_segment(segment);
+        let position = checker.finish();
         // After a compaction the watcher relists, so it may resume from any revision.
-        known = (part.end == SegmentEnd::Disconnected).then_some(position);
+        known = (segment.end == SegmentEnd::Disconnected).then_some(position);
     }
 }
 
@@ -106,41 +101,41 @@ struct WatchChecker<'a> {
     prefix: &'a [u8],
     requested: HistoryRevision,
     position: HistoryRevision,
-    left_out: BTreeSet<HistoryRevision>,
+    skipped: BTreeSet<HistoryRevision>,
     violations: &'a mut Violations,
 }
 
 impl<'a> WatchChecker<'a> {
     fn new(
         watcher: WatchLabel,
-        truth: &'a ReplayedLog<'a>,
+        log: &'a ReplayedLog<'a>,
         prefix: &'a [u8],
         start: HistoryRevision,
         violations: &'a mut Violations,
     ) -> Self {
         Self {
             watcher,
-            truth,
+            truth: log,
             prefix,
             requested: start,
             position: start,
-            left_out: BTreeSet::new(),
+            skipped: BTreeSet::new(),
             violations,
         }
     }
 
-    fn part(&mut self, part: &WatchSegment) {
+    fn check_segment(&mut self, part: &WatchSegment) {
         self.requested = part.after;
         self.resume(part.after);
-        for note in &part.notes {
-            match note {
-                WatchNotification::Event(event) => self.event(event),
-                WatchNotification::Progress(revision) => self.reach(*revision),
+        for notification in &part.notifications {
+            match notification {
+                WatchNotification::Event(event) => self.check_event(event),
+                WatchNotification::Progress(revision) => self.advance_to(*revision),
             }
         }
         match part.end {
             SegmentEnd::Compacted { oldest } if oldest <= self.position => {
-                self.fault(WatchViolation::NotCompacted {
+                self.report(WatchViolation::NotCompacted {
                     known: self.position,
                     oldest,
                 });
@@ -157,7 +152,7 @@ impl<'a> WatchChecker<'a> {
             .next()
             .is_some()
         {
-            self.fault(WatchViolation::ResumedPast {
+            self.report(WatchViolation::ResumedPast {
                 known,
                 resumed: after,
             });
@@ -165,62 +160,63 @@ impl<'a> WatchChecker<'a> {
         self.position = known.max(after);
     }
 
-    fn event(&mut self, event: &RecordedEvent) {
+    fn check_event(&mut self, event: &RecordedEvent) {
         self.compare(event);
         let revision = event.revision;
         if revision > self.position {
-            self.reach(revision - 1);
+            self.advance_to(revision - 1);
             self.position = revision;
-        } else if self.left_out.remove(&revision) {
-            self.fault(WatchViolation::OutOfOrder {
+        } else if self.skipped.remove(&revision) {
+            self.report(WatchViolation::OutOfOrder {
                 revision,
                 after: self.position,
             });
         } else if revision <= self.requested {
-            self.fault(WatchViolation::Old {
+            self.report(WatchViolation::BeforeStart {
                 revision,
                 requested: self.requested,
             });
         } else {
-            self.fault(WatchViolation::Twice { revision });
+            self.report(WatchViolation::Duplicate { revision });
         }
     }
 
     /// Marks all undelivered changes up to `revision` as skipped.
-    fn reach(&mut self, revision: HistoryRevision) {
+    fn advance_to(&mut self, revision: HistoryRevision) {
         let passed = self.truth.between(self.position, revision, self.prefix);
-        self.left_out.extend(passed);
+        self.skipped.extend(passed);
         self.position = self.position.max(revision);
     }
 
     fn compare(&mut self, event: &RecordedEvent) {
-        let truth = self.truth.at(event.revision);
-        let same = truth.is_some_and(|change| {
+        let log = self.truth.at(event.revision);
+        let same = log.is_some_and(|change| {
             change.key == event.key
                 && change.value() == event.new.as_ref()
-                && old(change) == event.old.as_ref()
+                && old_value(change) == event.old.as_ref()
                 && change.key.starts_with(self.prefix)
         });
         // Changes before the base are not recorded.
-        let judged = event.revision > self.truth.base && !self.truth.is_unknown(event.revision);
-        if judged && !same {
-            self.fault(WatchViolation::Wrong {
+        let is_checkable =
+            event.revision > self.truth.base && !self.truth.is_unknown(event.revision);
+        if is_checkable && !same {
+            self.report(WatchViolation::WrongEvent {
                 revision: event.revision,
                 reported: (
                     HistoryKey::clone(&event.key),
                     event.old.clone(),
                     event.new.clone(),
                 ),
-                expected: truth.map(as_event),
+                expected: log.map(as_event),
             });
         }
     }
 
     /// Reports skipped changes and returns the revision that the watch reached.
     fn finish(mut self) -> HistoryRevision {
-        let left_out = std::mem::take(&mut self.left_out);
+        let left_out = std::mem::take(&mut self.skipped);
         if let Some(first) = left_out.first() {
-            self.fault(WatchViolation::Lost {
+            self.report(WatchViolation::Skipped {
                 first: *first,
                 count: left_out.len(),
             });
@@ -228,19 +224,19 @@ impl<'a> WatchChecker<'a> {
         self.position
     }
 
-    fn fault(&mut self, fault: WatchViolation) {
+    fn report(&mut self, fault: WatchViolation) {
         self.violations.add(Violation::Watch(self.watcher, fault));
     }
 }
 
-fn old(change: &ModelChange) -> Option<&HistoryValue> {
+fn old_value(change: &ModelChange) -> Option<&HistoryValue> {
     change.old.as_ref().map(|item| &item.value)
 }
 
 fn as_event(change: &ModelChange) -> (HistoryKey, Option<HistoryValue>, Option<HistoryValue>) {
     (
         HistoryKey::clone(&change.key),
-        old(change).cloned(),
+        old_value(change).cloned(),
         change.value().cloned(),
     )
 }

@@ -72,7 +72,11 @@ impl ServerNode {
 
     /// Returns the arguments for an initial member. Existing data on disk takes precedence over
     /// them.
-    pub(super) fn founding_args(&self, root: &Path, all: &BTreeMap<String, Self>) -> Vec<OsString> {
+    pub(super) fn initial_member_args(
+        &self,
+        root: &Path,
+        all: &BTreeMap<String, Self>,
+    ) -> Vec<OsString> {
         let mut args = self.args(root);
         args.extend(flags(&[("--pki-dir", &path(&root.join("pki")))]));
         if all.len() > 1 {
@@ -86,7 +90,7 @@ impl ServerNode {
     }
 
     /// Returns the arguments for joining a running cluster.
-    pub(super) fn joining_args(&self, root: &Path, url: &str, token: &str) -> Vec<OsString> {
+    pub(super) fn join_args(&self, root: &Path, url: &str, token: &str) -> Vec<OsString> {
         let mut args = self.args(root);
         args.extend(flags(&[("--join", url), ("--token", token)]));
         args

@@ -32,14 +32,14 @@ impl ClusterConfig {
 
     /// Enables the Mesos listener on every server.
     #[must_use]
-    pub const fn mesos(mut self) -> Self {
+    pub const fn with_mesos(mut self) -> Self {
         self.mesos = true;
         self
     }
 
     /// Sets the `stoa` binary.
     #[must_use]
-    pub fn stoa(mut self, program: &Path) -> Self {
+    pub fn with_binary(mut self, program: &Path) -> Self {
         self.stoa = Some(program.to_owned());
         self
     }

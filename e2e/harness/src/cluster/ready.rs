@@ -3,7 +3,7 @@
 use kube::Api;
 use manifests::kinds::{Agent, AgentPhase};
 
-use super::{READY_MAX, TestCluster};
+use super::{READY_TIMEOUT, TestCluster};
 use crate::process::TestProcess;
 use crate::{TestError, TestResult, connect, error, members, wait};
 
@@ -12,7 +12,7 @@ impl TestCluster {
     ///
     /// # Errors
     /// Fails if a server exits, or on timeout.
-    pub async fn servers_ready(&mut self) -> TestResult<()> {
+    pub async fn wait_servers_ready(&mut self) -> TestResult<()> {
         for name in self.server_names() {
             if self
                 .processes
@@ -20,18 +20,18 @@ impl TestCluster {
                 .and_then(TestProcess::pid)
                 .is_some()
             {
-                self.server_ready(&name).await?;
+                self.wait_server_ready(&name).await?;
             }
         }
         Ok(())
     }
 
-    async fn server_ready(&mut self, name: &str) -> TestResult<()> {
+    async fn wait_server_ready(&mut self, name: &str) -> TestResult<()> {
         let kubeconfig = self.kubeconfig(name);
         let process = self.process(name)?;
         wait::until(
             &format!("server {name} to be ready"),
-            READY_MAX,
+            READY_TIMEOUT,
             async || {
                 process.ensure_alive()?;
                 let client = connect::from_kubeconfig(&kubeconfig).await?;
@@ -45,7 +45,7 @@ impl TestCluster {
     ///
     /// # Errors
     /// Fails if an agent exits, or on timeout.
-    pub async fn agents_ready(&mut self) -> TestResult<()> {
+    pub async fn wait_agents_ready(&mut self) -> TestResult<()> {
         let Some(server) = self.running_server() else {
             return Err(TestError::new("no server is running"));
         };
@@ -54,7 +54,7 @@ impl TestCluster {
             let process = self.process(&name)?;
             wait::until(
                 &format!("agent {name} to be Ready"),
-                READY_MAX,
+                READY_TIMEOUT,
                 async || {
                     process.ensure_alive()?;
                     let phase = api.get(&name).await?.status.unwrap_or_default().phase;
@@ -72,7 +72,7 @@ impl TestCluster {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub async fn all_voters_ready(&self) -> TestResult<()> {
+    pub async fn wait_all_voters(&self) -> TestResult<()> {
         let server = self
             .running_server()
             .ok_or_else(|| TestError::new("no server is running"))?;
@@ -80,8 +80,8 @@ impl TestCluster {
         let count = self.server_names().len();
         wait::until(
             "all replicas to be reachable voters",
-            READY_MAX,
-            async || members::all_voters(&client, count).await.map(drop),
+            READY_TIMEOUT,
+            async || members::check_all_voters(&client, count).await.map(drop),
         )
         .await
     }
@@ -95,7 +95,7 @@ impl TestCluster {
             .running_server()
             .ok_or_else(|| TestError::new("no server is running"))?;
         let client = self.client(&server).await?;
-        wait::until("a leader", READY_MAX, async || {
+        wait::until("a leader", READY_TIMEOUT, async || {
             members::leader(&client).await
         })
         .await

@@ -12,15 +12,15 @@ impl TestCluster {
     /// # Errors
     /// Fails if it cannot be started or times out.
     pub async fn stoa(&self, args: &[&str]) -> TestResult<CommandOutput> {
-        self.tool(&self.binary, args, "").await
+        self.run_tool(&self.binary, args, "").await
     }
 
     /// Runs `stoa` with `input` on stdin.
     ///
     /// # Errors
     /// Fails if it cannot be started or times out.
-    pub async fn stoa_with(&self, args: &[&str], input: &str) -> TestResult<CommandOutput> {
-        self.tool(&self.binary, args, input).await
+    pub async fn stoa_with_stdin(&self, args: &[&str], input: &str) -> TestResult<CommandOutput> {
+        self.run_tool(&self.binary, args, input).await
     }
 
     /// Runs `kubectl` as the administrator, with `input` on stdin.
@@ -28,14 +28,14 @@ impl TestCluster {
     /// # Errors
     /// Fails if it cannot be started or times out.
     pub async fn kubectl(&self, args: &[&str], input: &str) -> TestResult<CommandOutput> {
-        self.tool(Path::new("kubectl"), args, input).await
+        self.run_tool(Path::new("kubectl"), args, input).await
     }
 
     /// Runs a program with `KUBECONFIG` set, in the cluster's directory.
     ///
     /// # Errors
     /// Fails if it cannot be started or times out.
-    pub async fn tool(
+    pub async fn run_tool(
         &self,
         program: &Path,
         args: &[&str],

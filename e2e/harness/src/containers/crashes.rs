@@ -21,14 +21,14 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::Options;
-use super::fixture::{ContainerFixture, END_MAX, bridge, published, task};
+use super::fixture::{ContainerFixture, TASK_TIMEOUT, bridge_network, published_port, task};
 use crate::{TestError, TestResult, error, objects, wait};
 
 const AGENT: &str = "a1";
 
 /// Maximum delay from a step to the first kill, and from the restart to the second kill.
-const DELAY_MAX: Duration = Duration::from_millis(10);
-const SECOND_MAX: Duration = Duration::from_millis(600);
+const FIRST_KILL_DELAY_MAX: Duration = Duration::from_millis(10);
+const SECOND_KILL_DELAY_MAX: Duration = Duration::from_millis(600);
 
 /// Appends a line each time it runs.
 const SCRIPT: &str = "echo ran >> /mnt/stoa/sandbox/ran; ls /keys /scratch; sleep 0.5";
@@ -88,24 +88,32 @@ impl CrashPoint {
 }
 
 pub(super) async fn run(options: &Options) -> TestResult<String> {
-    let mut site = ContainerFixture::start(options, 1, 1).await?;
-    objects::create(site.client(), &keys()).await?;
-    let reports = StatusRecorder::of(site.client().clone());
+    let mut fixture = ContainerFixture::start(options, 1, 1).await?;
+    objects::create(fixture.client(), &keys_secret()).await?;
+    let reports = StatusRecorder::start(fixture.client().clone());
     let mut random = StdRng::seed_from_u64(options.seed);
-    let known = site.image("known").await?;
-    for moment in CrashPoint::ALL {
-        let name = moment.name();
+    let known = fixture.build_image("known").await?;
+    for crash_point in CrashPoint::ALL {
+        let name = crash_point.name();
         // Use a new image, since a cached one is not pulled.
-        let image = if moment == CrashPoint::Pulling {
-            site.image(&name).await?
+        let image = if crash_point == CrashPoint::Pulling {
+            fixture.build_image(&name).await?
         } else {
             known.clone()
         };
-        let held = Box::pin(survives(&mut site, moment, &image, &mut random)).await;
-        held.map_err(|fault| fault.context(&format!("killed at \"{name}\"")))?;
+        let result = Box::pin(run_with_crashes(
+            &mut fixture,
+            crash_point,
+            &image,
+            &mut random,
+        ))
+        .await;
+        result.map_err(|error| error.context(&format!("killed at \"{name}\"")))?;
     }
-    reports.once(&CrashPoint::ALL.map(CrashPoint::name)).await?;
-    site.finish().await?;
+    reports
+        .check_reported_once(&CrashPoint::ALL.map(CrashPoint::name))
+        .await?;
+    fixture.finish().await?;
     Ok(format!(
         "{} runs, with the agent killed twice during each: each ran once, was reported once and \
          leaked nothing",
@@ -114,10 +122,10 @@ pub(super) async fn run(options: &Options) -> TestResult<String> {
 }
 
 /// Returns a task that uses every kind of resource that an agent has to clean up.
-fn full(name: &str, image: &str, script: &str) -> Task {
+fn task_with_all_resources(name: &str, image: &str, script: &str) -> Task {
     let mut task = task(name, image, script);
-    task.spec.network = bridge();
-    task.spec.ports = published(80);
+    task.spec.network = bridge_network();
+    task.spec.ports = published_port(80);
     let secret = SecretVolumeSource {
         secret_name: Some("keys".to_owned()),
         ..SecretVolumeSource::default()
@@ -147,7 +155,7 @@ fn full(name: &str, image: &str, script: &str) -> Task {
     task
 }
 
-fn keys() -> Secret {
+fn keys_secret() -> Secret {
     let data = BTreeMap::from([("key".to_owned(), "value".to_owned())]);
     let mut secret = Secret {
         string_data: Some(data),
@@ -158,41 +166,46 @@ fn keys() -> Secret {
 }
 
 /// Runs a task, and kills the agent at the crash point and again while it recovers.
-async fn survives(
-    site: &mut ContainerFixture,
-    moment: CrashPoint,
+async fn run_with_crashes(
+    fixture: &mut ContainerFixture,
+    crash_point: CrashPoint,
     image: &str,
     random: &mut StdRng,
 ) -> TestResult<()> {
-    let name = moment.name();
-    let is_stopped = moment == CrashPoint::Killing;
+    let name = crash_point.name();
+    let is_stopped = crash_point == CrashPoint::Killing;
     let script = if is_stopped {
         SCRIPT.replace("0.5", "1000")
     } else {
         SCRIPT.to_owned()
     };
-    let uid = site.create(&full(&name, image, &script)).await?;
-    let (run, agent) = (format!("{uid}.0"), site.cluster.data_dir(AGENT));
+    let uid = fixture
+        .create(&task_with_all_resources(&name, image, &script))
+        .await?;
+    let (run, agent) = (format!("{uid}.0"), fixture.cluster.data_dir(AGENT));
     if is_stopped {
-        site.reaches(&name, TaskState::Running, END_MAX).await?;
+        fixture
+            .wait_for_state(&name, TaskState::Running, TASK_TIMEOUT)
+            .await?;
         let patch = Patch::Merge(json!({"spec": {"killed": true}}));
-        let tasks = objects::tasks(site.client());
+        let tasks = objects::tasks(fixture.client());
         tasks.patch(&name, &PatchParams::default(), &patch).await?;
     }
-    wait_for_crash_point(moment, &agent, &run).await?;
-    for longest in [DELAY_MAX, SECOND_MAX] {
+    wait_for_crash_point(crash_point, &agent, &run).await?;
+    for longest in [FIRST_KILL_DELAY_MAX, SECOND_KILL_DELAY_MAX] {
         let delay = longest.mul_f64(random.random());
         tokio::time::sleep(delay).await;
-        site.cluster.kill(AGENT).await?;
-        site.cluster.restart(AGENT)?;
+        fixture.cluster.kill(AGENT).await?;
+        fixture.cluster.restart(AGENT)?;
     }
     let end = if is_stopped {
         TaskState::Killed
     } else {
         TaskState::Finished
     };
-    let ended = site.reaches(&name, end, END_MAX).await;
-    let task = ended.map_err(|fault| TestError::new(format!("{fault}\n{}", site.tail(AGENT))))?;
+    let ended = fixture.wait_for_state(&name, end, TASK_TIMEOUT).await;
+    let task = ended
+        .map_err(|error| TestError::new(format!("{error}\n{}", fixture.agent_log_tail(AGENT))))?;
     let attempt = task.status.unwrap_or_default().attempt;
     let ran = fs::read_to_string(agent.join("sandboxes").join(&run).join("ran"))?;
     error::ensure(ran == "ran\n" && attempt == 0, || {
@@ -202,15 +215,15 @@ async fn survives(
             attempt + 1
         )
     })?;
-    site.check_no_leaks().await
+    fixture.check_no_leaks().await
 }
 
 /// Polls for the crash point, often enough not to miss it.
-async fn wait_for_crash_point(moment: CrashPoint, agent: &Path, run: &str) -> TestResult<()> {
+async fn wait_for_crash_point(crash_point: CrashPoint, agent: &Path, run: &str) -> TestResult<()> {
     let started = Instant::now();
-    while !moment.is_reached(agent, run) {
+    while !crash_point.is_reached(agent, run) {
         let waited = started.elapsed();
-        error::ensure(waited < END_MAX, || {
+        error::ensure(waited < TASK_TIMEOUT, || {
             format!("the step was not reached in {waited:?}")
         })?;
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -223,31 +236,31 @@ type TerminalStatuses = Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>;
 
 /// Watches all tasks until dropped.
 struct StatusRecorder {
-    ends: TerminalStatuses,
+    statuses: TerminalStatuses,
     #[expect(dead_code, reason = "dropping it stops the watch")]
     watch: JoinSet<()>,
 }
 
 impl StatusRecorder {
-    fn of(client: Client) -> Self {
-        let (ends, mut watch) = (TerminalStatuses::default(), JoinSet::new());
-        watch.spawn(record_statuses(client, Arc::clone(&ends)));
-        Self { ends, watch }
+    fn start(client: Client) -> Self {
+        let (statuses, mut watch) = (TerminalStatuses::default(), JoinSet::new());
+        watch.spawn(record_statuses(client, Arc::clone(&statuses)));
+        Self { statuses, watch }
     }
 
     /// Checks that each of these tasks reported exactly one terminal status.
-    async fn once(&self, names: &[String]) -> TestResult<()> {
+    async fn check_reported_once(&self, names: &[String]) -> TestResult<()> {
         wait::until(
             "the watch to show all terminal statuses",
-            END_MAX,
+            TASK_TIMEOUT,
             async || {
-                let ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+                let ends = self.statuses.lock().unwrap_or_else(PoisonError::into_inner);
                 let missing = names.iter().find(|name| !ends.contains_key(*name));
                 error::ensure(missing.is_none(), || format!("none of {missing:?}"))
             },
         )
         .await?;
-        let ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+        let ends = self.statuses.lock().unwrap_or_else(PoisonError::into_inner);
         let twice = ends.iter().find(|(_, statuses)| statuses.len() > 1);
         error::ensure(twice.is_none(), || {
             format!("more than one terminal status: {twice:?}")

@@ -24,10 +24,10 @@ use crate::{
 pub(super) const TENANT: &str = "crates";
 
 /// Timeout for a task's state transition.
-pub(super) const END_MAX: Duration = Duration::from_secs(60);
+pub(super) const TASK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout for building an image, long enough for an emulated host.
-const MAKE_MAX: Duration = Duration::from_secs(600);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Each agent's resources, except ports. They exceed the host's, so that no task waits for
 /// capacity.
@@ -35,8 +35,8 @@ const RESOURCES: &str = "cpus=64;mem=64Gi;disk=64Gi";
 
 /// Start and size of the agents' port ranges. The agents share a host, so their ranges are
 /// disjoint.
-const PORTS: usize = 31_000;
-const PORTS_EACH: usize = 100;
+const FIRST_PORT: usize = 31_000;
+const PORTS_PER_AGENT: usize = 100;
 
 /// A cluster, its images, and the tasks created in it.
 pub(super) struct ContainerFixture {
@@ -59,7 +59,7 @@ impl ContainerFixture {
         agents: usize,
     ) -> TestResult<Self> {
         let cluster =
-            TestCluster::start(ClusterConfig::new(servers, 0).stoa(&options.stoa)).await?;
+            TestCluster::start(ClusterConfig::new(servers, 0).with_binary(&options.stoa)).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, TENANT, 1.0).await?;
         let images = cluster.root().join("images");
@@ -74,7 +74,7 @@ impl ContainerFixture {
         for number in 1..=agents {
             fixture.add_agent(number)?;
         }
-        fixture.cluster.agents_ready().await?;
+        fixture.cluster.wait_agents_ready().await?;
         Ok(fixture)
     }
 
@@ -83,8 +83,8 @@ impl ContainerFixture {
     /// # Errors
     /// Fails if it cannot be started.
     pub(super) fn add_agent(&mut self, number: usize) -> TestResult<()> {
-        let first = PORTS + number * PORTS_EACH;
-        let last = first + PORTS_EACH - 1;
+        let first = FIRST_PORT + number * PORTS_PER_AGENT;
+        let last = first + PORTS_PER_AGENT - 1;
         let offered = format!("{RESOURCES};ports=[{first}-{last}]");
         let name = format!("a{number}");
         self.cluster.add_agent(&name, &["--resources", &offered])
@@ -100,41 +100,41 @@ impl ContainerFixture {
     ///
     /// # Errors
     /// Fails if the build script fails.
-    pub(super) async fn image(&self, name: &str) -> TestResult<String> {
-        let root = self.root_of(name);
+    pub(super) async fn build_image(&self, name: &str) -> TestResult<String> {
+        let root = self.rootfs_dir(name);
         fs::create_dir_all(root.join("etc"))?;
         fs::write(root.join("etc/mark"), format!("{name}\n"))?;
         let root = root.display().to_string();
-        self.make(name, &root).await
+        self.run_image_script(name, &root).await
     }
 
     /// Serves the Debian image under this name.
     ///
     /// # Errors
     /// Fails if the name is taken.
-    pub(super) fn debian(&self, name: &str) -> TestResult<String> {
-        std::os::unix::fs::symlink(super::debian_layout()?, self.layout_of(name))?;
-        Ok(self.registry.name_of(name))
+    pub(super) fn serve_debian_image(&self, name: &str) -> TestResult<String> {
+        std::os::unix::fs::symlink(super::debian_layout()?, self.layout_dir(name))?;
+        Ok(self.registry.reference(name))
     }
 
     /// Returns the directory with an image's unpacked files.
-    pub(super) fn root_of(&self, name: &str) -> PathBuf {
+    pub(super) fn rootfs_dir(&self, name: &str) -> PathBuf {
         self.cluster.root().join("roots").join(name)
     }
 
     /// Returns the directory with an image's OCI layout.
-    pub(super) fn layout_of(&self, name: &str) -> PathBuf {
+    pub(super) fn layout_dir(&self, name: &str) -> PathBuf {
         self.images.join(name)
     }
 
-    async fn make(&self, name: &str, root: &str) -> TestResult<String> {
-        let mut script = Command::new(host::repository().join("e2e/image.sh"));
-        script.arg(self.layout_of(name)).arg(root);
+    async fn run_image_script(&self, name: &str, root: &str) -> TestResult<String> {
+        let mut script = Command::new(host::repository_root().join("e2e/image.sh"));
+        script.arg(self.layout_dir(name)).arg(root);
         let what = format!("making the image {name}");
         let made = script.kill_on_drop(true).status();
-        let made = wait::at_most(&what, MAKE_MAX, made).await??;
+        let made = wait::timeout(&what, BUILD_TIMEOUT, made).await??;
         error::ensure(made.success(), || format!("{what}: {made}"))?;
-        Ok(self.registry.name_of(name))
+        Ok(self.registry.reference(name))
     }
 
     /// Creates a task, registers it for the leak check, and returns its UID.
@@ -152,7 +152,7 @@ impl ContainerFixture {
     ///
     /// # Errors
     /// Fails on timeout, or immediately if the task reaches a different terminal state.
-    pub(super) async fn reaches(
+    pub(super) async fn wait_for_state(
         &self,
         name: &str,
         wanted: TaskState,
@@ -191,8 +191,8 @@ impl ContainerFixture {
     /// # Errors
     /// Fails if the command fails.
     pub(super) async fn exec(&self, name: &str, line: &str) -> TestResult<String> {
-        let words = ["exec", name, "--", "/bin/sh", "-c", line];
-        self.cluster.stoa(&words).await?.ok()
+        let args = ["exec", name, "--", "/bin/sh", "-c", line];
+        self.cluster.stoa(&args).await?.ok()
     }
 
     /// Deletes a task and waits until it is gone.
@@ -202,12 +202,16 @@ impl ContainerFixture {
     pub(super) async fn delete(&self, name: &str) -> TestResult<()> {
         let api = objects::tasks(&self.client);
         api.delete(name, &DeleteParams::default()).await?;
-        wait::until(&format!("task {name} to be deleted"), END_MAX, async || {
-            let left = api.get_opt(name).await?;
-            error::ensure(left.is_none(), || {
-                format!("{:?}", left.and_then(|task| task.status))
-            })
-        })
+        wait::until(
+            &format!("task {name} to be deleted"),
+            TASK_TIMEOUT,
+            async || {
+                let left = api.get_opt(name).await?;
+                error::ensure(left.is_none(), || {
+                    format!("{:?}", left.and_then(|task| task.status))
+                })
+            },
+        )
         .await
     }
 
@@ -217,10 +221,14 @@ impl ContainerFixture {
     /// Fails with the list of leaks.
     pub(super) async fn check_no_leaks(&self) -> TestResult<()> {
         let root = self.cluster.root();
-        wait::until("finished tasks to be cleaned up", END_MAX, async || {
-            let found = leaks::find(root, &self.uids)?;
-            error::ensure(found.is_empty(), || found.join(", "))
-        })
+        wait::until(
+            "finished tasks to be cleaned up",
+            TASK_TIMEOUT,
+            async || {
+                let found = leaks::find(root, &self.uids)?;
+                error::ensure(found.is_empty(), || found.join(", "))
+            },
+        )
         .await
     }
 
@@ -243,7 +251,7 @@ impl ContainerFixture {
     }
 
     /// Returns the tail of an agent's log, for error messages.
-    pub(super) fn tail(&self, agent: &str) -> String {
+    pub(super) fn agent_log_tail(&self, agent: &str) -> String {
         let log = format!("logs/{agent}.log");
         process::tail(&self.cluster.root().join(log), 5)
     }
@@ -258,7 +266,7 @@ pub(super) fn task(name: &str, image: &str, script: &str) -> Task {
 }
 
 /// Returns the spec for bridge networking.
-pub(super) fn bridge() -> Option<Network> {
+pub(super) fn bridge_network() -> Option<Network> {
     Some(Network {
         mode: "Bridge".to_owned(),
         hostname: None,
@@ -266,7 +274,7 @@ pub(super) fn bridge() -> Option<Network> {
 }
 
 /// Publishes this container port on any free host port.
-pub(super) fn published(port: i32) -> Vec<ContainerPort> {
+pub(super) fn published_port(port: i32) -> Vec<ContainerPort> {
     vec![ContainerPort {
         container_port: port,
         host_port: Some(0),

@@ -12,33 +12,33 @@ use manifests::lifecycle::TaskState;
 use manifests::wire::UsageList;
 
 use super::Options;
-use super::fixture::{ContainerFixture, END_MAX, TENANT, task};
+use super::fixture::{ContainerFixture, TASK_TIMEOUT, TENANT, task};
 use crate::{TestError, TestResult, connect, error, objects, wait};
 
 /// The task that must be unaffected.
 const NEIGHBOUR: &str = "neighbour";
-const BEATS: usize = 5;
+const HEARTBEATS_MIN: usize = 5;
 
 /// How long two tasks compete for CPU, and the minimum ratio of CPU time that a ten times larger
 /// request must get.
-const CONTENTION: Duration = Duration::from_secs(3);
+const CONTENTION_TIME: Duration = Duration::from_secs(3);
 const CPU_RATIO_MIN: u64 = 4;
 
 /// Forks until fork fails.
-const BOMB: &str = "while sleep 1000 & do :; done";
+const FORK_BOMB: &str = "while sleep 1000 & do :; done";
 const MEMORY_HOG: &str = "all=x; while :; do all=$all$all; done";
-const FILLER: &str = "dd if=/dev/zero of=/scratch/all bs=1M; sleep 1000";
+const DISK_FILLER: &str = "dd if=/dev/zero of=/scratch/all bs=1M; sleep 1000";
 const IGNORES_SIGNALS: &str = "trap '' HUP INT TERM; echo deaf; while :; do sleep 1; done";
 const DAEMON: &str = "(setsid sh -c 'sleep 1000 & sleep 1000' &); sleep 0.5; echo gone";
 
 pub(super) async fn run(options: &Options) -> TestResult<String> {
     let mut fixture = ContainerFixture::start(options, 1, 1).await?;
-    let image = fixture.image("hogs").await?;
+    let image = fixture.build_image("hogs").await?;
     let beat = "while :; do echo beat >> beats; sleep 0.1; done";
     let neighbour = objects::task(NEIGHBOUR, TENANT, beat, "1");
     objects::create(fixture.client(), &neighbour).await?;
     fixture
-        .reaches(NEIGHBOUR, TaskState::Running, END_MAX)
+        .wait_for_state(NEIGHBOUR, TaskState::Running, TASK_TIMEOUT)
         .await?;
     let output = [
         fork_bomb(&mut fixture, &image).await?,
@@ -55,32 +55,34 @@ pub(super) async fn run(options: &Options) -> TestResult<String> {
 /// Deletes the task and checks that it leaked nothing and that the neighbour still runs.
 async fn delete_and_check(fixture: &ContainerFixture, name: &str) -> TestResult<()> {
     fixture.delete(name).await?;
-    let held = async {
+    let checks = async {
         fixture.check_no_leaks().await?;
         let count = async || -> TestResult<usize> {
             let output = fixture.exec(NEIGHBOUR, "wc -l < beats").await?;
             Ok(output.trim().parse()?)
         };
         let before = count().await?;
-        wait::until("the neighbour to keep running", END_MAX, async || {
+        wait::until("the neighbour to keep running", TASK_TIMEOUT, async || {
             let now = count().await?;
-            error::ensure(now >= before + BEATS, || {
+            error::ensure(now >= before + HEARTBEATS_MIN, || {
                 format!("{before} beats, then {now}")
             })
         })
         .await
     };
-    held.await.map_err(|fault| fault.context(name))
+    checks.await.map_err(|error| error.context(name))
 }
 
 async fn fork_bomb(fixture: &mut ContainerFixture, image: &str) -> TestResult<String> {
-    let mut bomb = task("bomb", image, BOMB);
+    let mut bomb = task("bomb", image, FORK_BOMB);
     // Ample memory, so that the PID limit is hit first.
     bomb.spec.resources = objects::resources("cpus=0.1;mem=8Gi");
     // Low enough for an emulated host.
     bomb.spec.limits = objects::resources("pids=256");
     fixture.create(&bomb).await?;
-    fixture.reaches("bomb", TaskState::Failed, END_MAX).await?;
+    fixture
+        .wait_for_state("bomb", TaskState::Failed, TASK_TIMEOUT)
+        .await?;
     let output = fixture.log("bomb").await?;
     error::ensure(output.contains("can't fork"), || {
         format!("unexpected output of the fork bomb: {output:?}")
@@ -91,7 +93,9 @@ async fn fork_bomb(fixture: &mut ContainerFixture, image: &str) -> TestResult<St
 
 async fn memory_hog(fixture: &mut ContainerFixture, image: &str) -> TestResult<String> {
     fixture.create(&task("eater", image, MEMORY_HOG)).await?;
-    let task = fixture.reaches("eater", TaskState::Failed, END_MAX).await?;
+    let task = fixture
+        .wait_for_state("eater", TaskState::Failed, TASK_TIMEOUT)
+        .await?;
     let status = task.status.unwrap_or_default();
     error::ensure(status.reason.as_deref() == Some("MemoryLimit"), || {
         format!("unexpected status of the memory hog: {status:?}")
@@ -102,7 +106,7 @@ async fn memory_hog(fixture: &mut ContainerFixture, image: &str) -> TestResult<S
 }
 
 async fn disk_filler(fixture: &mut ContainerFixture, image: &str) -> TestResult<String> {
-    let mut filler = task("filler", image, FILLER);
+    let mut filler = task("filler", image, DISK_FILLER);
     filler.spec.volumes = vec![Volume {
         name: "scratch".to_owned(),
         empty_dir: Some(EmptyDirVolumeSource {
@@ -117,7 +121,7 @@ async fn disk_filler(fixture: &mut ContainerFixture, image: &str) -> TestResult<
         ..VolumeMount::default()
     }];
     fixture.create(&filler).await?;
-    wait::until("the volume to fill up", END_MAX, async || {
+    wait::until("the volume to fill up", TASK_TIMEOUT, async || {
         let output = fixture.log("filler").await?;
         error::ensure(output.contains("No space left on device"), || output)
     })
@@ -135,13 +139,15 @@ async fn cpu_burner(fixture: &mut ContainerFixture, image: &str) -> TestResult<S
     fixture.create(&needy).await?;
     fixture.create(&task("burner", image, &burn)).await?;
     for name in ["needy", "burner"] {
-        fixture.reaches(name, TaskState::Running, END_MAX).await?;
+        fixture
+            .wait_for_state(name, TaskState::Running, TASK_TIMEOUT)
+            .await?;
     }
     let before = [
         cpu_time_us(fixture, "needy").await?,
         cpu_time_us(fixture, "burner").await?,
     ];
-    tokio::time::sleep(CONTENTION).await;
+    tokio::time::sleep(CONTENTION_TIME).await;
     let after = [
         cpu_time_us(fixture, "needy").await?,
         cpu_time_us(fixture, "burner").await?,
@@ -149,7 +155,7 @@ async fn cpu_burner(fixture: &mut ContainerFixture, image: &str) -> TestResult<S
     let [needy, burner] = [after[0] - before[0], after[1] - before[1]];
     error::ensure(needy >= burner * CPU_RATIO_MIN, || {
         format!(
-            "in {CONTENTION:?}, the burner got {burner} µs of CPU time and the task with the \
+            "in {CONTENTION_TIME:?}, the burner got {burner} µs of CPU time and the task with the \
              larger request {needy}"
         )
     })?;
@@ -179,10 +185,14 @@ async fn ignores_signals(fixture: &mut ContainerFixture, image: &str) -> TestRes
         grace_period: Some(Span::from_ms(1_000)),
     });
     fixture.create(&deaf).await?;
-    wait::until("the task to start ignoring signals", END_MAX, async || {
-        let output = fixture.log("deaf").await?;
-        error::ensure(output.contains("deaf"), || output)
-    })
+    wait::until(
+        "the task to start ignoring signals",
+        TASK_TIMEOUT,
+        async || {
+            let output = fixture.log("deaf").await?;
+            error::ensure(output.contains("deaf"), || output)
+        },
+    )
     .await?;
     delete_and_check(fixture, "deaf").await?;
     Ok("process that ignores SIGTERM: killed after its grace period".to_owned())
@@ -195,7 +205,9 @@ async fn daemonises(fixture: &mut ContainerFixture, image: &str) -> TestResult<S
     for one in [with_image, plain] {
         fixture.create(&one).await?;
         let name = one.metadata.name.unwrap_or_default();
-        fixture.reaches(&name, TaskState::Finished, END_MAX).await?;
+        fixture
+            .wait_for_state(&name, TaskState::Finished, TASK_TIMEOUT)
+            .await?;
         fixture.check_no_leaks().await?;
         delete_and_check(fixture, &name).await?;
     }

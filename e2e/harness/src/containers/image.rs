@@ -8,14 +8,16 @@ use manifests::kinds::{Constraint, ConstraintOperator, Security, Task};
 use manifests::lifecycle::TaskState;
 
 use super::Options;
-use super::fixture::{self, ContainerFixture, END_MAX, bridge, host_port, published};
+use super::fixture::{
+    self, ContainerFixture, TASK_TIMEOUT, bridge_network, host_port, published_port,
+};
 use crate::{TestResult, command, error, wait};
 
 /// Where the tasks run.
 const AGENTS: [&str; 2] = ["a1", "a2"];
 
 /// The server that proxies the log stream until it is killed.
-const LOST: &str = "s2";
+const KILLED_SERVER: &str = "s2";
 
 /// Lines to wait for before and after the kill.
 const LINES: usize = 10;
@@ -25,28 +27,30 @@ const SCRIPT: &str = "busybox httpd -p 8080 -h /etc
 n=0; until [ -e /mnt/stoa/sandbox/end ]; do n=$((n + 1)); echo $n; sleep 0.1; done; echo end";
 
 /// Timeout for pulling a large image.
-const PULL_MAX: Duration = Duration::from_secs(300);
+const PULL_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) async fn run(options: &Options) -> TestResult<String> {
     let mut fixture = ContainerFixture::start(options, 3, AGENTS.len()).await?;
     let image = if options.debian {
-        fixture.debian("web")?
+        fixture.serve_debian_image("web")?
     } else {
-        fixture.image("web").await?
+        fixture.build_image("web").await?
     };
     for agent in AGENTS {
-        fixture.create(&web(agent, &image)).await?;
+        fixture.create(&web_task(agent, &image)).await?;
     }
     for agent in AGENTS {
         let name = format!("web-{agent}");
-        let task = fixture.reaches(&name, TaskState::Running, PULL_MAX).await?;
-        is_served(&task).await?;
-        is_confined(&fixture, &name).await?;
+        let task = fixture
+            .wait_for_state(&name, TaskState::Running, PULL_TIMEOUT)
+            .await?;
+        check_published_port(&task).await?;
+        check_confinement(&fixture, &name).await?;
     }
-    has_a_terminal(&fixture, options, "web-a1").await?;
-    is_followed(&mut fixture, options, "web-a1").await?;
-    fixture.cluster.restart(LOST)?;
-    fixture.cluster.servers_ready().await?;
+    check_terminal(&fixture, options, "web-a1").await?;
+    check_log_follow(&mut fixture, options, "web-a1").await?;
+    fixture.cluster.restart(KILLED_SERVER)?;
+    fixture.cluster.wait_servers_ready().await?;
     fixture.finish().await?;
     Ok(format!(
         "pulled by {} agents; the published port, exec, and following logs across a server kill \
@@ -56,7 +60,7 @@ pub(super) async fn run(options: &Options) -> TestResult<String> {
 }
 
 /// Returns a web server task pinned to this agent.
-fn web(agent: &str, image: &str) -> Task {
+fn web_task(agent: &str, image: &str) -> Task {
     let mut task = fixture::task(&format!("web-{agent}"), image, SCRIPT);
     task.spec.constraints = vec![Constraint {
         attribute: "agent".to_owned(),
@@ -68,21 +72,21 @@ fn web(agent: &str, image: &str) -> Task {
         read_only_root_filesystem: Some(true),
         ..Security::default()
     }));
-    task.spec.network = bridge();
-    task.spec.ports = published(8080);
+    task.spec.network = bridge_network();
+    task.spec.ports = published_port(8080);
     task
 }
 
-async fn is_served(task: &Task) -> TestResult<()> {
+async fn check_published_port(task: &Task) -> TestResult<()> {
     let port = host_port(task)?;
-    wait::until("the web server", END_MAX, async || {
+    wait::until("the web server", TASK_TIMEOUT, async || {
         let page = fixture::get(port, "/passwd").await?;
         error::ensure(page.starts_with("root:"), || format!("it served {page:?}"))
     })
     .await
 }
 
-async fn is_confined(fixture: &ContainerFixture, name: &str) -> TestResult<()> {
+async fn check_confinement(fixture: &ContainerFixture, name: &str) -> TestResult<()> {
     let line = "id -u; touch /etc/mine 2>&1; touch /mnt/stoa/sandbox/mine && echo written";
     let output = fixture.exec(name, line).await?;
     let holds = output.starts_with("1000\n")
@@ -92,17 +96,17 @@ async fn is_confined(fixture: &ContainerFixture, name: &str) -> TestResult<()> {
 }
 
 /// Uses `script` to give `stoa exec` a terminal.
-async fn has_a_terminal(
+async fn check_terminal(
     fixture: &ContainerFixture,
     options: &Options,
     name: &str,
 ) -> TestResult<()> {
     let stoa = options.stoa.display();
     let line = format!("{stoa} exec -it {name} -- /bin/sh -c 'tty; id -u; exit 7'");
-    let words = ["-qec", &line, "/dev/null"];
+    let args = ["-qec", &line, "/dev/null"];
     let entered = fixture
         .cluster
-        .tool(Path::new("script"), &words, "")
+        .run_tool(Path::new("script"), &args, "")
         .await?;
     let output = &entered.stdout;
     let holds = output.contains("/dev/pts/") && output.contains("1000") && entered.code == Some(7);
@@ -110,25 +114,27 @@ async fn has_a_terminal(
 }
 
 /// Kills the server that streams a log, and checks that the reader still receives the whole log.
-async fn is_followed(
+async fn check_log_follow(
     fixture: &mut ContainerFixture,
     options: &Options,
     name: &str,
 ) -> TestResult<()> {
-    let servers = [LOST, "s1", "s3"].map(|name| fixture.cluster.api_address(name));
+    let servers = [KILLED_SERVER, "s1", "s3"].map(|name| fixture.cluster.api_address(name));
     let servers = servers
         .map(|address| format!("https://{address}"))
         .join(",");
     let env = [("KUBECONFIG", fixture.cluster.kubeconfig("s1"))];
     let root = fixture.cluster.root().to_owned();
-    let words = ["logs", "-f", name, "-s", &servers];
-    let follows = command::run(&options.stoa, &words, &env, &root, "");
+    let args = ["logs", "-f", name, "-s", &servers];
+    let follows = command::run(&options.stoa, &args, &env, &root, "");
     let breaks = async {
-        let seen = grown(fixture, name, 0).await?;
-        fixture.cluster.kill(LOST).await?;
-        grown(fixture, name, seen).await?;
+        let seen = wait_for_more_lines(fixture, name, 0).await?;
+        fixture.cluster.kill(KILLED_SERVER).await?;
+        wait_for_more_lines(fixture, name, seen).await?;
         fixture.exec(name, "touch /mnt/stoa/sandbox/end").await?;
-        fixture.reaches(name, TaskState::Finished, END_MAX).await
+        fixture
+            .wait_for_state(name, TaskState::Finished, TASK_TIMEOUT)
+            .await
     };
     let (followed, ended) = tokio::join!(follows, breaks);
     ended?;
@@ -139,8 +145,12 @@ async fn is_followed(
 }
 
 /// Waits until the task has written more lines, and returns the line count.
-async fn grown(fixture: &ContainerFixture, name: &str, before: usize) -> TestResult<usize> {
-    wait::until("further lines", END_MAX, async || {
+async fn wait_for_more_lines(
+    fixture: &ContainerFixture,
+    name: &str,
+    before: usize,
+) -> TestResult<usize> {
+    wait::until("further lines", TASK_TIMEOUT, async || {
         let count = fixture.log(name).await?.lines().count();
         error::ensure(count >= before + LINES, || format!("there are {count}"))?;
         Ok(count)

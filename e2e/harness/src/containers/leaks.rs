@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::TestResult;
 
 /// Agent directories that have entries only for active runs or during an image pull.
-const DIRS: [&str; 5] = [
+const RUN_DIRS: [&str; 5] = [
     "gpus",
     "images/drafts",
     "images/runs",
@@ -19,7 +19,7 @@ const DIRS: [&str; 5] = [
 ];
 
 /// Files in those directories that belong to the agent itself.
-const OWN: [&str; 1] = ["key"];
+const AGENT_FILES: [&str; 1] = ["key"];
 
 /// Returns one line per resource leaked by the tasks with these UIDs. The agents' data directories
 /// are in `root`.
@@ -67,13 +67,13 @@ fn cgroups(uids: &BTreeSet<String>) -> Vec<String> {
     let trees = entries(&top).into_iter().chain([top]);
     let agents = trees.flat_map(|tree| entries(&tree.join("stoa")));
     let runs = agents.flat_map(|agent| entries(&agent));
-    runs.filter(|run| is_of(run, uids))
+    runs.filter(|run| belongs_to_tasks(run, uids))
         .map(|run| format!("the cgroup {}", run.display()))
         .collect()
 }
 
 /// Returns true if the path is named after a run of one of these tasks.
-fn is_of(path: &Path, uids: &BTreeSet<String>) -> bool {
+fn belongs_to_tasks(path: &Path, uids: &BTreeSet<String>) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.split_once('.')
         .is_some_and(|(uid, _)| uids.contains(uid))
@@ -103,12 +103,12 @@ fn processes(uids: &BTreeSet<String>) -> Vec<String> {
 /// Lists the agents' per-run files.
 fn files(agents: &[PathBuf]) -> Vec<String> {
     let agents = agents.iter();
-    let places = agents.flat_map(|agent| DIRS.map(|dir| agent.join(dir)));
-    let files = places.flat_map(|place| entries(&place));
+    let dirs = agents.flat_map(|agent| RUN_DIRS.map(|dir| agent.join(dir)));
+    let files = dirs.flat_map(|place| entries(&place));
     files
         .filter(|file| {
             let name = file.file_name().unwrap_or_default();
-            !OWN.iter().any(|own| name == *own)
+            !AGENT_FILES.iter().any(|own| name == *own)
         })
         .map(|file| file.display().to_string())
         .collect()
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_the_tasks_counts() {
+    fn only_task_resources_count_as_leaks() {
         let text = "nsfs /t/a1/networks/u.0/namespace nsfs rw 0 0\n/dev/loop1 /t/a2 ext4 rw 0 0\nproc /proc proc rw 0 0\n";
         let agents = ["/t/a1", "/t/a2"].map(PathBuf::from);
         assert_eq!(
@@ -135,7 +135,10 @@ mod tests {
         let devices = "Inter-|   Receive\n    lo: 1 2\n stoa0: 3 4\n";
         assert_eq!(links(devices), ["the link stoa0"]);
         let uids = BTreeSet::from(["u-1".to_owned()]);
-        assert!(is_of(Path::new("/x/u-1.0"), &uids));
-        assert!(!is_of(Path::new("/x/u-2.0"), &uids) && !is_of(Path::new("/x/u-1"), &uids));
+        assert!(belongs_to_tasks(Path::new("/x/u-1.0"), &uids));
+        assert!(
+            !belongs_to_tasks(Path::new("/x/u-2.0"), &uids)
+                && !belongs_to_tasks(Path::new("/x/u-1"), &uids)
+        );
     }
 }

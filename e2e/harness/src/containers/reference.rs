@@ -11,7 +11,7 @@ use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use super::Options;
-use super::fixture::{ContainerFixture, END_MAX, bridge, task};
+use super::fixture::{ContainerFixture, TASK_TIMEOUT, bridge_network, task};
 use crate::{TestError, TestResult, command};
 
 /// UIDs to compare, since their capabilities differ.
@@ -34,23 +34,25 @@ const CAPABILITIES: [&str; 11] = [
 
 pub(super) async fn run(options: &Options) -> TestResult<String> {
     let mut fixture = ContainerFixture::start(options, 1, 1).await?;
-    let image = fixture.image("both").await?;
-    let here = view::namespaces(&links()?);
-    let (mut facts, mut intended, mut wrong) = (0, BTreeMap::new(), Vec::new());
+    let image = fixture.build_image("both").await?;
+    let host_namespaces = view::parse_namespaces(&namespace_links()?);
+    let (mut property_count, mut intended, mut wrong) = (0, BTreeMap::new(), Vec::new());
     for user in USERS {
         let name = format!("user-{user}");
         let mut one = task(&name, &image, view::SCRIPT);
         one.spec.user = Some(format!("{user}:{user}"));
-        one.spec.network = bridge();
+        one.spec.network = bridge_network();
         one.spec.security_context = Some(Box::new(Security {
             read_only_root_filesystem: Some(true),
             ..Security::default()
         }));
         fixture.create(&one).await?;
-        fixture.reaches(&name, TaskState::Finished, END_MAX).await?;
-        let ours = view::read(&fixture.log(&name).await?, &here);
-        let theirs = view::read(&under_runc(&fixture, user).await?, &here);
-        facts += ours.len();
+        fixture
+            .wait_for_state(&name, TaskState::Finished, TASK_TIMEOUT)
+            .await?;
+        let ours = view::parse(&fixture.log(&name).await?, &host_namespaces);
+        let theirs = view::parse(&run_under_runc(&fixture, user).await?, &host_namespaces);
+        property_count += ours.len();
         for difference in view::differences(&ours, &theirs) {
             match difference.reason {
                 Some(reason) => {
@@ -69,12 +71,12 @@ pub(super) async fn run(options: &Options) -> TestResult<String> {
         .map(|(words, why)| format!("\n{words}: {why}"));
     let intended: String = intended.collect();
     Ok(format!(
-        "{facts} properties are the same, except for{intended}"
+        "{property_count} properties are the same, except for{intended}"
     ))
 }
 
 /// Lists the namespaces of this process in the format of `ls -l`.
-fn links() -> TestResult<String> {
+fn namespace_links() -> TestResult<String> {
     let mut text = String::new();
     for entry in fs::read_dir("/proc/self/ns")? {
         let entry = entry?;
@@ -85,16 +87,16 @@ fn links() -> TestResult<String> {
 }
 
 /// Runs the script under runc and returns its output.
-async fn under_runc(fixture: &ContainerFixture, user: u32) -> TestResult<String> {
+async fn run_under_runc(fixture: &ContainerFixture, user: u32) -> TestResult<String> {
     let root = fixture.cluster.root();
     let bundle = root.join(format!("bundle-{user}"));
     fs::create_dir(&bundle)?;
-    let config = config(&fixture.root_of("both"), user);
+    let config = config(&fixture.rootfs_dir("both"), user);
     fs::write(bundle.join("config.json"), config.to_string())?;
     let (records, bundle) = (root.join("runc").display().to_string(), bundle.display());
     let (bundle, name) = (bundle.to_string(), format!("stoa-e2e-{user}"));
-    let words = ["--root", &records, "run", "--bundle", &bundle, &name];
-    let ran = command::run("runc".as_ref(), &words, &[], root, "").await?;
+    let args = ["--root", &records, "run", "--bundle", &bundle, &name];
+    let ran = command::run("runc".as_ref(), &args, &[], root, "").await?;
     ran.ok()
 }
 

@@ -30,8 +30,8 @@ const CHUNK_BYTES: usize = 128 << 10;
 const CHUNK_DELAY: Duration = Duration::from_millis(20);
 
 /// The digest header and the manifest media type.
-const DIGEST: &str = "docker-content-digest";
-const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+const DIGEST_HEADER: &str = "docker-content-digest";
+const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 
 type RegistryBody = UnsyncBoxBody<Bytes, Infallible>;
 
@@ -66,12 +66,12 @@ impl TestRegistry {
     }
 
     /// Returns the image reference for task specs.
-    pub(super) fn name_of(&self, image: &str) -> String {
+    pub(super) fn reference(&self, image: &str) -> String {
         format!("{}/{image}:latest", self.address)
     }
 
     /// Returns the number of requests for an image.
-    pub(super) fn requests(&self, image: &str) -> usize {
+    pub(super) fn request_count(&self, image: &str) -> usize {
         let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         counts.get(image).copied().unwrap_or_default()
     }
@@ -80,13 +80,17 @@ impl TestRegistry {
 async fn serve(listener: TcpListener, dir: Arc<Path>, counts: RequestCounts) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _peer)) = listener.accept().await {
-        connections.spawn(connection(stream, Arc::clone(&dir), Arc::clone(&counts)));
+        connections.spawn(serve_connection(
+            stream,
+            Arc::clone(&dir),
+            Arc::clone(&counts),
+        ));
         // Reap finished connections.
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn connection(stream: TcpStream, dir: Arc<Path>, counts: RequestCounts) {
+async fn serve_connection(stream: TcpStream, dir: Arc<Path>, counts: RequestCounts) {
     let service = service_fn(move |request: Request<Incoming>| {
         let response = respond(&dir, &counts, request.method(), request.uri().path());
         std::future::ready(response)
@@ -108,7 +112,7 @@ fn respond(
         ["v2", image, kind, reference] => {
             let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
             *counts.entry(image.to_owned()).or_default() += 1;
-            file(&dir.join(image), kind, reference)
+            read_blob(&dir.join(image), kind, reference)
         }
         _ => None,
     };
@@ -122,18 +126,22 @@ fn respond(
     let response = Response::builder()
         .header(CONTENT_TYPE, media)
         .header(http::header::CONTENT_LENGTH, bytes.len())
-        .header(DIGEST, digest);
+        .header(DIGEST_HEADER, digest);
     if method == Method::HEAD {
         return response.body(Full::<Bytes>::default().boxed_unsync());
     }
-    response.body(slowly(bytes))
+    response.body(throttled_body(bytes))
 }
 
 /// Reads a file of a layout and returns it with its digest and media type.
-fn file(layout: &Path, kind: &str, reference: &str) -> Option<(Vec<u8>, String, &'static str)> {
+fn read_blob(
+    layout: &Path,
+    kind: &str,
+    reference: &str,
+) -> Option<(Vec<u8>, String, &'static str)> {
     let (digest, media) = match kind {
-        "manifests" if reference.contains(':') => (reference.to_owned(), MANIFEST),
-        "manifests" => (tagged(layout, reference)?, MANIFEST),
+        "manifests" if reference.contains(':') => (reference.to_owned(), MANIFEST_MEDIA_TYPE),
+        "manifests" => (digest_for_tag(layout, reference)?, MANIFEST_MEDIA_TYPE),
         "blobs" => (reference.to_owned(), "application/octet-stream"),
         _ => return None,
     };
@@ -146,7 +154,7 @@ fn file(layout: &Path, kind: &str, reference: &str) -> Option<(Vec<u8>, String, 
 }
 
 /// Returns the digest of the manifest with this tag.
-fn tagged(layout: &Path, tag: &str) -> Option<String> {
+fn digest_for_tag(layout: &Path, tag: &str) -> Option<String> {
     let index: Value = serde_json::from_slice(&fs::read(layout.join("index.json")).ok()?).ok()?;
     let named = index["manifests"].as_array()?.iter().find(|manifest| {
         manifest["annotations"]["org.opencontainers.image.ref.name"].as_str() == Some(tag)
@@ -154,7 +162,7 @@ fn tagged(layout: &Path, tag: &str) -> Option<String> {
     named?["digest"].as_str().map(str::to_owned)
 }
 
-fn slowly(bytes: Vec<u8>) -> RegistryBody {
+fn throttled_body(bytes: Vec<u8>) -> RegistryBody {
     let pieces = stream::unfold(Bytes::from(bytes), |mut rest: Bytes| async move {
         if rest.is_empty() {
             return None;

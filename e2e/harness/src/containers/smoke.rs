@@ -3,18 +3,18 @@
 use manifests::lifecycle::TaskState;
 
 use super::Options;
-use super::fixture::{ContainerFixture, END_MAX, bridge, task};
+use super::fixture::{ContainerFixture, TASK_TIMEOUT, bridge_network, task};
 use crate::{TestResult, error};
 
 /// Runs one task with an image and bridge networking to completion.
 pub(super) async fn run(options: &Options) -> TestResult<String> {
     let mut fixture = ContainerFixture::start(options, 1, 1).await?;
-    let image = fixture.image("smoke").await?;
+    let image = fixture.build_image("smoke").await?;
     let mut one = task("smoke", &image, "cat /etc/mark && echo $HOSTNAME");
-    one.spec.network = bridge();
+    one.spec.network = bridge_network();
     fixture.create(&one).await?;
     fixture
-        .reaches("smoke", TaskState::Finished, END_MAX)
+        .wait_for_state("smoke", TaskState::Finished, TASK_TIMEOUT)
         .await?;
     let output = fixture.log("smoke").await?;
     error::ensure(output == "smoke\nsmoke\n", || {

@@ -12,7 +12,7 @@ use crate::node::wire::NodeReadMode;
 use crate::{TestError, TestResult, error};
 
 /// Page size of list requests.
-const PAGE: usize = 5_000;
+const PAGE_SIZE: usize = 5_000;
 
 /// A stored write: its sequence number and its revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl AckedWrites {
     ///
     /// # Errors
     /// Fails if two writes got the same revision.
-    pub(crate) fn absorb(&mut self, log: &WriteLog) -> TestResult<()> {
+    pub(crate) fn add_log(&mut self, log: &WriteLog) -> TestResult<()> {
         for ack in &log.acks {
             let (number, revision) = (ack.number, ack.revision);
             error::ensure(self.revisions.insert(revision), || {
@@ -75,10 +75,10 @@ impl AckedWrites {
     ///
     /// # Errors
     /// Fails with the first acknowledged write that is missing.
-    pub(crate) fn verify(&self, there: &BTreeMap<u64, StoredWrite>) -> TestResult<()> {
+    pub(crate) fn verify(&self, contents: &BTreeMap<u64, StoredWrite>) -> TestResult<()> {
         let lost = self.newest.iter().find_map(|(key, acked)| {
-            let found = there.get(key);
-            let is_kept = found.is_some_and(|found| self.keeps(*acked, *found));
+            let found = contents.get(key);
+            let is_kept = found.is_some_and(|found| self.is_preserved(*acked, *found));
             (!is_kept).then_some((key, acked, found))
         });
         match lost {
@@ -89,7 +89,7 @@ impl AckedWrites {
         }
     }
 
-    fn keeps(&self, acked: StoredWrite, found: StoredWrite) -> bool {
+    fn is_preserved(&self, acked: StoredWrite, found: StoredWrite) -> bool {
         found == acked || (found.revision > acked.revision && self.unknown.contains(&found.number))
     }
 }
@@ -104,17 +104,17 @@ pub(crate) async fn dump(client: &StoreNodeClient) -> TestResult<BTreeMap<u64, S
     loop {
         let prefix = Bytes::from_static(PREFIX);
         let page = client
-            .list(prefix, NodeReadMode::Stale, PAGE, after)
+            .list(prefix, NodeReadMode::Stale, PAGE_SIZE, after)
             .await?;
         for item in &page.items {
-            let strange = || TestError::new(format!("{item:?} was never written"));
-            let key = key_number(&item.key).ok_or_else(strange)?;
-            let number = value_number(&item.value).ok_or_else(strange)?;
+            let unexpected = || TestError::new(format!("{item:?} was never written"));
+            let key = key_number(&item.key).ok_or_else(unexpected)?;
+            let number = value_number(&item.value).ok_or_else(unexpected)?;
             let revision = item.mod_revision;
             all.insert(key, StoredWrite { number, revision });
         }
         match page.items.last() {
-            Some(last) if page.items.len() == PAGE => after = Some(last.key.clone()),
+            Some(last) if page.items.len() == PAGE_SIZE => after = Some(last.key.clone()),
             Some(_) | None => return Ok(all),
         }
     }
@@ -132,20 +132,20 @@ mod tests {
         let ack = |&(number, revision): &(u64, Revision)| AckedWrite {
             number,
             revision,
-            began: now,
-            ended: now,
+            sent_at: now,
+            acked_at: now,
         };
         let mut acked = AckedWrites::new(10);
-        acked.absorb(&WriteLog {
+        acked.add_log(&WriteLog {
             acks: acks.iter().map(ack).collect(),
             failed: failed.iter().map(|n| (*n, String::new())).collect(),
-            next: 0,
+            next_number: 0,
         })?;
         Ok(acked)
     }
 
     #[test]
-    fn only_what_may_be_there_is_accepted() {
+    fn only_acked_or_later_unknown_writes_are_accepted() {
         // Writes 3, 13 and 23 share a key. The outcome of 23 is unknown.
         let ledger = acked(&[(13, 7), (3, 5)], &[23]).unwrap();
         for (number, revision, is_good) in [
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_belongs_to_one_write() {
+    fn duplicate_revision_is_rejected() {
         assert!(acked(&[(1, 5), (2, 5)], &[]).is_err());
     }
 }

@@ -18,18 +18,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Measurement;
 use crate::fault_test::TestReport;
-use crate::measurement::{PerfTarget, number};
+use crate::measurement::{PerfTarget, to_f64};
 use crate::node::pki;
 use crate::{TestError, TestResult, host, wait};
 
 /// A replica that neither serves nor fails within this time is considered hung.
-const OPEN_MAX: Duration = Duration::from_secs(20);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of writes, a third of them overwrites. Enough for several segments, checkpoints and
 /// deltas.
 const WRITES: u64 = 900;
 const KEYS: u64 = 600;
 /// One in this many flips goes into a backup.
-const BACKUP_PART: usize = 5;
+const BACKUP_FLIP_PERIOD: usize = 5;
 
 /// Parameters of the bit rot test.
 #[derive(Clone, Debug)]
@@ -62,22 +62,22 @@ enum FlipEffect {
 /// # Errors
 /// Fails with the bit's position if a flip is neither detected nor harmless.
 pub async fn run(options: &Options) -> TestResult<TestReport> {
-    let mut source = StdRng::seed_from_u64(options.seed);
+    let mut rng = StdRng::seed_from_u64(options.seed);
     let template = PristineReplica::create().await?;
     let (mut found, mut harmless, mut in_backups) = (0, 0, 0);
     for flip in 0..options.flips {
-        let effect = if flip % BACKUP_PART == 0 {
+        let effect = if flip % BACKUP_FLIP_PERIOD == 0 {
             in_backups += 1;
-            template.rot_backup(&mut source)?
+            template.corrupt_backup(&mut rng)?
         } else {
-            template.rot_replica(&mut source).await?
+            template.corrupt_replica(&mut rng).await?
         };
         match effect {
             FlipEffect::Detected => found += 1,
             FlipEffect::Harmless => harmless += 1,
         }
     }
-    let share = number(found + harmless) * 100.0 / number(options.flips.max(1));
+    let share = to_f64(found + harmless) * 100.0 / to_f64(options.flips.max(1));
     Ok(TestReport {
         summary: format!(
             "{} flipped bits, {in_backups} of them in backups: {found} detected, {harmless} \
@@ -104,27 +104,27 @@ impl PristineReplica {
             revision: 0,
             digest: 0,
         };
-        let dir = template.origin();
+        let dir = template.data_dir();
         let (store, service) = template.start(&dir).await??;
         let stop = CancellationToken::new();
         let running = tokio::spawn(service.run(stop.clone()));
         for n in 0..WRITES {
-            store.txn(write(n)).await?;
+            store.txn(nth_txn(n)).await?;
         }
         let status = store.status();
         (template.revision, template.digest) = (status.revision, status.digest);
         let chunks: Vec<Bytes> = store.backup().collect::<Result<_, _>>()?;
-        fs::write(template.backup(), chunks.concat())?;
+        fs::write(template.backup_path(), chunks.concat())?;
         stop.cancel();
         running.await??;
         Ok(template)
     }
 
-    fn origin(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.dir.path().join("origin")
     }
 
-    fn backup(&self) -> PathBuf {
+    fn backup_path(&self) -> PathBuf {
         self.dir.path().join("backup")
     }
 
@@ -142,7 +142,7 @@ impl PristineReplica {
             election_ms: (20, 40),
             ..StoreLimits::default()
         };
-        let peer_listener = wait::until("the port to be free", OPEN_MAX, async || {
+        let peer_listener = wait::until("the port to be free", OPEN_TIMEOUT, async || {
             Ok(TcpListener::bind(&self.addr).await?)
         })
         .await?;
@@ -162,17 +162,17 @@ impl PristineReplica {
         Ok(Box::pin(ReplicatedStore::start(options)).await)
     }
 
-    async fn rot_replica(&self, source: &mut StdRng) -> TestResult<FlipEffect> {
+    async fn corrupt_replica(&self, rng: &mut StdRng) -> TestResult<FlipEffect> {
         let copy = self.dir.path().join("copy");
         if copy.exists() {
             fs::remove_dir_all(&copy)?;
         }
-        copy_tree(&self.origin(), &copy)?;
-        let place = flip_somewhere(&copy, source)?;
-        let opened = wait::at_most("opening the replica", OPEN_MAX, self.open(&copy)).await;
+        copy_tree(&self.data_dir(), &copy)?;
+        let position = flip_bit_in_tree(&copy, rng)?;
+        let opened = wait::timeout("opening the replica", OPEN_TIMEOUT, self.open(&copy)).await;
         opened
             .and_then(|effect| effect)
-            .map_err(|fault| fault.context(&place))
+            .map_err(|error| error.context(&position))
     }
 
     /// Starts the store on the damaged copy and compares its state with the original.
@@ -202,20 +202,20 @@ impl PristineReplica {
         }
     }
 
-    fn rot_backup(&self, source: &mut StdRng) -> TestResult<FlipEffect> {
+    fn corrupt_backup(&self, rng: &mut StdRng) -> TestResult<FlipEffect> {
         let path = self.dir.path().join("rotten");
-        fs::copy(self.backup(), &path)?;
-        let place = flip(&path, source)?;
+        fs::copy(self.backup_path(), &path)?;
+        let position = flip_bit(&path, rng)?;
         match store::backup::verify(&path) {
             Err(_error) => Ok(FlipEffect::Detected),
             Ok(_) => Err(TestError::new(format!(
-                "SILENT: a corrupt backup passed verification: {place}"
+                "SILENT: a corrupt backup passed verification: {position}"
             ))),
         }
     }
 }
 
-fn write(n: u64) -> Txn {
+fn nth_txn(n: u64) -> Txn {
     let key = Bytes::from(format!("key-{}", n * 7 % KEYS));
     let value = vec![(n % 251) as u8; 200 + (n * 37 % 1800) as usize];
     let op = if n.is_multiple_of(17) {
@@ -233,14 +233,14 @@ fn write(n: u64) -> Txn {
 }
 
 /// Flips a bit chosen uniformly from all files. Lock files are empty and never chosen.
-fn flip_somewhere(root: &Path, source: &mut StdRng) -> TestResult<String> {
+fn flip_bit_in_tree(root: &Path, rng: &mut StdRng) -> TestResult<String> {
     let mut files = Vec::new();
-    collect(root, &mut files)?;
+    collect_files(root, &mut files)?;
     let total: u64 = files.iter().map(|(_, len)| len).sum();
-    let mut at = source.random_range(0..total);
+    let mut at = rng.random_range(0..total);
     for (path, len) in files {
         if at < len {
-            return flip(&path, source);
+            return flip_bit(&path, rng);
         }
         at -= len;
     }
@@ -248,20 +248,20 @@ fn flip_somewhere(root: &Path, source: &mut StdRng) -> TestResult<String> {
 }
 
 /// Flips one bit of the file and returns its position.
-fn flip(path: &Path, source: &mut StdRng) -> TestResult<String> {
+fn flip_bit(path: &Path, rng: &mut StdRng) -> TestResult<String> {
     let mut bytes = fs::read(path)?;
-    let at = source.random_range(0..bytes.len());
-    let bit = source.random_range(0..8);
+    let at = rng.random_range(0..bytes.len());
+    let bit = rng.random_range(0..8);
     bytes[at] ^= 1 << bit;
     fs::write(path, bytes)?;
     Ok(format!("bit {bit} of byte {at} of {}", path.display()))
 }
 
-fn collect(dir: &Path, files: &mut Vec<(PathBuf, u64)>) -> TestResult<()> {
+fn collect_files(dir: &Path, files: &mut Vec<(PathBuf, u64)>) -> TestResult<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
-            collect(&path, files)?;
+            collect_files(&path, files)?;
         } else {
             let len = fs::metadata(&path)?.len();
             files.push((path, len));

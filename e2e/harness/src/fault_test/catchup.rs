@@ -16,12 +16,12 @@ use crate::{TestError, TestResult};
 
 /// Items per transaction, and concurrent transactions, when filling the store.
 const FILL_BATCH: u64 = 100;
-const FILL_WIDTH: usize = 16;
+const FILL_CONCURRENCY: usize = 16;
 /// Duration of the baseline measurement without faults.
-const QUIET: Duration = Duration::from_secs(15);
+const BASELINE_DURATION: Duration = Duration::from_secs(15);
 /// Targets: seconds from process start to first read, and the maximum slowdown of writes.
-const COLD_MAX_S: f64 = 5.0;
-const SLOWER_MAX: f64 = 2.0;
+const COLD_START_MAX_S: f64 = 5.0;
+const SLOWDOWN_MAX: f64 = 2.0;
 
 /// Parameters of the catch-up test.
 #[derive(Clone, Debug)]
@@ -29,22 +29,22 @@ pub struct Options {
     /// Number of items in the store.
     pub items: u64,
     /// Size of each value in bytes.
-    pub value: usize,
+    pub value_bytes: usize,
     /// Writes per second.
     pub rate: u32,
     /// Duration of the baseline measurement without faults.
-    pub quiet: Duration,
+    pub baseline_duration: Duration,
 }
 
 impl Options {
     /// Creates options with the default baseline duration.
     #[must_use]
-    pub fn new(items: u64, value: usize, rate: u32) -> Self {
+    pub fn new(items: u64, value_bytes: usize, rate: u32) -> Self {
         Self {
             items,
-            value,
+            value_bytes,
             rate,
-            quiet: QUIET,
+            baseline_duration: BASELINE_DURATION,
         }
     }
 }
@@ -55,47 +55,47 @@ impl Options {
 /// Fails if the node does not recover or the replicas differ.
 pub async fn run(options: &Options) -> TestResult<TestReport> {
     let root = tempfile::tempdir()?;
-    let mut stores = StoreCluster::start(StoreClusterConfig::new(3, root.path())).await?;
+    let mut cluster = StoreCluster::start(StoreClusterConfig::new(3, root.path())).await?;
     let start = Instant::now();
-    fill(&stores.client(&stores.leader().await?)?, options).await?;
-    stores.converged().await?;
+    fill(&cluster.client(&cluster.leader().await?)?, options).await?;
+    cluster.wait_converged().await?;
     eprintln!("{} items after {:.1?}", options.items, start.elapsed());
 
-    let victim = follower(&stores).await?;
-    let cold = cold_start(&mut stores, &victim).await?;
+    let victim = follower(&cluster).await?;
+    let cold = cold_start(&mut cluster, &victim).await?;
     eprintln!("`{victim}` served {cold:.1?} after its start");
 
-    let writers = others(&stores, &victim)?;
-    let quiet = WriteLoad::start(writers.clone(), shape(options, options.items));
-    tokio::time::sleep(options.quiet).await;
+    let writers = other_clients(&cluster, &victim)?;
+    let quiet = WriteLoad::start(writers.clone(), load_config(options, options.items));
+    tokio::time::sleep(options.baseline_duration).await;
     let quiet = quiet.stop().await?;
 
-    stores.kill(&victim).await?;
-    stores.wipe(&victim)?;
-    let load = WriteLoad::start(writers, shape(options, quiet.next));
+    cluster.kill(&victim).await?;
+    cluster.wipe(&victim)?;
+    let load = WriteLoad::start(writers, load_config(options, quiet.next_number));
     let start = Instant::now();
-    stores.rejoin(&victim).await?;
-    stores.serving(&victim).await?;
+    cluster.rejoin(&victim).await?;
+    cluster.wait_serving(&victim).await?;
     let took = start.elapsed();
     let busy = load.stop().await?;
-    let end = stores.converged().await?;
+    let end = cluster.wait_converged().await?;
     let failed = quiet.failed.len() + busy.failed.len();
     Ok(TestReport {
         summary: format!(
             "{} items of {} bytes: a wiped replica caught up under {} writes a second, {failed} \
              failed; revision {}, digest {:032x} everywhere",
-            options.items, options.value, options.rate, end.revision, end.digest
+            options.items, options.value_bytes, options.rate, end.revision, end.digest
         ),
         measurements: measurements(cold, took, &quiet, &busy),
     })
 }
 
-fn shape(options: &Options, first: u64) -> WriteLoadConfig {
+fn load_config(options: &Options, first_number: u64) -> WriteLoadConfig {
     WriteLoadConfig {
         rate: options.rate,
         keys: options.items,
-        value_bytes: options.value,
-        first,
+        value_bytes: options.value_bytes,
+        first_number,
     }
 }
 
@@ -105,7 +105,7 @@ async fn fill(client: &StoreNodeClient, options: &Options) -> TestResult<()> {
         let last = options.items.min(first + FILL_BATCH);
         let put = |number| TxnOp::Put {
             key: key(number),
-            value: value(number, options.value),
+            value: value(number, options.value_bytes),
         };
         let txn = Txn {
             request_id: 0,
@@ -115,28 +115,28 @@ async fn fill(client: &StoreNodeClient, options: &Options) -> TestResult<()> {
         };
         client.txn(txn).await.map(drop)
     });
-    let writes = stream::iter(writes).buffer_unordered(FILL_WIDTH);
+    let writes = stream::iter(writes).buffer_unordered(FILL_CONCURRENCY);
     Ok(writes.try_collect::<()>().await?)
 }
 
-async fn follower(stores: &StoreCluster) -> TestResult<String> {
-    let leader = stores.leader().await?;
-    let mut names = stores.names().into_iter();
+async fn follower(cluster: &StoreCluster) -> TestResult<String> {
+    let leader = cluster.leader().await?;
+    let mut names = cluster.names().into_iter();
     let follower = names.find(|name| *name != leader);
     follower.ok_or_else(|| TestError::new("there is no follower"))
 }
 
-fn others(stores: &StoreCluster, victim: &str) -> TestResult<Vec<StoreNodeClient>> {
-    let names = stores.names();
+fn other_clients(cluster: &StoreCluster, victim: &str) -> TestResult<Vec<StoreNodeClient>> {
+    let names = cluster.names();
     let others = names.iter().filter(|name| *name != victim);
-    others.map(|name| stores.client(name)).collect()
+    others.map(|name| cluster.client(name)).collect()
 }
 
-async fn cold_start(stores: &mut StoreCluster, name: &str) -> TestResult<Duration> {
-    stores.stop(name).await?;
+async fn cold_start(cluster: &mut StoreCluster, name: &str) -> TestResult<Duration> {
+    cluster.stop(name).await?;
     let start = Instant::now();
-    stores.restart(name)?;
-    stores.serving(name).await?;
+    cluster.restart(name)?;
+    cluster.wait_serving(name).await?;
     Ok(start.elapsed())
 }
 
@@ -150,17 +150,17 @@ fn measurements(
         let latencies = log
             .acks
             .iter()
-            .map(|ack| ack.ended.duration_since(ack.began));
+            .map(|ack| ack.acked_at.duration_since(ack.sent_at));
         milliseconds(percentile(&latencies.collect::<Vec<_>>(), 99))
     };
     let (quiet, busy) = (p99(quiet), p99(busy));
-    let target = PerfTarget::AtMost((quiet * SLOWER_MAX).round());
+    let target = PerfTarget::AtMost((quiet * SLOWDOWN_MAX).round());
     vec![
         Measurement::new(
             "start of a replica's process to its first read",
             cold.as_secs_f64(),
             "s",
-            PerfTarget::AtMost(COLD_MAX_S),
+            PerfTarget::AtMost(COLD_START_MAX_S),
         ),
         Measurement::new("writes without faults, p99", quiet, "ms", PerfTarget::None),
         Measurement::new("writes while a replica catches up, p99", busy, "ms", target),

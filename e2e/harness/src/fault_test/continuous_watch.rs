@@ -13,7 +13,7 @@ use crate::node::{StoreNodeClient, StoreNodeWatch};
 use crate::{TestError, TestResult, error};
 
 /// Timeout for a watch to catch up after writes stop.
-const LAG_MAX: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A watch on all keys of one replica.
 #[derive(Debug)]
@@ -49,8 +49,8 @@ impl ContinuousWatch {
         if !self.task.is_finished() {
             return Ok(());
         }
-        let fault = (&mut self.task).await?;
-        Err(fault.context(&format!("the watch on `{}`", self.name)))
+        let error = (&mut self.task).await?;
+        Err(error.context(&format!("the watch on `{}`", self.name)))
     }
 
     /// Waits until the watch has reached this revision.
@@ -60,7 +60,7 @@ impl ContinuousWatch {
     pub(crate) async fn finish(mut self, upto: Revision) -> TestResult<()> {
         let mut position = self.position.clone();
         let reached = position.wait_for(|seen| *seen >= upto);
-        let reached = tokio::time::timeout(LAG_MAX, reached).await;
+        let reached = tokio::time::timeout(CATCH_UP_TIMEOUT, reached).await;
         let is_there = matches!(&reached, Ok(Ok(_)));
         drop(reached);
         self.check().await?;

@@ -23,11 +23,11 @@ const DISK_MEBIBYTES: u64 = 256;
 const KEYS: u64 = 1_000;
 const VALUE_BYTES: usize = 4_096;
 /// Deletes per transaction.
-const DELETES: usize = 100;
+const DELETES_PER_TXN: usize = 100;
 /// Timeout for the store to notice a full disk, or freed space.
-const DETECT_MAX: Duration = Duration::from_secs(60);
+const DETECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Target for the time from freeing space to the next acknowledged write.
-const BACK_MAX_MS: f64 = 5_000.0;
+const RECOVERY_MAX_MS: f64 = 5_000.0;
 
 /// Parameters of the disk-full test.
 #[derive(Clone, Debug)]
@@ -40,10 +40,10 @@ pub struct Options {
 
 struct DiskFullTest {
     // Dropped first: a disk cannot be unmounted while a process uses it.
-    stores: StoreCluster,
+    cluster: StoreCluster,
     disks: LoopDisks,
-    ledger: AckedWrites,
-    next: u64,
+    acked: AckedWrites,
+    next_write: u64,
     /// Number of items written while there is space, to be deleted when there is none.
     ballast: u64,
 }
@@ -58,17 +58,17 @@ pub async fn run(options: &Options) -> TestResult<TestReport> {
     let mut longest = Duration::ZERO;
     for round in 1..=options.rounds {
         let result = test.round(options.rate, round % 2 == 0).await;
-        let back = result.map_err(|fault| fault.context(&format!("round {round}")))?;
+        let back = result.map_err(|error| error.context(&format!("round {round}")))?;
         longest = longest.max(back);
     }
-    let end = test.stores.converged().await?;
+    let end = test.cluster.wait_converged().await?;
     Ok(TestReport {
         summary: format!(
             "disks were filled {} times, alternating between the leader's and all: no node \
              stopped, and all {} acknowledged writes were present each time; revision {}, digest \
              {:032x} everywhere",
             options.rounds,
-            test.ledger.count(),
+            test.acked.count(),
             end.revision,
             end.digest
         ),
@@ -76,60 +76,60 @@ pub async fn run(options: &Options) -> TestResult<TestReport> {
             "longest time from freed space to the next acknowledged write",
             milliseconds(longest),
             "ms",
-            PerfTarget::AtMost(BACK_MAX_MS),
+            PerfTarget::AtMost(RECOVERY_MAX_MS),
         )],
     })
 }
 
 impl DiskFullTest {
     async fn start(root: &Path) -> TestResult<Self> {
-        let mut plan = StoreClusterConfig::new(3, root).limit("resident-bytes", 1 << 20);
-        let disks = LoopDisks::below(&mut plan, root, DISK_MEBIBYTES)?;
+        let mut config = StoreClusterConfig::new(3, root).limit("resident-bytes", 1 << 20);
+        let disks = LoopDisks::create(&mut config, root, DISK_MEBIBYTES)?;
         Ok(Self {
-            stores: StoreCluster::start(plan).await?,
+            cluster: StoreCluster::start(config).await?,
             disks,
-            ledger: AckedWrites::new(KEYS),
-            next: 0,
+            acked: AckedWrites::new(KEYS),
+            next_write: 0,
             ballast: 0,
         })
     }
 
     /// Runs one round. Returns the time from freeing space to the next acknowledged write.
     async fn round(&mut self, rate: u32, all_disks: bool) -> TestResult<Duration> {
-        let leader = self.stores.leader().await?;
+        let leader = self.cluster.leader().await?;
         let victims = if all_disks {
-            self.stores.names()
+            self.cluster.names()
         } else {
             vec![leader.clone()]
         };
         self.ballast += 1;
-        let client = self.stores.client(&leader)?;
+        let client = self.cluster.client(&leader)?;
         let first = put(&client, self.ballast).await;
         first.map_err(|e| TestError::from(e).context("the first write"))?;
-        let shape = WriteLoadConfig {
+        let config = WriteLoadConfig {
             rate,
             keys: KEYS,
             value_bytes: VALUE_BYTES,
-            first: self.next,
+            first_number: self.next_write,
         };
-        let load = WriteLoad::start(self.stores.clients(), shape);
-        load.first_after(Instant::now()).await?;
+        let load = WriteLoad::start(self.cluster.clients(), config);
+        load.time_to_next_ack(Instant::now()).await?;
         for name in &victims {
-            self.disks.of(name)?.fill()?;
+            self.disks.get(name)?.fill()?;
         }
         if all_disks {
-            self.without_space().await?;
+            self.check_without_space().await?;
         } else {
-            self.with_another_leader(&load, &leader).await?;
+            self.check_leader_moves(&load, &leader).await?;
         }
         for name in &victims {
-            self.disks.of(name)?.empty()?;
+            self.disks.get(name)?.remove_filler()?;
         }
-        let back = load.first_after(Instant::now()).await?;
-        self.growing().await?;
+        let back = load.time_to_next_ack(Instant::now()).await?;
+        self.wait_for_writes().await?;
         self.drop_ballast().await?;
         let log = load.stop().await?;
-        self.next = log.next;
+        self.next_write = log.next_number;
         let whose = if all_disks {
             "all disks"
         } else {
@@ -137,29 +137,33 @@ impl DiskFullTest {
         };
         let (acks, failed) = (log.acks.len(), log.failed.len());
         eprintln!("filled {whose}: {acks} writes, {failed} refused; recovered after {back:?}");
-        self.ledger.absorb(&log)?;
-        self.judge().await?;
+        self.acked.add_log(&log)?;
+        self.verify().await?;
         Ok(back)
     }
 
     /// Checks that a node with free space becomes the leader and that writes continue.
-    async fn with_another_leader(&self, load: &WriteLoad, full: &str) -> TestResult<()> {
-        wait::until("a leader with free disk space", DETECT_MAX, async || {
-            let leads = self.stores.leader().await?;
-            error::ensure(leads != full, || format!("`{full}` is still the leader"))
-        })
+    async fn check_leader_moves(&self, load: &WriteLoad, full: &str) -> TestResult<()> {
+        wait::until(
+            "a leader with free disk space",
+            DETECT_TIMEOUT,
+            async || {
+                let leads = self.cluster.leader().await?;
+                error::ensure(leads != full, || format!("`{full}` is still the leader"))
+            },
+        )
         .await?;
-        load.first_after(Instant::now()).await?;
-        self.reads().await
+        load.time_to_next_ack(Instant::now()).await?;
+        self.check_reads().await
     }
 
     /// Checks that writes that need space fail with `LowSpace`, while reads and deletes work.
-    async fn without_space(&mut self) -> TestResult<()> {
-        let clients = self.stores.clients();
+    async fn check_without_space(&mut self) -> TestResult<()> {
+        let clients = self.cluster.clients();
         let mut number = self.ballast;
         wait::until(
             "a write to fail for lack of disk space",
-            DETECT_MAX,
+            DETECT_TIMEOUT,
             async || {
                 let client = &clients[usize::try_from(number).unwrap_or(0) % clients.len()];
                 match put(client, number + 1).await {
@@ -174,23 +178,23 @@ impl DiskFullTest {
         )
         .await?;
         self.ballast = number;
-        self.reads().await?;
+        self.check_reads().await?;
         let op = TxnOp::Delete {
-            key: ballast(number),
+            key: ballast_key(number),
         };
         write(&clients[0], vec![op]).await?;
-        let running = self.stores.live().len();
+        let running = self.cluster.running_names().len();
         error::ensure(running == clients.len(), || {
             format!("only {running} nodes still run")
         })
     }
 
     /// Checks that every replica serves linearizable reads.
-    async fn reads(&self) -> TestResult<()> {
-        for name in self.stores.names() {
-            let client = self.stores.client(&name)?;
+    async fn check_reads(&self) -> TestResult<()> {
+        for name in self.cluster.names() {
+            let client = self.cluster.client(&name)?;
             let read = client
-                .get(vec![ballast(1)], NodeReadMode::Linearizable)
+                .get(vec![ballast_key(1)], NodeReadMode::Linearizable)
                 .await;
             let read = read?;
             error::ensure(read.items.len() == 1, || {
@@ -201,10 +205,10 @@ impl DiskFullTest {
     }
 
     /// Waits until writes that need space succeed again.
-    async fn growing(&mut self) -> TestResult<()> {
-        let client = self.stores.client(&self.stores.leader().await?)?;
+    async fn wait_for_writes(&mut self) -> TestResult<()> {
+        let client = self.cluster.client(&self.cluster.leader().await?)?;
         let number = self.ballast + 1;
-        wait::until("a new item to be accepted", DETECT_MAX, async || {
+        wait::until("a new item to be accepted", DETECT_TIMEOUT, async || {
             Ok(put(&client, number).await.map(drop)?)
         })
         .await?;
@@ -212,14 +216,14 @@ impl DiskFullTest {
         Ok(())
     }
 
-    /// Deletes all ballast except the first item, which `reads` uses. Otherwise it would fill the
-    /// disks over many rounds.
+    /// Deletes all ballast except the first item, which `check_reads` uses. Otherwise it would fill
+    /// the disks over many rounds.
     async fn drop_ballast(&mut self) -> TestResult<()> {
-        let client = self.stores.client(&self.stores.leader().await?)?;
+        let client = self.cluster.client(&self.cluster.leader().await?)?;
         let numbers: Vec<u64> = (2..=self.ballast).collect();
-        for some in numbers.chunks(DELETES) {
+        for some in numbers.chunks(DELETES_PER_TXN) {
             let delete = |number: &u64| TxnOp::Delete {
-                key: ballast(*number),
+                key: ballast_key(*number),
             };
             write(&client, some.iter().map(delete).collect()).await?;
         }
@@ -227,24 +231,24 @@ impl DiskFullTest {
         Ok(())
     }
 
-    async fn judge(&mut self) -> TestResult<()> {
-        self.stores.converged().await?;
-        for name in self.stores.names() {
-            let there = dump(&self.stores.client(&name)?).await?;
-            let judged = self.ledger.verify(&there);
-            judged.map_err(|fault| fault.context(&format!("replica `{name}`")))?;
+    async fn verify(&mut self) -> TestResult<()> {
+        self.cluster.wait_converged().await?;
+        for name in self.cluster.names() {
+            let contents = dump(&self.cluster.client(&name)?).await?;
+            let judged = self.acked.verify(&contents);
+            judged.map_err(|error| error.context(&format!("replica `{name}`")))?;
         }
         Ok(())
     }
 }
 
-fn ballast(number: u64) -> Bytes {
+fn ballast_key(number: u64) -> Bytes {
     format!("ballast/{number}").into()
 }
 
 async fn put(client: &StoreNodeClient, number: u64) -> Result<TxnOutcome, CallError> {
     let op = TxnOp::Put {
-        key: ballast(number),
+        key: ballast_key(number),
         value: vec![b'.'; VALUE_BYTES].into(),
     };
     write(client, vec![op]).await

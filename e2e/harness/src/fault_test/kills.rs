@@ -19,7 +19,7 @@ use crate::store_cluster::{StoreCluster, StoreClusterConfig};
 /// Every write uses a new key.
 const KEYS: u64 = u64::MAX;
 /// Maximum random downtime of a killed node.
-const AWAY_MAX_MS: u64 = 300;
+const DOWNTIME_MAX_MS: u64 = 300;
 /// Targets for the time from a kill to the next acknowledged write.
 const P99_MAX_MS: f64 = 400.0;
 const WORST_MAX_MS: f64 = 1_000.0;
@@ -37,9 +37,9 @@ pub struct Options {
 
 /// Nodes, writers and watchers.
 struct LeaderKillTest {
-    stores: StoreCluster,
+    cluster: StoreCluster,
     load: WriteLoad,
-    witnesses: BTreeMap<String, ContinuousWatch>,
+    watches: BTreeMap<String, ContinuousWatch>,
     random: StdRng,
     gaps: Vec<Duration>,
 }
@@ -50,69 +50,69 @@ struct LeaderKillTest {
 /// Fails if a guarantee is violated.
 pub async fn run(options: &Options) -> TestResult<TestReport> {
     let root = tempfile::tempdir()?;
-    let stores = StoreCluster::start(StoreClusterConfig::new(3, root.path())).await?;
-    let shape = WriteLoadConfig {
+    let cluster = StoreCluster::start(StoreClusterConfig::new(3, root.path())).await?;
+    let config = WriteLoadConfig {
         rate: options.rate,
         keys: KEYS,
         value_bytes: 100,
-        first: 0,
+        first_number: 0,
     };
     let mut test = LeaderKillTest {
-        witnesses: watch_all(&stores).await?,
-        load: WriteLoad::start(stores.clients(), shape),
-        stores,
+        watches: watch_all(&cluster).await?,
+        load: WriteLoad::start(cluster.clients(), config),
+        cluster,
         random: StdRng::seed_from_u64(options.seed),
         gaps: Vec::new(),
     };
     for kill in 1..=options.kills {
         test.round(kill).await?;
     }
-    test.judge().await
+    test.verify().await
 }
 
-async fn watch_all(stores: &StoreCluster) -> TestResult<BTreeMap<String, ContinuousWatch>> {
+async fn watch_all(cluster: &StoreCluster) -> TestResult<BTreeMap<String, ContinuousWatch>> {
     let mut all = BTreeMap::new();
-    for name in stores.names() {
-        let witness = ContinuousWatch::start(&name, &stores.client(&name)?).await?;
-        all.insert(name, witness);
+    for name in cluster.names() {
+        let watch = ContinuousWatch::start(&name, &cluster.client(&name)?).await?;
+        all.insert(name, watch);
     }
     Ok(all)
 }
 
 impl LeaderKillTest {
     async fn round(&mut self, number: usize) -> TestResult<()> {
-        let leader = self.stores.leader().await?;
-        self.check_witnesses().await?;
+        let leader = self.cluster.leader().await?;
+        self.check_watches().await?;
         // Watches on the killed node end with it.
-        self.witnesses.remove(&leader);
+        self.watches.remove(&leader);
         let killed = Instant::now();
-        self.stores.kill(&leader).await?;
-        let gap = self.load.first_after(killed).await?;
+        self.cluster.kill(&leader).await?;
+        let gap = self.load.time_to_next_ack(killed).await?;
         eprintln!("kill {number}: `{leader}` was the leader; writes resumed after {gap:.0?}");
         self.gaps.push(gap);
-        let away = self.random.random_range(0..AWAY_MAX_MS);
+        let away = self.random.random_range(0..DOWNTIME_MAX_MS);
         tokio::time::sleep(Duration::from_millis(away)).await;
-        self.stores.restart(&leader)?;
-        self.stores.serving(&leader).await?;
-        let witness = ContinuousWatch::start(&leader, &self.stores.client(&leader)?).await?;
-        self.witnesses.insert(leader, witness);
-        self.stores.ensure_alive()
+        self.cluster.restart(&leader)?;
+        self.cluster.wait_serving(&leader).await?;
+        let watch = ContinuousWatch::start(&leader, &self.cluster.client(&leader)?).await?;
+        self.watches.insert(leader, watch);
+        self.cluster.ensure_alive()
     }
 
-    async fn check_witnesses(&mut self) -> TestResult<()> {
-        for witness in self.witnesses.values_mut() {
-            witness.check().await?;
+    async fn check_watches(&mut self) -> TestResult<()> {
+        for watch in self.watches.values_mut() {
+            watch.check().await?;
         }
         Ok(())
     }
 
-    async fn judge(mut self) -> TestResult<TestReport> {
+    async fn verify(mut self) -> TestResult<TestReport> {
         let log = self.load.stop().await?;
-        let end = self.stores.converged().await?;
-        for witness in std::mem::take(&mut self.witnesses).into_values() {
-            witness.finish(end.revision).await?;
+        let end = self.cluster.wait_converged().await?;
+        for watch in std::mem::take(&mut self.watches).into_values() {
+            watch.finish(end.revision).await?;
         }
-        verify_all(&self.stores, &log).await?;
+        verify_all(&self.cluster, &log).await?;
         Ok(TestReport {
             summary: format!(
                 "{} kills of the leader: {} acknowledged writes are on all replicas under their \
@@ -130,14 +130,14 @@ impl LeaderKillTest {
 }
 
 /// Checks every replica against the acknowledged writes.
-pub(super) async fn verify_all(stores: &StoreCluster, log: &WriteLog) -> TestResult<()> {
-    let mut ledger = AckedWrites::new(KEYS);
-    ledger.absorb(log)?;
-    for name in stores.names() {
-        let there = dump(&stores.client(&name)?).await?;
-        ledger
-            .verify(&there)
-            .map_err(|fault| fault.context(&format!("replica `{name}`")))?;
+pub(super) async fn verify_all(cluster: &StoreCluster, log: &WriteLog) -> TestResult<()> {
+    let mut acked = AckedWrites::new(KEYS);
+    acked.add_log(log)?;
+    for name in cluster.names() {
+        let contents = dump(&cluster.client(&name)?).await?;
+        acked
+            .verify(&contents)
+            .map_err(|error| error.context(&format!("replica `{name}`")))?;
     }
     Ok(())
 }

@@ -29,9 +29,9 @@ use watcher::ChangeLogRecorder;
 const CALLERS: u32 = 6;
 const WATCHERS: u32 = 4;
 /// Timeout for the final read after all faults are healed.
-const LAST_MAX: Duration = Duration::from_secs(30);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// A page size that covers the whole store, which has few keys.
-const EVERYTHING: usize = 100_000;
+const PAGE_SIZE: usize = 100_000;
 
 /// Parameters of the linearizability test.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ pub struct Options {
     /// Which faults to inject.
     pub fault_mode: FaultMode,
     /// Failpoints for all nodes, used to show that an injected bug is caught.
-    pub faults: String,
+    pub failpoints: String,
 }
 
 /// Runs the workload, heals all faults and checks the history.
@@ -52,10 +52,10 @@ pub struct Options {
 /// Fails with the violations, or if the run cannot complete.
 pub async fn run(options: &Options) -> TestResult<TestReport> {
     let root = tempfile::tempdir()?;
-    let (plan, partitions) = plan(options, &root);
-    let mut stores = StoreCluster::start(plan).await?;
-    let shared = Arc::new(HistoryRecorder::new(&stores)?);
-    let scribe = ChangeLogRecorder::start(Arc::clone(&shared));
+    let (config, partitions) = cluster_config(options, &root);
+    let mut cluster = StoreCluster::start(config).await?;
+    let shared = Arc::new(HistoryRecorder::new(&cluster)?);
+    let log_recorder = ChangeLogRecorder::start(Arc::clone(&shared));
     let mut clients = JoinSet::new();
     for id in 0..CALLERS {
         let seed = options.seed.wrapping_mul(1_000).wrapping_add(id.into());
@@ -65,52 +65,55 @@ pub async fn run(options: &Options) -> TestResult<TestReport> {
         clients.spawn(watcher::run(Arc::clone(&shared), id, options.seed));
     }
     let end = Instant::now() + Duration::from_secs(options.seconds);
-    let mut injector = injector::FaultInjector::new(&mut stores, &shared, options, partitions);
+    let mut injector = injector::FaultInjector::new(&mut cluster, &shared, options, partitions);
     let faults = injector.run(end).await?;
     shared.stop.cancel();
     while let Some(ended) = clients.join_next().await {
         ended?;
     }
-    let end = finish(&mut stores, scribe).await?;
+    let end = read_final_state(&mut cluster, log_recorder).await?;
     verify(&shared.history(end), &faults)
 }
 
 /// Returns the cluster configuration, and whether partitions are available.
-fn plan(options: &Options, root: &tempfile::TempDir) -> (StoreClusterConfig, bool) {
-    let plan = StoreClusterConfig::new(3, root.path()).faults(&options.faults);
+fn cluster_config(options: &Options, root: &tempfile::TempDir) -> (StoreClusterConfig, bool) {
+    let config = StoreClusterConfig::new(3, root.path()).failpoints(&options.failpoints);
     // Force all checkpointed values to be read from disk.
-    let plan = plan.limit("resident-bytes", 0);
+    let config = config.limit("resident-bytes", 0);
     // Make checkpoints and log purges frequent enough to matter.
-    let plan = match options.fault_mode {
-        FaultMode::Everything => plan
+    let config = match options.fault_mode {
+        FaultMode::All => config
             .limit("checkpoint-entries", 1_000)
             .limit("keep-entries", 200),
         FaultMode::KillAll
         | FaultMode::IsolateLeader
-        | FaultMode::ForgetChanges
-        | FaultMode::NoFaults => plan,
+        | FaultMode::DropWatchEvents
+        | FaultMode::NoFaults => config,
     };
     match nemesis::unavailable_reason() {
-        _ if !options.fault_mode.needs_partitions() => (plan, false),
-        None => (plan.partitions(), true),
+        _ if !options.fault_mode.needs_partitions() => (config, false),
+        None => (config.with_partitions(), true),
         Some(obstacle) => {
             eprintln!("SKIPPED: partitions, since {obstacle}");
-            (plan, false)
+            (config, false)
         }
     }
 }
 
 /// Reads the final state after all faults are healed.
-async fn finish(stores: &mut StoreCluster, scribe: ChangeLogRecorder) -> TestResult<FinalState> {
-    stores.ready().await?;
-    stores.converged().await?;
-    let client = stores.client(&stores.leader().await?)?;
-    let read = wait::until("the last read", LAST_MAX, async || {
-        let all = client.list(Bytes::new(), NodeReadMode::Linearizable, EVERYTHING, None);
+async fn read_final_state(
+    cluster: &mut StoreCluster,
+    log_recorder: ChangeLogRecorder,
+) -> TestResult<FinalState> {
+    cluster.wait_ready().await?;
+    cluster.wait_converged().await?;
+    let client = cluster.client(&cluster.leader().await?)?;
+    let read = wait::until("the last read", FINAL_READ_TIMEOUT, async || {
+        let all = client.list(Bytes::new(), NodeReadMode::Linearizable, PAGE_SIZE, None);
         Ok(all.await?)
     })
     .await?;
-    let log: Vec<RecordedEvent> = scribe.finish(read.revision).await?;
+    let log: Vec<RecordedEvent> = log_recorder.finish(read.revision).await?;
     let snapshot: HistorySnapshot = convert::snapshot(&read);
     Ok(FinalState { snapshot, log })
 }
@@ -127,7 +130,7 @@ fn verify(history: &RecordedHistory, faults: &[String]) -> TestResult<TestReport
     let HistorySummary {
         applied,
         refused,
-        found,
+        unknown_applied,
         without_effect,
         reads,
         events,
@@ -137,7 +140,7 @@ fn verify(history: &RecordedHistory, faults: &[String]) -> TestResult<TestReport
     Ok(TestReport {
         summary: format!(
             "{} faults: linearizable. {applied} transactions applied, {refused} refused, of those \
-             without a response {found} applied and {without_effect} not; {reads} reads, {events} \
+             without a response {unknown_applied} applied and {without_effect} not; {reads} reads, {events} \
              watch events, {changes} changes up to revision {revision}",
             faults.len()
         ),

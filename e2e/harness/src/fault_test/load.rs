@@ -16,9 +16,9 @@ use crate::{TestError, TestResult, wait};
 /// Interval at which due writes are sent.
 const TICK: Duration = Duration::from_millis(2);
 /// Timeout for in-flight writes after the load stops.
-const DRAIN_MAX: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for the next successful write.
-const NEXT_MAX: Duration = Duration::from_secs(60);
+const NEXT_ACK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Parameters of a write load.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct WriteLoadConfig {
     /// Value size in bytes, at least eight, since a value starts with the write's number.
     pub value_bytes: usize,
     /// The first write's number. No number may be used twice.
-    pub first: u64,
+    pub first_number: u64,
 }
 
 /// A write that was acknowledged.
@@ -41,9 +41,9 @@ pub(crate) struct AckedWrite {
     /// The revision it was given.
     pub revision: Revision,
     /// When it was sent.
-    pub began: Instant,
+    pub sent_at: Instant,
     /// When the acknowledgement arrived.
-    pub ended: Instant,
+    pub acked_at: Instant,
 }
 
 /// The outcomes of all writes.
@@ -54,7 +54,7 @@ pub(crate) struct WriteLog {
     /// The numbers and errors of the other writes, which may still have been applied.
     pub failed: Vec<(u64, String)>,
     /// The next unused write number.
-    pub next: u64,
+    pub next_number: u64,
 }
 
 /// A running write load.
@@ -68,7 +68,7 @@ pub(crate) struct WriteLoad {
 #[derive(Debug)]
 struct WriteLoadState {
     clients: Vec<StoreNodeClient>,
-    shape: WriteLoadConfig,
+    config: WriteLoadConfig,
     /// Makes this load's request IDs unique.
     salt: u64,
     log: Mutex<WriteLog>,
@@ -78,16 +78,16 @@ struct WriteLoadState {
 impl WriteLoad {
     /// Starts writing through these clients, round robin.
     #[must_use]
-    pub(crate) fn start(clients: Vec<StoreNodeClient>, shape: WriteLoadConfig) -> Self {
+    pub(crate) fn start(clients: Vec<StoreNodeClient>, config: WriteLoadConfig) -> Self {
         let shared = Arc::new(WriteLoadState {
             clients,
-            shape,
+            config,
             salt: rand::random(),
             log: Mutex::default(),
             in_flight: TaskTracker::new(),
         });
         let stop = CancellationToken::new();
-        let pacer = tokio::spawn(pace(Arc::clone(&shared), stop.clone()));
+        let pacer = tokio::spawn(send_at_rate(Arc::clone(&shared), stop.clone()));
         Self {
             shared,
             stop,
@@ -99,16 +99,24 @@ impl WriteLoad {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub(crate) async fn first_after(&self, instant: Instant) -> TestResult<Duration> {
-        wait::until("the next acknowledged write", NEXT_MAX, async || {
-            let log = self.shared.log();
-            let later = log.acks.iter().rev().take_while(|ack| ack.ended > instant);
-            let sent_later = later.filter(|ack| ack.began > instant);
-            let first = sent_later.map(|ack| ack.ended).min();
-            first
-                .map(|ended| ended.duration_since(instant))
-                .ok_or_else(|| TestError::new(format!("{:?}", log.failed.last())))
-        })
+    pub(crate) async fn time_to_next_ack(&self, instant: Instant) -> TestResult<Duration> {
+        wait::until(
+            "the next acknowledged write",
+            NEXT_ACK_TIMEOUT,
+            async || {
+                let log = self.shared.log();
+                let later = log
+                    .acks
+                    .iter()
+                    .rev()
+                    .take_while(|ack| ack.acked_at > instant);
+                let sent_later = later.filter(|ack| ack.sent_at > instant);
+                let first = sent_later.map(|ack| ack.acked_at).min();
+                first
+                    .map(|ended| ended.duration_since(instant))
+                    .ok_or_else(|| TestError::new(format!("{:?}", log.failed.last())))
+            },
+        )
         .await
     }
 
@@ -121,9 +129,9 @@ impl WriteLoad {
         let next = self.pacer.await?;
         self.shared.in_flight.close();
         let drained = self.shared.in_flight.wait();
-        wait::at_most("the in-flight writes", DRAIN_MAX, drained).await?;
+        wait::timeout("the in-flight writes", DRAIN_TIMEOUT, drained).await?;
         let mut log = std::mem::take(&mut *self.shared.log());
-        log.next = next;
+        log.next_number = next;
         Ok(log)
     }
 }
@@ -135,44 +143,44 @@ impl WriteLoadState {
 }
 
 /// Sends the due writes at every tick. Returns the next unused write number.
-async fn pace(shared: Arc<WriteLoadState>, stop: CancellationToken) -> u64 {
+async fn send_at_rate(shared: Arc<WriteLoadState>, stop: CancellationToken) -> u64 {
     let start = Instant::now();
     let mut sent = 0;
     let mut ticks = tokio::time::interval(TICK);
     while !stop.is_cancelled() {
         ticks.tick().await;
-        let due = start.elapsed().as_millis() * u128::from(shared.shape.rate) / 1_000;
+        let due = start.elapsed().as_millis() * u128::from(shared.config.rate) / 1_000;
         while u128::from(sent) < due {
-            let write = write(Arc::clone(&shared), shared.shape.first + sent);
+            let write = write(Arc::clone(&shared), shared.config.first_number + sent);
             shared.in_flight.spawn(write);
             sent += 1;
         }
     }
-    shared.shape.first + sent
+    shared.config.first_number + sent
 }
 
 async fn write(shared: Arc<WriteLoadState>, number: u64) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let result = write_with_retry(&shared, number).await;
-    let ended = Instant::now();
+    let acked_at = Instant::now();
     let mut log = shared.log();
     match result {
         Ok(revision) => log.acks.push(AckedWrite {
             number,
             revision,
-            began,
-            ended,
+            sent_at: started_at,
+            acked_at,
         }),
-        Err(why) => log.failed.push((number, why.to_string())),
+        Err(error) => log.failed.push((number, error.to_string())),
     }
 }
 
 /// Tries one replica, and retries once on another.
 async fn write_with_retry(shared: &WriteLoadState, number: u64) -> Result<Revision, CallError> {
-    let txn = txn(&shared.shape, shared.salt, number);
+    let txn = txn(&shared.config, shared.salt, number);
     let client = |turn: u64| {
-        let place = (number + turn) % shared.clients.len() as u64;
-        &shared.clients[usize::try_from(place).unwrap_or(0)]
+        let index = (number + turn) % shared.clients.len() as u64;
+        &shared.clients[usize::try_from(index).unwrap_or(0)]
     };
     let outcome = match client(0).txn(txn.clone()).await {
         Err(error) if error.is_transient() => client(1).txn(txn).await?,
@@ -181,14 +189,14 @@ async fn write_with_retry(shared: &WriteLoadState, number: u64) -> Result<Revisi
     Ok(outcome.revision())
 }
 
-fn txn(shape: &WriteLoadConfig, salt: u64, number: u64) -> Txn {
+fn txn(config: &WriteLoadConfig, salt: u64, number: u64) -> Txn {
     Txn {
         request_id: (u128::from(salt) << 64) | u128::from(number + 1),
         stamp_ms: now_ms(),
         guards: Vec::new(),
         ops: vec![TxnOp::Put {
-            key: key(number % shape.keys),
-            value: value(number, shape.value_bytes),
+            key: key(number % config.keys),
+            value: value(number, config.value_bytes),
         }],
     }
 }

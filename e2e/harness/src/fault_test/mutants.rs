@@ -45,7 +45,7 @@ impl StoreMutant {
         let failpoint = |text: &'static str| if inject { text } else { "" };
         match self {
             Self::AckBeforeFsync => {
-                linear(
+                run_linearizability(
                     seed,
                     seconds,
                     FaultMode::KillAll,
@@ -53,22 +53,24 @@ impl StoreMutant {
                 )
                 .await
             }
-            Self::SkippedFsync => power(seed, failpoint("wal-sync=lie")).await,
+            Self::SkippedFsync => run_power_loss(seed, failpoint("wal-sync=lie")).await,
             Self::StaleRead => {
                 let fault_mode = FaultMode::IsolateLeader;
-                linear(seed, seconds, fault_mode, failpoint("read-index=lie")).await
+                run_linearizability(seed, seconds, fault_mode, failpoint("read-index=lie")).await
             }
             // The failpoint is armed now and then, for one change at a time.
             Self::LostWatchEvent if inject => {
-                linear(seed, seconds, FaultMode::ForgetChanges, "").await
+                run_linearizability(seed, seconds, FaultMode::DropWatchEvents, "").await
             }
-            Self::LostWatchEvent => linear(seed, seconds, FaultMode::NoFaults, "").await,
-            Self::VoteReordered => votes(failpoint("wal-vote=lie")).await,
+            Self::LostWatchEvent => {
+                run_linearizability(seed, seconds, FaultMode::NoFaults, "").await
+            }
+            Self::VoteReordered => run_votes(failpoint("wal-vote=lie")).await,
         }
     }
 }
 
-async fn linear(
+async fn run_linearizability(
     seed: u64,
     seconds: u64,
     fault_mode: FaultMode,
@@ -78,26 +80,26 @@ async fn linear(
         seed,
         seconds,
         fault_mode,
-        faults: faults.to_owned(),
+        failpoints: faults.to_owned(),
     };
     Box::pin(linearizability::run(&options)).await
 }
 
-async fn power(seed: u64, faults: &str) -> TestResult<TestReport> {
+async fn run_power_loss(seed: u64, faults: &str) -> TestResult<TestReport> {
     let options = power::Options {
         trials: 3,
         nodes: PowerLossScope::All,
         rate: 500,
-        faults: faults.to_owned(),
+        failpoints: faults.to_owned(),
         seed,
     };
     power::run(&options).await
 }
 
-async fn votes(faults: &str) -> TestResult<TestReport> {
+async fn run_votes(faults: &str) -> TestResult<TestReport> {
     let options = votes::Options {
         elections: 5,
-        faults: faults.to_owned(),
+        failpoints: faults.to_owned(),
     };
     votes::run(&options).await
 }
@@ -119,7 +121,7 @@ pub struct MutantResult {
 /// Fails if the unmodified store fails the same test, since a failure would then prove nothing.
 pub async fn test_mutant(mutant: StoreMutant, seed: u64, seconds: u64) -> TestResult<MutantResult> {
     let baseline = Box::pin(mutant.round(seed, seconds, false)).await;
-    baseline.map_err(|fault| fault.context(&format!("{mutant:?}, without the injected bug")))?;
+    baseline.map_err(|error| error.context(&format!("{mutant:?}, without the injected bug")))?;
     for round in 1..=ROUNDS_MAX {
         let result = Box::pin(mutant.round(seed + round - 1, seconds, true)).await;
         if let Err(violation) = result {

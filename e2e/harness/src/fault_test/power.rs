@@ -18,7 +18,7 @@ use crate::store_cluster::{StoreCluster, StoreClusterConfig};
 /// Enough for the log and state of the few keys that are written.
 const DISK_MEBIBYTES: u64 = 192;
 /// When the power fails, in milliseconds after a trial starts writing.
-const MOMENT_MS: std::ops::Range<u64> = 200..2_000;
+const FAILURE_DELAY_MS: std::ops::Range<u64> = 200..2_000;
 /// Few keys, so that trials do not fill the disks.
 const KEYS: u64 = 2_000;
 
@@ -43,7 +43,7 @@ pub struct Options {
     /// Writes per second.
     pub rate: u32,
     /// Failpoints for all nodes, used to show that an injected bug is caught.
-    pub faults: String,
+    pub failpoints: String,
     /// Seed for the timing and targets of the power failures.
     pub seed: u64,
 }
@@ -52,11 +52,11 @@ pub struct Options {
 struct PowerLossTest<'a> {
     options: &'a Options,
     // Dropped first: a disk cannot be unmounted while a process uses it.
-    stores: StoreCluster,
+    cluster: StoreCluster,
     disks: LoopDisks,
-    ledger: AckedWrites,
+    acked: AckedWrites,
     random: StdRng,
-    next: u64,
+    next_write: u64,
 }
 
 /// Runs the test.
@@ -68,22 +68,22 @@ pub async fn run(options: &Options) -> TestResult<TestReport> {
     let mut test = PowerLossTest::start(options, root.path()).await?;
     let mut all_at_once = 0;
     for trial in 1..=options.trials {
-        let everybody = match options.nodes {
+        let all_nodes = match options.nodes {
             PowerLossScope::One => false,
             PowerLossScope::All => true,
             PowerLossScope::Both => trial % 2 == 0,
         };
-        all_at_once += usize::from(everybody);
-        let held = test.trial(trial, everybody).await;
-        held.map_err(|fault| fault.context(&format!("trial {trial}")))?;
+        all_at_once += usize::from(all_nodes);
+        let result = test.trial(trial, all_nodes).await;
+        result.map_err(|error| error.context(&format!("trial {trial}")))?;
     }
-    let end = test.stores.converged().await?;
+    let end = test.cluster.wait_converged().await?;
     Ok(TestReport {
         summary: format!(
             "{} power failures, {all_at_once} of them on all nodes at once: all {} acknowledged \
              writes were present each time; revision {}, digest {:032x} everywhere",
             options.trials,
-            test.ledger.count(),
+            test.acked.count(),
             end.revision,
             end.digest
         ),
@@ -93,50 +93,50 @@ pub async fn run(options: &Options) -> TestResult<TestReport> {
 
 impl<'a> PowerLossTest<'a> {
     async fn start(options: &'a Options, root: &Path) -> TestResult<Self> {
-        let mut plan = StoreClusterConfig::new(3, root).faults(&options.faults);
-        plan = plan.limit("resident-bytes", 0);
-        let disks = LoopDisks::below(&mut plan, root, DISK_MEBIBYTES)?;
+        let mut config = StoreClusterConfig::new(3, root).failpoints(&options.failpoints);
+        config = config.limit("resident-bytes", 0);
+        let disks = LoopDisks::create(&mut config, root, DISK_MEBIBYTES)?;
         Ok(Self {
             options,
-            stores: StoreCluster::start(plan).await?,
+            cluster: StoreCluster::start(config).await?,
             disks,
-            ledger: AckedWrites::new(KEYS),
+            acked: AckedWrites::new(KEYS),
             random: StdRng::seed_from_u64(options.seed),
-            next: 0,
+            next_write: 0,
         })
     }
 
-    async fn trial(&mut self, trial: usize, everybody: bool) -> TestResult<()> {
-        let victims = self.victims(everybody).await?;
-        let shape = WriteLoadConfig {
+    async fn trial(&mut self, trial: usize, all_nodes: bool) -> TestResult<()> {
+        let victims = self.victims(all_nodes).await?;
+        let config = WriteLoadConfig {
             rate: self.options.rate,
             keys: KEYS,
             value_bytes: 200,
-            first: self.next,
+            first_number: self.next_write,
         };
-        let load = WriteLoad::start(self.stores.clients(), shape);
-        let moment = self.random.random_range(MOMENT_MS);
-        tokio::time::sleep(Duration::from_millis(moment)).await;
-        self.fail(&victims).await?;
+        let load = WriteLoad::start(self.cluster.clients(), config);
+        let delay_ms = self.random.random_range(FAILURE_DELAY_MS);
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+        self.cut_power(&victims).await?;
         for name in &victims {
-            self.disks.of(name)?.restore()?;
-            self.stores.restart(name)?;
+            self.disks.get(name)?.remount()?;
+            self.cluster.restart(name)?;
         }
-        self.stores.ready().await?;
+        self.cluster.wait_ready().await?;
         let log = load.stop().await?;
-        self.next = log.next;
+        self.next_write = log.next_number;
         let acks = log.acks.len();
-        eprintln!("trial {trial}: power of {victims:?} failed after {moment} ms; {acks} writes");
-        self.ledger.absorb(&log)?;
+        eprintln!("trial {trial}: power of {victims:?} failed after {delay_ms} ms; {acks} writes");
+        self.acked.add_log(&log)?;
         self.verify().await
     }
 
-    async fn victims(&mut self, everybody: bool) -> TestResult<Vec<String>> {
-        let names = self.stores.names();
-        if everybody {
+    async fn victims(&mut self, all_nodes: bool) -> TestResult<Vec<String>> {
+        let names = self.cluster.names();
+        if all_nodes {
             return Ok(names);
         }
-        let leader = self.stores.leader().await?;
+        let leader = self.cluster.leader().await?;
         let any = names.choose(&mut self.random).cloned();
         let hit = if self.random.random_bool(0.5) {
             Some(leader)
@@ -146,22 +146,22 @@ impl<'a> PowerLossTest<'a> {
         Ok(hit.into_iter().collect())
     }
 
-    async fn fail(&mut self, victims: &[String]) -> TestResult<()> {
+    async fn cut_power(&mut self, victims: &[String]) -> TestResult<()> {
         for name in victims {
-            self.disks.of(name)?.fail()?;
+            self.disks.get(name)?.cut_power()?;
         }
         for name in victims {
-            self.stores.kill(name).await?;
+            self.cluster.kill(name).await?;
         }
         Ok(())
     }
 
     async fn verify(&mut self) -> TestResult<()> {
-        self.stores.converged().await?;
-        for name in self.stores.names() {
-            let there = dump(&self.stores.client(&name)?).await?;
-            let verified = self.ledger.verify(&there);
-            verified.map_err(|fault| fault.context(&format!("replica `{name}`")))?;
+        self.cluster.wait_converged().await?;
+        for name in self.cluster.names() {
+            let contents = dump(&self.cluster.client(&name)?).await?;
+            let verified = self.acked.verify(&contents);
+            verified.map_err(|error| error.context(&format!("replica `{name}`")))?;
         }
         Ok(())
     }

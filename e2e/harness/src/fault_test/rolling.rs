@@ -29,31 +29,31 @@ pub struct Options {
 /// Fails if a request fails or a guarantee is violated.
 pub async fn run(options: &Options) -> TestResult<TestReport> {
     let root = tempfile::tempdir()?;
-    let mut stores = StoreCluster::start(StoreClusterConfig::new(3, root.path())).await?;
-    let shape = WriteLoadConfig {
+    let mut cluster = StoreCluster::start(StoreClusterConfig::new(3, root.path())).await?;
+    let config = WriteLoadConfig {
         rate: options.rate,
         keys: u64::MAX,
         value_bytes: 100,
-        first: 0,
+        first_number: 0,
     };
-    let load = WriteLoad::start(stores.clients(), shape);
+    let load = WriteLoad::start(cluster.clients(), config);
     for round in 1..=options.rounds {
-        for name in stores.names() {
-            let led = stores.leader().await? == name;
-            stores.stop(&name).await?;
-            stores.restart(&name)?;
-            stores.serving(&name).await?;
+        for name in cluster.names() {
+            let led = cluster.leader().await? == name;
+            cluster.stop(&name).await?;
+            cluster.restart(&name)?;
+            cluster.wait_serving(&name).await?;
             let role = if led { "the leader" } else { "a follower" };
             eprintln!("round {round}: `{name}`, {role}, was stopped and is back");
         }
     }
     let log = load.stop().await?;
-    let end = stores.converged().await?;
+    let end = cluster.wait_converged().await?;
     error::ensure(log.failed.is_empty(), || {
         let (failed, first) = (log.failed.len(), log.failed.first());
         format!("{failed} writes failed in spite of a retry, the first: {first:?}")
     })?;
-    verify_all(&stores, &log).await?;
+    verify_all(&cluster, &log).await?;
     let gap = milliseconds(longest_gap(&log.acks));
     Ok(TestReport {
         summary: format!(
@@ -74,7 +74,9 @@ pub async fn run(options: &Options) -> TestResult<TestReport> {
 }
 
 fn longest_gap(acks: &[AckedWrite]) -> Duration {
-    let pairs = acks.windows(2).map(|pair| (pair[0].ended, pair[1].ended));
+    let pairs = acks
+        .windows(2)
+        .map(|pair| (pair[0].acked_at, pair[1].acked_at));
     let gaps = pairs.map(|(earlier, later)| later.saturating_duration_since(earlier));
     gaps.max().unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! Fuzzes server-side apply with a live object, its field managers and an applied configuration.
 
 use bytes::Bytes;
-use objects::body::{self, Media, RawBody};
+use objects::body::{self, BodyMediaType, RawBody};
 use objects::managed::apply::Applier;
 use objects::managed::managers::{ManagedFields, ManagerWrite};
 use objects::managed::{fields, validate};
@@ -9,7 +9,7 @@ use objects::object::{DEPTH_MAX, depth};
 use serde_json::Value;
 
 use super::decode::resource;
-use super::parts;
+use super::split_input;
 
 /// Input: a JSON object with managedFields, `\xff`, and a YAML configuration. The first two bytes
 /// select the kind and whether to force.
@@ -17,25 +17,27 @@ pub(super) fn feed(data: &[u8]) {
     let [choice, force, rest @ ..] = data else {
         return;
     };
-    let Some([live, config]) = parts(rest) else {
+    let Some([live, config]) = split_input(rest) else {
         return;
     };
-    let (Some(mut live), Some(config)) = (read(live, Media::Json), read(config, Media::Apply))
-    else {
+    let (Some(mut live), Some(config)) = (
+        parse_body(live, BodyMediaType::Json),
+        parse_body(config, BodyMediaType::Apply),
+    ) else {
         return;
     };
     let resource = resource(*choice);
-    let type_ = resource.type_();
+    let type_ = resource.merge_type();
     let own = live.get_mut("metadata").and_then(Value::as_object_mut);
     let owners = own.and_then(|metadata| metadata.remove("managedFields"));
-    let Ok(ledger) = ManagedFields::decode(owners.as_ref()) else {
+    let Ok(managed) = ManagedFields::decode(owners.as_ref()) else {
         return;
     };
-    if let Some(encoded) = ledger.encode() {
+    if let Some(encoded) = managed.encode() {
         let again =
             ManagedFields::decode(Some(&encoded)).expect("encoded managedFields can be decoded");
         assert!(
-            again.agrees(&ledger),
+            again.has_same_ownership(&managed),
             "managedFields changed in an encoding round trip"
         );
     }
@@ -44,8 +46,8 @@ pub(super) fn feed(data: &[u8]) {
     }
     let applier = Applier {
         type_,
-        scope: resource.scope(""),
-        claim: ManagerWrite {
+        scope: resource.write_scope(""),
+        writer: ManagerWrite {
             manager: "fuzz",
             api_version: "v1",
             subresource: "",
@@ -54,13 +56,13 @@ pub(super) fn feed(data: &[u8]) {
     };
     let size = live.to_string().len() + config.to_string().len();
     let forced = force % 2 == 1;
-    match applier.apply(&live, &config, ledger, forced) {
-        Ok((object, ledger)) => {
+    match applier.apply(&live, &config, managed, forced) {
+        Ok((object, managed)) => {
             assert!(
                 object.to_string().len() <= size,
                 "the merged object is larger than its inputs"
             );
-            again(&applier, &object, &config, ledger);
+            check_idempotent(&applier, &object, &config, managed);
         }
         Err(conflicts) => {
             assert!(
@@ -73,22 +75,27 @@ pub(super) fn feed(data: &[u8]) {
 
 /// Checks idempotence: a second apply succeeds, and a third changes nothing. (The second may
 /// restore a list or map that the first emptied and the configuration names.)
-fn again(applier: &Applier<'_>, object: &Value, config: &Value, ledger: ManagedFields) {
-    for entry in ledger.entries() {
+fn check_idempotent(applier: &Applier<'_>, object: &Value, config: &Value, managed: ManagedFields) {
+    for entry in managed.entries() {
         let encoded = fields::encode(&entry.fields);
         let decoded = fields::decode(&encoded).expect("encoded fields can be decoded");
         assert_eq!(decoded, entry.fields);
     }
-    let own = "a manager that owns all its applied fields has no conflicts";
-    let second = applier.apply(object, config, ledger, false);
-    let (object, ledger) = second.expect(own);
-    let before = ledger.clone();
-    let (same, after) = applier.apply(&object, config, ledger, false).expect(own);
+    let expectation = "a manager that owns all its applied fields has no conflicts";
+    let second = applier.apply(object, config, managed, false);
+    let (object, managed) = second.expect(expectation);
+    let before = managed.clone();
+    let (same, after) = applier
+        .apply(&object, config, managed, false)
+        .expect(expectation);
     assert_eq!(same, object, "the third apply changes the object");
-    assert!(after.agrees(&before), "the third apply changes the owners");
+    assert!(
+        after.has_same_ownership(&before),
+        "the third apply changes the owners"
+    );
 }
 
-fn read(text: &[u8], media: Media) -> Option<Value> {
+fn parse_body(text: &[u8], media: BodyMediaType) -> Option<Value> {
     let body = RawBody {
         bytes: Bytes::copy_from_slice(text),
         media,

@@ -9,11 +9,11 @@ use objects::registry::definition;
 use objects::user::User;
 use serde_json::{Value, json};
 
-use super::parts;
+use super::split_input;
 
 /// Input: an expression, `\xff`, an object, `\xff`, the old object.
 pub(super) fn feed(data: &[u8]) {
-    let Some([rule, object, old]) = parts(data) else {
+    let Some([rule, object, old]) = split_input(data) else {
         return;
     };
     let Ok(rule) = std::str::from_utf8(rule) else {
@@ -25,25 +25,25 @@ pub(super) fn feed(data: &[u8]) {
     ) else {
         return;
     };
-    of_policy(rule, &object, &old);
-    of_definition(rule, &object, &old);
+    evaluate_policy(rule, &object, &old);
+    evaluate_crd_rule(rule, &object, &old);
 }
 
-fn of_policy(rule: &str, object: &Value, old: &Value) {
+fn evaluate_policy(rule: &str, object: &Value, old: &Value) {
     let all = Declarations {
         params: true,
         authorizer: true,
         variables: None,
         ..Declarations::default()
     };
-    if let Ok(expression) = Expression::compile(rule, all, ExpectedType::Anything) {
+    if let Ok(expression) = Expression::compile(rule, all, ExpectedType::Any) {
         let (user, authorizer) = (User::new("fuzz", "people"), Authorizer::default());
-        let facts = RequestData::of(object.clone(), old.clone(), user, authorizer);
-        let _response = Inputs::new(&facts, Some(old)).evaluate_json(&expression);
+        let request = RequestData::from_objects(object.clone(), old.clone(), user, authorizer);
+        let _response = Inputs::new(&request, Some(old)).evaluate_json(&expression);
     }
 }
 
-fn of_definition(rule: &str, spec: &Value, old: &Value) {
+fn evaluate_crd_rule(rule: &str, spec: &Value, old: &Value) {
     let schema = json!({
         "type": "object",
         "properties": {"spec": {
@@ -66,13 +66,13 @@ fn of_definition(rule: &str, spec: &Value, old: &Value) {
             }],
         },
     });
-    let whole = |spec: &Value| {
+    let object = |spec: &Value| {
         json!({
             "apiVersion": "example.com/v1", "kind": "Fuzz", "metadata": {"name": "x"}, "spec": spec,
         })
     };
     for resource in definition::descriptors(&crd, None) {
-        let _created = validation::check(&resource, &whole(spec), None);
-        let _updated = validation::check(&resource, &whole(spec), Some(&whole(old)));
+        let _created = validation::check(&resource, &object(spec), None);
+        let _updated = validation::check(&resource, &object(spec), Some(&object(old)));
     }
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use apiserver::verbs::validation;
 use bytes::Bytes;
-use objects::body::{self, Media, ParsedBody, RawBody};
+use objects::body::{self, BodyMediaType, ParsedBody, RawBody};
 use objects::object::{self, DEPTH_MAX, depth};
 use objects::params::FieldValidation;
 use objects::registry::{ResourceDescriptor, ResourceRegistry};
@@ -30,7 +30,11 @@ pub(super) fn body(data: &[u8]) {
     let [choice, media, text @ ..] = data else {
         return;
     };
-    let media = [Media::Json, Media::Yaml, Media::Apply][usize::from(*media) % 3];
+    let media = [
+        BodyMediaType::Json,
+        BodyMediaType::Yaml,
+        BodyMediaType::Apply,
+    ][usize::from(*media) % 3];
     let body = RawBody {
         bytes: Bytes::copy_from_slice(text),
         media,
@@ -42,26 +46,30 @@ pub(super) fn body(data: &[u8]) {
         depth(&input.value) <= DEPTH_MAX,
         "nested too deeply to be read back"
     );
-    admit(resource(*choice), input);
+    check_decode(resource(*choice), input);
 }
 
 /// Checks that decoding is idempotent: its result decodes again unchanged.
-fn admit(resource: &ResourceDescriptor, input: ParsedBody) {
+fn check_decode(resource: &ResourceDescriptor, input: ParsedBody) {
     let Ok((object, _warnings)) = validation::decode(resource, input, FieldValidation::Warn) else {
         return;
     };
     // Validation may reject the object, but must not panic.
-    let _judged = validation::check(resource, &object, None);
+    let _result = validation::check(resource, &object, None);
     let mut again = object.clone();
     again["apiVersion"] = resource.api_version().into();
-    let again = validation::decode(resource, ParsedBody::of(again), FieldValidation::Strict);
+    let again = validation::decode(
+        resource,
+        ParsedBody::from_value(again),
+        FieldValidation::Strict,
+    );
     let (again, _) = again.expect("a decoded object decodes again without unknown fields");
     assert_eq!(again, object, "defaulting and pruning are idempotent");
-    stored(&object);
+    check_storage_round_trip(&object);
 }
 
 /// Checks that the object survives a storage round trip.
-fn stored(object: &Value) {
+fn check_storage_round_trip(object: &Value) {
     if object["metadata"]
         .as_object()
         .is_none_or(serde_json::Map::is_empty)
@@ -100,7 +108,7 @@ pub(super) fn protobuf(data: &[u8]) {
         };
         let found = registry().by_kind(group, Some(version), kind.unwrap_or_default());
         if let Some(resource) = found {
-            admit(&resource, ParsedBody::of(value));
+            check_decode(&resource, ParsedBody::from_value(value));
         }
     }
 }

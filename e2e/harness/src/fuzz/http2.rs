@@ -9,11 +9,11 @@ use http2::session::{Event, Http2Session};
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Size of each response body.
-const RESPONSE: usize = 100;
+const RESPONSE_BYTES: usize = 100;
 
 /// Maximum amplification: a nine-byte frame causes at most one response, with headers and one DATA
 /// frame.
-const FACTOR: usize = 64;
+const AMPLIFICATION_MAX: usize = 64;
 
 /// The first byte sets the chunk size for the rest of the input.
 pub(super) fn feed(data: &[u8]) {
@@ -21,7 +21,7 @@ pub(super) fn feed(data: &[u8]) {
         return;
     };
     let mut out = Vec::new();
-    let mut session = Http2Session::begin(&mut out);
+    let mut session = Http2Session::new(&mut out);
     let output = out.len();
     let input = [PREFACE, data].concat();
     let mut rest: Vec<u8> = Vec::new();
@@ -30,7 +30,7 @@ pub(super) fn feed(data: &[u8]) {
         let mut left = &rest[..];
         loop {
             let mut event = None;
-            match session.step(&mut left, &mut out, &mut event) {
+            match session.process_frame(&mut left, &mut out, &mut event) {
                 Ok(true) => event
                     .into_iter()
                     .for_each(|event| handle_event(event, &mut session, &mut out)),
@@ -43,7 +43,7 @@ pub(super) fn feed(data: &[u8]) {
         rest = left.to_vec();
     }
     assert!(
-        out.len() <= output + FACTOR * input.len(),
+        out.len() <= output + AMPLIFICATION_MAX * input.len(),
         "{} bytes for {}",
         out.len(),
         input.len()
@@ -54,10 +54,16 @@ pub(super) fn feed(data: &[u8]) {
 
 fn handle_event(event: Event, session: &mut Http2Session, out: &mut Vec<u8>) {
     match event {
-        Event::Request { stream, ends, .. } if ends => respond(stream, session, out),
-        Event::Data { stream, data, ends } => {
+        Event::Request {
+            stream, end_stream, ..
+        } if end_stream => respond(stream, session, out),
+        Event::Data {
+            stream,
+            data,
+            end_stream,
+        } => {
             session.release_capacity(stream, data.len(), out);
-            if ends {
+            if end_stream {
                 respond(stream, session, out);
             }
         }
@@ -67,6 +73,6 @@ fn handle_event(event: Event, session: &mut Http2Session, out: &mut Vec<u8>) {
 
 fn respond(stream: u32, session: &mut Http2Session, out: &mut Vec<u8>) {
     session.respond(stream, (StatusCode::OK, &HeaderMap::new()), false, out);
-    let mut piece = Bytes::from_static(&[b'.'; RESPONSE]);
-    session.data(stream, &mut piece, true, out);
+    let mut piece = Bytes::from_static(&[b'.'; RESPONSE_BYTES]);
+    session.send_data(stream, &mut piece, true, out);
 }

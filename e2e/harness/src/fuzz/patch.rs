@@ -3,27 +3,31 @@
 use apiserver::verbs::patch::apply_to;
 use apiserver::write::{ObjectWrite, WriteAction};
 use bytes::Bytes;
-use objects::body::{self, Media, ParsedBody, RawBody};
+use objects::body::{self, BodyMediaType, ParsedBody, RawBody};
 use objects::object::{DEPTH_MAX, depth};
 use objects::params::FieldValidation;
 use serde_json::Value;
 use std::sync::Arc;
 
 use super::decode::resource;
-use super::parts;
+use super::split_input;
 
 /// Input: an object, `\xff`, a patch. The first two bytes select the kind and the patch type.
 pub(super) fn feed(data: &[u8]) {
     let [choice, language, rest @ ..] = data else {
         return;
     };
-    let Some([object, patch]) = parts(rest) else {
+    let Some([object, patch]) = split_input(rest) else {
         return;
     };
     let (Some(mut object), Some(patch)) = (json(object), json(patch)) else {
         return;
     };
-    let media = [Media::JsonPatch, Media::MergePatch, Media::StrategicMerge];
+    let media = [
+        BodyMediaType::JsonPatch,
+        BodyMediaType::MergePatch,
+        BodyMediaType::StrategicMerge,
+    ];
     let media = media[usize::from(*language) % media.len()];
     let size = object.to_string().len() + patch.to_string().len();
     let write = ObjectWrite {
@@ -32,14 +36,14 @@ pub(super) fn feed(data: &[u8]) {
         namespace: None,
         name: "x".to_owned(),
         subresource: String::new(),
-        input: ParsedBody::of(patch),
+        input: ParsedBody::from_value(patch),
         validation: FieldValidation::Ignore,
     };
     if apply_to(&write, media, &mut object).is_ok() {
         // A JSON patch may copy up to three megabytes. No other patch type amplifies its input.
-        let most = size + (4 << 20);
+        let size_max = size + (4 << 20);
         assert!(
-            object.to_string().len() <= most,
+            object.to_string().len() <= size_max,
             "a patch grew without bound"
         );
         assert!(
@@ -52,7 +56,7 @@ pub(super) fn feed(data: &[u8]) {
 fn json(text: &[u8]) -> Option<Value> {
     let body = RawBody {
         bytes: Bytes::copy_from_slice(text),
-        media: Media::Json,
+        media: BodyMediaType::Json,
     };
     body::parse(&body).ok().map(|input| input.value)
 }

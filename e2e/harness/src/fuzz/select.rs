@@ -6,14 +6,14 @@ use objects::selector::Selector;
 use serde_json::json;
 
 use super::decode::resource;
-use super::parts;
+use super::split_input;
 
 /// Input: a label selector, `\xff`, a field selector. The first byte selects the kind.
 pub(super) fn selector(data: &[u8]) {
     let [choice, rest @ ..] = data else {
         return;
     };
-    let Some([labels, fields]) = parts(rest) else {
+    let Some([labels, fields]) = split_input(rest) else {
         return;
     };
     let (Ok(labels), Ok(fields)) = (std::str::from_utf8(labels), std::str::from_utf8(fields))
@@ -57,7 +57,7 @@ pub(super) fn query(data: &[u8]) {
             | read::ReadRevision::NotOlderThan(_) => None,
         };
         let again = Params {
-            continue_: read::token(revision, &wanted.start),
+            continue_: read::continue_token(revision, &wanted.start),
             ..params
         };
         assert_eq!(read::list_request(&again).ok().as_ref(), Some(&wanted));

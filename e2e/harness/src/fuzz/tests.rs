@@ -9,7 +9,7 @@ use super::{TARGETS, mutate};
 const COPIES: u64 = 20;
 
 fn corpus(name: &str) -> Vec<Vec<u8>> {
-    let dir = crate::host::repository()
+    let dir = crate::host::repository_root()
         .join("e2e")
         .join("fuzz/corpus")
         .join(name);
@@ -23,7 +23,7 @@ fn corpus(name: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn corpora_and_damaged_copies() {
+fn targets_accept_corpus_and_mutated_copies() {
     for target in TARGETS {
         let inputs = corpus(target.name);
         assert!(!inputs.is_empty(), "{} has no inputs", target.name);

@@ -102,7 +102,7 @@ impl GrpcClient {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(grpc::CONTENT_TYPE));
         headers.insert(TE, HeaderValue::from_static("trailers"));
         let response = self.send.send_request(request).await?;
-        let frame = read(response).await?;
+        let frame = read_body(response).await?;
         Ok(KvResponse::decode(&frame)?)
     }
 }
@@ -112,30 +112,30 @@ fn uri(addr: SocketAddr, path: &str) -> TestResult<Uri> {
 }
 
 /// Returns the body of a response whose gRPC status is OK.
-async fn read(response: Response<Incoming>) -> TestResult<Bytes> {
+async fn read_body(response: Response<Incoming>) -> TestResult<Bytes> {
     error::ensure(response.status().is_success(), || {
         format!("HTTP status {}", response.status())
     })?;
     // An error without a body has its status in the headers.
     let mut status = status(response.headers())?;
     let mut body = response.into_body();
-    let mut whole = Bytes::new();
+    let mut message = Bytes::new();
     while let Some(frame) = body.frame().await {
         let frame = frame?;
         if let Some(trailers) = frame.trailers_ref() {
             status = self::status(trailers)?;
         } else if let Ok(data) = frame.into_data() {
-            whole = joined(whole, data);
+            message = concat(message, data);
         }
     }
     error::ensure(status == GrpcStatus::Success, || {
         "the response ended without a grpc-status".to_owned()
     })?;
-    Ok(whole)
+    Ok(message)
 }
 
 /// Avoids a copy in the common case of a single chunk.
-fn joined(before: Bytes, data: Bytes) -> Bytes {
+fn concat(before: Bytes, data: Bytes) -> Bytes {
     if before.is_empty() {
         return data;
     }

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use store::KvItem;
 
 /// Size of the gRPC prefix: compression flag and length.
-const PREFIX: usize = 5;
+const PREFIX_BYTES: usize = 5;
 
 /// Protobuf's wire types.
 const VARINT: u64 = 0;
@@ -37,9 +37,9 @@ pub(crate) struct PutRequest {
 impl PutRequest {
     /// Encodes the framed request. Takes slices so that the caller can reuse its buffers.
     pub(crate) fn encode(key: &[u8], value: &[u8]) -> Bytes {
-        framed(key.len() + value.len() + 16, |to| {
-            delimited(to, 1, key);
-            delimited(to, 2, value);
+        encode_frame(key.len() + value.len() + 16, |to| {
+            put_delimited(to, 1, key);
+            put_delimited(to, 2, value);
         })
     }
 
@@ -48,7 +48,7 @@ impl PutRequest {
             key: Bytes::new(),
             value: Bytes::new(),
         };
-        for field in unframed(frame)? {
+        for field in decode_frame(frame)? {
             match field? {
                 (1, GrpcField::Delimited(key)) => put.key = frame.slice_ref(key),
                 (2, GrpcField::Delimited(value)) => put.value = frame.slice_ref(value),
@@ -69,9 +69,9 @@ pub(crate) struct RangeRequest {
 
 impl RangeRequest {
     pub(crate) fn encode(key: &[u8], serializable: bool) -> Bytes {
-        framed(key.len() + 16, |to| {
-            delimited(to, 1, key);
-            number(to, 7, u64::from(serializable));
+        encode_frame(key.len() + 16, |to| {
+            put_delimited(to, 1, key);
+            put_number(to, 7, u64::from(serializable));
         })
     }
 
@@ -80,7 +80,7 @@ impl RangeRequest {
             key: Bytes::new(),
             serializable: false,
         };
-        for field in unframed(frame)? {
+        for field in decode_frame(frame)? {
             match field? {
                 (1, GrpcField::Delimited(key)) => get.key = frame.slice_ref(key),
                 (7, GrpcField::Number(flag)) => get.serializable = flag != 0,
@@ -103,27 +103,27 @@ pub(crate) struct KvResponse {
 impl KvResponse {
     /// `PutResponse`.
     pub(crate) fn encode_put(revision: u64) -> Bytes {
-        framed(16, |to| header(to, revision))
+        encode_frame(16, |to| put_header(to, revision))
     }
 
     /// `RangeResponse` with at most one item.
     pub(crate) fn encode_get(revision: u64, item: Option<&KvItem>) -> Bytes {
         let bytes = item.map_or(0, |item| item.key.len() + item.value.len() + 64);
-        framed(bytes + 32, |to| {
-            header(to, revision);
+        encode_frame(bytes + 32, |to| {
+            put_header(to, revision);
             if let Some(item) = item {
-                delimited(to, 2, &key_value(item));
-                number(to, 4, 1);
+                put_delimited(to, 2, &key_value(item));
+                put_number(to, 4, 1);
             }
         })
     }
 
     pub(crate) fn decode(frame: &Bytes) -> Result<Self, MalformedGrpcMessage> {
         let mut response = Self::default();
-        for field in unframed(frame)? {
+        for field in decode_frame(frame)? {
             match field? {
-                (1, GrpcField::Delimited(header)) => response.revision = number_of(header, 3)?,
-                (2, GrpcField::Delimited(item)) => response.value_bytes = length_of(item, 5)?,
+                (1, GrpcField::Delimited(header)) => response.revision = find_number(header, 3)?,
+                (2, GrpcField::Delimited(item)) => response.value_bytes = find_length(item, 5)?,
                 (4, GrpcField::Number(count)) => response.count = count,
                 _ => {}
             }
@@ -132,23 +132,23 @@ impl KvResponse {
     }
 }
 
-fn header(to: &mut BytesMut, revision: u64) {
+fn put_header(to: &mut BytesMut, revision: u64) {
     let mut fields = BytesMut::with_capacity(16);
-    number(&mut fields, 3, revision);
-    delimited(to, 1, &fields);
+    put_number(&mut fields, 3, revision);
+    put_delimited(to, 1, &fields);
 }
 
 fn key_value(item: &KvItem) -> BytesMut {
     let mut fields = BytesMut::with_capacity(item.key.len() + item.value.len() + 48);
-    delimited(&mut fields, 1, &item.key);
-    number(&mut fields, 2, item.create_revision);
-    number(&mut fields, 3, item.mod_revision);
-    number(&mut fields, 4, item.version);
-    delimited(&mut fields, 5, &item.value);
+    put_delimited(&mut fields, 1, &item.key);
+    put_number(&mut fields, 2, item.create_revision);
+    put_number(&mut fields, 3, item.mod_revision);
+    put_number(&mut fields, 4, item.version);
+    put_delimited(&mut fields, 5, &item.value);
     fields
 }
 
-fn number_of(message: &[u8], wanted: u64) -> Result<u64, MalformedGrpcMessage> {
+fn find_number(message: &[u8], wanted: u64) -> Result<u64, MalformedGrpcMessage> {
     let mut found = 0;
     for field in GrpcFields(message) {
         if let (at, GrpcField::Number(value)) = field?
@@ -160,7 +160,7 @@ fn number_of(message: &[u8], wanted: u64) -> Result<u64, MalformedGrpcMessage> {
     Ok(found)
 }
 
-fn length_of(message: &[u8], wanted: u64) -> Result<usize, MalformedGrpcMessage> {
+fn find_length(message: &[u8], wanted: u64) -> Result<usize, MalformedGrpcMessage> {
     let mut found = 0;
     for field in GrpcFields(message) {
         if let (at, GrpcField::Delimited(value)) = field?
@@ -173,18 +173,20 @@ fn length_of(message: &[u8], wanted: u64) -> Result<usize, MalformedGrpcMessage>
 }
 
 /// Writes the prefix and one message into a single buffer.
-fn framed(capacity: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
-    let mut to = BytesMut::with_capacity(PREFIX + capacity);
-    to.put_bytes(0, PREFIX);
+fn encode_frame(capacity: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+    let mut to = BytesMut::with_capacity(PREFIX_BYTES + capacity);
+    to.put_bytes(0, PREFIX_BYTES);
     write(&mut to);
-    let length = u32::try_from(to.len() - PREFIX).expect("messages here are far below 4 GiB");
-    to[1..PREFIX].copy_from_slice(&length.to_be_bytes());
+    let length = u32::try_from(to.len() - PREFIX_BYTES).expect("messages here are far below 4 GiB");
+    to[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
     to.freeze()
 }
 
 /// Checks the prefix and returns the fields of the message.
-fn unframed(frame: &[u8]) -> Result<GrpcFields<'_>, MalformedGrpcMessage> {
-    let (prefix, message) = frame.split_at_checked(PREFIX).ok_or(MalformedGrpcMessage)?;
+fn decode_frame(frame: &[u8]) -> Result<GrpcFields<'_>, MalformedGrpcMessage> {
+    let (prefix, message) = frame
+        .split_at_checked(PREFIX_BYTES)
+        .ok_or(MalformedGrpcMessage)?;
     let length = u32::from_be_bytes(
         prefix[1..]
             .try_into()
@@ -198,20 +200,20 @@ fn unframed(frame: &[u8]) -> Result<GrpcFields<'_>, MalformedGrpcMessage> {
 }
 
 /// Protobuf omits zero values.
-fn number(to: &mut BytesMut, field: u64, value: u64) {
+fn put_number(to: &mut BytesMut, field: u64, value: u64) {
     if value != 0 {
-        varint(to, field << 3 | VARINT);
-        varint(to, value);
+        put_varint(to, field << 3 | VARINT);
+        put_varint(to, value);
     }
 }
 
-fn delimited(to: &mut BytesMut, field: u64, value: &[u8]) {
-    varint(to, field << 3 | DELIMITED);
-    varint(to, value.len() as u64);
+fn put_delimited(to: &mut BytesMut, field: u64, value: &[u8]) {
+    put_varint(to, field << 3 | DELIMITED);
+    put_varint(to, value.len() as u64);
     to.put_slice(value);
 }
 
-fn varint(to: &mut BytesMut, mut value: u64) {
+fn put_varint(to: &mut BytesMut, mut value: u64) {
     while value >= 0x80 {
         to.put_u8((value & 0x7f) as u8 | 0x80);
         value >>= 7;
@@ -286,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_return_as_they_were_sent() {
+    fn requests_round_trip() {
         let put = PutRequest::decode(&PutRequest::encode(b"key", &[7; 256])).unwrap();
         assert_eq!((&put.key[..], &put.value[..]), (&b"key"[..], &[7; 256][..]));
         for serializable in [false, true] {
@@ -317,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_protobuf() {
+    fn encoding_matches_protobuf() {
         assert_eq!(
             &PutRequest::encode(b"a", b"bc")[..],
             b"\0\0\0\0\x07\x0a\x01a\x12\x02bc"
@@ -329,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_refused() {
+    fn malformed_messages_are_rejected() {
         let whole = PutRequest::encode(b"key", b"value");
         for end in 0..whole.len() {
             assert_eq!(

@@ -43,14 +43,14 @@ pub async fn serve(
             accepted = listener.accept() => {
                 let (stream, _peer) = accepted?;
                 stream.set_nodelay(true)?;
-                connections.spawn(connection(stream, store.clone()));
+                connections.spawn(serve_connection(stream, store.clone()));
             }
             Some(_ended) = connections.join_next() => {}
         }
     }
 }
 
-async fn connection(stream: TcpStream, store: ReplicatedStore) {
+async fn serve_connection(stream: TcpStream, store: ReplicatedStore) {
     let service = service_fn(move |request| respond(store.clone(), request));
     let served = http2::Builder::new(TokioExecutor::new())
         .initial_stream_window_size(grpc::WINDOW_BYTES)

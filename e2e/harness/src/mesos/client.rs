@@ -16,7 +16,7 @@ use crate::{TestError, TestResult, error};
 const RECORD_MAX: usize = 64 << 20;
 
 /// Capacity of the event queue.
-const BACKLOG: usize = 1_024;
+const EVENT_QUEUE_CAPACITY: usize = 1_024;
 
 /// The header that identifies a subscription.
 pub(crate) const STREAM_ID: &str = "Mesos-Stream-Id";
@@ -63,10 +63,10 @@ impl MesosEndpoint {
     pub fn request(&self, call: &Value, stream: Option<&str>) -> RawHttpRequest {
         let body = wire::encode(self.call, self.format, call);
         let request = RawHttpRequest::new("POST", self.path, body)
-            .with("Content-Type", self.format.media())
-            .with("Accept", self.format.media());
+            .with_header("Content-Type", self.format.media_type())
+            .with_header("Accept", self.format.media_type());
         match stream {
-            Some(id) => request.with(STREAM_ID, id),
+            Some(id) => request.with_header(STREAM_ID, id),
             None => request,
         }
     }
@@ -77,8 +77,8 @@ impl MesosEndpoint {
     /// Fails if the response is not a RecordIO stream.
     pub async fn subscribe(&self, call: &Value) -> TestResult<MesosEventStream> {
         let mut socket = RawHttpConnection::open(&self.address).await?;
-        socket.send(&self.request(call, None).bytes()).await?;
-        let head = socket.head().await?;
+        socket.send(&self.request(call, None).to_bytes()).await?;
+        let head = socket.read_head().await?;
         if head.status != 200 || !head.is_chunked() {
             return Err(TestError::new(format!(
                 "SUBSCRIBE to {}: {head:?}",
@@ -86,9 +86,9 @@ impl MesosEndpoint {
             )));
         }
         self.check_media_type(&head)?;
-        let (send, events) = mpsc::channel(BACKLOG);
+        let (send, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut reader = JoinSet::new();
-        reader.spawn(read(socket, self.event, self.format, send));
+        reader.spawn(read_events(socket, self.event, self.format, send));
         Ok(MesosEventStream {
             id: head.header(STREAM_ID).map(str::to_owned),
             events,
@@ -99,7 +99,7 @@ impl MesosEndpoint {
     /// Checks that the media type has no parameters, since some clients compare it verbatim.
     fn check_media_type(&self, head: &RawResponseHead) -> TestResult<()> {
         let media = head.header("content-type").unwrap_or_default();
-        error::ensure(media == self.format.media(), || {
+        error::ensure(media == self.format.media_type(), || {
             format!("unexpected content type of the event stream: `{media}`")
         })
     }
@@ -125,7 +125,7 @@ impl MesosEventStream {
     }
 }
 
-async fn read(
+async fn read_events(
     mut socket: RawHttpConnection,
     message: MesosMessageType,
     format: MesosWireFormat,
@@ -133,7 +133,7 @@ async fn read(
 ) {
     let mut records = RecordIoDecoder::new(RECORD_MAX);
     loop {
-        let event = next(&mut socket, &mut records, message, format).await;
+        let event = read_event(&mut socket, &mut records, message, format).await;
         let last = event.is_err();
         if send.send(event).await.is_err() || last {
             return;
@@ -141,16 +141,16 @@ async fn read(
     }
 }
 
-async fn next(
+async fn read_event(
     socket: &mut RawHttpConnection,
     records: &mut RecordIoDecoder,
     message: MesosMessageType,
     format: MesosWireFormat,
 ) -> TestResult<Value> {
-    let chunk = socket.chunk().await?;
+    let chunk = socket.read_chunk().await?;
     let chunk = chunk.ok_or_else(|| TestError::new("the server ended the stream"))?;
-    let mut whole = records.push(&chunk)?;
-    match (whole.pop(), whole.is_empty()) {
+    let mut complete = records.push(&chunk)?;
+    match (complete.pop(), complete.is_empty()) {
         (Some(record), true) => Ok(wire::decode(message, format, &record)?),
         (_, _) => Err(TestError::new(format!(
             "a chunk of {} bytes is not one record: {}",

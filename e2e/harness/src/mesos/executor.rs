@@ -24,7 +24,7 @@ use super::table::{CallTable, TableContext};
 use crate::{TestError, TestResult, wait};
 
 /// Timeout for resubscribing after an agent restart.
-const RETURN_MAX: Duration = Duration::from_secs(300);
+const RESUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Encodes bytes as in the API's JSON.
 #[must_use]
@@ -34,7 +34,7 @@ pub fn base64(bytes: &[u8]) -> String {
 
 /// Decodes a bytes field as text. Returns an empty string if it is invalid.
 #[must_use]
-pub fn text(field: &Value) -> String {
+pub fn decode_text(field: &Value) -> String {
     let bytes = STANDARD
         .decode(field.as_str().unwrap_or_default())
         .unwrap_or_default();
@@ -65,16 +65,16 @@ enum ExecutorFlow {
 /// Fails if the executor environment is missing, or the agent rejects a call or does not come back.
 pub async fn run(format: MesosWireFormat) -> TestResult<()> {
     let mut executor = TestExecutor {
-        endpoint: MesosEndpoint::executor(&variable("MESOS_AGENT_ENDPOINT")?, format),
-        framework: variable("MESOS_FRAMEWORK_ID")?,
-        id: variable("MESOS_EXECUTOR_ID")?,
+        endpoint: MesosEndpoint::executor(&env_var("MESOS_AGENT_ENDPOINT")?, format),
+        framework: env_var("MESOS_FRAMEWORK_ID")?,
+        id: env_var("MESOS_EXECUTOR_ID")?,
         tasks: BTreeMap::new(),
         updates: Vec::new(),
     };
     loop {
         let mut stream = wait::until(
             "the agent to accept the subscription",
-            RETURN_MAX,
+            RESUBSCRIBE_TIMEOUT,
             async || executor.subscribe().await,
         )
         .await?;
@@ -87,12 +87,12 @@ pub async fn run(format: MesosWireFormat) -> TestResult<()> {
     }
 }
 
-fn variable(name: &str) -> TestResult<String> {
+fn env_var(name: &str) -> TestResult<String> {
     std::env::var(name).map_err(|e| TestError::from(e).context(name))
 }
 
 impl TestExecutor {
-    fn call_of(&self, kind: &str, message: &Value) -> Value {
+    fn build_call(&self, kind: &str, message: &Value) -> Value {
         let mut call = json!({
             "type": kind,
             "framework_id": {"value": self.framework},
@@ -111,16 +111,16 @@ impl TestExecutor {
             .collect();
         let message = json!({"unacknowledged_tasks": tasks, "unacknowledged_updates": updates});
         self.endpoint
-            .subscribe(&self.call_of("SUBSCRIBE", &message))
+            .subscribe(&self.build_call("SUBSCRIBE", &message))
             .await
     }
 
     /// Sends a call on a new connection, like a client without keep-alive. If the agent is down,
     /// updates are resent later and messages are lost, as in Mesos.
     async fn call(&self, kind: &str, message: &Value) -> TestResult<()> {
-        let request = self.endpoint.request(&self.call_of(kind, message), None);
+        let request = self.endpoint.request(&self.build_call(kind, message), None);
         match http::round_trip(&self.endpoint.address, &request).await {
-            Ok(response) => response.expect(202).map(drop),
+            Ok(response) => response.expect_status(202).map(drop),
             Err(_) => Ok(()),
         }
     }
@@ -130,11 +130,11 @@ impl TestExecutor {
             "LAUNCH" => self.launch(&event["launch"]["task"]).await?,
             "KILL" => {
                 let task = event["kill"]["task_id"]["value"].clone();
-                self.report(&task, "TASK_KILLED").await?;
+                self.send_update(&task, "TASK_KILLED").await?;
             }
             "MESSAGE" => {
-                let heard = format!("heard: {}", text(&event["message"]["data"]));
-                self.send_message(&heard).await?;
+                let echo = format!("heard: {}", decode_text(&event["message"]["data"]));
+                self.send_message(&echo).await?;
             }
             "ACKNOWLEDGED" => {
                 let acknowledged = &event["acknowledged"];
@@ -157,35 +157,35 @@ impl TestExecutor {
         let id = task["task_id"]["value"].clone();
         let name = id.as_str().unwrap_or_default().to_owned();
         self.tasks.insert(name, task.clone());
-        self.report(&id, "TASK_RUNNING").await?;
-        let data = text(&task["data"]);
+        self.send_update(&id, "TASK_RUNNING").await?;
+        let data = decode_text(&task["data"]);
         match data.split_once(' ').unwrap_or((&data, "")) {
-            ("end", _) => self.report(&id, "TASK_FINISHED").await,
+            ("end", _) => self.send_update(&id, "TASK_FINISHED").await,
             ("table", file) => {
-                let faults = self.check_table(Path::new(file)).await?;
-                self.send_message(&faults.join("\n")).await?;
-                self.report(&id, "TASK_FINISHED").await
+                let failures = self.check_table(Path::new(file)).await?;
+                self.send_message(&failures.join("\n")).await?;
+                self.send_update(&id, "TASK_FINISHED").await
             }
             ("stay", _) => Ok(()),
-            (_, _) => self.report(&id, "TASK_FAILED").await,
+            (_, _) => self.send_update(&id, "TASK_FAILED").await,
         }
     }
 
     /// Runs a table against the executor API and returns the rows that fail.
     async fn check_table(&self, file: &Path) -> TestResult<Vec<String>> {
         let context = TableContext::new(&self.endpoint.address, "/api/v1/executor")
-            .with("framework", &self.framework)
-            .with("executor", &self.id);
+            .with_variable("framework", &self.framework)
+            .with_variable("executor", &self.id);
         CallTable::read(file)?.run(&context).await
     }
 
-    async fn send_message(&self, words: &str) -> TestResult<()> {
-        let message = json!({"data": base64(words.as_bytes())});
+    async fn send_message(&self, message_text: &str) -> TestResult<()> {
+        let message = json!({"data": base64(message_text.as_bytes())});
         self.call("MESSAGE", &message).await
     }
 
     /// Sends a status update and keeps it until it is acknowledged.
-    async fn report(&mut self, task: &Value, state: &str) -> TestResult<()> {
+    async fn send_update(&mut self, task: &Value, state: &str) -> TestResult<()> {
         let status = json!({
             "task_id": {"value": task},
             "state": state,

@@ -17,10 +17,10 @@ use crate::{TestError, TestResult, error, host, objects, wait};
 const NAME: &str = "flink";
 
 /// Timeout for the session to start and for a job to finish. Workers first fetch 200 MB.
-const JOB_MAX: Duration = Duration::from_secs(600);
+const JOB_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Timeout for idle workers to stop, which Flink does after `IDLE_MS`.
-const GONE_MAX: Duration = Duration::from_secs(120);
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long a worker may idle.
 const IDLE_MS: u32 = 5_000;
@@ -36,7 +36,7 @@ SELECT SUM(n) FROM numbers;
 const EXPECTED_SUM: &str = "500500";
 
 /// Packages that this Flink version accesses by reflection, which Java 17 forbids by default.
-const OPENED: [&str; 13] = [
+const OPENED_PACKAGES: [&str; 13] = [
     "java.lang",
     "java.lang.invoke",
     "java.lang.reflect",
@@ -56,7 +56,7 @@ const OPENED: [&str; 13] = [
 #[derive(Clone, Debug)]
 pub struct Flink {
     home: PathBuf,
-    hadoop: String,
+    hadoop_classpath: String,
     library: PathBuf,
 }
 
@@ -64,9 +64,9 @@ pub struct Flink {
 #[derive(Debug)]
 struct FlinkSession<'a> {
     flink: &'a Flink,
-    up: &'a UpCluster,
-    settings: PathBuf,
-    rest: String,
+    cluster: &'a UpCluster,
+    conf_dir: PathBuf,
+    rest_address: String,
 }
 
 impl Flink {
@@ -75,29 +75,29 @@ impl Flink {
     /// # Errors
     /// Fails if the installation fails or Stoa's JNI library has not been built.
     pub async fn install() -> TestResult<Self> {
-        let library = spark::library()?;
-        let kit = InstallCache::open()?;
-        let home = kit.flink().await?;
-        let jars = kit.spark().await?.join("home/jars");
-        let hadoop = hadoop(&jars)?;
+        let library = spark::libmesos_path()?;
+        let cache = InstallCache::open()?;
+        let home = cache.flink().await?;
+        let jars = cache.spark().await?.join("home/jars");
+        let hadoop = hadoop_classpath(&jars)?;
         Ok(Self {
             home,
-            hadoop,
+            hadoop_classpath: hadoop,
             library,
         })
     }
 
-    fn line(&self, script: &str, settings: &Path) -> JobCommand {
+    fn command(&self, script: &str, conf_dir: &Path) -> JobCommand {
         JobCommand::new(self.home.join("bin").join(script))
             .env("MESOS_NATIVE_JAVA_LIBRARY", &self.library)
-            .env("HADOOP_CLASSPATH", &self.hadoop)
-            .env("FLINK_CONF_DIR", settings)
-            .env("JVM_ARGS", java())
+            .env("HADOOP_CLASSPATH", &self.hadoop_classpath)
+            .env("FLINK_CONF_DIR", conf_dir)
+            .env("JVM_ARGS", jvm_args())
     }
 }
 
 /// The class path of Hadoop's client.
-fn hadoop(jars: &Path) -> TestResult<String> {
+fn hadoop_classpath(jars: &Path) -> TestResult<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(jars)? {
         let path = entry?.path();
@@ -113,8 +113,8 @@ fn hadoop(jars: &Path) -> TestResult<String> {
     Ok(found.join(":"))
 }
 
-fn java() -> String {
-    let opened = OPENED.map(|name| format!("--add-opens=java.base/{name}=ALL-UNNAMED"));
+fn jvm_args() -> String {
+    let opened = OPENED_PACKAGES.map(|name| format!("--add-opens=java.base/{name}=ALL-UNNAMED"));
     let exported = "--add-exports=java.base/sun.net.util=ALL-UNNAMED";
     format!("{exported} {}", opened.join(" "))
 }
@@ -123,12 +123,12 @@ impl FlinkSession<'_> {
     /// Writes a configuration next to the cluster's files, leaving the installation unchanged. The
     /// directory must be named `conf`, because Flink ships it to workers under its own name.
     fn configure(&self) -> TestResult<()> {
-        fs::create_dir(&self.settings)?;
+        fs::create_dir(&self.conf_dir)?;
         for entry in fs::read_dir(self.flink.home.join("conf"))? {
             let entry = entry?;
-            fs::copy(entry.path(), self.settings.join(entry.file_name()))?;
+            fs::copy(entry.path(), self.conf_dir.join(entry.file_name()))?;
         }
-        let port = self.rest.rsplit(':').next().unwrap_or_default();
+        let port = self.rest_address.rsplit(':').next().unwrap_or_default();
         let text = format!(
             "mesos.master: {master}\n\
              mesos.resourcemanager.framework.name: {NAME}\n\
@@ -146,20 +146,22 @@ impl FlinkSession<'_> {
              parallelism.default: 1\n\
              resourcemanager.taskmanager-timeout: {IDLE_MS}\n\
              env.java.opts: {java}\n",
-            master = self.up.master(),
+            master = self.cluster.master(),
             rpc = host::free_port()?,
-            java = java()
+            java = jvm_args()
         );
-        Ok(fs::write(self.settings.join("flink-conf.yaml"), text)?)
+        Ok(fs::write(self.conf_dir.join("flink-conf.yaml"), text)?)
     }
 
     /// Waits until the session has subscribed and accepts jobs.
-    async fn ready(&self, job: &mut ExternalJob) -> TestResult<String> {
-        wait::until("the session to respond", JOB_MAX, async || {
+    async fn wait_ready(&self, job: &mut ExternalJob) -> TestResult<String> {
+        wait::until("the session to respond", JOB_TIMEOUT, async || {
             error::ensure(job.is_running()?, || "it has exited".to_owned())?;
             let request = RawHttpRequest::new("GET", "/overview", Vec::new());
-            http::round_trip(&self.rest, &request).await?.expect(200)?;
-            let status = self.up.framework(NAME).await?.status;
+            http::round_trip(&self.rest_address, &request)
+                .await?
+                .expect_status(200)?;
+            let status = self.cluster.framework(NAME).await?.status;
             let connection = status.unwrap_or_default().connection;
             error::ensure(connection.is_some_and(|c| c.connected), || {
                 "it has not subscribed".to_owned()
@@ -169,15 +171,21 @@ impl FlinkSession<'_> {
         Ok("it has subscribed and accepts jobs".to_owned())
     }
 
-    async fn sum(&self) -> TestResult<String> {
-        let file = self.up.root().join("job.sql");
+    async fn run_sum_job(&self) -> TestResult<String> {
+        let file = self.cluster.root().join("job.sql");
         fs::write(&file, JOB)?;
-        let line = self.flink.line("sql-client.sh", &self.settings);
-        let line = line.args(&["embedded", "-f"]).arg(file);
-        let output = ExternalJob::run(&line, self.up.root(), "sql.log", JOB_MAX).await?;
+        let command = self.flink.command("sql-client.sh", &self.conf_dir);
+        let command = command.args(&["embedded", "-f"]).arg(file);
+        let output =
+            ExternalJob::run(&command, self.cluster.root(), "sql.log", JOB_TIMEOUT).await?;
         // The log also has earlier jobs. The last number belongs to this one.
-        let last = output.lines().rev().find_map(|line| {
-            let number = line.trim().trim_end_matches('|').rsplit('|').next()?.trim();
+        let last = output.lines().rev().find_map(|command| {
+            let number = command
+                .trim()
+                .trim_end_matches('|')
+                .rsplit('|')
+                .next()?
+                .trim();
             number.parse::<u64>().ok()
         });
         let last =
@@ -185,32 +193,39 @@ impl FlinkSession<'_> {
         error::ensure(last.to_string() == EXPECTED_SUM, || {
             format!("the sum is {last}, not {EXPECTED_SUM}")
         })?;
-        fs::remove_file(self.up.root().join("sql.log"))?;
+        fs::remove_file(self.cluster.root().join("sql.log"))?;
         Ok(format!("the sum is {last}"))
     }
 
-    async fn idle_workers_stop(&self) -> TestResult<String> {
-        wait::until("idle workers to stop", GONE_MAX, async || {
-            let tasks = self.up.tasks(NAME).await?;
-            let going = tasks.iter().filter(|t| !objects::state(t).is_terminal());
-            let going = going.count();
+    async fn wait_idle_workers_stopped(&self) -> TestResult<String> {
+        wait::until("idle workers to stop", STOP_TIMEOUT, async || {
+            let tasks = self.cluster.tasks(NAME).await?;
+            let active = tasks.iter().filter(|t| !objects::state(t).is_terminal());
+            let active = active.count();
             error::ensure(!tasks.is_empty(), || "no worker was started".to_owned())?;
-            error::ensure(going == 0, || format!("{going} are still running"))?;
+            error::ensure(active == 0, || format!("{active} are still running"))?;
             Ok(format!("{} were started, none is left", tasks.len()))
         })
         .await
     }
 
     /// Tears down the framework, which would otherwise stay until its failover timeout.
-    async fn torn_down(&self) -> TestResult<String> {
-        let id = self.up.framework(NAME).await?.metadata.name;
+    async fn tear_down(&self) -> TestResult<String> {
+        let id = self.cluster.framework(NAME).await?.metadata.name;
         let body = format!("frameworkId={}", id.unwrap_or_default());
         let request = RawHttpRequest::new("POST", "/master/teardown", body.into_bytes())
-            .with("Content-Type", "application/x-www-form-urlencoded");
-        let master = self.up.master().split(',').next().unwrap_or_default();
-        http::round_trip(master, &request).await?.expect(200)?;
-        wait::until("the framework to end", GONE_MAX, async || {
-            let status = self.up.framework(NAME).await?.status.unwrap_or_default();
+            .with_header("Content-Type", "application/x-www-form-urlencoded");
+        let master = self.cluster.master().split(',').next().unwrap_or_default();
+        http::round_trip(master, &request)
+            .await?
+            .expect_status(200)?;
+        wait::until("the framework to end", STOP_TIMEOUT, async || {
+            let status = self
+                .cluster
+                .framework(NAME)
+                .await?
+                .status
+                .unwrap_or_default();
             error::ensure(status.ended_at.is_some(), || "it has not ended".to_owned())
         })
         .await?;
@@ -227,26 +242,34 @@ pub async fn run(flink: &Flink, keep: bool) -> TestResult<MesosReport> {
     let up = UpCluster::start().await?;
     let session = FlinkSession {
         flink,
-        up: &up,
-        settings: up.root().join("conf"),
-        rest: format!("127.0.0.1:{}", host::free_port()?),
+        cluster: &up,
+        conf_dir: up.root().join("conf"),
+        rest_address: format!("127.0.0.1:{}", host::free_port()?),
     };
     session.configure()?;
-    let line = flink.line("mesos-appmaster.sh", &session.settings);
-    let mut job = ExternalJob::start(&line, up.root(), "session.log")?;
-    report.check("a session", session.ready(&mut job)).await;
-    report.check("a SQL job", session.sum()).await;
+    let command = flink.command("mesos-appmaster.sh", &session.conf_dir);
+    let mut job = ExternalJob::start(&command, up.root(), "session.log")?;
     report
-        .check("idle workers are released", session.idle_workers_stop())
+        .check("a session", session.wait_ready(&mut job))
+        .await;
+    report.check("a SQL job", session.run_sum_job()).await;
+    report
+        .check(
+            "idle workers are released",
+            session.wait_idle_workers_stopped(),
+        )
         .await;
     let again = async {
         let server = up.kill_server_of(NAME).await?;
-        session.ready(&mut job).await?;
-        Ok(format!("{server} was killed; {}", session.sum().await?))
+        session.wait_ready(&mut job).await?;
+        Ok(format!(
+            "{server} was killed; {}",
+            session.run_sum_job().await?
+        ))
     };
     report.check("another job after a server died", again).await;
-    job.stop(GONE_MAX).await?;
-    report.check("teardown", session.torn_down()).await;
+    job.stop(STOP_TIMEOUT).await?;
+    report.check("teardown", session.tear_down()).await;
     up.finish(keep).await?;
     Ok(report)
 }

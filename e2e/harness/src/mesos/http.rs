@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use crate::{TestError, TestResult, wait};
 
 /// Response timeout. The server delays a 503 by a few seconds.
-const RESPONSE_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum chunk size, far above any record in these tests.
 const CHUNK_MAX: usize = 1 << 30;
@@ -42,15 +42,15 @@ impl RawHttpRequest {
 
     /// Sets a header, replacing any of the same name.
     #[must_use]
-    pub fn with(self, name: &str, value: &str) -> Self {
-        let mut request = self.without(name);
+    pub fn with_header(self, name: &str, value: &str) -> Self {
+        let mut request = self.without_header(name);
         request.headers.push((name.to_owned(), value.to_owned()));
         request
     }
 
     /// Removes a header.
     #[must_use]
-    pub fn without(mut self, name: &str) -> Self {
+    pub fn without_header(mut self, name: &str) -> Self {
         self.headers
             .retain(|(other, _)| !other.eq_ignore_ascii_case(name));
         self
@@ -58,7 +58,7 @@ impl RawHttpRequest {
 
     /// Serialises the request.
     #[must_use]
-    pub fn bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut text = format!("{} {} HTTP/1.1\r\nHost: stoa\r\n", self.method, self.path);
         for (name, value) in &self.headers {
             text.push_str(&format!("{name}: {value}\r\n"));
@@ -125,7 +125,7 @@ impl RawHttpResponse {
     ///
     /// # Errors
     /// Fails with the actual status and body.
-    pub fn expect(self, status: u16) -> TestResult<Self> {
+    pub fn expect_status(self, status: u16) -> TestResult<Self> {
         if self.head.status == status {
             return Ok(self);
         }
@@ -167,7 +167,7 @@ impl RawHttpConnection {
     /// # Errors
     /// Fails if there is no valid response in time.
     pub async fn round_trip(&mut self, request: &RawHttpRequest) -> TestResult<RawHttpResponse> {
-        self.send(&request.bytes()).await?;
+        self.send(&request.to_bytes()).await?;
         self.response().await
     }
 
@@ -177,11 +177,11 @@ impl RawHttpConnection {
     /// Fails if there is none in time.
     pub async fn response(&mut self) -> TestResult<RawHttpResponse> {
         let whole = async {
-            let head = self.head().await?;
-            let body = self.body(&head).await?;
+            let head = self.read_head().await?;
+            let body = self.read_body(&head).await?;
             Ok(RawHttpResponse { head, body })
         };
-        wait::at_most("a response", RESPONSE_MAX, whole).await?
+        wait::timeout("a response", RESPONSE_TIMEOUT, whole).await?
     }
 
     /// Reads a response that may be an endless stream. Only the first chunk of a chunked body is
@@ -191,24 +191,24 @@ impl RawHttpConnection {
     /// Fails if there is no response in time.
     pub async fn response_start(&mut self) -> TestResult<RawHttpResponse> {
         let part = async {
-            let head = self.head().await?;
+            let head = self.read_head().await?;
             let body = if head.is_chunked() {
-                self.chunk().await?.unwrap_or_default()
+                self.read_chunk().await?.unwrap_or_default()
             } else {
-                self.body(&head).await?
+                self.read_body(&head).await?
             };
             Ok(RawHttpResponse { head, body })
         };
-        wait::at_most("a response", RESPONSE_MAX, part).await?
+        wait::timeout("a response", RESPONSE_TIMEOUT, part).await?
     }
 
     /// Reads the status line and headers.
     ///
     /// # Errors
     /// Fails if the connection closes or the data is not an HTTP response.
-    pub async fn head(&mut self) -> TestResult<RawResponseHead> {
+    pub async fn read_head(&mut self) -> TestResult<RawResponseHead> {
         loop {
-            let first = self.line().await?;
+            let first = self.read_line().await?;
             let status = first
                 .strip_prefix("HTTP/1.1 ")
                 .and_then(|rest| rest.get(..3)?.parse().ok());
@@ -216,7 +216,7 @@ impl RawHttpConnection {
                 status.ok_or_else(|| TestError::new(format!("invalid status line `{first}`")))?;
             let mut headers = Vec::new();
             loop {
-                let line = self.line().await?;
+                let line = self.read_line().await?;
                 if line.is_empty() {
                     break;
                 }
@@ -230,10 +230,10 @@ impl RawHttpConnection {
         }
     }
 
-    async fn body(&mut self, head: &RawResponseHead) -> TestResult<Vec<u8>> {
+    async fn read_body(&mut self, head: &RawResponseHead) -> TestResult<Vec<u8>> {
         let mut body = Vec::new();
         if head.is_chunked() {
-            while let Some(chunk) = self.chunk().await? {
+            while let Some(chunk) = self.read_chunk().await? {
                 body.extend(chunk);
             }
             return Ok(body);
@@ -257,8 +257,8 @@ impl RawHttpConnection {
     ///
     /// # Errors
     /// Fails if the connection closes before the last chunk.
-    pub async fn chunk(&mut self) -> TestResult<Option<Vec<u8>>> {
-        let line = self.line().await?;
+    pub async fn read_chunk(&mut self) -> TestResult<Option<Vec<u8>>> {
+        let line = self.read_line().await?;
         let digits = line.split(';').next().unwrap_or_default().trim();
         let size = usize::from_str_radix(digits, 16)?;
         if size > CHUNK_MAX {
@@ -267,11 +267,11 @@ impl RawHttpConnection {
         let mut data = vec![0; size];
         self.0.read_exact(&mut data).await?;
         // Skip the chunk's line ending. The last chunk may also have trailers.
-        while !self.line().await?.is_empty() {}
+        while !self.read_line().await?.is_empty() {}
         Ok((size > 0).then_some(data))
     }
 
-    async fn line(&mut self) -> TestResult<String> {
+    async fn read_line(&mut self) -> TestResult<String> {
         let mut line = Vec::new();
         self.0.read_until(b'\n', &mut line).await?;
         match line.strip_suffix(b"\n") {
@@ -284,7 +284,7 @@ impl RawHttpConnection {
     ///
     /// # Errors
     /// Fails if the connection is reset, which callers may treat as a close.
-    pub async fn rest(&mut self) -> TestResult<usize> {
+    pub async fn read_to_end(&mut self) -> TestResult<usize> {
         let mut rest = Vec::new();
         Ok(self.0.read_to_end(&mut rest).await?)
     }

@@ -9,10 +9,10 @@ use super::job::{ExternalJob, JobCommand};
 use crate::{TestError, TestResult, command};
 
 /// Installation timeout, enough for 500 MB of downloads and some compilation.
-const INSTALL_MAX: Duration = Duration::from_secs(1_800);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// Marker file that is written last and holds the installation script.
-const COMPLETE: &str = "complete";
+const COMPLETE_MARKER: &str = "complete";
 
 /// Installs pymesos and its dependencies. Its HTTP parser does not build on Python 3.11 or later.
 /// `--no-deps` avoids the ZooKeeper C binding that it declares on 2.7 but does not need.
@@ -68,8 +68,8 @@ impl InstallCache {
     /// # Errors
     /// Fails if it cannot be installed.
     pub async fn pymesos(&self, python: &Path, version: &str) -> TestResult<PathBuf> {
-        let line = shell(PYMESOS).env("PYTHON", python);
-        self.once(&format!("pymesos-{version}"), PYMESOS, &line)
+        let command = shell(PYMESOS).env("PYTHON", python);
+        self.install_once(&format!("pymesos-{version}"), PYMESOS, &command)
             .await
     }
 
@@ -79,7 +79,7 @@ impl InstallCache {
     /// Fails if Spark or Java cannot be installed.
     pub async fn spark(&self) -> TestResult<PathBuf> {
         self.java().await?;
-        self.once("spark-3.5.8", SPARK, &shell(SPARK)).await
+        self.install_once("spark-3.5.8", SPARK, &shell(SPARK)).await
     }
 
     /// Returns Flink's home directory.
@@ -88,7 +88,9 @@ impl InstallCache {
     /// Fails if Flink or Java cannot be installed.
     pub async fn flink(&self) -> TestResult<PathBuf> {
         self.java().await?;
-        let dir = self.once("flink-1.13.6", FLINK, &shell(FLINK)).await?;
+        let dir = self
+            .install_once("flink-1.13.6", FLINK, &shell(FLINK))
+            .await?;
         Ok(dir.join("home"))
     }
 
@@ -98,25 +100,30 @@ impl InstallCache {
         let names = ["spark-3.5.8", "flink-1.13.6"];
         names
             .iter()
-            .all(|name| self.0.join(name).join(COMPLETE).is_file())
+            .all(|name| self.0.join(name).join(COMPLETE_MARKER).is_file())
     }
 
     async fn java(&self) -> TestResult<()> {
         if command::is_installed("java") {
             return Ok(());
         }
-        let installed = ExternalJob::run(&shell(JAVA), &self.0, "java.log", INSTALL_MAX).await;
+        let installed = ExternalJob::run(&shell(JAVA), &self.0, "java.log", INSTALL_TIMEOUT).await;
         let hint = "java is missing, and `apt-get install openjdk-17-jre-headless` did not work";
         installed.map_err(|e| e.context(hint)).map(drop)
     }
 
     /// Runs the installation script unless its result is cached, and returns the directory.
-    async fn once(&self, name: &str, recipe: &str, line: &JobCommand) -> TestResult<PathBuf> {
+    async fn install_once(
+        &self,
+        name: &str,
+        script: &str,
+        command: &JobCommand,
+    ) -> TestResult<PathBuf> {
         let lock = fs::File::create(self.0.join(format!("{name}.lock")))?;
         lock.lock()?;
         let dir = self.0.join(name);
-        let mark = dir.join(COMPLETE);
-        if fs::read_to_string(&mark).is_ok_and(|by| by == recipe) {
+        let mark = dir.join(COMPLETE_MARKER);
+        if fs::read_to_string(&mark).is_ok_and(|by| by == script) {
             return Ok(dir);
         }
         if dir.exists() {
@@ -124,9 +131,9 @@ impl InstallCache {
         }
         fs::create_dir(&dir)?;
         eprintln!("installing {name} into {}", dir.display());
-        let installed = ExternalJob::run(line, &dir, "install.log", INSTALL_MAX).await;
+        let installed = ExternalJob::run(command, &dir, "install.log", INSTALL_TIMEOUT).await;
         installed.map_err(|e| e.context(&format!("installing {name}")))?;
-        fs::write(&mark, recipe)?;
+        fs::write(&mark, script)?;
         Ok(dir)
     }
 }
@@ -137,7 +144,7 @@ fn shell(script: &str) -> JobCommand {
 
 /// Finds a Python interpreter of this version, such as `2.7`, in pyenv or in `PATH`.
 #[must_use]
-pub fn python(version: &str) -> Option<PathBuf> {
+pub fn find_python(version: &str) -> Option<PathBuf> {
     let pyenv = std::env::var_os("PYENV_ROOT").map(PathBuf::from);
     let pyenv = pyenv.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".pyenv")))?;
     let versions = fs::read_dir(pyenv.join("versions")).into_iter().flatten();

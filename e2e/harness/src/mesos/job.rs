@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use crate::{TestError, TestResult, process, wait};
 
 /// Lines of output to include in an error.
-const TAIL: usize = 15;
+const TAIL_LINES: usize = 15;
 
 /// A program with its arguments and environment.
 #[derive(Clone, Debug, Default)]
@@ -68,20 +68,20 @@ impl ExternalJob {
     ///
     /// # Errors
     /// Fails if it cannot be started.
-    pub(crate) fn start(line: &JobCommand, dir: &Path, log: &str) -> TestResult<Self> {
+    pub(crate) fn start(command: &JobCommand, dir: &Path, log: &str) -> TestResult<Self> {
         let log = dir.join(log);
         let file = OpenOptions::new().create(true).append(true).open(&log)?;
-        let child = Command::new(&line.program)
-            .args(&line.args)
-            .envs(line.env.iter().map(|(name, value)| (name, value)))
+        let child = Command::new(&command.program)
+            .args(&command.args)
+            .envs(command.env.iter().map(|(name, value)| (name, value)))
             .current_dir(dir)
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
             .stderr(file)
             .process_group(0)
             .spawn();
-        let child =
-            child.map_err(|e| TestError::from(e).context(&line.program.display().to_string()))?;
+        let child = child
+            .map_err(|e| TestError::from(e).context(&command.program.display().to_string()))?;
         Ok(Self { child, log })
     }
 
@@ -90,12 +90,12 @@ impl ExternalJob {
     /// # Errors
     /// Fails if the command fails or exceeds `limit`.
     pub(crate) async fn run(
-        line: &JobCommand,
+        command: &JobCommand,
         dir: &Path,
         log: &str,
         limit: Duration,
     ) -> TestResult<String> {
-        Self::start(line, dir, log)?.succeed(limit).await
+        Self::start(command, dir, log)?.wait_success(limit).await
     }
 
     /// Returns true until the program has exited.
@@ -110,18 +110,18 @@ impl ExternalJob {
     ///
     /// # Errors
     /// Fails if the program fails or exceeds `limit`.
-    pub(crate) async fn succeed(mut self, limit: Duration) -> TestResult<String> {
+    pub(crate) async fn wait_success(mut self, limit: Duration) -> TestResult<String> {
         let what = format!("the program that writes {}", self.log.display());
-        let status = wait::at_most(&what, limit, self.child.wait()).await;
+        let status = wait::timeout(&what, limit, self.child.wait()).await;
         match status {
             Ok(status) => {
                 let status = status?;
                 if status.success() {
                     return self.output();
                 }
-                Err(self.fault(&status.to_string()))
+                Err(self.error_with_tail(&status.to_string()))
             }
-            Err(fault) => Err(self.fault(&fault.to_string())),
+            Err(fault) => Err(self.error_with_tail(&fault.to_string())),
         }
     }
 
@@ -129,10 +129,10 @@ impl ExternalJob {
     ///
     /// # Errors
     /// Fails if it exits normally or exceeds `limit`.
-    pub(crate) async fn killed(mut self, limit: Duration) -> TestResult<()> {
-        let status = wait::at_most("a program to be killed", limit, self.child.wait()).await??;
+    pub(crate) async fn wait_killed(mut self, limit: Duration) -> TestResult<()> {
+        let status = wait::timeout("a program to be killed", limit, self.child.wait()).await??;
         if status.code().is_some() {
-            return Err(self.fault(&status.to_string()));
+            return Err(self.error_with_tail(&status.to_string()));
         }
         Ok(())
     }
@@ -145,7 +145,7 @@ impl ExternalJob {
         if let Some(group) = self.group() {
             kill_process_group(group, Signal::TERM)?;
         }
-        wait::at_most("a program to exit after SIGTERM", limit, self.child.wait()).await??;
+        wait::timeout("a program to exit after SIGTERM", limit, self.child.wait()).await??;
         Ok(())
     }
 
@@ -162,8 +162,8 @@ impl ExternalJob {
         Pid::from_raw(self.child.id()?.cast_signed())
     }
 
-    fn fault(&self, how: &str) -> TestError {
-        let tail = process::tail(&self.log, TAIL);
+    fn error_with_tail(&self, how: &str) -> TestError {
+        let tail = process::tail(&self.log, TAIL_LINES);
         TestError::new(format!("{how}; {} ends with\n{tail}", self.log.display()))
     }
 }

@@ -16,13 +16,13 @@ use crate::{TestError, TestResult, error, host, objects, wait};
 pub const PYTHONS: [&str; 2] = ["2.7", "3.10"];
 
 /// Timeout for a batch. Each task and each message takes a few writes.
-const BATCH_MAX: Duration = Duration::from_secs(900);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Timeout for a framework's tasks to stop after teardown.
-const ENDED_MAX: Duration = Duration::from_secs(60);
+const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Number of extra tasks that `scheduler.py` launches in order to kill them.
-const STAYING: usize = 5;
+const TASKS_TO_KILL: usize = 5;
 
 /// A Python interpreter with pymesos.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ impl Python {
     /// # Errors
     /// Fails if that Python is missing or pymesos cannot be installed.
     pub async fn install(version: &'static str) -> TestResult<Self> {
-        let program = installer::python(version);
+        let program = installer::find_python(version);
         let missing = || TestError::new(format!("Python {version} is not installed"));
         let program = program.ok_or_else(missing)?;
         let library = InstallCache::open()?.pymesos(&program, version).await?;
@@ -49,16 +49,16 @@ impl Python {
         })
     }
 
-    fn line(&self, script: &str) -> JobCommand {
+    fn command(&self, script: &str) -> JobCommand {
         JobCommand::new(&self.program)
-            .arg(scripts().join(script))
+            .arg(scripts_dir().join(script))
             .env("PYTHONPATH", &self.library)
             .env("PYTHONDONTWRITEBYTECODE", "1")
     }
 }
 
-fn scripts() -> PathBuf {
-    host::repository().join("e2e/src/mesos/pymesos")
+fn scripts_dir() -> PathBuf {
+    host::repository_root().join("e2e/harness/src/mesos/pymesos")
 }
 
 /// Runs a batch of `tasks` tasks with each interpreter.
@@ -70,13 +70,13 @@ pub async fn run(pythons: &[Python], tasks: usize, keep: bool) -> TestResult<Mes
     let up = UpCluster::start().await?;
     for python in pythons {
         let name = format!("Python {}", python.version);
-        report.check(&name, batch(&up, python, tasks)).await;
+        report.check(&name, run_batch(&up, python, tasks)).await;
     }
     up.finish(keep).await?;
     Ok(report)
 }
 
-async fn batch(up: &UpCluster, python: &Python, tasks: usize) -> TestResult<String> {
+async fn run_batch(up: &UpCluster, python: &Python, tasks: usize) -> TestResult<String> {
     let dir = up.root().join(format!("pymesos-{}", python.version));
     fs::create_dir(&dir)?;
     // pymesos takes one address only.
@@ -88,19 +88,19 @@ async fn batch(up: &UpCluster, python: &Python, tasks: usize) -> TestResult<Stri
         ran.display(),
         python.library.display(),
         python.program.display(),
-        scripts().join("executor.py").display()
+        scripts_dir().join("executor.py").display()
     );
     let scheduler = |die_after: usize| {
         python
-            .line("scheduler.py")
+            .command("scheduler.py")
             .args(&[master, &dir.display().to_string(), &count])
             .args(&[&die_after.to_string(), &executor])
     };
-    let watcher = python.line("watcher.py").args(&[master, &count]);
+    let watcher = python.command("watcher.py").args(&[master, &count]);
     let mut watcher = ExternalJob::start(&watcher, &dir, "watcher.log")?;
     wait::until(
         "the operator's driver to subscribe",
-        ENDED_MAX,
+        TEARDOWN_TIMEOUT,
         async || {
             error::ensure(watcher.is_running()?, || "it has exited".to_owned())?;
             error::ensure(watcher.output()?.contains("client subscribed"), || {
@@ -110,26 +110,26 @@ async fn batch(up: &UpCluster, python: &Python, tasks: usize) -> TestResult<Stri
     )
     .await?;
     let first = ExternalJob::start(&scheduler(tasks.div_ceil(2)), &dir, "first.log")?;
-    first.killed(BATCH_MAX).await?;
-    let output = ExternalJob::run(&scheduler(0), &dir, "second.log", BATCH_MAX).await?;
-    ran_once(&ran, tasks + STAYING)?;
-    let watched = watcher.succeed(ENDED_MAX).await?;
-    let ended = all_ended(up).await?;
-    let facts = facts(&output).chain(facts(&watched));
+    first.wait_killed(BATCH_TIMEOUT).await?;
+    let output = ExternalJob::run(&scheduler(0), &dir, "second.log", BATCH_TIMEOUT).await?;
+    check_ran_once(&ran, tasks + TASKS_TO_KILL)?;
+    let watched = watcher.wait_success(TEARDOWN_TIMEOUT).await?;
+    let ended = wait_for_teardown(up).await?;
+    let facts = reported_results(&output).chain(reported_results(&watched));
     let facts: String = facts.map(|fact| format!("\n{:20}{fact}", "")).collect();
     Ok(format!(
         "{tasks} tasks, the scheduler killed half way; each ran once; {ended}{facts}"
     ))
 }
 
-fn facts(output: &str) -> impl Iterator<Item = &str> {
+fn reported_results(output: &str) -> impl Iterator<Item = &str> {
     output
         .lines()
         .filter_map(|line| line.strip_prefix("fact: "))
 }
 
 /// Checks that every task wrote exactly one line.
-fn ran_once(file: &Path, count: usize) -> TestResult<()> {
+fn check_ran_once(file: &Path, count: usize) -> TestResult<()> {
     let text = fs::read_to_string(file)?;
     let mut runs: BTreeMap<&str, usize> = BTreeMap::new();
     for name in text.lines() {
@@ -146,15 +146,15 @@ fn ran_once(file: &Path, count: usize) -> TestResult<()> {
 
 /// Checks that after TEARDOWN the framework and its tasks have ended and every update is
 /// acknowledged.
-async fn all_ended(up: &UpCluster) -> TestResult<String> {
-    wait::until("the framework to end", ENDED_MAX, async || {
+async fn wait_for_teardown(up: &UpCluster) -> TestResult<String> {
+    wait::until("the framework to end", TEARDOWN_TIMEOUT, async || {
         let framework = up.framework("pymesos").await?;
         let status = framework.status.unwrap_or_default();
         error::ensure(status.ended_at.is_some(), || "it has not ended".to_owned())?;
         let tasks = up.tasks("pymesos").await?;
-        let going = tasks.iter().filter(|t| !objects::state(t).is_terminal());
-        let going = going.count();
-        error::ensure(going == 0, || format!("{going} tasks are still running"))?;
+        let active = tasks.iter().filter(|t| !objects::state(t).is_terminal());
+        let active = active.count();
+        error::ensure(active == 0, || format!("{active} tasks are still running"))?;
         let updates = tasks.iter().filter_map(|task| task.status.as_ref());
         let waiting: usize = updates.map(|status| status.updates.len()).sum();
         error::ensure(waiting == 0, || {

@@ -18,9 +18,9 @@ impl MesosReport {
         let start = Instant::now();
         let (verdict, found) = match Box::pin(step).await {
             Ok(found) => ("ok", found),
-            Err(fault) => {
+            Err(error) => {
                 self.failed += 1;
-                ("FAILED", fault.to_string())
+                ("FAILED", error.to_string())
             }
         };
         let seconds = start.elapsed().as_secs_f64();
@@ -41,7 +41,7 @@ impl MesosReport {
 
     /// The exit code of the command.
     #[must_use]
-    pub fn code(&self) -> ExitCode {
+    pub fn exit_code(&self) -> ExitCode {
         match self.outcome() {
             Ok(()) => ExitCode::SUCCESS,
             Err(_) => ExitCode::FAILURE,

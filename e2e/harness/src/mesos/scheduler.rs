@@ -16,7 +16,7 @@ use crate::{TestError, TestResult, wait};
 const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum number of buffered events.
-const KEPT_MAX: usize = 100_000;
+const BUFFERED_MAX: usize = 100_000;
 
 /// A subscribed framework.
 #[derive(Debug)]
@@ -26,13 +26,13 @@ pub struct TestScheduler {
     /// The body of the SUBSCRIBED event.
     pub subscribed: Value,
     stream: MesosEventStream,
-    calls: Option<RawHttpConnection>,
+    call_connection: Option<RawHttpConnection>,
     buffered: VecDeque<Value>,
 }
 
 /// Returns a `FrameworkInfo` with this name and failover timeout.
 #[must_use]
-pub fn framework(name: &str, failover_s: f64) -> Value {
+pub fn framework_info(name: &str, failover_s: f64) -> Value {
     json!({"user": "root", "name": name, "failover_timeout": failover_s, "checkpoint": true})
 }
 
@@ -48,7 +48,7 @@ impl TestScheduler {
             call["framework_id"] = id.clone();
         }
         let mut stream = endpoint.subscribe(&call).await?;
-        let first = wait::at_most("SUBSCRIBED", EVENT_TIMEOUT, stream.next()).await??;
+        let first = wait::timeout("SUBSCRIBED", EVENT_TIMEOUT, stream.next()).await??;
         if first["type"] != "SUBSCRIBED" {
             return Err(TestError::new(format!("the first event is {first}")));
         }
@@ -59,7 +59,7 @@ impl TestScheduler {
             info,
             subscribed: first["subscribed"].clone(),
             stream,
-            calls: None,
+            call_connection: None,
             buffered: VecDeque::new(),
         })
     }
@@ -100,13 +100,13 @@ impl TestScheduler {
             call[kind.to_lowercase()] = message;
         }
         let request = self.endpoint.request(&call, self.stream.id.as_deref());
-        let mut socket = match self.calls.take() {
+        let mut socket = match self.call_connection.take() {
             Some(socket) => socket,
             None => RawHttpConnection::open(&self.endpoint.address).await?,
         };
         let response = socket.round_trip(&request).await?;
         if response.head.header("connection") != Some("close") {
-            self.calls = Some(socket);
+            self.call_connection = Some(socket);
         }
         Ok(response)
     }
@@ -116,7 +116,7 @@ impl TestScheduler {
     /// # Errors
     /// Fails if the status is not 202.
     pub async fn call(&mut self, kind: &str, message: Value) -> TestResult<()> {
-        let response = self.send_call(kind, message).await?.expect(202);
+        let response = self.send_call(kind, message).await?.expect_status(202);
         response.map_err(|e| e.context(kind)).map(drop)
     }
 
@@ -124,16 +124,16 @@ impl TestScheduler {
     ///
     /// # Errors
     /// Fails on timeout or if the stream ends.
-    pub async fn event(
+    pub async fn wait_for_event(
         &mut self,
         what: &str,
         wanted: impl Fn(&Value) -> bool + Copy,
     ) -> TestResult<Value> {
-        let heard = wait::at_most(what, EVENT_TIMEOUT, self.next_matching(wanted)).await;
-        heard.map_err(|e| TestError::new(format!("{e}; buffered: {}", self.summary())))?
+        let received = wait::timeout(what, EVENT_TIMEOUT, self.next_matching(wanted)).await;
+        received.map_err(|e| TestError::new(format!("{e}; buffered: {}", self.summary())))?
     }
 
-    /// Like `event`, without a timeout.
+    /// Like `wait_for_event`, without a timeout.
     async fn next_matching(&mut self, wanted: impl Fn(&Value) -> bool + Copy) -> TestResult<Value> {
         loop {
             if let Some(at) = self.buffered.iter().position(wanted) {
@@ -143,12 +143,12 @@ impl TestScheduler {
                     .ok_or_else(|| TestError::new("an event went missing"));
             }
             let event = self.stream.next().await?;
-            self.keep(event)?;
+            self.buffer_event(event)?;
         }
     }
 
     /// Buffers an event. OFFERS is split into one event per offer, and RESCIND removes its offer.
-    fn keep(&mut self, event: Value) -> TestResult<()> {
+    fn buffer_event(&mut self, event: Value) -> TestResult<()> {
         match event["type"].as_str().unwrap_or_default() {
             "HEARTBEAT" => {}
             "OFFERS" => {
@@ -164,7 +164,7 @@ impl TestScheduler {
             }
             _ => self.buffered.push_back(event),
         }
-        if self.buffered.len() > KEPT_MAX {
+        if self.buffered.len() > BUFFERED_MAX {
             return Err(TestError::new("too many unconsumed events"));
         }
         Ok(())
@@ -187,8 +187,8 @@ impl TestScheduler {
     ///
     /// # Errors
     /// Fails if none arrives in time.
-    pub async fn offer(&mut self) -> TestResult<Value> {
-        let event = self.event("an offer", |event| event["type"] == "OFFER");
+    pub async fn next_offer(&mut self) -> TestResult<Value> {
+        let event = self.wait_for_event("an offer", |event| event["type"] == "OFFER");
         Ok(event.await?["offer"].take())
     }
 
@@ -228,12 +228,12 @@ impl TestScheduler {
     ///
     /// # Errors
     /// Fails if none arrives in time.
-    pub async fn update(&mut self, task: &str) -> TestResult<Value> {
+    pub async fn next_update(&mut self, task: &str) -> TestResult<Value> {
         let is_ours = |event: &Value| {
             event["type"] == "UPDATE" && event["update"]["status"]["task_id"]["value"] == task
         };
         let what = format!("an update of {task}");
-        let mut event = self.event(&what, is_ours).await?;
+        let mut event = self.wait_for_event(&what, is_ours).await?;
         Ok(event["update"]["status"].take())
     }
 
@@ -257,9 +257,9 @@ impl TestScheduler {
     ///
     /// # Errors
     /// Fails on timeout or if the task reaches a different terminal state.
-    pub async fn until(&mut self, task: &str, state: &str) -> TestResult<Value> {
+    pub async fn wait_for_state(&mut self, task: &str, state: &str) -> TestResult<Value> {
         loop {
-            let status = self.update(task).await?;
+            let status = self.next_update(task).await?;
             self.acknowledge(&status).await?;
             if status["state"] == state {
                 return Ok(status);
@@ -276,14 +276,14 @@ impl TestScheduler {
 /// Returns true if the status is terminal.
 #[must_use]
 pub fn is_terminal(status: &Value) -> bool {
-    let going = [
+    let active = [
         "TASK_STAGING",
         "TASK_STARTING",
         "TASK_RUNNING",
         "TASK_KILLING",
         "TASK_UNREACHABLE",
     ];
-    !going.iter().any(|state| status["state"] == *state)
+    !active.iter().any(|state| status["state"] == *state)
 }
 
 /// Returns Mesos resources with these CPUs and MB of memory.
@@ -296,15 +296,15 @@ pub fn resources(cpus: f64, mem: f64) -> Value {
 
 /// Returns a `TaskInfo` that runs a shell command on the offer's agent.
 #[must_use]
-pub fn command(id: &str, offer: &Value, command: &str) -> Value {
-    let mut task = bare(id, offer);
+pub fn command_task(id: &str, offer: &Value, command: &str) -> Value {
+    let mut task = base_task(id, offer);
     task["command"] = json!({"value": command});
     task
 }
 
 /// Returns a `TaskInfo` with no command or executor.
 #[must_use]
-pub fn bare(id: &str, offer: &Value) -> Value {
+pub fn base_task(id: &str, offer: &Value) -> Value {
     json!({
         "name": id,
         "task_id": {"value": id},

@@ -11,13 +11,13 @@ use super::up::UpCluster;
 use crate::{TestError, TestResult, error, host, wait};
 
 /// Job timeout, enough for two cores that also run the cluster.
-const JOB_MAX: Duration = Duration::from_secs(600);
+const JOB_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Timeout for a job to start processing.
-const WORK_MAX: Duration = Duration::from_secs(180);
+const START_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Seconds per partition (of sixteen) in a job that gets a fault.
-const PART_S: &str = "3";
+const SECONDS_PER_PARTITION: &str = "3";
 
 /// A fault to inject during a job.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ pub struct Spark {
 ///
 /// # Errors
 /// Fails if it is missing. The message says how to build it.
-pub fn library() -> TestResult<PathBuf> {
+pub fn libmesos_path() -> TestResult<PathBuf> {
     let library = host::stoa_binary()?.with_file_name("libmesos.so");
     error::ensure(library.is_file(), || {
         let hint = "build it with `cargo build --release --workspace`";
@@ -67,20 +67,20 @@ impl Spark {
     /// # Errors
     /// Fails if the installation fails or Stoa's JNI library has not been built.
     pub async fn install() -> TestResult<Self> {
-        let library = library()?;
+        let library = libmesos_path()?;
         let dir = InstallCache::open()?.spark().await?;
         Ok(Self { dir, library })
     }
 
     /// Returns the `spark-submit` command for a job.
-    fn submit(&self, up: &UpCluster, name: &str, is_coarse: bool) -> JobCommand {
+    fn submit_command(&self, up: &UpCluster, name: &str, is_coarse: bool) -> JobCommand {
         let settings = [
             "spark.driver.host=127.0.0.1",
             "spark.cores.max=2",
             "spark.executor.memory=512m",
             "spark.ui.enabled=false",
         ];
-        let mut line = JobCommand::new(self.dir.join("bin/spark-submit"))
+        let mut command = JobCommand::new(self.dir.join("bin/spark-submit"))
             .args(&["--master", &format!("mesos://{}", up.master())])
             .args(&["--name", name])
             .args(&["--conf", &format!("spark.mesos.coarse={is_coarse}")])
@@ -89,18 +89,18 @@ impl Spark {
             .env("SPARK_HOME", self.dir.join("home"))
             .env("SPARK_LOCAL_IP", "127.0.0.1");
         for setting in settings {
-            line = line.args(&["--conf", setting]);
+            command = command.args(&["--conf", setting]);
         }
-        line
+        command
     }
 
-    async fn pi(&self, up: &UpCluster, is_coarse: bool) -> TestResult<String> {
+    async fn run_pi(&self, up: &UpCluster, is_coarse: bool) -> TestResult<String> {
         let example = "home/examples/src/main/python/pi.py";
-        let line = self.submit(up, "pi", is_coarse);
-        let line = line.arg(self.dir.join(example)).arg("20");
-        let output = ExternalJob::run(&line, up.root(), "pi.log", JOB_MAX).await?;
-        let found = output.lines().rev().find_map(|line| {
-            let number = line.strip_prefix("Pi is roughly ")?;
+        let command = self.submit_command(up, "pi", is_coarse);
+        let command = command.arg(self.dir.join(example)).arg("20");
+        let output = ExternalJob::run(&command, up.root(), "pi.log", JOB_TIMEOUT).await?;
+        let found = output.lines().rev().find_map(|command| {
+            let number = command.strip_prefix("Pi is roughly ")?;
             // Spark's log output may be interleaved before the end of the line.
             number.get(..4)?.parse::<f64>().ok()
         });
@@ -109,7 +109,7 @@ impl Spark {
         Ok(format!("Pi is roughly {pi}"))
     }
 
-    fn sums(
+    fn sums_command(
         &self,
         up: &UpCluster,
         name: &str,
@@ -117,23 +117,23 @@ impl Spark {
         rows: u64,
         seconds: &str,
     ) -> JobCommand {
-        let example = host::repository().join("manifests/examples/spark/sums.py");
-        let line = self.submit(up, name, is_coarse).arg(example);
-        line.args(&[&rows.to_string(), seconds])
+        let example = host::repository_root().join("manifests/examples/spark/sums.py");
+        let command = self.submit_command(up, name, is_coarse).arg(example);
+        command.args(&[&rows.to_string(), seconds])
     }
 
-    async fn shuffle(&self, up: &UpCluster, is_coarse: bool) -> TestResult<String> {
-        let line = self.sums(up, "shuffle", is_coarse, 1_000_000, "0");
-        let output = ExternalJob::run(&line, up.root(), "shuffle.log", JOB_MAX).await?;
+    async fn run_shuffle(&self, up: &UpCluster, is_coarse: bool) -> TestResult<String> {
+        let command = self.sums_command(up, "shuffle", is_coarse, 1_000_000, "0");
+        let output = ExternalJob::run(&command, up.root(), "shuffle.log", JOB_TIMEOUT).await?;
         check_sums(&output, 1_000_000)
     }
 
     /// Runs a job and injects a fault while it is processing partitions.
-    async fn with_fault(&self, up: &UpCluster, injected: SparkFault) -> TestResult<String> {
+    async fn run_with_fault(&self, up: &UpCluster, injected: SparkFault) -> TestResult<String> {
         let name = format!("{injected:?}");
-        let line = self.sums(up, &name, true, 1_000, PART_S);
-        let mut job = ExternalJob::start(&line, up.root(), &format!("{name}.log"))?;
-        wait::until("the job to start processing", WORK_MAX, async || {
+        let command = self.sums_command(up, &name, true, 1_000, SECONDS_PER_PARTITION);
+        let mut job = ExternalJob::start(&command, up.root(), &format!("{name}.log"))?;
+        wait::until("the job to start processing", START_TIMEOUT, async || {
             error::ensure(job.is_running()?, || "it has exited".to_owned())?;
             // The Python worker exists only while an executor processes a partition.
             error::ensure(up.has_process("pyspark.daemon")?, || {
@@ -154,8 +154,8 @@ impl Spark {
             }
         };
         error::ensure(job.is_running()?, || "the job ended too soon".to_owned())?;
-        let output = job.succeed(JOB_MAX).await?;
-        up.all_voters_ready().await?;
+        let output = job.wait_success(JOB_TIMEOUT).await?;
+        up.wait_all_voters().await?;
         Ok(format!("{what}; {}", check_sums(&output, 1_000)?))
     }
 }
@@ -182,12 +182,14 @@ pub async fn run(spark: &Spark, keep: bool) -> TestResult<MesosReport> {
     let up = UpCluster::start().await?;
     for (mode, is_coarse) in [("coarse-grained", true), ("fine-grained", false)] {
         let pi = format!("Pi, {mode}");
-        report.check(&pi, spark.pi(&up, is_coarse)).await;
+        report.check(&pi, spark.run_pi(&up, is_coarse)).await;
         let shuffle = format!("a DataFrame with a shuffle, {mode}");
-        report.check(&shuffle, spark.shuffle(&up, is_coarse)).await;
+        report
+            .check(&shuffle, spark.run_shuffle(&up, is_coarse))
+            .await;
     }
-    for (trouble, what) in FAULTS {
-        report.check(what, spark.with_fault(&up, trouble)).await;
+    for (fault, what) in FAULTS {
+        report.check(what, spark.run_with_fault(&up, fault)).await;
     }
     up.finish(keep).await?;
     Ok(report)
@@ -198,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_by_last_digit_are_known() {
+    fn expected_sums_are_checked() {
         let right = "x\nsums: 20 22 24 26 28 30 32 34 36 38\n";
         // For 20 rows the first sum is 0 + 10 = 10, and so on. The sums above are for other
         // numbers.

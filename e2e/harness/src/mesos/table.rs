@@ -43,13 +43,13 @@ impl TableContext {
     /// Sets the variable `$name`. `$stream` is also sent as `Mesos-Stream-Id`, except with
     /// SUBSCRIBE.
     #[must_use]
-    pub fn with(mut self, name: &str, value: &str) -> Self {
+    pub fn with_variable(mut self, name: &str, value: &str) -> Self {
         self.values.insert(name.to_owned(), value.to_owned());
         self
     }
 
     /// Substitutes variables, longest name first, so that `$task` does not match in `$tasks`.
-    fn fill(&self, text: &str) -> String {
+    fn substitute(&self, text: &str) -> String {
         let mut names: Vec<_> = self.values.iter().collect();
         names.sort_by_key(|(name, _)| std::cmp::Reverse(name.len()));
         let mut text = text.to_owned();
@@ -125,20 +125,20 @@ impl CallTable {
     /// # Errors
     /// Fails if the table names an unknown call or field.
     pub async fn run(&self, context: &TableContext) -> TestResult<Vec<String>> {
-        let mut faults = Vec::new();
+        let mut failures = Vec::new();
         for case in self.cases(context)? {
-            if let Err(fault) = case.holds(&context.address).await {
-                faults.push(format!("{}: {fault}", case.name));
+            if let Err(error) = case.check(&context.address).await {
+                failures.push(format!("{}: {error}", case.name));
             }
         }
-        Ok(faults)
+        Ok(failures)
     }
 
     fn cases(&self, context: &TableContext) -> TestResult<Vec<CallTableCase>> {
         let mut cases = Vec::new();
         for row in &self.rows {
             let before = cases.len();
-            for (name, body) in self.calls.iter().filter(|(name, _)| row.is_about(name)) {
+            for (name, body) in self.calls.iter().filter(|(name, _)| row.applies_to(name)) {
                 let name = format!("line {}, {name}", row.line);
                 let case = row.case(context, name.clone(), body);
                 cases.push(case.map_err(|e| e.context(&name))?);
@@ -175,7 +175,7 @@ impl CallTableRow {
 
     /// Returns true if the row applies to the call. `*` matches every call, and `-NAME` excludes
     /// one.
-    fn is_about(&self, call: &str) -> bool {
+    fn applies_to(&self, call: &str) -> bool {
         let mut words = self.calls.split_whitespace();
         let is_out = self
             .calls
@@ -185,18 +185,18 @@ impl CallTableRow {
     }
 
     fn case(&self, context: &TableContext, name: String, body: &str) -> TestResult<CallTableCase> {
-        let mut call: Value = serde_json::from_str(&context.fill(body))?;
+        let mut call: Value = serde_json::from_str(&context.substitute(body))?;
         let mut request = RawHttpRequest::new("POST", &context.path, Vec::new())
-            .with("Content-Type", "application/json")
-            .with("Accept", "application/json");
+            .with_header("Content-Type", "application/json")
+            .with_header("Accept", "application/json");
         if let Some(id) = context.values.get("stream")
             && call["type"] != "SUBSCRIBE"
         {
-            request = request.with(STREAM_ID, id);
+            request = request.with_header(STREAM_ID, id);
         }
         let mut raw = None;
         for change in &self.changes {
-            let text = context.fill(change);
+            let text = context.substitute(change);
             if text.starts_with('.') || text.starts_with("-.") {
                 change_field(&mut call, &text)?;
                 continue;
@@ -205,9 +205,9 @@ impl CallTableRow {
                 Some(("method", method)) => method.clone_into(&mut request.method),
                 Some(("path", path)) => path.clone_into(&mut request.path),
                 Some(("body", body)) => raw = Some(body.as_bytes().to_vec()),
-                Some((header, value)) => request = request.with(header, value),
+                Some((header, value)) => request = request.with_header(header, value),
                 None => match text.strip_prefix('-') {
-                    Some(header) => request = request.without(header),
+                    Some(header) => request = request.without_header(header),
                     None => return Err(TestError::new(format!("`{text}` changes nothing"))),
                 },
             }
@@ -220,7 +220,7 @@ impl CallTableRow {
             name,
             request,
             status: self.status,
-            expected_text: context.fill(&self.expected_text),
+            expected_text: context.substitute(&self.expected_text),
         })
     }
 }
@@ -257,13 +257,13 @@ fn set(call: &mut Value, path: &str, value: Option<Value>) -> TestResult<()> {
 }
 
 impl CallTableCase {
-    async fn holds(&self, address: &str) -> TestResult<()> {
+    async fn check(&self, address: &str) -> TestResult<()> {
         let mut socket = RawHttpConnection::open(address).await?;
-        socket.send(&self.request.bytes()).await?;
+        socket.send(&self.request.to_bytes()).await?;
         let response = socket.response_start().await?;
         let text = format!("{}{}", response.head, response.text());
-        let says = self.expected_text.to_lowercase();
-        if response.head.status == self.status && text.to_lowercase().contains(&says) {
+        let expected = self.expected_text.to_lowercase();
+        if response.head.status == self.status && text.to_lowercase().contains(&expected) {
             return Ok(());
         }
         let short: String = text.chars().take(300).collect();
@@ -288,12 +288,12 @@ call SUBSCRIBE {"type": "SUBSCRIBE"}
 400 | A | body={"a":| "#;
 
     #[test]
-    fn lines_change_calls_as_they_say() {
+    fn rows_apply_their_changes_to_calls() {
         let context = TableContext::new("h:1", "/p")
-            .with("framework", "F")
-            .with("stream", "S");
+            .with_variable("framework", "F")
+            .with_variable("stream", "S");
         let cases = CallTable::parse(TABLE).unwrap().cases(&context).unwrap();
-        let text = |at: usize| String::from_utf8(cases[at].request.bytes()).unwrap();
+        let text = |at: usize| String::from_utf8(cases[at].request.to_bytes()).unwrap();
         assert_eq!(cases.len(), 5);
         assert!(text(0).contains("Mesos-Stream-Id: S") && text(0).contains(r#""value":"F""#));
         assert!(!text(1).contains("Mesos-Stream-Id"), "{}", text(1));

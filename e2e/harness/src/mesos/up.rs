@@ -13,10 +13,10 @@ use super::job::{ExternalJob, JobCommand};
 use crate::{TestError, TestResult, connect, error, host, members, objects, process, wait};
 
 /// Timeout for the cluster to become ready or to recover.
-const READY_MAX: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Timeout for the cluster to stop its tasks and exit.
-const STOP_MAX: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 const REPLICAS: usize = 3;
 
@@ -25,7 +25,7 @@ const REPLICAS: usize = 3;
 pub(crate) struct UpCluster {
     root: PathBuf,
     job: Option<ExternalJob>,
-    mesos: String,
+    mesos_address: String,
 }
 
 impl UpCluster {
@@ -45,14 +45,17 @@ impl UpCluster {
         let mut up = Self {
             root,
             job: Some(job),
-            mesos: String::new(),
+            mesos_address: String::new(),
         };
-        up.mesos = wait::until("`stoa up` to be ready", READY_MAX, async || up.announced()).await?;
+        up.mesos_address = wait::until("`stoa up` to be ready", READY_TIMEOUT, async || {
+            up.printed_mesos_address()
+        })
+        .await?;
         Ok(up)
     }
 
     /// Returns the Mesos addresses that `stoa up` printed, once it is ready.
-    fn announced(&self) -> TestResult<String> {
+    fn printed_mesos_address(&self) -> TestResult<String> {
         let output = match &self.job {
             Some(job) => job.output()?,
             None => String::new(),
@@ -80,7 +83,7 @@ impl UpCluster {
     /// Returns the part of the master URL after `mesos://`.
     #[must_use]
     pub(crate) fn master(&self) -> &str {
-        &self.mesos
+        &self.mesos_address
     }
 
     /// Returns an admin client for a ready server.
@@ -88,8 +91,8 @@ impl UpCluster {
     /// # Errors
     /// Fails if no server becomes ready.
     pub(crate) async fn client(&self) -> TestResult<Client> {
-        wait::until("a server to be ready", READY_MAX, async || {
-            let mut why = TestError::new("there is no server");
+        wait::until("a server to be ready", READY_TIMEOUT, async || {
+            let mut last_error = TestError::new("there is no server");
             for number in 1..=REPLICAS {
                 let file = self.root.join(format!("cluster/s{number}/kubeconfig"));
                 let attempt = async {
@@ -99,10 +102,10 @@ impl UpCluster {
                 };
                 match attempt.await {
                     Ok(client) => return Ok(client),
-                    Err(fault) => why = fault,
+                    Err(error) => last_error = error,
                 }
             }
-            Err(why)
+            Err(last_error)
         })
         .await
     }
@@ -111,13 +114,13 @@ impl UpCluster {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub(crate) async fn all_voters_ready(&self) -> TestResult<()> {
+    pub(crate) async fn wait_all_voters(&self) -> TestResult<()> {
         wait::until(
             "all servers to be reachable voters",
-            READY_MAX,
+            READY_TIMEOUT,
             async || {
                 let client = self.client().await?;
-                members::all_voters(&client, REPLICAS).await.map(drop)
+                members::check_all_voters(&client, REPLICAS).await.map(drop)
             },
         )
         .await
@@ -128,7 +131,7 @@ impl UpCluster {
     /// # Errors
     /// Fails if there is no leader.
     pub(crate) async fn kill_leader(&self) -> TestResult<String> {
-        self.all_voters_ready().await?;
+        self.wait_all_voters().await?;
         let name = members::leader(&self.client().await?).await?;
         self.kill_server(&name).await
     }
@@ -138,8 +141,8 @@ impl UpCluster {
     /// # Errors
     /// Fails if the framework is not connected.
     pub(crate) async fn kill_server_of(&self, framework: &str) -> TestResult<String> {
-        self.all_voters_ready().await?;
-        let name = wait::until("the framework to be connected", READY_MAX, async || {
+        self.wait_all_voters().await?;
+        let name = wait::until("the framework to be connected", READY_TIMEOUT, async || {
             let framework = self.framework(framework).await?;
             let connection = framework.status.unwrap_or_default().connection;
             let connection = connection.filter(|connection| connection.connected);
@@ -164,7 +167,7 @@ impl UpCluster {
     /// Fails if it is not running.
     pub(crate) fn kill_agent(&self, name: &str) -> TestResult<()> {
         let words = format!("agent\0--exit-with-parent\0--kill-tasks-on-exit\0--name\0{name}\0");
-        let pids = self.processes(&words)?;
+        let pids = self.find_processes(&words)?;
         let [pid] = pids[..] else {
             return Err(TestError::new(format!(
                 "expected one process for {name}, found {}",
@@ -180,7 +183,7 @@ impl UpCluster {
     /// # Errors
     /// Fails if there is none.
     pub(crate) fn kill_task(&self, word: &str) -> TestResult<usize> {
-        let pids = self.processes(word)?;
+        let pids = self.find_processes(word)?;
         let pid = pids.last().copied();
         kill(pid.ok_or_else(|| TestError::new(format!("no process matches {word}")))?)?;
         Ok(pids.len())
@@ -191,11 +194,11 @@ impl UpCluster {
     /// # Errors
     /// Fails if `/proc` cannot be read.
     pub(crate) fn has_process(&self, word: &str) -> TestResult<bool> {
-        Ok(!self.processes(word)?.is_empty())
+        Ok(!self.find_processes(word)?.is_empty())
     }
 
     /// Finds this cluster's processes by a substring of their NUL-separated command line.
-    fn processes(&self, words: &str) -> TestResult<Vec<i32>> {
+    fn find_processes(&self, pattern: &str) -> TestResult<Vec<i32>> {
         let root = self.root.join("cluster").display().to_string();
         let mut found = Vec::new();
         for entry in fs::read_dir("/proc")?.flatten() {
@@ -207,7 +210,7 @@ impl UpCluster {
             let read = |file: &str| fs::read(entry.path().join(file)).unwrap_or_default();
             let line = String::from_utf8_lossy(&read("cmdline")).into_owned();
             let all = line.clone() + &String::from_utf8_lossy(&read("environ"));
-            if line.contains(words) && all.contains(&root) {
+            if line.contains(pattern) && all.contains(&root) {
                 found.push(pid);
             }
         }
@@ -247,9 +250,9 @@ impl UpCluster {
     /// Fails if it does not stop.
     pub(crate) async fn finish(mut self, keep: bool) -> TestResult<()> {
         if let Some(job) = self.job.take() {
-            job.stop(STOP_MAX).await?;
+            job.stop(STOP_TIMEOUT).await?;
         }
-        process::sweep(&self.root);
+        process::kill_leftovers(&self.root);
         if !keep {
             fs::remove_dir_all(&self.root)?;
         }
@@ -260,7 +263,7 @@ impl UpCluster {
 impl Drop for UpCluster {
     fn drop(&mut self) {
         if self.job.take().is_some() {
-            process::sweep(&self.root);
+            process::kill_leftovers(&self.root);
             eprintln!("files of the cluster: {}", self.root.display());
         }
     }

@@ -18,7 +18,7 @@ use crate::nemesis::TestNetwork;
 use crate::process::{self, ProcessSpec, TestProcess};
 use crate::{TestError, TestResult, command, connect, error, objects};
 
-pub(super) use ready::create_once;
+pub(super) use ready::ensure_created;
 
 /// The pool and the framework of all tasks here.
 pub(super) const TENANT: &str = "people";
@@ -47,7 +47,7 @@ pub(super) struct MultiHostCluster {
     stoa: PathBuf,
     net: TestNetwork,
     nodes: BTreeMap<String, MultiHostNode>,
-    started_in: Duration,
+    startup_time: Duration,
     /// Counter for the names of probe tasks.
     probes: usize,
     keep: bool,
@@ -61,26 +61,26 @@ impl MultiHostCluster {
     /// Fails if one of them is not ready in time.
     pub(super) async fn start(options: &Options, stoa: &Path) -> TestResult<Self> {
         let started = Instant::now();
-        let mut cluster = Self::empty(options, stoa)?;
-        cluster.make_ca().await?;
+        let mut cluster = Self::create_hosts(options, stoa)?;
+        cluster.create_ca().await?;
         for server in SERVERS {
-            let args = cluster.founding(server)?;
+            let args = cluster.initial_member_args(server)?;
             cluster.launch(server, args)?;
         }
         for server in SERVERS {
-            cluster.server_ready(server).await?;
+            cluster.wait_server_ready(server).await?;
         }
         for agent in AGENTS {
-            let args = cluster.agent(agent)?;
+            let args = cluster.agent_args(agent)?;
             cluster.launch(agent, args)?;
         }
-        cluster.agents_ready().await?;
-        cluster.started_in = started.elapsed();
+        cluster.wait_agents_ready().await?;
+        cluster.startup_time = started.elapsed();
         objects::create_tenant(&cluster.client("s1").await?, TENANT, 1.0).await?;
         Ok(cluster)
     }
 
-    fn empty(options: &Options, stoa: &Path) -> TestResult<Self> {
+    fn create_hosts(options: &Options, stoa: &Path) -> TestResult<Self> {
         let net = TestNetwork::create(&HOSTS.map(str::to_owned))?;
         let root = tempfile::Builder::new()
             .prefix("stoa-hosts-")
@@ -94,7 +94,7 @@ impl MultiHostCluster {
             stoa: stoa.to_owned(),
             net,
             nodes: BTreeMap::new(),
-            started_in: Duration::ZERO,
+            startup_time: Duration::ZERO,
             probes: 0,
             keep: options.keep,
             passed: false,
@@ -103,11 +103,11 @@ impl MultiHostCluster {
 
     /// Creates the CA with a standalone server and copies it to every server's host, as the guide
     /// describes.
-    async fn make_ca(&mut self) -> TestResult<()> {
+    async fn create_ca(&mut self) -> TestResult<()> {
         let first = "s0";
-        let args = self.alone(first)?;
+        let args = self.standalone_args(first)?;
         self.launch(first, args)?;
-        self.server_ready(first).await?;
+        self.wait_server_ready(first).await?;
         self.stop(first).await?;
         let made = self.data_dir(first).join("pki");
         for server in SERVERS {
@@ -147,22 +147,22 @@ impl MultiHostCluster {
     }
 
     /// Returns how long it took for all servers and agents to become ready.
-    pub(super) const fn started_in(&self) -> Duration {
-        self.started_in
+    pub(super) const fn startup_time(&self) -> Duration {
+        self.startup_time
     }
 
     /// Returns the directory in which each task appends a line to its own file when it runs.
-    pub(super) fn runs(&self) -> PathBuf {
+    pub(super) fn runs_dir(&self) -> PathBuf {
         self.root.join("runs")
     }
 
     /// Returns a path outside all hosts, which survives their loss.
-    pub(super) fn file(&self, name: &str) -> PathBuf {
+    pub(super) fn shared_path(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
     /// Switches the `stoa` binary for later node starts and commands.
-    pub(super) fn install(&mut self, stoa: &Path) {
+    pub(super) fn set_binary(&mut self, stoa: &Path) {
         stoa.clone_into(&mut self.stoa);
     }
 
@@ -199,7 +199,7 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if it is still running or `other` has no join token.
     pub(super) fn join(&mut self, name: &str, other: &str) -> TestResult<()> {
-        let args = self.joining(name, other)?;
+        let args = self.join_args(name, other)?;
         self.launch(name, args)
     }
 
@@ -241,16 +241,16 @@ impl MultiHostCluster {
     ///
     /// # Errors
     /// Fails if there is no such host.
-    pub(super) fn plug(&self, name: &str, is_plugged: bool) -> TestResult<()> {
-        self.net.plug(&host_of(name), is_plugged)
+    pub(super) fn set_link(&self, name: &str, is_up: bool) -> TestResult<()> {
+        self.net.set_link(&host_of(name), is_up)
     }
 
     /// Drops all traffic from one node to another.
     ///
     /// # Errors
     /// Fails if the network cannot be reconfigured.
-    pub(super) fn cut(&self, from: &str, to: &str) -> TestResult<()> {
-        self.net.cut(&host_of(from), &host_of(to))
+    pub(super) fn drop_traffic(&self, from: &str, to: &str) -> TestResult<()> {
+        self.net.drop_traffic(&host_of(from), &host_of(to))
     }
 
     /// Removes all partitions.
@@ -276,7 +276,7 @@ impl MultiHostCluster {
     /// Fails with the command's output if it fails.
     pub(super) async fn stoa(&self, args: &[&str]) -> TestResult<String> {
         let mut env = vec![("HOME", self.root.clone())];
-        if let Ok((server, _)) = self.serving().await {
+        if let Ok((server, _)) = self.any_ready_server().await {
             env.push(("KUBECONFIG", self.kubeconfig(&server)));
         }
         command::run(&self.stoa, args, &env, &self.root, "")
@@ -310,9 +310,9 @@ impl MultiHostCluster {
 impl Drop for MultiHostCluster {
     fn drop(&mut self) {
         for node in self.nodes.values_mut() {
-            node.process.abandon();
+            node.process.start_kill();
         }
-        process::sweep(&self.root);
+        process::kill_leftovers(&self.root);
         if !self.passed {
             self.print_logs();
         }

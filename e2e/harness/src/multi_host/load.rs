@@ -12,7 +12,7 @@ use kube::{Api, Client, ResourceExt};
 use manifests::kinds::Task;
 use tokio::task::JoinSet;
 
-use super::cluster::{MultiHostCluster, SERVERS, TENANT, create_once};
+use super::cluster::{MultiHostCluster, SERVERS, TENANT, ensure_created};
 use crate::{TestResult, error, objects, wait};
 
 /// Interval between writes, short compared with the outages being measured.
@@ -25,16 +25,16 @@ const LAUNCH_INTERVAL: Duration = Duration::from_millis(250);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Timeout for writes to resume after any fault.
-const RESUME_MAX: Duration = Duration::from_secs(60);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Number of acknowledgements that guarantees that some of the writes started after the call.
-const RESUMED: usize = 10;
+const RESUME_ACKS: usize = 10;
 
 /// The running load. It stops when dropped.
 #[derive(Debug)]
 pub(super) struct BackgroundLoad {
     /// Aborted when it is dropped.
-    work: JoinSet<()>,
+    workers: JoinSet<()>,
     log: Arc<Mutex<AckLog>>,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct AcknowledgedOps {
 
 impl AcknowledgedOps {
     /// Merges in the operations of another load.
-    pub(super) fn add(&mut self, mut other: Self) {
+    pub(super) fn merge(&mut self, mut other: Self) {
         self.writes.append(&mut other.writes);
         self.tasks.append(&mut other.tasks);
     }
@@ -58,22 +58,23 @@ impl AcknowledgedOps {
 /// The acknowledged operations and the longest gap between writes.
 #[derive(Debug)]
 struct AckLog {
-    done: AcknowledgedOps,
-    last: Instant,
-    longest: Duration,
+    acked: AcknowledgedOps,
+    last_ack: Instant,
+    longest_gap: Duration,
 }
 
 impl AckLog {
     /// Records a write that was acknowledged at `now`.
-    fn write(&mut self, name: String, now: Instant) {
-        self.longest = self.longest_outage(now);
-        self.last = now;
-        self.done.writes.insert(name);
+    fn record_write(&mut self, name: String, now: Instant) {
+        self.longest_gap = self.longest_outage(now);
+        self.last_ack = now;
+        self.acked.writes.insert(name);
     }
 
     /// Returns the longest gap between acknowledged writes, including the current one.
     fn longest_outage(&self, now: Instant) -> Duration {
-        self.longest.max(now.saturating_duration_since(self.last))
+        self.longest_gap
+            .max(now.saturating_duration_since(self.last_ack))
     }
 }
 
@@ -96,30 +97,30 @@ impl BackgroundLoad {
         servers: &[&str],
     ) -> TestResult<Self> {
         let log = Arc::new(Mutex::new(AckLog {
-            done: AcknowledgedOps::default(),
-            last: Instant::now(),
-            longest: Duration::ZERO,
+            acked: AcknowledgedOps::default(),
+            last_ack: Instant::now(),
+            longest_gap: Duration::ZERO,
         }));
-        let mut work = JoinSet::new();
+        let mut workers = JoinSet::new();
         let mut clients = Vec::new();
         for server in servers {
             let client = cluster.client(server).await?;
             let prefix = format!("{prefix}-{server}");
-            work.spawn(write(client.clone(), prefix, Arc::clone(&log)));
+            workers.spawn(write_loop(client.clone(), prefix, Arc::clone(&log)));
             clients.push(client);
         }
-        let tasks = tasks(prefix, "0.5", "0.1", &cluster.runs());
-        work.spawn(launch(clients, tasks, Arc::clone(&log)));
-        Ok(Self { work, log })
+        let tasks = tasks(prefix, "0.5", "0.1", &cluster.runs_dir());
+        workers.spawn(launch_loop(clients, tasks, Arc::clone(&log)));
+        Ok(Self { workers, log })
     }
 
     /// Waits until this many writes and tasks have been acknowledged in total.
     ///
     /// # Errors
     /// Fails on timeout.
-    pub(super) async fn reaches(&self, writes: usize, tasks: usize) -> TestResult<()> {
+    pub(super) async fn wait_for_acks(&self, writes: usize, tasks: usize) -> TestResult<()> {
         let what = format!("{writes} writes and {tasks} tasks");
-        wait::until(&what, RESUME_MAX, async || {
+        wait::until(&what, RESUME_TIMEOUT, async || {
             let (written, launched) = self.counts();
             error::ensure(written >= writes && launched >= tasks, || {
                 format!("{written} and {launched} were acknowledged")
@@ -132,29 +133,30 @@ impl BackgroundLoad {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub(super) async fn resumes(&self) -> TestResult<()> {
+    pub(super) async fn wait_resumed(&self) -> TestResult<()> {
         let (written, launched) = self.counts();
-        self.reaches(written + RESUMED, launched + 1).await
+        self.wait_for_acks(written + RESUME_ACKS, launched + 1)
+            .await
     }
 
     fn counts(&self) -> (usize, usize) {
         let log = lock(&self.log);
-        (log.done.writes.len(), log.done.tasks.len())
+        (log.acked.writes.len(), log.acked.tasks.len())
     }
 
     /// Returns the longest gap between acknowledged writes since the previous call.
     pub(super) fn take_longest_outage(&self) -> Duration {
         let mut log = lock(&self.log);
         let longest = log.longest_outage(Instant::now());
-        log.longest = Duration::ZERO;
+        log.longest_gap = Duration::ZERO;
         longest
     }
 
     /// Stops the load and returns the acknowledged operations. Unacknowledged ones may or may not
     /// have been applied.
     pub(super) async fn stop(mut self) -> AcknowledgedOps {
-        self.work.shutdown().await;
-        lock(&self.log).done.clone()
+        self.workers.shutdown().await;
+        lock(&self.log).acked.clone()
     }
 }
 
@@ -163,7 +165,7 @@ fn lock(log: &Mutex<AckLog>) -> MutexGuard<'_, AckLog> {
 }
 
 /// Creates objects sequentially on one server, without retries.
-async fn write(client: Client, prefix: String, log: Arc<Mutex<AckLog>>) {
+async fn write_loop(client: Client, prefix: String, log: Arc<Mutex<AckLog>>) {
     let maps: Api<ConfigMap> = Api::namespaced(client, objects::NAMESPACE);
     for number in 0_u64.. {
         let name = format!("{prefix}-{number}");
@@ -173,21 +175,25 @@ async fn write(client: Client, prefix: String, log: Arc<Mutex<AckLog>>) {
         let params = PostParams::default();
         let sent = tokio::time::timeout(REQUEST_TIMEOUT, maps.create(&params, &map)).await;
         if matches!(sent, Ok(Ok(_))) {
-            lock(&log).write(name, Instant::now());
+            lock(&log).record_write(name, Instant::now());
         }
         tokio::time::sleep(WRITE_INTERVAL).await;
     }
 }
 
 /// Creates tasks sequentially, retrying each on the next server until it is acknowledged.
-async fn launch(clients: Vec<Client>, tasks: impl Iterator<Item = Task>, log: Arc<Mutex<AckLog>>) {
+async fn launch_loop(
+    clients: Vec<Client>,
+    tasks: impl Iterator<Item = Task>,
+    log: Arc<Mutex<AckLog>>,
+) {
     let mut turns = clients.iter().cycle();
     for task in tasks {
         for client in turns.by_ref() {
-            let sent = tokio::time::timeout(REQUEST_TIMEOUT, create_once(client, &task)).await;
+            let sent = tokio::time::timeout(REQUEST_TIMEOUT, ensure_created(client, &task)).await;
             tokio::time::sleep(LAUNCH_INTERVAL).await;
             if matches!(sent, Ok(Ok(()))) {
-                lock(&log).done.tasks.insert(task.name_any());
+                lock(&log).acked.tasks.insert(task.name_any());
                 break;
             }
         }
@@ -204,10 +210,10 @@ pub(super) async fn launch_all(
     count: usize,
     seconds: &str,
 ) -> TestResult<BTreeSet<String>> {
-    let (_, client) = cluster.serving().await?;
+    let (_, client) = cluster.any_ready_server().await?;
     let mut names = BTreeSet::new();
-    for task in tasks(prefix, seconds, "1", &cluster.runs()).take(count) {
-        create_once(&client, &task).await?;
+    for task in tasks(prefix, seconds, "1", &cluster.runs_dir()).take(count) {
+        ensure_created(&client, &task).await?;
         names.insert(task.name_any());
     }
     Ok(names)
@@ -236,19 +242,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silence_counts_while_it_lasts() {
+    fn ongoing_outage_is_counted() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut log = AckLog {
-            done: AcknowledgedOps::default(),
-            last: start,
-            longest: Duration::ZERO,
+            acked: AcknowledgedOps::default(),
+            last_ack: start,
+            longest_gap: Duration::ZERO,
         };
-        log.write("a".to_owned(), at(30));
-        log.write("b".to_owned(), at(230));
-        log.write("c".to_owned(), at(240));
+        log.record_write("a".to_owned(), at(30));
+        log.record_write("b".to_owned(), at(230));
+        log.record_write("c".to_owned(), at(240));
         assert_eq!(log.longest_outage(at(250)), Duration::from_millis(200));
         assert_eq!(log.longest_outage(at(740)), Duration::from_millis(500));
-        assert_eq!(log.done.writes.len(), 3);
+        assert_eq!(log.acked.writes.len(), 3);
     }
 }

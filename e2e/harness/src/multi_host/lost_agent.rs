@@ -8,7 +8,7 @@ use manifests::duration::Span;
 use manifests::kinds::{AgentPhase, RestartPolicy, Task, Unreachable};
 use manifests::lifecycle::TaskState;
 
-use super::cluster::{MultiHostCluster, TENANT, create_once};
+use super::cluster::{MultiHostCluster, TENANT, ensure_created};
 use super::load::BackgroundLoad;
 use super::{Options, verify};
 use crate::Measurement;
@@ -23,36 +23,38 @@ const SERVICES: std::ops::Range<u32> = 860_001..860_005;
 const REPLACE_AFTER: Span = Span::from_secs(10);
 
 /// Target for services to run elsewhere: the agent timeout, `REPLACE_AFTER` and start-up.
-const MOVED_MAX_MS: f64 = 25_000.0;
+const REPLACEMENT_MAX_MS: f64 = 25_000.0;
 
 /// Timeout for services to reach the expected state.
-const WAIT_MAX: Duration = Duration::from_secs(90);
+const SERVICE_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
-    let (_, client) = cluster.serving().await?;
+    let (_, client) = cluster.any_ready_server().await?;
     for number in SERVICES {
-        create_once(&client, &service(number)).await?;
+        ensure_created(&client, &service(number)).await?;
     }
-    let lost = all_run(&cluster, None).await?;
+    let lost = wait_all_running(&cluster, None).await?;
     let load = BackgroundLoad::start(&cluster, "work").await?;
-    load.reaches(50, 5).await?;
+    load.wait_for_acks(50, 5).await?;
 
-    cluster.plug(&lost, false)?;
+    cluster.set_link(&lost, false)?;
     let started = Instant::now();
-    all_run(&cluster, Some(&lost)).await?;
+    wait_all_running(&cluster, Some(&lost)).await?;
     let moved = started.elapsed();
-    cluster.agent_is(&lost, AgentPhase::Unreachable).await?;
-    cluster.plug(&lost, true)?;
-    cluster.agents_ready().await?;
-    one_run_each().await?;
+    cluster
+        .check_agent_phase(&lost, AgentPhase::Unreachable)
+        .await?;
+    cluster.set_link(&lost, true)?;
+    cluster.wait_agents_ready().await?;
+    wait_one_process_each().await?;
 
-    let summary = verify::all(&mut cluster, &load.stop().await).await?;
+    let summary = verify::final_state(&mut cluster, &load.stop().await).await?;
     // Check again, now that the agents have had time to start a duplicate.
-    one_run_each().await?;
+    wait_one_process_each().await?;
     cluster.finish();
     let name = format!("until services of {lost} ran elsewhere");
-    let target = PerfTarget::AtMost(MOVED_MAX_MS);
+    let target = PerfTarget::AtMost(REPLACEMENT_MAX_MS);
     let measurements = vec![Measurement::new(name, milliseconds(moved), "ms", target)];
     Ok(TestReport {
         summary,
@@ -74,9 +76,9 @@ fn service(number: u32) -> Task {
 
 /// Waits until every service is running on an agent other than `lost`. Returns the first service's
 /// agent.
-async fn all_run(cluster: &MultiHostCluster, lost: Option<&str>) -> TestResult<String> {
-    wait::until("every service to run", WAIT_MAX, async || {
-        let (_, client) = cluster.serving().await?;
+async fn wait_all_running(cluster: &MultiHostCluster, lost: Option<&str>) -> TestResult<String> {
+    wait::until("every service to run", SERVICE_TIMEOUT, async || {
+        let (_, client) = cluster.any_ready_server().await?;
         let tasks = objects::list_tasks(&client).await?;
         let services = tasks
             .iter()
@@ -95,10 +97,10 @@ async fn all_run(cluster: &MultiHostCluster, lost: Option<&str>) -> TestResult<S
 }
 
 /// Waits until each service has exactly one process across all hosts.
-async fn one_run_each() -> TestResult<()> {
-    wait::until("one run of each service", WAIT_MAX, async || {
+async fn wait_one_process_each() -> TestResult<()> {
+    wait::until("one run of each service", SERVICE_TIMEOUT, async || {
         for number in SERVICES {
-            let count = processes(&format!("sleep\0{number}\0"))?;
+            let count = count_processes(&format!("sleep\0{number}\0"))?;
             error::ensure(count == 1, || {
                 format!("service-{number} runs {count} times")
             })?;
@@ -110,11 +112,11 @@ async fn one_run_each() -> TestResult<()> {
 
 /// Counts processes on all hosts by command line suffix, since the program name may include its
 /// directory.
-fn processes(line: &str) -> TestResult<usize> {
+fn count_processes(suffix: &str) -> TestResult<usize> {
     let entries = fs::read_dir("/proc")?.flatten();
     // A process may exit during the scan.
     let lines = entries.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
     Ok(lines
-        .filter(|found| found.ends_with(line.as_bytes()))
+        .filter(|found| found.ends_with(suffix.as_bytes()))
         .count())
 }

@@ -9,7 +9,7 @@ use crate::TestResult;
 use crate::fault_test::TestReport;
 
 /// Duration of a freeze, far longer than the election timeout.
-const FREEZE: Duration = Duration::from_secs(10);
+const FREEZE_DURATION: Duration = Duration::from_secs(10);
 
 /// How a server fails.
 #[derive(Clone, Copy, Debug)]
@@ -17,41 +17,41 @@ enum ServerFailure {
     /// SIGKILL.
     Killed,
     /// Its host's link goes down, so its peers get no connection reset.
-    Unplugged,
+    LinkDown,
     /// SIGSTOP: its connections stay open.
     Frozen,
 }
 
 /// Kills the leader, then disconnects the next leader.
-pub(super) async fn lost(options: &Options) -> TestResult<TestReport> {
-    run(options, &[ServerFailure::Killed, ServerFailure::Unplugged]).await
+pub(super) async fn run_lost(options: &Options) -> TestResult<TestReport> {
+    run(options, &[ServerFailure::Killed, ServerFailure::LinkDown]).await
 }
 
 /// Freezes the leader.
-pub(super) async fn frozen(options: &Options) -> TestResult<TestReport> {
+pub(super) async fn run_frozen(options: &Options) -> TestResult<TestReport> {
     run(options, &[ServerFailure::Frozen]).await
 }
 
 async fn run(options: &Options, losses: &[ServerFailure]) -> TestResult<TestReport> {
     let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
     let load = BackgroundLoad::start(&cluster, "work").await?;
-    load.reaches(50, 3).await?;
+    load.wait_for_acks(50, 3).await?;
     let mut measurements = Vec::new();
     for loss in losses {
-        cluster.all_voters_ready(SERVERS.len()).await?;
+        cluster.wait_all_voters(SERVERS.len()).await?;
         let leader = cluster.leader().await?;
         load.take_longest_outage();
         loss.inject(&mut cluster, &leader).await?;
-        load.resumes().await?;
+        load.wait_resumed().await?;
         if matches!(loss, ServerFailure::Frozen) {
-            tokio::time::sleep(FREEZE).await;
+            tokio::time::sleep(FREEZE_DURATION).await;
         }
         loss.heal(&mut cluster, &leader)?;
-        cluster.server_ready(&leader).await?;
-        cluster.all_voters_ready(SERVERS.len()).await?;
+        cluster.wait_server_ready(&leader).await?;
+        cluster.wait_all_voters(SERVERS.len()).await?;
         measurements.push(write_outage(&load, loss.description()));
     }
-    let summary = verify::all(&mut cluster, &load.stop().await).await?;
+    let summary = verify::final_state(&mut cluster, &load.stop().await).await?;
     cluster.finish();
     Ok(TestReport {
         summary,
@@ -63,7 +63,7 @@ impl ServerFailure {
     const fn description(self) -> &'static str {
         match self {
             Self::Killed => "leader killed",
-            Self::Unplugged => "leader unplugged",
+            Self::LinkDown => "leader unplugged",
             Self::Frozen => "leader frozen",
         }
     }
@@ -71,7 +71,7 @@ impl ServerFailure {
     async fn inject(self, cluster: &mut MultiHostCluster, name: &str) -> TestResult<()> {
         match self {
             Self::Killed => cluster.kill(name).await,
-            Self::Unplugged => cluster.plug(name, false),
+            Self::LinkDown => cluster.set_link(name, false),
             Self::Frozen => cluster.freeze(name),
         }
     }
@@ -79,7 +79,7 @@ impl ServerFailure {
     fn heal(self, cluster: &mut MultiHostCluster, name: &str) -> TestResult<()> {
         match self {
             Self::Killed => cluster.restart(name),
-            Self::Unplugged => cluster.plug(name, true),
+            Self::LinkDown => cluster.set_link(name, true),
             Self::Frozen => cluster.thaw(name),
         }
     }

@@ -13,14 +13,14 @@ use crate::fault_test::TestReport;
 use crate::measurement::{PerfTarget, milliseconds};
 
 /// Number of tasks that keep running for several seconds during the outage.
-const LONG: usize = 8;
+const LONG_TASKS: usize = 8;
 
 pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
-    let mut done = before(&cluster).await?;
+    let mut acked = load_before_loss(&cluster).await?;
     // Keep a follower, which may be behind the leader.
-    let (leader, [survivor, follower]) = cluster.roles().await?;
-    cluster.agreed().await?;
+    let (leader, [survivor, follower]) = cluster.leader_and_followers().await?;
+    cluster.wait_converged().await?;
 
     let lost = Instant::now();
     for name in [&leader, &follower] {
@@ -30,14 +30,14 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     recover(&mut cluster, &survivor).await?;
     let recovered = lost.elapsed();
     let load = BackgroundLoad::start_at(&cluster, "alone", &[&survivor]).await?;
-    load.reaches(50, 3).await?;
+    load.wait_for_acks(50, 3).await?;
     for name in [&leader, &follower] {
         cluster.join(name, &survivor)?;
-        cluster.server_ready(name).await?;
+        cluster.wait_server_ready(name).await?;
     }
 
-    done.add(load.stop().await);
-    let summary = verify::all(&mut cluster, &done).await?;
+    acked.merge(load.stop().await);
+    let summary = verify::final_state(&mut cluster, &acked).await?;
     cluster.finish();
     let name = "from the loss until the survivor serves again";
     let measurements = vec![Measurement::new(
@@ -53,13 +53,13 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
 }
 
 /// Generates load before the loss, and starts tasks that outlast it.
-async fn before(cluster: &MultiHostCluster) -> TestResult<AcknowledgedOps> {
+async fn load_before_loss(cluster: &MultiHostCluster) -> TestResult<AcknowledgedOps> {
     let load = BackgroundLoad::start(cluster, "before").await?;
-    load.reaches(200, 5).await?;
-    let mut done = load.stop().await;
-    let long: BTreeSet<String> = launch_all(cluster, "long", LONG, "8").await?;
-    done.tasks.extend(long);
-    Ok(done)
+    load.wait_for_acks(200, 5).await?;
+    let mut acked = load.stop().await;
+    let long: BTreeSet<String> = launch_all(cluster, "long", LONG_TASKS, "8").await?;
+    acked.tasks.extend(long);
+    Ok(acked)
 }
 
 /// Runs the runbook's recovery procedure. The server restarts with its original arguments.
@@ -70,5 +70,5 @@ async fn recover(cluster: &mut MultiHostCluster, survivor: &str) -> TestResult<(
         .stoa(&["member", "recover", "--data-dir", &dir, "--yes"])
         .await?;
     cluster.restart(survivor)?;
-    cluster.server_ready(survivor).await
+    cluster.wait_server_ready(survivor).await
 }

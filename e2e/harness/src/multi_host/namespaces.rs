@@ -8,11 +8,11 @@ use crate::command::is_installed;
 use crate::{TestResult, host};
 
 /// Set in the process that runs inside the namespaces.
-const INSIDE: &str = "STOA_E2E_INSIDE";
+const INSIDE_ENV: &str = "STOA_E2E_INSIDE";
 
 /// Command that creates the namespaces. Killing `unshare` kills their init process and thus all
 /// others.
-const NAMESPACES: [&str; 7] = [
+const UNSHARE_COMMAND: [&str; 7] = [
     "unshare",
     "--mount",
     "--net",
@@ -32,7 +32,7 @@ const INIT_SCRIPT: &str = r#"mount -t tmpfs run /run && ip link set lo up && "$@
 /// Returns true if this process runs inside the namespaces.
 #[must_use]
 pub fn is_inside() -> bool {
-    std::env::var_os(INSIDE).is_some()
+    std::env::var_os(INSIDE_ENV).is_some()
 }
 
 /// Returns why hosts cannot be simulated here, or `None` if they can.
@@ -49,9 +49,9 @@ pub fn unavailable_reason() -> Option<String> {
     match tried {
         Ok(output) if output.status.success() => None,
         Ok(output) => {
-            let said = String::from_utf8_lossy(&output.stderr);
-            let said = said.lines().next_back().unwrap_or("no error message");
-            Some(format!("cannot create namespaces with bridges: {said}"))
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let stderr = stderr.lines().next_back().unwrap_or("no error message");
+            Some(format!("cannot create namespaces with bridges: {stderr}"))
         }
         Err(e) => Some(format!("setpriv: {e}")),
     }
@@ -65,9 +65,9 @@ pub fn unavailable_reason() -> Option<String> {
 pub fn enter(args: &[OsString]) -> TestResult<Option<i32>> {
     let status = command()
         .args(["sh", "-c", INIT_SCRIPT, "sh"])
-        .arg(host::own_binary()?)
+        .arg(host::e2e_binary()?)
         .args(args)
-        .env(INSIDE, "1")
+        .env(INSIDE_ENV, "1")
         .status()?;
     Ok(status.code())
 }
@@ -75,6 +75,6 @@ pub fn enter(args: &[OsString]) -> TestResult<Option<i32>> {
 /// Returns a command that runs in new namespaces and is killed if this process dies.
 fn command() -> Command {
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL"]).args(NAMESPACES);
+    command.args(["--pdeathsig", "KILL"]).args(UNSHARE_COMMAND);
     command
 }

@@ -23,15 +23,15 @@ use crate::{TestResult, connect, error, wait};
 const REFUSAL_MAX_MS: f64 = 2_500.0;
 
 /// A slower rejection does not count as failing fast: the client could have tried another server.
-const FAIL_FAST_MAX: Duration = Duration::from_millis(500);
+const FAIL_FAST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Target for an agent to switch servers and run a task.
-const MOVED_MAX_MS: f64 = 6_000.0;
+const AGENT_FAILOVER_MAX_MS: f64 = 6_000.0;
 
 /// Timeout for the first rejection.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIGMAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Which server is partitioned.
 #[derive(Clone, Copy, Debug)]
@@ -46,9 +46,9 @@ enum PartitionDirection {
     /// Both directions.
     Both,
     /// Outgoing traffic.
-    Sent,
+    Outgoing,
     /// Incoming traffic.
-    Received,
+    Incoming,
 }
 
 const PARTITIONS: [(PartitionedServer, PartitionDirection, &str); 6] = [
@@ -64,22 +64,22 @@ const PARTITIONS: [(PartitionedServer, PartitionDirection, &str); 6] = [
     ),
     (
         PartitionedServer::Leader,
-        PartitionDirection::Sent,
+        PartitionDirection::Outgoing,
         "leader cannot send",
     ),
     (
         PartitionedServer::Leader,
-        PartitionDirection::Received,
+        PartitionDirection::Incoming,
         "leader cannot receive",
     ),
     (
         PartitionedServer::Follower,
-        PartitionDirection::Sent,
+        PartitionDirection::Outgoing,
         "follower cannot send",
     ),
     (
         PartitionedServer::Follower,
-        PartitionDirection::Received,
+        PartitionDirection::Incoming,
         "follower cannot receive",
     ),
 ];
@@ -87,13 +87,13 @@ const PARTITIONS: [(PartitionedServer, PartitionDirection, &str); 6] = [
 pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
     let load = BackgroundLoad::start(&cluster, "work").await?;
-    load.reaches(50, 3).await?;
+    load.wait_for_acks(50, 3).await?;
     let mut measurements = Vec::new();
-    for (whom, way, summary) in PARTITIONS {
-        let step = run_partition(&mut cluster, &load, whom, way, summary).await;
-        measurements.extend(step.map_err(|fault| fault.context(summary))?);
+    for (server, direction, summary) in PARTITIONS {
+        let step = run_partition(&mut cluster, &load, server, direction, summary).await;
+        measurements.extend(step.map_err(|error| error.context(summary))?);
     }
-    let summary = verify::all(&mut cluster, &load.stop().await).await?;
+    let summary = verify::final_state(&mut cluster, &load.stop().await).await?;
     cluster.finish();
     Ok(TestReport {
         summary,
@@ -105,49 +105,53 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
 async fn run_partition(
     cluster: &mut MultiHostCluster,
     load: &BackgroundLoad,
-    whom: PartitionedServer,
-    way: PartitionDirection,
-    words: &str,
+    server: PartitionedServer,
+    direction: PartitionDirection,
+    label: &str,
 ) -> TestResult<[Measurement; 3]> {
-    let (leader, [follower, _]) = cluster.roles().await?;
-    let name = match whom {
+    let (leader, [follower, _]) = cluster.leader_and_followers().await?;
+    let name = match server {
         PartitionedServer::Leader => leader,
         PartitionedServer::Follower => follower,
     };
     let client = cluster.client(&name).await?;
     load.take_longest_outage();
-    cut(cluster, &name, way)?;
+    partition(cluster, &name, direction)?;
     let started = Instant::now();
-    refuses(&client, &name).await?;
+    wait_for_rejection(&client, &name).await?;
     let refused = started.elapsed();
-    reads(&client).await?;
+    check_stale_read(&client).await?;
     let mut moved = Duration::ZERO;
     for agent in AGENTS {
-        moved = moved.max(cluster.probe(agent).await?);
+        moved = moved.max(cluster.run_probe_task(agent).await?);
     }
-    load.resumes().await?;
+    load.wait_resumed().await?;
     cluster.heal()?;
-    cluster.all_voters_ready(SERVERS.len()).await?;
+    cluster.wait_all_voters(SERVERS.len()).await?;
     let measurement = |what: &str, taken, target| {
-        let name = format!("{words}: {what}");
+        let name = format!("{label}: {what}");
         Measurement::new(name, milliseconds(taken), "ms", PerfTarget::AtMost(target))
     };
     Ok([
-        write_outage(load, words),
+        write_outage(load, label),
         measurement("until it refused writes", refused, REFUSAL_MAX_MS),
-        measurement("until agents ran a task", moved, MOVED_MAX_MS),
+        measurement("until agents ran a task", moved, AGENT_FAILOVER_MAX_MS),
     ])
 }
 
-fn cut(cluster: &MultiHostCluster, name: &str, way: PartitionDirection) -> TestResult<()> {
+fn partition(
+    cluster: &MultiHostCluster,
+    name: &str,
+    direction: PartitionDirection,
+) -> TestResult<()> {
     for other in SERVERS.into_iter().filter(|other| *other != name) {
-        match way {
+        match direction {
             PartitionDirection::Both => {
-                cluster.cut(name, other)?;
-                cluster.cut(other, name)?;
+                cluster.drop_traffic(name, other)?;
+                cluster.drop_traffic(other, name)?;
             }
-            PartitionDirection::Sent => cluster.cut(name, other)?,
-            PartitionDirection::Received => cluster.cut(other, name)?,
+            PartitionDirection::Outgoing => cluster.drop_traffic(name, other)?,
+            PartitionDirection::Incoming => cluster.drop_traffic(other, name)?,
         }
     }
     Ok(())
@@ -155,10 +159,10 @@ fn cut(cluster: &MultiHostCluster, name: &str, way: PartitionDirection) -> TestR
 
 /// Waits until the server rejects a write immediately with 503, `Retry-After` and the names of the
 /// unreachable peers.
-async fn refuses(client: &Client, name: &str) -> TestResult<()> {
+async fn wait_for_rejection(client: &Client, name: &str) -> TestResult<()> {
     let what = format!("{name} to refuse a write");
-    wait::until(&what, WAIT_MAX, async || {
-        let response = wait::at_most("a response", FAIL_FAST_MAX, write(client)).await?;
+    wait::until(&what, REJECTION_TIMEOUT, async || {
+        let response = wait::timeout("a response", FAIL_FAST_TIMEOUT, write(client)).await?;
         let (status, has_retry_after, text) = response?;
         let mut others = SERVERS.into_iter().filter(|other| *other != name);
         let names_others = others.any(|other| text.contains(other));
@@ -174,7 +178,7 @@ async fn refuses(client: &Client, name: &str) -> TestResult<()> {
 /// Sends one write. Returns the status, whether `Retry-After` is set, and the body.
 async fn write(client: &Client) -> TestResult<(StatusCode, bool, String)> {
     let map = br#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"generateName":"cut-off-"}}"#;
-    let request = Request::post(MAPS).header(CONTENT_TYPE, "application/json");
+    let request = Request::post(CONFIGMAPS_PATH).header(CONTENT_TYPE, "application/json");
     let response = client.send(request.body(Body::from(map.to_vec()))?).await?;
     let status = response.status();
     let has_retry_after = response.headers().contains_key(RETRY_AFTER);
@@ -187,10 +191,10 @@ async fn write(client: &Client) -> TestResult<(StatusCode, bool, String)> {
 }
 
 /// Checks that a partitioned server still serves reads with `resourceVersion=0`.
-async fn reads(client: &Client) -> TestResult<()> {
-    let path = format!("{MAPS}?resourceVersion=0&limit=1");
+async fn check_stale_read(client: &Client) -> TestResult<()> {
+    let path = format!("{CONFIGMAPS_PATH}?resourceVersion=0&limit=1");
     let read = connect::get_text(client, &path);
-    wait::at_most("a read of any version", FAIL_FAST_MAX * 2, read)
+    wait::timeout("a read of any version", FAIL_FAST_TIMEOUT * 2, read)
         .await?
         .map(drop)
 }

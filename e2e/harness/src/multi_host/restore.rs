@@ -13,21 +13,22 @@ use crate::measurement::{PerfTarget, milliseconds};
 
 /// More tasks than the agents can run at once, so the snapshot has pending, running and finished
 /// ones.
-const QUEUED: usize = 30;
+const QUEUED_TASKS: usize = 30;
 
 pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
     let load = BackgroundLoad::start(&cluster, "before").await?;
-    load.reaches(200, 8).await?;
-    let mut done = load.stop().await;
-    done.tasks
-        .extend(launch_all(&cluster, "queued", QUEUED, "4").await?);
-    let file = cluster.file("backup.stoa").display().to_string();
+    load.wait_for_acks(200, 8).await?;
+    let mut acked = load.stop().await;
+    acked
+        .tasks
+        .extend(launch_all(&cluster, "queued", QUEUED_TASKS, "4").await?);
+    let file = cluster.shared_path("backup.stoa").display().to_string();
     cluster.stoa(&["snapshot", "save", &file]).await?;
 
     // Tasks created after the snapshot may be lost, but must not run twice.
     let load = BackgroundLoad::start(&cluster, "after").await?;
-    load.reaches(100, 8).await?;
+    load.wait_for_acks(100, 8).await?;
     load.stop().await;
     let lost = Instant::now();
     for server in SERVERS {
@@ -35,10 +36,10 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
         cluster.wipe(server)?;
     }
     restore(&mut cluster, &file).await?;
-    cluster.agents_ready().await?;
+    cluster.wait_agents_ready().await?;
     let restored = lost.elapsed();
 
-    let summary = verify::all(&mut cluster, &done).await?;
+    let summary = verify::final_state(&mut cluster, &acked).await?;
     cluster.finish();
     let name = "from the loss until all agents were back";
     let measurements = vec![Measurement::new(
@@ -55,7 +56,7 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
 
 /// Runs the restore commands of the operations guide on each host.
 async fn restore(cluster: &mut MultiHostCluster, file: &str) -> TestResult<()> {
-    let members = cluster.members()?;
+    let members = cluster.initial_cluster()?;
     for server in SERVERS {
         let dir = cluster.data_dir(server).display().to_string();
         let args = ["snapshot", "restore", file, "--data-dir", &dir];
@@ -66,7 +67,7 @@ async fn restore(cluster: &mut MultiHostCluster, file: &str) -> TestResult<()> {
         cluster.restart(server)?;
     }
     for server in SERVERS {
-        cluster.server_ready(server).await?;
+        cluster.wait_server_ready(server).await?;
     }
     Ok(())
 }

@@ -9,22 +9,22 @@ use crate::fault_test::TestReport;
 use crate::{TestError, TestResult};
 
 /// Any upgrade order is supported. This one mixes old and new servers and agents.
-const UP: [&str; 5] = ["a4", "s2", "s1", "a5", "s3"];
+const UPGRADE_ORDER: [&str; 5] = ["a4", "s2", "s1", "a5", "s3"];
 
 /// The downgrade uses a different order.
-const BACK: [&str; 5] = ["s3", "a5", "s2", "a4", "s1"];
+const DOWNGRADE_ORDER: [&str; 5] = ["s3", "a5", "s2", "a4", "s1"];
 
 /// A rolling restart.
 pub(super) async fn restart(options: &Options) -> TestResult<TestReport> {
     let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
     let load = BackgroundLoad::start(&cluster, "work").await?;
-    load.reaches(50, 5).await?;
+    load.wait_for_acks(50, 5).await?;
     load.take_longest_outage();
     for name in SERVERS.into_iter().chain(AGENTS) {
         restart_node(&mut cluster, name).await?;
     }
     let measurements = vec![write_outage(&load, "all restarted")];
-    let summary = verify::all(&mut cluster, &load.stop().await).await?;
+    let summary = verify::final_state(&mut cluster, &load.stop().await).await?;
     cluster.finish();
     Ok(TestReport {
         summary,
@@ -39,13 +39,13 @@ pub(super) async fn upgrade(options: &Options) -> TestResult<TestReport> {
         .ok_or_else(|| TestError::new("the upgrade scenario needs an older binary: --old PATH"))?;
     let mut cluster = MultiHostCluster::start(options, old).await?;
     let load = BackgroundLoad::start(&cluster, "work").await?;
-    load.reaches(50, 5).await?;
+    load.wait_for_acks(50, 5).await?;
     load.take_longest_outage();
-    roll(&mut cluster, &options.stoa, UP).await?;
+    roll_out(&mut cluster, &options.stoa, UPGRADE_ORDER).await?;
     let mut measurements = vec![write_outage(&load, "upgrade")];
-    roll(&mut cluster, old, BACK).await?;
+    roll_out(&mut cluster, old, DOWNGRADE_ORDER).await?;
     measurements.push(write_outage(&load, "and back"));
-    let summary = verify::all(&mut cluster, &load.stop().await).await?;
+    let summary = verify::final_state(&mut cluster, &load.stop().await).await?;
     cluster.finish();
     Ok(TestReport {
         summary,
@@ -53,11 +53,11 @@ pub(super) async fn upgrade(options: &Options) -> TestResult<TestReport> {
     })
 }
 
-async fn roll(cluster: &mut MultiHostCluster, stoa: &Path, order: [&str; 5]) -> TestResult<()> {
-    cluster.install(stoa);
+async fn roll_out(cluster: &mut MultiHostCluster, stoa: &Path, order: [&str; 5]) -> TestResult<()> {
+    cluster.set_binary(stoa);
     for name in order {
         let step = restart_node(cluster, name).await;
-        step.map_err(|fault| fault.context(&format!("{name} with {}", stoa.display())))?;
+        step.map_err(|error| error.context(&format!("{name} with {}", stoa.display())))?;
     }
     Ok(())
 }
@@ -67,9 +67,9 @@ async fn restart_node(cluster: &mut MultiHostCluster, name: &str) -> TestResult<
     cluster.stop(name).await?;
     cluster.restart(name)?;
     if AGENTS.contains(&name) {
-        cluster.probe(name).await?;
-        return cluster.agents_ready().await;
+        cluster.run_probe_task(name).await?;
+        return cluster.wait_agents_ready().await;
     }
-    cluster.server_ready(name).await?;
-    cluster.all_voters_ready(SERVERS.len()).await
+    cluster.wait_server_ready(name).await?;
+    cluster.wait_all_voters(SERVERS.len()).await
 }

@@ -17,7 +17,7 @@ use super::load::AcknowledgedOps;
 use crate::{TestResult, error, objects, wait};
 
 /// Timeout for all finite tasks to finish.
-const END_MAX: Duration = Duration::from_secs(120);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Maximum number of names in an error message.
 const NAMES_MAX: usize = 5;
@@ -27,45 +27,47 @@ const NAMES_MAX: usize = 5;
 ///
 /// # Errors
 /// Fails if an object is missing, or a task is stuck or ran more than once.
-pub(super) async fn all(
+pub(super) async fn final_state(
     cluster: &mut MultiHostCluster,
-    done: &AcknowledgedOps,
+    acked: &AcknowledgedOps,
 ) -> TestResult<String> {
-    cluster.all_voters_ready(SERVERS.len()).await?;
-    cluster.agents_ready().await?;
-    everything_ends(cluster, &done.tasks).await?;
-    once(&runs(&cluster.runs())?, &done.tasks)?;
-    nothing_is_lost(cluster, &done.writes).await?;
+    cluster.wait_all_voters(SERVERS.len()).await?;
+    cluster.wait_agents_ready().await?;
+    wait_all_terminal(cluster, &acked.tasks).await?;
+    check_ran_once(&count_runs(&cluster.runs_dir())?, &acked.tasks)?;
+    check_no_lost_writes(cluster, &acked.writes).await?;
     for agent in AGENTS {
-        cluster.probe(agent).await?;
+        cluster.run_probe_task(agent).await?;
     }
-    let (revision, digest) = cluster.agreed().await?;
+    let (revision, digest) = cluster.wait_converged().await?;
     Ok(format!(
         "{} acknowledged writes, none lost; {} tasks, each ran once; all servers at revision {revision}, \
          digest {digest}",
-        done.writes.len(),
-        done.tasks.len()
+        acked.writes.len(),
+        acked.tasks.len()
     ))
 }
 
 /// Waits until every finite task is terminal and every acknowledged one is Finished.
-async fn everything_ends(
+async fn wait_all_terminal(
     cluster: &MultiHostCluster,
     acknowledged: &BTreeSet<String>,
 ) -> TestResult<()> {
     let what = "every task to end";
-    wait::until(what, END_MAX, async || {
-        let (_, client) = cluster.serving().await?;
+    wait::until(what, FINISH_TIMEOUT, async || {
+        let (_, client) = cluster.any_ready_server().await?;
         let tasks = objects::list_tasks(&client).await?;
-        let there: BTreeSet<_> = tasks.iter().map(ResourceExt::name_any).collect();
-        none_of("lost", acknowledged.difference(&there).cloned())?;
-        let hanging = tasks.iter().filter(|task| hangs(task, acknowledged));
-        none_of("not finished", hanging.map(describe))
+        let existing: BTreeSet<_> = tasks.iter().map(ResourceExt::name_any).collect();
+        ensure_none("lost", acknowledged.difference(&existing).cloned())?;
+        let hanging = tasks
+            .iter()
+            .filter(|task| is_unfinished(task, acknowledged));
+        ensure_none("not finished", hanging.map(describe))
     })
     .await
 }
 
-fn hangs(task: &Task, acknowledged: &BTreeSet<String>) -> bool {
+fn is_unfinished(task: &Task, acknowledged: &BTreeSet<String>) -> bool {
     let state = objects::state(task);
     let is_good = state == TaskState::Finished;
     let has_end = task.spec.restart_policy == RestartPolicy::Never;
@@ -84,7 +86,7 @@ fn describe(task: &Task) -> String {
 }
 
 /// Counts each task's runs from the lines that it wrote.
-fn runs(dir: &Path) -> TestResult<BTreeMap<String, usize>> {
+fn count_runs(dir: &Path) -> TestResult<BTreeMap<String, usize>> {
     let mut runs = BTreeMap::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -95,33 +97,36 @@ fn runs(dir: &Path) -> TestResult<BTreeMap<String, usize>> {
 }
 
 /// Checks that each acknowledged task ran exactly once, and every other task at most once.
-fn once(runs: &BTreeMap<String, usize>, acknowledged: &BTreeSet<String>) -> TestResult<()> {
+fn check_ran_once(
+    runs: &BTreeMap<String, usize>,
+    acknowledged: &BTreeSet<String>,
+) -> TestResult<()> {
     let never = acknowledged.iter().filter(|name| !runs.contains_key(*name));
-    none_of("tasks never ran", never.cloned())?;
+    ensure_none("tasks never ran", never.cloned())?;
     let often = runs.iter().filter(|(_, count)| **count > 1);
     let often = often.map(|(name, count)| format!("{name} ({count} times)"));
-    none_of("tasks ran more than once", often)
+    ensure_none("tasks ran more than once", often)
 }
 
-async fn nothing_is_lost(
+async fn check_no_lost_writes(
     cluster: &MultiHostCluster,
     acknowledged: &BTreeSet<String>,
 ) -> TestResult<()> {
-    let (_, client) = cluster.serving().await?;
+    let (_, client) = cluster.any_ready_server().await?;
     let maps: Api<ConfigMap> = Api::namespaced(client, objects::NAMESPACE);
-    let there = maps.list_metadata(&ListParams::default()).await?.items;
-    let there: BTreeSet<_> = there
+    let existing = maps.list_metadata(&ListParams::default()).await?.items;
+    let existing: BTreeSet<_> = existing
         .into_iter()
         .filter_map(|map| map.metadata.name)
         .collect();
-    none_of(
+    ensure_none(
         "acknowledged writes are lost",
-        acknowledged.difference(&there).cloned(),
+        acknowledged.difference(&existing).cloned(),
     )
 }
 
 /// Fails with the first few names, if there are any.
-fn none_of(what: &str, names: impl Iterator<Item = String>) -> TestResult<()> {
+fn ensure_none(what: &str, names: impl Iterator<Item = String>) -> TestResult<()> {
     let names: Vec<_> = names.collect();
     error::ensure(names.is_empty(), || {
         let first: Vec<_> = names.iter().take(NAMES_MAX).cloned().collect();
@@ -134,11 +139,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_too_many_or_too_few_is_named() {
+    fn duplicate_or_missing_run_is_reported() {
         let acknowledged = BTreeSet::from(["a".to_owned(), "b".to_owned()]);
         let judge = |ran: &[(&str, usize)]| {
             let ran = ran.iter().map(|(name, count)| ((*name).to_owned(), *count));
-            once(&ran.collect(), &acknowledged).map_err(|fault| fault.to_string())
+            check_ran_once(&ran.collect(), &acknowledged).map_err(|fault| fault.to_string())
         };
         assert_eq!(judge(&[("a", 1), ("b", 1), ("unacknowledged", 1)]), Ok(()));
         let cases = [

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 
-use crate::nemesis::tool;
+use crate::nemesis::run_tool;
 use crate::store_cluster::StoreClusterConfig;
 use crate::{TestError, TestResult};
 
@@ -21,7 +21,7 @@ const NO_LOG_FLUSH: u32 = 2;
 /// The file system's block size.
 const BLOCK_BYTES: usize = 4_096;
 /// A killed process may hold the mount for a moment.
-const RELEASE_MAX: Duration = Duration::from_secs(10);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Prefix of the mount points, used to find leftovers.
@@ -46,7 +46,7 @@ impl LoopDisk {
         };
         File::create(&disk.image)?.set_len(mebibytes << 20)?;
         let image = disk.image.display();
-        tool(&format!(
+        run_tool(&format!(
             "mkfs.ext4 -q -F -m 0 -E lazy_itable_init=0 {image}"
         ))?;
         fs::create_dir_all(&disk.mount)?;
@@ -65,7 +65,7 @@ impl LoopDisk {
     /// # Errors
     /// Fails if the ioctl fails.
     #[expect(unsafe_code, reason = "shutting down a file system needs an ioctl")]
-    pub(crate) fn fail(&self) -> TestResult<()> {
+    pub(crate) fn cut_power(&self) -> TestResult<()> {
         let root = File::open(&self.mount)?;
         // SAFETY: the opcode reads one u32 through the pointer, which the setter owns.
         unsafe { ioctl(root, Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) }
@@ -77,7 +77,7 @@ impl LoopDisk {
     /// # Errors
     /// Fails on any I/O error other than ENOSPC.
     pub(crate) fn fill(&self) -> TestResult<()> {
-        let mut file = File::create(self.filler())?;
+        let mut file = File::create(self.filler_path())?;
         // Finish with small writes, to use the space that a large one leaves.
         for bytes in [1 << 20, BLOCK_BYTES] {
             let piece = vec![0; bytes];
@@ -97,11 +97,11 @@ impl LoopDisk {
     ///
     /// # Errors
     /// Fails if the filler file cannot be removed.
-    pub(crate) fn empty(&self) -> TestResult<()> {
-        Ok(fs::remove_file(self.filler())?)
+    pub(crate) fn remove_filler(&self) -> TestResult<()> {
+        Ok(fs::remove_file(self.filler_path())?)
     }
 
-    fn filler(&self) -> PathBuf {
+    fn filler_path(&self) -> PathBuf {
         self.mount.join("filler")
     }
 
@@ -109,11 +109,11 @@ impl LoopDisk {
     ///
     /// # Errors
     /// Fails if it cannot be remounted.
-    pub(crate) fn restore(&self) -> TestResult<()> {
+    pub(crate) fn remount(&self) -> TestResult<()> {
         let line = format!("umount {}", self.mount.display());
         let start = Instant::now();
-        while let Err(busy) = tool(&line) {
-            if start.elapsed() > RELEASE_MAX {
+        while let Err(busy) = run_tool(&line) {
+            if start.elapsed() > RELEASE_TIMEOUT {
                 return Err(busy);
             }
             thread::sleep(RELEASE_POLL_INTERVAL);
@@ -123,7 +123,7 @@ impl LoopDisk {
 
     fn mount(&self) -> TestResult<()> {
         let (image, mount) = (self.image.display(), self.mount.display());
-        tool(&format!("mount -o loop,noatime {image} {mount}")).map(drop)
+        run_tool(&format!("mount -o loop,noatime {image} {mount}")).map(drop)
     }
 }
 
@@ -136,16 +136,16 @@ impl LoopDisks {
     ///
     /// # Errors
     /// Fails if this host cannot create them.
-    pub(crate) fn below(
-        plan: &mut StoreClusterConfig,
+    pub(crate) fn create(
+        config: &mut StoreClusterConfig,
         root: &Path,
         mebibytes: u64,
     ) -> TestResult<Self> {
-        sweep();
+        unmount_leftovers();
         let mut disks = BTreeMap::new();
-        for name in &plan.names {
+        for name in &config.names {
             let disk = LoopDisk::create(root, name, mebibytes)?;
-            plan.dirs.insert(name.clone(), disk.path().join("data"));
+            config.dirs.insert(name.clone(), disk.path().join("data"));
             disks.insert(name.clone(), disk);
         }
         Ok(Self(disks))
@@ -155,23 +155,24 @@ impl LoopDisks {
     ///
     /// # Errors
     /// Fails if there is no such node.
-    pub(crate) fn of(&self, name: &str) -> TestResult<&LoopDisk> {
+    pub(crate) fn get(&self, name: &str) -> TestResult<&LoopDisk> {
         let disk = self.0.get(name);
         disk.ok_or_else(|| TestError::new(format!("`{name}` has no disk")))
     }
 }
 
-/// Unmounts the disks left by a killed test run. This is safe because only one test runs at a time.
-pub(crate) fn sweep() {
+/// Unmounts the disks left by a killed test run. The caller must hold the host lock
+/// exclusively.
+pub(crate) fn unmount_leftovers() {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let targets = mounts.lines().filter_map(|line| line.split(' ').nth(1));
-    for target in targets.filter(|target| is_ours(target)) {
+    for target in targets.filter(|target| is_test_mount(target)) {
         // It may already be unmounted.
-        drop(tool(&format!("umount -l {target}")));
+        drop(run_tool(&format!("umount -l {target}")));
     }
 }
 
-fn is_ours(target: &str) -> bool {
+fn is_test_mount(target: &str) -> bool {
     let name = Path::new(target).file_name();
     name.is_some_and(|name| name.to_string_lossy().starts_with(PREFIX))
 }
@@ -179,6 +180,6 @@ fn is_ours(target: &str) -> bool {
 impl Drop for LoopDisk {
     fn drop(&mut self) {
         // Unmount lazily: a process that was just killed may still hold the mount.
-        drop(tool(&format!("umount -l {}", self.mount.display())));
+        drop(run_tool(&format!("umount -l {}", self.mount.display())));
     }
 }

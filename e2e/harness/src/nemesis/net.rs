@@ -7,15 +7,15 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::nemesis::tool;
+use crate::nemesis::run_tool;
 use crate::{TestError, TestResult};
 
 /// Prefix of all namespaces and links, used to find leftovers.
 const PREFIX: &str = "stoa-e2e-";
 const BRIDGE: &str = "stoa-e2e-br";
-/// The bridge's address. Node addresses count up from `FIRST`.
+/// The bridge's address. Node addresses count up from `FIRST_HOST_OCTET`.
 const BRIDGE_ADDRESS: &str = "10.77.0.1/24";
-const FIRST: usize = 11;
+const FIRST_HOST_OCTET: usize = 11;
 /// An unused MAC address.
 const BLACKHOLE_MAC: &str = "02:de:ad:00:00:01";
 
@@ -31,7 +31,7 @@ impl TestNetwork {
     /// # Errors
     /// Fails without root, `ip`, or kernel support for bridges and veth.
     pub fn create(names: &[String]) -> TestResult<Self> {
-        sweep();
+        remove_leftovers();
         let net = Self {
             names: names.to_vec(),
         };
@@ -45,36 +45,36 @@ impl TestNetwork {
     }
 
     fn attach(&self, name: &str) -> TestResult<()> {
-        let space = namespace(name);
+        let netns = namespace(name);
         let veth = format!("{PREFIX}{name}");
-        ip(&format!("netns add {space}"))?;
+        ip(&format!("netns add {netns}"))?;
         ip(&format!(
-            "link add {veth} type veth peer name eth0 netns {space}"
+            "link add {veth} type veth peer name eth0 netns {netns}"
         ))?;
         ip(&format!("link set {veth} master {BRIDGE} up"))?;
-        ip(&format!("-n {space} link set lo up"))?;
+        ip(&format!("-n {netns} link set lo up"))?;
         ip(&format!(
-            "-n {space} addr add {}/24 dev eth0",
-            self.host(name)?
+            "-n {netns} addr add {}/24 dev eth0",
+            self.ip_address(name)?
         ))?;
-        ip(&format!("-n {space} link set eth0 up"))
+        ip(&format!("-n {netns} link set eth0 up"))
     }
 
     /// Returns a node's IP address.
     ///
     /// # Errors
     /// Fails if there is no such node.
-    pub fn host(&self, name: &str) -> TestResult<String> {
-        let place = self.names.iter().position(|known| known == name);
-        let place = place.ok_or_else(|| TestError::new(format!("`{name}` has no namespace")))?;
-        Ok(format!("10.77.0.{}", FIRST + place))
+    pub fn ip_address(&self, name: &str) -> TestResult<String> {
+        let index = self.names.iter().position(|known| known == name);
+        let index = index.ok_or_else(|| TestError::new(format!("`{name}` has no namespace")))?;
+        Ok(format!("10.77.0.{}", FIRST_HOST_OCTET + index))
     }
 
     /// Returns the `ip` arguments that run a command in this node's namespace.
     #[must_use]
-    pub fn enter(name: &str) -> Vec<String> {
-        let space = namespace(name);
-        ["netns", "exec", &space].map(str::to_owned).to_vec()
+    pub fn netns_exec_args(name: &str) -> Vec<String> {
+        let netns = namespace(name);
+        ["netns", "exec", &netns].map(str::to_owned).to_vec()
     }
 
     /// Returns the path of a node's namespace, for `nsenter --net=FILE`. Unlike `ip netns exec`,
@@ -88,8 +88,8 @@ impl TestNetwork {
     ///
     /// # Errors
     /// Fails if there is no such node.
-    pub(crate) fn plug(&self, name: &str, is_plugged: bool) -> TestResult<()> {
-        let state = if is_plugged { "up" } else { "down" };
+    pub(crate) fn set_link(&self, name: &str, is_up: bool) -> TestResult<()> {
+        let state = if is_up { "up" } else { "down" };
         ip(&format!("-n {} link set eth0 {state}", namespace(name)))
     }
 
@@ -97,10 +97,10 @@ impl TestNetwork {
     ///
     /// # Errors
     /// Fails if `ip` fails.
-    pub fn cut(&self, from: &str, to: &str) -> TestResult<()> {
-        let (space, host) = (namespace(from), self.host(to)?);
+    pub fn drop_traffic(&self, from: &str, to: &str) -> TestResult<()> {
+        let (netns, host) = (namespace(from), self.ip_address(to)?);
         ip(&format!(
-            "-n {space} neigh replace {host} lladdr {BLACKHOLE_MAC} dev eth0 nud permanent"
+            "-n {netns} neigh replace {host} lladdr {BLACKHOLE_MAC} dev eth0 nud permanent"
         ))
     }
 
@@ -110,8 +110,8 @@ impl TestNetwork {
     /// Fails if `ip` fails.
     pub fn isolate(&self, name: &str) -> TestResult<()> {
         for other in self.names.iter().filter(|other| *other != name) {
-            self.cut(name, other)?;
-            self.cut(other, name)?;
+            self.drop_traffic(name, other)?;
+            self.drop_traffic(other, name)?;
         }
         Ok(())
     }
@@ -133,7 +133,7 @@ impl TestNetwork {
 
 impl Drop for TestNetwork {
     fn drop(&mut self) {
-        sweep();
+        remove_leftovers();
     }
 }
 
@@ -141,10 +141,10 @@ fn namespace(name: &str) -> String {
     format!("{PREFIX}{name}")
 }
 
-/// Removes all test links and namespaces, including those of other runs. This is safe because only
-/// one test runs at a time.
-fn sweep() {
-    let mine = |text: String| {
+/// Removes all test links and namespaces, including those of other runs. The caller must hold
+/// the host lock exclusively.
+fn remove_leftovers() {
+    let test_names = |text: String| {
         let words = text.split_whitespace().map(str::to_owned);
         let words = words.map(|word| word.split(['@', ':']).next().unwrap_or("").to_owned());
         words
@@ -152,18 +152,18 @@ fn sweep() {
             .collect::<Vec<_>>()
     };
     // It may already be gone.
-    for link in mine(listing("-o link show")) {
+    for link in test_names(ip_output("-o link show")) {
         drop(ip(&format!("link del {link}")));
     }
-    for space in mine(listing("netns list")) {
-        drop(ip(&format!("netns del {space}")));
+    for netns in test_names(ip_output("netns list")) {
+        drop(ip(&format!("netns del {netns}")));
     }
 }
 
-fn listing(words: &str) -> String {
-    tool(&format!("ip {words}")).unwrap_or_default()
+fn ip_output(args: &str) -> String {
+    run_tool(&format!("ip {args}")).unwrap_or_default()
 }
 
-fn ip(words: &str) -> TestResult<()> {
-    tool(&format!("ip {words}")).map(drop)
+fn ip(args: &str) -> TestResult<()> {
+    run_tool(&format!("ip {args}")).map(drop)
 }

@@ -15,9 +15,9 @@ use crate::node::wire::{
 };
 
 /// Call timeout, slightly longer than the store's own.
-const CALL_MAX: Duration = Duration::from_secs(12);
+const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 /// Timeout for a status request.
-const STATUS_MAX: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -121,7 +121,7 @@ impl StoreNodeClient {
     /// # Errors
     /// See `CallError`.
     pub async fn txn(&self, txn: Txn) -> Result<TxnOutcome, CallError> {
-        let response = self.call(NodeRequest::Txn(txn), CALL_MAX).await?;
+        let response = self.call(NodeRequest::Txn(txn), CALL_TIMEOUT).await?;
         if let NodeResponse::Outcome(outcome) = response {
             Ok(outcome)
         } else {
@@ -138,7 +138,10 @@ impl StoreNodeClient {
         keys: Vec<Bytes>,
         mode: NodeReadMode,
     ) -> Result<NodeReadResult, CallError> {
-        read(self.call(NodeRequest::Get { keys, mode }, CALL_MAX).await?)
+        into_read_result(
+            self.call(NodeRequest::Get { keys, mode }, CALL_TIMEOUT)
+                .await?,
+        )
     }
 
     /// Returns up to `limit` items with the prefix, starting after the key `after`.
@@ -158,7 +161,7 @@ impl StoreNodeClient {
             limit,
             after,
         };
-        read(self.call(list, CALL_MAX).await?)
+        into_read_result(self.call(list, CALL_TIMEOUT).await?)
     }
 
     /// Watches all changes after the revision. It uses a separate connection, so that a slow reader
@@ -180,7 +183,7 @@ impl StoreNodeClient {
     /// # Errors
     /// See `CallError`.
     pub async fn members(&self) -> Result<Vec<NodeMember>, CallError> {
-        let response = self.call(NodeRequest::Members, CALL_MAX).await?;
+        let response = self.call(NodeRequest::Members, CALL_TIMEOUT).await?;
         if let NodeResponse::Members(members) = response {
             Ok(members)
         } else {
@@ -193,7 +196,7 @@ impl StoreNodeClient {
     /// # Errors
     /// See `CallError`.
     pub async fn status(&self) -> Result<NodeStatusReport, CallError> {
-        let response = self.call(NodeRequest::Status, STATUS_MAX).await?;
+        let response = self.call(NodeRequest::Status, STATUS_TIMEOUT).await?;
         if let NodeResponse::Status(report) = response {
             Ok(report)
         } else {
@@ -206,7 +209,9 @@ impl StoreNodeClient {
     /// # Errors
     /// See `CallError`.
     pub(crate) async fn add_member(&self, member: NewMember) -> Result<NodeId, CallError> {
-        let response = self.call(NodeRequest::AddMember(member), CALL_MAX).await?;
+        let response = self
+            .call(NodeRequest::AddMember(member), CALL_TIMEOUT)
+            .await?;
         if let NodeResponse::Added(id) = response {
             Ok(id)
         } else {
@@ -219,7 +224,7 @@ impl StoreNodeClient {
     /// # Errors
     /// See `CallError`.
     pub async fn command(&self, request: NodeRequest) -> Result<(), CallError> {
-        let response = self.call(request, CALL_MAX).await?;
+        let response = self.call(request, CALL_TIMEOUT).await?;
         if response == NodeResponse::Done {
             Ok(())
         } else {
@@ -238,7 +243,7 @@ impl StoreNodeClient {
     }
 }
 
-fn read(response: NodeResponse) -> Result<NodeReadResult, CallError> {
+fn into_read_result(response: NodeResponse) -> Result<NodeReadResult, CallError> {
     let reply = response;
     if let NodeResponse::Read(read) = reply {
         Ok(read)

@@ -15,7 +15,7 @@ use crate::node::frame::{self, NodeFrameReader};
 use crate::node::wire::{NodeFrame, NodeRequest, NodeResponse};
 
 /// Connect timeout. Loopback and bridge connections succeed immediately or not at all.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Capacity of the writer's queue.
 const REQUESTS_MAX: usize = 4_096;
 /// Watch batches that may be queued before backpressure reaches the connection and the node.
@@ -30,8 +30,8 @@ pub(super) struct StoreNodeConnection {
 #[derive(Debug)]
 struct StoreNodeConnectionState {
     requests: mpsc::Sender<NodeFrame<NodeRequest>>,
-    waiting: Arc<PendingNodeRequests>,
-    next: AtomicU64,
+    pending: Arc<PendingNodeRequests>,
+    next_id: AtomicU64,
     reader: AbortHandle,
 }
 
@@ -52,26 +52,26 @@ impl Drop for StoreNodeConnectionState {
 
 impl StoreNodeConnection {
     pub(super) async fn open(addr: &str) -> Result<Self, CallError> {
-        let not_sent = |why: String| CallError::NotSent(format!("{addr}: {why}"));
-        let stream = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(addr))
+        let not_sent = |reason: String| CallError::NotSent(format!("{addr}: {reason}"));
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(addr))
             .await
-            .map_err(|_elapsed| not_sent(format!("no connection within {CONNECT_MAX:?}")))?
+            .map_err(|_elapsed| not_sent(format!("no connection within {CONNECT_TIMEOUT:?}")))?
             .map_err(|e| not_sent(e.to_string()))?;
         stream
             .set_nodelay(true)
             .map_err(|e| not_sent(e.to_string()))?;
         let (read, write) = stream.into_split();
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
-        let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
+        let pending = Arc::new(Mutex::new(Some(HashMap::new())));
         tokio::spawn(frame::write_all(write, queue));
         let reader = tokio::spawn(dispatch_responses(
             NodeFrameReader::new(read),
-            Arc::clone(&waiting),
+            Arc::clone(&pending),
         ));
         let shared = StoreNodeConnectionState {
             requests,
-            waiting,
-            next: AtomicU64::new(1),
+            pending,
+            next_id: AtomicU64::new(1),
             reader: reader.abort_handle(),
         };
         Ok(Self {
@@ -80,7 +80,7 @@ impl StoreNodeConnection {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        !self.shared.requests.is_closed() && lock(&self.shared.waiting).is_some()
+        !self.shared.requests.is_closed() && lock(&self.shared.pending).is_some()
     }
 
     /// Sends a request and waits for its response.
@@ -88,7 +88,7 @@ impl StoreNodeConnection {
         let (send, receive) = oneshot::channel();
         let id = self.send(request, ResponseSink::Once(send)).await?;
         let _forget = PendingRequestGuard {
-            waiting: &self.shared.waiting,
+            pending: &self.shared.pending,
             id,
         };
         receive
@@ -110,8 +110,8 @@ impl StoreNodeConnection {
         let broken = || CallError::NotSent("the connection is broken".into());
         let permit = self.shared.requests.reserve().await;
         let permit = permit.map_err(|_closed| broken())?;
-        let id = self.shared.next.fetch_add(1, Ordering::Relaxed);
-        lock(&self.shared.waiting)
+        let id = self.shared.next_id.fetch_add(1, Ordering::Relaxed);
+        lock(&self.shared.pending)
             .as_mut()
             .ok_or_else(broken)?
             .insert(id, waiter);
@@ -122,14 +122,14 @@ impl StoreNodeConnection {
 
 /// Removes a pending request when its caller is cancelled.
 struct PendingRequestGuard<'a> {
-    waiting: &'a PendingNodeRequests,
+    pending: &'a PendingNodeRequests,
     id: u64,
 }
 
 impl Drop for PendingRequestGuard<'_> {
     fn drop(&mut self) {
-        if let Some(waiting) = lock(self.waiting).as_mut() {
-            waiting.remove(&self.id);
+        if let Some(pending) = lock(self.pending).as_mut() {
+            pending.remove(&self.id);
         }
     }
 }
@@ -137,11 +137,11 @@ impl Drop for PendingRequestGuard<'_> {
 /// Dispatches responses until the stream ends, then fails all pending requests.
 async fn dispatch_responses(
     mut reader: NodeFrameReader<OwnedReadHalf>,
-    waiting: Arc<PendingNodeRequests>,
+    pending: Arc<PendingNodeRequests>,
 ) {
     while let Ok(NodeFrame { id, body }) = reader.next().await {
-        let stream = match lock(&waiting).as_mut() {
-            Some(waiting) => take(waiting, id, &body),
+        let stream = match lock(&pending).as_mut() {
+            Some(pending) => take_sink(pending, id, &body),
             None => return,
         };
         match stream {
@@ -150,25 +150,25 @@ async fn dispatch_responses(
             None => {}
         }
     }
-    lock(&waiting).take();
+    lock(&pending).take();
 }
 
 /// Returns the sink for this response. A watch stays registered for further responses.
-fn take(
-    waiting: &mut HashMap<u64, ResponseSink>,
+fn take_sink(
+    pending: &mut HashMap<u64, ResponseSink>,
     id: u64,
     body: &NodeResponse,
 ) -> Option<ResponseSink> {
-    match (waiting.get(&id)?, body) {
+    match (pending.get(&id)?, body) {
         (ResponseSink::Stream(send), NodeResponse::Changes(_)) => {
             Some(ResponseSink::Stream(send.clone()))
         }
-        _ => waiting.remove(&id),
+        _ => pending.remove(&id),
     }
 }
 
 fn lock(
-    waiting: &PendingNodeRequests,
+    pending: &PendingNodeRequests,
 ) -> std::sync::MutexGuard<'_, Option<HashMap<u64, ResponseSink>>> {
-    waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    pending.lock().unwrap_or_else(PoisonError::into_inner)
 }

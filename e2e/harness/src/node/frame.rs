@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn messages_arrive_whole_and_in_order() {
+    async fn messages_arrive_complete_and_in_order() {
         let (ours, theirs) = tokio::io::duplex(100);
         let (send, queue) = mpsc::channel(8);
         let writer = tokio::spawn(write_all(ours, queue));

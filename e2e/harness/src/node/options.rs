@@ -28,16 +28,16 @@ pub struct Options {
     /// Directory with the certificates from `pki::create`.
     pub pki: PathBuf,
     /// Failpoints armed from the start.
-    pub faults: String,
+    pub failpoints: String,
     /// Limits that differ from the default, as `key=value`.
     pub limits: Vec<String>,
 }
 
 impl Options {
     /// Builds the store's options.
-    pub(super) async fn for_store(&self) -> TestResult<store::Options> {
+    pub(super) async fn store_options(&self) -> TestResult<store::Options> {
         let faults = store::Faults::default();
-        faults.arm_all(&self.faults).map_err(TestError::new)?;
+        faults.arm_all(&self.failpoints).map_err(TestError::new)?;
         let peer_listener = TcpListener::bind(&self.peer_addr)
             .await
             .map_err(|e| TestError::new(format!("cannot listen on {}: {e}", self.peer_addr)))?;
@@ -49,7 +49,7 @@ impl Options {
             api_addr: self.client_addr.clone(),
             bootstrap: self.bootstrap.clone(),
             tls: pki::load(&self.pki)?,
-            limits: limits(&self.limits)?,
+            limits: parse_limits(&self.limits)?,
             faults,
         })
     }
@@ -59,7 +59,7 @@ impl Options {
 ///
 /// # Errors
 /// Fails with the malformed entry.
-pub fn founding(list: &str) -> TestResult<StoreBootstrap> {
+pub fn static_bootstrap(list: &str) -> TestResult<StoreBootstrap> {
     let pair = |word: &str| {
         let (name, addr) = word
             .split_once('=')
@@ -74,7 +74,11 @@ pub fn founding(list: &str) -> TestResult<StoreBootstrap> {
 ///
 /// # Errors
 /// Fails if the cluster ID is not hexadecimal.
-pub fn joining(node_id: NodeId, cluster_id: &str, peers: &[String]) -> TestResult<StoreBootstrap> {
+pub fn join_bootstrap(
+    node_id: NodeId,
+    cluster_id: &str,
+    peers: &[String],
+) -> TestResult<StoreBootstrap> {
     Ok(StoreBootstrap::Join {
         node_id,
         cluster_id: u128::from_str_radix(cluster_id, 16)?,
@@ -82,18 +86,18 @@ pub fn joining(node_id: NodeId, cluster_id: &str, peers: &[String]) -> TestResul
     })
 }
 
-fn limits(words: &[String]) -> TestResult<StoreLimits> {
+fn parse_limits(entries: &[String]) -> TestResult<StoreLimits> {
     let mut limits = StoreLimits::default();
-    for word in words {
+    for word in entries {
         let (key, value) = word
             .split_once('=')
             .ok_or_else(|| TestError::new(format!("--limit: `{word}` lacks `=`")))?;
-        set(&mut limits, key, value).map_err(|fault| fault.context("--limit"))?;
+        set_limit(&mut limits, key, value).map_err(|error| error.context("--limit"))?;
     }
     Ok(limits)
 }
 
-fn set(limits: &mut StoreLimits, key: &str, value: &str) -> TestResult<()> {
+fn set_limit(limits: &mut StoreLimits, key: &str, value: &str) -> TestResult<()> {
     match key {
         "history-bytes" => limits.history_bytes = parse(value)?,
         "resident-bytes" => limits.resident_bytes = parse(value)?,
@@ -106,13 +110,13 @@ fn set(limits: &mut StoreLimits, key: &str, value: &str) -> TestResult<()> {
             limits.election_ms = (parse(low)?, parse(high)?);
         }
         "idle-poll" => limits.idle_poll = parse(value)?,
-        "request-ms" => limits.request = Duration::from_millis(parse(value)?),
+        "request-ms" => limits.request_timeout = Duration::from_millis(parse(value)?),
         "txn-bytes-max" => limits.txn_bytes_max = parse(value)?,
         "checkpoint-entries" => limits.checkpoint_entries = parse(value)?,
         "checkpoint-bytes" => limits.checkpoint_bytes = parse(value)?,
         "keep-entries" => limits.keep_entries = parse(value)?,
         "keep-bytes" => limits.keep_bytes = parse(value)?,
-        "hold-bytes" => limits.hold_bytes = parse(value)?,
+        "hold-bytes" => limits.pinned_bytes = parse(value)?,
         other => return Err(TestError::new(format!("no limit is called `{other}`"))),
     }
     Ok(())
@@ -131,22 +135,27 @@ mod tests {
     #[test]
     fn limits_are_set_by_name() {
         let words = ["request-ms=250", "election-ms=50-90", "keep-entries=7"];
-        let limits = limits(&words.map(str::to_owned)).unwrap();
-        assert_eq!(limits.request, Duration::from_millis(250));
+        let limits = parse_limits(&words.map(str::to_owned)).unwrap();
+        assert_eq!(limits.request_timeout, Duration::from_millis(250));
         assert_eq!(limits.election_ms, (50, 90));
         assert_eq!(limits.keep_entries, 7);
     }
 
     #[test]
-    fn what_is_not_understood_is_named() {
+    fn invalid_options_are_named_in_the_error() {
         for (word, why) in [
             ("request-ms", "lacks `=`"),
             ("request-ms=soon", "`soon` is not a number"),
             ("unknown=1", "no limit is called `unknown`"),
         ] {
-            let fault = limits(&[word.to_owned()]).unwrap_err().to_string();
+            let fault = parse_limits(&[word.to_owned()]).unwrap_err().to_string();
             assert!(fault.contains(why), "{word}: {fault}");
         }
-        assert!(founding("a=1:1,b").unwrap_err().to_string().contains("`b`"));
+        assert!(
+            static_bootstrap("a=1:1,b")
+                .unwrap_err()
+                .to_string()
+                .contains("`b`")
+        );
     }
 }

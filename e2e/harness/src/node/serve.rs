@@ -19,7 +19,7 @@ use crate::node::wire::{
 /// Capacity of the writer's queue, more than a client keeps in flight.
 const RESPONSES_MAX: usize = 4_096;
 /// How long a read waits for a revision that this replica has not reached.
-const REACH_MAX: Duration = Duration::from_secs(2);
+const REVISION_TIMEOUT: Duration = Duration::from_secs(2);
 
 type NodeResponseSender = mpsc::Sender<NodeFrame<NodeResponse>>;
 
@@ -36,12 +36,12 @@ pub(super) async fn run(listener: TcpListener, handler: NodeRequestHandler) {
     loop {
         // If a connection broke before it was accepted, the client retries.
         if let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(connection(stream, Arc::clone(&handler)));
+            tokio::spawn(serve_connection(stream, Arc::clone(&handler)));
         }
     }
 }
 
-async fn connection(stream: TcpStream, handler: Arc<NodeRequestHandler>) {
+async fn serve_connection(stream: TcpStream, handler: Arc<NodeRequestHandler>) {
     if stream.set_nodelay(true).is_err() {
         return;
     }
@@ -132,7 +132,7 @@ impl NodeRequestHandler {
     }
 
     async fn view_at(&self, revision: Revision) -> Result<StoreView, NodeResponse> {
-        let reached = self.store.wait_revision(revision, REACH_MAX).await;
+        let reached = self.store.wait_revision(revision, REVISION_TIMEOUT).await;
         reached.map_err(|new| NodeResponse::TooNew {
             current: new.current,
         })?;

@@ -21,36 +21,36 @@ pub(super) struct StoreNodeProcess {
     pub(super) process: TestProcess,
     pub(super) client: StoreNodeClient,
     /// The command line without the bootstrap flags.
-    common: Vec<OsString>,
+    common_args: Vec<OsString>,
 }
 
 impl StoreNodeProcess {
     pub(super) fn start(
-        plan: &StoreClusterConfig,
+        config: &StoreClusterConfig,
         location: StoreNodeLocation,
         all: &[StoreNodeLocation],
     ) -> TestResult<Self> {
         fs::create_dir_all(&location.dir)?;
-        let program = host::own_binary()?;
-        let (program, common) = command_line(plan, &location, program);
+        let program = host::e2e_binary()?;
+        let (program, common_args) = command_line(config, &location, program);
         let list = all.iter().map(|s| format!("{}={}", s.name, s.peer_addr));
         let list = list.collect::<Vec<_>>().join(",");
-        let mut args = common.clone();
+        let mut args = common_args.clone();
         args.extend(["--initial".into(), list.into()]);
-        let log = plan.root.join(format!("{}.log", location.name));
+        let log = config.root.join(format!("{}.log", location.name));
         let process = TestProcess::start(ProcessSpec { program, args, log })?;
         let client = StoreNodeClient::new(&location.client_addr);
         Ok(Self {
             location,
             process,
             client,
-            common,
+            common_args,
         })
     }
 
     /// Returns the command line for a member that has been added to the cluster.
-    pub(super) fn joining(&self, id: NodeId, cluster: u128, peers: &[String]) -> Vec<OsString> {
-        let mut args = self.common.clone();
+    pub(super) fn join_args(&self, id: NodeId, cluster: u128, peers: &[String]) -> Vec<OsString> {
+        let mut args = self.common_args.clone();
         let flags = [
             ("--join", id.to_string()),
             ("--cluster-id", format!("{cluster:032x}")),
@@ -98,34 +98,34 @@ impl StoreNodeProcess {
 /// Returns the program and arguments, wrapped in `ip netns exec` if the node has its own network
 /// namespace.
 fn command_line(
-    plan: &StoreClusterConfig,
-    site: &StoreNodeLocation,
+    config: &StoreClusterConfig,
+    location: &StoreNodeLocation,
     program: PathBuf,
 ) -> (PathBuf, Vec<OsString>) {
     let mut flags: Vec<OsString> = vec!["node".into()];
     let pairs = [
-        ("--name", OsString::from(&site.name)),
-        ("--dir", site.dir.clone().into()),
-        ("--peer-addr", OsString::from(&site.peer_addr)),
-        ("--client-addr", OsString::from(&site.client_addr)),
-        ("--pki", plan.pki().into()),
-        ("--faults", OsString::from(&plan.faults)),
+        ("--name", OsString::from(&location.name)),
+        ("--dir", location.dir.clone().into()),
+        ("--peer-addr", OsString::from(&location.peer_addr)),
+        ("--client-addr", OsString::from(&location.client_addr)),
+        ("--pki", config.pki_dir().into()),
+        ("--faults", OsString::from(&config.failpoints)),
     ];
     flags.extend(
         pairs
             .into_iter()
             .flat_map(|(flag, value)| [flag.into(), value]),
     );
-    if let Some(addr) = &site.grpc_addr {
+    if let Some(addr) = &location.grpc_addr {
         flags.extend(["--grpc-addr".into(), addr.into()]);
     }
-    for limit in &plan.limits {
+    for limit in &config.limits {
         flags.extend(["--limit".into(), limit.into()]);
     }
-    if !plan.partitions {
+    if !config.partitions {
         return (program, flags);
     }
-    let mut args: Vec<OsString> = TestNetwork::enter(&site.name)
+    let mut args: Vec<OsString> = TestNetwork::netns_exec_args(&location.name)
         .into_iter()
         .map(Into::into)
         .collect();

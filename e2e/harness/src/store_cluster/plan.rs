@@ -22,7 +22,7 @@ pub struct StoreClusterConfig {
     /// Limits that differ from the default, as `key=value`.
     pub limits: Vec<String>,
     /// Failpoints armed at every start of a node.
-    pub faults: String,
+    pub failpoints: String,
     /// Whether the nodes run in a network that can be partitioned.
     pub partitions: bool,
     /// Whether the nodes also serve etcd's gRPC API.
@@ -50,7 +50,7 @@ impl StoreClusterConfig {
             root: root.to_owned(),
             dirs: BTreeMap::new(),
             limits: Vec::new(),
-            faults: String::new(),
+            failpoints: String::new(),
             partitions: false,
             grpc: false,
         }
@@ -65,26 +65,26 @@ impl StoreClusterConfig {
 
     /// Arms these failpoints at every start.
     #[must_use]
-    pub fn faults(mut self, faults: &str) -> Self {
-        faults.clone_into(&mut self.faults);
+    pub fn failpoints(mut self, faults: &str) -> Self {
+        faults.clone_into(&mut self.failpoints);
         self
     }
 
     /// Enables network partitions.
     #[must_use]
-    pub fn partitions(mut self) -> Self {
+    pub fn with_partitions(mut self) -> Self {
         self.partitions = true;
         self
     }
 
     /// Enables an etcd gRPC listener on loopback for each node.
     #[must_use]
-    pub fn grpc(mut self) -> Self {
+    pub fn with_grpc(mut self) -> Self {
         self.grpc = true;
         self
     }
 
-    pub(super) fn pki(&self) -> PathBuf {
+    pub(super) fn pki_dir(&self) -> PathBuf {
         self.root.join("pki")
     }
 
@@ -92,16 +92,16 @@ impl StoreClusterConfig {
         &self,
         net: Option<&TestNetwork>,
     ) -> TestResult<Vec<StoreNodeLocation>> {
-        let site = |name: &String| {
+        let location = |name: &String| {
             let (peer_addr, client_addr) = match net {
                 Some(net) => {
-                    let host = net.host(name)?;
+                    let host = net.ip_address(name)?;
                     (
                         format!("{host}:{PEER_PORT}"),
                         format!("{host}:{CLIENT_PORT}"),
                     )
                 }
-                None => (loopback()?, loopback()?),
+                None => (free_loopback_addr()?, free_loopback_addr()?),
             };
             let elsewhere = self.dirs.get(name).cloned();
             Ok(StoreNodeLocation {
@@ -109,13 +109,13 @@ impl StoreClusterConfig {
                 dir: elsewhere.unwrap_or_else(|| self.root.join(name)),
                 peer_addr,
                 client_addr,
-                grpc_addr: self.grpc.then(loopback).transpose()?,
+                grpc_addr: self.grpc.then(free_loopback_addr).transpose()?,
             })
         };
-        self.names.iter().map(site).collect()
+        self.names.iter().map(location).collect()
     }
 }
 
-fn loopback() -> TestResult<String> {
+fn free_loopback_addr() -> TestResult<String> {
     Ok(format!("127.0.0.1:{}", host::free_port()?))
 }

@@ -14,20 +14,20 @@ const MUTANTS: [AllocatorMutant; 10] = [
     (
         "a limit can be exceeded by one task",
         "fairness/quota.rs",
-        "has.saturating_add(more.wide()) > limit.wide()",
-        "has > limit.wide()",
+        "has.saturating_add(requested.as_u128()) > limit.as_u128()",
+        "has > limit.as_u128()",
     ),
     (
         "guaranteed resources are lent to any pool",
         "fairness/quota.rs",
-        "            if kept > 0 {",
-        "            if kept == u128::MAX {",
+        "            if withheld > 0 {",
+        "            if withheld == u128::MAX {",
     ),
     (
         "shares are released twice",
         "offers.rs",
-        "self.shares.sub(place, amount);",
-        "self.shares.sub(place, amount); self.shares.sub(place, amount);",
+        "self.shares.sub(target, amount);",
+        "self.shares.sub(target, amount); self.shares.sub(target, amount);",
     ),
     (
         "ports are allocated twice",
@@ -38,8 +38,8 @@ const MUTANTS: [AllocatorMutant; 10] = [
     (
         "declined resources are offered again immediately",
         "offers/filters.rs",
-        "*until > now_ms && holds(old, resources)",
-        "*until < now_ms && holds(old, resources)",
+        "*until > now_ms && covers(old, resources)",
+        "*until < now_ms && covers(old, resources)",
     ),
     (
         "a gang that does not fit keeps its partial placement",
@@ -62,8 +62,8 @@ const MUTANTS: [AllocatorMutant; 10] = [
     (
         "reserved resources are available to any pool",
         "ledger/account.rs",
-        "self.idle().saturating_sub(&self.unused_holds(None))",
-        "self.idle()",
+        "self.uncharged().saturating_sub(&self.unused_holds(None))",
+        "self.uncharged()",
     ),
     (
         "more tasks are preempted than necessary",
@@ -77,7 +77,7 @@ const MUTANTS: [AllocatorMutant; 10] = [
 pub(super) fn run() -> TestResult<ExitCode> {
     let dir = tempfile::tempdir()?;
     let (sources, target) = (dir.path().join("sources"), dir.path().join("target"));
-    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), &sources)?;
+    copy_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), &sources)?;
     let code = sources.join("controllers/src");
     // Report outdated patterns before compiling anything.
     for mutant in &MUTANTS {
@@ -126,15 +126,9 @@ fn build_and_test(sources: &Path, target: &Path) -> TestResult<Output> {
             .current_dir(sources)
             .args(["test", "--offline", "-p", "stoa-simulator"])
             .args(["--test", "scenarios"])
-            // With eleven builds, optimisation costs more time than it saves.
-            .args([
-                "--config",
-                "profile.dev.package.stoa-controllers.opt-level=0",
-            ])
-            .args(["--config", "profile.dev.package.stoa-simulator.opt-level=0"])
             .args(last)
             .env("CARGO_TARGET_DIR", target)
-            .env("CARGO_PROFILE_DEV_DEBUG", "false")
+            .env("STOA_SEEDS", "1000")
             .output()
     };
     let built = cargo(&["--no-run"])?;
@@ -152,13 +146,13 @@ fn build_and_test(sources: &Path, target: &Path) -> TestResult<Output> {
 
 /// Copies the crate directories and top-level files, but no build output, hidden files or cluster
 /// data.
-fn copy(from: &Path, to: &Path) -> TestResult<()> {
-    copy_some(from, to, |path| {
+fn copy_sources(from: &Path, to: &Path) -> TestResult<()> {
+    copy_filtered(from, to, |path| {
         path.is_file() || path.join("Cargo.toml").exists()
     })
 }
 
-fn copy_some(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> TestResult<()> {
+fn copy_filtered(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> TestResult<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -167,7 +161,7 @@ fn copy_some(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> TestResult<()
             continue;
         }
         if kind.is_dir() {
-            copy_some(&path, &to.join(name), |_| true)?;
+            copy_filtered(&path, &to.join(name), |_| true)?;
         } else if kind.is_file() {
             // `fs::copy` would preserve the read-only mode of a read-only checkout.
             fs::write(to.join(name), fs::read(path)?)?;

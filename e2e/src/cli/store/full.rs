@@ -18,9 +18,9 @@ pub(crate) struct Args {
 
 impl Args {
     pub(super) async fn run(&self) -> TestResult<TestReport> {
-        if let Some(obstacle) = nemesis::unavailable_reason() {
+        if let Some(reason) = nemesis::unavailable_reason() {
             return Err(TestError::new(format!(
-                "cannot fill disks on this host: {obstacle}"
+                "cannot fill disks on this host: {reason}"
             )));
         }
         let options = disk_full::Options {

@@ -30,8 +30,8 @@ impl Args {
         let options = linearizability::Options {
             seed: self.seed,
             seconds: self.seconds,
-            fault_mode: FaultMode::Everything,
-            faults: String::new(),
+            fault_mode: FaultMode::All,
+            failpoints: String::new(),
         };
         Box::pin(linearizability::run(&options)).await
     }

@@ -29,16 +29,16 @@ pub(crate) struct Args {
 
 impl Args {
     pub(super) async fn run(&self) -> TestResult<TestReport> {
-        if let Some(obstacle) = nemesis::unavailable_reason() {
+        if let Some(reason) = nemesis::unavailable_reason() {
             return Err(TestError::new(format!(
-                "cannot simulate power loss on this host: {obstacle}"
+                "cannot simulate power loss on this host: {reason}"
             )));
         }
         let options = power::Options {
             trials: self.trials,
             nodes: self.nodes,
             rate: self.rate,
-            faults: self.faults.clone(),
+            failpoints: self.faults.clone(),
             seed: self.seed,
         };
         power::run(&options).await

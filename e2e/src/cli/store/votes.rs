@@ -17,7 +17,7 @@ impl Args {
     pub(super) async fn run(&self) -> TestResult<TestReport> {
         let options = votes::Options {
             elections: self.elections,
-            faults: String::new(),
+            failpoints: String::new(),
         };
         votes::run(&options).await
     }

@@ -11,10 +11,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Garbage requests over a valid TLS connection.
-const INSIDE: u64 = 8_000;
+const TLS_REQUESTS: u64 = 8_000;
 
 /// Connections that never speak TLS.
-const OUTSIDE: u64 = 2_000;
+const RAW_CONNECTIONS: u64 = 2_000;
 
 /// Concurrent senders.
 const SENDERS: usize = 32;
@@ -23,7 +23,7 @@ const METHODS: [&str; 7] = [
     "GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "NONSENSE",
 ];
 
-const PIECES: [&str; 16] = [
+const FRAGMENTS: [&str; 16] = [
     "apis",
     "api",
     "v1",
@@ -52,10 +52,10 @@ const MEDIA: [&str; 6] = [
 ];
 
 /// Sends all requests. None may get a 5xx response or cause a write.
-pub(super) async fn survived(cluster: &TestCluster) -> TestResult<()> {
+pub(super) async fn check_server_survives(cluster: &TestCluster) -> TestResult<()> {
     let client = cluster.client("s1").await?;
-    let responses: Vec<_> = stream::iter(0..INSIDE)
-        .map(|seed| inside(&client, seed))
+    let responses: Vec<_> = stream::iter(0..TLS_REQUESTS)
+        .map(|seed| send_over_tls(&client, seed))
         .buffer_unordered(SENDERS)
         .collect()
         .await;
@@ -68,18 +68,18 @@ pub(super) async fn survived(cluster: &TestCluster) -> TestResult<()> {
     );
 
     let address = cluster.api_address("s1");
-    stream::iter(0..OUTSIDE)
-        .for_each_concurrent(SENDERS, |seed| outside(&address, seed))
+    stream::iter(0..RAW_CONNECTIONS)
+        .for_each_concurrent(SENDERS, |seed| send_raw(&address, seed))
         .await;
     connect::get_text(&client, "/readyz").await.map(drop)
 }
 
 /// Sends one garbage request. Returns what is wrong with the response, if anything.
-async fn inside(client: &Client, seed: u64) -> Option<String> {
+async fn send_over_tls(client: &Client, seed: u64) -> Option<String> {
     let mut random = StdRng::seed_from_u64(seed);
     let method = METHODS[random.random_range(0..METHODS.len())];
     let pieces =
-        (0..random.random_range(0..7)).map(|_| PIECES[random.random_range(0..PIECES.len())]);
+        (0..random.random_range(0..7)).map(|_| FRAGMENTS[random.random_range(0..FRAGMENTS.len())]);
     let mut path = format!("/garbage-or-not/{}", pieces.collect::<Vec<_>>().join("/"));
     // Deletes avoid existing paths. Other methods may hit anything.
     if method != "DELETE" {
@@ -90,7 +90,7 @@ async fn inside(client: &Client, seed: u64) -> Option<String> {
     random.fill_bytes(&mut body);
     let media = MEDIA[random.random_range(0..MEDIA.len())];
     // A watch never ends, so only its headers are checked.
-    let sent = connect::write(client, method, &path, media, body);
+    let sent = connect::send_body(client, method, &path, media, body);
     match tokio::time::timeout(Duration::from_secs(30), sent).await {
         Ok(Ok(response)) if response.status.is_server_error() => Some(format!(
             "{method} {path}: {} {}",
@@ -130,7 +130,7 @@ fn query(random: &mut StdRng) -> String {
 }
 
 /// Opens a connection that sends random bytes or half a ClientHello, and may close immediately.
-async fn outside(address: &str, seed: u64) {
+async fn send_raw(address: &str, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut bytes = vec![0; random.random_range(0..2_000)];
     random.fill_bytes(&mut bytes);

@@ -6,21 +6,21 @@ use kube::Client;
 const TASKS: &str = "/apis/stoa.dev/v1/tasks";
 
 /// Validity periods, as years: one current and one expired.
-const GOOD: (i32, i32) = (2024, 2040);
+const VALID: (i32, i32) = (2024, 2040);
 const EXPIRED: (i32, i32) = (2020, 2021);
 
 /// Checks that such clients can read nothing but the version.
-pub(super) async fn refused(cluster: &TestCluster) -> TestResult<()> {
+pub(super) async fn check_rejected(cluster: &TestCluster) -> TestResult<()> {
     let (own, root) = (cluster.pki_dir(), cluster.root());
     let foreign = root.join("foreign-pki");
-    certificates::foreign_ca(&foreign)?;
+    certificates::create_foreign_ca(&foreign)?;
     let kubeconfig = cluster.kubeconfig("s1");
     let identity = async |ca, dir: &str, years| {
-        let (certificate, key) = certificates::administrator(ca, &root.join(dir), years)?;
+        let (certificate, key) = certificates::write_admin_cert(ca, &root.join(dir), years)?;
         connect::with_identity(&kubeconfig, &certificate, &key).await
     };
     // Control: a test certificate with the right CA and validity period is accepted.
-    let honest = identity(&own, "honest", GOOD).await?;
+    let honest = identity(&own, "honest", VALID).await?;
     assert_eq!(connect::get(&honest, TASKS).await?.status, 200);
 
     assert_refused(
@@ -29,7 +29,7 @@ pub(super) async fn refused(cluster: &TestCluster) -> TestResult<()> {
     )
     .await;
     assert_refused(
-        &identity(&foreign, "forged", GOOD).await?,
+        &identity(&foreign, "forged", VALID).await?,
         "a forged certificate",
     )
     .await;

@@ -2,7 +2,7 @@
 
 use harness::{TestCluster, TestResult, command};
 
-const GOOD: &str = "apiVersion: stoa.dev/v1
+const VALID_MANIFEST: &str = "apiVersion: stoa.dev/v1
 kind: Task
 metadata: {name: fine}
 spec: {framework: honest, command: [\"true\"]}
@@ -20,7 +20,7 @@ fn task(name: &str, spec: &str) -> String {
     format!("apiVersion: stoa.dev/v1\nkind: Task\nmetadata: {{name: {name}}}\nspec: {spec}\n")
 }
 
-fn rows() -> Vec<BadManifestCase> {
+fn cases() -> Vec<BadManifestCase> {
     let row = |what, file: String, words| BadManifestCase { what, file, words };
     vec![
         row(
@@ -80,11 +80,13 @@ fn rows() -> Vec<BadManifestCase> {
 }
 
 /// Applies every case and checks that the preceding valid document is not applied either.
-pub(super) async fn refused(cluster: &TestCluster) -> TestResult<()> {
+pub(super) async fn check_rejected(cluster: &TestCluster) -> TestResult<()> {
     let mut faults = Vec::new();
-    for row in rows() {
-        let file = format!("{GOOD}{}", row.file);
-        let output = cluster.stoa_with(&["apply", "-f", "-"], &file).await?;
+    for row in cases() {
+        let file = format!("{VALID_MANIFEST}{}", row.file);
+        let output = cluster
+            .stoa_with_stdin(&["apply", "-f", "-"], &file)
+            .await?;
         let said = format!("{}{}", output.stdout, output.stderr).to_lowercase();
         let words = row
             .words
@@ -109,8 +111,11 @@ pub(super) async fn refused(cluster: &TestCluster) -> TestResult<()> {
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
-    let atomic = format!("{GOOD}{}", task("orphan", "{framework: honest}"));
+    let atomic = format!("{VALID_MANIFEST}{}", task("orphan", "{framework: honest}"));
     let args = ["apply", "--atomic", "--validate=ignore", "-f", "-"];
-    cluster.stoa_with(&args, &atomic).await?.refused()?;
+    cluster
+        .stoa_with_stdin(&args, &atomic)
+        .await?
+        .expect_failure()?;
     Ok(())
 }

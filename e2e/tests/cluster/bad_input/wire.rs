@@ -9,7 +9,7 @@ const TASK: &str = "/apis/stoa.dev/v1/namespaces/default/tasks/waits";
 const JSON: &str = "application/json";
 
 /// Changes to a valid task's spec, and the text expected in the 422 response.
-const SPECS: &str = r#"
+const SPEC_CASES: &str = r#"
 a negative quantity                  | {"resources": {"cpus": "-1"}}                      | spec.resources + cpus
 an overflowing quantity              | {"resources": {"cpus": "99999999999999999999999E"}} | spec.resources + cpus
 an exponent beyond reason            | {"resources": {"cpus": "1e999999999"}}             | spec.resources + cpus
@@ -32,7 +32,7 @@ binding oneself                      | {"agent": "a1"}                          
 "#;
 
 /// Changes to a whole valid task, with the expected status code and text.
-const TASKS_CHANGED: &str = r#"
+const TASK_CASES: &str = r#"
 another kind           | {"kind": "Widget"}                                            | 400 | Widget
 another version        | {"apiVersion": "stoa.dev/v9"}                                 | 400 | stoa.dev/v9
 no name                | {"metadata": {}}                                              | 422 | name
@@ -43,7 +43,7 @@ a name that is taken   | {"metadata": {"name": "waits"}}                        
 "#;
 
 /// Requests: method, path, media type, body, expected code and text. `T` is the tasks collection.
-const REQUESTS: &str = r#"
+const REQUEST_CASES: &str = r#"
 malformed YAML                       | POST   T                                | application/yaml | kind: Task {name: [ | 400 | line
 malformed JSON                       | POST   T                                | application/json | {"kind":            | 400 |
 no body                              | POST   T                                | application/json |                     | 400 |
@@ -104,13 +104,13 @@ fn table(text: &'static str) -> impl Iterator<Item = Vec<&'static str>> {
     lines.map(|line| line.split('|').map(str::trim).collect())
 }
 
-fn good_task() -> Value {
+fn valid_task() -> Value {
     let spec = json!({"framework": "honest", "command": ["true"]});
     json!({"apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "bad"}, "spec": spec})
 }
 
 /// Merges the entries of a JSON text into the object.
-fn changed(mut object: Value, entries: &str) -> Value {
+fn merged(mut object: Value, entries: &str) -> Value {
     let entries: Value = serde_json::from_str(entries).unwrap();
     for (key, value) in entries.as_object().unwrap() {
         object[key] = value.clone();
@@ -118,22 +118,22 @@ fn changed(mut object: Value, entries: &str) -> Value {
     object
 }
 
-fn rows() -> Vec<BadRequestCase> {
-    let specs = table(SPECS).map(|cells| {
-        let mut task = good_task();
-        task["spec"] = changed(task["spec"].take(), cells[1]);
+fn cases() -> Vec<BadRequestCase> {
+    let specs = table(SPEC_CASES).map(|cells| {
+        let mut task = valid_task();
+        task["spec"] = merged(task["spec"].take(), cells[1]);
         post(cells[0], JSON, task.to_string(), "422", cells[2])
     });
-    let tasks = table(TASKS_CHANGED).map(|cells| {
+    let tasks = table(TASK_CASES).map(|cells| {
         post(
             cells[0],
             JSON,
-            changed(good_task(), cells[1]).to_string(),
+            merged(valid_task(), cells[1]).to_string(),
             cells[2],
             cells[3],
         )
     });
-    let requests = table(REQUESTS).map(|cells| {
+    let requests = table(REQUEST_CASES).map(|cells| {
         let (method, path) = cells[1].split_once(' ').unwrap();
         let path = path.trim();
         let path = path
@@ -152,7 +152,7 @@ fn rows() -> Vec<BadRequestCase> {
         post(
             "YAML that grows without bound",
             "application/yaml",
-            laughs(),
+            billion_laughs(),
             "400",
             "",
         ),
@@ -161,7 +161,7 @@ fn rows() -> Vec<BadRequestCase> {
 }
 
 /// Returns a "billion laughs" YAML document, whose anchors expand to 9^12 words.
-fn laughs() -> String {
+fn billion_laughs() -> String {
     let mut text = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n".to_owned();
     for level in 1..12 {
         let refs = vec![format!("*a{}", level - 1); 9].join(", ");
@@ -171,10 +171,11 @@ fn laughs() -> String {
 }
 
 /// Sends all table rows and the special cases, and reports every unexpected response.
-pub(super) async fn refused(client: &Client) -> TestResult<()> {
+pub(super) async fn check_rejected(client: &Client) -> TestResult<()> {
     let mut faults = Vec::new();
-    for row in rows() {
-        let response = connect::write(client, &row.method, &row.path, &row.media, row.body).await;
+    for row in cases() {
+        let response =
+            connect::send_body(client, &row.method, &row.path, &row.media, row.body).await;
         let (code, text) = match response {
             Ok(response) => (response.status.as_u16(), response.text()),
             Err(fault) => (0, fault.to_string()),
@@ -206,7 +207,7 @@ async fn stale_update(client: &Client) -> TestResult<()> {
         task.metadata.resource_version = Some(version.to_owned());
         task.spec.priority = 5;
         let response =
-            connect::write(client, "PUT", TASK, JSON, serde_json::to_vec(&task)?).await?;
+            connect::send_body(client, "PUT", TASK, JSON, serde_json::to_vec(&task)?).await?;
         let text = response.text();
         error::ensure(
             response.status == 409 && text.contains("the object has been modified"),
@@ -218,11 +219,11 @@ async fn stale_update(client: &Client) -> TestResult<()> {
 
 /// An unknown field is an error, a warning or ignored, depending on `fieldValidation`.
 async fn unknown_field(client: &Client) -> TestResult<()> {
-    let mut body = good_task();
+    let mut body = valid_task();
     body["spec"]["colour"] = json!("blue");
     let request = async |mode: &str| {
         let path = format!("{TASKS}?dryRun=All&fieldValidation={mode}");
-        connect::write(client, "POST", &path, JSON, body.to_string()).await
+        connect::send_body(client, "POST", &path, JSON, body.to_string()).await
     };
     let strict = request("Strict").await?;
     error::ensure(
@@ -253,9 +254,9 @@ async fn unknown_field(client: &Client) -> TestResult<()> {
 }
 
 async fn too_large(client: &Client) -> TestResult<()> {
-    let mut body = good_task();
+    let mut body = valid_task();
     body["spec"]["env"] = json!({"BIG": "x".repeat(5_000_000)});
-    let response = connect::write(client, "POST", TASKS, JSON, body.to_string()).await?;
+    let response = connect::send_body(client, "POST", TASKS, JSON, body.to_string()).await?;
     let text: String = response.text().chars().take(200).collect();
     error::ensure(response.status == 413, || {
         format!("5 MB: {} {text}", response.status)

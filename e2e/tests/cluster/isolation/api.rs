@@ -8,10 +8,10 @@ use objects::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
 use serde_json::{Value, json};
 
 use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};
-use super::{A, B, MARKER, OWN, check};
+use super::{A, B, MARKER, MARKER_OF_B, check_no_marker};
 
 /// Concurrent requests. Most are watches, which wait for their timeout.
-const AT_A_TIME: usize = 96;
+const CONCURRENCY: usize = 96;
 
 /// The response for a cluster-scoped resource below a namespace.
 const NO_ROUTE: &str = "the server could not find the requested resource";
@@ -42,13 +42,13 @@ pub(super) struct Resource {
 }
 
 impl Resource {
-    fn has(&self, verb: &str) -> bool {
+    fn has_verb(&self, verb: &str) -> bool {
         self.verbs.iter().any(|own| own == verb)
     }
 
     /// True if each tenant has an object `x` of it. Only the allocator makes offers: A's Mesos framework gets them.
-    pub(super) fn is_filled(&self) -> bool {
-        self.namespaced && self.has("list") && self.plural != "offers"
+    pub(super) fn has_sample(&self) -> bool {
+        self.namespaced && self.has_verb("list") && self.plural != "offers"
     }
 
     pub(super) fn collection(&self, namespace: Option<&str>) -> String {
@@ -101,14 +101,14 @@ pub(super) async fn requests(
 ) -> TestResult<Vec<IsolationRequest>> {
     let mut all = Vec::new();
     for resource in resources {
-        if resource.has("list") {
-            all.extend(reads(admin, resource).await?);
+        if resource.has_verb("list") {
+            all.extend(read_requests(admin, resource).await?);
         }
-        all.extend(of_objects(resource));
+        all.extend(object_requests(resource));
     }
     let paths = connect::get_json(admin, "/").await?;
     all.extend(items(&paths["paths"]).map(|path| IsolationRequest::get(text(path))));
-    all.extend(undiscovered());
+    all.extend(non_discovery_requests());
     let mut watches = 0;
     for (n, request) in all.iter_mut().enumerate() {
         let is_watch = request.path.contains("timeoutSeconds");
@@ -123,7 +123,10 @@ pub(super) async fn requests(
 }
 
 /// Lists and watches with every selector that A's object matches.
-async fn reads(admin: &kube::Client, resource: &Resource) -> TestResult<Vec<IsolationRequest>> {
+async fn read_requests(
+    admin: &kube::Client,
+    resource: &Resource,
+) -> TestResult<Vec<IsolationRequest>> {
     let in_a = resource.collection(resource.namespaced.then_some(A));
     let page = connect::get_json(admin, &format!("{in_a}?limit=1")).await?;
     let revision = text(&page["metadata"]["resourceVersion"]);
@@ -177,7 +180,7 @@ async fn selectors(
     let wanted = if resource.namespaced { "x" } else { A };
     let object = items(&list["items"]).find(|one| one["metadata"]["name"] == wanted);
     let mut fields = Vec::new();
-    leaves("", object.unwrap_or(&list["items"][0]), &mut fields);
+    collect_string_fields("", object.unwrap_or(&list["items"][0]), &mut fields);
     for field in fields.iter().filter(|field| !field.contains(MARKER)) {
         let selector = format!("fieldSelector={field}");
         let response = connect::get(admin, &format!("{in_a}?{selector}")).await?;
@@ -187,7 +190,7 @@ async fn selectors(
 }
 
 /// Collects `path=value` for each simple string in an object.
-fn leaves(path: &str, value: &Value, found: &mut Vec<String>) {
+fn collect_string_fields(path: &str, value: &Value, found: &mut Vec<String>) {
     let is_plain = |text: &str| {
         text.chars()
             .all(|c| c.is_ascii_alphanumeric() || "-.".contains(c))
@@ -199,13 +202,13 @@ fn leaves(path: &str, value: &Value, found: &mut Vec<String>) {
         found.push(format!("{}%3D{word}", path.trim_start_matches('.')));
     }
     for (name, inner) in value.as_object().into_iter().flatten() {
-        leaves(&format!("{path}.{name}"), inner, found);
+        collect_string_fields(&format!("{path}.{name}"), inner, found);
     }
 }
 
 /// Builds requests for every other verb, alone and in a transaction. Writes in B, which would
 /// succeed, are dry runs.
-fn of_objects(resource: &Resource) -> Vec<IsolationRequest> {
+fn object_requests(resource: &Resource) -> Vec<IsolationRequest> {
     let mut all = Vec::new();
     let name = if resource.namespaced { "x" } else { A };
     // The body names namespace A, whatever the path.
@@ -254,7 +257,7 @@ fn of_objects(resource: &Resource) -> Vec<IsolationRequest> {
 }
 
 /// The routes that discovery does not list.
-fn undiscovered() -> Vec<IsolationRequest> {
+fn non_discovery_requests() -> Vec<IsolationRequest> {
     let of_tasks = STREAM_SUBRESOURCES
         .iter()
         .map(|one| one.name)
@@ -286,16 +289,18 @@ pub(super) async fn send_all(
 ) -> TestResult<()> {
     let send = async |request: &IsolationRequest| {
         let (code, response) = client.send(request).await?;
-        check(request, &response)?;
+        check_no_marker(request, &response)?;
         let is_foreign = request.path.contains(&format!("/namespaces/{A}"));
         error::ensure(
             !is_foreign || code == 403 || response.contains(NO_ROUTE),
             || format!("{request:?}: {code} {response}"),
         )?;
-        let is_live = response.contains(OWN) && response.contains("MODIFIED");
+        let is_live = response.contains(MARKER_OF_B) && response.contains("MODIFIED");
         TestResult::Ok(is_live.then_some((request.transport, request.accept)))
     };
-    let sent = stream::iter(requests).map(send).buffer_unordered(AT_A_TIME);
+    let sent = stream::iter(requests)
+        .map(send)
+        .buffer_unordered(CONCURRENCY);
     let live: Vec<_> = sent.try_collect().await?;
     let live: BTreeSet<_> = live.into_iter().flatten().collect();
     error::ensure(

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 use super::tenant::IsolationTenant;
-use super::{A, B, MARKER, OWN, check};
+use super::{A, B, MARKER, MARKER_OF_B, check_no_marker};
 
 /// How long a stream is read. A changes several times meanwhile.
-const LISTEN: Duration = Duration::from_secs(2);
+const STREAM_READ_TIME: Duration = Duration::from_secs(2);
 
 /// Calls of the scheduler API that act on a framework or its tasks.
 const SCHEDULER_CALLS: [&str; 6] = [
@@ -39,12 +39,12 @@ impl Drop for SubscribedFramework {
 
 fn call(path: &str, body: &Value) -> RawHttpRequest {
     RawHttpRequest::new("POST", path, body.to_string().into())
-        .with("Content-Type", "application/json")
-        .with("Accept", "application/json")
+        .with_header("Content-Type", "application/json")
+        .with_header("Accept", "application/json")
 }
 
-fn sent_by(tenant: &IsolationTenant, request: RawHttpRequest) -> RawHttpRequest {
-    request.with("Authorization", &format!("Bearer {}", tenant.token))
+fn with_credentials(tenant: &IsolationTenant, request: RawHttpRequest) -> RawHttpRequest {
+    request.with_header("Authorization", &format!("Bearer {}", tenant.token))
 }
 
 pub(super) async fn subscribe(
@@ -56,9 +56,9 @@ pub(super) async fn subscribe(
     let body = json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": info}});
     let mut socket = RawHttpConnection::open(address).await?;
     socket
-        .send(&sent_by(a, call("/api/v1/scheduler", &body)).bytes())
+        .send(&with_credentials(a, call("/api/v1/scheduler", &body)).to_bytes())
         .await?;
-    let first = socket.response_start().await?.expect(200)?.text();
+    let first = socket.response_start().await?.expect_status(200)?.text();
     let record = first.split_once('\n').unwrap().1;
     let event: Value = serde_json::Deserializer::from_str(record)
         .into_iter()
@@ -67,7 +67,7 @@ pub(super) async fn subscribe(
     let id = &event["subscribed"]["framework_id"]["value"];
     Ok(SubscribedFramework {
         id: id.as_str().unwrap().to_owned(),
-        reader: tokio::spawn(async move { socket.rest().await }),
+        reader: tokio::spawn(async move { socket.read_to_end().await }),
     })
 }
 
@@ -79,7 +79,7 @@ fn requests(framework: &str) -> Vec<RawHttpRequest> {
         let paths = [path.to_owned(), format!("{path}?{form}")];
         all.extend(paths.map(|path| RawHttpRequest::new("GET", &path, Vec::new())));
         let post = RawHttpRequest::new("POST", path, form.clone().into());
-        all.push(post.with("Content-Type", "application/x-www-form-urlencoded"));
+        all.push(post.with_header("Content-Type", "application/x-www-form-urlencoded"));
     }
     let id = json!({"value": framework});
     let info = json!({"id": id, "user": "root", "name": "taken", "role": B});
@@ -91,7 +91,7 @@ fn requests(framework: &str) -> Vec<RawHttpRequest> {
         |name: &str| json!({"type": name, "framework_id": id, name.to_lowercase(): arguments});
     for name in master::operator_calls() {
         all.push(call("/api/v1", &body(&name)));
-        all.push(call("/api/v1", &body(&name)).with("Accept", "application/x-protobuf"));
+        all.push(call("/api/v1", &body(&name)).with_header("Accept", "application/x-protobuf"));
     }
     all.extend(SCHEDULER_CALLS.map(|name| call("/api/v1/scheduler", &body(name))));
     all
@@ -99,18 +99,18 @@ fn requests(framework: &str) -> Vec<RawHttpRequest> {
 
 async fn send(address: &str, request: &RawHttpRequest) -> TestResult<String> {
     let mut socket = RawHttpConnection::open(address).await?;
-    socket.send(&request.bytes()).await?;
+    socket.send(&request.to_bytes()).await?;
     let beginning = socket.response_start().await?;
     let mut response = format!("{}{}", beginning.head, beginning.text());
     if beginning.head.is_chunked() {
         let rest = async {
-            while let Ok(Some(chunk)) = socket.chunk().await {
+            while let Ok(Some(chunk)) = socket.read_chunk().await {
                 response.push_str(&String::from_utf8_lossy(&chunk));
             }
         };
-        _ = tokio::time::timeout(LISTEN, rest).await;
+        _ = tokio::time::timeout(STREAM_READ_TIME, rest).await;
     }
-    check(
+    check_no_marker(
         &(&request.path, String::from_utf8_lossy(&request.body)),
         &response,
     )?;
@@ -123,10 +123,11 @@ pub(super) async fn send_all(
     framework: &str,
 ) -> TestResult<()> {
     let requests = requests(framework).into_iter();
-    let requests = requests.flat_map(|request| [sent_by(b, request.clone()), request]);
+    let requests = requests.flat_map(|request| [with_credentials(b, request.clone()), request]);
     let sent = stream::iter(requests).map(async |request| send(address, &request).await);
     let responses: Vec<String> = sent.buffer_unordered(8).try_collect().await?;
-    error::ensure(responses.iter().any(|one| one.contains(OWN)), || {
-        "B saw nothing of its own".to_owned()
-    })
+    error::ensure(
+        responses.iter().any(|one| one.contains(MARKER_OF_B)),
+        || "B saw nothing of its own".to_owned(),
+    )
 }

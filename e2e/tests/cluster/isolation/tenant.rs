@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::api::Resource;
 
 /// The annotation that keeps changing.
-const ROUND: &str = "round";
+const ROUND_ANNOTATION: &str = "round";
 
 #[derive(Debug)]
 pub(super) struct IsolationTenant {
@@ -59,7 +59,7 @@ fn binding(namespace: &str, role: &str) -> Value {
 
 async fn create(admin: &Client, path: &str, object: &Value) -> TestResult<Value> {
     let body = object.to_string();
-    let response = connect::write(admin, "POST", path, "application/json", body).await?;
+    let response = connect::send_body(admin, "POST", path, "application/json", body).await?;
     // Two resources may serve the same objects.
     error::ensure(matches!(response.status.as_u16(), 200 | 201 | 409), || {
         format!("{path} needs a sample in this file: {}", response.text())
@@ -68,7 +68,7 @@ async fn create(admin: &Client, path: &str, object: &Value) -> TestResult<Value>
 }
 
 impl IsolationTenant {
-    pub(super) async fn fill(
+    pub(super) async fn populate(
         admin: &Client,
         resources: &[Resource],
         name: &'static str,
@@ -79,7 +79,7 @@ impl IsolationTenant {
         let pool = json!({"metadata": {"name": name}, "spec": {"namespaces": [name]}});
         create(admin, "/apis/stoa.dev/v1/resourcepools", &pool).await?;
         let mut objects = Vec::new();
-        for resource in resources.iter().filter(|one| one.is_filled()) {
+        for resource in resources.iter().filter(|one| one.has_sample()) {
             let mut object = sample(resource, name, marker);
             let marks = json!({"app": "x", "marker": marker});
             object["metadata"] = json!({"name": "x", "labels": marks, "annotations": marks});
@@ -107,12 +107,12 @@ impl IsolationTenant {
     }
 
     /// Updates every object `x` in a loop.
-    pub(super) async fn change(&self, admin: &Client) -> TestResult<Infallible> {
+    pub(super) async fn update_forever(&self, admin: &Client) -> TestResult<Infallible> {
         let mut rounds = tokio::time::interval(Duration::from_millis(500));
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let round = format!("{:?}", rounds.tick().await);
-            let body = json!({"metadata": {"annotations": {ROUND: round}}});
+            let body = json!({"metadata": {"annotations": {ROUND_ANNOTATION: round}}});
             let patch = |(version, plural): &(String, String)| {
                 json!({
                     "apiVersion": version, "resource": plural, "namespace": self.name, "name": "x",
@@ -132,7 +132,7 @@ impl IsolationTenant {
         resources: &[Resource],
     ) -> TestResult<BTreeMap<String, Value>> {
         let mut found = BTreeMap::new();
-        for resource in resources.iter().filter(|one| one.is_filled()) {
+        for resource in resources.iter().filter(|one| one.has_sample()) {
             let collection = resource.collection(Some(self.name));
             let mut list = connect::get_json(admin, &collection).await?;
             for mut object in std::mem::take(list["items"].as_array_mut().unwrap()) {
@@ -143,7 +143,7 @@ impl IsolationTenant {
                 for field in ["resourceVersion", "managedFields"] {
                     object["metadata"][field].take();
                 }
-                object["metadata"]["annotations"][ROUND].take();
+                object["metadata"]["annotations"][ROUND_ANNOTATION].take();
                 let stable = ["state", "attempt", "endedAt"];
                 object["status"] = json!(stable.map(|field| &object["status"][field]));
                 found.insert(format!("{collection}/{name}"), object);

@@ -100,7 +100,7 @@ impl IsolationClient {
 
     /// Returns the status code, and the headers and body as text.
     pub(super) async fn send(&self, request: &IsolationRequest) -> TestResult<(u16, String)> {
-        let outcome = wait::at_most("the response", TIMEOUT, self.exchange(request)).await;
+        let outcome = wait::timeout("the response", TIMEOUT, self.exchange(request)).await;
         let outcome = outcome.and_then(|inner| inner);
         outcome.map_err(|fault| fault.context(&format!("{request:?}")))
     }
@@ -122,7 +122,7 @@ impl IsolationClient {
             format!("{:?}", response.headers()),
         );
         let body = match code {
-            101 => messages(TokioIo::new(hyper::upgrade::on(response).await?)).await?,
+            101 => read_messages(TokioIo::new(hyper::upgrade::on(response).await?)).await?,
             _ => response.into_body().collect().await?.to_bytes().to_vec(),
         };
         Ok((code, headers + &String::from_utf8_lossy(&body)))
@@ -156,7 +156,7 @@ impl IsolationClient {
 }
 
 /// Reads the payloads of the server's frames until it closes the WebSocket.
-async fn messages(mut socket: impl AsyncReadExt + Unpin) -> TestResult<Vec<u8>> {
+async fn read_messages(mut socket: impl AsyncReadExt + Unpin) -> TestResult<Vec<u8>> {
     let mut all = Vec::new();
     while socket.read_u8().await? != CLOSE {
         let length = match socket.read_u8().await? {

@@ -90,7 +90,7 @@ get ct nightly -o jsonpath={.spec.replicas}/{.metadata.generation} => 5/2
 "#;
 
 /// Invalid objects and their expected error messages.
-const REFUSALS: [(&str, &str); 5] = [
+const INVALID_OBJECTS: [(&str, &str); 5] = [
     (
         r#"patch ct nightly --type=merge -p {"spec":{"image":"example.com/other"}}"#,
         r#"The CronTab "nightly" is invalid: spec.image: Forbidden: image is immutable"#,
@@ -119,26 +119,28 @@ pub(crate) fn behaves_as_in_kubernetes(_: &Path) {
 
 async fn lifecycle(kubectl: &KubectlRunner) -> TestResult<()> {
     kubectl
-        .expect_of(
+        .expect_with_stdin(
             "create -f -",
             DEFINITION,
             &["crontabs.stable.example.com created"],
         )
         .await?;
     kubectl.run_script(COMMANDS, CRONTAB).await?;
-    for (words, text) in REFUSALS {
-        kubectl.refused(words, "", text).await?;
+    for (words, text) in INVALID_OBJECTS {
+        kubectl.expect_failure(words, "", text).await?;
     }
     let typo = CRONTAB.replace("cronSpec", "cronspec");
     kubectl
-        .refused("apply -f -", &typo, "unknown field \"spec.cronspec\"")
+        .expect_failure("apply -f -", &typo, "unknown field \"spec.cronspec\"")
         .await?;
     let broken = DEFINITION.replace("self.image.startsWith", "self.imag.startsWith");
     kubectl
-        .refused("apply -f -", &broken, "undefined field 'imag'")
+        .expect_failure("apply -f -", &broken, "undefined field 'imag'")
         .await?;
     kubectl
         .expect("delete crd crontabs.stable.example.com", &["deleted"])
         .await?;
-    kubectl.refused("get crontabs", "", "(NotFound)").await
+    kubectl
+        .expect_failure("get crontabs", "", "(NotFound)")
+        .await
 }

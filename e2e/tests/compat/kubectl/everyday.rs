@@ -119,55 +119,57 @@ delete task count-words                                 => deleted
 delete -f - --ignore-not-found                          => analytics; settings
 ";
 
-pub(crate) fn does_its_everyday_work(_: &Path) {
+pub(crate) fn common_commands_work(_: &Path) {
     KubectlRunner::with_cluster(ClusterConfig::new(1, 0), async |kubectl| {
         kubectl.run_script(BASICS, MANIFEST).await?;
-        changes(kubectl).await?;
-        refusals(kubectl).await?;
+        check_updates(kubectl).await?;
+        check_rejections(kubectl).await?;
         kubectl.run_script(RBAC, ROLE).await?;
         kubectl.run_script(TYPED, MANIFEST).await?;
         kubectl.run_script(CLEANUP, MANIFEST).await?;
         kubectl
-            .refused("get task count-words", "", "(NotFound)")
+            .expect_failure("get task count-words", "", "(NotFound)")
             .await
     });
 }
 
-async fn changes(kubectl: &KubectlRunner) -> TestResult<()> {
+async fn check_updates(kubectl: &KubectlRunner) -> TestResult<()> {
     let changed = MANIFEST.replace("500m", "250m").replace("a: b", "a: c");
     let dry = &["count-words configured (server dry run)"];
     kubectl
-        .expect_of("apply --dry-run=server -f -", &changed, dry)
+        .expect_with_stdin("apply --dry-run=server -f -", &changed, dry)
         .await?;
     let done = &["count-words configured", "settings configured"];
-    kubectl.expect_of("apply -f -", &changed, done).await
+    kubectl
+        .expect_with_stdin("apply -f -", &changed, done)
+        .await
 }
 
-async fn refusals(kubectl: &KubectlRunner) -> TestResult<()> {
+async fn check_rejections(kubectl: &KubectlRunner) -> TestResult<()> {
     let unknown = MANIFEST.replace("command:", "comand:");
     kubectl
-        .refused("apply -f -", &unknown, "unknown field \"spec.comand\"")
+        .expect_failure("apply -f -", &unknown, "unknown field \"spec.comand\"")
         .await?;
     let negative = MANIFEST.replace("500m", "-1");
     kubectl
-        .refused("apply -f -", &negative, "spec.resources")
+        .expect_failure("apply -f -", &negative, "spec.resources")
         .await?;
     kubectl
-        .refused(
+        .expect_failure(
             r#"patch task count-words -p {"spec":{}}"#,
             "",
             "application/merge-patch+json",
         )
         .await?;
     kubectl
-        .expect_of(
+        .expect_with_stdin(
             "apply --server-side --force-conflicts -f -",
             MANIFEST,
             &["serverside-applied"],
         )
         .await?;
     kubectl
-        .refused(
+        .expect_failure(
             "create -f -",
             "apiVersion: stoa.dev/v1\nkind: Nothing\nmetadata: {name: x}\n",
             "no matches for kind",
@@ -179,33 +181,33 @@ async fn refusals(kubectl: &KubectlRunner) -> TestResult<()> {
 const SHARED: &str =
     "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: shared}\ndata: {a: '1', b: '1'}\n";
 
-pub(crate) fn applies_from_the_servers_side(_: &Path) {
+pub(crate) fn server_side_apply_works(_: &Path) {
     KubectlRunner::with_cluster(ClusterConfig::new(1, 0), async |kubectl| {
-        shared(kubectl).await?;
-        moved(kubectl).await?;
-        custom(kubectl).await
+        check_shared_ownership(kubectl).await?;
+        check_migration(kubectl).await?;
+        check_custom_resource(kubectl).await
     });
 }
 
-async fn shared(kubectl: &KubectlRunner) -> TestResult<()> {
+async fn check_shared_ownership(kubectl: &KubectlRunner) -> TestResult<()> {
     const APPLY: &str = "apply --server-side -f -";
     let other = SHARED.replace("a: '1', ", "").replace("b: '1'", "b: '2'");
     kubectl
-        .expect_of(APPLY, SHARED, &["serverside-applied"])
+        .expect_with_stdin(APPLY, SHARED, &["serverside-applied"])
         .await?;
     kubectl
-        .expect_of(APPLY, SHARED, &["serverside-applied"])
+        .expect_with_stdin(APPLY, SHARED, &["serverside-applied"])
         .await?;
     let as_bob = format!("{APPLY} --field-manager=bob");
     kubectl
-        .refused(
+        .expect_failure(
             &as_bob,
             &other,
             "Apply failed with 1 conflict: conflict with \"kubectl\": .data.b",
         )
         .await?;
     let dry = format!("{as_bob} --force-conflicts --dry-run=server -o jsonpath={{.data.b}}");
-    kubectl.expect_of(&dry, &other, &["2"]).await?;
+    kubectl.expect_with_stdin(&dry, &other, &["2"]).await?;
     kubectl
         .expect("get cm shared -o jsonpath={.data.b}", &["1"])
         .await?;
@@ -213,7 +215,7 @@ async fn shared(kubectl: &KubectlRunner) -> TestResult<()> {
     let output = kubectl.run(diff, &other).await?;
     assert_eq!(output.code, Some(1), "{output:?}");
     kubectl
-        .expect_of(
+        .expect_with_stdin(
             &format!("{as_bob} --force-conflicts"),
             &other,
             &["serverside-applied"],
@@ -224,7 +226,7 @@ async fn shared(kubectl: &KubectlRunner) -> TestResult<()> {
     kubectl.expect(managers, &["kubectl", "bob"]).await?;
     let less = SHARED.replace("a: '1', b: '1'", "b: '2'");
     kubectl
-        .expect_of(APPLY, &less, &["serverside-applied"])
+        .expect_with_stdin(APPLY, &less, &["serverside-applied"])
         .await?;
     kubectl
         .expect("get cm shared -o jsonpath={.data}", &[r#"{"b":"2"}"#])
@@ -232,28 +234,30 @@ async fn shared(kubectl: &KubectlRunner) -> TestResult<()> {
 }
 
 /// Migrates from client-side to server-side apply. Omitted fields are then removed.
-async fn moved(kubectl: &KubectlRunner) -> TestResult<()> {
+async fn check_migration(kubectl: &KubectlRunner) -> TestResult<()> {
     let mine = SHARED.replace("shared", "mine");
-    kubectl.expect_of("apply -f -", &mine, &["created"]).await?;
+    kubectl
+        .expect_with_stdin("apply -f -", &mine, &["created"])
+        .await?;
     let less = mine.replace("a: '1', b: '1'", "b: '2'");
     kubectl
-        .expect_of("apply --server-side -f -", &less, &["serverside-applied"])
+        .expect_with_stdin("apply --server-side -f -", &less, &["serverside-applied"])
         .await?;
     kubectl
         .expect("get cm mine -o jsonpath={.data}", &[r#"{"b":"2"}"#])
         .await?;
     let again = less.replace("b: '2'", "c: '3'");
     kubectl
-        .expect_of("apply -f -", &again, &["configured"])
+        .expect_with_stdin("apply -f -", &again, &["configured"])
         .await?;
     kubectl
         .expect("get cm mine -o jsonpath={.data}", &[r#"{"c":"3"}"#])
         .await
 }
 
-async fn custom(kubectl: &KubectlRunner) -> TestResult<()> {
+async fn check_custom_resource(kubectl: &KubectlRunner) -> TestResult<()> {
     kubectl
-        .expect_of(
+        .expect_with_stdin(
             "apply --server-side -f -",
             MANIFEST,
             &["count-words serverside-applied"],
@@ -261,7 +265,7 @@ async fn custom(kubectl: &KubectlRunner) -> TestResult<()> {
         .await?;
     let unknown = MANIFEST.replace("command:", "comand:");
     kubectl
-        .refused(
+        .expect_failure(
             "apply --server-side -f -",
             &unknown,
             ".spec.comand: field not declared in schema",

@@ -49,22 +49,22 @@ fn task(name: &str, priority: i64) -> String {
     )
 }
 
-pub(crate) fn are_met_as_in_kubernetes(_: &Path) {
+pub(crate) fn are_enforced_as_in_kubernetes(_: &Path) {
     KubectlRunner::with_cluster(ClusterConfig::new(1, 0), async |kubectl| {
-        are_set(kubectl).await?;
-        writes(kubectl).await
+        check_setup(kubectl).await?;
+        check_writes(kubectl).await
     });
 }
 
-async fn are_set(kubectl: &KubectlRunner) -> TestResult<()> {
+async fn check_setup(kubectl: &KubectlRunner) -> TestResult<()> {
     let made = &[
         "resourcequota/q created",
         "limitrange/r created",
         "nobody created",
     ];
-    kubectl.expect_of("apply -f -", SETUP, made).await?;
+    kubectl.expect_with_stdin("apply -f -", SETUP, made).await?;
     kubectl
-        .expect_of(
+        .expect_with_stdin(
             "apply -f -",
             SETUP,
             &["limitrange/r unchanged", "everywhere unchanged"],
@@ -94,9 +94,9 @@ async fn are_set(kubectl: &KubectlRunner) -> TestResult<()> {
 }
 
 /// Checks how defaults, a policy, a quota and an unreachable webhook affect writes.
-async fn writes(kubectl: &KubectlRunner) -> TestResult<()> {
+async fn check_writes(kubectl: &KubectlRunner) -> TestResult<()> {
     kubectl
-        .expect_of("create -f -", &task("a", 1), &["a created"])
+        .expect_with_stdin("create -f -", &task("a", 1), &["a created"])
         .await?;
     kubectl
         .expect("get task a -o yaml", &["cpus: 100m"])
@@ -104,32 +104,34 @@ async fn writes(kubectl: &KubectlRunner) -> TestResult<()> {
     let denied =
         "ValidatingAdmissionPolicy 'modest' with binding 'everywhere' denied request: stay modest";
     kubectl
-        .refused("create -f -", &task("b", 9), denied)
+        .expect_failure("create -f -", &task("b", 9), denied)
         .await?;
     kubectl
-        .refused(
+        .expect_failure(
             "patch task a --type=merge -p {\"spec\":{\"priority\":9}}",
             "",
             denied,
         )
         .await?;
     kubectl
-        .expect_of("create -f -", &task("b", 1), &["b created"])
+        .expect_with_stdin("create -f -", &task("b", 1), &["b created"])
         .await?;
     let exceeded = "(Forbidden): error when creating \"STDIN\": tasks.stoa.dev \"c\" is forbidden: exceeded quota: q, \
                     requested: count/tasks.stoa.dev=1, used: count/tasks.stoa.dev=2, limited: count/tasks.stoa.dev=2";
     kubectl
-        .refused("create -f -", &task("c", 1), exceeded)
+        .expect_failure("create -f -", &task("c", 1), exceeded)
         .await?;
     let unreachable = "(InternalError): error when creating \"STDIN\": Internal error occurred: failed calling webhook \
                        \"nobody.example.com\": failed to call webhook: Post \"https://127.0.0.1:1/x?timeout=1s\"";
     let secret = "apiVersion: v1\nkind: Secret\nmetadata: {name: s}\n";
-    kubectl.refused("create -f -", secret, unreachable).await?;
+    kubectl
+        .expect_failure("create -f -", secret, unreachable)
+        .await?;
     kubectl.expect("delete task a", &["deleted"]).await?;
     let wait =
         "wait quota/q --for=jsonpath={.status.used.count/tasks\\.stoa\\.dev}=1 --timeout=20s";
     kubectl.expect(wait, &["condition met"]).await?;
     kubectl
-        .expect_of("create -f -", &task("c", 1), &["c created"])
+        .expect_with_stdin("create -f -", &task("c", 1), &["c created"])
         .await
 }

@@ -32,11 +32,11 @@ impl KubectlRunner {
 
     /// Checks that the command succeeds and that its output contains all of `words`.
     pub(crate) async fn expect(&self, line: &str, words: &[&str]) -> TestResult<()> {
-        self.expect_of(line, "", words).await
+        self.expect_with_stdin(line, "", words).await
     }
 
     /// Like `expect`, with `input` on stdin.
-    pub(crate) async fn expect_of(
+    pub(crate) async fn expect_with_stdin(
         &self,
         line: &str,
         input: &str,
@@ -53,7 +53,12 @@ impl KubectlRunner {
     }
 
     /// Checks that the command fails with this text.
-    pub(crate) async fn refused(&self, line: &str, input: &str, words: &str) -> TestResult<()> {
+    pub(crate) async fn expect_failure(
+        &self,
+        line: &str,
+        input: &str,
+        words: &str,
+    ) -> TestResult<()> {
         let output = self.run(line, input).await?;
         let said = format!("{}{}", output.stdout, output.stderr);
         assert_ne!(output.code, Some(0), "kubectl {line}:\n{said}");
@@ -68,12 +73,12 @@ impl KubectlRunner {
     pub(crate) async fn run_script(&self, script: &str, input: &str) -> TestResult<()> {
         for line in script.lines().filter(|line| !line.is_empty()) {
             if let Some((line, words)) = line.split_once(" ! ") {
-                self.refused(line, input, words.trim()).await?;
+                self.expect_failure(line, input, words.trim()).await?;
                 continue;
             }
             let (line, words) = line.split_once("=>").unwrap();
             let words: Vec<&str> = words.split("; ").map(str::trim).collect();
-            self.expect_of(line, input, &words).await?;
+            self.expect_with_stdin(line, input, &words).await?;
         }
         Ok(())
     }

@@ -73,15 +73,15 @@ apply -n passing -f -              => walker created
 delete namespace passing --timeout=60s => deleted
 "#;
 
-pub(crate) fn is_served_by_three_replicas(_: &Path) {
+pub(crate) fn works_with_three_replicas(_: &Path) {
     let plan = ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi");
     KubectlRunner::with_cluster(plan, async |kubectl| {
         kubectl.run_script(DISCOVERY, "").await?;
-        applies(kubectl).await?;
+        check_apply(kubectl).await?;
         kubectl.run_script(READING, "").await?;
         let others = kubectl.run("get tasks -l app=other -o name", "").await?;
         assert_eq!(others.ok()?.trim(), "");
-        watches(kubectl).await?;
+        check_watch(kubectl).await?;
         kubectl.run_script(CHANGES, TASK).await?;
         let gone = kubectl.run("get tasks -A -o name", "").await?.ok()?;
         assert_eq!(gone.trim(), "");
@@ -89,36 +89,40 @@ pub(crate) fn is_served_by_three_replicas(_: &Path) {
     });
 }
 
-async fn applies(kubectl: &KubectlRunner) -> TestResult<()> {
+async fn check_apply(kubectl: &KubectlRunner) -> TestResult<()> {
     const APPLY: &str = "apply -f -";
     let raised = TASK.replace("framework: people", "framework: people\n  priority: 7");
     kubectl
-        .expect_of(APPLY, TENANT, &["people created"])
+        .expect_with_stdin(APPLY, TENANT, &["people created"])
         .await?;
     for (manifest, became) in [
         (TASK, "walker created"),
         (TASK, "walker unchanged"),
         (&raised, "walker configured"),
     ] {
-        kubectl.expect_of(APPLY, manifest, &[became]).await?;
+        kubectl
+            .expect_with_stdin(APPLY, manifest, &[became])
+            .await?;
     }
     let ghost = TASK.replace("walker", "ghost");
     let dry = ["ghost created (server dry run)"];
     kubectl
-        .expect_of("apply --dry-run=server -f -", &ghost, &dry)
+        .expect_with_stdin("apply --dry-run=server -f -", &ghost, &dry)
         .await?;
     let unknown = raised.replace("priority: 7", "prioritie: 7");
-    kubectl.refused(APPLY, &unknown, "prioritie").await?;
+    kubectl.expect_failure(APPLY, &unknown, "prioritie").await?;
     let forced = "apply --server-side --force-conflicts -f -";
     kubectl
-        .expect_of(forced, &raised, &["serverside-applied"])
+        .expect_with_stdin(forced, &raised, &["serverside-applied"])
         .await
 }
 
 /// Checks that `get -w` streams a change. Its own timeout ends it.
-async fn watches(kubectl: &KubectlRunner) -> TestResult<()> {
+async fn check_watch(kubectl: &KubectlRunner) -> TestResult<()> {
     let writing = async {
-        kubectl.expect_of("apply -f -", NOTE, &["created"]).await?;
+        kubectl
+            .expect_with_stdin("apply -f -", NOTE, &["created"])
+            .await?;
         kubectl.expect("delete configmap noted", &["deleted"]).await
     };
     let watch = "get configmaps -w --request-timeout=5s --output-watch-events";

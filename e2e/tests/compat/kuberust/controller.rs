@@ -14,7 +14,7 @@ use kube::runtime::{Controller, WatchStreamExt, reflector, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::json;
 
-use super::{LIMIT, Ship, ShipSpec};
+use super::{Ship, ShipSpec, TIMEOUT};
 
 const FINALIZER: &str = "kuberust.example.com/anchor";
 
@@ -39,21 +39,21 @@ pub(super) async fn lifecycle(client: &Client, other: &Client) -> TestResult<()>
     let ship = Ship::new("beagle", ShipSpec { size: 3 });
     let made = ships.create(&PostParams::default(), &ship).await?;
     for mirror in [&listed, &streamed] {
-        mirror.shows("beagle", Some(3)).await?;
+        mirror.wait_for_size("beagle", Some(3)).await?;
     }
     let merge = Patch::Merge(json!({"spec": {"size": 5}}));
     ships
         .patch("beagle", &PatchParams::default(), &merge)
         .await?;
     for mirror in [&listed, &streamed] {
-        mirror.shows("beagle", Some(5)).await?;
+        mirror.wait_for_size("beagle", Some(5)).await?;
     }
     ships.delete("beagle", &DeleteParams::default()).await?;
     let uid = made.uid().unwrap_or_default();
     let gone = await_condition(ships, "beagle", conditions::is_deleted(&uid));
-    wait::at_most("the ship to be gone", LIMIT, gone).await??;
+    wait::timeout("the ship to be gone", TIMEOUT, gone).await??;
     for mirror in [&listed, &streamed] {
-        mirror.shows("beagle", None).await?;
+        mirror.wait_for_size("beagle", None).await?;
     }
     check_events(client, &uid).await?;
     controller.abort();
@@ -125,7 +125,7 @@ async fn record_event(
 async fn check_events(client: &Client, uid: &str) -> TestResult<()> {
     let events: Api<CoreEvent> = Api::default_namespaced(client.clone());
     let about = ListParams::default().fields(&format!("involvedObject.uid={uid}"));
-    wait::until("the controller's events", LIMIT, async || {
+    wait::until("the controller's events", TIMEOUT, async || {
         let found = events.list(&about).await?.items;
         let has = |reason| found.iter().any(|e| e.reason.as_deref() == Some(reason));
         error::ensure(has("Fitted") && has("Scuttled"), || format!("{found:?}"))
@@ -153,9 +153,9 @@ impl ShipReflector {
 
     /// Waits until the Ship's spec and status both have this value, or, for `None`, until it is
     /// gone.
-    async fn shows(&self, name: &str, size: Option<i64>) -> TestResult<()> {
-        wait::at_most("the reflector", LIMIT, self.store.wait_until_ready()).await??;
-        wait::until("the reflector's store", LIMIT, async || {
+    async fn wait_for_size(&self, name: &str, size: Option<i64>) -> TestResult<()> {
+        wait::timeout("the reflector", TIMEOUT, self.store.wait_until_ready()).await??;
+        wait::until("the reflector's store", TIMEOUT, async || {
             let found = self.store.find(|ship| ship.name_any() == name);
             let aboard = found
                 .as_ref()

@@ -11,15 +11,18 @@ use kube::{Api, Client, ResourceExt};
 const NAME: &str = "admiral";
 
 /// All candidates compete at once, each through a different replica. Then the winner steps down.
-pub(super) async fn is_held_by_one(clients: &[Client]) -> TestResult<()> {
+pub(super) async fn check_single_holder(clients: &[Client]) -> TestResult<()> {
     let apis: Vec<Api<Lease>> = clients
         .iter()
         .cloned()
         .map(Api::default_namespaced)
         .collect();
-    let tried = apis.iter().enumerate().map(|(id, api)| attempt(api, id));
+    let tried = apis
+        .iter()
+        .enumerate()
+        .map(|(id, api)| try_acquire(api, id));
     let won = futures::future::try_join_all(tried).await?;
-    one_of(&won)?;
+    check_one_winner(&won)?;
     let mut held = apis[0].get(NAME).await?;
     let before = held.spec.clone().unwrap_or_default();
     assert!(before.renew_time.is_some());
@@ -27,20 +30,23 @@ pub(super) async fn is_held_by_one(clients: &[Client]) -> TestResult<()> {
     apis[1].replace(NAME, &PostParams::default(), &held).await?;
 
     // Only one of the candidates that saw it free can acquire it.
-    let tried = apis.iter().enumerate().map(|(id, api)| attempt(api, id));
-    one_of(&futures::future::try_join_all(tried).await?)?;
+    let tried = apis
+        .iter()
+        .enumerate()
+        .map(|(id, api)| try_acquire(api, id));
+    check_one_winner(&futures::future::try_join_all(tried).await?)?;
     let lease = apis[2].get(NAME).await?;
     assert_eq!(lease.spec.unwrap_or_default().lease_transitions, Some(1));
     Ok(())
 }
 
-fn one_of(won: &[bool]) -> TestResult<()> {
+fn check_one_winner(won: &[bool]) -> TestResult<()> {
     let winners = won.iter().filter(|won| **won).count();
     error::ensure(winners == 1, || format!("winners: {won:?}"))
 }
 
 /// Returns true if this candidate is now the leader.
-async fn attempt(api: &Api<Lease>, id: usize) -> TestResult<bool> {
+async fn try_acquire(api: &Api<Lease>, id: usize) -> TestResult<bool> {
     let params = PostParams::default();
     let wrote = match api.get_opt(NAME).await? {
         None => api.create(&params, &lease(id, None)).await,

@@ -12,11 +12,11 @@ const NAME: &str = "victory";
 
 /// Two managers apply through different replicas, until one releases a field and one forces a
 /// conflict.
-pub(super) async fn are_kept_apart(client: &Client, other: &Client) -> TestResult<()> {
+pub(super) async fn check_field_managers(client: &Client, other: &Client) -> TestResult<()> {
     let one: Api<Ship> = Api::default_namespaced(client.clone());
     let two: Api<Ship> = Api::default_namespaced(other.clone());
     let made = apply(&one, "one", &json!({"size": 1})).await?;
-    assert_eq!((made.spec.size, owners(&made)), (1, vec!["one"]));
+    assert_eq!((made.spec.size, managers(&made)), (1, vec!["one"]));
     let same = apply(&one, "one", &json!({"size": 1})).await?;
     assert_eq!(same.resource_version(), made.resource_version());
 
@@ -32,12 +32,12 @@ pub(super) async fn are_kept_apart(client: &Client, other: &Client) -> TestResul
     assert_eq!(causes[0].field, ".spec.size");
 
     let shared = apply(&two, "two", &json!({"size": 1})).await?;
-    assert_eq!(owners(&shared), ["one", "two"]);
+    assert_eq!(managers(&shared), ["one", "two"]);
     let force = PatchParams::apply("two").force();
     let taken = two
         .patch(NAME, &force, &Patch::Apply(ship(&json!({"size": 2}))))
         .await?;
-    assert_eq!((taken.spec.size, owners(&taken)), (2, vec!["two"]));
+    assert_eq!((taken.spec.size, managers(&taken)), (2, vec!["two"]));
 
     // The status subresource has separate managers, which do not affect those of the spec.
     let status =
@@ -46,7 +46,7 @@ pub(super) async fn are_kept_apart(client: &Client, other: &Client) -> TestResul
     let seen = one
         .patch_status(NAME, &params, &Patch::Apply(status))
         .await?;
-    assert_eq!(owners(&seen), ["bosun", "two"]);
+    assert_eq!(managers(&seen), ["bosun", "two"]);
     assert_eq!((seen.spec.size, seen.status.unwrap().aboard), (2, 2));
     one.delete(NAME, &DeleteParams::default()).await?;
     Ok(())
@@ -62,7 +62,7 @@ fn ship(spec: &Value) -> Value {
 }
 
 /// Returns the object's field managers, in order.
-fn owners(ship: &Ship) -> Vec<&str> {
+fn managers(ship: &Ship) -> Vec<&str> {
     let entries = ship.managed_fields().iter();
     let mut names: Vec<_> = entries.filter_map(|e| e.manager.as_deref()).collect();
     names.sort_unstable();

@@ -5,22 +5,22 @@ use std::path::Path;
 use serde_json::Value;
 
 /// Matches any text within a line.
-const ANY: &str = "[..]";
+const ANY_TEXT: &str = "[..]";
 
 /// Matches any number of lines or JSON array elements.
-const MANY: &str = "...";
+const ANY_LINES: &str = "...";
 
 /// Returns true if the output matches the expected lines.
-pub(crate) fn same(expected: &[String], actual: &str) -> bool {
+pub(crate) fn output_matches(expected: &[String], actual: &str) -> bool {
     let actual: Vec<_> = actual
         .lines()
         .filter(|line| !line.trim().is_empty())
         .collect();
-    all(
+    sequence_matches(
         expected,
         &actual,
-        &|line| line.trim() == MANY,
-        &|want, line| one(want, line),
+        &|line| line.trim() == ANY_LINES,
+        &|want, line| line_matches(want, line),
     )
 }
 
@@ -28,8 +28,8 @@ pub(crate) fn same(expected: &[String], actual: &str) -> bool {
 /// cancels a watch). Two sources are kept: a failed discovery indicates a server bug, and some
 /// versions log the command's own error.
 pub(crate) fn without_klog(stderr: &str) -> String {
-    const KEPT: [&str; 2] = ["memcache.go", "run.go"];
-    let is_noise = |line: &str| klog_source(line).is_some_and(|file| !KEPT.contains(&file));
+    const KEPT_SOURCES: [&str; 2] = ["memcache.go", "run.go"];
+    let is_noise = |line: &str| klog_source(line).is_some_and(|file| !KEPT_SOURCES.contains(&file));
     let kept: Vec<&str> = stderr.lines().filter(|line| !is_noise(line)).collect();
     kept.join("\n")
 }
@@ -44,7 +44,7 @@ fn klog_source(line: &str) -> Option<&str> {
 }
 
 /// Returns true if the elements match pairwise, where `many` matches any number of them.
-fn all<A, B>(
+fn sequence_matches<A, B>(
     expected: &[A],
     actual: &[B],
     many: &impl Fn(&A) -> bool,
@@ -53,41 +53,44 @@ fn all<A, B>(
     match (expected, actual) {
         ([], actual) => actual.is_empty(),
         ([first, rest @ ..], actual) if many(first) => {
-            (0..=actual.len()).any(|skipped| all(rest, &actual[skipped..], many, one))
+            (0..=actual.len()).any(|skipped| sequence_matches(rest, &actual[skipped..], many, one))
         }
         ([_, ..], []) => false,
         ([first, rest @ ..], [line, others @ ..]) => {
-            one(first, line) && all(rest, others, many, one)
+            one(first, line) && sequence_matches(rest, others, many, one)
         }
     }
 }
 
 /// Matches one line. A JSON pattern must be a subset of the line; other lines are compared as text.
-fn one(pattern: &str, line: &str) -> bool {
+fn line_matches(pattern: &str, line: &str) -> bool {
     let value = |text: &str| serde_json::from_str::<Value>(text).ok();
     match value(pattern).filter(Value::is_object) {
-        Some(wanted) => value(line).is_some_and(|line| has(&wanted, &line)),
-        None => text(&squeeze(pattern), &squeeze(line)),
+        Some(wanted) => value(line).is_some_and(|line| json_contains(&wanted, &line)),
+        None => text_matches(&collapse_spaces(pattern), &collapse_spaces(line)),
     }
 }
 
 /// Returns true if `value` contains everything in `wanted`. `null` requires a field to be absent.
-fn has(wanted: &Value, value: &Value) -> bool {
+fn json_contains(wanted: &Value, value: &Value) -> bool {
     match (wanted, value) {
-        (Value::String(any), _) if any == ANY => true,
-        (Value::String(wanted), Value::String(value)) => text(wanted, value),
+        (Value::String(any), _) if any == ANY_TEXT => true,
+        (Value::String(wanted), Value::String(value)) => text_matches(wanted, value),
         (Value::Object(wanted), Value::Object(value)) => wanted
             .iter()
-            .all(|(key, wanted)| has(wanted, value.get(key).unwrap_or(&Value::Null))),
-        (Value::Array(wanted), Value::Array(value)) => {
-            all(wanted, value, &|element| element == MANY, &has)
-        }
+            .all(|(key, wanted)| json_contains(wanted, value.get(key).unwrap_or(&Value::Null))),
+        (Value::Array(wanted), Value::Array(value)) => sequence_matches(
+            wanted,
+            value,
+            &|element| element == ANY_LINES,
+            &json_contains,
+        ),
         (wanted, value) => wanted == value,
     }
 }
 
-fn text(pattern: &str, line: &str) -> bool {
-    let mut pieces = pattern.split(ANY);
+fn text_matches(pattern: &str, line: &str) -> bool {
+    let mut pieces = pattern.split(ANY_TEXT);
     let first = pieces.next().unwrap_or_default();
     let Some(mut rest) = line.strip_prefix(first) else {
         return false;
@@ -106,7 +109,7 @@ fn text(pattern: &str, line: &str) -> bool {
 }
 
 /// Collapses runs of spaces, since column widths depend on variable cells such as ages.
-fn squeeze(line: &str) -> String {
+fn collapse_spaces(line: &str) -> String {
     let text = line.trim_end().replace('\t', " ");
     let indent = text.len() - text.trim_start().len();
     let words: Vec<_> = text.split_whitespace().collect();
@@ -115,16 +118,16 @@ fn squeeze(line: &str) -> String {
 
 pub(crate) fn lines_match_with_wildcards(_: &Path) {
     let lines = |text: &str| text.lines().map(str::to_owned).collect::<Vec<_>>();
-    assert!(same(
+    assert!(output_matches(
         &lines("NAME AGE\na [..]s"),
         "NAME   AGE\n\na      5s \n"
     ));
-    assert!(same(&lines("...\nb\n..."), "a\nb\nc\n"));
-    assert!(same(&lines("..."), ""));
-    assert!(!same(&lines("a"), "a\nb\n"));
-    assert!(!same(&lines("  a"), "a\n"));
-    assert!(!same(&lines("a[..]b[..]c"), "abd"));
-    assert!(same(&lines("a[..]b[..]c"), "a1b2c"));
+    assert!(output_matches(&lines("...\nb\n..."), "a\nb\nc\n"));
+    assert!(output_matches(&lines("..."), ""));
+    assert!(!output_matches(&lines("a"), "a\nb\n"));
+    assert!(!output_matches(&lines("  a"), "a\n"));
+    assert!(!output_matches(&lines("a[..]b[..]c"), "abd"));
+    assert!(output_matches(&lines("a[..]b[..]c"), "a1b2c"));
     let cancelled = "W1226 00:54:29.123456   81 reflector.go:492] watch ended with error";
     let kept = "Error [a b c d:1] e\nE1226 00:54:29.123456 81 memcache.go:265] no API group list";
     assert_eq!(without_klog(&format!("{cancelled}\n{kept}\n")), kept);
@@ -132,7 +135,7 @@ pub(crate) fn lines_match_with_wildcards(_: &Path) {
 
 pub(crate) fn json_matches_by_subset(_: &Path) {
     let actual = r#"{"b":{"c":"text","n":null},"a":[1,{"x":2},3]}"#;
-    let holds = |wanted: &str| same(&[wanted.to_owned()], actual);
+    let holds = |wanted: &str| output_matches(&[wanted.to_owned()], actual);
     assert!(holds(r#"{"b":{"c":"t[..]t","n":null,"absent":null}}"#));
     assert!(holds(r#"{"a":["...",{"x":2},"..."],"b":"[..]"}"#));
     assert!(!holds(r#"{"a":[1,2,3]}"#));

@@ -26,7 +26,7 @@ pub(crate) enum KubectlVersionRange {
 
 impl KubectlVersionRange {
     /// Returns true if this minor version is in the range.
-    pub(crate) fn met_by(self, minor: u32) -> bool {
+    pub(crate) fn contains(self, minor: u32) -> bool {
         match self {
             Self::Any => true,
             Self::AtLeast(least) => minor >= least,
@@ -92,7 +92,7 @@ fn parse(name: &str, text: &str) -> TestResult<SessionFile> {
                 .push((file.to_owned(), body.join("\n") + "\n"));
         } else if let Some(text) = line.strip_prefix('@') {
             needs = KubectlVersionRange::parse(text).ok_or_else(|| wrong("not a version"))?;
-        } else if let Some((patient, command)) = command_of(line) {
+        } else if let Some((patient, command)) = parse_command(line) {
             let mut step = SessionStep {
                 line: at,
                 needs: std::mem::replace(&mut needs, KubectlVersionRange::Any),
@@ -110,19 +110,19 @@ fn parse(name: &str, text: &str) -> TestResult<SessionFile> {
             session.steps.push(step);
         } else {
             let step = session.steps.last_mut();
-            expect(step.ok_or_else(|| wrong("no command yet"))?, line);
+            add_expected_line(step.ok_or_else(|| wrong("no command yet"))?, line);
         }
     }
     Ok(session)
 }
 
-fn command_of(line: &str) -> Option<(bool, &str)> {
+fn parse_command(line: &str) -> Option<(bool, &str)> {
     let now = line.strip_prefix("$ ").map(|command| (false, command));
     now.or_else(|| line.strip_prefix("~$ ").map(|command| (true, command)))
 }
 
 /// Adds a line of expected output to a step.
-fn expect(step: &mut SessionStep, line: &str) {
+fn add_expected_line(step: &mut SessionStep, line: &str) {
     if let Some(code) = line.strip_prefix("? ").and_then(|c| c.parse().ok()) {
         step.code = code;
     } else if let Some(text) = line.strip_prefix("! ") {
@@ -132,7 +132,7 @@ fn expect(step: &mut SessionStep, line: &str) {
     }
 }
 
-pub(crate) fn files_are_read_as_their_notation_says(_: &Path) {
+pub(crate) fn session_syntax_is_parsed(_: &Path) {
     let text = "# x\n<<< a.yaml\nb: 1\n>>>\n@1.34+\n~$ get a \\\n  b\nNAME\n! Warning: w\n? 3\n";
     let session = parse("n", text).unwrap();
     assert_eq!(session.files, [("a.yaml".to_owned(), "b: 1\n".to_owned())]);

@@ -27,7 +27,7 @@ struct SessionRunner<'a> {
 ///
 /// # Errors
 /// Fails with all mismatches. A later step may fail only because an earlier one did.
-pub(super) async fn play(
+pub(super) async fn run_session(
     cluster: &TestCluster,
     tools: &SessionTools,
     session: &SessionFile,
@@ -44,9 +44,9 @@ pub(super) async fn play(
     let mut differences = String::new();
     let servers = cluster.server_names();
     for (index, step) in session.steps.iter().enumerate() {
-        if step.needs.met_by(tools.minor) {
+        if step.needs.contains(tools.minor) {
             let server = &servers[index % servers.len()];
-            if let Err(fault) = stage.take(step, server).await {
+            if let Err(fault) = stage.run_step(step, server).await {
                 writeln!(differences, "{name}.session:{}: {fault}", step.line)?;
             }
         }
@@ -91,27 +91,27 @@ impl SessionRunner<'_> {
         self.dir.join(format!("kubeconfig-{server}"))
     }
 
-    async fn take(&self, step: &SessionStep, server: &str) -> TestResult<()> {
+    async fn run_step(&self, step: &SessionStep, server: &str) -> TestResult<()> {
         if step.patient {
             wait::until("the expected output", RETRY_TIMEOUT, async || {
-                self.once(step, server).await
+                self.try_step(step, server).await
             })
             .await
         } else {
-            self.once(step, server).await
+            self.try_step(step, server).await
         }
     }
 
-    async fn once(&self, step: &SessionStep, server: &str) -> TestResult<()> {
+    async fn try_step(&self, step: &SessionStep, server: &str) -> TestResult<()> {
         let output = self.shell(&step.command, server).await?;
-        let right = lines::same(&step.stdout, &output.stdout)
-            && lines::same(&step.stderr, &lines::without_klog(&output.stderr))
+        let right = lines::output_matches(&step.stdout, &output.stdout)
+            && lines::output_matches(&step.stderr, &lines::without_klog(&output.stderr))
             && output.code == Some(step.code);
         harness::error::ensure(right, || describe_mismatch(step, &output))
     }
 
     async fn shell(&self, command: &str, server: &str) -> TestResult<CommandOutput> {
-        let prelude = host::repository().join("e2e/clients/shell.sh");
+        let prelude = host::repository_root().join("e2e/clients/shell.sh");
         let script = format!(". {}\n{command}", prelude.display());
         let usual = std::env::var_os("PATH").unwrap_or_default();
         let dirs = self.tools.dirs.iter().cloned();
@@ -130,10 +130,15 @@ impl SessionRunner<'_> {
 }
 
 /// Maximum length of an unexpected line in an error, since documents are long.
-const SHOWN_MAX: usize = 800;
+const PRINT_LENGTH_MAX: usize = 800;
 
 fn describe_mismatch(step: &SessionStep, output: &CommandOutput) -> String {
-    let line = |l: &str| format!("    {}\n", l.chars().take(SHOWN_MAX).collect::<String>());
+    let line = |l: &str| {
+        format!(
+            "    {}\n",
+            l.chars().take(PRINT_LENGTH_MAX).collect::<String>()
+        )
+    };
     let block = |lines: &str| lines.lines().map(line).collect::<String>();
     format!(
         "$ {}\n  expected, exit code {}:\n{}{}  said, exit code {:?}:\n{}{}",

@@ -3,7 +3,7 @@
 use super::MalformedMesosMessage;
 
 /// Maximum sizes in bytes of the parts of an error message, which may quote untrusted input.
-const WHAT_MAX: usize = 300;
+const MESSAGE_MAX: usize = 300;
 const PATH_MAX: usize = 300;
 const NAME_MAX: usize = 60;
 
@@ -14,7 +14,7 @@ pub(super) struct ProtoErrorPath(String);
 
 impl ProtoErrorPath {
     /// Prepends a field name or map key.
-    pub(super) fn within(&mut self, name: &str) {
+    pub(super) fn prepend_field(&mut self, name: &str) {
         // For a very long path, keep the inner names, which are the most useful.
         if self.0.len() < PATH_MAX {
             self.0.insert_str(0, truncate(name, NAME_MAX));
@@ -23,7 +23,7 @@ impl ProtoErrorPath {
     }
 
     /// Prepends a list index.
-    pub(super) fn at(&mut self, index: usize) {
+    pub(super) fn prepend_index(&mut self, index: usize) {
         self.0.insert_str(0, &format!("[{index}]"));
     }
 }
@@ -32,40 +32,40 @@ impl ProtoErrorPath {
 #[derive(Debug)]
 pub(super) struct ProtoDecodeError {
     pub(super) path: ProtoErrorPath,
-    pub(super) what: String,
+    pub(super) message: String,
 }
 
 impl ProtoDecodeError {
     pub(super) fn new(what: impl Into<String>) -> Self {
         Self {
             path: ProtoErrorPath::default(),
-            what: what.into(),
+            message: what.into(),
         }
     }
 
-    pub(super) fn within(mut self, name: &str) -> Self {
-        self.path.within(name);
+    pub(super) fn in_field(mut self, name: &str) -> Self {
+        self.path.prepend_field(name);
         self
     }
 
-    pub(super) fn at(mut self, index: usize) -> Self {
-        self.path.at(index);
+    pub(super) fn at_index(mut self, index: usize) -> Self {
+        self.path.prepend_index(index);
         self
     }
 }
 
 impl From<ProtoDecodeError> for MalformedMesosMessage {
-    fn from(ProtoDecodeError { path, what }: ProtoDecodeError) -> Self {
-        let what = truncate(&what, WHAT_MAX);
+    fn from(ProtoDecodeError { path, message }: ProtoDecodeError) -> Self {
+        let message = truncate(&message, MESSAGE_MAX);
         match path.0.trim_start_matches('.') {
-            "" => Self(what.to_owned()),
-            path => Self(format!("{path}: {what}")),
+            "" => Self(message.to_owned()),
+            path => Self(format!("{path}: {message}")),
         }
     }
 }
 
-/// Truncates text to at most `most` bytes, at a character boundary.
-fn truncate(text: &str, most: usize) -> &str {
-    text.split_at_checked(text.floor_char_boundary(most))
+/// Truncates text to at most `max` bytes, at a character boundary.
+fn truncate(text: &str, max: usize) -> &str {
+    text.split_at_checked(text.floor_char_boundary(max))
         .map_or(text, |(head, _rest)| head)
 }

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::error::{ProtoDecodeError, ProtoErrorPath};
 use super::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout, table};
-use super::{DEPTH_MAX, DecodedMessage, MalformedMesosMessage, double, octets};
+use super::{DEPTH_MAX, DecodedMessage, MalformedMesosMessage, double_to_json, octets};
 
 /// Decodes a complete body.
 pub(super) fn read(
@@ -20,9 +20,9 @@ pub(super) fn read(
     values_max: usize,
 ) -> Result<DecodedMessage, MalformedMesosMessage> {
     let mut state = JsonDecoderState {
-        values: values_max,
-        depth: DEPTH_MAX,
-        whole: true,
+        values_left: values_max,
+        depth_left: DEPTH_MAX,
+        is_complete: true,
         path: ProtoErrorPath::default(),
     };
     let root = RootMessageSeed {
@@ -34,34 +34,34 @@ pub(super) fn read(
     match object.and_then(|object| json.end().map(|()| object)) {
         Ok(object) => Ok(DecodedMessage {
             object,
-            is_complete: state.whole,
+            is_complete: state.is_complete,
         }),
         Err(error) => Err(MalformedMesosMessage::from(ProtoDecodeError {
             path: state.path,
-            what: error.to_string(),
+            message: error.to_string(),
         })),
     }
 }
 
 struct JsonDecoderState {
     /// Remaining number of values allowed.
-    values: usize,
+    values_left: usize,
     /// Remaining nesting depth allowed.
-    depth: usize,
-    whole: bool,
+    depth_left: usize,
+    is_complete: bool,
     /// The path of the error, if one occurred.
     path: ProtoErrorPath,
 }
 
 impl JsonDecoderState {
     /// Reads the fields of a message.
-    fn object<'de, A: MapAccess<'de>>(
+    fn read_object<'de, A: MapAccess<'de>>(
         &mut self,
         layout: &'static ProtoMessageLayout,
         mut entries: A,
     ) -> Result<Map<String, Value>, A::Error> {
         let deep = || A::Error::custom("the message is nested too deeply");
-        self.depth = self.depth.checked_sub(1).ok_or_else(deep)?;
+        self.depth_left = self.depth_left.checked_sub(1).ok_or_else(deep)?;
         let mut object = Map::new();
         while let Some(known) = entries.next_key_seed(FieldNameSeed(layout))? {
             let Some(field) = known else {
@@ -71,16 +71,16 @@ impl JsonDecoderState {
             let slot = FieldValueSeed {
                 state: self,
                 field,
-                listed: false,
+                is_element: false,
             };
             let value = entries.next_value_seed(slot);
-            let value = value.inspect_err(|_error| self.path.within(field.name))?;
+            let value = value.inspect_err(|_error| self.path.prepend_field(field.name))?;
             if let Some(value) = value {
                 layout.set(&mut object, field, value);
             }
         }
-        self.depth += 1;
-        self.whole &= layout.has_required_fields(&object);
+        self.depth_left += 1;
+        self.is_complete &= layout.has_required_fields(&object);
         Ok(object)
     }
 }
@@ -107,7 +107,7 @@ impl<'de> Visitor<'de> for RootMessageSeed<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<Self::Value, A::Error> {
-        self.state.object(self.layout, entries)
+        self.state.read_object(self.layout, entries)
     }
 }
 
@@ -130,7 +130,7 @@ impl Visitor<'_> for FieldNameSeed {
     }
 
     fn visit_str<E: Error>(self, name: &str) -> Result<Self::Value, E> {
-        Ok(self.0.named(name))
+        Ok(self.0.field_by_name(name))
     }
 }
 
@@ -139,35 +139,35 @@ struct FieldValueSeed<'s> {
     state: &'s mut JsonDecoderState,
     field: &'static ProtoField,
     /// True for an element of a list or map.
-    listed: bool,
+    is_element: bool,
 }
 
 impl FieldValueSeed<'_> {
     /// Returns true if the value must be a list or a map, as given by `count`.
-    fn wants(&self, count: ProtoCardinality) -> bool {
-        !self.listed && self.field.count == count
+    fn expects(&self, count: ProtoCardinality) -> bool {
+        !self.is_element && self.field.cardinality == count
     }
 
     /// Returns the seed for one element.
-    fn entry(&mut self) -> FieldValueSeed<'_> {
+    fn element_seed(&mut self) -> FieldValueSeed<'_> {
         FieldValueSeed {
             state: self.state,
             field: self.field,
-            listed: true,
+            is_element: true,
         }
     }
 
     /// Converts a single value. For a repeated field it becomes a one-element list, as in Mesos.
-    fn single<E: Error>(
+    fn convert_single<E: Error>(
         self,
         value: ConvertedValue,
         found: Unexpected<'_>,
     ) -> Result<Option<Value>, E> {
         match value {
             ConvertedValue::Invalid => Err(E::invalid_value(found, &self)),
-            _ if self.wants(ProtoCardinality::Map) => Err(E::invalid_value(found, &self)),
+            _ if self.expects(ProtoCardinality::Map) => Err(E::invalid_value(found, &self)),
             ConvertedValue::Unset => Ok(None),
-            ConvertedValue::Valid(value) if self.wants(ProtoCardinality::Many) => {
+            ConvertedValue::Valid(value) if self.expects(ProtoCardinality::Repeated) => {
                 Ok(Some(vec![value].into()))
             }
             ConvertedValue::Valid(value) => Ok(Some(value)),
@@ -178,8 +178,8 @@ impl FieldValueSeed<'_> {
     fn map<'de, A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Option<Value>, A::Error> {
         let mut map = Map::new();
         while let Some(key) = entries.next_key::<String>()? {
-            let value = entries.next_value_seed(self.entry());
-            let value = value.inspect_err(|_error| self.state.path.within(&key))?;
+            let value = entries.next_value_seed(self.element_seed());
+            let value = value.inspect_err(|_error| self.state.path.prepend_field(&key))?;
             if let Some(value) = value {
                 map.insert(key, value);
             }
@@ -193,7 +193,7 @@ impl<'de> DeserializeSeed<'de> for FieldValueSeed<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Self::Value, D::Error> {
         let many = || D::Error::custom("too many values for one call; split it into several calls");
-        self.state.values = self.state.values.checked_sub(1).ok_or_else(many)?;
+        self.state.values_left = self.state.values_left.checked_sub(1).ok_or_else(many)?;
         json.deserialize_any(self)
     }
 }
@@ -202,7 +202,7 @@ impl<'de> Visitor<'de> for FieldValueSeed<'_> {
     type Value = Option<Value>;
 
     fn expecting(&self, text: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.wants(ProtoCardinality::Map) {
+        if self.expects(ProtoCardinality::Map) {
             return text.write_str("an object");
         }
         text.write_str(match self.field.type_ {
@@ -223,37 +223,37 @@ impl<'de> Visitor<'de> for FieldValueSeed<'_> {
 
     fn visit_bool<E: Error>(self, flag: bool) -> Result<Self::Value, E> {
         let fits = (self.field.type_ == ProtoFieldType::Bool).then_some(flag.into());
-        self.single(fits.into(), Unexpected::Bool(flag))
+        self.convert_single(fits.into(), Unexpected::Bool(flag))
     }
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<Self::Value, E> {
-        let value = numeric(self.field.type_, number.into(), number as f64);
-        self.single(value.into(), Unexpected::Unsigned(number))
+        let value = convert_number(self.field.type_, number.into(), number as f64);
+        self.convert_single(value.into(), Unexpected::Unsigned(number))
     }
 
     fn visit_i64<E: Error>(self, number: i64) -> Result<Self::Value, E> {
-        let value = numeric(self.field.type_, number.into(), number as f64);
-        self.single(value.into(), Unexpected::Signed(number))
+        let value = convert_number(self.field.type_, number.into(), number as f64);
+        self.convert_single(value.into(), Unexpected::Signed(number))
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Self::Value, E> {
-        let value = numeric(self.field.type_, number as i128, number);
-        self.single(value.into(), Unexpected::Float(number))
+        let value = convert_number(self.field.type_, number as i128, number);
+        self.convert_single(value.into(), Unexpected::Float(number))
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
-        let value = textual(self.field, text);
-        self.single(value, Unexpected::Str(text))
+        let value = convert_string(self.field, text);
+        self.convert_single(value, Unexpected::Str(text))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {
-        if !self.wants(ProtoCardinality::Many) {
+        if !self.expects(ProtoCardinality::Repeated) {
             return Err(A::Error::invalid_type(Unexpected::Seq, &self));
         }
         let mut list = Vec::new();
         for index in 0.. {
-            let entry = entries.next_element_seed(self.entry());
-            match entry.inspect_err(|_error| self.state.path.at(index))? {
+            let entry = entries.next_element_seed(self.element_seed());
+            match entry.inspect_err(|_error| self.state.path.prepend_index(index))? {
                 Some(Some(value)) => list.push(value),
                 Some(None) => {}
                 None => break,
@@ -263,18 +263,20 @@ impl<'de> Visitor<'de> for FieldValueSeed<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<Self::Value, A::Error> {
-        if self.wants(ProtoCardinality::Map) {
+        if self.expects(ProtoCardinality::Map) {
             return self.map(entries);
         }
         let value = match self.field.type_ {
             ProtoFieldType::Message(at) => {
-                let object = self.state.object(table().layout(at), entries)?;
+                let object = self.state.read_object(table().layout(at), entries)?;
                 ConvertedValue::Valid(Value::Object(object))
             }
             // Some clients acknowledge an operation with its whole status, in which the uuid is a
             // message.
             ProtoFieldType::Bytes => {
-                let mut uuid = self.state.object(table().root("UUID"), entries)?;
+                let mut uuid = self
+                    .state
+                    .read_object(table().layout_by_name("UUID"), entries)?;
                 uuid.remove("value").into()
             }
             ProtoFieldType::Text
@@ -286,7 +288,7 @@ impl<'de> Visitor<'de> for FieldValueSeed<'_> {
             | ProtoFieldType::Double
             | ProtoFieldType::Enum(_) => ConvertedValue::Invalid,
         };
-        self.single(value, Unexpected::Map)
+        self.convert_single(value, Unexpected::Map)
     }
 }
 
@@ -305,12 +307,14 @@ impl From<Option<Value>> for ConvertedValue {
 }
 
 /// Converts a string, which is accepted for every type except messages.
-fn textual(field: &ProtoField, text: &str) -> ConvertedValue {
+fn convert_string(field: &ProtoField, text: &str) -> ConvertedValue {
     let value = match field.type_ {
         ProtoFieldType::Text => Some(text.into()),
-        ProtoFieldType::Bytes => octets::bytes(text).map(|bytes| octets::text(&bytes).into()),
+        ProtoFieldType::Bytes => octets::decode(text).map(|bytes| octets::encode(&bytes).into()),
         ProtoFieldType::Bool => text.trim().parse::<bool>().ok().map(Value::from),
-        ProtoFieldType::Enum(at) if table().names(at).number(text).is_some() => Some(text.into()),
+        ProtoFieldType::Enum(at) if table().enum_values(at).number(text).is_some() => {
+            Some(text.into())
+        }
         // A newer client may know more enum values.
         ProtoFieldType::Enum(_) if !field.required => return ConvertedValue::Unset,
         ProtoFieldType::Enum(_) | ProtoFieldType::Message(_) => None,
@@ -321,10 +325,10 @@ fn textual(field: &ProtoField, text: &str) -> ConvertedValue {
         | ProtoFieldType::Double) => {
             let text = text.trim();
             match text.parse::<i128>() {
-                Ok(number) => numeric(type_, number, number as f64),
+                Ok(number) => convert_number(type_, number, number as f64),
                 Err(_fraction) => {
                     let number = text.parse::<f64>().ok().filter(|number| !number.is_nan());
-                    number.and_then(|number| numeric(type_, number as i128, number))
+                    number.and_then(|number| convert_number(type_, number as i128, number))
                 }
             }
         }
@@ -333,13 +337,13 @@ fn textual(field: &ProtoField, text: &str) -> ConvertedValue {
 }
 
 /// Converts a number to the field's type, given its integer part and its full value.
-fn numeric(type_: ProtoFieldType, whole: i128, number: f64) -> Option<Value> {
+fn convert_number(type_: ProtoFieldType, integer: i128, number: f64) -> Option<Value> {
     match type_ {
-        ProtoFieldType::Double => double(number),
-        ProtoFieldType::Int32 => i32::try_from(whole).ok().map(Value::from),
-        ProtoFieldType::Int64 => i64::try_from(whole).ok().map(Value::from),
-        ProtoFieldType::Uint32 => u32::try_from(whole).ok().map(Value::from),
-        ProtoFieldType::Uint64 => u64::try_from(whole).ok().map(Value::from),
+        ProtoFieldType::Double => double_to_json(number),
+        ProtoFieldType::Int32 => i32::try_from(integer).ok().map(Value::from),
+        ProtoFieldType::Int64 => i64::try_from(integer).ok().map(Value::from),
+        ProtoFieldType::Uint32 => u32::try_from(integer).ok().map(Value::from),
+        ProtoFieldType::Uint64 => u64::try_from(integer).ok().map(Value::from),
         ProtoFieldType::Text
         | ProtoFieldType::Bytes
         | ProtoFieldType::Bool

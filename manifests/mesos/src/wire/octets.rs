@@ -13,22 +13,22 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 );
 
 /// Encodes bytes as standard, padded Base64.
-pub(super) fn text(bytes: &[u8]) -> String {
+pub(super) fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
 /// Decodes any Base64 variant. As in Mesos, whitespace and anything after the padding are ignored.
-pub(super) fn bytes(text: &str) -> Option<Vec<u8>> {
+pub(super) fn decode(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok().or_else(|| {
         let digits = text.bytes().take_while(|byte| *byte != b'=');
         let digits = digits.filter(|byte| !byte.is_ascii_whitespace());
-        let digits: Vec<u8> = digits.map(standard).collect();
+        let digits: Vec<u8> = digits.map(to_standard_digit).collect();
         LENIENT.decode(digits).ok()
     })
 }
 
 /// Maps a URL-safe Base64 digit to the standard alphabet.
-const fn standard(digit: u8) -> u8 {
+const fn to_standard_digit(digit: u8) -> u8 {
     match digit {
         b'-' => b'+',
         b'_' => b'/',

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use super::cursor::{ProtoFieldReader, ProtoWireValue};
 use super::error::ProtoDecodeError;
 use super::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout, table};
-use super::{DEPTH_MAX, DecodedMessage, MalformedMesosMessage, double, octets};
+use super::{DEPTH_MAX, DecodedMessage, MalformedMesosMessage, double_to_json, octets};
 
 /// Decodes a complete body.
 pub(super) fn read(
@@ -14,24 +14,24 @@ pub(super) fn read(
     values_max: usize,
 ) -> Result<DecodedMessage, MalformedMesosMessage> {
     let mut reader = ProtoDecoder {
-        values: values_max,
-        depth: DEPTH_MAX,
-        whole: true,
+        values_left: values_max,
+        depth_left: DEPTH_MAX,
+        is_complete: true,
     };
     let mut object = Map::new();
     reader.message(layout, body, &mut object)?;
     Ok(DecodedMessage {
         object,
-        is_complete: reader.whole,
+        is_complete: reader.is_complete,
     })
 }
 
 struct ProtoDecoder {
     /// Remaining number of values allowed.
-    values: usize,
+    values_left: usize,
     /// Remaining nesting depth allowed.
-    depth: usize,
-    whole: bool,
+    depth_left: usize,
+    is_complete: bool,
 }
 
 impl ProtoDecoder {
@@ -43,16 +43,16 @@ impl ProtoDecoder {
         object: &mut Map<String, Value>,
     ) -> Result<(), ProtoDecodeError> {
         let deep = || ProtoDecodeError::new("the message is nested too deeply");
-        self.depth = self.depth.checked_sub(1).ok_or_else(deep)?;
+        self.depth_left = self.depth_left.checked_sub(1).ok_or_else(deep)?;
         let mut cursor = ProtoFieldReader::new(bytes);
         while let Some((number, wire)) = cursor.next()? {
-            if let Some(field) = layout.numbered(number) {
+            if let Some(field) = layout.field_by_number(number) {
                 self.field(layout, field, wire, object)
-                    .map_err(|fault| fault.within(field.name))?;
+                    .map_err(|error| error.in_field(field.name))?;
             }
         }
-        self.depth += 1;
-        self.whole &= layout.has_required_fields(object);
+        self.depth_left += 1;
+        self.is_complete &= layout.has_required_fields(object);
         Ok(())
     }
 
@@ -63,30 +63,34 @@ impl ProtoDecoder {
         wire: ProtoWireValue<'_>,
         object: &mut Map<String, Value>,
     ) -> Result<(), ProtoDecodeError> {
-        let value = match (field.count, field.type_, wire) {
-            (ProtoCardinality::Many, ..) => {
+        let value = match (field.cardinality, field.type_, wire) {
+            (ProtoCardinality::Repeated, ..) => {
                 if let Some(Value::Array(list)) = object.get_mut(field.name) {
-                    return self.entries(field.type_, wire, list);
+                    return self.repeated(field.type_, wire, list);
                 }
                 let mut list = Vec::new();
-                self.entries(field.type_, wire, &mut list)?;
+                self.repeated(field.type_, wire, &mut list)?;
                 (!list.is_empty()).then_some(list.into())
             }
             (ProtoCardinality::Map, ..) => {
-                let entry = self.entry(field.type_, wire)?;
+                let entry = self.map_entry(field.type_, wire)?;
                 if let Some(Value::Object(map)) = object.get_mut(field.name) {
                     map.extend(entry);
                     return Ok(());
                 }
                 entry.map(|entry| Map::from_iter([entry]).into())
             }
-            (ProtoCardinality::One, ProtoFieldType::Message(at), ProtoWireValue::Bytes(bytes)) => {
+            (
+                ProtoCardinality::Singular,
+                ProtoFieldType::Message(at),
+                ProtoWireValue::Bytes(bytes),
+            ) => {
                 if let Some(Value::Object(present)) = object.get_mut(field.name) {
                     return self.message(table().layout(at), bytes, present);
                 }
                 self.value(field.type_, wire)?
             }
-            (ProtoCardinality::One, ..) => self.value(field.type_, wire)?,
+            (ProtoCardinality::Singular, ..) => self.value(field.type_, wire)?,
         };
         if let Some(value) = value {
             layout.set(object, field, value);
@@ -95,7 +99,7 @@ impl ProtoDecoder {
     }
 
     /// Appends to a repeated field. Numbers may be packed.
-    fn entries(
+    fn repeated(
         &mut self,
         type_: ProtoFieldType,
         wire: ProtoWireValue<'_>,
@@ -112,7 +116,7 @@ impl ProtoDecoder {
         let Some(bytes) = packed else {
             let value = self
                 .value(type_, wire)
-                .map_err(|fault| fault.at(list.len()))?;
+                .map_err(|error| error.at_index(list.len()))?;
             list.extend(value);
             return Ok(());
         };
@@ -129,7 +133,7 @@ impl ProtoDecoder {
     }
 
     /// Reads a map entry: a message with a key and a value, both optional.
-    fn entry(
+    fn map_entry(
         &mut self,
         type_: ProtoFieldType,
         wire: ProtoWireValue<'_>,
@@ -145,7 +149,7 @@ impl ProtoDecoder {
                 (2, wire) => {
                     let read = self
                         .value(type_, wire)
-                        .map_err(|fault| fault.within(&key))?;
+                        .map_err(|error| error.in_field(&key))?;
                     value = read.or(value);
                 }
                 _unknown => {}
@@ -167,11 +171,11 @@ impl ProtoDecoder {
     ) -> Result<Option<Value>, ProtoDecodeError> {
         let many =
             || ProtoDecodeError::new("too many values for one call; split it into several calls");
-        self.values = self.values.checked_sub(1).ok_or_else(many)?;
+        self.values_left = self.values_left.checked_sub(1).ok_or_else(many)?;
         Ok(match (type_, wire) {
             (ProtoFieldType::Text, ProtoWireValue::Bytes(bytes)) => Some(text(bytes)?.into()),
             (ProtoFieldType::Bytes, ProtoWireValue::Bytes(bytes)) => {
-                Some(octets::text(bytes).into())
+                Some(octets::encode(bytes).into())
             }
             (ProtoFieldType::Bool, ProtoWireValue::Number(number)) => Some((number != 0).into()),
             // Negative 32-bit integers are sign-extended to 64 bits on the wire.
@@ -182,11 +186,11 @@ impl ProtoDecoder {
             }
             (ProtoFieldType::Uint64, ProtoWireValue::Number(number)) => Some(number.into()),
             (ProtoFieldType::Enum(at), ProtoWireValue::Number(number)) => {
-                table().names(at).name(number as i32).map(Value::from)
+                table().enum_values(at).name(number as i32).map(Value::from)
             }
             (ProtoFieldType::Double, ProtoWireValue::Double(number)) => {
-                let value =
-                    double(number).ok_or_else(|| ProtoDecodeError::new("NaN is not allowed"))?;
+                let value = double_to_json(number)
+                    .ok_or_else(|| ProtoDecodeError::new("NaN is not allowed"))?;
                 Some(value)
             }
             (ProtoFieldType::Message(at), ProtoWireValue::Bytes(bytes)) => {

@@ -13,7 +13,7 @@ pub fn record(message: &[u8]) -> Vec<u8> {
 /// Reassembles records from arbitrary chunks.
 #[derive(Debug)]
 pub struct RecordIoDecoder {
-    most: usize,
+    bytes_max: usize,
     state: RecordIoState,
 }
 
@@ -29,11 +29,11 @@ enum RecordIoState {
 }
 
 impl RecordIoDecoder {
-    /// Creates a decoder for records of at most `most` bytes.
+    /// Creates a decoder for records of at most `bytes_max` bytes.
     #[must_use]
-    pub const fn new(most: usize) -> Self {
+    pub const fn new(bytes_max: usize) -> Self {
         Self {
-            most,
+            bytes_max,
             state: RecordIoState::Length(None),
         }
     }
@@ -49,18 +49,18 @@ impl RecordIoDecoder {
     ///
     /// # Errors
     /// A length is not a number, is 0, or exceeds the limit. The stream is unusable afterwards.
-    pub fn push(&mut self, mut piece: &[u8]) -> Result<Vec<Vec<u8>>, MalformedMesosMessage> {
+    pub fn push(&mut self, mut chunk: &[u8]) -> Result<Vec<Vec<u8>>, MalformedMesosMessage> {
         let mut records = Vec::new();
-        while let Some((first, rest)) = piece.split_first() {
+        while let Some((first, rest)) = chunk.split_first() {
             let state = std::mem::replace(&mut self.state, RecordIoState::Corrupt);
             self.state = match state {
                 RecordIoState::Length(length) => {
-                    piece = rest;
-                    self.length(length, *first)?
+                    chunk = rest;
+                    self.push_length_byte(length, *first)?
                 }
                 RecordIoState::Record(mut record, missing) => {
-                    let (head, rest) = piece.split_at(missing.min(piece.len()));
-                    piece = rest;
+                    let (head, rest) = chunk.split_at(missing.min(chunk.len()));
+                    chunk = rest;
                     record.extend_from_slice(head);
                     if head.len() == missing {
                         records.push(record);
@@ -78,7 +78,7 @@ impl RecordIoDecoder {
     }
 
     /// Returns the state after one more byte of a length.
-    fn length(
+    fn push_length_byte(
         &self,
         length: Option<usize>,
         byte: u8,
@@ -87,9 +87,9 @@ impl RecordIoDecoder {
             (b'0'..=b'9', length) => {
                 let digit = usize::from(byte - b'0');
                 let length = length.unwrap_or(0).saturating_mul(10).saturating_add(digit);
-                if length > self.most {
-                    let most = self.most;
-                    return Err(malformed(format!("a record has more than {most} bytes")));
+                if length > self.bytes_max {
+                    let max = self.bytes_max;
+                    return Err(malformed(format!("a record has more than {max} bytes")));
                 }
                 Ok(RecordIoState::Length(Some(length)))
             }
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_whole_however_they_arrive() {
+    fn records_are_reassembled_from_any_chunking() {
         let messages: [&[u8]; 4] = [b"{}", b"3\n", b"\0", &[7; 130]];
         let stream: Vec<u8> = messages
             .iter()
@@ -117,9 +117,9 @@ mod tests {
             .collect();
         for size in 1..=stream.len() {
             let mut records = RecordIoDecoder::new(130);
-            let pieces = stream.chunks(size);
-            let read: Vec<_> = pieces
-                .flat_map(|piece| records.push(piece).unwrap())
+            let chunks = stream.chunks(size);
+            let read: Vec<_> = chunks
+                .flat_map(|chunk| records.push(chunk).unwrap())
                 .collect();
             assert_eq!(read, messages, "in pieces of {size}");
             assert!(records.is_at_boundary());
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_stream_is_not_read_on() {
+    fn a_corrupt_stream_stays_unusable() {
         for (stream, expected) in [
             ("0\n", "a record is empty"),
             ("\n", "a record is empty"),

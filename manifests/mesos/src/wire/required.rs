@@ -55,8 +55,8 @@ impl MissingFieldSearch {
             return;
         };
         let layout = table().layout(at);
-        match (field.count, value) {
-            (ProtoCardinality::Many, Value::Array(list)) => {
+        match (field.cardinality, value) {
+            (ProtoCardinality::Repeated, Value::Array(list)) => {
                 let entries = list.iter().enumerate();
                 entries.for_each(|(index, entry)| self.entry(&format!("[{index}]"), layout, entry));
             }
@@ -74,10 +74,10 @@ impl MissingFieldSearch {
         }
     }
 
-    fn within(&mut self, step: &str, look: impl FnOnce(&mut Self)) {
+    fn within(&mut self, step: &str, visit: impl FnOnce(&mut Self)) {
         let end = self.path.len();
         self.path.push_str(step);
-        look(self);
+        visit(self);
         self.path.truncate(end);
     }
 }

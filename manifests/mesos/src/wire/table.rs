@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
-const TEXT: &str = include_str!("messages.txt");
+const SCHEMA_TEXT: &str = include_str!("messages.txt");
 
 /// The type of a field or of its elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +36,8 @@ pub(super) enum ProtoFieldType {
 /// Whether a field occurs once, repeatedly, or as a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProtoCardinality {
-    One,
-    Many,
+    Singular,
+    Repeated,
     Map,
 }
 
@@ -46,7 +46,7 @@ pub(super) enum ProtoCardinality {
 pub(super) struct ProtoField {
     pub(super) number: u32,
     pub(super) name: &'static str,
-    pub(super) count: ProtoCardinality,
+    pub(super) cardinality: ProtoCardinality,
     pub(super) type_: ProtoFieldType,
     pub(super) required: bool,
     /// True for a member of the message's oneof.
@@ -60,11 +60,11 @@ pub(super) struct ProtoMessageLayout {
 }
 
 impl ProtoMessageLayout {
-    pub(super) fn numbered(&self, number: u32) -> Option<&ProtoField> {
+    pub(super) fn field_by_number(&self, number: u32) -> Option<&ProtoField> {
         self.fields.iter().find(|field| field.number == number)
     }
 
-    pub(super) fn named(&self, name: &str) -> Option<&ProtoField> {
+    pub(super) fn field_by_name(&self, name: &str) -> Option<&ProtoField> {
         self.fields.iter().find(|field| field.name == name)
     }
 
@@ -77,7 +77,9 @@ impl ProtoMessageLayout {
     /// Sets a field, clearing the other members of its oneof.
     pub(super) fn set(&self, object: &mut Map<String, Value>, field: &ProtoField, value: Value) {
         if field.is_oneof {
-            object.retain(|name, _value| self.named(name).is_none_or(|other| !other.is_oneof));
+            object.retain(|name, _value| {
+                self.field_by_name(name).is_none_or(|other| !other.is_oneof)
+            });
         }
         object.insert(field.name.to_owned(), value);
     }
@@ -122,13 +124,13 @@ impl ProtoSchemaTable {
         &self.layouts
     }
 
-    pub(super) fn names(&self, at: usize) -> &ProtoEnumValues {
+    pub(super) fn enum_values(&self, at: usize) -> &ProtoEnumValues {
         &self.enums[at]
     }
 
     /// Returns the message with this name, which must be a constant in the code. A test looks up
     /// all such names.
-    pub(super) fn root(&self, name: &str) -> &ProtoMessageLayout {
+    pub(super) fn layout_by_name(&self, name: &str) -> &ProtoMessageLayout {
         let Some(ProtoFieldType::Message(at)) = self.types.get(name) else {
             unreachable!("{name} is not a message in the table");
         };
@@ -139,7 +141,7 @@ impl ProtoSchemaTable {
 /// Returns the parsed table.
 pub(super) fn table() -> &'static ProtoSchemaTable {
     static TABLE: LazyLock<ProtoSchemaTable> =
-        LazyLock::new(|| parse(TEXT).expect("the table is constant, and a test reads it"));
+        LazyLock::new(|| parse(SCHEMA_TEXT).expect("the table is constant, and a test reads it"));
     &TABLE
 }
 
@@ -156,7 +158,7 @@ fn parse(text: &'static str) -> Result<ProtoSchemaTable, &'static str> {
     for (head, fields) in lines {
         let type_ = match head.strip_prefix("enum ") {
             Some(_name) => {
-                table.enums.push(names(fields)?);
+                table.enums.push(parse_enum_values(fields)?);
                 ProtoFieldType::Enum(table.enums.len() - 1)
             }
             None => {
@@ -169,7 +171,7 @@ fn parse(text: &'static str) -> Result<ProtoSchemaTable, &'static str> {
     }
     for fields in messages {
         let words = fields.split(", ").filter(|word| *word != "-");
-        let fields = words.map(|word| field(word, &table.types));
+        let fields = words.map(|word| parse_field(word, &table.types));
         let fields = fields.collect::<Result<_, _>>()?;
         table.layouts.push(ProtoMessageLayout { fields });
     }
@@ -177,7 +179,7 @@ fn parse(text: &'static str) -> Result<ProtoSchemaTable, &'static str> {
 }
 
 /// Parses `NAME number, ...`.
-fn names(words: &'static str) -> Result<ProtoEnumValues, &'static str> {
+fn parse_enum_values(words: &'static str) -> Result<ProtoEnumValues, &'static str> {
     let words = words.split(", ").map(|word| {
         let (name, number) = word.split_once(' ').ok_or(word)?;
         let number = number.parse().map_err(|_not_a_number| word)?;
@@ -187,7 +189,7 @@ fn names(words: &'static str) -> Result<ProtoEnumValues, &'static str> {
 }
 
 /// Parses `name number type`, including the type's markers.
-fn field(
+fn parse_field(
     word: &'static str,
     types: &BTreeMap<&str, ProtoFieldType>,
 ) -> Result<ProtoField, &'static str> {
@@ -198,18 +200,18 @@ fn field(
         return Err(word);
     };
     let marked = [
-        ("[]", ProtoCardinality::Many),
+        ("[]", ProtoCardinality::Repeated),
         ("{}", ProtoCardinality::Map),
     ];
     let marked = marked
         .into_iter()
-        .find_map(|(mark, count)| Some((type_.strip_prefix(mark)?, count)));
-    let (type_, count) = marked.unwrap_or((type_, ProtoCardinality::One));
+        .find_map(|(mark, cardinality)| Some((type_.strip_prefix(mark)?, cardinality)));
+    let (type_, cardinality) = marked.unwrap_or((type_, ProtoCardinality::Singular));
     let plain = type_.trim_end_matches(['!', '|']);
     Ok(ProtoField {
         number: number.parse().map_err(|_not_a_number| word)?,
         name,
-        count,
+        cardinality,
         type_: scalar(plain)
             .or_else(|| types.get(plain).copied())
             .ok_or(word)?,
@@ -237,8 +239,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_is_whole() {
-        let table = parse(TEXT).unwrap();
+    fn the_schema_text_is_valid() {
+        let table = parse(SCHEMA_TEXT).unwrap();
         assert!(table.layouts.len() > 300 && table.enums.len() > 40);
         assert_eq!(table.types.len(), table.layouts.len() + table.enums.len());
         for ProtoMessageLayout { fields } in &table.layouts {
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_cannot_be_read_is_named() {
+    fn a_parse_error_names_the_invalid_token() {
         for (text, word) in [
             ("Nonsense", "Nonsense"),
             ("A: b", "b"),

@@ -26,7 +26,7 @@ fn examples() -> Vec<(MesosMessageType, &'static str, Vec<u8>)> {
         let (name, rest) = line.split_once(' ').unwrap();
         let (json, protobuf) = rest.rsplit_once(' ').unwrap();
         let message = MESSAGES.into_iter().find(|message| message.name() == name);
-        (message.unwrap(), json, octets::bytes(protobuf).unwrap())
+        (message.unwrap(), json, octets::decode(protobuf).unwrap())
     });
     examples.collect()
 }
@@ -71,7 +71,7 @@ fn examples_are_the_same_in_both_encodings() {
 }
 
 #[test]
-fn damaged_examples_are_refused_or_read_as_they_stand() {
+fn corrupt_examples_are_rejected_or_decoded_consistently() {
     for (message, text, bytes) in examples() {
         for (format, body) in [
             (MesosWireFormat::Json, text.as_bytes()),
@@ -117,7 +117,7 @@ fn required_fields_are_always_written() {
 }
 
 #[test]
-fn json_of_many_hands_is_understood() {
+fn lenient_json_is_accepted() {
     const MAX: f64 = f64::MAX;
     let framework = |fields: &str| {
         let fields = format!(r#"{{"user":"u","name":"n",{fields}}}"#);
@@ -172,7 +172,7 @@ fn json_of_many_hands_is_understood() {
 }
 
 #[test]
-fn whole_numbers_and_bytes_of_many_hands_are_understood() {
+fn lenient_integers_and_bytes_are_accepted() {
     const UUID: &str = "++++////REVGR0hJSktMTQ==";
     for (given, expected) in [
         (r#""++++////REVGR0hJSktMTQ==""#, UUID),
@@ -285,7 +285,7 @@ fn an_error_says_what_is_wrong_and_where() {
 }
 
 #[test]
-fn protobuf_of_many_hands_is_understood() {
+fn lenient_protobuf_is_accepted() {
     let user = field(1, b"u");
     let name = field(2, b"n");
     let framework = |info: &[u8]| field(3, &field(1, info));
@@ -355,7 +355,7 @@ fn packed_numbers_are_understood() {
 }
 
 #[test]
-fn protobuf_that_makes_no_sense_is_refused() {
+fn malformed_protobuf_is_rejected() {
     let accept = |bytes: &[u8]| field(4, bytes);
     for (body, expected) in [
         (
@@ -451,7 +451,7 @@ fn formats_are_found_in_headers() {
         ("", None),
     ] {
         assert_eq!(
-            MesosWireFormat::of(content_type),
+            MesosWireFormat::from_content_type(content_type),
             expected,
             "{content_type}"
         );
@@ -470,6 +470,6 @@ fn formats_are_found_in_headers() {
         (Some("application/json; q=0.0"), None),
         (Some("text/html"), None),
     ] {
-        assert_eq!(MesosWireFormat::accepted(accept), expected, "{accept:?}");
+        assert_eq!(MesosWireFormat::from_accept(accept), expected, "{accept:?}");
     }
 }

@@ -31,7 +31,7 @@ impl<'v> ProtoEncoder<'v> {
     ) {
         let start = self.fields.len();
         for (name, value) in object.into_iter().flatten() {
-            let field = layout.named(name).filter(|_field| !value.is_null());
+            let field = layout.field_by_name(name).filter(|_field| !value.is_null());
             self.fields.extend(field.map(|field| (field, value)));
         }
         for field in layout.fields.iter().filter(|field| field.required) {
@@ -50,26 +50,28 @@ impl<'v> ProtoEncoder<'v> {
     }
 
     fn field(&mut self, field: ProtoField, value: &'v Value) {
-        match (field.count, value) {
-            (ProtoCardinality::Many, Value::Array(list)) => {
-                list.iter().for_each(|entry| self.one(field, entry));
+        match (field.cardinality, value) {
+            (ProtoCardinality::Repeated, Value::Array(list)) => {
+                list.iter().for_each(|entry| self.value(field, entry));
             }
             (ProtoCardinality::Map, Value::Object(map)) => {
                 for (key, value) in map {
                     self.nested(field.number, |writer| {
                         writer.bytes(1, key.as_bytes());
-                        writer.one(ProtoField { number: 2, ..field }, value);
+                        writer.value(ProtoField { number: 2, ..field }, value);
                     });
                 }
             }
             (ProtoCardinality::Map, _misfit) => {}
-            (ProtoCardinality::One | ProtoCardinality::Many, value) => self.one(field, value),
+            (ProtoCardinality::Singular | ProtoCardinality::Repeated, value) => {
+                self.value(field, value)
+            }
         }
     }
 
     /// Writes one value. A value of the wrong type is omitted, or replaced with an empty one if the
     /// field is required.
-    fn one(&mut self, field: ProtoField, value: &'v Value) {
+    fn value(&mut self, field: ProtoField, value: &'v Value) {
         let ProtoField { number, .. } = field;
         let varint = match field.type_ {
             ProtoFieldType::Message(at) => {
@@ -86,7 +88,7 @@ impl<'v> ProtoEncoder<'v> {
                 return;
             }
             ProtoFieldType::Bytes => {
-                let bytes = value.as_str().and_then(octets::bytes);
+                let bytes = value.as_str().and_then(octets::decode);
                 if let Some(bytes) = bytes.or(field.required.then(Vec::new)) {
                     self.bytes(number, &bytes);
                 }
@@ -100,7 +102,7 @@ impl<'v> ProtoEncoder<'v> {
                 return;
             }
             ProtoFieldType::Enum(at) => {
-                let names = table().names(at);
+                let names = table().enum_values(at);
                 let given = value.as_str().and_then(|name| names.number(name));
                 given
                     .or(field.required.then(|| names.default()))

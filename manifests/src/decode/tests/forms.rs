@@ -7,7 +7,7 @@ const BOM: &str = "\u{feff}";
 
 type FileEncodingCase = (&'static str, fn(&str) -> Vec<u8>);
 
-const FORMS: [FileEncodingCase; 22] = [
+const ENCODINGS: [FileEncodingCase; 22] = [
     ("as it is", |text| text.into()),
     ("UTF-8 with mark", |text| format!("{BOM}{text}").into()),
     ("UTF-16 little-endian", |text| utf16(text, u16::to_le_bytes)),
@@ -35,10 +35,14 @@ const FORMS: [FileEncodingCase; 22] = [
     ("blank lines at the end", |text| {
         format!("{text}\n\n  \n").into()
     }),
-    ("blanks at the end of lines", |text| after_lines(text, "  ")),
-    ("tabs at the end of lines", |text| after_lines(text, "\t")),
+    ("blanks at the end of lines", |text| {
+        append_to_lines(text, "  ")
+    }),
+    ("tabs at the end of lines", |text| {
+        append_to_lines(text, "\t")
+    }),
     ("comments at the end of lines", |text| {
-        after_lines(text, "\t# note")
+        append_to_lines(text, "\t# note")
     }),
     ("a marker before and after", |text| {
         format!("---\n{text}---\n").into()
@@ -82,7 +86,7 @@ fn list(text: &str) -> Value {
 }
 
 /// Appends text to each line, except inside block scalars, where it would become content.
-fn after_lines(text: &str, what: &str) -> Vec<u8> {
+fn append_to_lines(text: &str, what: &str) -> Vec<u8> {
     let indent = |line: &str| line.len() - line.trim_start().len();
     let (mut out, mut block) = (String::new(), None);
     for line in text.lines() {
@@ -107,7 +111,7 @@ fn objects(bytes: &[u8]) -> Vec<Value> {
 }
 
 #[test]
-fn every_example_means_the_same_in_every_form() {
+fn examples_decode_equally_in_every_encoding() {
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
     let mut count = 0;
     let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
@@ -117,7 +121,7 @@ fn every_example_means_the_same_in_every_form() {
     for entry in entries.filter(is_manifest) {
         let text = std::fs::read_to_string(entry.path()).unwrap();
         let expected = objects(text.as_bytes());
-        for (form, write) in FORMS {
+        for (form, write) in ENCODINGS {
             let name = entry.path();
             assert_eq!(
                 objects(&write(&text)),
@@ -128,11 +132,11 @@ fn every_example_means_the_same_in_every_form() {
             count += 1;
         }
     }
-    assert!(count >= 7 * FORMS.len());
+    assert!(count >= 7 * ENCODINGS.len());
 }
 
 #[test]
-fn files_that_were_joined_are_still_several() {
+fn concatenated_files_are_split() {
     let (a, b) = (pool("a"), pool("b"));
     let bare = |text: &str| text.trim_start_matches("---\n").to_owned();
     for joined in [
@@ -186,9 +190,9 @@ fn one_document_of_any_shape_is_read() {
         ("{\"a\": 1}\n", json!({"a": 1})),
         ("a: 1\r\nb: 2\r\n", json!({"a": 1, "b": 2})),
     ] {
-        assert_eq!(value(text.as_bytes()), Ok(expected), "{text}");
+        assert_eq!(parse_value(text.as_bytes()), Ok(expected), "{text}");
     }
-    assert_eq!(value(b"a: 1\n---\nb: 2\n").unwrap_err().line, 2);
-    assert_eq!(text(b"\xff\xfea\0\r\0\n\0").unwrap(), "a\n");
-    assert_eq!(text(b"a\nb\xe9").unwrap_err().line, 2);
+    assert_eq!(parse_value(b"a: 1\n---\nb: 2\n").unwrap_err().line, 2);
+    assert_eq!(to_text(b"\xff\xfea\0\r\0\n\0").unwrap(), "a\n");
+    assert_eq!(to_text(b"a\nb\xe9").unwrap_err().line, 2);
 }

@@ -128,7 +128,7 @@ fn a_broken_file_names_its_likely_cause() {
 }
 
 #[test]
-fn one_broken_object_of_several_is_named() {
+fn error_identifies_the_invalid_object() {
     let object = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "NAME"}}"#;
     let text = format!(
         "{}\n{}\n{{\"apiVersion\" \"v1\"}}\n",
@@ -153,7 +153,7 @@ fn one_broken_object_of_several_is_named() {
 const SECRET: &str = "xq7#Jw9!vK2";
 
 #[test]
-fn no_message_holds_a_part_of_a_secret() {
+fn messages_never_leak_secret_values() {
     let plain = format!("*{SECRET}");
     let values = [
         SECRET.to_owned(),

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use super::*;
-use crate::kinds::{TABLE, VERSION};
+use crate::kinds::{KINDS, VERSION};
 use crate::schema::structural;
 
 /// Collects the field paths of a schema. Maps and lists count as one field.
@@ -27,7 +27,7 @@ fn fields(schema: &Value, path: &str, found: &mut BTreeSet<String>) {
 
 #[test]
 fn every_field_has_one_row() {
-    for row in TABLE {
+    for row in KINDS {
         let schema = structural(&(row.definition)(), VERSION).unwrap();
         let mut all = BTreeSet::new();
         fields(&schema["properties"]["spec"], "", &mut all);
@@ -55,13 +55,16 @@ fn every_field_has_one_row() {
 }
 
 /// Kinds that wait, run and end. Changes to other kinds stop nothing.
-const RUN: [&str; 2] = ["Task", "TaskGroup"];
+const RUNNABLE_KINDS: [&str; 2] = ["Task", "TaskGroup"];
 
 /// Groups the fields of one kind that behave alike into one row.
 fn rows(do_run: bool) -> Vec<(&'static SpecChangeRule, String)> {
     let mut rows: Vec<(&'static SpecChangeRule, String)> = Vec::new();
     let alike = |c: &SpecChangeRule| (c.kind, c.waiting, c.running, c.ended, c.note);
-    for change in CHANGES.iter().filter(|c| RUN.contains(&c.kind) == do_run) {
+    for change in CHANGES
+        .iter()
+        .filter(|c| RUNNABLE_KINDS.contains(&c.kind) == do_run)
+    {
         let field = match change.field {
             "" => "every field".to_owned(),
             field => format!("`{field}`"),
@@ -80,7 +83,7 @@ fn page() -> String {
     let mut page =
         "| of a | field | waits | runs | has ended | |\n|---|---|---|---|---|---|\n".to_owned();
     for (change, fields) in rows(true) {
-        let words = [change.waiting, change.running, change.ended].map(Effect::word);
+        let words = [change.waiting, change.running, change.ended].map(Effect::label);
         let line = format!(
             "| {} | {fields} | {} | {} |",
             change.kind,
@@ -91,14 +94,14 @@ fn page() -> String {
     }
     page.push_str("\n| word | means |\n|---|---|\n");
     for effect in Effect::ALL {
-        writeln!(page, "| {} | {} |", effect.word(), effect.meaning()).unwrap();
+        writeln!(page, "| {} | {} |", effect.label(), effect.meaning()).unwrap();
     }
     page.push_str("\n| of a | field | a change | |\n|---|---|---|---|\n");
     for (change, fields) in rows(false) {
         let line = format!(
             "| {} | {fields} | {} | {} |",
             change.kind,
-            change.waiting.word(),
+            change.waiting.label(),
             change.note
         );
         writeln!(page, "{}", line.replace("|  |", "| |")).unwrap();
@@ -107,7 +110,7 @@ fn page() -> String {
 }
 
 #[test]
-fn the_page_says_the_same() {
+fn docs_page_matches_the_table() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/changes.md");
     let shown = std::fs::read_to_string(path).unwrap();
     // The page may have prose between the tables.

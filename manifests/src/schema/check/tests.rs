@@ -12,7 +12,7 @@ fn texts(schema: &Value, value: &Value) -> Vec<String> {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table, one row for each rule")]
-fn each_keyword_has_its_text() {
+fn each_keyword_has_its_error_message() {
     let table = [
         (
             json!({"type": "integer"}),
@@ -151,7 +151,7 @@ fn each_keyword_has_its_text() {
 }
 
 #[test]
-fn what_is_allowed_is_let_through() {
+fn valid_values_are_accepted() {
     let table = [
         (json!({"type": "integer"}), json!(2.0)),
         (json!({"type": "number"}), json!(2)),

@@ -14,14 +14,14 @@ pub(super) fn is_cidr(text: &str) -> bool {
     let Some((address, bits)) = text.split_once('/') else {
         return false;
     };
-    let most = match address.parse::<std::net::IpAddr>() {
+    let max = match address.parse::<std::net::IpAddr>() {
         Ok(address) if address.is_ipv4() => 32,
         Ok(_) => 128,
         Err(_) => return false,
     };
     let digits = (1..=3).contains(&bits.len()) && bits.bytes().all(|b| b.is_ascii_digit());
     let zero_led = bits.len() > 1 && bits.starts_with('0');
-    digits && !zero_led && bits.parse::<u16>().is_ok_and(|bits| bits <= most)
+    digits && !zero_led && bits.parse::<u16>().is_ok_and(|bits| bits <= max)
 }
 
 /// Accepts 6, 8 or 20 octets, like Go's `net.ParseMAC`: `00:00:5e:00:53:01`, the same with dashes,

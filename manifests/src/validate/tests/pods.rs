@@ -3,10 +3,10 @@
 
 use serde_json::{Value, json};
 
-use super::texts;
+use super::error_messages;
 
 #[test]
-fn what_a_pod_has_a_task_may_have() {
+fn pod_fields_are_accepted() {
     let volumes = json!([
         {"name": "settings", "configMap": {"name": "c", "items": [{"key": "k", "path": "a/b", "mode": 0o400}]}},
         {"name": "keys", "secret": {"secretName": "s", "defaultMode": 0o600}},
@@ -35,21 +35,25 @@ fn what_a_pod_has_a_task_may_have() {
         json!({"command": null, "volumes": volumes, "containers": [container],
                "initContainers": [{"name": "main", "command": ["true"], "restartPolicy": "Always"}]}),
     ] {
-        assert_eq!(texts("Task", &json!({ "spec": spec })), [""; 0], "{spec}");
+        assert_eq!(
+            error_messages("Task", &json!({ "spec": spec })),
+            [""; 0],
+            "{spec}"
+        );
     }
 }
 
 /// Asserts that each spec patch causes exactly one error with the given prefix.
 fn assert_errors(table: &[(Value, &str)]) {
     for (spec, expected) in table {
-        let found = texts("Task", &json!({ "spec": spec }));
+        let found = error_messages("Task", &json!({ "spec": spec }));
         let fits = found.len() == 1 && found[0].starts_with(expected);
         assert!(fits, "{spec}: {found:?}");
     }
 }
 
 /// Returns a task with only this container.
-fn of(container: &Value) -> Value {
+fn task_with_container(container: &Value) -> Value {
     json!({"command": null, "containers": [container]})
 }
 
@@ -81,15 +85,15 @@ fn a_task_is_one_process_or_several() {
             "spec.initContainers[0].name: Duplicate",
         ),
         (
-            of(&json!({"name": "A", "image": "i"})),
+            task_with_container(&json!({"name": "A", "image": "i"})),
             "spec.containers[0].name: Invalid value: \"A\": a name must consist",
         ),
         (
-            of(&json!({"name": "a"})),
+            task_with_container(&json!({"name": "a"})),
             "spec.containers[0].command: Required value",
         ),
         (
-            of(
+            task_with_container(
                 &json!({"name": "a", "image": "i", "resources": {"requests": {"cpu": 2}, "limits": {"cpu": 1}}}),
             ),
             "spec.containers[0].resources.limits.cpu: Invalid value: 1: is less than the request, 2",
@@ -114,11 +118,11 @@ fn a_task_is_one_process_or_several() {
 }
 
 #[test]
-fn what_stoa_does_not_do_is_refused_by_name() {
+fn unsupported_fields_are_rejected() {
     let with = |more: Value| {
         let mut container = json!({"name": "a", "image": "i"});
         super::merge(&mut container, &more);
-        of(&container)
+        task_with_container(&container)
     };
     assert_errors(&[
         (
@@ -149,7 +153,7 @@ fn what_stoa_does_not_do_is_refused_by_name() {
 }
 
 #[test]
-fn volumes_have_one_source_and_their_places_are_apart() {
+fn volumes_need_one_source_and_distinct_mount_paths() {
     let mounts = |mounts: Value| json!({"volumes": [{"name": "v"}], "volumeMounts": mounts});
     assert_errors(&[
         (
@@ -202,7 +206,7 @@ fn volumes_have_one_source_and_their_places_are_apart() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table, one row for each rule")]
-fn ports_users_and_checks_make_sense_together() {
+fn inconsistent_ports_users_and_probes_are_rejected() {
     let port = |port: Value| json!({"network": {"mode": "Bridge"}, "ports": [port]});
     assert_errors(&[
         (
@@ -235,7 +239,7 @@ fn ports_users_and_checks_make_sense_together() {
         ),
         (
             json!({"network": {"mode": "bridge"}}),
-            "spec.network.mode: Invalid value: \"bridge\": is written Bridge",
+            "spec.network.mode: Invalid value: \"bridge\": must be spelled Bridge",
         ),
         (
             json!({"network": {"mode": "a/b"}}),

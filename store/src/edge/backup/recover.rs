@@ -28,7 +28,7 @@ use crate::edge::log::LogStore;
 use crate::edge::membership_check;
 use crate::edge::metrics::Metrics;
 use crate::edge::published::PublishedState;
-use crate::edge::start::{at, log_dir, open_log};
+use crate::edge::start::{io_error_at, log_dir, open_log};
 use crate::edge::state::ValueMemoryPolicy;
 use crate::edge::state_machine::StoreStateMachine;
 use crate::edge::wal;
@@ -42,7 +42,7 @@ use crate::member::RaftNode;
 const HISTORY_BYTES: usize = 1;
 
 /// A running member accepts a connection within this time.
-const ACCEPT_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why recovery failed. The member's data is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum RecoverError {
     Unusable(#[from] StartError),
     /// The member is the only voter, so it has not lost quorum.
     #[error("`{name}` is the only voter in its cluster and needs no recovery: start its server")]
-    Alone {
+    SoleVoter {
         /// The member's name.
         name: String,
     },
@@ -66,7 +66,7 @@ pub enum RecoverError {
     #[error(
         "the data of `{name}` does not list it as a member of its cluster: recover another server"
     )]
-    NoMember {
+    NotAMember {
         /// The member's name.
         name: String,
     },
@@ -83,7 +83,7 @@ pub struct SurvivingMember {
     me: RaftNode,
     image: StateImage,
     unconfirmed: u64,
-    left: Option<String>,
+    removal_reason: Option<String>,
     lock: File,
 }
 
@@ -95,7 +95,7 @@ pub struct RecoveredCluster {
     /// Its first revision.
     pub revision: Revision,
     /// Where the old data was moved to.
-    pub kept: PathBuf,
+    pub old_data_dir: PathBuf,
 }
 
 impl SurvivingMember {
@@ -104,26 +104,26 @@ impl SurvivingMember {
     /// # Errors
     /// The data is missing, in use or corrupt, or the member needs no recovery.
     pub async fn open(dir: &Path) -> Result<Self, RecoverError> {
-        complete_interrupted(dir).map_err(at(dir))?;
-        let identity = ReplicaIdentity::read(dir).map_err(at(dir))?;
+        complete_interrupted(dir).map_err(io_error_at(dir))?;
+        let identity = ReplicaIdentity::read(dir).map_err(io_error_at(dir))?;
         let identity = identity.ok_or_else(|| RecoverError::Empty { dir: dir.into() })?;
         alarm::ensure_not_diverged(dir)?;
-        let left = membership_check::left_reason(dir)?;
+        let removal_reason = membership_check::left_reason(dir)?;
         let fault = Arc::new(StopCause::default());
         let log = open_log(dir, &Faults::default(), &fault, &Metrics::default()).await?;
         let replayed = replay(dir, identity.cluster_id, &log).await;
         // Close the log, so that its threads do not write to the directory that replaces this one.
         log.close();
         log.closed().await;
-        let lock = wal::lock(&log_dir(dir)).map_err(at(dir))?;
+        let lock = wal::lock(&log_dir(dir)).map_err(io_error_at(dir))?;
         let (image, unconfirmed) = replayed?;
         Ok(Self {
             dir: dir.to_owned(),
-            me: member(&identity, &image)?,
+            me: own_node(&identity, &image)?,
             identity,
             image,
             unconfirmed,
-            left,
+            removal_reason,
             lock,
         })
     }
@@ -149,19 +149,19 @@ impl SurvivingMember {
     /// Returns the number of entries at the end of the log that are not known to be committed. Some
     /// may have been acknowledged, so all are kept.
     #[must_use]
-    pub fn unconfirmed(&self) -> u64 {
+    pub fn unconfirmed_entries(&self) -> u64 {
         self.unconfirmed
     }
 
     /// Returns why this member no longer belongs to its cluster, if so. It may still have data that
     /// the cluster lacks.
     #[must_use]
-    pub fn left(&self) -> Option<&str> {
-        self.left.as_deref()
+    pub fn removal_reason(&self) -> Option<&str> {
+        self.removal_reason.as_deref()
     }
 
     /// The other members, which the new cluster does not have.
-    pub fn left_behind(&self) -> impl Iterator<Item = &RaftNode> {
+    pub fn other_members(&self) -> impl Iterator<Item = &RaftNode> {
         let others = self.image.membership.nodes();
         let others = others.filter(|(id, _)| **id != self.identity.node_id);
         others.map(|(_, node)| node)
@@ -169,7 +169,7 @@ impl SurvivingMember {
 
     /// Returns the voters that accept connections, if they form a majority with this member. In
     /// that case the cluster is not lost: it works, or will once this member starts.
-    pub async fn majority(&self) -> Option<Vec<String>> {
+    pub async fn reachable_majority(&self) -> Option<Vec<String>> {
         let (own, membership) = (self.identity.node_id, &self.image.membership);
         let voters: Vec<NodeId> = membership.voter_ids().collect();
         let others = voters.iter().filter(|id| **id != own);
@@ -177,7 +177,7 @@ impl SurvivingMember {
         let dialled = others
             .iter()
             .map(|node| TcpStream::connect(&node.peer_addr));
-        let connections = join_all(dialled.map(|connect| timeout(ACCEPT_MAX, connect))).await;
+        let connections = join_all(dialled.map(|connect| timeout(CONNECT_TIMEOUT, connect))).await;
         let there = others.iter().zip(&connections);
         let there = there.filter(|(_, connect)| matches!(connect, Ok(Ok(_))));
         let there: Vec<String> = there.map(|(node, _)| node.name.clone()).collect();
@@ -192,7 +192,7 @@ impl SurvivingMember {
     pub async fn create_cluster(self) -> Result<RecoveredCluster, RecoverError> {
         let dir = self.dir.clone();
         let made = tokio::task::spawn_blocking(move || self.create_cluster_blocking()).await;
-        made.map_err(|broken| at(&dir)(io::Error::other(broken)))?
+        made.map_err(|broken| io_error_at(&dir)(io::Error::other(broken)))?
     }
 
     fn create_cluster_blocking(self) -> Result<RecoveredCluster, RecoverError> {
@@ -203,34 +203,34 @@ impl SurvivingMember {
             image,
             lock,
             unconfirmed: _,
-            left: _,
+            removal_reason: _,
         } = self;
         let options = RestoreOptions {
-            data_dir: fresh(&dir),
+            data_dir: staging_dir(&dir),
             name: me.name.clone(),
             members: vec![(me.name, me.peer_addr, me.api_addr)],
             revision_bump: REVISION_BUMP,
             cluster_id: identity::random(),
         };
-        let former = former(&dir, identity.cluster_id).map_err(at(&dir))?;
+        let former = former_clusters(&dir, identity.cluster_id).map_err(io_error_at(&dir))?;
         if options.data_dir.exists() {
             // An earlier attempt was interrupted.
-            fs::remove_dir_all(&options.data_dir).map_err(at(&options.data_dir))?;
+            fs::remove_dir_all(&options.data_dir).map_err(io_error_at(&options.data_dir))?;
         }
         let fresh = &options.data_dir;
         let made = restore::create_member(image, &options);
         let header = made.inspect_err(|_unmade| remove_staging(&dir, fresh))?;
-        let kept = dir.with_file_name(&former.kept);
+        let old_data_dir = dir.with_file_name(&former.old_data_dir);
         let exchanged = former.write(fresh);
-        let exchanged = exchanged.and_then(|()| exchange(&dir, fresh, &kept));
+        let exchanged = exchanged.and_then(|()| swap_dirs(&dir, fresh, &old_data_dir));
         exchanged
             .inspect_err(|_failed| remove_staging(&dir, fresh))
-            .map_err(at(&dir))?;
+            .map_err(io_error_at(&dir))?;
         drop(lock);
         Ok(RecoveredCluster {
             cluster_id: options.cluster_id,
             revision: header.counters.revision,
-            kept,
+            old_data_dir,
         })
     }
 }
@@ -240,12 +240,12 @@ impl SurvivingMember {
 /// # Errors
 /// When the disk fails.
 pub fn complete_interrupted(dir: &Path) -> io::Result<()> {
-    let fresh = fresh(dir);
+    let fresh = staging_dir(dir);
     if dir.exists() || !fresh.exists() {
         return Ok(());
     }
     // The data directory may have been deleted after an attempt that never reached the renames.
-    let kept = FormerClusters::read(&fresh)?.map(|former| dir.with_file_name(former.kept));
+    let kept = FormerClusters::read(&fresh)?.map(|former| dir.with_file_name(former.old_data_dir));
     if kept.is_none_or(|kept| !kept.exists()) {
         return Ok(());
     }
@@ -256,61 +256,61 @@ pub fn complete_interrupted(dir: &Path) -> io::Result<()> {
 
 /// Removes the staging directory if the member's data is still in place, because the disk may be
 /// full.
-fn remove_staging(dir: &Path, fresh: &Path) {
+fn remove_staging(dir: &Path, staging: &Path) {
     if dir.exists()
-        && let Err(error) = fs::remove_dir_all(fresh)
+        && let Err(error) = fs::remove_dir_all(staging)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(dir = %fresh.display(), %error, "cannot remove this unused directory; delete it manually");
+        tracing::warn!(dir = %staging.display(), %error, "cannot remove this unused directory; delete it manually");
     }
 }
 
 /// Returns the staging directory for the new cluster's data.
-fn fresh(dir: &Path) -> PathBuf {
-    beside(dir, "recovering")
+fn staging_dir(dir: &Path) -> PathBuf {
+    sibling_dir(dir, "recovering")
 }
 
 /// Returns a sibling directory with this suffix.
-fn beside(dir: &Path, ending: &str) -> PathBuf {
+fn sibling_dir(dir: &Path, suffix: &str) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".");
-    name.push(ending);
+    name.push(suffix);
     dir.with_file_name(name)
 }
 
 /// Returns the ids of all predecessor clusters, and an unused directory name for the old data.
-fn former(dir: &Path, cluster_id: u128) -> io::Result<FormerClusters> {
+fn former_clusters(dir: &Path, cluster_id: u128) -> io::Result<FormerClusters> {
     let before = FormerClusters::read(dir)?;
     let mut clusters = before.map_or_else(Vec::new, |former| former.clusters);
     clusters.push(cluster_id);
     let free = (1..u32::MAX)
-        .map(|n| beside(dir, &format!("before-recovery-{n}")))
+        .map(|n| sibling_dir(dir, &format!("before-recovery-{n}")))
         .find(|kept| !kept.exists());
     let name = free.as_deref().and_then(Path::file_name);
     let name = name.ok_or(io::ErrorKind::AlreadyExists)?;
     Ok(FormerClusters {
         clusters,
-        kept: name.to_string_lossy().into_owned(),
+        old_data_dir: name.to_string_lossy().into_owned(),
     })
 }
 
 /// Swaps the new directory in for the old one.
-fn exchange(dir: &Path, fresh: &Path, kept: &Path) -> io::Result<()> {
-    fs::rename(dir, kept)?;
-    if let Err(error) = fs::rename(fresh, dir) {
-        fs::rename(kept, dir)?;
+fn swap_dirs(dir: &Path, staging: &Path, old_data: &Path) -> io::Result<()> {
+    fs::rename(dir, old_data)?;
+    if let Err(error) = fs::rename(staging, dir) {
+        fs::rename(old_data, dir)?;
         return Err(error);
     }
     files::sync_dir(files::parent(dir))
 }
 
 /// Returns this member's entry in the membership.
-fn member(identity: &ReplicaIdentity, image: &StateImage) -> Result<RaftNode, RecoverError> {
+fn own_node(identity: &ReplicaIdentity, image: &StateImage) -> Result<RaftNode, RecoverError> {
     let (own, name) = (identity.node_id, identity.name.clone());
     match image.membership.get_node(&own) {
-        None => Err(RecoverError::NoMember { name }),
+        None => Err(RecoverError::NotAMember { name }),
         Some(_) if image.membership.voter_ids().all(|voter| voter == own) => {
-            Err(RecoverError::Alone { name })
+            Err(RecoverError::SoleVoter { name })
         }
         Some(me) => Ok(me.clone()),
     }
@@ -329,14 +329,14 @@ async fn replay(
     let image = load(dir, &checkpointer, state.purged.map(|(_, index)| index)).await?;
     let mut next = image.applied_index().map_or(0, |index| index + 1);
     let end = state.last.map_or(0, |(_, index)| index + 1);
-    let agreed = state.committed.map_or(0, |(_, index)| index + 1).max(next);
+    let committed_end = state.committed.map_or(0, |(_, index)| index + 1).max(next);
     let published = Arc::new(PublishedState::new(HISTORY_BYTES, 0));
     let mut state_machine =
         StoreStateMachine::new(image.clone(), published, Arc::clone(&checkpointer));
     let mut log = log.clone();
     while next < end {
         let entries = log.limited_get_log_entries(next, end).await;
-        let entries = entries.map_err(at(dir))?;
+        let entries = entries.map_err(io_error_at(dir))?;
         let last = entries.last().ok_or_else(|| StartError::LogDamaged {
             dir: log_dir(dir),
             detail: format!("entry {next} is missing"),
@@ -346,10 +346,10 @@ async fn replay(
         state_machine
             .apply(stream::iter(entries))
             .await
-            .map_err(at(dir))?;
+            .map_err(io_error_at(dir))?;
     }
     let image = checkpointer.latest().unwrap_or(image);
-    Ok((image, end.saturating_sub(agreed)))
+    Ok((image, end.saturating_sub(committed_end)))
 }
 
 async fn load(
@@ -365,7 +365,7 @@ async fn load(
     let loader = Arc::clone(checkpointer);
     let loaded = tokio::task::spawn_blocking(move || loader.load(purged)).await;
     let loaded = loaded.map_err(|broken| lost(broken.to_string()))?;
-    match loaded.map_err(|doubt| lost(doubt.to_string()))? {
+    match loaded.map_err(|error| lost(error.to_string()))? {
         Some(image) => Ok(image),
         None if purged.is_none() => Ok(StateImage::default()),
         None => Err(lost("recovery does not contact peers".to_owned())),

@@ -93,7 +93,7 @@ pub enum RestoreError {
 /// The file is corrupt, the directory is not empty, the options are invalid or the disk fails. The
 /// directory is then unusable, and the next attempt clears it.
 pub fn restore(path: &Path, options: &RestoreOptions) -> Result<BackupSummary, RestoreError> {
-    check(options)?;
+    validate(options)?;
     let (image, summary) = read(path).map_err(RestoreError::Damaged)?;
     let header = create_member(image, options)?;
     Ok(BackupSummary {
@@ -110,9 +110,9 @@ pub(super) fn create_member(
     image: StateImage,
     options: &RestoreOptions,
 ) -> Result<Header, RestoreError> {
-    let node_id = check(options)?;
-    let image = renewed(image, options)?;
-    fill(&options.data_dir, node_id, &image, options).map_err(|source| {
+    let node_id = validate(options)?;
+    let image = for_new_cluster(image, options)?;
+    write_data_dir(&options.data_dir, node_id, &image, options).map_err(|source| {
         if source.kind() == io::ErrorKind::DirectoryNotEmpty {
             let dir = options.data_dir.clone();
             return RestoreError::NotEmpty { dir };
@@ -126,8 +126,8 @@ pub(super) fn create_member(
 }
 
 /// Validates the options and returns this member's id.
-fn check(options: &RestoreOptions) -> Result<NodeId, RestoreError> {
-    let invalid = |why: String| Err(RestoreError::Invalid(why));
+fn validate(options: &RestoreOptions) -> Result<NodeId, RestoreError> {
+    let invalid = |reason: String| Err(RestoreError::Invalid(reason));
     for (name, peer, api) in &options.members {
         if [name, peer, api]
             .iter()
@@ -157,16 +157,19 @@ fn check(options: &RestoreOptions) -> Result<NodeId, RestoreError> {
 
 /// The start of the new cluster's log. Term 0 has no leader, and the index differs from that of an
 /// empty cluster's first entry, so no other entry can match this position.
-fn beginning() -> LogId {
+fn first_log_id() -> LogId {
     log_id(0, 1)
 }
 
 /// Returns the image with the new membership and a bumped revision.
-fn renewed(mut image: StateImage, options: &RestoreOptions) -> Result<StateImage, RestoreError> {
+fn for_new_cluster(
+    mut image: StateImage,
+    options: &RestoreOptions,
+) -> Result<StateImage, RestoreError> {
     let nodes: BTreeMap<NodeId, RaftNode> = founders(options)
         .map(|founder| (founder.id, founder.node))
         .collect();
-    let invalid = |why: String| RestoreError::Invalid(why);
+    let invalid = |reason: String| RestoreError::Invalid(reason);
     let counters = image.state.counters();
     image.state.restore_counters(Counters {
         revision: bumped(counters.revision, options.revision_bump)?,
@@ -176,8 +179,8 @@ fn renewed(mut image: StateImage, options: &RestoreOptions) -> Result<StateImage
     let voters = vec![nodes.keys().copied().collect()];
     let membership = openraft::Membership::new(voters, nodes);
     let membership = membership.map_err(|error| invalid(error.to_string()))?;
-    image.membership = Membership::new(Some(beginning()), membership);
-    image.applied = Some(beginning());
+    image.membership = Membership::new(Some(first_log_id()), membership);
+    image.applied = Some(first_log_id());
     Ok(image)
 }
 
@@ -196,7 +199,7 @@ fn founders(options: &RestoreOptions) -> impl Iterator<Item = Founder> {
         .zip(&options.members)
         .map(|(id, (name, peer_addr, api_addr))| Founder {
             id,
-            nonce: digest::words(options.cluster_id, [&name[..]].into_iter()),
+            nonce: digest::strings(options.cluster_id, [&name[..]].into_iter()),
             node: RaftNode {
                 name: name.clone(),
                 peer_addr: peer_addr.clone(),
@@ -207,7 +210,7 @@ fn founders(options: &RestoreOptions) -> impl Iterator<Item = Founder> {
 
 /// Writes the data directory. The identity comes last, because the directory is not valid without
 /// it.
-fn fill(
+fn write_data_dir(
     dir: &Path,
     node_id: NodeId,
     image: &StateImage,

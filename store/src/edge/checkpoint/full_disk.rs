@@ -28,17 +28,17 @@ pub(super) fn write(
     other: Option<&dyn GenerationStorage>,
     before: Option<&StateImage>,
 ) -> CheckpointWriteResult {
-    let mut result = attempt(target, image, changed);
+    let mut result = try_write(target, image, changed);
     let lacks_space = |result: &io::Result<()>| result.as_ref().is_err_and(is_full);
-    if lacks_space(&result) && reserve.is_some_and(DiskReserve::give) {
+    if lacks_space(&result) && reserve.is_some_and(DiskReserve::release) {
         tracing::warn!("the disk is full: using the reserve for a checkpoint");
-        result = attempt(target, image, changed);
+        result = try_write(target, image, changed);
     }
     let cleared = lacks_space(&result)
         && target.bytes() > 0
         && other.is_some_and(|other| can_delete_target(target, image, before, other));
     if cleared {
-        result = target.clear().and_then(|()| attempt(target, image, None));
+        result = target.clear().and_then(|()| try_write(target, image, None));
     }
     CheckpointWriteResult { result, cleared }
 }
@@ -51,7 +51,7 @@ fn can_delete_target(
 ) -> bool {
     let adopt = |image| {
         let adopted = other.adopt(image, target.owner());
-        adopted.map_err(|doubt| io::Error::other(doubt.to_string()))
+        adopted.map_err(|error| io::Error::other(error.to_string()))
     };
     // Open handles on the deleted files would keep their space allocated.
     let adopted = |()| before.into_iter().chain([image]).try_for_each(adopt);
@@ -67,7 +67,7 @@ fn can_delete_target(
     }
 }
 
-fn attempt(
+fn try_write(
     target: &dyn GenerationStorage,
     image: &StateImage,
     changed: Option<&DirtyKeys>,

@@ -24,11 +24,11 @@ fn put(checkpointer: &Checkpointer, image: &mut StateImage, key: &'static str) {
     };
     let steps = image.state.apply_logged(&txn);
     image.applied = Some(log_id(1, index));
-    checkpointer.note(image, &steps, 1, 10);
+    checkpointer.record_applied(image, &steps, 1, 10);
 }
 
 #[tokio::test]
-async fn what_a_failed_checkpoint_owed_is_written_by_the_next() {
+async fn the_next_checkpoint_writes_the_changes_of_a_failed_one() {
     for action in [
         FailpointAction::Fail(io::ErrorKind::Other),
         FailpointAction::Panic,
@@ -42,13 +42,13 @@ async fn what_a_failed_checkpoint_owed_is_written_by_the_next() {
             put(&checkpointer, &mut image, key);
             checkpointer.checkpoint(image.clone()).await.unwrap();
         }
-        assert_eq!(checkpointer.purgeable(), Some(3));
+        assert_eq!(checkpointer.purgeable_index(), Some(3));
         let before = image.clone();
         put(&checkpointer, &mut image, "owed");
         faults.arm(Point::CheckpointCommit, action, Some(1));
         checkpointer.checkpoint(image.clone()).await.unwrap_err();
         assert_eq!(checkpointer.pending(), (1, 10), "still to be written");
-        assert_eq!(checkpointer.purgeable(), Some(3));
+        assert_eq!(checkpointer.purgeable_index(), Some(3));
         let held =
             Checkpointer::in_dir(dir.path(), 1, &faults, &ValueMemoryPolicy::default()).load(None);
         assert_eq!(held.unwrap().unwrap().header(1), before.header(1));
@@ -64,7 +64,7 @@ async fn what_a_failed_checkpoint_owed_is_written_by_the_next() {
 
 /// Both generations catch up to the purge point, even if there are no new changes for the second.
 #[tokio::test]
-async fn the_older_generation_catches_up_with_nothing_new() {
+async fn the_older_generation_catches_up_without_new_changes() {
     let dir = TempDir::new().unwrap();
     let checkpointer = Checkpointer::in_dir(
         dir.path(),
@@ -76,8 +76,8 @@ async fn the_older_generation_catches_up_with_nothing_new() {
     put(&checkpointer, &mut image, "a");
     for (purgeable, lags) in [(None, true), (Some(1), false), (Some(1), false)] {
         checkpointer.checkpoint(image.clone()).await.unwrap();
-        assert_eq!(checkpointer.purgeable(), purgeable);
-        assert_eq!(checkpointer.lags(), lags);
+        assert_eq!(checkpointer.purgeable_index(), purgeable);
+        assert_eq!(checkpointer.has_lagging_generation(), lags);
     }
 }
 
@@ -119,7 +119,7 @@ async fn space_is_freed_for_a_checkpoint() {
         let checkpointer =
             Checkpointer::in_dir(dir.path(), 1, &faults, &ValueMemoryPolicy::default())
                 .with_reserve(reserve);
-        checkpointer.take_reserve();
+        checkpointer.allocate_reserve();
         let mut image = StateImage::default();
         for _ in 0..case.written_before {
             put(&checkpointer, &mut image, "before");
@@ -131,8 +131,8 @@ async fn space_is_freed_for_a_checkpoint() {
         faults.arm(Point::CheckpointCommit, full, Some(case.refusals));
         let written = checkpointer.checkpoint(image.clone()).await;
         assert_eq!(written.is_ok(), case.succeeds, "{n}: {written:?}");
-        assert_eq!(checkpointer.purgeable(), case.purgeable, "{n}");
-        assert_eq!(checkpointer.wants_reserve(), case.reserve, "{n}");
+        assert_eq!(checkpointer.purgeable_index(), case.purgeable, "{n}");
+        assert_eq!(checkpointer.is_reserve_missing(), case.reserve, "{n}");
 
         // Whatever was tried, the disk holds the latest acknowledged image.
         let promised = if case.succeeds { &image } else { &before };
@@ -151,7 +151,11 @@ async fn space_is_freed_for_a_checkpoint() {
             Checkpointer::in_dir(dir.path(), 1, &faults, &ValueMemoryPolicy::default()).load(None);
         assert_eq!(held.unwrap().unwrap().header(1), image.header(1), "{n}");
         let last = image.applied_index();
-        assert_eq!(checkpointer.purgeable(), last.map(|last| last - 1), "{n}");
+        assert_eq!(
+            checkpointer.purgeable_index(),
+            last.map(|last| last - 1),
+            "{n}"
+        );
         log.close();
         log.closed().await;
     }
@@ -160,7 +164,7 @@ async fn space_is_freed_for_a_checkpoint() {
 /// On a full disk, a snapshot replaces the older generation. No handle on the old files may remain,
 /// so readers of the pre-snapshot state use the other generation's files.
 #[tokio::test]
-async fn the_state_before_a_snapshot_keeps_no_space() {
+async fn the_pre_snapshot_state_pins_no_disk_space() {
     let dir = TempDir::new().unwrap();
     let faults = Faults::default();
     let held = ValueMemoryPolicy {

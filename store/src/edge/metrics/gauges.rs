@@ -22,9 +22,9 @@ type PerPeerGauge = Family<(Label<NodeId>, Label<String>), Gauge<u64, AtomicU64>
 pub(crate) fn register(core: &ReplicaCore, registry: &mut Registry) {
     let to = registry.sub_registry_with_prefix(PREFIX);
     core.metrics.register(to);
-    state(core, to);
-    consensus(core, to);
-    let stopped = core.fault.get().is_some();
+    register_state_gauges(core, to);
+    register_raft_gauges(core, to);
+    let stopped = core.stop_cause.get().is_some();
     gauge(
         to,
         "stopped",
@@ -32,61 +32,66 @@ pub(crate) fn register(core: &ReplicaCore, registry: &mut Registry) {
         u64::from(stopped),
     );
     let alarmed = core.alarm.get().is_some();
-    let of = "1 while replicas are known to hold different states";
-    gauge(to, "diverged", of, u64::from(alarmed));
+    let help = "1 while replicas are known to hold different states";
+    gauge(to, "diverged", help, u64::from(alarmed));
 }
 
-fn gauge(to: &mut Registry, name: &str, of: &str, value: u64) {
-    to.register(name, of, ConstGauge::new(value));
+fn gauge(to: &mut Registry, name: &str, help: &str, value: u64) {
+    to.register(name, help, ConstGauge::new(value));
 }
 
-fn state(core: &ReplicaCore, to: &mut Registry) {
+fn register_state_gauges(core: &ReplicaCore, to: &mut Registry) {
     let view = core.published.view();
     let history = core.published.history_size();
     gauge(to, "items", "Objects in the store", view.len() as u64);
     gauge(to, "revision", "The store's revision", view.revision());
-    let of = "Changes kept for watchers";
-    gauge(to, "history_changes", of, history.changes as u64);
-    let of = "Upper bound on the memory used by the change history";
-    gauge(to, "history_bytes", of, history.bytes as u64);
-    let of = "The oldest revision that can still be read or watched from";
-    gauge(to, "history_oldest_revision", of, history.oldest);
-    let of = "Bytes of values in memory; the rest are read from checkpoint files";
-    gauge(to, "resident_bytes", of, core.checkpointer.resident_bytes());
+    let help = "Changes kept for watchers";
+    gauge(to, "history_changes", help, history.changes as u64);
+    let help = "Upper bound on the memory used by the change history";
+    gauge(to, "history_bytes", help, history.bytes as u64);
+    let help = "The oldest revision that can still be read or watched from";
+    gauge(to, "history_oldest_revision", help, history.oldest);
+    let help = "Bytes of values in memory; the rest are read from checkpoint files";
+    gauge(
+        to,
+        "resident_bytes",
+        help,
+        core.checkpointer.resident_bytes(),
+    );
 }
 
-fn consensus(core: &ReplicaCore, to: &mut Registry) {
+fn register_raft_gauges(core: &ReplicaCore, to: &mut Registry) {
     let metrics = core.raft.metrics();
     let now = metrics.borrow_watched();
     let index = |at: Option<crate::raft::LogId>| at.map_or(0, |at| at.index);
     let applied = core.published.progress().applied_next.saturating_sub(1);
     gauge(to, "applied_index", "The last log entry applied", applied);
     let committed = index(now.cluster_committed.max(now.local_committed));
-    let of = "The last log entry known to be committed";
-    gauge(to, "committed_index", of, committed);
+    let help = "The last log entry known to be committed";
+    gauge(to, "committed_index", help, committed);
     let purged = index(now.purged);
     let first = now.purged.map_or(0, |at| at.index + 1);
     gauge(to, "log_first_index", "The first entry in the log", first);
     let last = now.last_log_index.unwrap_or(0);
     gauge(to, "log_last_index", "The last entry in the log", last);
-    let of = "The last entry removed from the log";
-    gauge(to, "log_purged_index", of, purged);
-    let of = "The last entry in the latest checkpoint";
-    gauge(to, "checkpoint_index", of, index(now.snapshot));
+    let help = "The last entry removed from the log";
+    gauge(to, "log_purged_index", help, purged);
+    let help = "The last entry in the latest checkpoint";
+    gauge(to, "checkpoint_index", help, index(now.snapshot));
     gauge(to, "term", "The Raft term", now.vote.leader_id.term);
     let leadership = *core.leadership.borrow();
     let leads = u64::from(leadership.is_local);
     gauge(to, "is_leader", "1 while this replica is the leader", leads);
     let is_led = u64::from(leadership.leader.is_some());
-    let of = "1 while this replica knows a leader";
-    gauge(to, "has_leader", of, is_led);
-    let of = "Disk space for the log: 0 ample, 1 low, 2 exhausted";
+    let help = "1 while this replica knows a leader";
+    gauge(to, "has_leader", help, is_led);
+    let help = "Disk space for the log: 0 ample, 1 low, 2 exhausted";
     let level = match *core.space.borrow() {
         LogSpace::Ample => 0,
         LogSpace::Tight | LogSpace::Low => 1,
         LogSpace::Exhausted => 2,
     };
-    gauge(to, "log_space_level", of, level);
+    gauge(to, "log_space_level", help, level);
     let labels = |peer: NodeId| {
         let node = now.membership_config.get_node(&peer);
         let name = node.map_or_else(String::new, |node| node.name.clone());
@@ -98,8 +103,8 @@ fn consensus(core: &ReplicaCore, to: &mut Registry) {
         let lag = last.saturating_sub(index(*matched));
         behind.get_or_create(&labels(*peer)).set(lag);
     }
-    let of = "Log entries a follower has not confirmed yet; shown by the leader";
-    to.register("peer_behind_entries", of, behind);
+    let help = "Log entries a follower has not confirmed yet; shown by the leader";
+    to.register("peer_behind_entries", help, behind);
     let reach = core.published.reach.borrow();
     let reachable = PerPeerGauge::default();
     let members = now.membership_config.nodes();
@@ -107,8 +112,8 @@ fn consensus(core: &ReplicaCore, to: &mut Registry) {
         let is_here = u64::from(!reach.unreachable.contains(&node.name));
         reachable.get_or_create(&labels(*peer)).set(is_here);
     }
-    let of = "1 while this member responds to this replica";
-    to.register("peer_reachable", of, reachable);
-    let of = "1 while this replica can reach a majority and accepts writes";
-    gauge(to, "has_majority", of, u64::from(reach.majority));
+    let help = "1 while this member responds to this replica";
+    to.register("peer_reachable", help, reachable);
+    let help = "1 while this replica can reach a majority and accepts writes";
+    gauge(to, "has_majority", help, u64::from(reach.majority));
 }

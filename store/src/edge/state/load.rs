@@ -22,13 +22,13 @@ use crate::faults::Faults;
 use crate::image::{Header, StateImage};
 use crate::slot::{ItemRevisions, ItemSlot};
 use crate::state::KvState;
-use crate::values::{ValueFile, allowed};
+use crate::values::{ValueFile, value_budget};
 
 /// Decoded blocks that wait to be inserted.
-const AHEAD: usize = 8;
+const READ_AHEAD_BLOCKS: usize = 8;
 
 /// The keys of the deltas, each with its latest item and digest, or `None` if it was deleted.
-type Overlay = BTreeMap<Bytes, Option<(ItemSlot, u128)>>;
+type DeltaOverlay = BTreeMap<Bytes, Option<(ItemSlot, u128)>>;
 
 /// Puts values into memory until the budget is used up.
 #[derive(Clone, Debug)]
@@ -40,15 +40,15 @@ struct ValueLoader {
 }
 
 impl ValueLoader {
-    fn slot(&mut self, placed: &ItemWithOffset) -> (ItemSlot, u128) {
-        let item = &placed.item;
-        let numbers = ItemRevisions::of(item);
+    fn slot(&mut self, located: &ItemWithOffset) -> (ItemSlot, u128) {
+        let item = &located.item;
+        let numbers = ItemRevisions::from_item(item);
         let digest = digest::item(&item.key, &item.value, numbers);
         let slot = ItemSlot::new(&item.key, &item.value, numbers);
         let resident = self.resident + slot.resident_bytes();
         match &self.file {
             Some(file) if resident > self.resident_max => {
-                slot.evict(file, placed.offset);
+                slot.evict(file, located.offset);
             }
             Some(_) | None => self.resident = resident,
         }
@@ -56,7 +56,7 @@ impl ValueLoader {
     }
 
     /// Continues with values of this file.
-    fn from(&mut self, file: Arc<ValueFile>) -> &mut Self {
+    fn use_file(&mut self, file: Arc<ValueFile>) -> &mut Self {
         self.file = Some(file);
         self
     }
@@ -74,33 +74,35 @@ pub(super) fn load(
         .list
         .split_first()
         .ok_or_else(|| GenerationError("its manifest lists no files".into()))?;
-    let open =
-        |file: &ManifestFile| StateFileReader::open(&dir.join(file.name()), faults).map_err(doubt);
+    let open = |file: &ManifestFile| {
+        StateFileReader::open(&dir.join(file.name()), faults).map_err(generation_error)
+    };
     let values = |file: &ManifestFile| {
         let opened = values(&dir.join(file.name()));
         opened
             .map_err(|error| GenerationError(format!("{} cannot be opened: {error}", file.name())))
     };
-    let mut overlay = Overlay::new();
+    let mut overlay = DeltaOverlay::new();
     let mut requests = None;
-    let mut filling = ValueLoader {
+    let mut loader = ValueLoader {
         resident: 0,
-        resident_max: allowed(bytes_max, manifest.header.items as usize),
+        resident_max: value_budget(bytes_max, manifest.header.items as usize),
         file: None,
     };
     for file in deltas.iter().rev() {
-        let filling = filling.from(values(file)?);
-        let (trailer, found) = lay_over(open(file)?, &mut overlay, filling).map_err(doubt)?;
-        expect(file, &trailer)?;
+        let loader = loader.use_file(values(file)?);
+        let (trailer, found) =
+            add_delta(open(file)?, &mut overlay, loader).map_err(generation_error)?;
+        check_matches_manifest(file, &trailer)?;
         // Each file has all requests that were remembered when it was written, so only the newest
         // counts.
         requests.get_or_insert(found);
     }
-    let mut image = manifest.header.begin();
-    let filling = filling.from(values(base)?);
-    let merged = merge(open(base)?, overlay, filling, &mut image.state);
-    let (trailer, found) = merged.map_err(doubt)?;
-    expect(base, &trailer)?;
+    let mut image = manifest.header.empty_image();
+    let loader = loader.use_file(values(base)?);
+    let merged = merge(open(base)?, overlay, loader, &mut image.state);
+    let (trailer, found) = merged.map_err(generation_error)?;
+    check_matches_manifest(base, &trailer)?;
     finish(image, requests.unwrap_or(found), &manifest.header).map_err(GenerationError)
 }
 
@@ -111,12 +113,12 @@ pub(crate) fn load_file(
 ) -> Result<(StateImage, Trailer), ArchiveCorruption> {
     let mut image = StateImage::default();
     let reader = StateFileReader::open(path, faults)?;
-    let mut filling = ValueLoader {
+    let mut loader = ValueLoader {
         resident: 0,
         resident_max: u64::MAX,
         file: None,
     };
-    let merged = merge(reader, Overlay::new(), &mut filling, &mut image.state);
+    let merged = merge(reader, DeltaOverlay::new(), &mut loader, &mut image.state);
     let (trailer, requests) = merged?;
     let wrong = |flaw| ArchiveCorruption {
         file: path.to_owned(),
@@ -132,8 +134,8 @@ pub(crate) fn load_file(
     let header = trailer.header.clone();
     image.applied = header.applied;
     image.membership = header.membership.clone();
-    let image =
-        finish(image, requests, &header).map_err(|why| wrong(ArchiveDefect::Contents(why)))?;
+    let image = finish(image, requests, &header)
+        .map_err(|reason| wrong(ArchiveDefect::Contents(reason)))?;
     Ok((image, trailer))
 }
 
@@ -149,17 +151,17 @@ fn finish(
 }
 
 /// Adds the keys of this delta that no newer one has. Returns its requests.
-fn lay_over(
+fn add_delta(
     reader: StateFileReader<'_>,
-    overlay: &mut Overlay,
-    filling: &mut ValueLoader,
+    overlay: &mut DeltaOverlay,
+    loader: &mut ValueLoader,
 ) -> Result<(Trailer, Vec<DedupeRecord>), ArchiveCorruption> {
     let mut requests = Vec::new();
-    let trailer = reader.each(|block| {
+    let trailer = reader.for_each_block(|block| {
         match block {
-            DecodedBlock::Items(items) => items.iter().for_each(|placed| {
-                let entry = overlay.entry(placed.item.key.clone());
-                entry.or_insert_with(|| Some(filling.slot(placed)));
+            DecodedBlock::Items(items) => items.iter().for_each(|located| {
+                let entry = overlay.entry(located.item.key.clone());
+                entry.or_insert_with(|| Some(loader.slot(located)));
             }),
             DecodedBlock::Deleted(keys) => keys.into_iter().for_each(|key| {
                 overlay.entry(key).or_insert(None);
@@ -175,25 +177,25 @@ fn lay_over(
 /// Fills the state with the base and the overlay's changes. Returns the base's requests.
 fn merge(
     base: StateFileReader<'_>,
-    overlay: Overlay,
-    filling: &mut ValueLoader,
+    overlay: DeltaOverlay,
+    loader: &mut ValueLoader,
     state: &mut KvState,
 ) -> Result<(Trailer, Vec<DedupeRecord>), ArchiveCorruption> {
     std::thread::scope(|scope| {
-        let (sender, receiver) = sync_channel(AHEAD);
+        let (sender, receiver) = sync_channel(READ_AHEAD_BLOCKS);
         let reading = scope.spawn(move || read_base(base, &sender));
         let mut changes = overlay.into_iter().peekable();
-        for placed in receiver.into_iter().flatten() {
-            let placed: ItemWithOffset = placed;
+        for located in receiver.into_iter().flatten() {
+            let located: ItemWithOffset = located;
             let mut replaced = false;
-            while let Some((key, change)) = changes.next_if(|(key, _)| *key <= placed.item.key) {
-                replaced |= key == placed.item.key;
+            while let Some((key, change)) = changes.next_if(|(key, _)| *key <= located.item.key) {
+                replaced |= key == located.item.key;
                 if let Some((slot, digest)) = change {
                     state.restore(slot, digest);
                 }
             }
             if !replaced {
-                let (slot, digest) = filling.slot(&placed);
+                let (slot, digest) = loader.slot(&located);
                 state.restore(slot, digest);
             }
         }
@@ -211,7 +213,7 @@ fn read_base(
     items: &SyncSender<Vec<ItemWithOffset>>,
 ) -> Result<(Trailer, Vec<DedupeRecord>), ArchiveCorruption> {
     let mut requests = Vec::new();
-    let trailer = base.each(|block| {
+    let trailer = base.for_each_block(|block| {
         match block {
             // The receiver lives until this thread has ended.
             DecodedBlock::Items(found) => drop(items.send(found)),
@@ -227,7 +229,7 @@ fn read_base(
 }
 
 /// Checks that the file is the one that the manifest names.
-fn expect(file: &ManifestFile, trailer: &Trailer) -> Result<(), GenerationError> {
+fn check_matches_manifest(file: &ManifestFile, trailer: &Trailer) -> Result<(), GenerationError> {
     let whole = file.kind == ManifestFileKind::Base;
     if trailer.whole == whole && trailer.header.digest == file.digest {
         Ok(())
@@ -240,6 +242,6 @@ fn expect(file: &ManifestFile, trailer: &Trailer) -> Result<(), GenerationError>
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn doubt(damage: ArchiveCorruption) -> GenerationError {
-    GenerationError(damage.describe())
+fn generation_error(corruption: ArchiveCorruption) -> GenerationError {
+    GenerationError(corruption.describe())
 }

@@ -95,7 +95,7 @@ impl GenerationManifest {
     /// Returns false when the deltas are so large that a new base is due. With a limit of half the
     /// base, each changed byte is written about three times, and a start reads at most 1.5 times
     /// the state.
-    pub(super) fn takes_deltas(&self) -> bool {
+    pub(super) fn accepts_deltas(&self) -> bool {
         let (deltas, bases): (Vec<_>, Vec<_>) = self
             .list
             .iter()

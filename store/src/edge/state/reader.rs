@@ -5,8 +5,8 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use crate::archive::{
-    ArchiveBlockHeader, ArchiveCorruption, ArchiveDefect, DecodedBlock, HEAD_BYTES, PROLOGUE_BYTES,
-    Scan, Trailer, check_prologue,
+    ArchiveBlockHeader, ArchiveCorruption, ArchiveDefect, DecodedBlock, HEADER_BYTES,
+    PROLOGUE_BYTES, Scan, Trailer, check_prologue,
 };
 use crate::faults::{Faults, Point};
 
@@ -19,7 +19,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub(super) struct StateFileReader<'a> {
     path: PathBuf,
     file: BufReader<File>,
-    left: u64,
+    remaining: u64,
     scan: Scan,
     /// Reused for each block.
     payload: Vec<u8>,
@@ -35,35 +35,35 @@ impl<'a> StateFileReader<'a> {
             flaw,
         };
         let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
-        let (left, file) = opened.map_err(|error| at_start(unreadable(&error)))?;
+        let (remaining, file) = opened.map_err(|error| at_start(unreadable(&error)))?;
         let mut reader = Self {
             path: path.to_owned(),
             file: BufReader::with_capacity(BUFFER_BYTES, file),
-            left,
+            remaining,
             scan: Scan::new(),
             payload: Vec::new(),
             faults,
         };
         let mut prologue = [0; PROLOGUE_BYTES];
         reader
-            .fill(&mut prologue)
+            .read_exact(&mut prologue)
             .and_then(|()| check_prologue(&prologue))
             .map_err(at_start)?;
         Ok(reader)
     }
 
-    /// Passes every block but the last to `take`. Returns the last once the file is complete.
-    pub(super) fn each(
+    /// Passes every block but the last to `visit`. Returns the last once the file is complete.
+    pub(super) fn for_each_block(
         mut self,
-        mut take: impl FnMut(DecodedBlock) -> Result<(), ArchiveDefect>,
+        mut visit: impl FnMut(DecodedBlock) -> Result<(), ArchiveDefect>,
     ) -> Result<Trailer, ArchiveCorruption> {
         loop {
             let (offset, block) = (self.scan.offset(), self.scan.ordinal());
             let found = self.next().and_then(|found| match found {
-                DecodedBlock::End(trailer) => self.complete(*trailer).map(Some),
+                DecodedBlock::End(trailer) => self.check_end(*trailer).map(Some),
                 other @ (DecodedBlock::Items(_)
                 | DecodedBlock::Deleted(_)
-                | DecodedBlock::Requests(_)) => take(other).map(|()| None),
+                | DecodedBlock::Requests(_)) => visit(other).map(|()| None),
             });
             match found {
                 Ok(Some(trailer)) => return Ok(trailer),
@@ -84,32 +84,32 @@ impl<'a> StateFileReader<'a> {
         self.faults
             .hit(Point::CheckpointRead)
             .map_err(|error| unreadable(&error))?;
-        let mut raw = [0; HEAD_BYTES];
-        self.fill(&mut raw)?;
+        let mut raw = [0; HEADER_BYTES];
+        self.read_exact(&mut raw)?;
         let head = ArchiveBlockHeader::new(raw);
         // A damaged length must not allocate gigabytes.
-        if u64::from(head.len()) > self.left {
+        if u64::from(head.len()) > self.remaining {
             return Err(ArchiveDefect::Truncated);
         }
         let mut payload = std::mem::take(&mut self.payload);
         payload.resize(head.len() as usize, 0);
-        self.fill(&mut payload)?;
-        let block = self.scan.block(head, &payload);
+        self.read_exact(&mut payload)?;
+        let block = self.scan.decode_block(head, &payload);
         self.payload = payload;
         block
     }
 
-    fn complete(&self, trailer: Trailer) -> Result<Trailer, ArchiveDefect> {
-        if self.left == 0 {
+    fn check_end(&self, trailer: Trailer) -> Result<Trailer, ArchiveDefect> {
+        if self.remaining == 0 {
             Ok(trailer)
         } else {
             Err(ArchiveDefect::Trailing)
         }
     }
 
-    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), ArchiveDefect> {
-        self.left = self
-            .left
+    fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), ArchiveDefect> {
+        self.remaining = self
+            .remaining
             .checked_sub(bytes.len() as u64)
             .ok_or(ArchiveDefect::Truncated)?;
         self.file.read_exact(bytes).map_err(|error| {

@@ -15,7 +15,7 @@ use crate::edge::state::{ChangedKeys, GenerationError};
 use crate::faults::Faults;
 use crate::image::StateImage;
 use crate::slot::{ItemRevisions, ResidentValue};
-use crate::values::{OnValueReadError, ReadAt, ValueFile, allowed};
+use crate::values::{OnValueReadError, ReadAt, ValueFile, value_budget};
 
 /// Values to examine between two throttling sleeps.
 const EVICT_BATCH: usize = 4096;
@@ -24,7 +24,7 @@ const EVICT_BATCH: usize = 4096;
 #[derive(Clone)]
 pub(crate) struct ValueMemoryPolicy {
     pub(crate) bytes_max: u64,
-    pub(crate) on_unread: OnValueReadError,
+    pub(crate) on_read_error: OnValueReadError,
     /// Drops values that went to disk.
     pub(crate) drop_freed: Arc<dyn Fn(Vec<ResidentValue>) + Send + Sync>,
 }
@@ -34,7 +34,7 @@ impl Default for ValueMemoryPolicy {
     fn default() -> Self {
         Self {
             bytes_max: u64::MAX,
-            on_unread: Arc::new(|_unread| {}),
+            on_read_error: Arc::new(|_unread| {}),
             drop_freed: Arc::new(drop),
         }
     }
@@ -62,17 +62,17 @@ impl ReadAt for File {
 #[derive(Debug)]
 pub(super) struct GenerationValueFiles {
     owner: u64,
-    residence: ValueMemoryPolicy,
+    memory_policy: ValueMemoryPolicy,
     faults: Faults,
     opened: Mutex<Vec<(PathBuf, Weak<ValueFile>)>>,
 }
 
 impl GenerationValueFiles {
-    pub(super) fn new(residence: ValueMemoryPolicy, faults: Faults) -> Self {
+    pub(super) fn new(memory_policy: ValueMemoryPolicy, faults: Faults) -> Self {
         static OWNERS: AtomicU64 = AtomicU64::new(0);
         Self {
             owner: OWNERS.fetch_add(1, Ordering::Relaxed),
-            residence,
+            memory_policy,
             faults,
             opened: Mutex::default(),
         }
@@ -83,7 +83,7 @@ impl GenerationValueFiles {
     }
 
     pub(super) fn bytes_max(&self) -> u64 {
-        self.residence.bytes_max
+        self.memory_policy.bytes_max
     }
 
     pub(super) fn open(&self, path: &Path) -> io::Result<Arc<ValueFile>> {
@@ -92,7 +92,7 @@ impl GenerationValueFiles {
             path.display().to_string(),
             self.owner,
             self.faults.clone(),
-            Arc::clone(&self.residence.on_unread),
+            Arc::clone(&self.memory_policy.on_read_error),
         );
         let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
         opened.retain(|(_, file)| file.strong_count() > 0);
@@ -102,7 +102,7 @@ impl GenerationValueFiles {
 
     /// Returns true if a reader of an earlier state still needs the file. It may then be unlinked,
     /// but not truncated.
-    pub(super) fn is_read(&self, path: &Path) -> bool {
+    pub(super) fn is_in_use(&self, path: &Path) -> bool {
         let opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
         opened
             .iter()
@@ -110,17 +110,17 @@ impl GenerationValueFiles {
     }
 
     /// Evicts values over the budget to this newly written file, and redirects values from the
-    /// files that it replaces. Calls `rest` between batches.
+    /// files that it replaces. Calls `throttle` between batches.
     pub(super) fn evict(
         &self,
         path: &Path,
         image: &StateImage,
         changed: ChangedKeys<'_>,
-        rest: impl Fn(),
+        throttle: impl Fn(),
     ) -> io::Result<()> {
         let file = self.open(path)?;
         let (resident, mut freed) = (image.state.resident(), Vec::new());
-        let allowed = allowed(self.residence.bytes_max, image.state.view().len());
+        let allowed = value_budget(self.memory_policy.bytes_max, image.state.view().len());
         for (n, (slot, offset)) in value_offsets(image.state.view(), changed).enumerate() {
             if (resident.bytes() > allowed || slot.is_read_from(self.owner))
                 && let Some(value) = slot.evict(&file, offset)
@@ -129,11 +129,11 @@ impl GenerationValueFiles {
                 freed.push(value);
             }
             if n % EVICT_BATCH == EVICT_BATCH - 1 {
-                (self.residence.drop_freed)(std::mem::take(&mut freed));
-                rest();
+                (self.memory_policy.drop_freed)(std::mem::take(&mut freed));
+                throttle();
             }
         }
-        (self.residence.drop_freed)(freed);
+        (self.memory_policy.drop_freed)(freed);
         Ok(())
     }
 
@@ -146,30 +146,30 @@ impl GenerationValueFiles {
         dir: &Path,
         manifest: &GenerationManifest,
     ) -> Result<(), GenerationError> {
-        let doubt = |text: String| GenerationError(text);
+        let cause = |text: String| GenerationError(text);
         let view = image.state.view();
         for listed in manifest.files() {
             let path = dir.join(listed);
-            let file = self.open(&path).map_err(|error| doubt(error.to_string()))?;
+            let file = self.open(&path).map_err(|error| cause(error.to_string()))?;
             let reader = StateFileReader::open(&path, &self.faults)
-                .map_err(|flaw| doubt(flaw.describe()))?;
-            let read = reader.each(|block| {
+                .map_err(|flaw| cause(flaw.describe()))?;
+            let read = reader.for_each_block(|block| {
                 if let DecodedBlock::Items(items) = block {
-                    for placed in items {
-                        let slot = view.slot(&placed.item.key).filter(|slot| {
+                    for located in items {
+                        let slot = view.slot(&located.item.key).filter(|slot| {
                             slot.is_read_from(from)
-                                && slot.numbers() == ItemRevisions::of(&placed.item)
+                                && slot.revisions() == ItemRevisions::from_item(&located.item)
                         });
-                        slot.and_then(|slot| slot.evict(&file, placed.offset));
+                        slot.and_then(|slot| slot.evict(&file, located.offset));
                     }
                 }
                 Ok(())
             });
-            read.map_err(|flaw| doubt(flaw.describe()))?;
+            read.map_err(|flaw| cause(flaw.describe()))?;
         }
         match view.iter().find(|slot| slot.is_read_from(from)) {
             None => Ok(()),
-            Some(slot) => Err(doubt(format!("{slot:?} is not in both checkpoints"))),
+            Some(slot) => Err(cause(format!("{slot:?} is not in both checkpoints"))),
         }
     }
 }

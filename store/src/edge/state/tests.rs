@@ -25,11 +25,11 @@ struct GenerationFixture {
 
 impl GenerationFixture {
     fn new() -> Self {
-        Self::holding(u64::MAX)
+        Self::with_budget(u64::MAX)
     }
 
     /// Keeps up to this many bytes of values in memory.
-    fn holding(bytes_max: u64) -> Self {
+    fn with_budget(bytes_max: u64) -> Self {
         let (dir, faults) = (TempDir::new().unwrap(), Faults::default());
         let held = ValueMemoryPolicy {
             bytes_max,
@@ -75,13 +75,13 @@ impl GenerationFixture {
         }]);
     }
 
-    fn full(&mut self) -> io::Result<()> {
+    fn write_full(&mut self) -> io::Result<()> {
         self.state
             .write(&self.image, None)
             .map(|()| self.changed.clear())
     }
 
-    fn delta(&mut self) -> io::Result<()> {
+    fn write_delta(&mut self) -> io::Result<()> {
         self.state
             .write(&self.image, Some(&self.changed))
             .map(|()| self.changed.clear())
@@ -91,7 +91,7 @@ impl GenerationFixture {
         self.state.load()
     }
 
-    fn holds(&self, image: &StateImage) {
+    fn assert_holds(&self, image: &StateImage) {
         let held = self.loaded().unwrap().unwrap();
         assert_eq!(held.header(CLUSTER), image.header(CLUSTER));
         assert!(
@@ -111,7 +111,7 @@ impl GenerationFixture {
     }
 
     /// Checks that no more than this is in memory.
-    fn within(&self, bytes_max: u64) {
+    fn assert_resident_within(&self, bytes_max: u64) {
         let (state, slots) = (&self.image.state, self.image.state.view().iter());
         let resident: u64 = slots.map(crate::slot::ItemSlot::resident_bytes).sum();
         assert_eq!(state.resident().bytes(), resident);
@@ -137,7 +137,7 @@ impl GenerationFixture {
 }
 
 #[test]
-fn nothing_written_is_nothing_held() {
+fn an_unwritten_generation_is_empty() {
     let place = GenerationFixture::new();
     assert!(place.loaded().unwrap().is_none());
     assert!(place.state.peek().unwrap().is_none());
@@ -154,16 +154,16 @@ fn values_of_all_sizes_survive_full_and_delta() {
     ] {
         place.put(key, vec![7; size]);
     }
-    place.full().unwrap();
-    place.holds(&place.image);
+    place.write_full().unwrap();
+    place.assert_holds(&place.image);
     place.put("small", vec![8; 5 << 20]);
     place.put("large", "");
     place.put("first", vec![1; 250_000]);
     place.put("zlast", vec![1; 250_000]);
     place.delete("none");
     place.delete("never");
-    place.delta().unwrap();
-    place.holds(&place.image);
+    place.write_delta().unwrap();
+    place.assert_holds(&place.image);
     assert_eq!(place.files(), ["base.1", "delta.2", "manifest"]);
 }
 
@@ -171,40 +171,40 @@ fn values_of_all_sizes_survive_full_and_delta() {
 fn heavy_deltas_are_merged_into_a_new_base() {
     let mut place = GenerationFixture::new();
     place.put("base", vec![0; 10_000]);
-    place.full().unwrap();
+    place.write_full().unwrap();
     for n in 0..3_u8 {
         place.put(&format!("k{n}"), vec![n; 2_000]);
-        place.delta().unwrap();
-        place.holds(&place.image);
+        place.write_delta().unwrap();
+        place.assert_holds(&place.image);
     }
     assert_eq!(
         place.files(),
         ["base.1", "delta.2", "delta.3", "delta.4", "manifest"]
     );
     place.put("more", "x");
-    place.delta().unwrap();
+    place.write_delta().unwrap();
     assert_eq!(place.files(), ["base.5", "manifest"]);
-    place.holds(&place.image);
+    place.assert_holds(&place.image);
 }
 
 #[test]
 fn many_deltas_are_merged_into_a_new_base() {
     let mut place = GenerationFixture::new();
     place.put("base", vec![0; 1 << 20]);
-    place.full().unwrap();
+    place.write_full().unwrap();
     for n in 0..64 {
         place.put("k", format!("{n}"));
-        place.delta().unwrap();
+        place.write_delta().unwrap();
     }
     assert_eq!(place.files().len(), 66);
-    place.holds(&place.image);
+    place.assert_holds(&place.image);
     place.put("k", "merged");
-    place.delta().unwrap();
+    place.write_delta().unwrap();
     assert_eq!(place.files(), ["base.66", "manifest"]);
 }
 
 #[test]
-fn a_failed_write_leaves_the_image_held_before() {
+fn a_failed_write_keeps_the_previous_image() {
     let full = FailpointAction::Fail(io::ErrorKind::StorageFull);
     for point in [
         Point::CheckpointWrite,
@@ -214,21 +214,25 @@ fn a_failed_write_leaves_the_image_held_before() {
         let mut place = GenerationFixture::new();
         place.put("a", "1");
         place.put("large", vec![3; 600_000]);
-        place.full().unwrap();
+        place.write_full().unwrap();
         place.put("b", "2");
-        place.delta().unwrap();
+        place.write_delta().unwrap();
         let (before, files) = (place.image.clone(), place.files());
         for whole in [true, false] {
             place.put("a", vec![1; 300_000]);
             place.delete("b");
             place.faults.arm(point, full, Some(1));
-            let failed = if whole { place.full() } else { place.delta() };
+            let failed = if whole {
+                place.write_full()
+            } else {
+                place.write_delta()
+            };
             assert_eq!(failed.unwrap_err().kind(), io::ErrorKind::StorageFull);
-            place.holds(&before);
+            place.assert_holds(&before);
             assert_eq!(place.files(), files, "{point}: the partial file is gone");
         }
-        place.delta().unwrap();
-        place.holds(&place.image);
+        place.write_delta().unwrap();
+        place.assert_holds(&place.image);
     }
 }
 
@@ -236,27 +240,27 @@ fn a_failed_write_leaves_the_image_held_before() {
 fn leftovers_of_a_crash_do_not_matter() {
     let mut place = GenerationFixture::new();
     place.put("a", "1");
-    place.full().unwrap();
+    place.write_full().unwrap();
     for leftover in ["delta.2", "base.9", "manifest.new"] {
         fs::write(place.path().join(leftover), "half a file").unwrap();
     }
-    place.holds(&place.image);
+    place.assert_holds(&place.image);
     place.put("a", "2");
-    place.delta().unwrap();
-    place.holds(&place.image);
+    place.write_delta().unwrap();
+    place.assert_holds(&place.image);
     assert_eq!(place.files(), ["base.1", "delta.2", "manifest"]);
 }
 
 #[test]
-fn damage_anywhere_is_a_doubt_and_never_a_wrong_image() {
+fn corruption_gives_an_error_and_never_a_wrong_image() {
     let mut place = GenerationFixture::new();
     for n in 0..40_u8 {
         place.put(&format!("key-{n}"), vec![n; 100]);
     }
-    place.full().unwrap();
+    place.write_full().unwrap();
     place.put("key-3", "changed");
     place.delete("key-4");
-    place.delta().unwrap();
+    place.write_delta().unwrap();
     for name in ["base.1", "delta.2", "manifest"] {
         let path = place.path().join(name);
         let whole = fs::read(&path).unwrap();
@@ -277,63 +281,63 @@ fn damage_anywhere_is_a_doubt_and_never_a_wrong_image() {
             assert!(place.loaded().is_err(), "{name}: gone");
         }
         fs::write(&path, &whole).unwrap();
-        place.holds(&place.image);
+        place.assert_holds(&place.image);
     }
 }
 
 #[test]
-fn files_exchanged_for_others_are_found() {
+fn swapped_files_are_detected() {
     let [one, other] = ["1", "2"].map(|value| {
         let mut place = GenerationFixture::new();
         place.put("base", vec![0; 10_000]);
-        place.full().unwrap();
+        place.write_full().unwrap();
         place.put("k", value);
-        place.delta().unwrap();
+        place.write_delta().unwrap();
         place
     });
     let [here, there] = [&one, &other].map(|place| place.path().join("delta.2"));
     let [mine, foreign] = [&here, &there].map(|path| fs::read(path).unwrap());
     assert_eq!(mine.len(), foreign.len());
     fs::write(&here, foreign).unwrap();
-    let doubt = one.loaded().unwrap_err().to_string();
-    assert!(doubt.contains("not the file its manifest names"), "{doubt}");
+    let error = one.loaded().unwrap_err().to_string();
+    assert!(error.contains("not the file its manifest names"), "{error}");
 }
 
 #[test]
-fn what_is_damaged_is_named_and_set_aside_by_the_next_write() {
+fn corruption_is_reported_and_set_aside_by_the_next_write() {
     let mut place = GenerationFixture::new();
     place.put("a", vec![5; 400_000]);
     place.put("b", vec![6; 400_000]);
-    place.full().unwrap();
+    place.write_full().unwrap();
     let path = place.path().join("base.1");
     let mut bytes = fs::read(&path).unwrap();
     bytes[500_000] ^= 1;
     fs::write(&path, bytes).unwrap();
-    let doubt = place.loaded().unwrap_err().to_string();
-    assert!(doubt.contains("base.1 is damaged at byte 4000"), "{doubt}");
-    assert!(doubt.contains("(block 1)"), "{doubt}");
+    let error = place.loaded().unwrap_err().to_string();
+    assert!(error.contains("base.1 is damaged at byte 4000"), "{error}");
+    assert!(error.contains("(block 1)"), "{error}");
     fs::write(place.path().join("manifest"), "garbage").unwrap();
-    place.delta().unwrap();
-    place.holds(&place.image);
+    place.write_delta().unwrap();
+    place.assert_holds(&place.image);
     assert!(place.dir.path().join("state-a.bad-1").exists());
 }
 
 #[test]
-fn reads_that_fail_are_doubts() {
+fn failed_reads_are_errors() {
     let mut place = GenerationFixture::new();
     place.put("a", "1");
-    place.full().unwrap();
+    place.write_full().unwrap();
     let broken = FailpointAction::Fail(io::ErrorKind::Other);
     place.faults.arm(Point::CheckpointRead, broken, Some(1));
     assert!(place.loaded().is_err());
-    place.holds(&place.image);
+    place.assert_holds(&place.image);
 }
 
 #[test]
-fn another_clusters_directory_is_a_doubt() {
+fn another_clusters_directory_is_rejected() {
     let mut place = GenerationFixture::new();
     place.put("a", "1");
-    place.full().unwrap();
+    place.write_full().unwrap();
     let (faults, held) = (Faults::default(), ValueMemoryPolicy::default());
     let foreign = StateDir::new(place.path(), CLUSTER + 1, faults, held);
     assert!(foreign.peek().is_err());
@@ -342,10 +346,10 @@ fn another_clusters_directory_is_a_doubt() {
 
 /// Random changes, deletions, checkpoints, failures and reloads must give what a plain run gives.
 #[test]
-fn random_histories_are_held() {
+fn random_histories_round_trip() {
     for (seed, bytes_max) in [(1, 0), (2, 0), (3, 4_000), (4, 600_000), (5, u64::MAX)] {
         let mut random = XorShiftRng(seed);
-        let mut place = GenerationFixture::holding(bytes_max);
+        let mut place = GenerationFixture::with_budget(bytes_max);
         let mut held: Option<StateImage> = None;
         for step in 0..300 {
             let key = format!("key-{}", random.below(40));
@@ -364,54 +368,54 @@ fn random_histories_are_held() {
                     },
                 }),
                 9 => {
-                    place.delta().unwrap();
+                    place.write_delta().unwrap();
                     held = Some(place.image.clone());
                 }
                 10 if random.below(6) == 0 => {
-                    place.full().unwrap();
+                    place.write_full().unwrap();
                     held = Some(place.image.clone());
                 }
                 10 => {
                     let fail = FailpointAction::Fail(io::ErrorKind::StorageFull);
                     place.faults.arm(Point::CheckpointWrite, fail, Some(1));
-                    place.delta().unwrap_err();
+                    place.write_delta().unwrap_err();
                 }
                 _ => match &held {
-                    Some(held) => place.holds(held),
+                    Some(held) => place.assert_holds(held),
                     None => assert!(place.loaded().unwrap().is_none(), "seed {seed}"),
                 },
             }
         }
-        place.delta().unwrap();
-        place.holds(&place.image);
-        place.within(bytes_max);
+        place.write_delta().unwrap();
+        place.assert_holds(&place.image);
+        place.assert_resident_within(bytes_max);
     }
 }
 
 #[test]
-fn values_that_are_too_many_are_read_from_the_files() {
-    let mut place = GenerationFixture::holding(1_300);
+fn values_over_the_budget_are_read_from_the_files() {
+    let mut place = GenerationFixture::with_budget(1_300);
     for n in 0..10 {
         place.put(&format!("key-{n}"), vec![n; 100]);
     }
     let before = place.image.clone();
-    place.full().unwrap();
-    place.within(400);
+    place.write_full().unwrap();
+    place.assert_resident_within(400);
     assert_eq!(place.read_from("base.1"), 8);
     place.put("key-0", "new");
     place.put("key-9", vec![9; 120]);
     place.delete("key-1");
-    place.delta().unwrap();
-    place.within(400);
+    place.write_delta().unwrap();
+    place.assert_resident_within(400);
     assert_eq!(place.read_from("base.1"), 6, "without those that changed");
-    place.holds(&place.image);
+    place.assert_holds(&place.image);
     // An earlier view still shows its values.
     let earlier = before.state.view().prefix(b"");
     let expected = (0..10).map(|n| Bytes::from(vec![n; 100]));
     assert!(earlier.map(|item| item.value).eq(expected));
     // All values in files move to the new base, and the old files go.
-    place.full().unwrap();
-    place.holds(&place.image);
+    place.write_full().unwrap();
+    place.assert_holds(&place.image);
     assert_eq!(place.files(), ["base.3", "manifest"]);
     let left = place.read_from("base.1") + place.read_from("delta.2");
     assert_eq!((left, place.read_from("base.3")), (0, 7));
@@ -419,19 +423,19 @@ fn values_that_are_too_many_are_read_from_the_files() {
         !place
             .state
             .value_files
-            .is_read(&place.path().join("base.1"))
+            .is_in_use(&place.path().join("base.1"))
     );
 }
 
 /// Values of a state that is no longer the latest, after a peer's snapshot for example.
 #[test]
-fn a_file_that_is_still_read_is_not_cut() {
-    let mut place = GenerationFixture::holding(0);
+fn a_file_in_use_is_not_truncated() {
+    let mut place = GenerationFixture::with_budget(0);
     place.put("key", vec![1; 9 << 20]);
-    place.full().unwrap();
+    place.write_full().unwrap();
     let before = std::mem::take(&mut place.image);
     place.put("other", "value");
-    place.full().unwrap();
+    place.write_full().unwrap();
     assert_eq!(place.files(), ["base.2", "manifest"]);
     let item = before.state.view().get(b"key").unwrap();
     assert_eq!(item.value, vec![1; 9 << 20]);
@@ -439,7 +443,7 @@ fn a_file_that_is_still_read_is_not_cut() {
 
 #[test]
 fn values_move_to_the_other_generation() {
-    let mut place = GenerationFixture::holding(0);
+    let mut place = GenerationFixture::with_budget(0);
     let held = ValueMemoryPolicy {
         bytes_max: 0,
         ..ValueMemoryPolicy::default()
@@ -448,7 +452,7 @@ fn values_move_to_the_other_generation() {
     let other = StateDir::new(path, CLUSTER, Faults::default(), held);
     place.put("both", vec![1; 100]);
     place.put("changed", "old");
-    place.full().unwrap();
+    place.write_full().unwrap();
     other.write(&place.image, None).unwrap();
     place.put("changed", "new");
     let changed = DirtyKeys::from([b"changed"[..].into()]);
@@ -467,7 +471,7 @@ fn values_move_to_the_other_generation() {
     assert_eq!(values, [Bytes::from(vec![1; 100]), "new".into()]);
     // A value that the other generation lacks cannot move there.
     place.put("only", "here");
-    place.full().unwrap();
+    place.write_full().unwrap();
     other.adopt(&place.image, place.state.owner()).unwrap_err();
 }
 
@@ -477,7 +481,7 @@ fn a_corrupt_value_is_reported() {
     let teller = std::sync::Arc::clone(&reported);
     let held = ValueMemoryPolicy {
         bytes_max: 0,
-        on_unread: std::sync::Arc::new(move |unread| {
+        on_read_error: std::sync::Arc::new(move |unread| {
             teller.lock().unwrap().push(unread.to_string());
         }),
         ..ValueMemoryPolicy::default()
@@ -486,7 +490,7 @@ fn a_corrupt_value_is_reported() {
     place.state = StateDir::new(place.path(), CLUSTER, place.faults.clone(), held);
     place.put("a", vec![1; 1000]);
     place.put("b", vec![2; 1000]);
-    place.full().unwrap();
+    place.write_full().unwrap();
     let path = place.path().join("base.1");
     let mut bytes = fs::read(&path).unwrap();
     let at = bytes.windows(9).position(|nine| nine == [2; 9]).unwrap();
@@ -504,7 +508,7 @@ fn a_corrupt_value_is_reported() {
         "{text}"
     );
     // Nor is the value copied into another file.
-    place.full().unwrap_err();
+    place.write_full().unwrap_err();
     assert_eq!(place.files(), ["base.1", "manifest"]);
     place.faults.arm(
         Point::ValueRead,

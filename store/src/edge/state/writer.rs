@@ -17,22 +17,22 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Dirty pages never exceed this, because the log's fdatasync would have to wait for them.
 const UNSYNCED_BYTES: usize = 512 << 10;
 /// Sleep after each sync, as a multiple of the sync's duration.
-const REST: u32 = 3;
+const SLEEP_FACTOR: u32 = 3;
 /// Maximum sleep between two syncs.
-const REST_MAX: Duration = Duration::from_millis(50);
+const SLEEP_MAX: Duration = Duration::from_millis(50);
 
 /// Throttles checkpoint writes to a quarter of the disk's time, unless they are urgent.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CheckpointThrottle(Arc<AtomicBool>);
 
 impl CheckpointThrottle {
-    pub(crate) fn hurry(&self, hurry: bool) {
+    pub(crate) fn set_urgent(&self, hurry: bool) {
         self.0.store(hurry, Ordering::Relaxed);
     }
 
-    pub(super) fn rest(&self, worked: Duration) {
+    pub(super) fn sleep_after(&self, worked: Duration) {
         if !self.0.load(Ordering::Relaxed) {
-            std::thread::sleep((worked * REST).min(REST_MAX));
+            std::thread::sleep((worked * SLEEP_FACTOR).min(SLEEP_MAX));
         }
     }
 }
@@ -42,7 +42,7 @@ pub(super) fn write(
     path: &Path,
     blocks: impl Iterator<Item = Result<Vec<u8>, ValueReadError>>,
     faults: &Faults,
-    pace: &CheckpointThrottle,
+    throttle: &CheckpointThrottle,
 ) -> io::Result<u64> {
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, File::create(path)?);
     let (mut bytes, mut unsynced) = (0, 0);
@@ -57,7 +57,7 @@ pub(super) fn write(
             out.flush()?;
             out.get_ref().sync_data()?;
             unsynced = 0;
-            pace.rest(began.elapsed());
+            throttle.sleep_after(began.elapsed());
             began = Instant::now();
         }
     }

@@ -24,15 +24,15 @@ fn is_full(error: &TxnError) -> bool {
 }
 
 fn is_explained(error: &TxnError) -> bool {
-    matches!(error, TxnError::Stopped(why) if why.contains("armed to fail"))
+    matches!(error, TxnError::Stopped(reason) if reason.contains("armed to fail"))
 }
 
 fn is_panic(error: &TxnError) -> bool {
-    matches!(error, TxnError::Stopped(why) if why.contains("panicked"))
+    matches!(error, TxnError::Stopped(reason) if reason.contains("panicked"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_disk_stops_the_replica_and_is_named() {
+async fn a_failed_disk_stops_the_replica_with_the_cause() {
     let full = FailpointAction::Fail(io::ErrorKind::StorageFull);
     let broken = FailpointAction::Fail(io::ErrorKind::Other);
     for (point, action, expected) in [
@@ -53,7 +53,7 @@ async fn a_failed_disk_stops_the_replica_and_is_named() {
             let failed = store.txn(put("after", "lost")).await.unwrap_err();
             assert!(expected(&failed), "{point} {action:?}, {attempt}: {failed}");
         }
-        let ended = replica.ended().await.unwrap_err();
+        let ended = replica.wait_for_exit().await.unwrap_err();
         assert!(expected(&ended), "{point} {action:?}, the service: {ended}");
         assert_eq!(store.status().role, RaftRole::Stopped);
         assert!(expected(&store.barrier().await.unwrap_err()));
@@ -68,7 +68,7 @@ async fn a_failed_disk_stops_the_replica_and_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_a_failed_disk_is_succeeded() {
+async fn a_leader_with_a_failed_disk_is_replaced() {
     let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
     let disks = [Faults::default(), Faults::default(), Faults::default()];
     let starting = ["a", "b", "c"]
@@ -89,7 +89,7 @@ async fn a_leader_with_a_failed_disk_is_succeeded() {
         written.as_ref().map_or_else(is_full, |_| true),
         "{written:?}"
     );
-    assert!(is_full(&failed.ended().await.unwrap_err()));
+    assert!(is_full(&failed.wait_for_exit().await.unwrap_err()));
     must_put(&replicas[0].store, "k", "after").await;
     until("another replica leads", async || {
         replicas
@@ -101,7 +101,7 @@ async fn a_leader_with_a_failed_disk_is_succeeded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_is_waited_for() {
+async fn a_replica_with_a_full_disk_waits_for_space() {
     let mut cluster = StoreTestCluster::new(&["a"]).await;
     cluster.limits.segment_bytes = 64 << 10;
     cluster.limits.txn_bytes_max = 32 << 10;
@@ -134,13 +134,13 @@ async fn a_full_disk_is_waited_for() {
             must_put(&writer, "kept", vec![n; 20 << 10]).await;
         }
     });
-    reached(store, LogSpace::Exhausted).await;
+    wait_for_space_level(store, LogSpace::Exhausted).await;
     assert!(!writing.is_finished());
     assert_eq!(store.status().role, RaftRole::Leader);
     store.barrier().await.unwrap();
     faults.disarm(Point::WalSegment);
     writing.await.unwrap();
-    reached(store, LogSpace::Ample).await;
+    wait_for_space_level(store, LogSpace::Ample).await;
     must_put(store, "gone", vec![7; 20 << 10]).await;
 
     // A replica that waits for space can be stopped.
@@ -154,7 +154,7 @@ async fn a_full_disk_is_waited_for() {
             }
         }
     });
-    reached(store, LogSpace::Exhausted).await;
+    wait_for_space_level(store, LogSpace::Exhausted).await;
     replica.shutdown().await;
     writing.await.unwrap();
     let replica = cluster.start("a").await;
@@ -165,7 +165,7 @@ async fn a_full_disk_is_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_disk_holds_up_writes_and_nothing_else() {
+async fn a_slow_disk_delays_only_writes() {
     let cluster = StoreTestCluster::new(&["a"]).await;
     let faults = Faults::default();
     let replica = start_with(&faults, &cluster, "a").await;
@@ -185,7 +185,7 @@ async fn a_slow_disk_holds_up_writes_and_nothing_else() {
     replica.shutdown().await;
 }
 
-async fn reached(store: &ReplicatedStore, level: LogSpace) {
+async fn wait_for_space_level(store: &ReplicatedStore, level: LogSpace) {
     let mut space = store.space();
     let reached = space.wait_for(|it| *it == level);
     tokio::time::timeout(TIMEOUT, reached)

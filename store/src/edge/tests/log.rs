@@ -99,7 +99,7 @@ async fn segments_fill_up_are_recycled_and_read_back() {
 }
 
 #[tokio::test]
-async fn a_log_has_one_user() {
+async fn a_log_cannot_be_opened_twice() {
     let (_dir, path, log) = created(&Faults::default());
     let refused = open(&path, &Faults::default()).unwrap_err();
     assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
@@ -108,7 +108,7 @@ async fn a_log_has_one_user() {
 }
 
 #[tokio::test]
-async fn what_a_reader_finds_damaged_is_named() {
+async fn corruption_found_by_a_reader_is_reported() {
     let (_dir, path, log) = created(&Faults::default());
     for n in 0..10 {
         append(&log, n..n + 1).await.unwrap();
@@ -192,7 +192,7 @@ async fn leftovers_of_a_crash_are_removed() {
 }
 
 #[tokio::test]
-async fn a_segment_that_cannot_be_made_is_a_fault_once_it_is_needed() {
+async fn failing_to_create_a_segment_is_fatal_once_it_is_needed() {
     let faults = Faults::default();
     let (_dir, path, log) = created(&faults);
     faults.arm(
@@ -215,7 +215,7 @@ async fn a_segment_that_cannot_be_made_is_a_fault_once_it_is_needed() {
 }
 
 #[tokio::test]
-async fn a_vote_is_durable_unless_a_lie_says_so() {
+async fn a_vote_is_durable_unless_a_failpoint_skips_it() {
     let faults = Faults::default();
     let (_dir, path, mut log) = created(&faults);
     let vote = crate::raft::Vote::new(3, 1);

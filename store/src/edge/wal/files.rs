@@ -28,13 +28,13 @@ impl SegmentFiles {
     }
 
     /// An entry's payload. The entry must be on disk.
-    pub(crate) fn read(&self, (term, index): Position, place: WalLocation) -> io::Result<Bytes> {
-        let mut bytes = vec![0; size(place.len as usize)];
-        let offset = u64::from(place.offset);
-        let file = self.get(place.seq)?;
+    pub(crate) fn read(&self, (term, index): Position, location: WalLocation) -> io::Result<Bytes> {
+        let mut bytes = vec![0; size(location.len as usize)];
+        let offset = u64::from(location.offset);
+        let file = self.get(location.seq)?;
         file.read_exact_at(&mut bytes, offset)
-            .map_err(named(place.seq))?;
-        let found = match WalRecord::decode(place.seq, offset, &bytes) {
+            .map_err(with_segment_name(location.seq))?;
+        let found = match WalRecord::decode(location.seq, offset, &bytes) {
             Ok(WalRecord::Entry(at, body)) if at == (term, index) => {
                 return Ok(Bytes::copy_from_slice(body));
             }
@@ -45,7 +45,7 @@ impl SegmentFiles {
             io::ErrorKind::InvalidData,
             format!(
                 "{}, byte {offset}: {found} where entry {index} of term {term} was written",
-                wal::name(place.seq)
+                wal::name(location.seq)
             ),
         ))
     }
@@ -75,11 +75,11 @@ pub(crate) fn open_segment(dir: &Path, seq: u64) -> io::Result<File> {
         .read(true)
         .write(true)
         .open(path)
-        .map_err(named(seq))
+        .map_err(with_segment_name(seq))
 }
 
 /// Adds the segment's name to an error.
-pub(crate) fn named(seq: u64) -> impl Fn(io::Error) -> io::Error {
+pub(crate) fn with_segment_name(seq: u64) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", wal::name(seq)))
 }
 
@@ -110,12 +110,17 @@ impl SegmentStorage for WalDisk {
 
     fn write(&mut self, seq: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let file = self.files.get(seq)?;
-        file.write_all_at(bytes, offset).map_err(named(seq))
+        file.write_all_at(bytes, offset)
+            .map_err(with_segment_name(seq))
     }
 
     fn sync(&mut self, seq: u64) -> io::Result<()> {
         match self.faults.hit(Point::WalSync)? {
-            FailpointBehavior::Honest => self.files.get(seq)?.sync_data().map_err(named(seq)),
+            FailpointBehavior::Normal => self
+                .files
+                .get(seq)?
+                .sync_data()
+                .map_err(with_segment_name(seq)),
             FailpointBehavior::Lie => Ok(()),
         }
     }
@@ -130,6 +135,6 @@ impl SegmentStorage for WalDisk {
         let mut file = &*file;
         file.seek(SeekFrom::Start(offset))?;
         let rest = file.metadata()?.len() - offset;
-        write_zeros(file, rest, || Ok(())).map_err(named(seq))
+        write_zeros(file, rest, || Ok(())).map_err(with_segment_name(seq))
     }
 }

@@ -19,14 +19,14 @@ use crate::edge::metrics::Metrics;
 use crate::edge::wal::files::{SegmentFiles, WalDisk};
 use crate::edge::wal::pool::{DiskSpaceClaim, LogSpace, SegmentPool};
 use crate::edge::wal::waiter::DurabilityWaiter;
-use crate::edge::wal::{OpenedWal, thread};
+use crate::edge::wal::{OpenedWal, spawn_thread};
 use crate::faults::{Faults, Point};
 use crate::wal::writer::{PayloadSource, WalBatch, WalWriter};
 use crate::wal::{Position, WalState, WalVote};
 
-/// An appending thread syncs inline only if the last `QUICK_SYNCS` syncs were all faster than this.
-const QUICK: Duration = Duration::from_millis(1);
-const QUICK_SYNCS: u32 = 8;
+/// An appending thread syncs inline only if the last `FAST_SYNCS` syncs were all faster than this.
+const FAST_SYNC_MAX: Duration = Duration::from_millis(1);
+const FAST_SYNCS: u32 = 8;
 /// The largest entry that is synced inline.
 const LONE_BYTES_MAX: usize = 64 << 10;
 
@@ -45,7 +45,7 @@ pub(crate) struct GroupCommit {
     faults: Faults,
     released: CancellationToken,
     /// This replica is the leader, so followers wait for its messages.
-    leads: AtomicBool,
+    is_leader: AtomicBool,
     /// The last durable entry, of those appended since the start.
     durable: watch::Sender<Position>,
     on_fault: OnFault,
@@ -65,13 +65,13 @@ struct Inner {
     /// A thread holds `sync_state`.
     busy: bool,
     /// The appending thread will sync the pending records itself, so the log's thread need not.
-    promised: bool,
+    inline_sync_pending: bool,
     /// Number of fast syncs since the last slow one.
-    quick: u32,
+    fast_syncs: u32,
     /// For fault injection: a vote that was acknowledged without being durable, and the number of
     /// batches to write before it.
-    lie: Option<(WalVote, u8)>,
-    fault: Option<String>,
+    delayed_vote: Option<(WalVote, u8)>,
+    failure: Option<String>,
     closed: bool,
 }
 
@@ -87,10 +87,10 @@ impl GroupCommit {
             writer,
             waiting: Vec::new(),
             busy: false,
-            promised: false,
-            quick: 0,
-            lie: None,
-            fault: None,
+            inline_sync_pending: false,
+            fast_syncs: 0,
+            delayed_vote: None,
+            failure: None,
             closed: false,
         };
         let (files, pool) = (Arc::clone(&disk.files), Arc::clone(&disk.pool));
@@ -108,14 +108,14 @@ impl GroupCommit {
             pool: Arc::clone(&pool),
             faults,
             released: CancellationToken::new(),
-            leads: AtomicBool::new(true),
+            is_leader: AtomicBool::new(true),
             durable: watch::Sender::default(),
             on_fault,
             metrics,
         });
-        let preparer = thread("stoa-log-ahead", move || pool.run())?;
+        let preparer = spawn_thread("stoa-log-ahead", move || pool.run())?;
         let worker = Arc::clone(&group);
-        thread("stoa-log-sync", move || {
+        spawn_thread("stoa-log-sync", move || {
             worker.run();
             preparer.join().ok();
             drop(lock);
@@ -139,7 +139,7 @@ impl GroupCommit {
     pub(crate) fn state(&self) -> WalState {
         let inner = self.lock();
         let mut state = inner.writer.state();
-        state.vote = inner.lie.map(|(vote, _)| vote).or(state.vote);
+        state.vote = inner.delayed_vote.map(|(vote, _)| vote).or(state.vote);
         state
     }
 
@@ -148,8 +148,8 @@ impl GroupCommit {
     }
 
     /// Sets leader mode, in which an entry is replicated before it is synced locally.
-    pub(crate) fn lead(&self, leads: bool) {
-        self.leads.store(leads, Ordering::Relaxed);
+    pub(crate) fn set_leader_mode(&self, is_leader: bool) {
+        self.is_leader.store(is_leader, Ordering::Relaxed);
     }
 
     pub(crate) fn durable(&self) -> watch::Receiver<Position> {
@@ -157,8 +157,8 @@ impl GroupCommit {
     }
 
     /// Releases disk space for other users.
-    pub(crate) fn leave(&self, claim: DiskSpaceClaim) {
-        self.pool.leave(claim);
+    pub(crate) fn yield_space(&self, claim: DiskSpaceClaim) {
+        self.pool.yield_space(claim);
     }
 
     pub(crate) fn faults(&self) -> &Faults {
@@ -173,10 +173,10 @@ impl GroupCommit {
         write: impl FnOnce(&mut WalWriter) -> io::Result<()>,
     ) -> io::Result<()> {
         let inner = self.add(waiter, write)?;
-        // A thread that is syncing, or has promised to, checks again afterwards.
-        let seen_to = inner.busy || inner.promised;
+        // A thread that is syncing, or is about to sync inline, checks again afterwards.
+        let handled = inner.busy || inner.inline_sync_pending;
         drop(inner);
-        if !seen_to {
+        if !handled {
             self.work.notify_one();
         }
         Ok(())
@@ -191,23 +191,23 @@ impl GroupCommit {
         write: impl FnOnce(&mut WalWriter) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut inner = self.lock();
-        let idle = inner.is_idle() && !inner.busy && !inner.promised;
+        let idle = inner.is_idle() && !inner.busy && !inner.inline_sync_pending;
         // With the failpoint armed, the write may be acknowledged early and must finish on another
         // thread.
-        let here = idle && inner.quick >= QUICK_SYNCS && bytes <= LONE_BYTES_MAX;
-        if !here || self.faults.is_armed(Point::WalWrite) {
+        let inline = idle && inner.fast_syncs >= FAST_SYNCS && bytes <= LONE_BYTES_MAX;
+        if !inline || self.faults.is_armed(Point::WalWrite) {
             drop(inner);
             return self.write(Some(waiter), write);
         }
-        inner.promised = true;
+        inner.inline_sync_pending = true;
         drop(inner);
         let added = self.add(Some(waiter), write).map(drop);
         let group = Arc::clone(self);
         tokio::spawn(async move {
-            if group.leads.load(Ordering::Relaxed) {
+            if group.is_leader.load(Ordering::Relaxed) {
                 tokio::task::yield_now().await;
             }
-            group.keep_promise();
+            group.sync_inline();
         });
         added
     }
@@ -218,7 +218,7 @@ impl GroupCommit {
         write: impl FnOnce(&mut WalWriter) -> io::Result<()>,
     ) -> io::Result<MutexGuard<'_, Inner>> {
         let mut inner = self.lock();
-        inner.healthy()?;
+        inner.check_writable()?;
         if let Err(error) = write(&mut inner.writer) {
             drop(inner);
             return Err(self.fail(error));
@@ -227,18 +227,18 @@ impl GroupCommit {
         Ok(inner)
     }
 
-    fn keep_promise(&self) {
+    fn sync_inline(&self) {
         let mut inner = self.lock();
-        inner.promised = false;
+        inner.inline_sync_pending = false;
         // Starting a new segment may block until there is disk space.
-        let here = !inner.writer.seals();
+        let inline = !inner.writer.seals_segment();
         drop(inner);
-        if here && let Ok(mut sync_state) = self.sync_state.try_lock() {
+        if inline && let Ok(mut sync_state) = self.sync_state.try_lock() {
             self.sync(&mut sync_state);
         }
-        // More may have arrived, or the log's thread relied on the promise.
-        let rest = !self.lock().is_idle();
-        if rest {
+        // More may have arrived, or the log's thread relied on the inline sync.
+        let has_more = !self.lock().is_idle();
+        if has_more {
             self.work.notify_one();
         }
     }
@@ -249,14 +249,14 @@ impl GroupCommit {
     }
 
     /// Delays writing the vote until after the next batch. Only for fault injection.
-    pub(crate) fn lie(&self, vote: WalVote) {
-        self.lock().lie = Some((vote, 1));
+    pub(crate) fn delay_vote(&self, vote: WalVote) {
+        self.lock().delayed_vote = Some((vote, 1));
     }
 
     /// Stops the log with this error.
     pub(crate) fn fail(&self, error: io::Error) -> io::Error {
         let mut inner = self.lock();
-        let first = inner.fault.replace(error.to_string()).is_none();
+        let first = inner.failure.replace(error.to_string()).is_none();
         let expected = inner.closed;
         drop(inner);
         if first && !expected {
@@ -275,18 +275,18 @@ impl GroupCommit {
     }
 
     /// The last entry with more than `bytes` of log between it and the entry `at`.
-    pub(crate) fn behind(&self, at: u64, bytes: u64) -> Option<u64> {
-        self.lock().writer.behind(at, bytes)
+    pub(crate) fn index_bytes_before(&self, at: u64, bytes: u64) -> Option<u64> {
+        self.lock().writer.index_bytes_before(at, bytes)
     }
 
     /// The entry's payload. Blocks while it reads the disk.
     pub(crate) fn load(&self, at: Position, source: PayloadSource) -> io::Result<Bytes> {
-        let place = match source {
+        let location = match source {
             PayloadSource::Memory(payload) => return Ok(payload),
-            PayloadSource::Disk(place) => place,
+            PayloadSource::Disk(location) => location,
         };
-        self.files.read(at, place).map_err(|error| {
-            if self.lock().writer.holds(at, place) {
+        self.files.read(at, location).map_err(|error| {
+            if self.lock().writer.holds(at, location) {
                 error
             } else {
                 let gone = format!("entry {} was purged while it was read", at.1);
@@ -306,15 +306,15 @@ impl Inner {
         self.writer.is_idle() && self.waiting.is_empty()
     }
 
-    fn healthy(&self) -> io::Result<()> {
+    fn check_writable(&self) -> io::Result<()> {
         if self.closed {
             return Err(io::Error::other("the log is closed"));
         }
-        self.unbroken()
+        self.check_not_failed()
     }
 
-    fn unbroken(&self) -> io::Result<()> {
-        match &self.fault {
+    fn check_not_failed(&self) -> io::Result<()> {
+        match &self.failure {
             Some(fault) => Err(io::Error::other(format!("the log failed before: {fault}"))),
             None => Ok(()),
         }
@@ -322,10 +322,10 @@ impl Inner {
 
     /// Writes the vote that fault injection delayed, once it is due.
     fn write_delayed_vote(&mut self) {
-        match &mut self.lie {
+        match &mut self.delayed_vote {
             Some((vote, 0)) => {
                 self.writer.vote(*vote);
-                self.lie = None;
+                self.delayed_vote = None;
             }
             Some((_, batches)) => *batches -= 1,
             None => {}

@@ -14,27 +14,27 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::edge::files::{self, is_full, sync_dir};
-use crate::edge::wal::files::{named, open_segment};
-use crate::edge::wal::{FRESH, SPARE, write_zeros};
+use crate::edge::wal::files::{open_segment, with_segment_name};
+use crate::edge::wal::{NEW_EXTENSION, SPARE_PREFIX, write_zeros};
 use crate::faults::{Faults, Point};
 use crate::wal;
 
 /// Segments to keep ready: one is used while the next is created. On a full disk, they also hold
 /// the writes that free space.
-const READY: usize = 2;
+const READY_SEGMENTS: usize = 2;
 /// Preallocation starts once 1/N of the current segment is used. A log that stays almost empty, as
 /// in most tests, takes only one segment.
-const WANTED_PART: u64 = 8;
+const PREALLOCATE_DIVISOR: u64 = 8;
 /// Once 1/N is used, the next segment is created without throttling.
-const HURRIED_PART: u64 = 2;
+const URGENT_DIVISOR: u64 = 2;
 /// Purged segments kept for reuse, because purges come in bursts.
-const SPARES: usize = 2;
+const SPARES_MAX: usize = 2;
 /// Sleep after zero-filling or removing each part of a segment, as a multiple of the time it took.
 /// This leaves the disk to the log's own syncs.
-const RESTS: u32 = 3;
-const REST_MAX: Duration = Duration::from_millis(50);
+const SLEEP_FACTOR: u32 = 3;
+const SLEEP_MAX: Duration = Duration::from_millis(50);
 /// Polling interval on a full disk, since there is no notification when space is freed.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How much disk space the log has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub(crate) struct SegmentPool {
     dir: PathBuf,
     segment_bytes: u64,
     faults: Faults,
-    stock: Mutex<SegmentPoolState>,
+    state: Mutex<SegmentPoolState>,
     changed: Condvar,
     space: watch::Sender<LogSpace>,
 }
@@ -80,25 +80,25 @@ struct SegmentPoolState {
     /// Purged segments under their spare names.
     spares: VecDeque<u64>,
     /// The log is really in use, so ready segments are worth their space.
-    wanted: bool,
+    preallocate: bool,
     /// The log will soon need the next segment.
-    hurried: bool,
+    urgent: bool,
     /// The log is waiting for a segment.
     awaited: bool,
     /// While others need the space, purged segments are reused instead of removed.
     claim: DiskSpaceClaim,
     /// The last error of making a segment.
-    failed: Option<io::Error>,
+    last_error: Option<io::Error>,
     /// Number of failed attempts.
     failures: u64,
     /// The pool is backing off after a failure.
-    paused: bool,
+    backing_off: bool,
     closed: bool,
 }
 
 enum SegmentJob {
     Retire(u64),
-    Make(u64),
+    Create(u64),
 }
 
 impl SegmentPool {
@@ -111,25 +111,25 @@ impl SegmentPool {
         ready: &[u64],
     ) -> io::Result<Self> {
         let open = |seq: &u64| Ok((*seq, Arc::new(open_segment(dir, *seq)?)));
-        let stock = SegmentPoolState {
+        let state = SegmentPoolState {
             ready: ready.iter().map(open).collect::<io::Result<_>>()?,
             next: ready.last().unwrap_or(&end) + 1,
             retired: VecDeque::new(),
             spares: VecDeque::new(),
-            wanted: false,
-            hurried: false,
+            preallocate: false,
+            urgent: false,
             awaited: false,
             claim: DiskSpaceClaim::Nothing,
-            failed: None,
+            last_error: None,
             failures: 0,
-            paused: false,
+            backing_off: false,
             closed: false,
         };
         Ok(Self {
             dir: dir.to_owned(),
             segment_bytes,
             faults,
-            stock: Mutex::new(stock),
+            state: Mutex::new(state),
             changed: Condvar::new(),
             space: watch::Sender::new(LogSpace::Ample),
         })
@@ -141,66 +141,66 @@ impl SegmentPool {
 
     /// `bytes` of the current segment are used. Called after every sync, so it wakes the pool's
     /// thread only when that changes something.
-    pub(crate) fn used(&self, bytes: u64) {
-        let hurried = bytes >= self.segment_bytes / HURRIED_PART;
-        let stock = self.lock();
-        let wanted = stock.wanted || bytes >= self.segment_bytes / WANTED_PART;
-        let is_new = (stock.wanted, stock.hurried) != (wanted, hurried);
-        drop(stock);
+    pub(crate) fn record_used(&self, bytes: u64) {
+        let urgent = bytes >= self.segment_bytes / URGENT_DIVISOR;
+        let state = self.lock();
+        let preallocate = state.preallocate || bytes >= self.segment_bytes / PREALLOCATE_DIVISOR;
+        let is_new = (state.preallocate, state.urgent) != (preallocate, urgent);
+        drop(state);
         if is_new {
-            self.change(|stock| (stock.wanted, stock.hurried) = (wanted, hurried));
+            self.update(|state| (state.preallocate, state.urgent) = (preallocate, urgent));
         }
     }
 
     /// Takes purged segments back, oldest first.
     pub(crate) fn retire(&self, seqs: &[u64]) {
-        self.change(|stock| {
-            stock.retired.extend(seqs);
-            stock.paused = false;
+        self.update(|state| {
+            state.retired.extend(seqs);
+            state.backing_off = false;
         });
     }
 
     /// Releases disk space for other users.
-    pub(crate) fn leave(&self, claim: DiskSpaceClaim) {
-        self.change(|stock| {
-            stock.paused &= stock.claim == claim;
-            stock.claim = claim;
+    pub(crate) fn yield_space(&self, claim: DiskSpaceClaim) {
+        self.update(|state| {
+            state.backing_off &= state.claim == claim;
+            state.claim = claim;
         });
     }
 
     /// The segment with this number, which must be the next. Waits for space. Fails when the log is
     /// closed, or the segment cannot be made for another reason.
     pub(crate) fn take(&self, seq: u64) -> io::Result<Arc<File>> {
-        self.change(|stock| {
-            stock.awaited = stock.ready.is_empty();
-            stock.paused &= !stock.awaited;
+        self.update(|state| {
+            state.awaited = state.ready.is_empty();
+            state.backing_off &= !state.awaited;
         });
-        let mut stock = self.lock();
-        let failures = stock.failures;
+        let mut state = self.lock();
+        let failures = state.failures;
         loop {
-            if let Some((ready, file)) = stock.ready.pop_front() {
-                stock.awaited = false;
-                drop(stock);
-                self.change(|_| {});
+            if let Some((ready, file)) = state.ready.pop_front() {
+                state.awaited = false;
+                drop(state);
+                self.update(|_| {});
                 let expected = ready == seq;
                 return expected.then_some(file).ok_or_else(|| {
                     io::Error::other(format!("{} is ready, not the next", wal::name(ready)))
                 });
             }
-            if stock.closed {
+            if state.closed {
                 return Err(io::Error::other("the log is closed"));
             }
-            if let Some(error) = stock.failed.as_ref().filter(|error| !is_full(error))
-                && stock.failures > failures
+            if let Some(error) = state.last_error.as_ref().filter(|error| !is_full(error))
+                && state.failures > failures
             {
                 return Err(io::Error::new(error.kind(), error.to_string()));
             }
-            stock = self.wait(stock);
+            state = self.wait(state);
         }
     }
 
     pub(crate) fn close(&self) {
-        self.change(|stock| stock.closed = true);
+        self.update(|state| state.closed = true);
     }
 
     /// Makes and removes segments until the pool is closed.
@@ -209,42 +209,42 @@ impl SegmentPool {
             match job {
                 SegmentJob::Retire(seq) => {
                     let began = Instant::now();
-                    self.retired(seq, || self.retire_one(seq));
-                    self.rest(began);
+                    self.run_retire(seq, || self.retire_one(seq));
+                    self.sleep_after(began);
                 }
-                SegmentJob::Make(seq) => self.made(seq, || self.make_one(seq)),
+                SegmentJob::Create(seq) => self.run_create(seq, || self.create_one(seq)),
             }
         }
     }
 
     fn next_job(&self) -> Option<SegmentJob> {
-        let mut stock = self.lock();
+        let mut state = self.lock();
         loop {
-            if stock.closed {
+            if state.closed {
                 return None;
             }
-            if let Some(job) = stock.job() {
+            if let Some(job) = state.next_job() {
                 return Some(job);
             }
-            if stock.paused {
-                let waited = self.changed.wait_timeout(stock, RETRY);
+            if state.backing_off {
+                let waited = self.changed.wait_timeout(state, RETRY_INTERVAL);
                 let (woken, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-                stock = woken;
-                stock.paused &= !timeout.timed_out();
+                state = woken;
+                state.backing_off &= !timeout.timed_out();
             } else {
-                stock = self.wait(stock);
+                state = self.wait(state);
             }
         }
     }
 
-    fn retired(&self, seq: u64, retire: impl FnOnce() -> io::Result<bool>) {
-        let retired = guarded(retire);
-        self.change(|stock| match retired {
-            Ok(spare) => stock.spares.extend(spare.then_some(seq)),
+    fn run_retire(&self, seq: u64, retire: impl FnOnce() -> io::Result<bool>) {
+        let retired = catch_panic(retire);
+        self.update(|state| match retired {
+            Ok(spare) => state.spares.extend(spare.then_some(seq)),
             Err(error) => {
                 tracing::warn!(%error, "a purged segment of the log cannot be removed");
-                stock.retired.push_front(seq);
-                stock.paused = true;
+                state.retired.push_front(seq);
+                state.backing_off = true;
             }
         });
     }
@@ -253,48 +253,48 @@ impl SegmentPool {
     /// spare.
     fn retire_one(&self, seq: u64) -> io::Result<bool> {
         self.faults.hit(Point::WalPurge)?;
-        let spare = self.lock().spares.len() < SPARES;
+        let spare = self.lock().spares.len() < SPARES_MAX;
         let path = self.dir.join(wal::name(seq));
         if spare {
-            fs::rename(path, self.spare(seq)).map_err(named(seq))?;
+            fs::rename(path, self.spare_path(seq)).map_err(with_segment_name(seq))?;
         } else {
-            fs::remove_file(path).map_err(named(seq))?;
+            fs::remove_file(path).map_err(with_segment_name(seq))?;
         }
         sync_dir(&self.dir)?;
         Ok(spare)
     }
 
-    fn made(&self, seq: u64, make: impl FnOnce() -> io::Result<File>) {
-        let made = guarded(make);
-        self.change(|stock| match made {
+    fn run_create(&self, seq: u64, make: impl FnOnce() -> io::Result<File>) {
+        let made = catch_panic(make);
+        self.update(|state| match made {
             Ok(file) => {
-                stock.ready.push_back((seq, Arc::new(file)));
-                stock.next = seq + 1;
-                stock.failed = None;
+                state.ready.push_back((seq, Arc::new(file)));
+                state.next = seq + 1;
+                state.last_error = None;
             }
             Err(error) => {
-                if stock.failed.is_none() && !stock.closed {
+                if state.last_error.is_none() && !state.closed {
                     tracing::warn!(%error, "the next segment of the log cannot be made; it is tried again");
                 }
-                stock.failed = Some(error);
-                stock.failures += 1;
-                stock.paused = true;
+                state.last_error = Some(error);
+                state.failures += 1;
+                state.backing_off = true;
             }
         });
     }
 
-    fn make_one(&self, seq: u64) -> io::Result<File> {
+    fn create_one(&self, seq: u64) -> io::Result<File> {
         self.faults.hit(Point::WalSegment)?;
         let spare = self.lock().spares.pop_front();
         match spare {
             Some(spare) => {
-                fs::rename(self.spare(spare), self.dir.join(wal::name(seq)))?;
+                fs::rename(self.spare_path(spare), self.dir.join(wal::name(seq)))?;
                 sync_dir(&self.dir)?;
             }
             None => {
-                self.unclaimed()?;
-                files::require(&self.dir, self.segment_bytes)?;
-                make(&self.dir, seq, self.segment_bytes, &[], |file| {
+                self.check_unclaimed()?;
+                files::require_space(&self.dir, self.segment_bytes)?;
+                create_segment(&self.dir, seq, self.segment_bytes, &[], |file| {
                     self.throttle(file)
                 })?;
             }
@@ -306,20 +306,20 @@ impl SegmentPool {
         if self.lock().closed {
             return Err(io::Error::other("the log is closed"));
         }
-        self.unclaimed()?;
-        if !self.hurries() {
+        self.check_unclaimed()?;
+        if !self.is_urgent() {
             let began = Instant::now();
             file.sync_data()?;
-            self.rest(began);
+            self.sleep_after(began);
         }
         Ok(())
     }
 
-    fn unclaimed(&self) -> io::Result<()> {
-        let stock = self.lock();
-        match stock.claim {
+    fn check_unclaimed(&self) -> io::Result<()> {
+        let state = self.lock();
+        match state.claim {
             DiskSpaceClaim::Nothing => Ok(()),
-            DiskSpaceClaim::Later if stock.awaited && stock.ready.is_empty() => Ok(()),
+            DiskSpaceClaim::Later if state.awaited && state.ready.is_empty() => Ok(()),
             DiskSpaceClaim::Later | DiskSpaceClaim::Now => {
                 let message = "the space that is left is kept for a checkpoint";
                 Err(io::Error::new(io::ErrorKind::StorageFull, message))
@@ -328,58 +328,59 @@ impl SegmentPool {
     }
 
     /// Sleeps to leave the disk to the log's own syncs, unless a segment is urgent.
-    fn rest(&self, began: Instant) {
-        if !self.hurries() {
-            std::thread::sleep((began.elapsed() * RESTS).min(REST_MAX));
+    fn sleep_after(&self, began: Instant) {
+        if !self.is_urgent() {
+            std::thread::sleep((began.elapsed() * SLEEP_FACTOR).min(SLEEP_MAX));
         }
     }
 
-    fn hurries(&self) -> bool {
-        let stock = self.lock();
-        stock.awaited || stock.failed.is_some() || stock.hurried && stock.ready.is_empty()
+    fn is_urgent(&self) -> bool {
+        let state = self.lock();
+        state.awaited || state.last_error.is_some() || state.urgent && state.ready.is_empty()
     }
 
-    fn spare(&self, seq: u64) -> PathBuf {
-        self.dir.join(format!("{SPARE}{seq:016x}"))
+    fn spare_path(&self, seq: u64) -> PathBuf {
+        self.dir.join(format!("{SPARE_PREFIX}{seq:016x}"))
     }
 
-    fn change(&self, change: impl FnOnce(&mut SegmentPoolState)) {
-        let mut stock = self.lock();
-        change(&mut stock);
-        let space = stock.space();
+    fn update(&self, change: impl FnOnce(&mut SegmentPoolState)) {
+        let mut state = self.lock();
+        change(&mut state);
+        let space = state.space();
         self.space
             .send_if_modified(|known| std::mem::replace(known, space) != space);
-        drop(stock);
+        drop(state);
         self.changed.notify_all();
     }
 
     fn lock(&self) -> MutexGuard<'_, SegmentPoolState> {
-        self.stock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn wait<'a>(
         &self,
-        stock: MutexGuard<'a, SegmentPoolState>,
+        state: MutexGuard<'a, SegmentPoolState>,
     ) -> MutexGuard<'a, SegmentPoolState> {
-        let woken = self.changed.wait(stock);
+        let woken = self.changed.wait(state);
         woken.unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl SegmentPoolState {
-    fn job(&mut self) -> Option<SegmentJob> {
-        if self.paused {
+    fn next_job(&mut self) -> Option<SegmentJob> {
+        if self.backing_off {
             return None;
         }
         if let Some(seq) = self.retired.pop_front() {
             return Some(SegmentJob::Retire(seq));
         }
-        let needed = (self.wanted || self.awaited) && self.ready.len() < READY;
-        needed.then_some(SegmentJob::Make(self.next))
+        let needed = (self.preallocate || self.awaited) && self.ready.len() < READY_SEGMENTS;
+        needed.then_some(SegmentJob::Create(self.next))
     }
 
     fn space(&self) -> LogSpace {
-        let fails = self.failed.is_some() && (self.awaited || self.ready.len() < READY);
+        let fails =
+            self.last_error.is_some() && (self.awaited || self.ready.len() < READY_SEGMENTS);
         match (fails, self.awaited) {
             (true, true) => LogSpace::Exhausted,
             (true, false) => LogSpace::Low,
@@ -389,32 +390,34 @@ impl SegmentPoolState {
     }
 }
 
-/// Makes a segment that begins with `head`. It gets its name only when its content is durable.
-pub(crate) fn make(
+/// Creates a segment that begins with `prefix`. It gets its name only when its content is durable.
+pub(crate) fn create_segment(
     dir: &Path,
     seq: u64,
     segment_bytes: u64,
-    head: &[u8],
-    breathe: impl Fn(&File) -> io::Result<()>,
+    prefix: &[u8],
+    throttle: impl Fn(&File) -> io::Result<()>,
 ) -> io::Result<()> {
     let path = dir.join(wal::name(seq));
-    let fresh = path.with_extension(FRESH);
+    let fresh = path.with_extension(NEW_EXTENSION);
     let written = File::create(&fresh).and_then(|mut file| {
-        file.write_all(head)?;
-        write_zeros(&file, segment_bytes - head.len() as u64, || breathe(&file))?;
+        file.write_all(prefix)?;
+        write_zeros(&file, segment_bytes - prefix.len() as u64, || {
+            throttle(&file)
+        })?;
         file.sync_all()
     });
     if let Err(error) = written {
         // The partial file may be what fills the disk.
         fs::remove_file(&fresh).ok();
-        return Err(named(seq)(error));
+        return Err(with_segment_name(seq)(error));
     }
     fs::rename(&fresh, path)?;
     sync_dir(dir)
 }
 
 /// Turns a panic into an error for the thread that waits for the result.
-fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work))
         .unwrap_or_else(|_| Err(io::Error::other("the log's preparer panicked")))
 }

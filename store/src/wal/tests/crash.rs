@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::sim::{Sim, SimEntries, WalSimRng, content, flush};
+use super::sim::{SimEntries, SimulatedDisk, WalSimRng, content, flush};
 use crate::wal::commit::resume;
 use crate::wal::writer::WalWriter;
 use crate::wal::{Position, WalState, WalVote};
@@ -22,7 +22,7 @@ struct WalModel {
 /// A log, its model, and every state since the last acknowledged one.
 struct WalCrashRun {
     random: WalSimRng,
-    sim: Sim,
+    sim: SimulatedDisk,
     writer: WalWriter,
     history: Vec<WalModel>,
     term: u64,
@@ -55,7 +55,7 @@ impl WalModel {
 
 impl WalCrashRun {
     fn new(seed: u64) -> Self {
-        let mut sim = Sim::new(SEGMENT);
+        let mut sim = SimulatedDisk::new(SEGMENT);
         Self {
             random: WalSimRng::new(seed + 1),
             writer: sim.open(),
@@ -179,7 +179,7 @@ impl WalCrashRun {
             }
             let (state, entries) = content(&self.sim).unwrap_or_else(|error| panic!("{error}"));
             let found = WalModel { state, entries };
-            self.agree(&found);
+            self.assert_possible_state(&found);
             if self.random.below(4) > 0 {
                 self.history = vec![found];
                 break;
@@ -196,7 +196,7 @@ impl WalCrashRun {
 
     /// The log must be in one of the possible states; the later ones are gone. Only the latest of
     /// several commits is written, so the commit may be older than the rest.
-    fn agree(&mut self, found: &WalModel) {
+    fn assert_possible_state(&mut self, found: &WalModel) {
         let bare = |model: &WalModel| {
             let mut model = model.clone();
             model.state.committed = None;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::sim::{Sim, SimEntries, content, flush};
+use super::sim::{SimEntries, SimulatedDisk, content, flush};
 use crate::wal::record::WalRecord;
 use crate::wal::writer::{WalBatch, WalWriter};
 use crate::wal::{WalState, WalVote};
@@ -15,8 +15,8 @@ fn entry(index: u64) -> ((u64, u64), Bytes) {
 }
 
 /// Several segments: the first purged, the last in use, and one ready.
-fn filled() -> (Sim, WalWriter) {
-    let mut sim = Sim::new(SEGMENT);
+fn filled() -> (SimulatedDisk, WalWriter) {
+    let mut sim = SimulatedDisk::new(SEGMENT);
     let mut writer = sim.open();
     for index in 0..90 {
         writer.append(&[entry(index)]).unwrap();
@@ -44,7 +44,11 @@ fn filled() -> (Sim, WalWriter) {
     (sim, writer)
 }
 
-fn assert_found_or_harmless(sim: &Sim, whole: &(WalState, SimEntries), what: &str) -> bool {
+fn assert_found_or_harmless(
+    sim: &SimulatedDisk,
+    whole: &(WalState, SimEntries),
+    what: &str,
+) -> bool {
     match content(sim) {
         Ok(read) => {
             assert!(read == *whole, "{what} went unnoticed");
@@ -95,7 +99,7 @@ fn a_lost_block_is_found_unless_it_holds_the_last_mark() {
 }
 
 #[test]
-fn missing_and_cut_files_are_found() {
+fn missing_and_truncated_files_are_detected() {
     let (sim, writer) = filled();
     let whole = content(&sim).unwrap();
     let used = writer.end().0;
@@ -121,7 +125,7 @@ fn missing_and_cut_files_are_found() {
 }
 
 #[test]
-fn errors_name_file_place_and_proof() {
+fn errors_name_the_file_offset_and_later_mark() {
     let (mut sim, _) = filled();
     let seq = *sim.current.keys().nth(1).unwrap();
     sim.current.get_mut(&seq).unwrap()[200] ^= 4;
@@ -141,7 +145,7 @@ fn a_batch_torn_at_any_byte_is_dropped_from_there() {
         let appended: Vec<_> = (90..90 + entries).map(entry).collect();
         writer.append(&appended).unwrap();
         let mut batch = WalBatch::default();
-        writer.cut(&mut batch);
+        writer.take_batch(&mut batch);
         let mut written = 0;
         for chunk in &batch.chunks {
             let bytes = &batch.bytes[written..written + chunk.len];
@@ -168,7 +172,7 @@ fn a_batch_torn_at_any_byte_is_dropped_from_there() {
 }
 
 /// Writes the chunks of earlier segments.
-fn write_before(sim: &mut Sim, batch: &WalBatch, seq: u64) {
+fn write_before(sim: &mut SimulatedDisk, batch: &WalBatch, seq: u64) {
     let mut rest = &batch.bytes[..];
     for chunk in &batch.chunks {
         sim.current
@@ -203,8 +207,8 @@ fn assert_begins_with(
 
 /// Whole records of a torn batch must not seem to follow what overwrites its beginning.
 #[test]
-fn what_follows_a_tear_never_revives() {
-    let mut sim = Sim::new(SEGMENT);
+fn records_after_a_torn_write_never_reappear() {
+    let mut sim = SimulatedDisk::new(SEGMENT);
     let mut writer = sim.open();
     let same = |index| ((1, index), Bytes::from(vec![index as u8; 64]));
     writer.append(&[same(0)]).unwrap();
@@ -213,7 +217,7 @@ fn what_follows_a_tear_never_revives() {
     let torn: Vec<_> = (1..6).map(same).collect();
     writer.append(&torn).unwrap();
     let mut batch = WalBatch::default();
-    writer.cut(&mut batch);
+    writer.take_batch(&mut batch);
     let segment = sim.current.get_mut(&1).unwrap();
     segment[start..start + batch.bytes.len()].copy_from_slice(&batch.bytes);
     segment[start..start + 32].fill(0);

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::sim::{Sim, content, flush};
-use crate::wal::record::{HEAD, STATE, WalRecord, WalRecordDefect};
-use crate::wal::writer::{AppendError, Chunk, WalBatch, entry_max};
+use super::sim::{SimulatedDisk, content, flush};
+use crate::wal::record::{HEADER_BYTES, STATE_BYTES, WalRecord, WalRecordDefect};
+use crate::wal::writer::{AppendError, WalBatch, WalChunk, entry_max};
 use crate::wal::{self, WalState, WalVote};
 
 const SEGMENT: usize = 8192;
@@ -84,23 +84,23 @@ fn names_are_numbers() {
 /// The log uses a segment to its last byte, and not beyond.
 #[test]
 fn segments_are_filled_exactly() {
-    let first = STATE + HEAD;
+    let first = STATE_BYTES + HEADER_BYTES;
     // Less than, exactly, and more than what leaves space for a seal and a mark.
     for (short, rolls) in [(8, false), (0, false), (-8, true)] {
-        let mut sim = Sim::new(SEGMENT);
+        let mut sim = SimulatedDisk::new(SEGMENT);
         let mut writer = sim.open();
-        let space = SEGMENT - first - HEAD - 2 * HEAD;
+        let space = SEGMENT - first - HEADER_BYTES - 2 * HEADER_BYTES;
         let len = space.checked_add_signed(-short).unwrap();
         writer.append(&[((1, 0), bytes(len))]).unwrap();
         assert_eq!(writer.end().0, if rolls { 2 } else { 1 }, "{short}");
         flush(&mut writer, &mut sim).unwrap();
         writer.append(&[((1, 1), bytes(0))]).unwrap();
         let mut batch = WalBatch::default();
-        writer.cut(&mut batch);
-        let seal = Chunk {
+        writer.take_batch(&mut batch);
+        let seal = WalChunk {
             seq: 1,
-            offset: (SEGMENT - HEAD) as u64,
-            len: HEAD,
+            offset: (SEGMENT - HEADER_BYTES) as u64,
+            len: HEADER_BYTES,
             seals: true,
         };
         assert_eq!(
@@ -122,7 +122,7 @@ fn segments_are_filled_exactly() {
 
 #[test]
 fn one_batch_may_fill_many_segments() {
-    let mut sim = Sim::new(SEGMENT);
+    let mut sim = SimulatedDisk::new(SEGMENT);
     let mut writer = sim.open();
     let max = usize::try_from(entry_max(SEGMENT as u64)).unwrap();
     let entries: Vec<_> = (0..5).map(|index| ((1, index), bytes(max))).collect();
@@ -149,8 +149,8 @@ fn one_batch_may_fill_many_segments() {
 }
 
 #[test]
-fn of_several_commits_the_latest_rides_with_the_next_batch() {
-    let mut sim = Sim::new(SEGMENT);
+fn the_next_batch_writes_only_the_latest_commit() {
+    let mut sim = SimulatedDisk::new(SEGMENT);
     let mut writer = sim.open();
     let entries: Vec<_> = (0..9).map(|index| ((1, index), bytes(8))).collect();
     writer.append(&entries).unwrap();
@@ -163,6 +163,6 @@ fn of_several_commits_the_latest_rides_with_the_next_batch() {
     writer.append(&[((1, 9), bytes(8))]).unwrap();
     let before = writer.end().1;
     flush(&mut writer, &mut sim).unwrap();
-    assert_eq!(writer.end().1 - before, 2 * HEAD as u64);
+    assert_eq!(writer.end().1 - before, 2 * HEADER_BYTES as u64);
     assert_eq!(content(&sim).unwrap().0.committed, Some((1, 5)));
 }

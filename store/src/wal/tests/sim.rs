@@ -8,8 +8,8 @@ use bytes::Bytes;
 use crate::wal::commit::{SegmentStorage, commit, resume};
 use crate::wal::record::{WalRecord, size};
 use crate::wal::replay::{RecoveredWal, WalCorruption, WalReplay};
-use crate::wal::writer::{PayloadSource, WalBatch, WalWriter, first_bytes};
-use crate::wal::{FIRST, Position, WalState};
+use crate::wal::writer::{PayloadSource, WalBatch, WalWriter, first_segment_content};
+use crate::wal::{FIRST_SEGMENT, Position, WalState};
 
 /// Bytes that a disk writes atomically.
 const SECTOR: usize = 512;
@@ -36,7 +36,7 @@ impl WalSimRng {
 
 /// Segments as processes see them, and as they would be after a power cut.
 #[derive(Clone, Debug)]
-pub(super) struct Sim {
+pub(super) struct SimulatedDisk {
     pub(super) segment_bytes: usize,
     pub(super) current: BTreeMap<u64, Vec<u8>>,
     durable: BTreeMap<u64, Vec<u8>>,
@@ -45,11 +45,11 @@ pub(super) struct Sim {
     pub(super) power: Option<u64>,
 }
 
-impl Sim {
+impl SimulatedDisk {
     pub(super) fn new(segment_bytes: usize) -> Self {
-        let mut first = first_bytes(segment_bytes as u64, None);
+        let mut first = first_segment_content(segment_bytes as u64, None);
         first.resize(segment_bytes, 0);
-        let current = BTreeMap::from([(FIRST, first)]);
+        let current = BTreeMap::from([(FIRST_SEGMENT, first)]);
         Self {
             segment_bytes,
             durable: current.clone(),
@@ -62,7 +62,7 @@ impl Sim {
     pub(super) fn recover(&self) -> Result<RecoveredWal, WalCorruption> {
         let mut replay = WalReplay::new();
         for (seq, bytes) in &self.current {
-            replay.take(*seq, bytes.len() as u64, bytes)?;
+            replay.add_segment(*seq, bytes.len() as u64, bytes)?;
         }
         replay.finish()
     }
@@ -106,7 +106,7 @@ impl Sim {
     }
 }
 
-impl SegmentStorage for Sim {
+impl SegmentStorage for SimulatedDisk {
     fn enter(&mut self, seq: u64) -> io::Result<()> {
         self.spend()?;
         let content = self.spares.pop();
@@ -141,14 +141,14 @@ impl SegmentStorage for Sim {
 }
 
 /// Writes the pending records, and removes segments that are no longer needed.
-pub(super) fn flush(writer: &mut WalWriter, sim: &mut Sim) -> io::Result<()> {
+pub(super) fn flush(writer: &mut WalWriter, sim: &mut SimulatedDisk) -> io::Result<()> {
     if writer.is_idle() {
         return Ok(());
     }
     let mut batch = WalBatch::default();
-    writer.cut(&mut batch);
+    writer.take_batch(&mut batch);
     commit(&batch, sim)?;
-    writer.written(batch.number);
+    writer.record_written(batch.number);
     if let Some(below) = batch.free_below {
         sim.free_below(below);
     }
@@ -156,7 +156,7 @@ pub(super) fn flush(writer: &mut WalWriter, sim: &mut Sim) -> io::Result<()> {
 }
 
 /// Everything the log holds, or the damage found while reading it.
-pub(super) fn content(sim: &Sim) -> Result<(WalState, SimEntries), String> {
+pub(super) fn content(sim: &SimulatedDisk) -> Result<(WalState, SimEntries), String> {
     let recovered = sim.recover().map_err(|damage| damage.to_string())?;
     let RecoveredWal { index, seq, .. } = recovered;
     let writer = WalWriter::new(index, sim.segment_bytes as u64, seq, 0);
@@ -167,7 +167,7 @@ pub(super) fn content(sim: &Sim) -> Result<(WalState, SimEntries), String> {
     Ok((writer.state(), entries))
 }
 
-fn payload(sim: &Sim, at: Position, source: PayloadSource) -> Result<Bytes, String> {
+fn payload(sim: &SimulatedDisk, at: Position, source: PayloadSource) -> Result<Bytes, String> {
     let place = match source {
         PayloadSource::Memory(payload) => return Ok(payload),
         PayloadSource::Disk(place) => place,

@@ -14,21 +14,21 @@ const VARIABLES: &[(&str, &str)] = &[
     ("MESOS_CHECKPOINT", "1"),
 ];
 
-fn setting(more: &[(&str, &str)]) -> Result<ExecutorEnvironment, String> {
+fn environment(more: &[(&str, &str)]) -> Result<ExecutorEnvironment, String> {
     let all = VARIABLES.iter().chain(more);
-    ExecutorEnvironment::read(|name| {
+    ExecutorEnvironment::from_variables(|name| {
         let last = all.clone().rfind(|(other, _)| *other == name);
         last.map(|(_, value)| (*value).to_owned())
     })
 }
 
 fn id(value: &str) -> Vec<u8> {
-    ProtoBuilder::new().bytes(1, value).done()
+    ProtoBuilder::new().bytes(1, value).build()
 }
 
 fn event(kind: u64, field: u32, body: ProtoBuilder) -> Vec<u8> {
     let event = ProtoBuilder::new().number(1, kind);
-    event.bytes(field, body.done()).done()
+    event.bytes(field, body.build()).build()
 }
 
 fn subscribed() -> Vec<u8> {
@@ -36,7 +36,10 @@ fn subscribed() -> Vec<u8> {
 }
 
 fn task(name: &str) -> Vec<u8> {
-    ProtoBuilder::new().bytes(1, name).bytes(2, id(name)).done()
+    ProtoBuilder::new()
+        .bytes(1, name)
+        .bytes(2, id(name))
+        .build()
 }
 
 fn status(state: u64) -> Vec<u8> {
@@ -44,11 +47,11 @@ fn status(state: u64) -> Vec<u8> {
         .bytes(1, id("t"))
         .number(2, state)
         .bytes(5, id("wrong"))
-        .done()
+        .build()
 }
 
 fn driver(more: &[(&str, &str)]) -> MesosDriver<ExecutorProtocol> {
-    let mut driver = MesosDriver::new(ExecutorProtocol::new(setting(more).unwrap()));
+    let mut driver = MesosDriver::new(ExecutorProtocol::new(environment(more).unwrap()));
     driver.start();
     driver.on_event(&subscribed());
     assert_eq!(take_callbacks(&mut driver), ["registered"]);
@@ -60,28 +63,31 @@ fn take_callbacks(driver: &mut MesosDriver<ExecutorProtocol>) -> Vec<&'static st
 }
 
 #[test]
-fn the_environment_is_read_or_named() {
-    let read = setting(&[]).unwrap();
-    assert_eq!((read.recovery_ms, read.grace_ms), (900_000, Some(5_000)));
+fn missing_or_invalid_variables_are_named_in_the_error() {
+    let read = environment(&[]).unwrap();
+    assert_eq!(
+        (read.recovery_timeout_ms, read.grace_ms),
+        (900_000, Some(5_000))
+    );
     let pid = [
         ("MESOS_AGENT_ENDPOINT", ""),
         ("MESOS_SLAVE_PID", "slave(1)@h:1"),
     ];
-    assert_eq!(setting(&pid).unwrap().agent, "h:1");
-    let read = setting(&[("MESOS_LOCAL", "1"), ("MESOS_CHECKPOINT", "0")]).unwrap();
-    assert_eq!((read.recovery_ms, read.grace_ms), (0, None));
+    assert_eq!(environment(&pid).unwrap().agent, "h:1");
+    let read = environment(&[("MESOS_LOCAL", "1"), ("MESOS_CHECKPOINT", "0")]).unwrap();
+    assert_eq!((read.recovery_timeout_ms, read.grace_ms), (0, None));
     for (name, value) in [
         ("MESOS_FRAMEWORK_ID", ""),
         ("MESOS_AGENT_ENDPOINT", ""),
         ("MESOS_RECOVERY_TIMEOUT", "5 minutes"),
         ("MESOS_EXECUTOR_SHUTDOWN_GRACE_PERIOD", "-1secs"),
     ] {
-        assert!(setting(&[(name, value)]).unwrap_err().contains(name));
+        assert!(environment(&[(name, value)]).unwrap_err().contains(name));
     }
 }
 
 #[test]
-fn durations_are_those_of_mesos() {
+fn parses_mesos_durations() {
     for (text, ms) in [
         ("5secs", Some(5_000)),
         ("1.5hrs", Some(5_400_000)),
@@ -95,7 +101,7 @@ fn durations_are_those_of_mesos() {
         ("nansecs", None),
         ("", None),
     ] {
-        assert_eq!(milliseconds(text), ms, "{text}");
+        assert_eq!(parse_duration_ms(text), ms, "{text}");
     }
 }
 
@@ -131,21 +137,27 @@ fn unacknowledged_tasks_and_updates_are_resent() {
     let mut driver = driver(&[]);
     driver.on_event(&event(2, 4, ProtoBuilder::new().bytes(1, task("t"))));
     driver.on_event(&event(2, 4, ProtoBuilder::new().bytes(1, task("u"))));
-    driver.update(&status(1), UUID, NOW);
-    driver.update(&status(2), b"another one here", NOW);
+    driver.send_update(&status(1), UUID, NOW);
+    driver.send_update(&status(2), b"another one here", NOW);
     let (call, bytes) = driver.next_call().unwrap();
     let update = frames::bytes(&bytes, 5).unwrap();
     let status = frames::bytes(update, 1).unwrap();
-    assert_eq!(frames::all(status, 5).collect::<Vec<_>>(), [id("a-S0")]);
+    assert_eq!(
+        frames::repeated(status, 5).collect::<Vec<_>>(),
+        [id("a-S0")]
+    );
     assert_eq!(frames::bytes(status, 7), Some(&id("e")[..]));
     assert_eq!(frames::number(status, 9), Some(SOURCE_EXECUTOR));
     assert_eq!(frames::bytes(status, 11), Some(UUID));
     assert_eq!(frames::double(status, 6), Some(NOW));
     driver.complete_call(call, CallOutcome::Accepted, NOW);
     let pending = |driver: &MesosDriver<ExecutorProtocol>| {
-        let call = driver.protocol.subscription();
+        let call = driver.protocol.encode_subscribe();
         let body = frames::bytes(&call, 4).unwrap();
-        (frames::all(body, 1).count(), frames::all(body, 2).count())
+        (
+            frames::repeated(body, 1).count(),
+            frames::repeated(body, 2).count(),
+        )
     };
     assert_eq!(pending(&driver), (2, 2));
     let acknowledged = ProtoBuilder::new().bytes(1, id("t")).bytes(2, UUID);
@@ -157,14 +169,14 @@ fn unacknowledged_tasks_and_updates_are_resent() {
 fn a_task_is_never_reported_as_staging() {
     let mut driver = driver(&[]);
     assert_eq!(
-        driver.update(&status(TASK_STAGING), UUID, NOW),
+        driver.send_update(&status(TASK_STAGING), UUID, NOW),
         DriverStatus::Aborted
     );
     assert_eq!(take_callbacks(&mut driver), ["error"]);
 }
 
 #[test]
-fn an_agent_that_keeps_records_is_waited_for() {
+fn a_checkpointing_executor_waits_for_its_agent() {
     let mut patient = driver(&[]);
     patient.on_disconnect();
     assert_eq!(take_callbacks(&mut patient), ["disconnected"]);
@@ -195,6 +207,9 @@ fn an_executor_that_is_shutting_down_can_still_report() {
         ),
         (Some(5_000), None)
     );
-    assert_eq!(driver.update(&status(4), UUID, NOW), DriverStatus::Running);
+    assert_eq!(
+        driver.send_update(&status(4), UUID, NOW),
+        DriverStatus::Running
+    );
     assert!(driver.next_call().is_some());
 }

@@ -40,7 +40,7 @@ pub(crate) enum SchedulerRequest {
         /// The payload.
         data: Vec<u8>,
     },
-    /// Request resources: encoded `SchedulerRequest`s.
+    /// Request resources: encoded Mesos `Request` messages.
     Resources(Vec<Vec<u8>>),
     /// Update the framework.
     Update {
@@ -59,8 +59,8 @@ impl SchedulerRequest {
         if tasks.is_empty() {
             return Self::Decline { offers, filters };
         }
-        let launch = ProtoBuilder::new().each(1, tasks).done();
-        let operations = vec![ProtoBuilder::new().number(1, 1).bytes(2, launch).done()];
+        let launch = ProtoBuilder::new().repeated(1, tasks).build();
+        let operations = vec![ProtoBuilder::new().number(1, 1).bytes(2, launch).build()];
         Self::Accept {
             offers,
             operations,

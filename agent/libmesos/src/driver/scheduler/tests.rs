@@ -6,7 +6,7 @@ use crate::driver::CallOutcome;
 const NOW: f64 = 1.5;
 
 fn id(value: &str) -> Vec<u8> {
-    ProtoBuilder::new().bytes(1, value).done()
+    ProtoBuilder::new().bytes(1, value).build()
 }
 
 fn info() -> ProtoBuilder {
@@ -14,8 +14,8 @@ fn info() -> ProtoBuilder {
 }
 
 fn partition_aware() -> Vec<u8> {
-    let capability = ProtoBuilder::new().number(1, PARTITION_AWARE).done();
-    info().bytes(10, capability).done()
+    let capability = ProtoBuilder::new().number(1, PARTITION_AWARE).build();
+    info().bytes(10, capability).build()
 }
 
 fn driver(info: Vec<u8>) -> MesosDriver<SchedulerProtocol> {
@@ -27,8 +27,8 @@ fn driver(info: Vec<u8>) -> MesosDriver<SchedulerProtocol> {
 fn event(kind: u64, field: u32, body: ProtoBuilder) -> Vec<u8> {
     ProtoBuilder::new()
         .number(1, kind)
-        .bytes(field, body.done())
-        .done()
+        .bytes(field, body.build())
+        .build()
 }
 
 fn subscribed() -> Vec<u8> {
@@ -42,7 +42,7 @@ fn subscribed() -> Vec<u8> {
 fn update(uuid: &str) -> Vec<u8> {
     let status = ProtoBuilder::new().bytes(1, id("t")).number(2, 1);
     let status = status.bytes(5, id("a-S0")).bytes(11, uuid);
-    event(4, 5, ProtoBuilder::new().bytes(1, status.done()))
+    event(4, 5, ProtoBuilder::new().bytes(1, status.build()))
 }
 
 fn connected(info: Vec<u8>) -> MesosDriver<SchedulerProtocol> {
@@ -63,7 +63,7 @@ fn take_callbacks(driver: &mut MesosDriver<SchedulerProtocol>) -> Vec<&'static s
 }
 
 /// Sends the queued calls and returns their names.
-fn sent(driver: &mut MesosDriver<SchedulerProtocol>) -> Vec<&'static str> {
+fn take_calls(driver: &mut MesosDriver<SchedulerProtocol>) -> Vec<&'static str> {
     let mut names = Vec::new();
     while let Some((call, _)) = driver.next_call() {
         names.push(call.kind.name);
@@ -74,7 +74,7 @@ fn sent(driver: &mut MesosDriver<SchedulerProtocol>) -> Vec<&'static str> {
 
 fn launch(task: &str) -> SchedulerRequest {
     let task = ProtoBuilder::new().bytes(1, "name").bytes(2, id(task));
-    let task = task.bytes(3, id("a-S0")).done();
+    let task = task.bytes(3, id("a-S0")).build();
     SchedulerRequest::launch(vec![id("o")], vec![task], Vec::new())
 }
 
@@ -98,7 +98,7 @@ fn updates(driver: &mut MesosDriver<SchedulerProtocol>) -> Vec<(String, u64, u64
 }
 
 #[test]
-fn states_follow_the_table_of_mesos() {
+fn driver_status_transitions_match_mesos() {
     use DriverStatus::{Aborted, NotStarted, Running, Stopped};
     type DriverTestStep = fn(&mut MesosDriver<SchedulerProtocol>) -> DriverStatus;
     let start: DriverTestStep = MesosDriver::start;
@@ -128,7 +128,7 @@ fn states_follow_the_table_of_mesos() {
             &[Running, Stopped, Stopped, Stopped],
         ),
     ] {
-        let mut driver = MesosDriver::new(SchedulerProtocol::new(info().done(), Vec::new(), true));
+        let mut driver = MesosDriver::new(SchedulerProtocol::new(info().build(), Vec::new(), true));
         let seen: Vec<_> = steps.iter().map(|step| step(&mut driver)).collect();
         assert_eq!(seen, statuses);
     }
@@ -144,7 +144,7 @@ fn every_event_has_its_callback() {
         }
     };
     let message = |class, value| CallbackArgument::Message(class, id(value));
-    let offer = ProtoBuilder::new().bytes(1, id("o")).done();
+    let offer = ProtoBuilder::new().bytes(1, id("o")).build();
     let data = ProtoBuilder::new().bytes(1, id("a-S0")).bytes(2, id("e"));
     for (event, method, arguments) in [
         (
@@ -189,13 +189,13 @@ fn every_event_has_its_callback() {
             vec![CallbackArgument::Text("Framework failed over".to_owned())],
         ),
     ] {
-        let mut driver = connected(info().done());
+        let mut driver = connected(info().build());
         driver.on_event(&event);
         let callback = driver.next_callback().unwrap();
         assert_eq!((callback.method, callback.arguments), (method, arguments));
         assert_eq!(driver.next_callback(), None);
     }
-    let mut driver = connected(info().done());
+    let mut driver = connected(info().build());
     for silent in [&b"\x08\x08"[..], b"\x08\x09", b"\x08\x63", b"", b"\xff"] {
         driver.on_event(silent);
     }
@@ -203,41 +203,45 @@ fn every_event_has_its_callback() {
 }
 
 #[test]
-fn updates_are_acknowledged_once_the_program_has_seen_them() {
-    let mut driver = connected(info().done());
+fn updates_are_acknowledged_after_the_callback_returns() {
+    let mut driver = connected(info().build());
     driver.on_event(&update("0123456789abcdef"));
     driver.on_event(&update(""));
-    assert_eq!(sent(&mut driver), [""; 0], "not before");
+    assert_eq!(take_calls(&mut driver), [""; 0], "not before");
     assert_eq!(take_callbacks(&mut driver), ["statusUpdate"; 2]);
     let (call, bytes) = driver.next_call().unwrap();
     assert_eq!(frames::bytes(&bytes, 1), Some(&id("f-1")[..]));
     assert_eq!(frames::number(&bytes, 2), Some(8));
     let body = ProtoBuilder::new().bytes(1, id("a-S0")).bytes(2, id("t"));
-    let body = body.bytes(3, "0123456789abcdef").done();
+    let body = body.bytes(3, "0123456789abcdef").build();
     assert_eq!(frames::bytes(&bytes, 8), Some(&body[..]));
     driver.complete_call(call, CallOutcome::Accepted, NOW);
-    assert_eq!(sent(&mut driver), [""; 0], "one without a uuid wants none");
+    assert_eq!(
+        take_calls(&mut driver),
+        [""; 0],
+        "one without a uuid wants none"
+    );
 }
 
 #[test]
-fn a_program_may_acknowledge_by_itself() {
+fn an_application_may_acknowledge_explicitly() {
     for (driver_does_it, calls) in [(true, &[][..]), (false, &["ACKNOWLEDGE"])] {
-        let scheduler = SchedulerProtocol::new(info().done(), Vec::new(), driver_does_it);
+        let scheduler = SchedulerProtocol::new(info().build(), Vec::new(), driver_does_it);
         let mut driver = MesosDriver::new(scheduler);
         driver.start();
         driver.on_event(&subscribed());
         let update = update("0123456789abcdef");
         let update = frames::bytes(&update, 5).and_then(|body| frames::bytes(body, 1));
         driver.request(SchedulerRequest::Acknowledge(update.unwrap().to_vec()), NOW);
-        assert_eq!(sent(&mut driver), calls);
+        assert_eq!(take_calls(&mut driver), calls);
     }
 }
 
 #[test]
-fn a_subscription_names_the_framework_and_what_it_suppressed() {
-    let roles = info().each(12, ["a", "b", "c"]).done();
+fn subscribe_carries_the_framework_id_and_suppressed_roles() {
+    let roles = info().repeated(12, ["a", "b", "c"]).build();
     let mut driver = driver(roles);
-    let first = driver.protocol.subscription();
+    let first = driver.protocol.encode_subscribe();
     assert_eq!(frames::bytes(&first, 1), None);
     driver.on_event(&subscribed());
     for (request, suppressed) in [
@@ -247,9 +251,9 @@ fn a_subscription_names_the_framework_and_what_it_suppressed() {
         (SchedulerRequest::Revive(Vec::new()), &[]),
     ] {
         driver.request(request, NOW);
-        let call = driver.protocol.subscription();
+        let call = driver.protocol.encode_subscribe();
         let body = frames::bytes(&call, 3).unwrap();
-        let found: Vec<_> = frames::all(body, 2).collect();
+        let found: Vec<_> = frames::repeated(body, 2).collect();
         assert_eq!(
             found,
             suppressed.iter().map(|r| r.as_bytes()).collect::<Vec<_>>()
@@ -259,30 +263,30 @@ fn a_subscription_names_the_framework_and_what_it_suppressed() {
         assert_eq!(frames::bytes(info, 3), Some(&id("f-1")[..]));
     }
     assert_eq!(
-        sent(&mut driver),
+        take_calls(&mut driver),
         ["SUPPRESS", "SUPPRESS", "REVIVE", "REVIVE"]
     );
 }
 
 #[test]
-fn a_broken_stream_is_followed_by_a_second_registration() {
-    let mut driver = connected(info().done());
+fn the_driver_reregisters_after_a_broken_stream() {
+    let mut driver = connected(info().build());
     driver.on_disconnect();
     driver.on_disconnect();
     assert_eq!(take_callbacks(&mut driver), ["disconnected"]);
     driver.request(SchedulerRequest::Kill(id("t")), NOW);
-    assert_eq!(sent(&mut driver), [""; 0], "nobody is there");
+    assert_eq!(take_calls(&mut driver), [""; 0], "nobody is there");
     driver.on_event(&subscribed());
     assert_eq!(take_callbacks(&mut driver), ["reregistered"]);
-    assert_eq!(sent(&mut driver), ["KILL"], "nothing is forgotten");
+    assert_eq!(take_calls(&mut driver), ["KILL"], "nothing is forgotten");
 }
 
 #[test]
-fn tasks_that_nobody_will_launch_are_reported_lost() {
+fn unlaunched_tasks_are_reported_lost() {
     let lost = ("t".to_owned(), 5, MASTER_DISCONNECTED);
     let dropped = ("t".to_owned(), 9, MASTER_DISCONNECTED);
     let wrong = ("t".to_owned(), TASK_ERROR, TASK_INVALID);
-    for (info, update) in [(info().done(), lost), (partition_aware(), dropped)] {
+    for (info, update) in [(info().build(), lost), (partition_aware(), dropped)] {
         let mut driver = connected(info);
         driver.on_disconnect();
         take_callbacks(&mut driver);
@@ -290,7 +294,7 @@ fn tasks_that_nobody_will_launch_are_reported_lost() {
         assert_eq!(updates(&mut driver), [update]);
         assert!(driver.is_drained());
     }
-    let mut driver = connected(info().done());
+    let mut driver = connected(info().build());
     driver.request(launch("t"), NOW);
     let (call, _) = driver.next_call().unwrap();
     driver.complete_call(call, CallOutcome::Refused("no".to_owned()), NOW);
@@ -299,7 +303,7 @@ fn tasks_that_nobody_will_launch_are_reported_lost() {
 
 #[test]
 fn tasks_that_may_have_been_launched_are_reconciled() {
-    let mut driver = connected(info().done());
+    let mut driver = connected(info().build());
     driver.request(launch("t"), NOW);
     let (call, _) = driver.next_call().unwrap();
     driver.complete_call(call, CallOutcome::Unknown, NOW);
@@ -308,13 +312,13 @@ fn tasks_that_may_have_been_launched_are_reconciled() {
     let task = ProtoBuilder::new()
         .bytes(1, id("t"))
         .bytes(2, id("a-S0"))
-        .done();
-    let body = ProtoBuilder::new().bytes(1, task).done();
+        .build();
+    let body = ProtoBuilder::new().bytes(1, task).build();
     assert_eq!(frames::bytes(&bytes, 9), Some(&body[..]));
 }
 
 #[test]
-fn calls_are_sent_again_if_that_does_no_harm() {
+fn idempotent_calls_are_retried() {
     let message = || SchedulerRequest::Message {
         executor: id("e"),
         agent: id("a-S0"),
@@ -351,17 +355,17 @@ fn calls_are_sent_again_if_that_does_no_harm() {
         (message(), failed(), &[]),
         (launch("t"), failed(), &["RECONCILE"]),
     ] {
-        let mut driver = connected(info().done());
+        let mut driver = connected(info().build());
         driver.request(request, NOW);
         let (call, _) = driver.next_call().unwrap();
         assert_eq!(driver.next_call(), None, "one at a time");
         driver.complete_call(call, outcome.clone(), NOW);
         driver.on_event(&subscribed());
-        assert_eq!(sent(&mut driver), again, "{outcome:?}");
+        assert_eq!(take_calls(&mut driver), again, "{outcome:?}");
     }
     // Retries are bounded if the master never accepts the call.
-    for (outcome, most) in [(stale(), 4), (failed(), 11)] {
-        let mut driver = connected(info().done());
+    for (outcome, max) in [(stale(), 4), (failed(), 11)] {
+        let mut driver = connected(info().build());
         driver.request(SchedulerRequest::Kill(id("t")), NOW);
         let mut tries = 0;
         while let Some((call, _)) = driver.next_call() {
@@ -369,13 +373,13 @@ fn calls_are_sent_again_if_that_does_no_harm() {
             driver.on_event(&subscribed());
             tries += 1;
         }
-        assert_eq!(tries, most, "{outcome:?}");
+        assert_eq!(tries, max, "{outcome:?}");
     }
 }
 
 #[test]
-fn stopping_ends_the_framework_last() {
-    let mut driver = connected(info().done());
+fn stop_sends_teardown_last() {
+    let mut driver = connected(info().build());
     driver.on_event(&update("0123456789abcdef"));
     driver.request(SchedulerRequest::Kill(id("t")), NOW);
     let teardown = driver.protocol.teardown();
@@ -385,20 +389,20 @@ fn stopping_ends_the_framework_last() {
         [""; 0],
         "callbacks end at once"
     );
-    assert!(driver.keeps_stream() && !driver.is_finished());
-    assert_eq!(sent(&mut driver), ["KILL", "TEARDOWN"]);
-    assert!(!driver.keeps_stream() && driver.is_finished());
+    assert!(driver.should_keep_stream() && !driver.is_finished());
+    assert_eq!(take_calls(&mut driver), ["KILL", "TEARDOWN"]);
+    assert!(!driver.should_keep_stream() && driver.is_finished());
 }
 
 #[test]
-fn what_is_on_its_way_when_the_driver_closes_is_not_sent_again() {
+fn an_in_flight_call_is_not_retried_after_close() {
     for request in [SchedulerRequest::Kill(id("t")), launch("t")] {
         for outcome in [
             CallOutcome::Busy,
             CallOutcome::Unreachable,
             CallOutcome::Unknown,
         ] {
-            let mut driver = connected(info().done());
+            let mut driver = connected(info().build());
             driver.request(request.clone(), NOW);
             let (call, _) = driver.next_call().unwrap();
             driver.close();
@@ -410,7 +414,7 @@ fn what_is_on_its_way_when_the_driver_closes_is_not_sent_again() {
 }
 
 #[test]
-fn an_aborted_driver_leaves_the_framework_to_its_successor() {
+fn an_aborted_driver_does_not_tear_down_its_framework() {
     type End = fn(&mut MesosDriver<SchedulerProtocol>);
     let ends: [End; 3] = [
         |driver| {
@@ -428,7 +432,7 @@ fn an_aborted_driver_leaves_the_framework_to_its_successor() {
         },
     ];
     for end in ends {
-        let mut driver = connected(info().done());
+        let mut driver = connected(info().build());
         end(&mut driver);
         assert_eq!(driver.status(), DriverStatus::Aborted);
         driver.on_disconnect();
@@ -439,8 +443,8 @@ fn an_aborted_driver_leaves_the_framework_to_its_successor() {
 }
 
 #[test]
-fn the_reason_of_an_abort_is_the_last_callback() {
-    let mut driver = connected(info().done());
+fn error_is_the_last_callback_after_an_abort() {
+    let mut driver = connected(info().build());
     driver.on_event(&update(""));
     driver.fail("no such host".to_owned());
     assert!(driver.has_pending_error());
@@ -449,8 +453,8 @@ fn the_reason_of_an_abort_is_the_last_callback() {
 }
 
 #[test]
-fn calls_that_nobody_takes_do_not_fill_the_memory() {
-    let mut driver = connected(info().done());
+fn the_call_queue_is_bounded() {
+    let mut driver = connected(info().build());
     driver.on_disconnect();
     take_callbacks(&mut driver);
     let data = vec![0; 40 << 20];
@@ -458,7 +462,7 @@ fn calls_that_nobody_takes_do_not_fill_the_memory() {
         driver.request(SchedulerRequest::Kill(data.clone()), NOW);
     }
     driver.on_event(&subscribed());
-    assert_eq!(sent(&mut driver), ["KILL"]);
+    assert_eq!(take_calls(&mut driver), ["KILL"]);
     driver.on_event(&event(5, 6, ProtoBuilder::new().bytes(3, &data)));
     assert!(!driver.is_full());
     driver.on_event(&event(5, 6, ProtoBuilder::new().bytes(3, &data)));
@@ -468,8 +472,8 @@ fn calls_that_nobody_takes_do_not_fill_the_memory() {
 }
 
 #[test]
-fn heartbeats_may_be_late_but_not_missing() {
-    let mut driver = driver(info().double(4, 2.5).done());
+fn the_idle_timeout_allows_for_late_heartbeats() {
+    let mut driver = driver(info().double(4, 2.5).build());
     assert_eq!(driver.protocol.idle_timeout_ms(), None);
     assert_eq!(driver.protocol.failover_ms(), 2_500);
     driver.on_event(&subscribed());

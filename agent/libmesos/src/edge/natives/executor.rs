@@ -17,11 +17,11 @@ static DRIVERS: Drivers<ExecutorProtocol> = Drivers::new();
 extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject<'local>) {
     void_method(&mut env, |env| {
         // An invalid environment is reported to the application by `start`.
-        let setting = ExecutorEnvironment::read(|name| std::env::var(name).ok());
-        let location = setting.as_ref().map_err(Clone::clone);
-        let location = location.and_then(|setting| MasterLocation::read(&setting.agent));
-        let setting = setting.unwrap_or_default();
-        let token = setting.token.as_ref();
+        let environment = ExecutorEnvironment::from_variables(|name| std::env::var(name).ok());
+        let location = environment.as_ref().map_err(Clone::clone);
+        let location = location.and_then(|environment| MasterLocation::parse(&environment.agent));
+        let environment = environment.unwrap_or_default();
+        let token = environment.token.as_ref();
         let target = DriverTarget {
             location,
             authorization: token.map(|token| format!("Bearer {token}")),
@@ -30,7 +30,7 @@ extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject
         DRIVERS.add(
             env,
             &this,
-            DriverRuntime::new(ExecutorProtocol::new(setting), target),
+            DriverRuntime::new(ExecutorProtocol::new(environment), target),
         )
     });
 }
@@ -46,27 +46,27 @@ natives! {
     }
 
     "Java_org_apache_mesos_MesosExecutorDriver_stop" => stop(env, this) {
-        Ok(DRIVERS.of(env, &this)?.stop(|_| None))
+        Ok(DRIVERS.get(env, &this)?.stop(|_| None))
     }
 
     "Java_org_apache_mesos_MesosExecutorDriver_abort" => abort(env, this) {
-        Ok(DRIVERS.of(env, &this)?.with(MesosDriver::abort))
+        Ok(DRIVERS.get(env, &this)?.with_driver(MesosDriver::abort))
     }
 
     "Java_org_apache_mesos_MesosExecutorDriver_join" => join(env, this) {
-        Ok(DRIVERS.of(env, &this)?.join())
+        Ok(DRIVERS.get(env, &this)?.join())
     }
 
     "Java_org_apache_mesos_MesosExecutorDriver_sendStatusUpdate"
     => send_status_update(env, this, update: JObject<'local>) {
-        let update = java::bytes(env, &update)?;
-        let link = DRIVERS.of(env, &this)?;
-        Ok(link.with(|driver| driver.update(&update, &system::uuid(), system::now())))
+        let update = java::serialize_message(env, &update)?;
+        let runtime = DRIVERS.get(env, &this)?;
+        Ok(runtime.with_driver(|driver| driver.send_update(&update, &system::uuid(), system::now())))
     }
 
     "Java_org_apache_mesos_MesosExecutorDriver_sendFrameworkMessage"
     => send_framework_message(env, this, data: JObject<'local>) {
-        let data = java::raw_bytes(env, data)?;
-        Ok(DRIVERS.of(env, &this)?.with(|driver| driver.message(&data)))
+        let data = java::read_byte_array(env, data)?;
+        Ok(DRIVERS.get(env, &this)?.with_driver(|driver| driver.send_message(&data)))
     }
 }

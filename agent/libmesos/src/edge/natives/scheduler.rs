@@ -19,18 +19,22 @@ static DRIVERS: Drivers<SchedulerProtocol> = Drivers::new();
 #[unsafe(export_name = "Java_org_apache_mesos_MesosSchedulerDriver_initialize")]
 extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject<'local>) {
     void_method(&mut env, |env| {
-        let info = message(env, &this, "framework", "FrameworkInfo")?;
-        let credential = message(env, &this, "credential", "Credential")?;
-        let master = java::field(env, &this, "master", "java/lang/String")?;
-        let master = java::text(env, master)?;
-        let suppressed = java::field(env, &this, "suppressedRoles", "java/util/Collection")?;
-        let suppressed = java::texts(env, &suppressed)?;
-        let acknowledges = flag(env, &this, jni_str!("implicitAcknowledgements"), true);
-        let scheduler = SchedulerProtocol::new(complete(env, info)?, suppressed, acknowledges);
+        let info = message_field(env, &this, "framework", "FrameworkInfo")?;
+        let credential = message_field(env, &this, "credential", "Credential")?;
+        let master = java::read_field(env, &this, "master", "java/lang/String")?;
+        let master = java::read_string(env, master)?;
+        let suppressed = java::read_field(env, &this, "suppressedRoles", "java/util/Collection")?;
+        let suppressed = java::read_strings(env, &suppressed)?;
+        let acknowledges = boolean_field(env, &this, jni_str!("implicitAcknowledgements"), true);
+        let scheduler = SchedulerProtocol::new(
+            complete_framework_info(env, info)?,
+            suppressed,
+            acknowledges,
+        );
         let target = DriverTarget {
             failover_ms: scheduler.failover_ms(),
-            location: MasterLocation::read(&master),
-            authorization: basic(&credential),
+            location: MasterLocation::parse(&master),
+            authorization: basic_authorization(&credential),
         };
         DRIVERS.add(env, &this, DriverRuntime::new(scheduler, target))
     });
@@ -48,45 +52,45 @@ natives! {
 
     "Java_org_apache_mesos_MesosSchedulerDriver_stop" => stop(env, this, failover: sys::jboolean) {
         let teardown = |scheduler: &SchedulerProtocol| scheduler.teardown().filter(|_| !failover);
-        Ok(DRIVERS.of(env, &this)?.stop(teardown))
+        Ok(DRIVERS.get(env, &this)?.stop(teardown))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_abort" => abort(env, this) {
-        Ok(DRIVERS.of(env, &this)?.with(MesosDriver::abort))
+        Ok(DRIVERS.get(env, &this)?.with_driver(MesosDriver::abort))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_join" => join(env, this) {
-        Ok(DRIVERS.of(env, &this)?.join())
+        Ok(DRIVERS.get(env, &this)?.join())
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_launchTasks__Ljava_util_Collection_2Ljava_util_Collection_2Lorg_apache_mesos_Protos_00024Filters_2"
     => launch_tasks(env, this, offers: JObject<'local>, tasks: JObject<'local>, filters: JObject<'local>) {
-        let offers = java::messages(env, &offers)?;
-        let tasks = java::messages(env, &tasks)?;
-        let filters = java::bytes(env, &filters)?;
+        let offers = java::serialize_messages(env, &offers)?;
+        let tasks = java::serialize_messages(env, &tasks)?;
+        let filters = java::serialize_message(env, &filters)?;
         submit(env, &this, SchedulerRequest::launch(offers, tasks, filters))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_launchTasks__Lorg_apache_mesos_Protos_00024OfferID_2Ljava_util_Collection_2Lorg_apache_mesos_Protos_00024Filters_2"
     => launch_tasks_on_one(env, this, offer: JObject<'local>, tasks: JObject<'local>, filters: JObject<'local>) {
-        let offers = vec![java::bytes(env, &offer)?];
-        let tasks = java::messages(env, &tasks)?;
-        let filters = java::bytes(env, &filters)?;
+        let offers = vec![java::serialize_message(env, &offer)?];
+        let tasks = java::serialize_messages(env, &tasks)?;
+        let filters = java::serialize_message(env, &filters)?;
         submit(env, &this, SchedulerRequest::launch(offers, tasks, filters))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_acceptOffers__Ljava_util_Collection_2Ljava_util_Collection_2Lorg_apache_mesos_Protos_00024Filters_2"
     => accept_offers(env, this, offers: JObject<'local>, operations: JObject<'local>, filters: JObject<'local>) {
-        let offers = java::messages(env, &offers)?;
-        let operations = java::messages(env, &operations)?;
-        let filters = java::bytes(env, &filters)?;
+        let offers = java::serialize_messages(env, &offers)?;
+        let operations = java::serialize_messages(env, &operations)?;
+        let filters = java::serialize_message(env, &filters)?;
         submit(env, &this, SchedulerRequest::Accept { offers, operations, filters })
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_declineOffer"
     => decline_offer(env, this, offer: JObject<'local>, filters: JObject<'local>) {
-        let offers = vec![java::bytes(env, &offer)?];
-        let filters = java::bytes(env, &filters)?;
+        let offers = vec![java::serialize_message(env, &offer)?];
+        let filters = java::serialize_message(env, &filters)?;
         submit(env, &this, SchedulerRequest::Decline { offers, filters })
     }
 
@@ -96,7 +100,7 @@ natives! {
 
     "Java_org_apache_mesos_MesosSchedulerDriver_reviveOffers__Ljava_util_Collection_2"
     => revive_offers_of(env, this, roles: JObject<'local>) {
-        let roles = java::texts(env, &roles)?;
+        let roles = java::read_strings(env, &roles)?;
         submit(env, &this, SchedulerRequest::Revive(roles))
     }
 
@@ -106,55 +110,55 @@ natives! {
 
     "Java_org_apache_mesos_MesosSchedulerDriver_suppressOffers__Ljava_util_Collection_2"
     => suppress_offers_of(env, this, roles: JObject<'local>) {
-        let roles = java::texts(env, &roles)?;
+        let roles = java::read_strings(env, &roles)?;
         submit(env, &this, SchedulerRequest::Suppress(roles))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_killTask" => kill_task(env, this, task: JObject<'local>) {
-        let task = java::bytes(env, &task)?;
+        let task = java::serialize_message(env, &task)?;
         submit(env, &this, SchedulerRequest::Kill(task))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_acknowledgeStatusUpdate"
     => acknowledge_status_update(env, this, update: JObject<'local>) {
-        let update = java::bytes(env, &update)?;
+        let update = java::serialize_message(env, &update)?;
         submit(env, &this, SchedulerRequest::Acknowledge(update))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_reconcileTasks"
     => reconcile_tasks(env, this, statuses: JObject<'local>) {
-        let statuses = java::messages(env, &statuses)?;
+        let statuses = java::serialize_messages(env, &statuses)?;
         submit(env, &this, SchedulerRequest::Reconcile(statuses))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_sendFrameworkMessage"
     => send_framework_message(env, this, executor: JObject<'local>, agent: JObject<'local>, data: JObject<'local>) {
-        let executor = java::bytes(env, &executor)?;
-        let agent = java::bytes(env, &agent)?;
-        let data = java::raw_bytes(env, data)?;
+        let executor = java::serialize_message(env, &executor)?;
+        let agent = java::serialize_message(env, &agent)?;
+        let data = java::read_byte_array(env, data)?;
         submit(env, &this, SchedulerRequest::Message { executor, agent, data })
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_requestResources"
     => request_resources(env, this, requests: JObject<'local>) {
-        let requests = java::messages(env, &requests)?;
+        let requests = java::serialize_messages(env, &requests)?;
         submit(env, &this, SchedulerRequest::Resources(requests))
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_updateFramework"
     => update_framework(env, this, info: JObject<'local>, roles: JObject<'local>) {
-        let info = java::bytes(env, &info)?;
-        let info = complete(env, info)?;
-        let suppressed = java::texts(env, &roles)?;
+        let info = java::serialize_message(env, &info)?;
+        let info = complete_framework_info(env, info)?;
+        let suppressed = java::read_strings(env, &roles)?;
         submit(env, &this, SchedulerRequest::Update { info, suppressed, constraints: None })
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_updateFrameworkWithConstraints"
     => update_constraints(env, this, info: JObject<'local>, roles: JObject<'local>, constraints: JObject<'local>) {
-        let info = java::bytes(env, &info)?;
-        let info = complete(env, info)?;
-        let suppressed = java::texts(env, &roles)?;
-        let constraints = Some(java::bytes(env, &constraints)?);
+        let info = java::serialize_message(env, &info)?;
+        let info = complete_framework_info(env, info)?;
+        let suppressed = java::read_strings(env, &roles)?;
+        let constraints = Some(java::serialize_message(env, &constraints)?);
         submit(env, &this, SchedulerRequest::Update { info, suppressed, constraints })
     }
 }
@@ -165,19 +169,24 @@ fn submit(
     this: &JObject<'_>,
     request: SchedulerRequest,
 ) -> Result<DriverStatus> {
-    let link = DRIVERS.of(env, this)?;
-    Ok(link.with(|driver| driver.request(request, system::now())))
+    let runtime = DRIVERS.get(env, this)?;
+    Ok(runtime.with_driver(|driver| driver.request(request, system::now())))
 }
 
 /// Serialises the message in a field of the Java driver.
-fn message(env: &mut Env<'_>, this: &JObject<'_>, name: &str, class: &str) -> Result<Vec<u8>> {
+fn message_field(
+    env: &mut Env<'_>,
+    this: &JObject<'_>,
+    name: &str,
+    class: &str,
+) -> Result<Vec<u8>> {
     let class = format!("org/apache/mesos/Protos${class}");
-    let message = java::field(env, this, name, &class)?;
-    java::bytes(env, &message)
+    let message = java::read_field(env, this, name, &class)?;
+    java::serialize_message(env, &message)
 }
 
 /// Reads a boolean field. Returns `default` if this version of the Mesos classes lacks it.
-fn flag(env: &mut Env<'_>, this: &JObject<'_>, name: &JNIStr, default: bool) -> bool {
+fn boolean_field(env: &mut Env<'_>, this: &JObject<'_>, name: &JNIStr, default: bool) -> bool {
     let value = env.get_field(this, name, jni_sig!("Z"));
     let value = value.and_then(|value| value.z());
     env.exception_clear();
@@ -185,10 +194,10 @@ fn flag(env: &mut Env<'_>, this: &JObject<'_>, name: &JNIStr, default: bool) -> 
 }
 
 /// Fills in an empty user or hostname in a `FrameworkInfo` with those of this process.
-fn complete(env: &mut Env<'_>, info: Vec<u8>) -> Result<Vec<u8>> {
+fn complete_framework_info(env: &mut Env<'_>, info: Vec<u8>) -> Result<Vec<u8>> {
     let is_empty = |field| frames::bytes(&info, field).is_none_or(<[u8]>::is_empty);
     let (wants_user, wants_hostname) = (is_empty(1), is_empty(7));
-    let mut info = ProtoBuilder::after(info);
+    let mut info = ProtoBuilder::from_bytes(info);
     if wants_user {
         let name = env.new_string("user.name")?;
         let user = env.call_static_method(
@@ -197,16 +206,16 @@ fn complete(env: &mut Env<'_>, info: Vec<u8>) -> Result<Vec<u8>> {
             jni_sig!("(Ljava/lang/String;)Ljava/lang/String;"),
             &[JValue::Object(&name)],
         )?;
-        info = info.bytes(1, java::text(env, user.l()?)?);
+        info = info.bytes(1, java::read_string(env, user.l()?)?);
     }
     if wants_hostname {
-        info = info.each(7, system::hostname());
+        info = info.repeated(7, system::hostname());
     }
-    Ok(info.done())
+    Ok(info.build())
 }
 
 /// Builds the HTTP Basic `Authorization` value for a `Credential`.
-fn basic(credential: &[u8]) -> Option<String> {
+fn basic_authorization(credential: &[u8]) -> Option<String> {
     let mut pair = frames::bytes(credential, 1)?.to_vec();
     pair.push(b':');
     pair.extend_from_slice(frames::bytes(credential, 2).unwrap_or_default());

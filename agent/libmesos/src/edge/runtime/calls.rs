@@ -2,32 +2,32 @@
 
 use std::time::Duration;
 
-use super::{DriverRuntime, RuntimeState, SubscriptionSession, outcome};
+use super::{DriverRuntime, RuntimeState, SubscriptionSession, call_outcome};
 use crate::driver::{CallOutcome, DriverCall, DriverProtocol};
 use crate::edge::connection::{MasterConnection, hang_up};
 use crate::edge::system;
 
 /// Backoff range for retrying a call to a busy server.
-const BUSY_MS: std::ops::Range<u64> = 100..2_000;
+const BUSY_BACKOFF_MS: std::ops::Range<u64> = 100..2_000;
 
 impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
-    pub(super) fn send(&self) {
+    pub(super) fn run_calls(&self) {
         let mut open: Option<(SubscriptionSession, MasterConnection)> = None;
-        let mut backoff_ms = BUSY_MS.start;
+        let mut backoff_ms = BUSY_BACKOFF_MS.start;
         let next = |state: &mut RuntimeState<P>| {
             let session = state.session.clone()?;
             let (call, bytes) = state.driver.next_call()?;
             Some((session, call, bytes))
         };
-        while let Some((session, call, bytes)) = self.find(next) {
+        while let Some((session, call, bytes)) = self.wait_for(next) {
             let outcome = self.deliver(&session, &mut open, &bytes);
             if self.complete_call(&session, call, outcome) {
-                backoff_ms = BUSY_MS.start;
+                backoff_ms = BUSY_BACKOFF_MS.start;
             } else {
-                drop(self.wait(Duration::from_millis(backoff_ms), |state| {
-                    !state.driver.is_finished() && session.is(state.session.as_ref())
+                drop(self.wait_while(Duration::from_millis(backoff_ms), |state| {
+                    !state.driver.is_finished() && session.is_same(state.session.as_ref())
                 }));
-                backoff_ms = (backoff_ms * 2).min(BUSY_MS.end);
+                backoff_ms = (backoff_ms * 2).min(BUSY_BACKOFF_MS.end);
             }
         }
     }
@@ -42,8 +42,8 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         call: DriverCall,
         mut outcome: CallOutcome,
     ) -> bool {
-        self.change(|state| {
-            let is_current = session.is(state.session.as_ref());
+        self.with_state(|state| {
+            let is_current = session.is_same(state.session.as_ref());
             match outcome {
                 CallOutcome::Accepted
                 | CallOutcome::Failed(_)
@@ -72,21 +72,21 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
     ) -> CallOutcome {
         let kept = open
             .take()
-            .filter(|(owner, wire)| owner.is(Some(session)) && wire.is_idle());
-        let wire = kept.map_or_else(
+            .filter(|(owner, connection)| owner.is_same(Some(session)) && connection.is_idle());
+        let connection = kept.map_or_else(
             || MasterConnection::open(&session.address),
-            |(_, wire)| Ok(wire),
+            |(_, connection)| Ok(connection),
         );
-        let Ok(mut wire) = wire else {
+        let Ok(mut connection) = connection else {
             return CallOutcome::Unreachable;
         };
         let headers = self.headers(session.id.as_deref());
-        let Ok(response) = wire.call(P::PATH, &headers, call) else {
+        let Ok(response) = connection.call(P::PATH, &headers, call) else {
             return CallOutcome::Unknown;
         };
-        if !response.head.closes() {
-            *open = Some((session.clone(), wire));
+        if !response.head.closes_connection() {
+            *open = Some((session.clone(), connection));
         }
-        outcome(response)
+        call_outcome(response)
     }
 }

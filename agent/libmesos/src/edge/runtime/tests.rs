@@ -15,9 +15,12 @@ use master::{Master, MockReply, TIMEOUT, id, offers, subscribed};
 mod master;
 
 fn scheduler(master: &str) -> Arc<DriverRuntime<SchedulerProtocol>> {
-    let info = ProtoBuilder::new().bytes(1, "root").bytes(2, "test").done();
+    let info = ProtoBuilder::new()
+        .bytes(1, "root")
+        .bytes(2, "test")
+        .build();
     let target = DriverTarget {
-        location: MasterLocation::read(master),
+        location: MasterLocation::parse(master),
         authorization: None,
         failover_ms: 0,
     };
@@ -25,37 +28,39 @@ fn scheduler(master: &str) -> Arc<DriverRuntime<SchedulerProtocol>> {
 }
 
 /// Starts a driver whose application only forwards its callbacks to a channel.
-fn start<P: DriverProtocol + Send + 'static>(link: &Arc<DriverRuntime<P>>) -> Receiver<Callback> {
-    let (sender, heard) = mpsc::channel();
-    link.start(|| move |callback: &Callback| sender.send(callback.clone()).is_ok());
-    heard
+fn start<P: DriverProtocol + Send + 'static>(
+    runtime: &Arc<DriverRuntime<P>>,
+) -> Receiver<Callback> {
+    let (sender, received) = mpsc::channel();
+    runtime.start(|| move |callback: &Callback| sender.send(callback.clone()).is_ok());
+    received
 }
 
-fn next(heard: &Receiver<Callback>) -> &'static str {
-    heard.recv_timeout(TIMEOUT).expect("a callback").method
+fn next(received: &Receiver<Callback>) -> &'static str {
+    received.recv_timeout(TIMEOUT).expect("a callback").method
 }
 
 #[test]
-fn a_framework_lives_and_ends() {
-    let master = Master::friendly(vec![offers()]);
-    let link = scheduler(&master.address);
-    let heard = start(&link);
+fn a_framework_subscribes_and_tears_down() {
+    let master = Master::accepting_all(vec![offers()]);
+    let runtime = scheduler(&master.address);
+    let received = start(&runtime);
     assert_eq!(
-        (next(&heard), next(&heard)),
+        (next(&received), next(&received)),
         ("registered", "resourceOffers")
     );
     assert_eq!(master.next_call().0, 1);
     for task in ["a", "b"] {
-        link.with(|driver| driver.request(SchedulerRequest::Kill(id(task)), 0.0));
+        runtime.with_driver(|driver| driver.request(SchedulerRequest::Kill(id(task)), 0.0));
         assert_eq!(master.next_call().0, 6);
     }
     assert_eq!(master.connections(), 2, "calls share a connection");
     let waiting = thread::spawn({
-        let link = Arc::clone(&link);
-        move || link.join()
+        let runtime = Arc::clone(&runtime);
+        move || runtime.join()
     });
     assert_eq!(
-        link.stop(SchedulerProtocol::teardown),
+        runtime.stop(SchedulerProtocol::teardown),
         DriverStatus::Stopped
     );
     assert_eq!(master.next_call().0, 2);
@@ -64,25 +69,28 @@ fn a_framework_lives_and_ends() {
 
 #[test]
 fn when_the_master_dies_the_next_one_takes_over() {
-    let (first, second) = (Master::friendly(Vec::new()), Master::friendly(Vec::new()));
-    let link = scheduler(&format!("{},{}", first.address, second.address));
-    let heard = start(&link);
-    assert_eq!(next(&heard), "registered");
-    first.die();
-    link.with(|driver| driver.request(SchedulerRequest::Kill(id("t")), 0.0));
+    let (first, second) = (
+        Master::accepting_all(Vec::new()),
+        Master::accepting_all(Vec::new()),
+    );
+    let runtime = scheduler(&format!("{},{}", first.address, second.address));
+    let received = start(&runtime);
+    assert_eq!(next(&received), "registered");
+    first.kill();
+    runtime.with_driver(|driver| driver.request(SchedulerRequest::Kill(id("t")), 0.0));
     assert_eq!(
-        (next(&heard), next(&heard)),
+        (next(&received), next(&received)),
         ("disconnected", "reregistered")
     );
     let (kind, call) = second.next_call();
     assert_eq!((kind, frames::bytes(&call, 1)), (1, Some(&id("f-1")[..])));
     assert_eq!(second.next_call().0, 6, "the call that found nobody");
-    link.stop(|_| None);
+    runtime.stop(|_| None);
 }
 
 #[test]
 fn unavailable_masters_redirect_or_are_retried() {
-    let good = Master::friendly(Vec::new());
+    let good = Master::accepting_all(Vec::new());
     let location = format!("Location: //{}/api/v1/scheduler\r\n", good.address);
     let follower = Master::start(move |_| MockReply::Plain(307, location.clone()));
     let tries = Mutex::new(0);
@@ -96,10 +104,10 @@ fn unavailable_masters_redirect_or_are_retried() {
         }
     });
     for master in [&follower, &starting] {
-        let link = scheduler(&master.address);
-        let heard = start(&link);
-        assert_eq!(next(&heard), "registered");
-        link.stop(SchedulerProtocol::teardown);
+        let runtime = scheduler(&master.address);
+        let received = start(&runtime);
+        assert_eq!(next(&received), "registered");
+        runtime.stop(SchedulerProtocol::teardown);
     }
     let kinds: Vec<_> = (0..5).map(|_| starting.next_call().0).collect();
     assert_eq!(kinds, [1, 1, 1, 2, 2]);
@@ -127,20 +135,24 @@ fn the_response_determines_the_call_outcome() {
         ),
     ] {
         let head = format!("HTTP/1.1 {status} X\r\n\r\n");
-        let (head, _) = CallResponseHead::read(head.as_bytes()).unwrap().unwrap();
+        let (head, _) = CallResponseHead::parse(head.as_bytes()).unwrap().unwrap();
         let text = text.to_owned();
-        assert_eq!(outcome(CallResponse { head, text }), expected, "{status}");
+        assert_eq!(
+            call_outcome(CallResponse { head, text }),
+            expected,
+            "{status}"
+        );
     }
 }
 
 #[test]
-fn a_driver_that_cannot_start_says_why() {
+fn a_driver_that_cannot_start_reports_the_error() {
     let strict = Master::start(|_| MockReply::Plain(401, String::new()));
     for (master, reason) in [(strict.address.as_str(), "401 text"), ("local", "stoa up")] {
-        let link = scheduler(master);
-        let heard = start(&link);
-        assert_eq!(link.join(), DriverStatus::Aborted);
-        let error = heard
+        let runtime = scheduler(master);
+        let received = start(&runtime);
+        assert_eq!(runtime.join(), DriverStatus::Aborted);
+        let error = received
             .try_recv()
             .expect("`join` waits until the program knows");
         let [crate::driver::CallbackArgument::Text(text)] = &error.arguments[..] else {
@@ -148,46 +160,46 @@ fn a_driver_that_cannot_start_says_why() {
         };
         assert!(text.contains(reason), "{text}");
         assert_eq!(
-            link.stop(SchedulerProtocol::teardown),
+            runtime.stop(SchedulerProtocol::teardown),
             DriverStatus::Aborted
         );
     }
 }
 
 #[test]
-fn a_stop_does_not_wait_for_ever() {
-    let master = Master::friendly(Vec::new());
-    let link = scheduler(&master.address);
-    assert_eq!(next(&start(&link)), "registered");
-    master.die();
+fn stop_has_a_timeout() {
+    let master = Master::accepting_all(Vec::new());
+    let runtime = scheduler(&master.address);
+    assert_eq!(next(&start(&runtime)), "registered");
+    master.kill();
     let started = Instant::now();
-    link.stop(SchedulerProtocol::teardown);
+    runtime.stop(SchedulerProtocol::teardown);
     assert!(started.elapsed() < DRAIN_TIMEOUT * 3);
 }
 
 #[test]
-fn an_executor_without_an_agent_ends() {
+fn an_executor_without_an_agent_shuts_down() {
     let agent = Master::start(|kind| match kind {
         1 => MockReply::Events(vec![b"\x08\x01".to_vec()]),
         _ => MockReply::Plain(202, String::new()),
     });
-    let setting = ExecutorEnvironment::read(|name| match name {
+    let setting = ExecutorEnvironment::from_variables(|name| match name {
         "MESOS_AGENT_ENDPOINT" => Some(agent.address.clone()),
         // This keeps the driver from killing its process group, which contains the tests.
         "MESOS_LOCAL" | "MESOS_FRAMEWORK_ID" | "MESOS_EXECUTOR_ID" => Some("1".to_owned()),
         _ => None,
     });
     let target = DriverTarget {
-        location: MasterLocation::read(&agent.address),
+        location: MasterLocation::parse(&agent.address),
         authorization: None,
         failover_ms: 0,
     };
-    let link = DriverRuntime::new(ExecutorProtocol::new(setting.unwrap()), target);
-    let heard = start(&link);
-    assert_eq!(next(&heard), "registered");
-    agent.die();
-    assert_eq!(next(&heard), "shutdown");
-    link.stop(|_| None);
+    let runtime = DriverRuntime::new(ExecutorProtocol::new(setting.unwrap()), target);
+    let received = start(&runtime);
+    assert_eq!(next(&received), "registered");
+    agent.kill();
+    assert_eq!(next(&received), "shutdown");
+    runtime.stop(|_| None);
 }
 
 /// A mock ZooKeeper that serves a session, two znode names and the data of the first.
@@ -219,11 +231,11 @@ fn zookeeper(announcement: &str) -> String {
 #[test]
 fn masters_are_found_through_zookeeper_and_files() {
     let announced = r#"{"address":{"ip":"127.0.0.1","port":5051}}"#;
-    let place = MasterLocation::read(&format!("zk://{}/mesos", zookeeper(announced))).unwrap();
+    let place = MasterLocation::parse(&format!("zk://{}/mesos", zookeeper(announced))).unwrap();
     assert_eq!(
-        detect::masters(&place),
+        detect::resolve_masters(&place),
         Ok(vec!["127.0.0.1:5051".to_owned()])
     );
-    let missing = detect::masters(&MasterLocation::File("/nowhere/at/all".to_owned()));
+    let missing = detect::resolve_masters(&MasterLocation::File("/nowhere/at/all".to_owned()));
     assert!(missing.unwrap_err().contains("/nowhere/at/all"));
 }

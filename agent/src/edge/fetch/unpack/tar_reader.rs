@@ -13,11 +13,11 @@ use crate::edge::fetch::decompress::{HEADER_BYTES_MAX, HeaderLimitReader};
 use crate::fetch::error::FetchError;
 
 /// Extracts all entries.
-pub(super) fn unpack(from: impl Read, target: &Extractor<'_>) -> Result<(), FetchError> {
+pub(super) fn unpack(inner: impl Read, target: &Extractor<'_>) -> Result<(), FetchError> {
     let left = Rc::new(Cell::new(Some(HEADER_BYTES_MAX)));
     let bounded = HeaderLimitReader {
-        from,
-        left: Rc::clone(&left),
+        inner,
+        remaining: Rc::clone(&left),
     };
     let mut archive = Archive::new(bounded);
     for entry in archive.entries().map_err(corrupt)? {
@@ -26,7 +26,7 @@ pub(super) fn unpack(from: impl Read, target: &Extractor<'_>) -> Result<(), Fetc
         left.set(Some(HEADER_BYTES_MAX));
     }
     // Read the padding after the last entry, so that the decompressor verifies its checksum.
-    let mut rest = archive.into_inner().from.take(HEADER_BYTES_MAX);
+    let mut rest = archive.into_inner().inner.take(HEADER_BYTES_MAX);
     let passed = io::copy(&mut rest, &mut io::sink());
     passed.map(|_count| ()).map_err(corrupt)
 }
@@ -42,33 +42,33 @@ fn unpack_entry(
         return Ok(());
     }
     let path = entry.path().map_err(corrupt)?.into_owned();
-    let place = target.entry_path(&path)?;
+    let dest = target.entry_path(&path)?;
     let mode = entry.header().mode().ok();
     let mode = |usual: u32| mode.map_or(usual, |mode| mode & 0o777);
     // Old archives mark a directory only by a trailing slash.
     if kind.is_dir() || entry.path_bytes().ends_with(b"/") {
-        return target.create_dir(&place, mode(0o755));
+        return target.create_dir(&dest, mode(0o755));
     }
     if kind.is_symlink() || kind.is_hard_link() {
         let to = entry.link_name().map_err(corrupt)?.unwrap_or_default();
         return if kind.is_symlink() {
-            target.symlink(&place, &to)
+            target.symlink(&dest, &to)
         } else {
-            target.hard_link(&place, &to)
+            target.hard_link(&dest, &to)
         };
     }
     if kind.is_character_special() || kind.is_block_special() || kind.is_fifo() {
-        return Err(device(&path));
+        return Err(device_error(&path));
     }
     let since = entry.header().mtime().ok().map(Duration::from_secs);
     let modified = since.and_then(|since| SystemTime::UNIX_EPOCH.checked_add(since));
     left.set(None);
-    target.file(&place, mode(0o644), modified, entry)
+    target.write_file(&dest, mode(0o644), modified, entry)
 }
 
-fn device(path: &Path) -> FetchError {
+fn device_error(path: &Path) -> FetchError {
     let path = path.display();
-    FetchError::Unpackable(format!(
+    FetchError::UnpackFailed(format!(
         "its file {path} is a device or a FIFO, which is not allowed"
     ))
 }

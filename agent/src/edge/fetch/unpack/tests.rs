@@ -18,14 +18,14 @@ use crate::disk_space::DiskThreshold;
 /// A temporary directory that contains only a sandbox, so that any write outside it is detectable.
 struct UnpackFixture {
     root: tempfile::TempDir,
-    most: Option<u64>,
+    max: Option<u64>,
 }
 
 impl UnpackFixture {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("sandbox")).unwrap();
-        Self { root, most: None }
+        Self { root, max: None }
     }
 
     fn path(&self, path: &str) -> PathBuf {
@@ -38,12 +38,15 @@ impl UnpackFixture {
         file.write_all(bytes).unwrap();
         let sandbox = Sandbox::open(&self.path("")).unwrap();
         let dir = SandboxPath::parse(Path::new(dir)).unwrap();
-        let floor = DiskThreshold { bytes: 0, files: 0 };
-        let allowance = DiskBudget::new(self.most, self.path(""), floor);
+        let floor = DiskThreshold {
+            bytes: 0,
+            inodes: 0,
+        };
+        let budget = DiskBudget::new(self.max, self.path(""), floor);
         let stop = CancellationToken::new();
-        let target = Extractor::new(&sandbox, &dir, &allowance, &stop);
-        let unpacked = target.unpack(ArchiveFormat::of(name).unwrap(), &file, name);
-        unpacked.err().map(|problem| client::chain(&problem))
+        let target = Extractor::new(&sandbox, &dir, &budget, &stop);
+        let unpacked = target.unpack(ArchiveFormat::from_file_name(name).unwrap(), &file, name);
+        unpacked.err().map(|error| client::error_chain(&error))
     }
 }
 
@@ -78,7 +81,7 @@ const TEXT: UnpackTestEntry<'static> = (b'0', "subdir/file", "", 0o644, b"some t
 const XZ: &str = "/Td6WFoAAATm1rRGAgAhAQwAAACPmEGc4AK7AEZdADmdSGfMFTvVutPzbJ85ueMn2DQnNUzvDMVUFRMB8kSrUJ1WDXlfbcOVGta5nwWilk8aV4cCk/r1p7EUhJ7/TUKUW9jIKgAAAACaCHpiWtrD0QABYrwFAAAAq2+AZLHEZ/sCAAAAAARZWgAAAAAAAAAA/Td6WFoAAATm1rRGAgAhAQwAAACPmEGc4AVDAA1dAABv/f//o7f/RUXgFAAAAAAA4yCA7RWdh+oAASnECgAAAFwu3pCxxGf7AgAAAAAEWVo=";
 
 #[test]
-fn every_packing_gives_the_same() {
+fn all_archive_formats_extract_the_same_files() {
     let plain = tar(&[TEXT]);
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&plain).unwrap();
@@ -101,8 +104,8 @@ fn every_packing_gives_the_same() {
             assert_eq!(fs::read_to_string(file).unwrap(), "some text\n", "{name}");
         }
         let (fixture, half) = (UnpackFixture::new(), &bytes[..bytes.len() / 3]);
-        let problem = fixture.unpack(name, half, "").unwrap();
-        assert!(problem.contains("cannot be unpacked"), "{name}: {problem}");
+        let error = fixture.unpack(name, half, "").unwrap();
+        assert!(error.contains("cannot be unpacked"), "{name}: {error}");
     }
     let mut alone = GzEncoder::new(Vec::new(), Compression::fast());
     alone.write_all(b"a,b\n").unwrap();
@@ -156,7 +159,7 @@ fn an_archive_keeps_modes_times_and_links() {
 }
 
 #[test]
-fn nothing_leaves_the_sandbox() {
+fn archive_cannot_write_outside_the_sandbox() {
     let file = |name| (b'0', name, "", 0o644, &b"x"[..]);
     let other = |kind, name, to| (kind, name, to, 0o755, &b""[..]);
     let link = |name, to| other(b'2', name, to);
@@ -180,14 +183,14 @@ fn nothing_leaves_the_sandbox() {
         (vec![other(b'6', "pipe", "")], "a device or a FIFO"),
     ] {
         let fixture = UnpackFixture::new();
-        let problem = fixture.unpack("a.tar", &tar(&members), "").unwrap();
-        assert!(problem.contains(part), "{members:?}: {problem}");
+        let error = fixture.unpack("a.tar", &tar(&members), "").unwrap();
+        assert!(error.contains(part), "{members:?}: {error}");
         let outside = fs::read_dir(fixture.root.path()).unwrap().count();
         assert_eq!(outside, 1, "{members:?}");
     }
     for name in ["/tmp/x", "../x"] {
-        let problem = UnpackFixture::new().unpack("a.zip", &zip(&[(name, 0, b"x")]), "");
-        assert!(problem.is_some(), "{name}");
+        let error = UnpackFixture::new().unpack("a.zip", &zip(&[(name, 0, b"x")]), "");
+        assert!(error.is_some(), "{name}");
     }
     // A symlink from an earlier archive also affects later ones. A file at the symlink's own path
     // replaces it.
@@ -202,7 +205,7 @@ fn nothing_leaves_the_sandbox() {
 }
 
 #[test]
-fn a_small_archive_does_not_fill_disk_or_memory() {
+fn decompression_bomb_is_rejected() {
     let zeros = vec![0; 4 << 20];
     let pack = |members: &[UnpackTestEntry<'_>]| {
         let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
@@ -210,14 +213,14 @@ fn a_small_archive_does_not_fill_disk_or_memory() {
         packed.finish().unwrap()
     };
     let mut fixture = UnpackFixture::new();
-    fixture.most = Some(1 << 20);
+    fixture.max = Some(1 << 20);
     let large = pack(&[(b'0', "large", "", 0o644, &zeros)]);
-    let problem = fixture.unpack("a.tgz", &large, "").unwrap();
-    assert!(problem.contains("spec.resources.disk"), "{problem}");
+    let error = fixture.unpack("a.tgz", &large, "").unwrap();
+    assert!(error.contains("spec.resources.disk"), "{error}");
     assert!(fs::metadata(fixture.path("large")).unwrap().len() <= 1 << 20);
     let name = pack(&[(b'L', "././@LongLink", "", 0o644, &zeros), TEXT]);
-    let problem = fixture.unpack("a.tgz", &name, "").unwrap();
-    assert!(problem.contains("exceed 1 MiB"), "{problem}");
+    let error = fixture.unpack("a.tgz", &name, "").unwrap();
+    assert!(error.contains("exceed 1 MiB"), "{error}");
 }
 
 /// Builds a zip archive from names, Unix modes and contents. Every second entry is deflated.

@@ -13,7 +13,7 @@ use super::{Extractor, corrupt};
 use crate::fetch::error::FetchError;
 
 /// Maximum length of a symlink target (PATH_MAX).
-const LINK_MAX: u64 = 4_096;
+const LINK_BYTES_MAX: u64 = 4_096;
 
 /// Extracts all entries.
 pub(super) fn unpack(file: &File, target: &Extractor<'_>) -> Result<(), FetchError> {
@@ -24,7 +24,7 @@ pub(super) fn unpack(file: &File, target: &Extractor<'_>) -> Result<(), FetchErr
     while let Some(entry) = entries.next_entry().map_err(corrupt)? {
         target.start_entry()?;
         let path = Path::new(OsStr::from_bytes(entry.file_path().as_bytes())).to_path_buf();
-        let place = target.entry_path(&path)?;
+        let dest = target.entry_path(&path)?;
         let mode = entry.mode();
         // Archivers without Unix modes store either no mode or a world-writable one.
         let permissions = |usual: u32| match mode.permissions() {
@@ -32,12 +32,12 @@ pub(super) fn unpack(file: &File, target: &Extractor<'_>) -> Result<(), FetchErr
             some => some & 0o755,
         };
         if entry.is_dir() {
-            target.create_dir(&place, permissions(0o755))?;
+            target.create_dir(&dest, permissions(0o755))?;
             continue;
         }
-        let refuse = |why: &str| {
+        let refuse = |reason: &str| {
             let path = path.display();
-            FetchError::Unpackable(format!("its file {path} is {why}"))
+            FetchError::UnpackFailed(format!("its file {path} is {reason}"))
         };
         if entry.flags().is_encrypted() {
             return Err(refuse("encrypted"));
@@ -51,11 +51,11 @@ pub(super) fn unpack(file: &File, target: &Extractor<'_>) -> Result<(), FetchErr
         let packed = content.verifying_reader(packed);
         if mode.is_symlink() {
             let mut to = Vec::new();
-            let read = packed.take(LINK_MAX).read_to_end(&mut to);
+            let read = packed.take(LINK_BYTES_MAX).read_to_end(&mut to);
             read.map_err(corrupt)?;
-            target.symlink(&place, Path::new(OsStr::from_bytes(&to)))?;
+            target.symlink(&dest, Path::new(OsStr::from_bytes(&to)))?;
         } else {
-            target.file(&place, permissions(0o644), None, packed)?;
+            target.write_file(&dest, permissions(0o644), None, packed)?;
         }
     }
     Ok(())

@@ -16,7 +16,7 @@ use crate::edge::kernel::clock;
 use crate::task::LogRotation;
 
 /// Read buffer size: the default pipe capacity.
-const CHUNK: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Maximum reads after the run's last process has exited, enough to drain the largest pipe. Any
 /// further data comes from a process outside the run that was passed the pipe.
@@ -43,9 +43,13 @@ impl LogPump {
     ///
     /// # Errors
     /// A log file cannot be opened or a pipe cannot be created.
-    pub(crate) fn open(&mut self, outputs: [LogSegments; 2], kept: LogRotation) -> io::Result<()> {
+    pub(crate) fn open(
+        &mut self,
+        outputs: [LogSegments; 2],
+        limits: LogRotation,
+    ) -> io::Result<()> {
         for segments in outputs {
-            let output = LogWriter::open(segments, kept)?;
+            let output = LogWriter::open(segments, limits)?;
             let (pipe, writer) = io::pipe()?;
             self.0.push(LogPipe {
                 pipe,
@@ -68,10 +72,10 @@ impl LogPump {
         Ok([end(2 * index)?, end(2 * index + 1)?])
     }
 
-    /// Blocks until one of `others` is readable, `within` elapses, or a process produces output,
+    /// Blocks until one of `others` is readable, `timeout` elapses, or a process produces output,
     /// which is then written to its log.
-    pub(crate) fn wait(&mut self, others: &[BorrowedFd<'_>], within: Option<Duration>) {
-        match self.poll_once(others, within) {
+    pub(crate) fn wait(&mut self, others: &[BorrowedFd<'_>], timeout: Option<Duration>) {
+        match self.poll_once(others, timeout) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(_no_memory) => thread::sleep(RETRY_DELAY),
         }
@@ -95,9 +99,9 @@ impl LogPump {
     fn poll_once(
         &mut self,
         others: &[BorrowedFd<'_>],
-        within: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> rustix::io::Result<usize> {
-        let within = within.map(|time| Timespec {
+        let timeout = timeout.map(|time| Timespec {
             tv_sec: i64::try_from(time.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: time.subsec_nanos().into(),
         });
@@ -106,12 +110,12 @@ impl LogPump {
         let mut all: Vec<PollFd<'_>> = all
             .map(|one| PollFd::from_borrowed_fd(one, PollFlags::IN))
             .collect();
-        poll(&mut all, within.as_ref())?;
+        poll(&mut all, timeout.as_ref())?;
         let ready: Vec<bool> = all.iter().map(|one| !one.revents().is_empty()).collect();
         drop(all);
         let mut count = 0;
         for (source, _) in self.0.iter_mut().zip(ready).filter(|both| both.1) {
-            source.read();
+            source.copy_chunk();
             count += 1;
         }
         Ok(count)
@@ -120,8 +124,8 @@ impl LogPump {
 
 impl LogPipe {
     /// Copies one chunk from the pipe to the log. Blocks if the pipe is empty.
-    fn read(&mut self) {
-        let mut buffer = [const { MaybeUninit::<u8>::uninit() }; CHUNK];
+    fn copy_chunk(&mut self) {
+        let mut buffer = [const { MaybeUninit::<u8>::uninit() }; CHUNK_BYTES];
         // If a signal interrupts the read, the next poll retries it.
         if let Ok((bytes, _rest)) = rustix::io::read(&self.pipe, buffer.as_mut_slice()) {
             self.output.append(bytes, now_s());

@@ -18,14 +18,14 @@ fn output(dir: &Path, file_bytes: u64, files: u32) -> LogWriter {
 
 /// Returns the content of each segment, in order.
 fn contents(dir: &Path) -> Vec<String> {
-    let pieces = segments(dir);
-    let numbers = pieces.numbers().unwrap().into_iter();
-    let read = |number| io::read_to_string(pieces.open(number).unwrap().unwrap()).unwrap();
+    let chunks = segments(dir);
+    let numbers = chunks.numbers().unwrap().into_iter();
+    let read = |number| io::read_to_string(chunks.open(number).unwrap().unwrap()).unwrap();
     numbers.map(read).collect()
 }
 
 #[test]
-fn a_piece_ends_with_a_line_where_it_can() {
+fn segments_end_at_line_boundaries_if_possible() {
     let long = "x".repeat(50);
     let cut = ["x".repeat(40), "x".repeat(10)];
     // Segments are 40 bytes. A time index entry takes 12 of them, but is not yet counted for the
@@ -59,7 +59,7 @@ fn a_piece_ends_with_a_line_where_it_can() {
 }
 
 #[test]
-fn old_segments_go_and_the_bound_holds() {
+fn old_segments_are_deleted_to_keep_the_size_limit() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path(), 100, 3);
     for n in 0..1_000 {
@@ -89,28 +89,28 @@ fn output_dropped_on_full_disk_is_counted_and_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path(), 1_000, 3);
     output.append(b"before", NOW_S);
-    let why = || io::Error::from_raw_os_error(Errno::NOSPC.raw_os_error());
-    output.lost = Some(DroppedOutput {
+    let reason = || io::Error::from_raw_os_error(Errno::NOSPC.raw_os_error());
+    output.dropped = Some(DroppedOutput {
         bytes: 7,
-        why: why(),
+        error: reason(),
     });
     output.append(b"after\n", NOW_S);
     let expected = format!(
         "before\n[stoa: 7 bytes of output are missing here: {}]\nafter\n",
-        why()
+        reason()
     );
     assert_eq!(contents(dir.path()), [expected]);
 }
 
 #[test]
-fn a_pump_moves_everything_and_ends_with_the_run() {
+fn pump_copies_all_output_and_stops_with_the_run() {
     let dir = tempfile::tempdir().unwrap();
     let kept = LogRotation {
         file_bytes: 100_000,
         files: 99,
     };
     let mut pump = LogPump::default();
-    let outputs = LogSegments::of_process(dir.path(), dir.path(), "main");
+    let outputs = LogSegments::for_process(dir.path(), dir.path(), "main");
     pump.open(outputs, kept).unwrap();
     let [out, err] = pump.write_ends(0).unwrap();
     let mut command = Command::new("sh");

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 
 use bytes::Bytes;
 
-use super::{CHUNK, LogReadOptions, timestamps};
+use super::{CHUNK_BYTES, LogReadOptions, timestamps};
 use crate::edge::files::segments::LogSegments;
 use crate::edge::files::time_index;
 
@@ -22,20 +22,22 @@ pub(super) struct SegmentReader {
     offset: u64,
     has_gap: bool,
     /// Whether the next byte starts a line.
-    begins_line: bool,
+    at_line_start: bool,
 }
 
 /// Sent in place of segments that were deleted before a slow client read them.
-const GAP: &[u8] = b"[stoa: a part of the output was removed before it could be sent]\n";
+const GAP_MARKER: &[u8] = b"[stoa: a part of the output was removed before it could be sent]\n";
 
 impl SegmentReader {
     /// Opens a log at the requested start position.
-    pub(super) fn open(segments: LogSegments, wanted: LogReadOptions) -> io::Result<Self> {
+    pub(super) fn open(segments: LogSegments, options: LogReadOptions) -> io::Result<Self> {
         let first = segments.numbers()?.first().copied().unwrap_or(1);
-        let tail = wanted.tail_lines.map(|lines| tail(&segments, lines));
-        let since = wanted
+        let tail = options
+            .tail_lines
+            .map(|lines| tail_position(&segments, lines));
+        let since = options
             .since_s
-            .map(|from_s| time_index::since(&segments, from_s));
+            .map(|from_s| time_index::position_since(&segments, from_s));
         let mut begins = [tail, since].into_iter().flatten();
         let latest = |latest: (u32, u64), begin: io::Result<_>| begin.map(|at| latest.max(at));
         let (number, offset) = begins.try_fold((first, 0), latest)?;
@@ -46,19 +48,19 @@ impl SegmentReader {
             file: None,
             offset,
             has_gap: false,
-            begins_line: true,
+            at_line_start: true,
         })
     }
 
     /// Returns the next bytes, or an empty buffer if there are none yet.
-    pub(super) fn read(&mut self, most: usize) -> io::Result<Bytes> {
-        if most == 0 {
+    pub(super) fn read(&mut self, max: usize) -> io::Result<Bytes> {
+        if max == 0 {
             return Ok(Bytes::new());
         }
-        let mut buffer = vec![0; most];
+        let mut buffer = vec![0; max];
         loop {
             if mem::take(&mut self.has_gap) {
-                return Ok(Bytes::from_static(&GAP[..GAP.len().min(most)]));
+                return Ok(Bytes::from_static(&GAP_MARKER[..GAP_MARKER.len().min(max)]));
             }
             let Some(file) = &self.file else {
                 if self.open_segment()? {
@@ -94,18 +96,18 @@ impl SegmentReader {
         if chunk.is_empty() {
             return Ok(Bytes::new());
         }
-        let mut marks = time_index::read_index(&self.segments.times(self.number))?;
+        let mut marks = time_index::read_index(&self.segments.time_index_path(self.number))?;
         if let (true, Some(file)) = (marks.is_empty(), &self.file) {
             // Runs started by release 59ace76 have no time index. Use the file's mtime instead.
             let second = u32::try_from(file.metadata()?.mtime()).unwrap_or(0);
             marks.push((second, 0));
         }
         let from = self.offset.saturating_sub(chunk.len() as u64);
-        Ok(timestamps::lines(
+        Ok(timestamps::prefix_lines(
             chunk,
             from,
             &marks,
-            &mut self.begins_line,
+            &mut self.at_line_start,
         ))
     }
 
@@ -130,7 +132,7 @@ impl SegmentReader {
 
 /// Returns the segment number and offset where the last `lines` lines start. A final line without a
 /// newline counts.
-fn tail(segments: &LogSegments, lines: u64) -> io::Result<(u32, u64)> {
+fn tail_position(segments: &LogSegments, lines: u64) -> io::Result<(u32, u64)> {
     let mut begin = (0, 0);
     let (mut left, mut is_last_byte) = (lines, true);
     for number in segments.numbers()?.into_iter().rev() {
@@ -143,7 +145,7 @@ fn tail(segments: &LogSegments, lines: u64) -> io::Result<(u32, u64)> {
             return Ok((number, length));
         }
         begin = (number, 0);
-        if let Some(offset) = lines_before(&file, length, &mut left, &mut is_last_byte)? {
+        if let Some(offset) = count_lines_backwards(&file, length, &mut left, &mut is_last_byte)? {
             return Ok((number, offset));
         }
     }
@@ -152,17 +154,17 @@ fn tail(segments: &LogSegments, lines: u64) -> io::Result<(u32, u64)> {
 
 /// Counts lines backwards from the end of a segment. Returns the offset at which `left` reaches
 /// zero.
-fn lines_before(
+fn count_lines_backwards(
     file: &File,
     length: u64,
     left: &mut u64,
     is_last_byte: &mut bool,
 ) -> io::Result<Option<u64>> {
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; CHUNK_BYTES];
     let mut end = length;
     while end > 0 {
-        let begin = end.saturating_sub(CHUNK as u64);
-        let part = &mut buffer[..usize::try_from(end - begin).unwrap_or(CHUNK)];
+        let begin = end.saturating_sub(CHUNK_BYTES as u64);
+        let part = &mut buffer[..usize::try_from(end - begin).unwrap_or(CHUNK_BYTES)];
         file.read_exact_at(part, begin)?;
         for (index, byte) in part.iter().enumerate().rev() {
             // The log's final newline does not start a line.

@@ -7,7 +7,7 @@ use futures::StreamExt;
 
 use super::*;
 use crate::edge::files::output::LogWriter;
-use crate::edge::files::segments::MAIN;
+use crate::edge::files::segments::MAIN_PROCESS;
 use crate::task::LogRotation;
 
 async fn text(log: LogStream) -> String {
@@ -19,13 +19,13 @@ async fn text(log: LogStream) -> String {
     String::from_utf8(chunks.concat()).unwrap()
 }
 
-fn wanted(
-    which: LogStreamSelector,
+fn read_options(
+    stream: LogStreamSelector,
     tail_lines: Option<u64>,
     limit_bytes: Option<u64>,
 ) -> LogReadOptions {
     LogReadOptions {
-        which,
+        stream,
         tail_lines,
         limit_bytes,
         ..LogReadOptions::default()
@@ -35,7 +35,7 @@ fn wanted(
 fn stdout(tail_lines: Option<u64>, since_s: Option<i64>) -> LogReadOptions {
     LogReadOptions {
         since_s,
-        ..wanted(LogStreamSelector::Stdout, tail_lines, None)
+        ..read_options(LogStreamSelector::Stdout, tail_lines, None)
     }
 }
 
@@ -49,47 +49,59 @@ fn output(dir: &Path) -> LogWriter {
 }
 
 #[tokio::test]
-async fn tails_limits_and_choice() {
+async fn honours_tail_limit_and_stream_options() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("stdout"), "one\ntwo\nthree").unwrap();
     fs::write(dir.path().join("stderr"), "oops\n").unwrap();
     let table = [
         (
-            wanted(LogStreamSelector::All, None, None),
+            read_options(LogStreamSelector::All, None, None),
             "one\ntwo\nthreeoops\n",
         ),
         (
-            wanted(LogStreamSelector::Stdout, Some(2), None),
+            read_options(LogStreamSelector::Stdout, Some(2), None),
             "two\nthree",
         ),
-        (wanted(LogStreamSelector::Stdout, Some(0), None), ""),
+        (read_options(LogStreamSelector::Stdout, Some(0), None), ""),
         (
-            wanted(LogStreamSelector::Stdout, Some(99), None),
+            read_options(LogStreamSelector::Stdout, Some(99), None),
             "one\ntwo\nthree",
         ),
-        (wanted(LogStreamSelector::Stderr, Some(1), None), "oops\n"),
-        (wanted(LogStreamSelector::All, None, Some(5)), "one\nt"),
-        (wanted(LogStreamSelector::All, None, Some(0)), ""),
+        (
+            read_options(LogStreamSelector::Stderr, Some(1), None),
+            "oops\n",
+        ),
+        (
+            read_options(LogStreamSelector::All, None, Some(5)),
+            "one\nt",
+        ),
+        (read_options(LogStreamSelector::All, None, Some(0)), ""),
     ];
     for (wanted, expected) in table {
-        let log = LogStream::open(dir.path(), dir.path(), MAIN, wanted).unwrap();
+        let log = LogStream::open(dir.path(), dir.path(), MAIN_PROCESS, wanted).unwrap();
         assert_eq!(text(log).await, expected, "{wanted:?}");
     }
 }
 
 #[tokio::test]
-async fn tails_reach_over_chunks() {
+async fn tail_spans_several_chunks() {
     let dir = tempfile::tempdir().unwrap();
     let lines: String = (0..10_000).map(|n| format!("line {n}\n")).collect();
     fs::write(dir.path().join("stdout"), &lines).unwrap();
-    let log = LogStream::open(dir.path(), dir.path(), MAIN, stdout(Some(5_000), None)).unwrap();
+    let log = LogStream::open(
+        dir.path(),
+        dir.path(),
+        MAIN_PROCESS,
+        stdout(Some(5_000), None),
+    )
+    .unwrap();
     let tail = text(log).await;
     assert!(tail.starts_with("line 5000\n") && tail.ends_with("line 9999\n"));
 }
 
 /// Each line has four bytes, so two fit in a segment, and each is written in a different second.
 #[tokio::test]
-async fn a_log_in_segments_reads_as_one() {
+async fn segments_are_read_as_one_log() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path());
     let line = |n: u32| format!("{n:03}\n");
@@ -116,22 +128,27 @@ async fn a_log_in_segments_reads_as_one() {
         (stdout(Some(12), Some(1_012)), 12),
     ];
     for (wanted, first) in table {
-        let log = LogStream::open(dir.path(), dir.path(), MAIN, wanted).unwrap();
+        let log = LogStream::open(dir.path(), dir.path(), MAIN_PROCESS, wanted).unwrap();
         assert_eq!(text(log).await, from(first), "{wanted:?}");
     }
 }
 
 /// The clock was initially two hours fast. Only output written after the correction counts.
 #[tokio::test]
-async fn a_clock_that_was_set_back_hides_nothing() {
+async fn since_handles_a_backward_clock_step() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path());
     for (second, line) in [(8_000, "aaa\n"), (1_000, "bbb\n"), (1_060, "ccc\n")] {
         output.append(line.as_bytes(), second);
     }
     for (since_s, expected) in [(1_050, "ccc\n"), (1_000, "aaa\nbbb\nccc\n")] {
-        let log =
-            LogStream::open(dir.path(), dir.path(), MAIN, stdout(None, Some(since_s))).unwrap();
+        let log = LogStream::open(
+            dir.path(),
+            dir.path(),
+            MAIN_PROCESS,
+            stdout(None, Some(since_s)),
+        )
+        .unwrap();
         assert_eq!(text(log).await, expected, "{since_s}");
     }
 }
@@ -145,7 +162,7 @@ async fn following_ends_with_the_run_and_misses_nothing() {
         follow: true,
         ..stdout(None, None)
     };
-    let log = LogStream::open(dir.path(), dir.path(), MAIN, wanted).unwrap();
+    let log = LogStream::open(dir.path(), dir.path(), MAIN_PROCESS, wanted).unwrap();
     let mut stream = Box::pin(log.into_stream());
     assert_eq!(stream.next().await.unwrap().unwrap(), "first\n");
     let mut file = fs::File::options().append(true).open(&path).unwrap();
@@ -172,7 +189,7 @@ async fn following_ends_when_the_files_are_removed() {
         follow: true,
         ..stdout(None, None)
     };
-    let log = LogStream::open(&sandbox, &records, MAIN, wanted).unwrap();
+    let log = LogStream::open(&sandbox, &records, MAIN_PROCESS, wanted).unwrap();
     let mut stream = Box::pin(log.into_stream());
     assert_eq!(stream.next().await.unwrap().unwrap(), "first\n");
     fs::remove_dir_all(&records).unwrap();
@@ -183,7 +200,7 @@ async fn following_ends_when_the_files_are_removed() {
 
 /// More followers than the per-user limit of inotify instances, while the log rotates constantly.
 #[tokio::test]
-async fn followers_are_not_disturbed_by_turns() {
+async fn many_followers_survive_log_rotation() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().to_path_buf();
     let mut output = output(&root);
@@ -191,8 +208,11 @@ async fn followers_are_not_disturbed_by_turns() {
         follow: true,
         ..stdout(None, None)
     };
-    let followers =
-        (0..300).map(|_| tokio::spawn(text(LogStream::open(&root, &root, MAIN, wanted).unwrap())));
+    let followers = (0..300).map(|_| {
+        tokio::spawn(text(
+            LogStream::open(&root, &root, MAIN_PROCESS, wanted).unwrap(),
+        ))
+    });
     let followers: Vec<_> = followers.collect();
     let lines = (0..120).map(|n| format!("{n}\n"));
     let writer = spawn_blocking(move || {
@@ -220,7 +240,7 @@ async fn slow_follower_gets_a_gap_marker() {
         follow: true,
         ..stdout(None, None)
     };
-    let log = LogStream::open(dir.path(), dir.path(), MAIN, wanted).unwrap();
+    let log = LogStream::open(dir.path(), dir.path(), MAIN_PROCESS, wanted).unwrap();
     let mut stream = Box::pin(log.into_stream());
     assert_eq!(stream.next().await.unwrap().unwrap(), "one\n");
     for line in ["a longer line\n", "another of these\n", "and the last\n"] {
@@ -240,7 +260,7 @@ async fn slow_follower_gets_a_gap_marker() {
 }
 
 #[tokio::test]
-async fn lines_with_their_time() {
+async fn lines_are_prefixed_with_timestamps() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path());
     output.append(b"one\ntwo\n", 1_800_000_000);
@@ -249,7 +269,7 @@ async fn lines_with_their_time() {
         limit_bytes: Some(6),
         ..stdout(None, None)
     };
-    let log = LogStream::open(dir.path(), dir.path(), MAIN, wanted).unwrap();
+    let log = LogStream::open(dir.path(), dir.path(), MAIN_PROCESS, wanted).unwrap();
     // The limit counts the command's output, not the timestamps.
     assert_eq!(
         text(log).await,

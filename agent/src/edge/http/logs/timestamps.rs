@@ -4,17 +4,17 @@
 use bytes::Bytes;
 use jiff::Timestamp;
 
-/// Adds timestamps to a chunk that starts at offset `from` of its segment. `begins_line` says
+/// Adds timestamps to a chunk that starts at offset `from` of its segment. `at_line_start` says
 /// whether the chunk starts a line, and is updated for the next chunk.
-pub(super) fn lines(
+pub(super) fn prefix_lines(
     chunk: &[u8],
     mut from: u64,
     marks: &[(u32, u64)],
-    begins_line: &mut bool,
+    at_line_start: &mut bool,
 ) -> Bytes {
     let mut out = Vec::with_capacity(chunk.len() * 2);
     for line in chunk.split_inclusive(|byte| *byte == b'\n') {
-        if *begins_line {
+        if *at_line_start {
             let later = marks.partition_point(|(_, offset)| *offset <= from);
             let mark = marks.get(later.saturating_sub(1));
             let second = mark.map_or(0, |(second, _)| *second);
@@ -23,7 +23,7 @@ pub(super) fn lines(
         }
         out.extend_from_slice(line);
         from += line.len() as u64;
-        *begins_line = line.ends_with(b"\n");
+        *at_line_start = line.ends_with(b"\n");
     }
     out.into()
 }
@@ -49,12 +49,12 @@ mod tests {
             ("", 5, false, "", false),
         ] {
             let mut begins_line = begins;
-            let timed = lines(chunk.as_bytes(), from, &MARKS, &mut begins_line);
+            let timed = prefix_lines(chunk.as_bytes(), from, &MARKS, &mut begins_line);
             assert_eq!(timed, expected, "{chunk:?}");
             assert_eq!(begins_line, then, "{chunk:?}");
         }
         let mut begins_line = true;
-        let timed = lines(b"x", 0, &[], &mut begins_line);
+        let timed = prefix_lines(b"x", 0, &[], &mut begins_line);
         assert_eq!(timed, "1970-01-01T00:00:00Z x", "without any mark");
     }
 }

@@ -12,21 +12,21 @@ use rustix::process::{getegid, geteuid};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use tar::{Builder, EntryType, Header};
 
-use super::super::layer_dir::inherit;
+use super::super::layer_dir::inherit_dir_attributes;
 use super::*;
 use crate::disk_space::DiskThreshold;
 
 /// A temporary directory that contains only a layer, so that any write outside it is detectable.
 struct LayerFixture {
     root: tempfile::TempDir,
-    most: Option<u64>,
+    max: Option<u64>,
 }
 
 impl LayerFixture {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("layer")).unwrap();
-        Self { root, most: None }
+        Self { root, max: None }
     }
 
     fn path(&self, path: &str) -> PathBuf {
@@ -35,19 +35,22 @@ impl LayerFixture {
 
     /// Unpacks an archive that is expected to have the uncompressed digest `content`.
     fn unpack(&self, bytes: &[u8], content: &Digest) -> Result<BTreeSet<PathBuf>, String> {
-        let floor = DiskThreshold { bytes: 0, files: 0 };
-        let allowance = DiskBudget::new(self.most, self.path(""), floor);
+        let floor = DiskThreshold {
+            bytes: 0,
+            inodes: 0,
+        };
+        let budget = DiskBudget::new(self.max, self.path(""), floor);
         let stop = CancellationToken::new();
-        let bounds = LayerLimits {
-            budget: &allowance,
+        let limits = LayerLimits {
+            budget: &budget,
             stop: &stop,
         };
-        let unpacked = unpack(bytes, content, &self.path(""), bounds);
-        unpacked.map_err(|problem| client::chain(&problem))
+        let unpacked = unpack(bytes, content, &self.path(""), limits);
+        unpacked.map_err(|error| client::error_chain(&error))
     }
 
-    fn plain(&self, bytes: &[u8]) -> Result<BTreeSet<PathBuf>, String> {
-        self.unpack(bytes, &Digest::of(bytes))
+    fn unpack_uncompressed(&self, bytes: &[u8]) -> Result<BTreeSet<PathBuf>, String> {
+        self.unpack(bytes, &Digest::compute(bytes))
     }
 }
 
@@ -87,9 +90,9 @@ fn layer(files: &[LayerTestEntry<'_>]) -> Vec<u8> {
 const TEXT: LayerTestEntry<'static> = (b'0', "etc/motd", "", 0o644, "hello\n");
 
 #[test]
-fn every_packing_gives_the_same() {
+fn all_compression_formats_unpack_the_same_files() {
     let plain = layer(&[TEXT]);
-    let content = Digest::of(&plain);
+    let content = Digest::compute(&plain);
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&plain).unwrap();
     // Some tools omit both the padding and the end-of-archive marker.
@@ -101,7 +104,7 @@ fn every_packing_gives_the_same() {
             &content,
         ),
         (plain.clone(), &content),
-        (bare.to_vec(), &Digest::of(bare)),
+        (bare.to_vec(), &Digest::compute(bare)),
     ] {
         let fixture = LayerFixture::new();
         let implied = fixture.unpack(&bytes, content).unwrap();
@@ -111,17 +114,20 @@ fn every_packing_gives_the_same() {
             "hello\n"
         );
         let half = &bytes[..bytes.len() / 3];
-        let why = LayerFixture::new().unpack(half, content).unwrap_err();
-        assert!(why.contains("cannot be") || why.contains("digest"), "{why}");
+        let reason = LayerFixture::new().unpack(half, content).unwrap_err();
+        assert!(
+            reason.contains("cannot be") || reason.contains("digest"),
+            "{reason}"
+        );
     }
-    let why = LayerFixture::new()
-        .unpack(&plain, &Digest::of(b"other"))
+    let reason = LayerFixture::new()
+        .unpack(&plain, &Digest::compute(b"other"))
         .unwrap_err();
-    assert!(why.contains("its digest is sha256:"), "{why}");
+    assert!(reason.contains("its digest is sha256:"), "{reason}");
 }
 
 #[test]
-fn files_keep_what_they_have() {
+fn file_metadata_is_preserved() {
     let fixture = LayerFixture::new();
     let long = "long/".repeat(60) + "name";
     // The value contains a newline byte (CAP_DAC_OVERRIDE | CAP_FOWNER).
@@ -147,7 +153,9 @@ fn files_keep_what_they_have() {
         .unwrap();
     // Written through the symlink, which resolves inside the layer.
     add(&mut archive, (b'0', "sbin/init", "", 0o700, "x"));
-    let implied = fixture.plain(&archive.into_inner().unwrap()).unwrap();
+    let implied = fixture
+        .unpack_uncompressed(&archive.into_inner().unwrap())
+        .unwrap();
     assert!(implied.contains(Path::new("long")) && !implied.contains(Path::new("bin")));
     for (path, mode, links) in [
         ("", 0o755, None),
@@ -177,7 +185,7 @@ fn files_keep_what_they_have() {
 }
 
 #[test]
-fn of_two_members_at_one_place_the_later_one_counts() {
+fn later_entry_replaces_earlier_one_at_the_same_path() {
     let fixture = LayerFixture::new();
     let archive = layer(&[
         (b'5', "lib", "", 0o755, ""),
@@ -188,8 +196,8 @@ fn of_two_members_at_one_place_the_later_one_counts() {
         (b'0', "c", "", 0o644, "x"),
         (b'0', "c/", "", 0o755, ""),
     ]);
-    let implied = fixture.plain(&archive).unwrap();
-    inherit(&fixture.path(""), &implied, &[]).unwrap();
+    let implied = fixture.unpack_uncompressed(&archive).unwrap();
+    inherit_dir_attributes(&fixture.path(""), &implied, &[]).unwrap();
     let lib = fs::read_link(fixture.path("lib")).unwrap();
     assert_eq!(lib, Path::new("usr/lib"));
     assert_eq!(fs::read_to_string(fixture.path("a")).unwrap(), "new");
@@ -197,7 +205,7 @@ fn of_two_members_at_one_place_the_later_one_counts() {
 }
 
 #[test]
-fn what_a_layer_removes_is_written_down_for_the_kernel() {
+fn whiteouts_are_converted_to_overlayfs_format() {
     let fixture = LayerFixture::new();
     let archive = layer(&[
         (b'5', "a/", "", 0o755, ""),
@@ -208,7 +216,7 @@ fn what_a_layer_removes_is_written_down_for_the_kernel() {
         (b'0', "a/new", "", 0o644, "x"),
         (b'0', ".wh..wh.plnk", "", 0o644, "x"),
     ]);
-    fixture.plain(&archive).unwrap();
+    fixture.unpack_uncompressed(&archive).unwrap();
     for name in ["a/old", "a/linked"] {
         let gone = fs::symlink_metadata(fixture.path(name)).unwrap();
         assert!(
@@ -224,7 +232,7 @@ fn what_a_layer_removes_is_written_down_for_the_kernel() {
         (b'0', ".wh.b", "", 0o644, ""),
         (b'5', "b", "", 0o755, ""),
     ]);
-    match fixture.plain(&opaque) {
+    match fixture.unpack_uncompressed(&opaque) {
         Ok(_) => {
             for name in ["a", "b"] {
                 let mut found = [0; 1];
@@ -234,12 +242,12 @@ fn what_a_layer_removes_is_written_down_for_the_kernel() {
             }
         }
         // Only root in the initial user namespace may set this attribute.
-        Err(why) => assert!(why.contains("write a/.wh..wh..opq"), "{why}"),
+        Err(reason) => assert!(reason.contains("write a/.wh..wh..opq"), "{reason}"),
     }
 }
 
 #[test]
-fn nothing_is_written_outside() {
+fn layer_cannot_write_outside_its_directory() {
     let beside = |fixture: &LayerFixture| fixture.root.path().join("beside");
     for case in ["dots", "full", "link", "upward", "hard"] {
         let fixture = LayerFixture::new();
@@ -264,7 +272,7 @@ fn nothing_is_written_outside() {
             ],
         };
         // Either rejecting the entry or unpacking it inside the layer is acceptable.
-        let unpacked = fixture.plain(&layer(&files));
+        let unpacked = fixture.unpack_uncompressed(&layer(&files));
         let left = fs::read_dir(beside(&fixture)).unwrap().count();
         assert_eq!(left, 1, "{case}: {unpacked:?}");
         assert!(!fixture.path("mine").exists(), "{case}");
@@ -273,7 +281,7 @@ fn nothing_is_written_outside() {
 }
 
 #[test]
-fn files_with_holes_keep_them() {
+fn sparse_files_stay_sparse() {
     let work = tempfile::tempdir().unwrap();
     let file = fs::File::create(work.path().join("holes")).unwrap();
     file.write_all_at(b"start", 0).unwrap();
@@ -285,7 +293,7 @@ fn files_with_holes_keep_them() {
         let packed = tar.current_dir(work.path()).output().unwrap().stdout;
         assert!(packed.len() < 1 << 20, "{format}");
         let fixture = LayerFixture::new();
-        fixture.plain(&packed).unwrap();
+        fixture.unpack_uncompressed(&packed).unwrap();
         let same = fs::read(fixture.path("holes")).unwrap();
         assert!(
             same == fs::read(work.path().join("holes")).unwrap(),
@@ -304,9 +312,9 @@ fn implied_directories_inherit_from_lower_layers() {
     fs::set_permissions(below.join("tmp"), fs::Permissions::from_mode(0o1_777)).unwrap();
     fs::set_permissions(&below, fs::Permissions::from_mode(0o751)).unwrap();
     let implied = fixture
-        .plain(&layer(&[(b'0', "tmp/a/b", "", 0o644, "x")]))
+        .unpack_uncompressed(&layer(&[(b'0', "tmp/a/b", "", 0o644, "x")]))
         .unwrap();
-    inherit(&fixture.path(""), &implied, &[below]).unwrap();
+    inherit_dir_attributes(&fixture.path(""), &implied, &[below]).unwrap();
     for (path, expected) in [("", 0o751), ("tmp", 0o1_777), ("tmp/a", 0o755)] {
         let found = fs::metadata(fixture.path(path)).unwrap();
         assert_eq!(found.permissions().mode() & 0o7777, expected, "{path}");
@@ -314,17 +322,19 @@ fn implied_directories_inherit_from_lower_layers() {
 }
 
 #[test]
-fn a_small_layer_does_not_fill_disk_or_memory() {
+fn decompression_bomb_is_rejected() {
     let mut fixture = LayerFixture::new();
-    fixture.most = Some(2);
-    let why = fixture.plain(&layer(&[TEXT])).unwrap_err();
-    assert!(why.contains("more than the 2 bytes"), "{why}");
+    fixture.max = Some(2);
+    let reason = fixture.unpack_uncompressed(&layer(&[TEXT])).unwrap_err();
+    assert!(reason.contains("more than the 2 bytes"), "{reason}");
     let zeros = "\0".repeat(2 << 20);
     let name = layer(&[(b'L', "././@LongLink", "", 0o644, &zeros), TEXT]);
     // Each header is within the limit, but their number is unbounded.
     let half = (b'L', "././@LongLink", "", 0o644, &zeros[..600 << 10]);
     for archive in [name, layer(&[half, half, TEXT])] {
-        let why = LayerFixture::new().plain(&archive).unwrap_err();
-        assert!(why.contains("exceed 1 MiB"), "{why}");
+        let reason = LayerFixture::new()
+            .unpack_uncompressed(&archive)
+            .unwrap_err();
+        assert!(reason.contains("exceed 1 MiB"), "{reason}");
     }
 }

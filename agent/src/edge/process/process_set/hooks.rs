@@ -43,7 +43,7 @@ impl SupervisedRun<'_> {
     /// command has not started.
     pub(super) fn request_stop(&mut self, index: usize) {
         let container = &self.containers[index];
-        if container.plan.hooks.stopping.is_some() && container.progress.running.is_some() {
+        if container.plan.hooks.stopping.is_some() && container.record.running.is_some() {
             self.hooks.push((index, HookKind::PreStop));
         } else {
             container.request_stop();
@@ -57,7 +57,7 @@ impl SupervisedRun<'_> {
             HookKind::PostStart => hooks.started.clone(),
             HookKind::PreStop => hooks.stopping.clone(),
         };
-        let (Some(command), Some(target)) = (command, container.progress.running) else {
+        let (Some(command), Some(target)) = (command, container.record.running) else {
             return None;
         };
         // A hook writes to its container's log, where the same size limits apply and users look
@@ -72,7 +72,7 @@ impl SupervisedRun<'_> {
                 };
                 let hook = HookProcess {
                     exec: ContainerExec { plan, target },
-                    parent: Rc::clone(&self.me),
+                    parent: Rc::clone(&self.this_process),
                     outputs,
                     single_threaded: self.single_threaded,
                 };
@@ -96,23 +96,23 @@ impl SupervisedRun<'_> {
         outcome: io::Result<ProcessExit>,
     ) {
         let container = &mut self.containers[index];
-        let wrong = match outcome {
+        let error = match outcome {
             Ok(ProcessExit::Exited(0)) => None,
             Ok(status) => Some(format!("exit code {}", status.code())),
             Err(e) => Some(e.to_string()),
         };
-        match (hook, wrong) {
+        match (hook, error) {
             (HookKind::PostStart, None) => return,
-            (HookKind::PostStart, Some(wrong)) => {
+            (HookKind::PostStart, Some(error)) => {
                 if let Some(process) = &mut container.process {
                     let what = "the postStart hook failed";
-                    process.start_error = Some(format!("{what}: {wrong}"));
+                    process.start_error = Some(format!("{what}: {error}"));
                 }
                 self.lifecycle.on_terminating(index, clock::now_ms());
             }
-            (HookKind::PreStop, Some(wrong)) => {
+            (HookKind::PreStop, Some(error)) => {
                 let name = &container.plan.name;
-                log_error(&format!("the preStop hook of {name:?} failed: {wrong}"));
+                log_error(&format!("the preStop hook of {name:?} failed: {error}"));
             }
             (HookKind::PreStop, None) => {}
         }

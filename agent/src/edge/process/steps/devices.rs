@@ -33,14 +33,14 @@ const LINKS: [(&str, &str); 5] = [
     ("ptmx", "pts/ptmx"),
 ];
 
-pub(super) fn make(
-    place: &ContainerRoot,
+pub(super) fn populate(
+    rootfs: &ContainerRoot,
     at: &Path,
     extra: &[PathBuf],
     groups: &[PathBuf],
 ) -> io::Result<()> {
-    place.mount(at, "tmpfs", MountFlags::NOSUID, c"mode=755,size=64m")?;
-    let dir = place.ensure(at, MountPointKind::Directory)?;
+    rootfs.mount(at, "tmpfs", MountFlags::NOSUID, c"mode=755,size=64m")?;
+    let dir = rootfs.ensure(at, MountPointKind::Directory)?;
     for (name, major, minor) in NODES {
         let mode = Mode::from_raw_mode(0o666);
         let device = makedev(major, minor);
@@ -49,18 +49,18 @@ pub(super) fn make(
     for (name, target) in LINKS {
         symlinkat(target, dir.as_fd(), name)?;
     }
-    let bare = MountFlags::NOSUID | MountFlags::NOEXEC;
+    let restricted = MountFlags::NOSUID | MountFlags::NOEXEC;
     let terminals = c"newinstance,ptmxmode=0666,mode=0620,gid=5";
-    place.mount(&at.join("pts"), "devpts", bare, terminals)?;
-    let bare = bare | MountFlags::NODEV;
-    place.mount(&at.join("shm"), "tmpfs", bare, c"mode=1777,size=64m")?;
-    match place.mount(&at.join("mqueue"), "mqueue", bare, c"") {
+    rootfs.mount(&at.join("pts"), "devpts", restricted, terminals)?;
+    let restricted = restricted | MountFlags::NODEV;
+    rootfs.mount(&at.join("shm"), "tmpfs", restricted, c"mode=1777,size=64m")?;
+    match rootfs.mount(&at.join("mqueue"), "mqueue", restricted, c"") {
         // The kernel has no POSIX message queue support.
         Err(e) if e.raw_os_error() == Some(rustix::io::Errno::NODEV.raw_os_error()) => {}
-        made => made?,
+        created => created?,
     }
     for device in extra {
-        add_device(place, at, device, groups)
+        add_device(rootfs, at, device, groups)
             .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", device.display())))?;
     }
     Ok(())
@@ -102,7 +102,7 @@ fn is_dev_null(file: impl AsFd) -> io::Result<bool> {
 
 /// Creates a node for a host device in the container, under the same name.
 fn add_device(
-    place: &ContainerRoot,
+    rootfs: &ContainerRoot,
     at: &Path,
     device: &Path,
     groups: &[PathBuf],
@@ -116,12 +116,12 @@ fn add_device(
             "it is not a device under /dev",
         ));
     };
-    allow(&found, kind, groups)?;
+    allow_device(&found, kind, groups)?;
     let at = at.join(name);
     let (Some(parent), Some(name)) = (at.parent(), at.file_name()) else {
         return Err(ErrorKind::InvalidInput.into());
     };
-    let parent = place.ensure(parent, MountPointKind::Directory)?;
+    let parent = rootfs.ensure(parent, MountPointKind::Directory)?;
     let mode = Mode::from_raw_mode(found.mode() & 0o777);
     mknodat(parent.as_fd(), name, kind, mode, found.rdev())?;
     let (user, group) = (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()));
@@ -137,7 +137,7 @@ fn add_device(
 
 /// Adds a device to the run's cgroup v1 allowlist. Cgroup v2 needs an eBPF program, which Stoa does
 /// not have. There, devices are only protected by the absence of device nodes and of CAP_MKNOD.
-fn allow(found: &Metadata, kind: FileType, groups: &[PathBuf]) -> io::Result<()> {
+fn allow_device(found: &Metadata, kind: FileType, groups: &[PathBuf]) -> io::Result<()> {
     let letter = if kind == FileType::BlockDevice {
         'b'
     } else {

@@ -19,20 +19,20 @@ use crate::task::isolate::{ResolvedUser, find_account};
 
 /// Maximum bytes read from `/etc/passwd` or `/etc/group`. Enough for any real file, and within any
 /// process's memory limit.
-const LIST_BYTES_MAX: u64 = 4 << 20;
+const ACCOUNT_FILE_BYTES_MAX: u64 = 4 << 20;
 
-pub(super) fn assume(wanted: &ProcessIdentity) -> io::Result<()> {
-    let account = account(wanted)?;
-    if wanted.not_root && account.user == 0 {
+pub(super) fn switch_to(identity: &ProcessIdentity) -> io::Result<()> {
+    let account = resolve_user(identity)?;
+    if identity.not_root && account.uid == 0 {
         return Err(io::Error::new(
             ErrorKind::PermissionDenied,
             "runAsNonRoot is set, but the container would run as root; specify another user",
         ));
     }
-    let kept = wanted.capabilities.map(CapabilitySet::from_bits_retain);
+    let kept = identity.capabilities.map(CapabilitySet::from_bits_retain);
     kept.map_or(Ok(()), restrict_bounding_set)?;
-    if wanted.user.is_some() || wanted.group.is_some() || !wanted.groups.is_empty() {
-        chown_for_user(&account, wanted.sandbox.as_deref())?;
+    if identity.user.is_some() || identity.group.is_some() || !identity.groups.is_empty() {
+        chown_for_user(&account, identity.sandbox.as_deref())?;
         become_user(&account)?;
     }
     kept.map_or(Ok(()), restrict_capabilities)
@@ -44,8 +44,8 @@ pub(super) fn become_unprivileged(id: u32) -> io::Result<()> {
     restrict_bounding_set(CapabilitySet::empty())?;
     chown_pipes(id, Some(id))?;
     become_user(&ResolvedUser {
-        user: id,
-        group: id,
+        uid: id,
+        gid: id,
         groups: vec![],
         home: None,
     })?;
@@ -56,25 +56,25 @@ pub(super) fn become_unprivileged(id: u32) -> io::Result<()> {
 }
 
 /// Resolves the requested identity to numeric IDs.
-fn account(wanted: &ProcessIdentity) -> io::Result<ResolvedUser> {
-    let mut account = match &wanted.user {
+fn resolve_user(identity: &ProcessIdentity) -> io::Result<ResolvedUser> {
+    let mut account = match &identity.user {
         Some(user) => {
             let (users, groups) = (
                 read_account_file("/etc/passwd")?,
                 read_account_file("/etc/group")?,
             );
             let found = find_account(user, &users, &groups);
-            found.map_err(|problem| io::Error::new(ErrorKind::NotFound, problem))?
+            found.map_err(|error| io::Error::new(ErrorKind::NotFound, error))?
         }
         None => ResolvedUser {
-            user: geteuid().as_raw(),
-            group: getegid().as_raw(),
+            uid: geteuid().as_raw(),
+            gid: getegid().as_raw(),
             groups: vec![],
             home: None,
         },
     };
-    account.group = wanted.group.unwrap_or(account.group);
-    account.groups.extend(&wanted.groups);
+    account.gid = identity.group.unwrap_or(account.gid);
+    account.groups.extend(&identity.groups);
     Ok(account)
 }
 
@@ -88,13 +88,13 @@ fn read_account_file(path: &str) -> io::Result<String> {
     };
     let mut text = Vec::new();
     if file.metadata()?.is_file() {
-        file.take(LIST_BYTES_MAX).read_to_end(&mut text)?;
+        file.take(ACCOUNT_FILE_BYTES_MAX).read_to_end(&mut text)?;
     }
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 /// Returns the home directory of this process's user.
-pub(in crate::edge::process) fn home() -> Option<String> {
+pub(in crate::edge::process) fn home_dir() -> Option<String> {
     let users = read_account_file("/etc/passwd").ok()?;
     let user = geteuid().as_raw().to_string();
     find_account(&user, &users, "").ok()?.home
@@ -102,12 +102,12 @@ pub(in crate::edge::process) fn home() -> Option<String> {
 
 /// Chowns the stdio pipes and the sandbox to the user.
 fn chown_for_user(account: &ResolvedUser, sandbox: Option<&Path>) -> io::Result<()> {
-    if account.user == 0 {
+    if account.uid == 0 {
         return Ok(());
     }
-    chown_pipes(account.user, None)?;
+    chown_pipes(account.uid, None)?;
     if let Some(sandbox) = sandbox {
-        chown(sandbox, Some(Uid::from_raw(account.user)), None)?;
+        chown(sandbox, Some(Uid::from_raw(account.uid)), None)?;
         // Other containers of the run may be other users. The parent directories keep all other
         // users out.
         chmod(sandbox, Mode::from_raw_mode(0o1777))?;
@@ -127,8 +127,8 @@ pub(super) fn chown_pipes(user: u32, group: Option<u32>) -> io::Result<()> {
 /// Switches to root in the user namespace that this process has joined.
 pub(super) fn become_root() -> io::Result<()> {
     become_user(&ResolvedUser {
-        user: 0,
-        group: 0,
+        uid: 0,
+        gid: 0,
         groups: vec![],
         home: None,
     })
@@ -142,9 +142,9 @@ fn is_pipe(file: BorrowedFd<'_>) -> bool {
 fn become_user(account: &ResolvedUser) -> io::Result<()> {
     let groups: Vec<Gid> = account.groups.iter().copied().map(Gid::from_raw).collect();
     set_thread_groups(&groups)?;
-    let group = Gid::from_raw(account.group);
+    let group = Gid::from_raw(account.gid);
     set_thread_res_gid(group, group, group)?;
-    let user = Uid::from_raw(account.user);
+    let user = Uid::from_raw(account.uid);
     Ok(set_thread_res_uid(user, user, user)?)
 }
 

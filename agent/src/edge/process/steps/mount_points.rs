@@ -28,7 +28,7 @@ const NO_DEVICES: u64 = 4;
 const PRIVATE: u64 = 1 << 18;
 
 /// The mode of new directories.
-const DIRECTORY: Mode = Mode::from_raw_mode(0o755);
+const DIR_MODE: Mode = Mode::from_raw_mode(0o755);
 
 /// A container's root directory, and where mount points may be created in it.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl ContainerRoot {
             return Ok(found);
         }
         let Some(own) = &self.private_mounts else {
-            return make(&self.root, at, kind, DIRECTORY);
+            return create_path(&self.root, at, kind, DIR_MODE);
         };
         let inner = own
             .iter()
@@ -78,7 +78,7 @@ impl ContainerRoot {
             ));
         };
         // Resolved inside that mount, so neither `..` nor a symlink can reach the host's files.
-        make(own, inner, kind, DIRECTORY)
+        create_path(own, inner, kind, DIR_MODE)
     }
 
     /// Mounts a new file system on a directory.
@@ -93,10 +93,10 @@ impl ContainerRoot {
         Ok(mount(kind, fd_path(&dir), kind, flags, options)?)
     }
 
-    /// Attaches a detached mount returned by [`open`].
+    /// Attaches a detached mount returned by [`open_bind`].
     pub(super) fn attach(&self, at: &Path, opened: &OwnedFd) -> io::Result<()> {
-        let place = self.ensure(at, kind(opened)?)?;
-        attach_at(opened, &place)
+        let mount_point = self.ensure(at, mount_point_kind(opened)?)?;
+        attach_at(opened, &mount_point)
     }
 }
 
@@ -114,7 +114,10 @@ pub(super) fn attach_at(opened: &OwnedFd, mount_point: &OwnedFd) -> io::Result<(
 
 /// Creates a detached recursive bind mount of a host file or directory. Returns `None` if the
 /// source is optional and missing. With `users`, the mount is ID-mapped.
-pub(super) fn open(bind: &BindMount, users: Option<&UserNamespace>) -> io::Result<Option<OwnedFd>> {
+pub(super) fn open_bind(
+    bind: &BindMount,
+    users: Option<&UserNamespace>,
+) -> io::Result<Option<OwnedFd>> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let top = match rustix::fs::open(&bind.path, flags, Mode::empty()) {
         Err(Errno::NOENT) if bind.optional => return Ok(None),
@@ -127,8 +130,8 @@ pub(super) fn open(bind: &BindMount, users: Option<&UserNamespace>) -> io::Resul
             // Create the subPath with the volume's mode, as Kubernetes does, so that any user who
             // can write to the volume can write there.
             Err(Errno::NOENT) => {
-                let mode = Mode::from_raw_mode(fstat(&top)?.st_mode) | DIRECTORY;
-                make(&top, &bind.inner, MountPointKind::Directory, mode)?
+                let mode = Mode::from_raw_mode(fstat(&top)?.st_mode) | DIR_MODE;
+                create_path(&top, &bind.inner, MountPointKind::Directory, mode)?
             }
             found => found?,
         }
@@ -141,14 +144,14 @@ pub(super) fn open(bind: &BindMount, users: Option<&UserNamespace>) -> io::Resul
         clear: 0,
         propagation: if bind.follows { 0 } else { PRIVATE },
         recursive: true,
-        owners: None,
+        idmap_userns: None,
     };
     let opened = clone_tree(&inner, change)?;
     match users.map_or(Ok(()), |users| idmap(&opened, users)) {
         // Without ID mapping the files belong to `nobody`, but world-readable ones can still be
         // read.
         Err(e) if e.kind() == ErrorKind::Unsupported && bind.read_only => {}
-        shifted => shifted?,
+        idmapped => idmapped?,
     }
     Ok(Some(opened))
 }
@@ -157,26 +160,26 @@ pub(super) fn open(bind: &BindMount, users: Option<&UserNamespace>) -> io::Resul
 pub(super) fn idmap(copy: &OwnedFd, users: &UserNamespace) -> io::Result<()> {
     let change = MountChange {
         recursive: true,
-        owners: Some(users.namespace()),
+        idmap_userns: Some(users.namespace()),
         ..MountChange::default()
     };
-    raw::change_mount(copy, change).map_err(|e| {
+    raw::mount_setattr(copy, change).map_err(|e| {
         if e.kind() != ErrorKind::InvalidInput {
             return e;
         }
-        let why = "hostUsers is false, but this kernel does not support ID-mapped mounts on that file system";
-        io::Error::new(ErrorKind::Unsupported, why)
+        let reason = "hostUsers is false, but this kernel does not support ID-mapped mounts on that file system";
+        io::Error::new(ErrorKind::Unsupported, reason)
     })
 }
 
 /// Clones a mount tree as a detached mount and applies `change` to it.
-pub(super) fn clone_tree(of: &OwnedFd, change: MountChange<'_>) -> io::Result<OwnedFd> {
+pub(super) fn clone_tree(source: &OwnedFd, change: MountChange<'_>) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
         | OpenTreeFlags::AT_EMPTY_PATH
         | OpenTreeFlags::AT_RECURSIVE;
-    let tree = open_tree(of, c"", flags)?;
-    raw::change_mount(&tree, change)?;
+    let tree = open_tree(source, c"", flags)?;
+    raw::mount_setattr(&tree, change)?;
     Ok(tree)
 }
 
@@ -185,7 +188,7 @@ pub(super) fn fd_path(opened: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", opened.as_raw_fd())
 }
 
-pub(super) fn kind(opened: &OwnedFd) -> io::Result<MountPointKind> {
+pub(super) fn mount_point_kind(opened: &OwnedFd) -> io::Result<MountPointKind> {
     let found = FileType::from_raw_mode(fstat(opened)?.st_mode);
     Ok(if found == FileType::Directory {
         MountPointKind::Directory
@@ -205,7 +208,7 @@ const LINKS_MAX: u32 = 40;
 
 /// Creates a missing path, resolving it as the kernel would: for a dangling symlink, the target is
 /// created. New directories get `mode`.
-fn make(root: &OwnedFd, at: &Path, kind: MountPointKind, mode: Mode) -> io::Result<OwnedFd> {
+fn create_path(root: &OwnedFd, at: &Path, kind: MountPointKind, mode: Mode) -> io::Result<OwnedFd> {
     let mut at = at.to_path_buf();
     for _ in 0..LINKS_MAX {
         let (Some(parent), Some(name)) = (at.parent(), at.file_name()) else {
@@ -220,7 +223,7 @@ fn make(root: &OwnedFd, at: &Path, kind: MountPointKind, mode: Mode) -> io::Resu
             parent
         };
         let dir = match open_in_root(root, parent) {
-            Err(Errno::NOENT) => make(root, parent, MountPointKind::Directory, mode)?,
+            Err(Errno::NOENT) => create_path(root, parent, MountPointKind::Directory, mode)?,
             found => found?,
         };
         match create(&dir, name, kind, mode) {
@@ -258,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_made_below_mounts_single_threaded_and_stay_there() {
+    fn mount_points_are_only_created_inside_private_mounts() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("own/inner")).unwrap();
         symlink("/etc", root.path().join("own/link")).unwrap();
@@ -276,7 +279,7 @@ mod tests {
             root: open("."),
             private_mounts: Some(own.map(|(at, top)| (at.into(), open(top))).into()),
         };
-        for (at, made) in [
+        for (at, created) in [
             ("/own/a/b", Some("own/a/b")),
             ("/own/inner/c", Some("own/inner/c")),
             ("/own/link/d", Some("own/etc/d")),
@@ -286,8 +289,8 @@ mod tests {
             ("/other/g", None),
         ] {
             let found = place.ensure(Path::new(at), MountPointKind::Directory);
-            assert_eq!(found.is_ok(), made.is_some(), "{at}: {found:?}");
-            let is_there = made.is_none_or(|made| root.path().join(made).is_dir());
+            assert_eq!(found.is_ok(), created.is_some(), "{at}: {found:?}");
+            let is_there = created.is_none_or(|created| root.path().join(created).is_dir());
             assert!(is_there, "{at}");
         }
         let mut top = fs::read_dir(root.path()).unwrap();

@@ -18,7 +18,8 @@ use rustix::thread::UnshareFlags;
 
 use super::devices;
 use super::mount_points::{
-    self, ContainerRoot, MountPointKind, READ_ONLY, attach_at, clone_tree, fd_path, kind,
+    self, ContainerRoot, MountPointKind, READ_ONLY, attach_at, clone_tree, fd_path,
+    mount_point_kind,
 };
 use super::user_namespace::UserNamespace;
 use crate::edge::files::tree;
@@ -26,7 +27,7 @@ use crate::edge::kernel::raw::{self, MountChange};
 use crate::task::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
 
 /// The kernel accepts at most one page of mount options.
-const OPTIONS_MAX: usize = 4_095;
+const OPTIONS_BYTES_MAX: usize = 4_095;
 
 /// Builds the mount tree in a new mount namespace and moves this process into it.
 pub(super) fn enter(tree: &MountTree, users: Option<&UserNamespace>) -> io::Result<()> {
@@ -42,7 +43,7 @@ pub(super) fn enter(tree: &MountTree, users: Option<&UserNamespace>) -> io::Resu
 
 fn build(tree: &MountTree, users: Option<&UserNamespace>) -> io::Result<()> {
     // Open the bind sources first, before any mount can hide them.
-    let opened = tree.mounts.iter().map(|mount| open(mount, users));
+    let opened = tree.mounts.iter().map(|mount| open_source(mount, users));
     let opened: Vec<Option<OwnedFd>> = opened.collect::<io::Result<_>>()?;
     match users {
         Some(own) => own.as_namespace_root(|| mount_all(tree, &opened, users)),
@@ -56,13 +57,13 @@ fn mount_all(
     users: Option<&UserNamespace>,
 ) -> io::Result<()> {
     let mut rootfs = open_base(&tree.base, users)?;
-    let freeze = |recursive| MountChange {
+    let read_only = |recursive| MountChange {
         set: READ_ONLY,
         recursive,
         ..MountChange::default()
     };
     if tree.read_only && !tree.has_layers() {
-        raw::change_mount(&rootfs.root, freeze(true))?;
+        raw::mount_setattr(&rootfs.root, read_only(true))?;
     }
     for (mount, opened) in tree.mounts.iter().zip(opened) {
         apply_mount(&rootfs, mount, opened.as_ref()).map_err(|e| with_path(&mount.at, &e))?;
@@ -77,12 +78,12 @@ fn mount_all(
         }
     }
     for dir in &tree.dirs {
-        let made = rootfs.ensure(dir, MountPointKind::Directory);
-        made.map_err(|e| with_path(dir, &e))?;
+        let created = rootfs.ensure(dir, MountPointKind::Directory);
+        created.map_err(|e| with_path(dir, &e))?;
     }
     if tree.has_layers() {
         if tree.read_only {
-            raw::change_mount(&rootfs.root, freeze(false))?;
+            raw::mount_setattr(&rootfs.root, read_only(false))?;
         }
         pivot_into(&rootfs.root)?;
     }
@@ -93,11 +94,11 @@ fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-fn open(mount: &RootfsMount, users: Option<&UserNamespace>) -> io::Result<Option<OwnedFd>> {
+fn open_source(mount: &RootfsMount, users: Option<&UserNamespace>) -> io::Result<Option<OwnedFd>> {
     let MountSource::Bind(bind) = &mount.source else {
         return Ok(None);
     };
-    mount_points::open(bind, users).map_err(|e| with_path(&bind.path.join(&bind.inner), &e))
+    mount_points::open_bind(bind, users).map_err(|e| with_path(&bind.path.join(&bind.inner), &e))
 }
 
 /// Opens the base root file system: the host's root, or an overlay of the image's layers.
@@ -131,7 +132,7 @@ fn open_base(base: &RootfsBase, users: Option<&UserNamespace>) -> io::Result<Con
         fd_path(&upper),
         fd_path(&work)
     );
-    if options.len() > OPTIONS_MAX {
+    if options.len() > OPTIONS_BYTES_MAX {
         let message = format!(
             "the image has {} layers, too many for the kernel",
             links.len()
@@ -166,9 +167,9 @@ fn idmap_layer(
     let Some(users) = users else {
         return Ok(layer);
     };
-    let shifted = clone_tree(&layer, MountChange::default())?;
-    mount_points::idmap(&shifted, users)?;
-    attach_at(&shifted, &layer).map(|()| shifted)
+    let idmapped = clone_tree(&layer, MountChange::default())?;
+    mount_points::idmap(&idmapped, users)?;
+    attach_at(&idmapped, &layer).map(|()| idmapped)
 }
 
 /// Creates the directories `upper`, `work`, `root` and `empty`, after removing those of an earlier
@@ -180,8 +181,8 @@ fn reset_overlay_dirs(changes: &Path) -> io::Result<[PathBuf; 4]> {
     }
     let dirs = ["upper", "work", "root", "empty"].map(|name| changes.join(name));
     for dir in &dirs {
-        let made = DirBuilder::new().recursive(true).mode(0o755).create(dir);
-        made.map_err(|e| with_path(dir, &e))?;
+        let created = DirBuilder::new().recursive(true).mode(0o755).create(dir);
+        created.map_err(|e| with_path(dir, &e))?;
     }
     Ok(dirs)
 }
@@ -192,20 +193,20 @@ fn apply_mount(
     opened: Option<&OwnedFd>,
 ) -> io::Result<()> {
     let at = &mount.at;
-    let bare = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    let restricted = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     match &mount.source {
         MountSource::Bind(_) => opened.map_or(Ok(()), |opened| rootfs.attach(at, opened)),
-        MountSource::Proc => rootfs.mount(at, "proc", bare, c""),
-        MountSource::ProcHidePid => rootfs.mount(at, "proc", bare, c"hidepid=2"),
+        MountSource::Proc => rootfs.mount(at, "proc", restricted, c""),
+        MountSource::ProcHidePid => rootfs.mount(at, "proc", restricted, c"hidepid=2"),
         MountSource::Sysfs { read_only: true } => {
-            rootfs.mount(at, "sysfs", bare | MountFlags::RDONLY, c"")
+            rootfs.mount(at, "sysfs", restricted | MountFlags::RDONLY, c"")
         }
-        MountSource::Sysfs { read_only: false } => rootfs.mount(at, "sysfs", bare, c""),
-        MountSource::Devices { extra, groups } => devices::make(rootfs, at, extra, groups),
+        MountSource::Sysfs { read_only: false } => rootfs.mount(at, "sysfs", restricted, c""),
+        MountSource::Devices { extra, groups } => devices::populate(rootfs, at, extra, groups),
         MountSource::Cgroups { groups } => mount_cgroups(rootfs, at, groups),
         MountSource::Tmpfs { bytes } => {
             let options = CString::new(format!("mode=755,size={bytes}"))?;
-            rootfs.mount(at, "tmpfs", bare, &options)
+            rootfs.mount(at, "tmpfs", restricted, &options)
         }
         MountSource::Masked => mask_path(rootfs, at),
         MountSource::ReadOnly => remount_read_only(rootfs, at),
@@ -216,7 +217,7 @@ fn mask_path(rootfs: &ContainerRoot, at: &Path) -> io::Result<()> {
     let Some(found) = rootfs.find(at)? else {
         return Ok(());
     };
-    if kind(&found)? == MountPointKind::Directory {
+    if mount_point_kind(&found)? == MountPointKind::Directory {
         let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
         return Ok(mount(
             "tmpfs",
@@ -231,9 +232,9 @@ fn mask_path(rootfs: &ContainerRoot, at: &Path) -> io::Result<()> {
     let dev_null = BindMount {
         read_only: true,
         devices: true,
-        ..BindMount::of(Path::new("/dev/null"))
+        ..BindMount::from_path(Path::new("/dev/null"))
     };
-    let dev_null = mount_points::open(&dev_null, None)?;
+    let dev_null = mount_points::open_bind(&dev_null, None)?;
     dev_null.map_or(Ok(()), |dev_null| attach_at(&dev_null, &found))
 }
 
@@ -257,9 +258,9 @@ fn mount_cgroups(rootfs: &ContainerRoot, at: &Path, groups: &[PathBuf]) -> io::R
     let show = |group: &Path, at: &Path| {
         let bind = BindMount {
             read_only: true,
-            ..BindMount::of(group)
+            ..BindMount::from_path(group)
         };
-        mount_points::open(&bind, None)?.map_or(Ok(()), |opened| rootfs.attach(at, &opened))
+        mount_points::open_bind(&bind, None)?.map_or(Ok(()), |opened| rootfs.attach(at, &opened))
     };
     if let Some(unified) = groups
         .iter()

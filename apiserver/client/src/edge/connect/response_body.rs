@@ -12,7 +12,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tower::BoxError;
 
 use crate::edge::servers::SharedServerList;
-use crate::error::chain;
+use crate::error::error_chain;
 use crate::servers::CurrentServer;
 
 /// A response body.
@@ -74,18 +74,20 @@ impl Body for FailoverBody {
         };
         match Pin::new(body).poll_frame(cx) {
             Poll::Ready(Some(Err(error))) => {
-                if let Some(tie) = &this.origin {
-                    tie.servers.fail_over(&tie.server, &chain(&error));
+                if let Some(origin) = &this.origin {
+                    origin
+                        .servers
+                        .fail_over(&origin.server, &error_chain(&error));
                 }
                 this.body = None;
                 Poll::Ready(Some(Err(error.into())))
             }
             Poll::Ready(frame) => Poll::Ready(frame.map(|frame| frame.map_err(Into::into))),
             Poll::Pending => {
-                let Some(tie) = &mut this.origin else {
+                let Some(origin) = &mut this.origin else {
                     return Poll::Pending;
                 };
-                ready!(tie.failed_over.as_mut().poll(cx));
+                ready!(origin.failed_over.as_mut().poll(cx));
                 this.body = None;
                 Poll::Ready(Some(Err(FailedOverError.into())))
             }

@@ -13,7 +13,7 @@ use tower::{BoxError, Service};
 /// Timeout for the TCP and TLS handshakes together. The kernel of a frozen server still accepts
 /// connections, so a TCP timeout is not enough. It is generous because thousands of agents may
 /// connect at once.
-const OPEN: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens connections with a handshake timeout.
 #[derive(Clone)]
@@ -21,7 +21,7 @@ pub(super) struct TimeoutConnector(pub(super) HttpsConnector<HttpConnector>);
 
 /// The server accepted the connection but did not complete the TLS handshake.
 #[derive(Debug, thiserror::Error)]
-#[error("no TLS connection within {OPEN:?}")]
+#[error("no TLS connection within {HANDSHAKE_TIMEOUT:?}")]
 struct TlsHandshakeTimeout;
 
 impl Service<Uri> for TimeoutConnector {
@@ -36,7 +36,7 @@ impl Service<Uri> for TimeoutConnector {
     fn call(&mut self, server: Uri) -> Self::Future {
         let opening = self.0.call(server);
         Box::pin(async move {
-            let opened = timeout(OPEN, opening).await;
+            let opened = timeout(HANDSHAKE_TIMEOUT, opening).await;
             opened.unwrap_or_else(|_elapsed| Err(TlsHandshakeTimeout.into()))
         })
     }

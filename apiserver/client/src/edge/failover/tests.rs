@@ -18,7 +18,7 @@ enum ServerBehavior {
 use ServerBehavior::{Breaks, Gone, Responses};
 
 /// Returns an address on which nothing listens.
-fn nowhere() -> String {
+fn closed_address() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }
@@ -30,7 +30,7 @@ fn failover(servers: &[ServerBehavior]) -> (kube::Client, ContactedServers) {
     let seen = ContactedServers::default();
     let servers = servers.iter().enumerate().map(|(place, server)| {
         let way = ServerEndpoint {
-            config: kube::Config::new(nowhere().parse().unwrap()),
+            config: kube::Config::new(closed_address().parse().unwrap()),
             proxy: None,
         };
         let made = super::LazyServerClient::new(way);
@@ -138,7 +138,7 @@ async fn the_last_responding_server_is_tried_first() {
 }
 
 #[tokio::test]
-async fn an_error_names_every_server_and_knows_what_was_sent() {
+async fn error_lists_every_server_and_records_whether_the_request_was_sent() {
     for (servers, was_sent, words) in [
         ([Gone, Gone], false, "refused"),
         ([Gone, Breaks], true, "torn"),
@@ -147,7 +147,7 @@ async fn an_error_names_every_server_and_knows_what_was_sent() {
         let error = client.send(request(&Method::POST, "")).await.unwrap_err();
         let refused = ApiRequestError::from(error);
         assert_eq!(refused.was_sent(), was_sent, "{servers:?}");
-        let text = crate::chain(&refused);
+        let text = crate::error_chain(&refused);
         assert_eq!(text.matches("http://127.0.0.1:").count(), 2, "{text}");
         assert!(text.contains(words), "{text}");
     }

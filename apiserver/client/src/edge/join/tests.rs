@@ -96,7 +96,7 @@ async fn try_join(url: &str, token: &str) -> Result<JoinResponse, JoinError> {
 }
 
 #[tokio::test]
-async fn the_token_says_whom_to_trust() {
+async fn only_the_ca_pinned_by_the_token_is_trusted() {
     let (url, hash) = server("stoa-server", 200).await;
     let issued = try_join(&url, &token("agent", &hash)).await.unwrap();
     assert_eq!(issued.certificate, "a request");
@@ -128,7 +128,7 @@ async fn a_rejection_differs_from_a_server_error() {
 }
 
 #[test]
-fn the_address_is_that_of_the_url() {
+fn host_and_port_are_taken_from_the_url() {
     for (server, expected) in [
         ("https://a:1/", "a:1"),
         ("HTTPS://a:1", "a:1"),
@@ -142,7 +142,7 @@ fn the_address_is_that_of_the_url() {
 }
 
 #[tokio::test]
-async fn a_token_of_the_other_role_is_sent_nowhere() {
+async fn token_for_the_wrong_role_is_not_sent() {
     let error = try_join("https://127.0.0.1:1", &token("server", &"0".repeat(64))).await;
     let text = "this is a server join token; an agent needs an agent join token";
     assert_eq!(error.unwrap_err().to_string(), text);

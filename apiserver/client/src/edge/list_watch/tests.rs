@@ -90,8 +90,8 @@ impl ListWatchSource for &Script {
 }
 
 /// Returns all changes until the script ends, with failures as status codes.
-async fn seen(script: &Script) -> Vec<Result<ListWatchUpdate<u8>, u16>> {
-    let mut follow = ListWatcher::new(script, Backoff::steady(1));
+async fn collect_updates(script: &Script) -> Vec<Result<ListWatchUpdate<u8>, u16>> {
+    let mut follow = ListWatcher::new(script, Backoff::constant(1));
     let mut seen = Vec::new();
     loop {
         match follow.next().await {
@@ -103,7 +103,7 @@ async fn seen(script: &Script) -> Vec<Result<ListWatchUpdate<u8>, u16>> {
 }
 
 #[tokio::test]
-async fn a_list_in_pages_then_watches_that_resume() {
+async fn paginated_list_is_followed_by_resuming_watches() {
     let script = Script::new([
         ScriptedResponse::Page(&[1], Some("p2")),
         ScriptedResponse::Fail(503),
@@ -122,7 +122,7 @@ async fn a_list_in_pages_then_watches_that_resume() {
         Err(500),
         Ok(ListWatchUpdate::Deleted(1)),
     ];
-    assert_eq!(seen(&script).await, expected);
+    assert_eq!(collect_updates(&script).await, expected);
     let request = script.request.lock().unwrap().join(", ");
     assert_eq!(
         request,
@@ -131,7 +131,7 @@ async fn a_list_in_pages_then_watches_that_resume() {
 }
 
 #[tokio::test]
-async fn lost_history_is_a_new_list_and_no_failure() {
+async fn expired_version_relists_without_an_error() {
     let script = Script::new([
         ScriptedResponse::Page(&[1], None),
         ScriptedResponse::Fail(410),
@@ -150,11 +150,11 @@ async fn lost_history_is_a_new_list_and_no_failure() {
         Ok(ListWatchUpdate::Item(2)),
         synced(),
     ];
-    assert_eq!(seen(&script).await, expected);
+    assert_eq!(collect_updates(&script).await, expected);
 }
 
 #[tokio::test]
-async fn what_has_arrived_is_there_without_waiting() {
+async fn received_updates_are_returned_without_waiting() {
     let script = Script::new([
         ScriptedResponse::Page(&[], None),
         ScriptedResponse::Open(vec![
@@ -163,21 +163,21 @@ async fn what_has_arrived_is_there_without_waiting() {
             (Some(ListWatchUpdate::Item(2)), "8"),
         ]),
     ]);
-    let mut follow = ListWatcher::new(&script, Backoff::steady(1));
+    let mut follow = ListWatcher::new(&script, Backoff::constant(1));
     for _ in 0..2 {
         follow.next().await.unwrap();
     }
-    assert_eq!(follow.ready(), None, "the watch is not open yet");
+    assert_eq!(follow.try_next(), None, "the watch is not open yet");
     assert_eq!(follow.next().await.unwrap(), ListWatchUpdate::Item(1));
-    assert_eq!(follow.ready(), Some(ListWatchUpdate::Item(2)));
-    assert_eq!(follow.ready(), None);
+    assert_eq!(follow.try_next(), Some(ListWatchUpdate::Item(2)));
+    assert_eq!(follow.try_next(), None);
 }
 
 #[tokio::test]
-async fn a_server_that_ends_watches_at_once_is_not_pressed() {
+async fn backs_off_when_watches_close_immediately() {
     let watches = (0..5).map(|_| ScriptedResponse::Watch(Vec::new()));
     let script = Script::new(std::iter::once(ScriptedResponse::Page(&[], None)).chain(watches));
-    let mut follow = ListWatcher::new(&script, Backoff::steady(20));
+    let mut follow = ListWatcher::new(&script, Backoff::constant(20));
     let began = Instant::now();
     while follow.next().await.is_ok() {}
     assert!(
@@ -188,14 +188,14 @@ async fn a_server_that_ends_watches_at_once_is_not_pressed() {
 }
 
 #[tokio::test]
-async fn a_watch_that_says_nothing_any_more_is_opened_again() {
+async fn idle_watch_is_reopened() {
     let script = Script::new([
         ScriptedResponse::Page(&[], None),
         ScriptedResponse::Open(Vec::new()),
         ScriptedResponse::Watch(vec![(Some(ListWatchUpdate::Item(1)), "6")]),
     ]);
-    let mut follow = ListWatcher::new(&script, Backoff::steady(1));
-    follow.watch_max = Duration::from_millis(20);
+    let mut follow = ListWatcher::new(&script, Backoff::constant(1));
+    follow.watch_timeout = Duration::from_millis(20);
     for _ in 0..2 {
         follow.next().await.unwrap();
     }

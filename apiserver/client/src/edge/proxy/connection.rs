@@ -19,33 +19,33 @@ pub(super) type ProxyStream = Box<dyn Duplex>;
 
 /// A connection through the proxy.
 pub(super) struct ProxiedConnection {
-    wire: TokioIo<ProxyStream>,
-    forwards: bool,
+    stream: TokioIo<ProxyStream>,
+    is_forward_proxy: bool,
 }
 
 impl ProxiedConnection {
     /// Wraps a tunnel that ends at the server.
-    pub(super) fn through(wire: ProxyStream) -> Self {
-        let wire = TokioIo::new(wire);
+    pub(super) fn tunnel(stream: ProxyStream) -> Self {
+        let stream = TokioIo::new(stream);
         Self {
-            wire,
-            forwards: false,
+            stream,
+            is_forward_proxy: false,
         }
     }
 
     /// Wraps a connection to a forward proxy, which relays each request to its absolute URI.
-    pub(super) fn forwarding(wire: ProxyStream) -> Self {
-        let wire = TokioIo::new(wire);
+    pub(super) fn forwarding(stream: ProxyStream) -> Self {
+        let stream = TokioIo::new(stream);
         Self {
-            wire,
-            forwards: true,
+            stream,
+            is_forward_proxy: true,
         }
     }
 }
 
 impl Connection for ProxiedConnection {
     fn connected(&self) -> Connected {
-        Connected::new().proxy(self.forwards)
+        Connected::new().proxy(self.is_forward_proxy)
     }
 }
 
@@ -55,7 +55,7 @@ impl Read for ProxiedConnection {
         context: &mut Context<'_>,
         buffer: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_read(context, buffer)
+        Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
 
@@ -65,14 +65,14 @@ impl Write for ProxiedConnection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.wire).poll_write(context, bytes)
+        Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_flush(context)
+        Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_shutdown(context)
+        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::chain;
+use crate::error_chain;
 
 /// `u:p`, which all test proxies require.
 const CREDENTIALS: &str = "Basic dTpw";
@@ -56,9 +56,9 @@ async fn server(tls: Option<TlsAcceptor>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
-        while let Ok(wire) = accept(&listener, tls.as_ref()).await {
+        while let Ok(stream) = accept(&listener, tls.as_ref()).await {
             let service = hyper::service::service_fn(respond);
-            let serve = served::Builder::new().serve_connection(TokioIo::new(wire), service);
+            let serve = served::Builder::new().serve_connection(TokioIo::new(stream), service);
             tokio::spawn(serve);
         }
     });
@@ -80,8 +80,8 @@ async fn proxy(
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
-        while let Ok(wire) = accept(&listener, tls.as_ref()).await {
-            tokio::spawn(relay(wire, protocol, server, Arc::clone(&request)));
+        while let Ok(stream) = accept(&listener, tls.as_ref()).await {
+            tokio::spawn(relay(stream, protocol, server, Arc::clone(&request)));
         }
     });
     address
@@ -117,7 +117,7 @@ async fn relay(
     Ok(())
 }
 
-async fn word(client: &mut ProxyStream) -> io::Result<String> {
+async fn read_socks_string(client: &mut ProxyStream) -> io::Result<String> {
     let mut text = vec![0; usize::from(client.read_u8().await?)];
     client.read_exact(&mut text).await?;
     Ok(String::from_utf8_lossy(&text).into_owned())
@@ -126,16 +126,16 @@ async fn word(client: &mut ProxyStream) -> io::Result<String> {
 /// The server's side of SOCKS 5.
 async fn socks(client: &mut ProxyStream) -> io::Result<String> {
     assert_eq!(client.read_u8().await?, 5);
-    let methods = word(client).await?;
+    let methods = read_socks_string(client).await?;
     assert_eq!(methods, "\u{2}");
     client.write_all(&[5, 2]).await?;
     assert_eq!(client.read_u8().await?, 1);
-    let known = word(client).await? == "u" && word(client).await? == "p";
+    let known = read_socks_string(client).await? == "u" && read_socks_string(client).await? == "p";
     client.write_all(&[1, u8::from(!known)]).await?;
     let mut head = [0; 4];
     client.read_exact(&mut head).await?;
     assert_eq!(head, [5, 1, 0, 3]);
-    let host = word(client).await?;
+    let host = read_socks_string(client).await?;
     let port = client.read_u16().await?;
     client.write_all(&[5, 0, 0, 1, 0, 0, 0, 0, 0, 0]).await?;
     Ok(format!("{host}:{port}"))
@@ -152,7 +152,7 @@ async fn fetch(scheme: &str, proxy: &str, trusted: &[u8]) -> Result<String, kube
 }
 
 #[tokio::test]
-async fn every_kind_of_proxy_leads_to_every_kind_of_server() {
+async fn every_proxy_protocol_reaches_http_and_https_servers() {
     let (acceptor, trusted) = identity();
     for scheme in ["http", "https"] {
         let server = server((scheme == "https").then(|| acceptor.clone())).await;
@@ -179,7 +179,7 @@ async fn every_kind_of_proxy_leads_to_every_kind_of_server() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_opens_no_way_is_named() {
+async fn connect_errors_name_the_proxy() {
     let (acceptor, trusted) = identity();
     let server = server(Some(acceptor)).await;
     let address = proxy(ProxyProtocol::Http, None, server, ProxyTargets::default()).await;
@@ -193,11 +193,11 @@ async fn a_proxy_that_opens_no_way_is_named() {
         ),
         (
             format!("socks5://u:secret@{nobody}"),
-            format!("the proxy socks5://{nobody} is out of reach: "),
+            format!("the proxy socks5://{nobody} is unreachable: "),
         ),
     ] {
         let error = fetch("https", &url, &trusted).await.unwrap_err();
-        let text = chain(&error);
+        let text = error_chain(&error);
         assert!(text.contains(&said), "{text}");
         assert!(!text.contains("secret"), "{text}");
         assert!(!crate::ApiRequestError::from(error).was_sent(), "{url}");
@@ -205,7 +205,7 @@ async fn a_proxy_that_opens_no_way_is_named() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_is_silent_is_not_waited_for() {
+async fn unresponsive_proxy_times_out() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = silent.local_addr().unwrap();
     let mut config = kube::Config::new("https://cluster.test".parse().unwrap());
@@ -214,7 +214,7 @@ async fn a_proxy_that_is_silent_is_not_waited_for() {
     let proxy = Proxy::parse(&format!("http://{address}")).unwrap();
     let request = Request::get("/").body(Vec::new()).unwrap();
     let response = client(config, proxy).unwrap().request_text(request).await;
-    let text = chain(&response.unwrap_err());
+    let text = error_chain(&response.unwrap_err());
     assert!(text.contains("did not connect"), "{text}");
 }
 
@@ -227,13 +227,16 @@ async fn credentials_are_left_out_for_a_socks_proxy_that_accepts_none() {
         loop {
             let mut client = accept(&listener, None).await.unwrap();
             assert_eq!(client.read_u8().await.unwrap(), 5);
-            if word(&mut client).await.unwrap() != "\0" {
+            if read_socks_string(&mut client).await.unwrap() != "\0" {
                 client.write_all(&[5, 0xff]).await.unwrap();
                 continue;
             }
             client.write_all(&[5, 0]).await.unwrap();
             client.read_exact(&mut [0; 4]).await.unwrap();
-            assert_eq!(word(&mut client).await.unwrap(), "cluster.test");
+            assert_eq!(
+                read_socks_string(&mut client).await.unwrap(),
+                "cluster.test"
+            );
             assert_eq!(client.read_u16().await.unwrap(), 7443);
             client
                 .write_all(&[5, 0, 0, 1, 0, 0, 0, 0, 0, 0])

@@ -50,7 +50,7 @@ async fn send(
 ) -> (TransactionOutcome, Vec<Value>) {
     let (client, seen) = server(script);
     let transaction = Transaction::default();
-    let outcome = submit(&client, PATH, transaction, Backoff::steady(1), go_on).await;
+    let outcome = submit(&client, PATH, transaction, Backoff::constant(1), go_on).await;
     let seen = seen.lock().unwrap().clone();
     (outcome, seen)
 }
@@ -71,47 +71,47 @@ async fn a_lost_response_is_retried_with_the_same_id() {
 }
 
 #[tokio::test]
-async fn a_judgement_ends_it() {
+async fn final_rejection_is_not_retried() {
     let (outcome, seen) = send(
         &[ScriptedReply::Status(504), ScriptedReply::Status(409)],
         |_| true,
     )
     .await;
-    assert!(matches!(outcome, TransactionOutcome::Refused(failure) if failure.code == 409));
+    assert!(matches!(outcome, TransactionOutcome::Rejected(failure) if failure.code == 409));
     assert_eq!(seen.len(), 2);
 }
 
 #[tokio::test]
-async fn the_sender_says_when_it_gives_up() {
+async fn caller_decides_when_to_stop_retrying() {
     let script = [
         ScriptedReply::Status(503),
         ScriptedReply::Status(504),
         ScriptedReply::Status(503),
     ];
-    let (outcome, seen) = send(&script, |doubt| doubt.responses < 3).await;
-    let TransactionOutcome::Unknown(doubt) = outcome else {
+    let (outcome, seen) = send(&script, |unresolved| unresolved.responses < 3).await;
+    let TransactionOutcome::Unknown(unresolved) = outcome else {
         panic!("{outcome:?}");
     };
-    assert_eq!((doubt.responses, doubt.may_be_written), (3, true));
+    assert_eq!((unresolved.responses, unresolved.may_be_written), (3, true));
     assert_eq!(seen.len(), 3);
 }
 
 #[tokio::test]
-async fn what_reached_no_server_is_not_in_doubt() {
+async fn unsent_transaction_is_known_to_be_unwritten() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());
     // Nothing listens on the port from here on.
     drop(listener);
-    let tls = crate::pin::by_hash("").unwrap();
+    let tls = crate::pin::config_from_ca_hash("").unwrap();
     let client = crate::connect(tls, crate::SharedServerList::new("a1", &[url]));
     let transaction = Transaction::default();
-    let outcome = submit(&client, PATH, transaction, Backoff::steady(1), |_| false).await;
-    let TransactionOutcome::Unknown(doubt) = outcome else {
+    let outcome = submit(&client, PATH, transaction, Backoff::constant(1), |_| false).await;
+    let TransactionOutcome::Unknown(unresolved) = outcome else {
         panic!("{outcome:?}");
     };
     assert_eq!(
-        (doubt.responses, doubt.may_be_written),
+        (unresolved.responses, unresolved.may_be_written),
         (0, false),
-        "{doubt:?}"
+        "{unresolved:?}"
     );
 }

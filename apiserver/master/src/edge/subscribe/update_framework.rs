@@ -6,10 +6,10 @@ use manifests::kinds::{Framework, FrameworkSpec};
 use mesos_listener::MesosResponse;
 use serde_json::Value;
 
-use super::{SubscribeError, TRIES, ensure_pool};
+use super::{ATTEMPTS_MAX, SubscribeError, ensure_pool};
 use crate::auth::MesosCaller;
 use crate::context::MasterContext;
-use crate::edge::subresources::code;
+use crate::edge::subresources::status_code;
 use crate::scheduler::framework::OfferOptions;
 use crate::scheduler::{check, framework};
 
@@ -21,15 +21,15 @@ pub(in crate::edge) async fn update(
 ) -> MesosResponse {
     let body = &call["update_framework"];
     let info = &body["framework_info"];
-    if let Some(why) = check::info_problem(info) {
-        return mesos_listener::text(StatusCode::BAD_REQUEST, why);
+    if let Some(reason) = check::framework_info_error(info) {
+        return mesos_listener::text(StatusCode::BAD_REQUEST, reason);
     }
-    let options = match OfferOptions::of(body) {
+    let options = match OfferOptions::from_call(body) {
         Ok(options) => options,
-        Err(why) => return mesos_listener::text(StatusCode::BAD_REQUEST, why),
+        Err(reason) => return mesos_listener::text(StatusCode::BAD_REQUEST, reason),
     };
-    let id = check::framework(call).unwrap_or_default();
-    let changed = change(caller, id, |spec| {
+    let id = check::framework_id(call).unwrap_or_default();
+    let changed = modify_spec(caller, id, |spec| {
         let before = spec.mesos.clone().unwrap_or_default();
         for field in ["principal", "user", "checkpoint"] {
             if info.get(field).is_some() && check::differs(&info[field], &before[field]) {
@@ -47,31 +47,32 @@ pub(in crate::edge) async fn update(
         Ok(())
     })
     .await;
-    if let Err((code, why)) = changed {
-        return mesos_listener::text(code, why);
+    if let Err((code, reason)) = changed {
+        return mesos_listener::text(code, reason);
     }
     for pool in framework::pools(&check::roles(info)) {
-        if let Err(SubscribeError::Rejected(why) | SubscribeError::Unavailable(why)) =
+        if let Err(SubscribeError::Rejected(reason) | SubscribeError::Unavailable(reason)) =
             ensure_pool(context, caller, &pool).await
         {
-            return mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, why);
+            return mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, reason);
         }
     }
     mesos_listener::text(StatusCode::OK, "")
 }
 
 /// Modifies a framework's spec, retrying on conflicts.
-pub(in crate::edge) async fn change(
+pub(in crate::edge) async fn modify_spec(
     caller: &MesosCaller,
     id: &str,
-    alter: impl Fn(&mut FrameworkSpec) -> Result<(), String>,
+    modify: impl Fn(&mut FrameworkSpec) -> Result<(), String>,
 ) -> Result<(), (StatusCode, String)> {
     let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);
     let failed = |error: &kube::Error| {
-        let code = StatusCode::from_u16(code(error)).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
+        let code =
+            StatusCode::from_u16(status_code(error)).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
         (code, error.to_string())
     };
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         let found = frameworks
             .get_opt(id)
             .await
@@ -80,13 +81,13 @@ pub(in crate::edge) async fn change(
             return Err((StatusCode::CONFLICT, "Framework was removed".to_owned()));
         };
         let before = known.spec.clone();
-        alter(&mut known.spec).map_err(|why| (StatusCode::BAD_REQUEST, why))?;
+        modify(&mut known.spec).map_err(|reason| (StatusCode::BAD_REQUEST, reason))?;
         if known.spec == before {
             return Ok(());
         }
         match frameworks.replace(id, &PostParams::default(), &known).await {
             Ok(_) => return Ok(()),
-            Err(error) if code(&error) == 409 => {}
+            Err(error) if status_code(&error) == 409 => {}
             Err(error) => return Err(failed(&error)),
         }
     }

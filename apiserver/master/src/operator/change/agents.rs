@@ -8,19 +8,19 @@ use serde_json::{Value, json};
 
 use super::operation;
 use crate::operator::error::OperatorError;
-use crate::operator::message::DRAIN;
+use crate::operator::message::DRAIN_ANNOTATION;
 use crate::operator::snapshot::OperatorSnapshot;
 use crate::operator::totals::SnapshotTotals;
 
 /// Default grace period of a task without a `killPolicy`.
-const GRACE: Span = Span::from_secs(3);
+const DEFAULT_GRACE_PERIOD: Span = Span::from_secs(3);
 
 /// `DEACTIVATE_AGENT`: no new tasks are placed there.
 pub(crate) fn deactivate(
     snapshot: &OperatorSnapshot,
     name: &str,
 ) -> Result<TransactionOperation, OperatorError> {
-    known(snapshot, name)?;
+    require_agent(snapshot, name)?;
     Ok(patch(name, json!({"spec": {"unschedulable": true}})))
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn reactivate(
     snapshot: &OperatorSnapshot,
     name: &str,
 ) -> Result<TransactionOperation, OperatorError> {
-    let agent = known(snapshot, name)?;
+    let agent = require_agent(snapshot, name)?;
     if !agent.spec.unschedulable {
         return Err(OperatorError::bad_request("Agent is not deactivated"));
     }
@@ -38,15 +38,15 @@ pub(crate) fn reactivate(
         .annotations
         .iter()
         .flatten()
-        .any(|(key, _)| key == DRAIN);
-    let totals = SnapshotTotals::of(snapshot);
+        .any(|(key, _)| key == DRAIN_ANNOTATION);
+    let totals = SnapshotTotals::from_snapshot(snapshot);
     let busy = totals.agents.get(name).is_some_and(|sum| sum.is_busy());
     if drains && busy {
         return Err(OperatorError::bad_request(
             "Agent is still in the DRAINING state",
         ));
     }
-    let annotations = json!({DRAIN: null});
+    let annotations = json!({DRAIN_ANNOTATION: null});
     let body = json!({"metadata": {"annotations": annotations}, "spec": {"unschedulable": false, "drain": null}});
     Ok(patch(name, body))
 }
@@ -60,7 +60,7 @@ pub(crate) struct DrainAgentCall {
 
 impl DrainAgentCall {
     /// Parses the call.
-    pub(crate) fn read(body: &Value) -> Result<Self, OperatorError> {
+    pub(crate) fn parse(body: &Value) -> Result<Self, OperatorError> {
         if body["mark_gone"] == true {
             return Err(OperatorError::bad_request(
                 "'mark_gone' is not supported: call MARK_AGENT_GONE once the agent is drained",
@@ -94,18 +94,18 @@ impl DrainAgentCall {
     }
 
     /// Returns the first write, which cordons the agent and records the reason.
-    pub(crate) fn start(
+    pub(crate) fn cordon(
         self,
         snapshot: &OperatorSnapshot,
         name: &str,
     ) -> Result<TransactionOperation, OperatorError> {
-        known(snapshot, name)?;
+        require_agent(snapshot, name)?;
         let mut config = json!({"mark_gone": false});
         if let Some(grace) = self.grace {
             let nanoseconds = grace.ms().saturating_mul(1_000_000);
             config["max_grace_period"] = json!({"nanoseconds": nanoseconds});
         }
-        let annotations = json!({DRAIN: config.to_string()});
+        let annotations = json!({DRAIN_ANNOTATION: config.to_string()});
         // The controllers move the tasks that do not belong to a Mesos framework.
         let drain =
             json!({"since": null, "deadline": null, "afterwards": null, "reason": "DRAIN_AGENT"});
@@ -116,7 +116,7 @@ impl DrainAgentCall {
 
     /// Returns the write that kills a task. Returns `None` if it is already stopping, or does not
     /// belong to a Mesos framework: nothing would restart it elsewhere.
-    pub(crate) fn stop(self, task: &Task) -> Option<TransactionOperation> {
+    pub(crate) fn kill_task(self, task: &Task) -> Option<TransactionOperation> {
         let state = task
             .status
             .as_ref()
@@ -137,8 +137,11 @@ impl DrainAgentCall {
             .kill_policy
             .as_ref()
             .and_then(|policy| policy.grace_period);
-        if let Some(most) = self.grace.filter(|most| *most < own.unwrap_or(GRACE)) {
-            spec["killPolicy"] = json!({"gracePeriod": most});
+        if let Some(max) = self
+            .grace
+            .filter(|max| *max < own.unwrap_or(DEFAULT_GRACE_PERIOD))
+        {
+            spec["killPolicy"] = json!({"gracePeriod": max});
         }
         let namespace = task.metadata.namespace.as_deref()?;
         let name = task.metadata.name.as_deref()?;
@@ -155,26 +158,32 @@ impl DrainAgentCall {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum MarkGonePlan {
     /// The agent was already removed.
-    Already,
+    AlreadyGone,
     /// Deletes the agent. Its tasks become `GoneByOperator`.
     Remove(TransactionOperation),
 }
 
 /// `MARK_AGENT_GONE`.
-pub(crate) fn gone(snapshot: &OperatorSnapshot, name: &str) -> Result<MarkGonePlan, OperatorError> {
+pub(crate) fn mark_gone(
+    snapshot: &OperatorSnapshot,
+    name: &str,
+) -> Result<MarkGonePlan, OperatorError> {
     if snapshot.agent(name).is_some() {
         let remove = operation(TransactionVerb::Delete, "agents", ("", name), Value::Null);
         return Ok(MarkGonePlan::Remove(remove));
     }
     let mut tasks = snapshot.tasks.values();
     if tasks.any(|summary| summary.agent == name && summary.state == TaskState::GoneByOperator) {
-        return Ok(MarkGonePlan::Already);
+        return Ok(MarkGonePlan::AlreadyGone);
     }
     let message = format!("Agent '{name}' not found");
     Err(OperatorError::new(http::StatusCode::NOT_FOUND, message))
 }
 
-fn known<'a>(snapshot: &'a OperatorSnapshot, name: &str) -> Result<&'a Agent, OperatorError> {
+fn require_agent<'a>(
+    snapshot: &'a OperatorSnapshot,
+    name: &str,
+) -> Result<&'a Agent, OperatorError> {
     snapshot
         .agent(name)
         .ok_or_else(|| OperatorError::bad_request("Unknown agent"))

@@ -27,7 +27,7 @@ pub(crate) fn schedule(snapshot: &OperatorSnapshot) -> Value {
             })
         }));
     }
-    present([("windows", windows)])
+    non_empty_lists([("windows", windows)])
 }
 
 /// `maintenance::ClusterStatus`: a host is draining until its window starts, and down from then on.
@@ -43,20 +43,20 @@ pub(crate) fn status(snapshot: &OperatorSnapshot, now: Timestamp) -> Value {
             draining.push(json!({"id": target_id(name, agent)}));
         }
     }
-    present([("draining_machines", draining), ("down_machines", down)])
+    non_empty_lists([("draining_machines", draining), ("down_machines", down)])
 }
 
 /// `UPDATE_MAINTENANCE_SCHEDULE`: replaces the current schedule. A host that is down stays down.
-pub(crate) fn update(
+pub(crate) fn update_schedule(
     snapshot: &OperatorSnapshot,
     schedule: &Value,
     now: Timestamp,
 ) -> Result<Vec<TransactionOperation>, OperatorError> {
-    let targets = MaintenanceTargets::of(snapshot);
+    let targets = MaintenanceTargets::from_snapshot(snapshot);
     let mut wanted: BTreeMap<&str, Vec<Maintenance>> = BTreeMap::new();
     for window in schedule["windows"].as_array().into_iter().flatten() {
-        let times = read(&window["unavailability"])?;
-        for name in targets.named(&window["machine_ids"])?.into_keys() {
+        let times = parse_unavailability(&window["unavailability"])?;
+        for name in targets.resolve(&window["machine_ids"])?.into_keys() {
             wanted.entry(name).or_default().push(times.clone());
         }
     }
@@ -65,7 +65,7 @@ pub(crate) fn update(
         let mut windows = wanted.remove(name.as_str()).unwrap_or_default();
         let mut present = agent.spec.maintenance.iter();
         if let Some(down) = present.find(|one| one.until.is_none() && has_started(one, now)) {
-            let Some(next) = next(&mut windows, now) else {
+            let Some(next) = next_window(&mut windows, now) else {
                 return Err(OperatorError::bad_request(format!(
                     "Machine '{name}' is down and cannot be removed from the schedule: \
                      STOP_MAINTENANCE brings it up"
@@ -74,7 +74,7 @@ pub(crate) fn update(
             next.clone_from(down);
         }
         if agent.spec.maintenance != windows {
-            changes.push(write(name, &windows));
+            changes.push(patch_windows(name, &windows));
         }
     }
     Ok(changes)
@@ -88,9 +88,9 @@ pub(crate) fn start(
     now: Timestamp,
 ) -> Result<Vec<TransactionOperation>, OperatorError> {
     let mut changes = Vec::new();
-    for (name, agent) in MaintenanceTargets::of(snapshot).named(target_ids(body))? {
+    for (name, agent) in MaintenanceTargets::from_snapshot(snapshot).resolve(target_ids(body))? {
         let mut windows = agent.spec.maintenance.clone();
-        let Some(next) = next(&mut windows, now) else {
+        let Some(next) = next_window(&mut windows, now) else {
             return Err(OperatorError::bad_request(format!(
                 "Machine '{name}' is not part of a maintenance schedule"
             )));
@@ -100,7 +100,7 @@ pub(crate) fn start(
         }
         next.until = None;
         if agent.spec.maintenance != windows {
-            changes.push(write(name, &windows));
+            changes.push(patch_windows(name, &windows));
         }
     }
     Ok(changes)
@@ -113,7 +113,7 @@ pub(crate) fn stop(
     now: Timestamp,
 ) -> Result<Vec<TransactionOperation>, OperatorError> {
     let mut changes = Vec::new();
-    for (name, agent) in MaintenanceTargets::of(snapshot).named(target_ids(body))? {
+    for (name, agent) in MaintenanceTargets::from_snapshot(snapshot).resolve(target_ids(body))? {
         let mut windows = agent.spec.maintenance.clone();
         let before = windows.len();
         windows.retain(|window| !has_started(window, now));
@@ -122,7 +122,7 @@ pub(crate) fn stop(
                 "Machine '{name}' is not in DOWN mode and cannot be brought up"
             )));
         }
-        changes.push(write(name, &windows));
+        changes.push(patch_windows(name, &windows));
     }
     Ok(changes)
 }
@@ -136,7 +136,7 @@ fn target_ids(body: &Value) -> &Value {
     }
 }
 
-fn write(name: &str, windows: &[Maintenance]) -> TransactionOperation {
+fn patch_windows(name: &str, windows: &[Maintenance]) -> TransactionOperation {
     let body = json!({"spec": {"maintenance": windows}});
     operation(TransactionVerb::Patch, "agents", ("", name), body)
 }
@@ -150,13 +150,13 @@ fn is_over(window: &Maintenance, now: Timestamp) -> bool {
 }
 
 /// Returns the current or next window.
-fn next(windows: &mut [Maintenance], now: Timestamp) -> Option<&mut Maintenance> {
+fn next_window(windows: &mut [Maintenance], now: Timestamp) -> Option<&mut Maintenance> {
     let ahead = windows.iter_mut().filter(|window| !is_over(window, now));
     ahead.min_by_key(|window| window.from.as_ref().map(|from| from.0))
 }
 
 /// Builds an object from the non-empty lists. Mesos omits empty ones.
-fn present<const N: usize>(lists: [(&str, Vec<Value>); N]) -> Value {
+fn non_empty_lists<const N: usize>(lists: [(&str, Vec<Value>); N]) -> Value {
     let lists = lists.into_iter().filter(|(_, list)| !list.is_empty());
     let lists = lists.map(|(name, list)| (name.to_owned(), Value::from(list)));
     Value::Object(lists.collect::<Map<String, Value>>())
@@ -176,7 +176,7 @@ fn target_id(name: &str, agent: &Agent) -> Value {
 struct MaintenanceTargets<'a>(BTreeMap<String, BTreeMap<&'a str, &'a Agent>>);
 
 impl<'a> MaintenanceTargets<'a> {
-    fn of(snapshot: &'a OperatorSnapshot) -> Self {
+    fn from_snapshot(snapshot: &'a OperatorSnapshot) -> Self {
         let mut all: BTreeMap<String, BTreeMap<&'a str, &'a Agent>> = BTreeMap::new();
         for ((_, name), agent) in snapshot.agents.iter() {
             let (name, agent) = (name.as_str(), &**agent);
@@ -190,7 +190,7 @@ impl<'a> MaintenanceTargets<'a> {
     }
 
     /// Returns the agents that match a list of `MachineID`s.
-    fn named(&self, ids: &Value) -> Result<BTreeMap<&'a str, &'a Agent>, OperatorError> {
+    fn resolve(&self, ids: &Value) -> Result<BTreeMap<&'a str, &'a Agent>, OperatorError> {
         let ids = ids.as_array().filter(|ids| !ids.is_empty());
         let ids = ids.ok_or_else(|| OperatorError::bad_request("List of machines is empty"))?;
         let mut found = BTreeMap::new();
@@ -220,7 +220,7 @@ impl<'a> MaintenanceTargets<'a> {
     }
 }
 
-fn read(unavailability: &Value) -> Result<Maintenance, OperatorError> {
+fn parse_unavailability(unavailability: &Value) -> Result<Maintenance, OperatorError> {
     let wrong = || {
         OperatorError::bad_request(
             "'unavailability' requires a 'start'; 'duration', if set, must be positive",

@@ -12,10 +12,10 @@ use crate::operator::quota::RoleQuotaRequest;
 use crate::operator::snapshot::OperatorSnapshot;
 
 /// The valid range of pool weights.
-const WEIGHTS: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;
+const WEIGHT_RANGE: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;
 
 /// `UPDATE_WEIGHTS`.
-pub(crate) fn weights(
+pub(crate) fn update_weights(
     snapshot: &OperatorSnapshot,
     infos: &Value,
 ) -> Result<Vec<TransactionOperation>, OperatorError> {
@@ -23,48 +23,49 @@ pub(crate) fn weights(
     let read = infos.map(|info| {
         let role = info["role"].as_str().unwrap_or_default();
         let pool = names::pool(role);
-        let pool = pool
-            .map_err(|why| OperatorError::bad_request(format!("Invalid role in weight: {why}")))?;
+        let pool = pool.map_err(|reason| {
+            OperatorError::bad_request(format!("Invalid role in weight: {reason}"))
+        })?;
         let weight = info["weight"].as_f64().unwrap_or_default();
-        if !WEIGHTS.contains(&weight) {
+        if !WEIGHT_RANGE.contains(&weight) {
             return Err(OperatorError::bad_request(format!(
                 "Invalid weight '{weight}' for role '{role}': it must be between 0.001 and 1000000"
             )));
         }
-        Ok(write(snapshot, &pool, &json!({"weight": weight})))
+        Ok(upsert_pool(snapshot, &pool, &json!({"weight": weight})))
     });
     read.collect()
 }
 
 /// `UPDATE_QUOTA`, `SET_QUOTA`, `REMOVE_QUOTA`.
-pub(crate) fn quotas(
+pub(crate) fn update_quotas(
     snapshot: &OperatorSnapshot,
     wanted: &[RoleQuotaRequest],
 ) -> Vec<TransactionOperation> {
     let writes = wanted.iter().filter_map(|one| {
         let live = snapshot.pools.get(&(String::new(), one.pool.clone()));
         let before = live.and_then(|pool| pool.spec.quota.clone());
-        let patch = quota(&before.unwrap_or_default(), &one.quota);
+        let patch = quota_patch(&before.unwrap_or_default(), &one.quota);
         // A role without a pool has no quota to remove.
         let is_moot = live.is_none() && patch.is_null();
-        (!is_moot).then(|| write(snapshot, &one.pool, &json!({"quota": patch})))
+        (!is_moot).then(|| upsert_pool(snapshot, &one.pool, &json!({"quota": patch})))
     });
     writes.collect()
 }
 
 /// Returns the merge patch from one quota to another.
-fn quota(before: &Quota, after: &Quota) -> Value {
+fn quota_patch(before: &Quota, after: &Quota) -> Value {
     if after.guarantees.is_empty() && after.limits.is_empty() {
         return Value::Null;
     }
     json!({
-        "guarantees": replaced(&before.guarantees, &after.guarantees),
-        "limits": replaced(&before.limits, &after.limits),
+        "guarantees": replacement_patch(&before.guarantees, &after.guarantees),
+        "limits": replacement_patch(&before.limits, &after.limits),
     })
 }
 
 /// Returns a merge patch that replaces the whole list, with nulls for removed entries.
-pub(crate) fn replaced(before: &ResourceList, after: &ResourceList) -> Value {
+pub(crate) fn replacement_patch(before: &ResourceList, after: &ResourceList) -> Value {
     let gone = before
         .iter()
         .map(|(name, _)| (name.to_owned(), Value::Null));
@@ -78,8 +79,8 @@ pub(crate) fn replaced(before: &ResourceList, after: &ResourceList) -> Value {
 }
 
 /// Patches a pool, or creates it.
-fn write(snapshot: &OperatorSnapshot, pool: &str, spec: &Value) -> TransactionOperation {
-    let place = ("", pool);
+fn upsert_pool(snapshot: &OperatorSnapshot, pool: &str, spec: &Value) -> TransactionOperation {
+    let target = ("", pool);
     if snapshot
         .pools
         .contains_key(&(String::new(), pool.to_owned()))
@@ -87,12 +88,12 @@ fn write(snapshot: &OperatorSnapshot, pool: &str, spec: &Value) -> TransactionOp
         return operation(
             TransactionVerb::Patch,
             "resourcepools",
-            place,
+            target,
             json!({"spec": spec}),
         );
     }
     let body = json!({
         "apiVersion": API_VERSION, "kind": "ResourcePool", "metadata": {"name": pool}, "spec": spec,
     });
-    operation(TransactionVerb::Create, "resourcepools", place, body)
+    operation(TransactionVerb::Create, "resourcepools", target, body)
 }

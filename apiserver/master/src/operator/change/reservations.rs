@@ -9,18 +9,18 @@ use mesos::{amounts, names};
 use serde_json::{Value, json};
 
 use super::operation;
-use super::pools::replaced;
+use super::pools::replacement_patch;
 use crate::operator::error::OperatorError;
 use crate::operator::message::{allocatable, unreserved};
 use crate::operator::snapshot::OperatorSnapshot;
 use crate::operator::totals::{SnapshotTotals, UsageTotals, add};
 
 /// The attribute by which a Reservation selects its agent.
-const AGENT: &str = "agent";
+const AGENT_ATTRIBUTE: &str = "agent";
 
 /// Returns the name of the Reservation for a pool on an agent. The length suffix keeps the name
 /// unambiguous.
-pub(crate) fn name(agent: &str, pool: &str) -> String {
+pub(crate) fn reservation_name(agent: &str, pool: &str) -> String {
     format!("mesos-{agent}-{pool}-{}", agent.len())
 }
 
@@ -31,11 +31,11 @@ pub(crate) fn reserve(
     agent: &str,
     resources: &Value,
 ) -> Result<Vec<TransactionOperation>, OperatorError> {
-    let requested = read("RESERVE", resources)?;
+    let requested = parse_resources("RESERVE", resources)?;
     let known = snapshot.agent(agent);
     let known =
         known.ok_or_else(|| OperatorError::bad_request("No agent found with specified ID"))?;
-    let totals = SnapshotTotals::of(snapshot);
+    let totals = SnapshotTotals::from_snapshot(snapshot);
     let nothing = UsageTotals::default();
     let sum = totals.agents.get(agent).unwrap_or(&nothing);
     let held = allocatable(known).saturating_sub(&unreserved(known, sum));
@@ -51,12 +51,12 @@ pub(crate) fn reserve(
         )));
     }
     let writes = requested.iter().map(|(pool, more)| {
-        let name = name(agent, pool);
-        let Some(present) = present(snapshot, namespace, &name) else {
+        let name = reservation_name(agent, pool);
+        let Some(present) = find_reservation(snapshot, namespace, &name) else {
             let body = json!({
                 "apiVersion": API_VERSION, "kind": "Reservation", "metadata": {"name": name},
                 "spec": {
-                    "pool": pool, "count": 1, "agentSelector": {"matchAttributes": {AGENT: agent}},
+                    "pool": pool, "count": 1, "agentSelector": {"matchAttributes": {AGENT_ATTRIBUTE: agent}},
                     "resources": more.to_list(),
                 },
             });
@@ -81,15 +81,15 @@ pub(crate) fn unreserve(
     agent: &str,
     resources: &Value,
 ) -> Result<Vec<TransactionOperation>, OperatorError> {
-    let requested = read("UNRESERVE", resources)?;
+    let requested = parse_resources("UNRESERVE", resources)?;
     if snapshot.agent(agent).is_none() {
         return Err(OperatorError::bad_request(
             "No agent found with specified ID",
         ));
     }
     let writes = requested.iter().map(|(pool, less)| {
-        let name = name(agent, pool);
-        let held = present(snapshot, namespace, &name);
+        let name = reservation_name(agent, pool);
+        let held = find_reservation(snapshot, namespace, &name);
         let before = held.and_then(|held| held.spec.resources.exact().ok());
         let left = before.unwrap_or_default().checked_sub(less);
         let (Some(held), Ok(left)) = (held, left) else {
@@ -109,20 +109,20 @@ pub(crate) fn unreserve(
 }
 
 /// Returns guards that fail if a reservation has changed since it was read.
-pub(crate) fn unchanged(
+pub(crate) fn version_guards(
     snapshot: &OperatorSnapshot,
     operations: &[TransactionOperation],
 ) -> Vec<TransactionGuard> {
     let guards = operations.iter().filter_map(|operation| {
         let target = &operation.target;
-        let present = present(snapshot, target.namespace.as_deref()?, &target.name)?;
+        let present = find_reservation(snapshot, target.namespace.as_deref()?, &target.name)?;
         let version = present.metadata.resource_version.clone();
         Some(TransactionGuard::Exists(target.clone(), version))
     });
     guards.collect()
 }
 
-fn present<'a>(
+fn find_reservation<'a>(
     snapshot: &'a OperatorSnapshot,
     namespace: &str,
     name: &str,
@@ -140,7 +140,7 @@ fn patch(
     before: &Reservation,
     after: &Resources,
 ) -> TransactionOperation {
-    let resources = replaced(&before.spec.resources, &after.to_list());
+    let resources = replacement_patch(&before.spec.resources, &after.to_list());
     let body = json!({"spec": {"resources": resources}});
     operation(
         TransactionVerb::Patch,
@@ -151,9 +151,12 @@ fn patch(
 }
 
 /// Parses the requested resources, grouped by pool.
-fn read(verb: &str, resources: &Value) -> Result<BTreeMap<String, Resources>, OperatorError> {
+fn parse_resources(
+    verb: &str,
+    resources: &Value,
+) -> Result<BTreeMap<String, Resources>, OperatorError> {
     let invalid =
-        |why: String| OperatorError::bad_request(format!("Invalid {verb} operation: {why}"));
+        |reason: String| OperatorError::bad_request(format!("Invalid {verb} operation: {reason}"));
     let mut requested: BTreeMap<String, Resources> = BTreeMap::new();
     for resource in resources.as_array().into_iter().flatten() {
         if resource.get("disk").is_some() {

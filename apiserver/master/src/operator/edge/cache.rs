@@ -23,7 +23,7 @@ use crate::operator::snapshot::{KINDS, OperatorSnapshot, SnapshotKind, key};
 use crate::operator::visibility::CallerVisibility;
 
 /// Maximum events that a subscriber may lag behind before it is disconnected.
-const BACKLOG: usize = 16_384;
+const EVENT_BACKLOG_MAX: usize = 16_384;
 
 /// How long the watches stay open after the last request. Tools typically poll once a minute.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -46,10 +46,10 @@ pub(crate) struct OperatorCache(Arc<Inner>);
 struct Inner {
     state: Mutex<OperatorCacheState>,
     /// The cached resourceVersion of each kind, or 0 until its initial list is complete.
-    seen: watch::Sender<[u64; KINDS.len()]>,
+    versions: watch::Sender<[u64; KINDS.len()]>,
     /// Created for the first subscriber, because the channel allocates its whole backlog up front.
     events: OnceLock<broadcast::Sender<Arc<OperatorEvent>>>,
-    pages: RenderedResponseCache,
+    responses: RenderedResponseCache,
 }
 
 #[derive(Debug)]
@@ -70,9 +70,9 @@ impl Default for OperatorCache {
         };
         Self(Arc::new(Inner {
             state: Mutex::new(state),
-            seen: watch::Sender::new([0; KINDS.len()]),
+            versions: watch::Sender::new([0; KINDS.len()]),
             events: OnceLock::new(),
-            pages: RenderedResponseCache::default(),
+            responses: RenderedResponseCache::default(),
         }))
     }
 }
@@ -82,13 +82,13 @@ impl OperatorCache {
     ///
     /// # Errors
     /// 503 until the cache has synced.
-    pub(crate) async fn visible(
+    pub(crate) async fn visible_snapshot(
         &self,
         client: &Client,
         caller: &MesosCaller,
     ) -> Result<OperatorSnapshot, OperatorError> {
         let snapshot = self.snapshot(client).await?;
-        Ok(listable(&snapshot, caller).filter(&snapshot))
+        Ok(caller_visibility(&snapshot, caller).filter(&snapshot))
     }
 
     /// Returns the unfiltered snapshot. Use it to plan changes, never for a response.
@@ -99,7 +99,7 @@ impl OperatorCache {
         &self,
         client: &Client,
     ) -> Result<OperatorSnapshot, OperatorError> {
-        self.ready(client).await?;
+        self.wait_until_synced(client).await?;
         Ok(self.lock().snapshot.clone())
     }
 
@@ -107,22 +107,22 @@ impl OperatorCache {
     ///
     /// # Errors
     /// 503 until the cache has synced.
-    pub(super) async fn listen(
+    pub(super) async fn subscribe(
         &self,
         client: &Client,
     ) -> Result<(OperatorSnapshot, broadcast::Receiver<Arc<OperatorEvent>>), OperatorError> {
-        self.ready(client).await?;
+        self.wait_until_synced(client).await?;
         // Subscribe under the lock, so that no event is missed or duplicates the snapshot.
         let state = self.lock();
         let events = self
             .0
             .events
-            .get_or_init(|| broadcast::Sender::new(BACKLOG));
+            .get_or_init(|| broadcast::Sender::new(EVENT_BACKLOG_MAX));
         Ok((state.snapshot.clone(), events.subscribe()))
     }
 
     /// Returns the number of subscribers.
-    pub(crate) fn listeners(&self) -> usize {
+    pub(crate) fn subscriber_count(&self) -> usize {
         self.0
             .events
             .get()
@@ -134,49 +134,49 @@ impl OperatorCache {
     ///
     /// # Errors
     /// 503 until the cache has synced, or while the response memory budget is exhausted.
-    pub(crate) async fn page(
+    pub(crate) async fn render_cached(
         &self,
         client: &Client,
         caller: &MesosCaller,
         name: &str,
         write: impl FnOnce(&OperatorSnapshot) -> Vec<u8> + Send + 'static,
     ) -> Result<Bytes, OperatorError> {
-        let visibility = listable(&self.snapshot(client).await?, caller);
+        let visibility = caller_visibility(&self.snapshot(client).await?, caller);
         let name = format!("{name} {visibility:?}");
         let snapshot = || self.lock().snapshot.clone();
         let write = move |snapshot: &OperatorSnapshot| write(&visibility.filter(snapshot));
-        self.0.pages.get(name, snapshot, write).await
+        self.0.responses.get(name, snapshot, write).await
     }
 
     /// Renders an uncached response from a given snapshot.
     ///
     /// # Errors
     /// 503 while the response memory budget is exhausted.
-    pub(crate) async fn once(
+    pub(crate) async fn render_uncached(
         &self,
         snapshot: OperatorSnapshot,
         write: impl FnOnce(&OperatorSnapshot) -> Vec<u8> + Send + 'static,
     ) -> Result<Bytes, OperatorError> {
-        self.0.pages.once(snapshot, write).await
+        self.0.responses.render_uncached(snapshot, write).await
     }
 
     /// Waits until the cache has reached a resourceVersion written through this server, so that the
     /// next request sees the write.
     pub(crate) async fn wait_for_version(&self, plural: &str, version: u64) {
-        self.0.pages.clear();
-        let Some(place) = KINDS.iter().position(|kind| *kind == plural) else {
+        self.0.responses.clear();
+        let Some(index) = KINDS.iter().position(|kind| *kind == plural) else {
             return;
         };
-        let mut seen = self.0.seen.subscribe();
-        let reached = seen.wait_for(|seen| seen[place] == 0 || seen[place] >= version);
+        let mut seen = self.0.versions.subscribe();
+        let reached = seen.wait_for(|seen| seen[index] == 0 || seen[index] >= version);
         // A timeout is harmless: the write is committed and appears a little later.
         _ = timeout(READ_YOUR_WRITES_TIMEOUT, reached).await;
-        self.0.pages.clear();
+        self.0.responses.clear();
     }
 
-    async fn ready(&self, client: &Client) -> Result<(), OperatorError> {
+    async fn wait_until_synced(&self, client: &Client) -> Result<(), OperatorError> {
         self.ensure_watching(client);
-        let mut seen = self.0.seen.subscribe();
+        let mut seen = self.0.versions.subscribe();
         let complete = seen.wait_for(|seen| seen.iter().all(|version| *version > 0));
         match timeout(INITIAL_LIST_TIMEOUT, complete).await {
             Ok(Ok(_)) => Ok(()),
@@ -207,20 +207,20 @@ impl OperatorCache {
         ];
         tokio::select! {
             _ = join_all(follow) => {}
-            () = self.idle() => {}
+            () = self.wait_until_idle() => {}
         }
     }
 
     /// Completes after `IDLE_TIMEOUT` without requests, and clears the cache.
-    async fn idle(&self) {
+    async fn wait_until_idle(&self) {
         loop {
             sleep(IDLE_CHECK_INTERVAL).await;
-            self.0.pages.evict_expired();
+            self.0.responses.evict_expired();
             let mut state = self.lock();
-            if self.listeners() == 0 && state.last_request.elapsed() > IDLE_TIMEOUT {
+            if self.subscriber_count() == 0 && state.last_request.elapsed() > IDLE_TIMEOUT {
                 state.is_watching = false;
                 state.snapshot = OperatorSnapshot::default();
-                self.0.seen.send_replace([0; KINDS.len()]);
+                self.0.versions.send_replace([0; KINDS.len()]);
                 return;
             }
         }
@@ -228,7 +228,7 @@ impl OperatorCache {
 
     async fn watch_kind<K: SnapshotKind>(&self, client: &Client) {
         let objects = ObjectSource::all(Api::<K>::all(client.clone()));
-        let mut follow = ListWatcher::new(objects, Backoff::doubling(100, 5_000));
+        let mut follow = ListWatcher::new(objects, Backoff::exponential(100, 5_000));
         let mut stale = BTreeSet::new();
         loop {
             match follow.next().await {
@@ -237,7 +237,7 @@ impl OperatorCache {
                 Err(refused) => {
                     tracing::debug!(
                         kind = K::PLURAL,
-                        error = client::chain(&refused),
+                        error = client::error_chain(&refused),
                         "cannot watch objects"
                     );
                 }
@@ -260,20 +260,20 @@ impl OperatorCache {
             ListWatchUpdate::Item(object) => {
                 let key = key(object.meta());
                 stale.remove(&key);
-                let version = version(object.meta().resource_version.as_deref());
+                let version = parse_version(object.meta().resource_version.as_deref());
                 self.put::<K>(&mut state, &key, object.into_cached());
-                self.seen::<K>(version, false);
+                self.record_version::<K>(version, false);
             }
             ListWatchUpdate::Deleted(object) => {
-                let version = version(object.meta().resource_version.as_deref());
+                let version = parse_version(object.meta().resource_version.as_deref());
                 self.put::<K>(&mut state, &key(object.meta()), None);
-                self.seen::<K>(version, false);
+                self.record_version::<K>(version, false);
             }
             ListWatchUpdate::Synced(at) => {
                 for key in std::mem::take(stale) {
                     self.put::<K>(&mut state, &key, None);
                 }
-                self.seen::<K>(version(Some(&at)).max(1), true);
+                self.record_version::<K>(parse_version(Some(&at)).max(1), true);
             }
         }
     }
@@ -285,7 +285,7 @@ impl OperatorCache {
         entry: Option<K::Cached>,
     ) {
         let namespace = key.0.clone();
-        let has_subscribers = self.listeners() > 0;
+        let has_subscribers = self.subscriber_count() > 0;
         let event = state.snapshot.put::<K>(key, entry, has_subscribers);
         if let (Some(event), Some(events)) = (event, self.0.events.get()) {
             // Fails only if the last subscriber has just left.
@@ -294,10 +294,10 @@ impl OperatorCache {
     }
 
     /// Records the cached resourceVersion of a kind. It stays 0 until the initial list is complete.
-    fn seen<K: SnapshotKind>(&self, version: u64, complete: bool) {
-        let place = KINDS.iter().position(|kind| *kind == K::PLURAL);
-        self.0.seen.send_if_modified(|seen| {
-            let Some(known) = place.and_then(|place| seen.get_mut(place)) else {
+    fn record_version<K: SnapshotKind>(&self, version: u64, complete: bool) {
+        let index = KINDS.iter().position(|kind| *kind == K::PLURAL);
+        self.0.versions.send_if_modified(|seen| {
+            let Some(known) = index.and_then(|index| seen.get_mut(index)) else {
                 return false;
             };
             let newer = version > *known && (complete || *known > 0);
@@ -313,12 +313,12 @@ impl OperatorCache {
     }
 }
 
-fn listable(snapshot: &OperatorSnapshot, caller: &MesosCaller) -> CallerVisibility {
-    CallerVisibility::of(snapshot, |plural, namespace| {
+fn caller_visibility(snapshot: &OperatorSnapshot, caller: &MesosCaller) -> CallerVisibility {
+    CallerVisibility::compute(snapshot, |plural, namespace| {
         caller.may("list", plural, (namespace, ""))
     })
 }
 
-fn version(text: Option<&str>) -> u64 {
+fn parse_version(text: Option<&str>) -> u64 {
     text.and_then(|text| text.parse().ok()).unwrap_or_default()
 }

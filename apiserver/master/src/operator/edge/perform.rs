@@ -21,7 +21,7 @@ use crate::operator::change::{agents, maintenance, pools, reservations};
 use crate::operator::error::OperatorError;
 use crate::operator::message::{has_ended, id};
 use crate::operator::quota::{self, QuotaCheckFailure, RoleQuotaRequest};
-use crate::operator::snapshot::{OperatorSnapshot, SnapshotKey, id_of};
+use crate::operator::snapshot::{OperatorSnapshot, SnapshotKey, mesos_framework_id};
 
 /// How long to retry a transaction whose outcome is unknown.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -31,7 +31,7 @@ const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15);
 const DRAIN_PASSES: usize = 8;
 
 /// Maximum attempts to plan a change that conflicts with other writes.
-const TRIES: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 
 /// Delay before replanning, so that the cache sees the conflicting write.
 const REPLAN_DELAY: Duration = Duration::from_millis(50);
@@ -50,64 +50,66 @@ pub(crate) async fn perform(
     kind: &str,
     body: &Value,
 ) -> Result<StatusCode, OperatorError> {
-    let at = OperatorCallContext {
+    let call = OperatorCallContext {
         context,
         caller,
         snapshot: context.cache.snapshot(&context.master.client).await?,
     };
-    let (snapshot, agent, namespace) = (
-        &at.snapshot,
-        id(&body["agent_id"]),
-        caller.namespace.as_str(),
-    );
+    let (snapshot, namespace) = (&call.snapshot, caller.namespace.as_str());
+    let agent = id(&body["agent_id"]);
     // Authorize before planning: plans and their errors reveal the objects that they read.
     match kind {
         "TEARDOWN" => {}
-        "RESERVE_RESOURCES" => at.require_either(["create", "patch"], "reservations")?,
-        "UNRESERVE_RESOURCES" => at.require_either(["delete", "patch"], "reservations")?,
+        "RESERVE_RESOURCES" => call.require_either(["create", "patch"], "reservations")?,
+        "UNRESERVE_RESOURCES" => call.require_either(["delete", "patch"], "reservations")?,
         "UPDATE_WEIGHTS" | "UPDATE_QUOTA" | "SET_QUOTA" | "REMOVE_QUOTA" => {
-            at.require("list", "resourcepools", ("", ""))?
+            call.require("list", "resourcepools", ("", ""))?
         }
-        _ => at.require("list", "agents", ("", ""))?,
+        _ => call.require("list", "agents", ("", ""))?,
     }
     let operations = match kind {
-        "TEARDOWN" => return at.teardown(id(&body["framework_id"])).await,
-        "DRAIN_AGENT" => return at.drain(agent, agents::DrainAgentCall::read(body)?).await,
-        "MARK_AGENT_GONE" => match agents::gone(snapshot, agent)? {
-            agents::MarkGonePlan::Already => Vec::new(),
+        "TEARDOWN" => return call.teardown(id(&body["framework_id"])).await,
+        "DRAIN_AGENT" => {
+            let request = agents::DrainAgentCall::parse(body)?;
+            return call.drain(agent, request).await;
+        }
+        "MARK_AGENT_GONE" => match agents::mark_gone(snapshot, agent)? {
+            agents::MarkGonePlan::AlreadyGone => Vec::new(),
             agents::MarkGonePlan::Remove(operation) => vec![operation],
         },
         "DEACTIVATE_AGENT" => vec![agents::deactivate(snapshot, agent)?],
         "REACTIVATE_AGENT" => vec![agents::reactivate(snapshot, agent)?],
-        "UPDATE_MAINTENANCE_SCHEDULE" => maintenance::update(snapshot, &body["schedule"], now())?,
+        "UPDATE_MAINTENANCE_SCHEDULE" => {
+            maintenance::update_schedule(snapshot, &body["schedule"], now())?
+        }
         "START_MAINTENANCE" => maintenance::start(snapshot, body, now())?,
         "STOP_MAINTENANCE" => maintenance::stop(snapshot, body, now())?,
-        "UPDATE_WEIGHTS" => pools::weights(snapshot, &body["weight_infos"])?,
+        "UPDATE_WEIGHTS" => pools::update_weights(snapshot, &body["weight_infos"])?,
         "UPDATE_QUOTA" => {
-            let wanted = quota::update(body).map_err(OperatorError::bad_request)?;
-            at.quotas(&wanted, &body["force"], false)?
+            let wanted = quota::parse_update(body).map_err(OperatorError::bad_request)?;
+            call.plan_quotas(&wanted, &body["force"], false)?
         }
         "SET_QUOTA" => {
             let request = &body["quota_request"];
-            let wanted = quota::set(request, snapshot).map_err(OperatorError::bad_request)?;
-            at.quotas(&[wanted], &request["force"], true)?
+            let wanted = quota::parse_set(request, snapshot).map_err(OperatorError::bad_request)?;
+            call.plan_quotas(&[wanted], &request["force"], true)?
         }
         "REMOVE_QUOTA" => {
             let wanted =
-                quota::remove(&body["role"], snapshot).map_err(OperatorError::bad_request)?;
-            pools::quotas(snapshot, &[wanted])
+                quota::parse_remove(&body["role"], snapshot).map_err(OperatorError::bad_request)?;
+            pools::update_quotas(snapshot, &[wanted])
         }
         "RESERVE_RESOURCES" => {
             let plan = |now: &OperatorSnapshot| {
                 reservations::reserve(now, namespace, agent, &body["resources"])
             };
-            return at.update_reservations(plan).await;
+            return call.update_reservations(plan).await;
         }
         "UNRESERVE_RESOURCES" => {
             let plan = |now: &OperatorSnapshot| {
                 reservations::unreserve(now, namespace, agent, &body["resources"])
             };
-            return at.update_reservations(plan).await;
+            return call.update_reservations(plan).await;
         }
         other => {
             return Err(OperatorError::not_implemented(format!(
@@ -115,7 +117,7 @@ pub(crate) async fn perform(
             )));
         }
     };
-    at.write(Vec::new(), operations).await?;
+    call.commit(Vec::new(), operations).await?;
     Ok(StatusCode::OK)
 }
 
@@ -139,11 +141,11 @@ impl OperatorCallContext<'_> {
 
     /// Finds the active framework with this id: the one in the caller's namespace, or else the only
     /// one visible to the caller. `NAMESPACE:ID` disambiguates.
-    fn framework(&self, id: &str) -> Result<(&SnapshotKey, &Framework), OperatorError> {
+    fn find_framework(&self, id: &str) -> Result<(&SnapshotKey, &Framework), OperatorError> {
         let known = self.snapshot.frameworks.iter().filter(|(key, framework)| {
             let may = |verb, name| self.caller.may(verb, "frameworks", (&key.0, name));
-            let is_named =
-                id_of(key, framework) == id || id.split_once(':') == Some((&key.0, &key.1));
+            let is_named = mesos_framework_id(key, framework) == id
+                || id.split_once(':') == Some((&key.0, &key.1));
             is_named && (may("list", "") || may("delete", &key.1))
         });
         let (own, others): (Vec<_>, Vec<_>) =
@@ -165,7 +167,7 @@ impl OperatorCallContext<'_> {
     }
 
     /// Submits the operations as one transaction.
-    async fn write(
+    async fn commit(
         &self,
         guards: Vec<TransactionGuard>,
         operations: Vec<TransactionOperation>,
@@ -190,7 +192,7 @@ impl OperatorCallContext<'_> {
             .map(|one| (one.target.resource.clone(), one.verb));
         let kinds: Vec<(String, TransactionVerb)> = kinds.collect();
         let transaction = Transaction::new(guards, operations);
-        let backoff = Backoff::doubling(50, 1_000);
+        let backoff = Backoff::exponential(50, 1_000);
         let outcome = submit(
             &self.caller.client,
             transaction::PATH,
@@ -200,10 +202,10 @@ impl OperatorCallContext<'_> {
         );
         let result = match outcome.await {
             TransactionOutcome::Applied(result) => result,
-            TransactionOutcome::Refused(failure) => return Err(failure.into()),
+            TransactionOutcome::Rejected(failure) => return Err(failure.into()),
             TransactionOutcome::Unknown(unresolved) => return Err(unresolved.into()),
         };
-        for (plural, version) in versions(&kinds, &result) {
+        for (plural, version) in written_versions(&kinds, &result) {
             self.context.cache.wait_for_version(plural, version).await;
         }
         Ok(())
@@ -228,9 +230,11 @@ impl OperatorCallContext<'_> {
                 }
                 error
             })?;
-            let guards = reservations::unchanged(&snapshot, &operations);
-            match self.write(guards, operations).await {
-                Err(error) if error.code == StatusCode::CONFLICT && tries < TRIES => tries += 1,
+            let guards = reservations::version_guards(&snapshot, &operations);
+            match self.commit(guards, operations).await {
+                Err(error) if error.code == StatusCode::CONFLICT && tries < ATTEMPTS_MAX => {
+                    tries += 1
+                }
                 done => return done.map(|()| StatusCode::ACCEPTED),
             }
             sleep(REPLAN_DELAY).await;
@@ -243,11 +247,11 @@ impl OperatorCallContext<'_> {
     }
 
     /// Returns the writes for these quotas. Fails if a quota check fails and `force` is not set.
-    fn quotas(
+    fn plan_quotas(
         &self,
         wanted: &[RoleQuotaRequest],
         force: &Value,
-        old: bool,
+        is_set_quota: bool,
     ) -> Result<Vec<TransactionOperation>, OperatorError> {
         for one in wanted {
             let pool = ("", one.pool.as_str());
@@ -256,18 +260,22 @@ impl OperatorCallContext<'_> {
         }
         let objection = quota::check(&self.snapshot, wanted).filter(|_| *force != true);
         match objection {
-            None => Ok(pools::quotas(&self.snapshot, wanted)),
+            None => Ok(pools::update_quotas(&self.snapshot, wanted)),
             // For SET_QUOTA, the limit is only implied by the guarantee.
-            Some(QuotaCheckFailure::Overcommitted(why)) if old => Err(OperatorError::conflict(why)),
-            Some(QuotaCheckFailure::Consumed(why) | QuotaCheckFailure::Overcommitted(why)) => Err(
-                OperatorError::bad_request(format!("Invalid QuotaConfig: {why}")),
-            ),
+            Some(QuotaCheckFailure::Overcommitted(reason)) if is_set_quota => {
+                Err(OperatorError::conflict(reason))
+            }
+            Some(
+                QuotaCheckFailure::Consumed(reason) | QuotaCheckFailure::Overcommitted(reason),
+            ) => Err(OperatorError::bad_request(format!(
+                "Invalid QuotaConfig: {reason}"
+            ))),
         }
     }
 
     /// Ends a framework permanently. The controllers stop its tasks.
     async fn teardown(&self, framework: &str) -> Result<StatusCode, OperatorError> {
-        let ((namespace, name), known) = self.framework(framework)?;
+        let ((namespace, name), known) = self.find_framework(framework)?;
         self.require("delete", "frameworks", (namespace, name))?;
         if known.spec.mesos.is_none() {
             return Err(OperatorError::bad_request(format!(
@@ -298,38 +306,38 @@ impl OperatorCallContext<'_> {
         agent: &str,
         drain: agents::DrainAgentCall,
     ) -> Result<StatusCode, OperatorError> {
-        let mut begin = Some(drain.start(&self.snapshot, agent)?);
+        let mut cordon = Some(drain.cordon(&self.snapshot, agent)?);
         let mut is_missed = false;
         let tasks: Api<Task> = Api::all(self.context.master.client.clone());
-        let there = ListParams::default().fields(&format!("spec.agent={agent}"));
+        let on_agent = ListParams::default().fields(&format!("spec.agent={agent}"));
         for _ in 0..DRAIN_PASSES {
-            let list = tasks.list(&there).await.map_err(to_operator_error)?;
-            let stops = list.items.iter().filter_map(|task| drain.stop(task));
+            let list = tasks.list(&on_agent).await.map_err(to_operator_error)?;
+            let stops = list.items.iter().filter_map(|task| drain.kill_task(task));
             let operations: Vec<TransactionOperation> =
-                begin.iter().cloned().chain(stops).collect();
+                cordon.iter().cloned().chain(stops).collect();
             if operations.is_empty() {
                 return Ok(StatusCode::OK);
             }
-            match self.write(Vec::new(), operations).await {
+            match self.commit(Vec::new(), operations).await {
                 // A task was deleted in the meantime, so nothing was written. The next pass lists
                 // again.
                 Err(error) if error.code == StatusCode::NOT_FOUND => is_missed = true,
                 done => {
                     done?;
-                    (begin, is_missed) = (None, false);
+                    (cordon, is_missed) = (None, false);
                 }
             }
         }
         if is_missed {
-            let why = "The agent's tasks kept changing during the drain: retry DRAIN_AGENT";
-            return Err(OperatorError::unavailable(why));
+            let reason = "The agent's tasks kept changing during the drain: retry DRAIN_AGENT";
+            return Err(OperatorError::unavailable(reason));
         }
         Ok(StatusCode::OK)
     }
 }
 
 /// Returns, for each kind, the resourceVersion that the cache must reach to include these writes.
-fn versions<'a>(
+fn written_versions<'a>(
     kinds: &'a [(String, TransactionVerb)],
     result: &TransactionResult,
 ) -> BTreeMap<&'a str, u64> {
@@ -352,7 +360,7 @@ fn to_operator_error(error: kube::Error) -> OperatorError {
     match client::ApiRequestError::from(error) {
         client::ApiRequestError::Status(failure) => (*failure).into(),
         unreached @ client::ApiRequestError::NoResponse(_) => {
-            OperatorError::unavailable(client::chain(&unreached))
+            OperatorError::unavailable(client::error_chain(&unreached))
         }
     }
 }

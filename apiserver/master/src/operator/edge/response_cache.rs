@@ -17,21 +17,21 @@ use crate::operator::snapshot::OperatorSnapshot;
 const TTL_FACTOR: u32 = 10;
 
 /// Maximum time that a response is cached.
-const AGE_MAX: Duration = Duration::from_secs(1);
+const TTL_MAX: Duration = Duration::from_secs(1);
 
 /// Memory budget in MiB for all responses that are still being sent. Slow readers keep theirs
 /// allocated.
 const BUDGET_MIB: u32 = 1_024;
 
 /// Maximum number of responses rendered concurrently.
-const WRITERS: usize = 2;
+const CONCURRENT_RENDERS_MAX: usize = 2;
 
 /// Rendered responses, by cache key.
 #[derive(Debug)]
 pub(super) struct RenderedResponseCache {
-    all: Mutex<BTreeMap<String, Arc<ResponseSlot>>>,
+    slots: Mutex<BTreeMap<String, Arc<ResponseSlot>>>,
     budget: Arc<Semaphore>,
-    writers: Arc<Semaphore>,
+    render_permits: Arc<Semaphore>,
 }
 
 /// A cache slot. One of the concurrent requests renders it.
@@ -40,7 +40,7 @@ type ResponseSlot = OnceCell<RenderedResponse>;
 #[derive(Debug)]
 struct RenderedResponse {
     body: Bytes,
-    until: Instant,
+    expires_at: Instant,
 }
 
 /// A body that counts against the budget until it is no longer being sent.
@@ -58,9 +58,9 @@ impl AsRef<[u8]> for BudgetedBody {
 impl Default for RenderedResponseCache {
     fn default() -> Self {
         Self {
-            all: Mutex::default(),
+            slots: Mutex::default(),
             budget: Arc::new(Semaphore::new(BUDGET_MIB as usize)),
-            writers: Arc::new(Semaphore::new(WRITERS)),
+            render_permits: Arc::new(Semaphore::new(CONCURRENT_RENDERS_MAX)),
         }
     }
 }
@@ -75,26 +75,28 @@ impl RenderedResponseCache {
     ) -> Result<Bytes, OperatorError> {
         let page = {
             let mut all = self.lock();
-            discard(&mut all);
+            remove_expired(&mut all);
             Arc::clone(all.entry(name).or_default())
         };
-        let written = page.get_or_try_init(|| self.write(snapshot, write)).await?;
+        let written = page
+            .get_or_try_init(|| self.render(snapshot, write))
+            .await?;
         Ok(written.body.clone())
     }
 
     /// Renders an uncached response. The concurrency limit and memory budget still apply.
-    pub(super) async fn once(
+    pub(super) async fn render_uncached(
         &self,
         snapshot: OperatorSnapshot,
         write: impl FnOnce(&OperatorSnapshot) -> Vec<u8> + Send + 'static,
     ) -> Result<Bytes, OperatorError> {
-        let written = self.write(|| snapshot, write).await?;
+        let written = self.render(|| snapshot, write).await?;
         Ok(written.body)
     }
 
     /// Evicts expired responses.
     pub(super) fn evict_expired(&self) {
-        discard(&mut self.lock());
+        remove_expired(&mut self.lock());
     }
 
     /// Evicts all responses. Called after a write.
@@ -102,14 +104,14 @@ impl RenderedResponseCache {
         self.lock().clear();
     }
 
-    async fn write(
+    async fn render(
         &self,
         snapshot: impl FnOnce() -> OperatorSnapshot,
         write: impl FnOnce(&OperatorSnapshot) -> Vec<u8> + Send + 'static,
     ) -> Result<RenderedResponse, OperatorError> {
         // The semaphore is never closed.
-        let permit = Arc::clone(&self.writers).acquire_owned().await.ok();
-        let began = Instant::now();
+        let permit = Arc::clone(&self.render_permits).acquire_owned().await.ok();
+        let started = Instant::now();
         let snapshot = snapshot();
         let body = spawn_blocking(move || {
             // Hold the permit until rendering ends, even if the request is cancelled: clients that
@@ -133,25 +135,25 @@ impl RenderedResponseCache {
             ));
         };
         let now = Instant::now();
-        let serves = ((now - began) * TTL_FACTOR).min(AGE_MAX);
+        let ttl = ((now - started) * TTL_FACTOR).min(TTL_MAX);
         Ok(RenderedResponse {
             body: Bytes::from_owner(BudgetedBody {
                 body,
                 _budget: budget,
             }),
-            until: now + serves,
+            expires_at: now + ttl,
         })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<ResponseSlot>>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn discard(all: &mut BTreeMap<String, Arc<ResponseSlot>>) {
+fn remove_expired(all: &mut BTreeMap<String, Arc<ResponseSlot>>) {
     let now = Instant::now();
     // A response that is still being rendered has no expiry yet.
-    all.retain(|_, page| page.get().is_none_or(|written| now < written.until));
+    all.retain(|_, page| page.get().is_none_or(|written| now < written.expires_at));
 }
 
 #[cfg(test)]
@@ -163,7 +165,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_page_keeps_its_permit_until_it_is_written() {
+    async fn a_cancelled_render_keeps_its_permit_until_it_finishes() {
         let pages = RenderedResponseCache::default();
         let (begun, begins) = oneshot::channel();
         let (end, ends) = mpsc::channel::<()>();
@@ -177,9 +179,12 @@ mod tests {
             begun = begins => begun.unwrap(),
         }
         // The client has disconnected.
-        assert_eq!(pages.writers.available_permits(), WRITERS - 1);
+        assert_eq!(
+            pages.render_permits.available_permits(),
+            CONCURRENT_RENDERS_MAX - 1
+        );
         drop(end);
-        let all = u32::try_from(WRITERS).unwrap();
-        drop(pages.writers.acquire_many(all).await.unwrap());
+        let all = u32::try_from(CONCURRENT_RENDERS_MAX).unwrap();
+        drop(pages.render_permits.acquire_many(all).await.unwrap());
     }
 }

@@ -20,10 +20,10 @@ use crate::operator::read::{self, OperatorView};
 use crate::operator::snapshot::OperatorSnapshot;
 use crate::operator::visibility::CallerVisibility;
 use crate::operator::writer::ResponseWriter;
-use crate::scheduler::events::HEARTBEAT_S;
+use crate::scheduler::events::HEARTBEAT_INTERVAL_S;
 
 /// Maximum subscribers per server, the same as in Mesos.
-const SUBSCRIBERS: usize = 1_000;
+const SUBSCRIBERS_MAX: usize = 1_000;
 
 /// An event for all subscribers who may watch its object. It is encoded once per format.
 #[derive(Debug)]
@@ -52,11 +52,12 @@ impl OperatorEvent {
             MesosWireFormat::Json => &self.json,
             MesosWireFormat::Protobuf => &self.protobuf,
         };
-        cell.get_or_init(|| record(&self.event, format)).clone()
+        cell.get_or_init(|| encode_record(&self.event, format))
+            .clone()
     }
 }
 
-fn record(event: &Value, format: MesosWireFormat) -> Bytes {
+fn encode_record(event: &Value, format: MesosWireFormat) -> Bytes {
     let message = wire::encode(MesosMessageType::MasterEvent, format, event);
     wire::record(&message).into()
 }
@@ -117,24 +118,24 @@ pub(crate) async fn subscribe(
     caller: &MesosCaller,
     format: MesosWireFormat,
 ) -> Result<MesosResponse, OperatorError> {
-    if context.cache.listeners() >= SUBSCRIBERS {
+    if context.cache.subscriber_count() >= SUBSCRIBERS_MAX {
         let message =
-            format!("This server already has {SUBSCRIBERS} subscribers; try another server");
+            format!("This server already has {SUBSCRIBERS_MAX} subscribers; try another server");
         return Err(OperatorError::unavailable(message));
     }
-    let (snapshot, events) = context.cache.listen(&context.master.client).await?;
+    let (snapshot, events) = context.cache.subscribe(&context.master.client).await?;
     let (sender, body) = mesos_listener::record_stream(RecordStreamLimits::default());
-    let mirror = context.cache.clone();
-    let seen = CallerVisibility::of(&snapshot, |plural, namespace| {
+    let cache = context.cache.clone();
+    let visibility = CallerVisibility::compute(&snapshot, |plural, namespace| {
         may_watch(caller, plural, namespace)
     });
     let subscriber = Subscriber {
         caller: caller.clone(),
-        visibility: Mutex::new(seen.clone()),
+        visibility: Mutex::new(visibility.clone()),
     };
     tokio::spawn(async move {
-        let first = mirror.once(snapshot, move |snapshot| {
-            subscribed(&seen.filter(snapshot), format)
+        let first = cache.render_uncached(snapshot, move |snapshot| {
+            subscribed_record(&visibility.filter(snapshot), format)
         });
         match first.await {
             Ok(first) => tokio::select! {
@@ -148,12 +149,12 @@ pub(crate) async fn subscribe(
             }
         }
     });
-    Ok(streamed(body, format))
+    Ok(stream_response(body, format))
 }
 
-fn streamed(body: MesosBody, format: MesosWireFormat) -> MesosResponse {
+fn stream_response(body: MesosBody, format: MesosWireFormat) -> MesosResponse {
     let mut response = MesosResponse::new(body);
-    let media = HeaderValue::from_static(format.media());
+    let media = HeaderValue::from_static(format.media_type());
     response.headers_mut().insert(CONTENT_TYPE, media);
     response
 }
@@ -168,7 +169,7 @@ async fn send_events(
 ) {
     // Send the first heartbeat immediately: some clients process a record only when the next one
     // starts.
-    let beat = record(&heartbeat(), format);
+    let beat = encode_record(&heartbeat(), format);
     if sender
         .send(first)
         .and_then(|()| sender.send(beat.clone()))
@@ -176,7 +177,7 @@ async fn send_events(
     {
         return;
     }
-    let interval = Duration::from_secs(HEARTBEAT_S.into());
+    let interval = Duration::from_secs(HEARTBEAT_INTERVAL_S.into());
     let mut beats = interval_at(Instant::now() + interval, interval);
     loop {
         let record = tokio::select! {
@@ -199,12 +200,15 @@ async fn send_events(
 }
 
 /// `SUBSCRIBED`.
-fn subscribed(snapshot: &OperatorSnapshot, format: MesosWireFormat) -> Vec<u8> {
+fn subscribed_record(snapshot: &OperatorSnapshot, format: MesosWireFormat) -> Vec<u8> {
     let mut writer = ResponseWriter::new(MesosMessageType::MasterEvent, format);
     writer.field("type", &"SUBSCRIBED".into());
     writer.enter("subscribed");
     read::state(&OperatorView::new(snapshot), &mut writer);
-    writer.field("heartbeat_interval_seconds", &json!(f64::from(HEARTBEAT_S)));
+    writer.field(
+        "heartbeat_interval_seconds",
+        &json!(f64::from(HEARTBEAT_INTERVAL_S)),
+    );
     writer.leave();
     wire::record(&writer.finish())
 }

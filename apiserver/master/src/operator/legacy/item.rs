@@ -8,13 +8,13 @@ use mesos::status::state;
 use mesos::{amounts, names};
 use serde_json::{Map, Value, json};
 
-use crate::operator::message::{self, parsed};
+use crate::operator::message::{self, parse_json};
 use crate::operator::snapshot::SnapshotKey;
 use crate::operator::task_summary::MesosTaskSummary;
 use crate::operator::totals::{UsageTotals, add};
 
 /// The task states that summaries count.
-const COUNTED: [TaskState; 10] = [
+const COUNTED_STATES: [TaskState; 10] = [
     TaskState::Staging,
     TaskState::Starting,
     TaskState::Running,
@@ -32,15 +32,15 @@ pub(crate) fn resources(exact: &Resources) -> Value {
     let usual = [CPUS, GPUS, MEM, DISK].map(|name| (name.to_owned(), json!(0)));
     let mut map = Map::from_iter(usual);
     for (name, amount) in exact.scalars() {
-        map.insert(name.to_owned(), json!(amounts::number(name, amount)));
+        map.insert(name.to_owned(), json!(amounts::to_scalar(name, amount)));
     }
     if !exact.ports().is_empty() {
-        map.insert(PORTS.to_owned(), ranges(exact.ports()).into());
+        map.insert(PORTS.to_owned(), format_ranges(exact.ports()).into());
     }
     map.into()
 }
 
-fn ranges(ports: &Ranges) -> String {
+fn format_ranges(ports: &Ranges) -> String {
     let ranges = ports.as_slice().iter();
     let ranges: Vec<String> = ranges
         .map(|(first, last)| format!("{first}-{last}"))
@@ -50,13 +50,13 @@ fn ranges(ports: &Ranges) -> String {
 
 /// Formats a task.
 pub(crate) fn task(summary: &MesosTaskSummary, role: &str) -> Value {
-    let mut details = parsed(&summary.details);
-    let status = parsed(&summary.status);
+    let mut details = parse_json(&summary.details);
+    let status = parse_json(&summary.status);
     let mut task = json!({
         "id": summary.id, "name": summary.name, "framework_id": summary.framework_id,
         "executor_id": summary.executor.as_deref().unwrap_or_default(), "slave_id": summary.agent,
         "state": state(summary.state), "resources": resources(&summary.resources), "role": role,
-        "statuses": [picked(&status, &["state", "timestamp", "container_status", "healthy"])],
+        "statuses": [pick_fields(&status, &["state", "timestamp", "container_status", "healthy"])],
     });
     for field in ["user", "discovery", "container", "health_check"] {
         if let Some(value) = details.get_mut(field) {
@@ -80,15 +80,15 @@ pub(crate) fn task(summary: &MesosTaskSummary, role: &str) -> Value {
 
 /// Formats an executor.
 pub(crate) fn executor(summary: &MesosTaskSummary, role: &str) -> Value {
-    let info = parsed(&summary.details);
+    let info = parse_json(&summary.details);
     let command = &info["command"];
     let list = |field: &str| command.get(field).cloned().unwrap_or_else(|| json!([]));
-    let mut shown = picked(command, &["shell", "value", "environment"]);
-    shown["argv"] = list("arguments");
-    shown["uris"] = list("uris");
+    let mut output = pick_fields(command, &["shell", "value", "environment"]);
+    output["argv"] = list("arguments");
+    output["uris"] = list("uris");
     let mut executor = json!({
         "executor_id": summary.id, "name": summary.name, "framework_id": summary.framework_id,
-        "slave_id": summary.agent, "command": shown, "resources": resources(&summary.resources),
+        "slave_id": summary.agent, "command": output, "resources": resources(&summary.resources),
         "role": role, "type": info["type"].as_str().unwrap_or("CUSTOM"),
     });
     if let Some(labels) = info.pointer("/labels/labels") {
@@ -98,7 +98,7 @@ pub(crate) fn executor(summary: &MesosTaskSummary, role: &str) -> Value {
 }
 
 /// Copies the given fields of an object.
-fn picked(from: &Value, fields: &[&str]) -> Value {
+fn pick_fields(from: &Value, fields: &[&str]) -> Value {
     let there = fields.iter().filter_map(|field| {
         let value = from.get(field)?;
         Some(((*field).to_owned(), value.clone()))
@@ -138,12 +138,12 @@ pub(crate) fn framework_details(
         "user": info["user"].as_str().unwrap_or_default(),
         "failover_timeout": info["failover_timeout"].as_f64().unwrap_or_default(),
         "checkpoint": info["checkpoint"].as_bool().unwrap_or_default(),
-        "registered_time": created.map_or(0.0, |at| message::seconds(at.0)),
-        "unregistered_time": ended.map_or(0.0, |at| message::seconds(at.0)),
+        "registered_time": created.map_or(0.0, |at| message::unix_seconds(at.0)),
+        "unregistered_time": ended.map_or(0.0, |at| message::unix_seconds(at.0)),
         "resources": resources(&taken),
     });
     if let Some(since) = connection.and_then(|connection| connection.since.as_ref()) {
-        details["reregistered_time"] = message::seconds(since.0).into();
+        details["reregistered_time"] = message::unix_seconds(since.0).into();
     }
     if let Some(principal) = info.get("principal") {
         details["principal"] = principal.clone();
@@ -162,7 +162,7 @@ pub(crate) fn framework_details(
 /// Returns the fields that all endpoints include for a ready agent.
 pub(crate) fn agent(name: &str, agent: &Agent, sum: &UsageTotals<'_>) -> Value {
     let full = message::agent(name, agent, sum);
-    let mut shown = agent_identity(name, agent);
+    let mut output = agent_identity(name, agent);
     let reserved = sum
         .reserved
         .iter()
@@ -178,23 +178,23 @@ pub(crate) fn agent(name: &str, agent: &Agent, sum: &UsageTotals<'_>) -> Value {
         "active": full["active"], "deactivated": full["deactivated"], "version": crate::VERSION,
         "capabilities": message::AGENT_CAPABILITIES,
     });
-    merge(&mut shown, more);
+    merge(&mut output, more);
     if let Some(drain) = full.get("drain_info") {
-        shown["drain_info"] = drain.clone();
+        output["drain_info"] = drain.clone();
     }
-    shown
+    output
 }
 
 /// Returns the fields that all endpoints include for any agent.
 pub(crate) fn agent_identity(name: &str, agent: &Agent) -> Value {
     let (hostname, port) = message::host_and_port(name, agent);
-    let mut shown = json!({
+    let mut output = json!({
         "id": name, "hostname": hostname, "port": port, "attributes": agent.spec.attributes,
     });
     if let Some(domain) = message::domain(agent) {
-        shown["domain"] = domain;
+        output["domain"] = domain;
     }
-    shown
+    output
 }
 
 /// Returns an agent's reserved, unreserved, used and offered resources as lists of `Resource`.
@@ -206,15 +206,15 @@ pub(crate) fn full_resources(agent: &Agent, sum: &UsageTotals<'_>) -> Value {
     });
     json!({
         "reserved_resources_full": reserved.collect::<Map<_, _>>(),
-        "unreserved_resources_full": message::plain(&message::unreserved(agent, sum)),
-        "used_resources_full": message::plain(&sum.used),
-        "offered_resources_full": message::plain(&sum.offered),
+        "unreserved_resources_full": message::resources_without_role(&message::unreserved(agent, sum)),
+        "used_resources_full": message::resources_without_role(&sum.used),
+        "offered_resources_full": message::resources_without_role(&sum.offered),
     })
 }
 
 /// Returns the number of tasks in each state.
-pub(crate) fn counts(sum: &UsageTotals<'_>) -> Value {
-    let counts = COUNTED.map(|one| (state(one).to_owned(), json!(sum.in_state(one))));
+pub(crate) fn state_counts(sum: &UsageTotals<'_>) -> Value {
+    let counts = COUNTED_STATES.map(|one| (state(one).to_owned(), json!(sum.in_state(one))));
     Map::from_iter(counts).into()
 }
 

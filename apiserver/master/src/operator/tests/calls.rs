@@ -18,7 +18,7 @@ fn ids(list: &Value, id: &str) -> Vec<String> {
 }
 
 #[test]
-fn calls_are_judged_in_mesos_order() {
+fn calls_are_validated_in_mesos_order() {
     let json = Some("application/json");
     for (media, body, code, words) in [
         (None, "{}", 400, "Content-Type"),
@@ -55,7 +55,7 @@ fn calls_are_judged_in_mesos_order() {
 }
 
 #[test]
-fn pages_have_their_names_with_and_without_master() {
+fn the_master_path_prefix_is_optional() {
     for (path, name) in [
         ("/state", "state"),
         ("/state.json", "state"),
@@ -121,7 +121,7 @@ fn the_state_is_the_same_in_both_formats() {
 }
 
 #[test]
-fn long_lists_in_protobuf_are_one_list() {
+fn batched_protobuf_lists_decode_as_one_list() {
     let mut snapshot = cluster();
     for n in 0..250 {
         put::<Task>(&mut snapshot, task(&format!("x{n}"), "Running", &json!([])));
@@ -132,9 +132,9 @@ fn long_lists_in_protobuf_are_one_list() {
 }
 
 #[test]
-fn who_may_not_see_everything_sees_their_own() {
+fn callers_see_only_permitted_objects() {
     let snapshot = cluster();
-    let visibility = CallerVisibility::of(&snapshot, |plural, namespace| {
+    let visibility = CallerVisibility::compute(&snapshot, |plural, namespace| {
         plural == "agents" || namespace == "other"
     });
     let state = state(&visibility.filter(&snapshot), MesosWireFormat::Json);

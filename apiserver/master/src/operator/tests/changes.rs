@@ -6,24 +6,24 @@ use manifests::kinds::{Agent, Reservation, Task};
 use super::*;
 use crate::operator::change::{agents, maintenance, pools, reservations};
 use crate::operator::error::OperatorError;
-use crate::operator::message::DRAIN;
+use crate::operator::message::DRAIN_ANNOTATION;
 use crate::operator::quota::{self, QuotaCheckFailure};
 
 /// Formats an error as code and message, or returns `ok`.
 fn describe<T>(result: Result<T, OperatorError>) -> String {
     result.map_or_else(
-        |why| format!("{} {}", why.code.as_u16(), why.message),
+        |reason| format!("{} {}", reason.code.as_u16(), reason.message),
         |_| "ok".to_owned(),
     )
 }
 
-fn short(operation: &TransactionOperation) -> String {
+fn describe_operation(operation: &TransactionOperation) -> String {
     let target = &operation.target;
     format!("{:?} {}/{}", operation.verb, target.resource, target.name)
 }
 
 #[test]
-fn agents_leave_and_return() {
+fn agents_are_deactivated_and_reactivated() {
     let mut snapshot = cluster();
     let unknown = "400 Unknown agent";
     assert_eq!(describe(agents::deactivate(&snapshot, "x")), unknown);
@@ -34,16 +34,18 @@ fn agents_leave_and_return() {
         "400 Agent is not deactivated"
     );
     let mut drained = agent("a1", "Ready", true);
-    drained["metadata"]["annotations"] = json!({DRAIN: "{}"});
+    drained["metadata"]["annotations"] = json!({DRAIN_ANNOTATION: "{}"});
     put::<Agent>(&mut snapshot, drained);
     let busy = "400 Agent is still in the DRAINING state";
     assert_eq!(describe(agents::reactivate(&snapshot, "a1")), busy);
     assert_eq!(
-        describe(agents::gone(&snapshot, "x")),
+        describe(agents::mark_gone(&snapshot, "x")),
         "404 Agent 'x' not found"
     );
-    let gone = agents::gone(&snapshot, "a1").unwrap();
-    assert!(matches!(gone, agents::MarkGonePlan::Remove(one) if short(&one) == "Delete agents/a1"));
+    let gone = agents::mark_gone(&snapshot, "a1").unwrap();
+    assert!(
+        matches!(gone, agents::MarkGonePlan::Remove(one) if describe_operation(&one) == "Delete agents/a1")
+    );
 }
 
 #[test]
@@ -51,18 +53,18 @@ fn an_agent_that_was_marked_gone_stays_gone() {
     let mut snapshot = OperatorSnapshot::default();
     put::<Task>(&mut snapshot, task("1", "GoneByOperator", &json!([])));
     assert_eq!(
-        agents::gone(&snapshot, "a1"),
-        Ok(agents::MarkGonePlan::Already)
+        agents::mark_gone(&snapshot, "a1"),
+        Ok(agents::MarkGonePlan::AlreadyGone)
     );
 }
 
 #[test]
-fn draining_stops_mesos_tasks_within_the_grace() {
-    let read = |body: Value| agents::DrainAgentCall::read(&body);
+fn draining_kills_mesos_tasks_within_the_grace_period() {
+    let read = |body: Value| agents::DrainAgentCall::parse(&body);
     assert!(describe(read(json!({"mark_gone": true}))).starts_with("400 'mark_gone'"));
     assert!(describe(read(json!({"max_grace_period": {"seconds": -1}}))).starts_with("400"));
     let stop = |drain: agents::DrainAgentCall, task: Value| {
-        let stopped = drain.stop(&serde_json::from_value(task).unwrap());
+        let stopped = drain.kill_task(&serde_json::from_value(task).unwrap());
         stopped.map(|operation| operation.body["spec"].clone())
     };
     let drain = read(json!({"max_grace_period": {"seconds": 1}})).unwrap();
@@ -83,7 +85,7 @@ fn draining_stops_mesos_tasks_within_the_grace() {
 }
 
 #[test]
-fn a_schedule_becomes_windows_of_agents() {
+fn a_schedule_sets_the_agents_maintenance_windows() {
     let snapshot = cluster();
     let now = jiff::Timestamp::from_second(2_000).unwrap();
     let schedule = |host: &str, start: Value, length: i64| {
@@ -93,8 +95,8 @@ fn a_schedule_becomes_windows_of_agents() {
     };
     let start = json!({"nanoseconds": 3_000_000_000_000_i64});
     let wanted = schedule("a1", start.clone(), 60_000_000_000);
-    let written = maintenance::update(&snapshot, &wanted, now).unwrap();
-    assert_eq!(short(&written[0]), "Patch agents/a1");
+    let written = maintenance::update_schedule(&snapshot, &wanted, now).unwrap();
+    assert_eq!(describe_operation(&written[0]), "Patch agents/a1");
     let windows = &written[0].body["spec"]["maintenance"];
     let expected = json!([{"from": "1970-01-01T00:50:00Z", "until": "1970-01-01T00:51:00Z"}]);
     assert_eq!(*windows, expected);
@@ -104,7 +106,7 @@ fn a_schedule_becomes_windows_of_agents() {
         ("a1", json!({}), 1),
     ] {
         let wanted = schedule(host, start, length);
-        let reported = describe(maintenance::update(&snapshot, &wanted, now));
+        let reported = describe(maintenance::update_schedule(&snapshot, &wanted, now));
         assert!(reported.starts_with("400 "), "{reported}");
     }
     let (mut planned, mut scheduled) = (snapshot.clone(), agent("a1", "Ready", false));
@@ -122,9 +124,11 @@ fn a_schedule_becomes_windows_of_agents() {
     let (mut down, mut one) = (snapshot.clone(), agent("a1", "Ready", false));
     one["spec"]["maintenance"] = begun.clone();
     put::<Agent>(&mut down, one);
-    let again = maintenance::update(&down, &wanted, now).unwrap();
+    let again = maintenance::update_schedule(&down, &wanted, now).unwrap();
     assert!(again.is_empty(), "a host that is down stays down");
-    assert!(describe(maintenance::update(&down, &json!({}), now)).contains("STOP_MAINTENANCE"));
+    assert!(
+        describe(maintenance::update_schedule(&down, &json!({}), now)).contains("STOP_MAINTENANCE")
+    );
     for nobody in [json!({}), json!({"machines": []})] {
         assert!(describe(maintenance::start(&planned, &nobody, now)).starts_with("400 "));
     }
@@ -135,27 +139,27 @@ fn a_schedule_becomes_windows_of_agents() {
 }
 
 #[test]
-fn weights_change_pools_or_make_them() {
+fn weights_update_or_create_pools() {
     let snapshot = cluster();
     let infos = json!([{"role": "eng", "weight": 3.0}, {"role": "new/one", "weight": 1}]);
-    let writes = pools::weights(&snapshot, &infos).unwrap();
-    let writes: Vec<_> = writes.iter().map(short).collect();
+    let writes = pools::update_weights(&snapshot, &infos).unwrap();
+    let writes: Vec<_> = writes.iter().map(describe_operation).collect();
     assert_eq!(
         writes,
         ["Patch resourcepools/eng", "Create resourcepools/new.one"]
     );
     for (role, weight) in [("eng", -1.0), ("eng", 0.0), ("eng", 1.0e9), ("a//b", 1.0)] {
-        let refused = pools::weights(&snapshot, &json!([{"role": role, "weight": weight}]));
+        let refused = pools::update_weights(&snapshot, &json!([{"role": role, "weight": weight}]));
         assert!(describe(refused).starts_with("400"), "{role} {weight}");
     }
 }
 
 #[test]
-fn quotas_are_read_checked_and_replaced() {
+fn quotas_are_parsed_validated_and_replaced() {
     let snapshot = cluster();
     let config = |role: &str, limits: Value, guarantees: Value| {
         let config = json!({"role": role, "limits": limits, "guarantees": guarantees});
-        quota::update(&json!({"quota_configs": [config]}))
+        quota::parse_update(&json!({"quota_configs": [config]}))
     };
     let none = || json!({});
     let cpus = |n: f64| json!({"cpus": {"value": n}});
@@ -166,10 +170,10 @@ fn quotas_are_read_checked_and_replaced() {
         ("eng", cpus(-1.0), none(), "cannot be -1"),
         ("eng", json!({"ports": {"value": 1}}), none(), "ports"),
     ] {
-        let why = config(role, limits, guarantees).unwrap_err();
+        let reason = config(role, limits, guarantees).unwrap_err();
         assert!(
-            why.starts_with("Invalid QuotaConfig") && why.contains(words),
-            "{why}"
+            reason.starts_with("Invalid QuotaConfig") && reason.contains(words),
+            "{reason}"
         );
     }
     // eng and its descendants use 1.5 cpus; the cluster has 8.
@@ -187,25 +191,28 @@ fn quotas_are_read_checked_and_replaced() {
         assert_eq!(found, objection, "{limit} {guarantee}");
     }
     let wanted = config("eng", cpus(4.0), none()).unwrap();
-    let writes = pools::quotas(&snapshot, &wanted);
+    let writes = pools::update_quotas(&snapshot, &wanted);
     let quota = json!({"guarantees": {"cpus": null}, "limits": {"cpus": "4", "gpus": null}});
     assert_eq!(writes[0].body, json!({"spec": {"quota": quota}}));
-    let removed = quota::remove(&json!("eng"), &snapshot).unwrap();
+    let removed = quota::parse_remove(&json!("eng"), &snapshot).unwrap();
     assert_eq!(
-        pools::quotas(&snapshot, &[removed])[0].body,
+        pools::update_quotas(&snapshot, &[removed])[0].body,
         json!({"spec": {"quota": null}})
     );
-    assert!(quota::remove(&json!("none"), &snapshot).is_err());
+    assert!(quota::parse_remove(&json!("none"), &snapshot).is_err());
     let request = |role: &str| {
         json!({"role": role, "guarantee": [
         {"name": "cpus", "type": "SCALAR", "scalar": {"value": 1.0}}]})
     };
     assert!(
-        quota::set(&request("eng"), &snapshot)
+        quota::parse_set(&request("eng"), &snapshot)
             .unwrap_err()
             .contains("already has quota")
     );
-    assert_eq!(quota::set(&request("new"), &snapshot).unwrap().pool, "new");
+    assert_eq!(
+        quota::parse_set(&request("new"), &snapshot).unwrap().pool,
+        "new"
+    );
 }
 
 fn reserved(name: &str, value: f64, role: &str) -> Value {
@@ -241,12 +248,12 @@ fn reservations_grow_and_shrink() {
     let mut there = made[0].body.clone();
     there["metadata"]["namespace"] = "eng".into();
     there["metadata"]["resourceVersion"] = "7".into();
-    assert!(reservations::unchanged(&snapshot, &made).is_empty());
+    assert!(reservations::version_guards(&snapshot, &made).is_empty());
     let name = there["metadata"]["name"].clone();
-    assert_eq!(name, reservations::name("a1", "eng"));
+    assert_eq!(name, reservations::reservation_name("a1", "eng"));
     assert_ne!(
-        reservations::name("a-b", "c"),
-        reservations::name("a", "b-c")
+        reservations::reservation_name("a-b", "c"),
+        reservations::reservation_name("a", "b-c")
     );
     put::<Reservation>(&mut snapshot, there);
 
@@ -258,7 +265,7 @@ fn reservations_grow_and_shrink() {
     );
     let version = Some("7".to_owned());
     let guard = TransactionGuard::Exists(more[0].target.clone(), version);
-    assert_eq!(reservations::unchanged(&snapshot, &more), [guard]);
+    assert_eq!(reservations::version_guards(&snapshot, &more), [guard]);
     let unreserve = |value: f64| {
         reservations::unreserve(&snapshot, "eng", "a1", &reserved("cpus", value, "eng"))
     };

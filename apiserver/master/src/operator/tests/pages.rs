@@ -5,8 +5,8 @@ use crate::operator::query::Query;
 use crate::operator::{legacy, metrics};
 
 fn page(write: legacy::WriteEndpointFn, query: &str) -> Value {
-    let (snapshot, query) = (cluster(), Query::read(query));
-    let mut writer = ResponseWriter::page();
+    let (snapshot, query) = (cluster(), Query::parse(query));
+    let mut writer = ResponseWriter::legacy_json();
     write(
         &OperatorView::new(&snapshot),
         &details(),
@@ -16,14 +16,14 @@ fn page(write: legacy::WriteEndpointFn, query: &str) -> Value {
     serde_json::from_slice(&writer.finish()).unwrap()
 }
 
-fn holds(page: &Value, fields: &[(&str, Value)]) {
+fn assert_fields(page: &Value, fields: &[(&str, Value)]) {
     for (path, wanted) in fields {
         assert_eq!(page.pointer(path), Some(wanted), "{path} of {page:#}");
     }
 }
 
 #[test]
-fn state_has_what_name_servers_and_user_interfaces_read() {
+fn state_has_the_fields_that_mesos_dns_and_uis_read() {
     let state = page(legacy::state, "");
     let spark = state["frameworks"]
         .as_array()
@@ -31,7 +31,7 @@ fn state_has_what_name_servers_and_user_interfaces_read() {
         .iter()
         .position(|f| f["id"] == "spark");
     let spark = &state["frameworks"][spark.unwrap()];
-    holds(
+    assert_fields(
         &state,
         &[
             ("/version", json!("1.11.0")),
@@ -56,7 +56,7 @@ fn state_has_what_name_servers_and_user_interfaces_read() {
             ("/unregistered_frameworks", json!([])),
         ],
     );
-    holds(
+    assert_fields(
         spark,
         &[
             ("/name", json!("Spark")),
@@ -82,9 +82,9 @@ fn state_has_what_name_servers_and_user_interfaces_read() {
 }
 
 #[test]
-fn summaries_count() {
+fn state_summary_counts_tasks() {
     let summary = page(legacy::summary, "");
-    holds(
+    assert_fields(
         &summary,
         &[
             ("/slaves/0/TASK_RUNNING", json!(2)),
@@ -98,7 +98,7 @@ fn summaries_count() {
 }
 
 #[test]
-fn tasks_are_chosen_ordered_and_counted() {
+fn tasks_are_filtered_sorted_and_limited() {
     for (query, wanted) in [
         ("", 4),
         ("limit=-1&order=asc", 4),
@@ -117,8 +117,8 @@ fn tasks_are_chosen_ordered_and_counted() {
 }
 
 #[test]
-fn the_rest_is_as_tools_expect() {
-    holds(
+fn other_endpoints_have_the_fields_that_tools_read() {
+    assert_fields(
         &page(legacy::slaves, ""),
         &[
             ("/slaves/0/id", json!("a1")),
@@ -130,7 +130,7 @@ fn the_rest_is_as_tools_expect() {
     let frameworks = page(legacy::frameworks, "framework_id=spark");
     assert_eq!(frameworks["frameworks"].as_array().unwrap().len(), 1);
     let roles = page(legacy::roles, "");
-    holds(
+    assert_fields(
         &roles,
         &[
             ("/roles/0/name", json!("*")),
@@ -152,7 +152,7 @@ fn the_rest_is_as_tools_expect() {
 #[test]
 fn metrics_have_mesos_names() {
     let snapshot = cluster();
-    let metrics = metrics::all(&OperatorView::new(&snapshot), &details());
+    let metrics = metrics::collect(&OperatorView::new(&snapshot), &details());
     for (name, wanted) in [
         ("master/elected", 1.0),
         ("master/uptime_secs", 60.0),

@@ -48,20 +48,20 @@ fn launch(infos: &[Value]) -> AcceptPlan {
 }
 
 #[test]
-fn what_does_not_fit_comes_back_and_the_rest_is_launched() {
+fn tasks_that_do_not_fit_are_rejected_and_the_rest_launched() {
     let plan = launch(&[
         info("1", 0.6, &command()),
         info("2", 0.6, &command()),
         info("3", 0.4, &command()),
     ]);
     assert_eq!(names(&plan), ["f.1", "f.3"]);
-    let status = &plan.refused[0]["update"]["status"];
+    let status = &plan.rejections[0]["update"]["status"];
     assert_eq!(
         (&status["task_id"]["value"], &status["state"]),
         (&json!("2"), &json!("TASK_ERROR"))
     );
     let twice = launch(&[info("1", 0.1, &command()), info("1", 0.1, &command())]);
-    assert_eq!((twice.tasks.len(), twice.refused.len()), (1, 1));
+    assert_eq!((twice.tasks.len(), twice.rejections.len()), (1, 1));
 }
 
 #[test]
@@ -76,13 +76,13 @@ fn an_executor_is_started_once_before_its_tasks() {
         info("3", 0.2, &executor),
     ]);
     assert_eq!(names(&plan), ["f.e", "f.1", "f.2"]);
-    assert_eq!(plan.refused.len(), 1);
+    assert_eq!(plan.rejections.len(), 1);
     assert_eq!(plan.infos[0]["executor"]["framework_id"]["value"], "f");
     assert_eq!(plan.infos[0]["executor"]["type"], "CUSTOM");
 }
 
 #[test]
-fn a_group_is_launched_whole_or_not_at_all() {
+fn a_group_is_launched_atomically() {
     let group = |cpus: f64| {
         let tasks = [info("1", cpus, &command()), info("2", cpus, &command())];
         let operation = json!({"type": "LAUNCH_GROUP", "launch_group": {
@@ -92,30 +92,30 @@ fn a_group_is_launched_whole_or_not_at_all() {
     };
     let whole = group(0.5);
     let label = |task: &AcceptedTask| {
-        task.metadata.as_ref().unwrap().labels.as_ref().unwrap()[GROUP].clone()
+        task.metadata.as_ref().unwrap().labels.as_ref().unwrap()[GROUP_LABEL].clone()
     };
     assert_eq!(label(&whole.tasks[0]), label(&whole.tasks[1]));
     let none = group(0.6);
-    assert_eq!((none.tasks.len(), none.refused.len()), (0, 2));
+    assert_eq!((none.tasks.len(), none.rejections.len()), (0, 2));
 }
 
 #[test]
-fn what_is_reserved_for_others_is_not_offered() {
+fn resources_reserved_for_another_role_are_rejected() {
     let role = |role: &str| {
         let cpus =
             json!({"name": "cpus", "type": "SCALAR", "scalar": {"value": 0.1}, "role": role});
         json!({"command": {"value": "true"}, "resources": [cpus]})
     };
     let plan = launch(&[info("1", 0.1, &role("*")), info("2", 0.1, &role("another"))]);
-    assert_eq!((names(&plan), plan.refused.len()), (vec!["f.1"], 1));
+    assert_eq!((names(&plan), plan.rejections.len()), (vec!["f.1"], 1));
 }
 
 #[test]
-fn operations_that_are_not_there_say_so() {
+fn unsupported_operations_report_an_error() {
     let operation = json!({"type": "CREATE", "id": {"value": "op1"}, "create": {}});
     let plan = plan(framework(), &[offer()], &[operation], &BTreeMap::new(), 0.0);
     assert_eq!(
-        plan.refused[0]["update_operation_status"]["status"]["state"],
+        plan.rejections[0]["update_operation_status"]["status"]["state"],
         "OPERATION_ERROR"
     );
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{SchedulerSession, SessionEffect, events};
 
 /// Default delay before an accepted or declined inverse offer is sent again, as in Mesos.
-const REFUSE_MS: u64 = 5_000;
+const DEFAULT_REFUSE_MS: u64 = 5_000;
 
 /// Maintenance windows by agent, for agents that have any.
 pub(crate) type MaintenanceWindowsByAgent = BTreeMap<String, Vec<Maintenance>>;
@@ -20,7 +20,7 @@ pub(crate) type MaintenanceWindowsByAgent = BTreeMap<String, Vec<Maintenance>>;
 #[derive(Debug, Default)]
 pub(super) struct InverseOffers {
     by_agent: BTreeMap<String, InverseOffer>,
-    made: u64,
+    created: u64,
 }
 
 #[derive(Debug)]
@@ -44,36 +44,42 @@ impl SchedulerSession {
         }
         let running = self.tasks.values().filter(|task| task.state.is_active());
         let agents: BTreeSet<&String> = running.filter_map(|task| task.agent.as_ref()).collect();
-        let next = |agent: &String| Maintenance::next(windows.get(agent)?, now_ms);
-        let mut out = Vec::new();
-        let InverseOffers { by_agent, made } = &mut self.inverse_offers;
-        by_agent.retain(|agent, notice| {
-            let holds = agents.contains(agent) && next(agent) == Some(&notice.window);
-            if !holds && notice.resend_at_ms.is_none() {
-                out.push(SessionEffect::Send(events::rescind_inverse_offer(
-                    &notice.id,
+        let next = |agent: &String| Maintenance::next_window(windows.get(agent)?, now_ms);
+        let mut effects = Vec::new();
+        let InverseOffers { by_agent, created } = &mut self.inverse_offers;
+        by_agent.retain(|agent, inverse_offer| {
+            let is_valid = agents.contains(agent) && next(agent) == Some(&inverse_offer.window);
+            if !is_valid && inverse_offer.resend_at_ms.is_none() {
+                effects.push(SessionEffect::Send(events::rescind_inverse_offer(
+                    &inverse_offer.id,
                 )));
             }
-            holds && notice.resend_at_ms.is_none_or(|again_ms| again_ms > now_ms)
+            is_valid
+                && inverse_offer
+                    .resend_at_ms
+                    .is_none_or(|again_ms| again_ms > now_ms)
         });
         for agent in agents {
             let Some(window) = next(agent).filter(|_| !by_agent.contains_key(agent)) else {
                 continue;
             };
-            *made += 1;
-            let id = format!("inverse-{}-{made}", self.stream);
-            let away = mesos::offer::unavailability(window);
-            out.push(SessionEffect::Send(events::inverse_offer(
-                &id, framework, agent, &away,
+            *created += 1;
+            let id = format!("inverse-{}-{created}", self.stream);
+            let unavailability = mesos::offer::unavailability(window);
+            effects.push(SessionEffect::Send(events::inverse_offer(
+                &id,
+                framework,
+                agent,
+                &unavailability,
             )));
-            let notice = InverseOffer {
+            let inverse_offer = InverseOffer {
                 id,
                 window: window.clone(),
                 resend_at_ms: None,
             };
-            by_agent.insert(agent.clone(), notice);
+            by_agent.insert(agent.clone(), inverse_offer);
         }
-        out
+        effects
     }
 
     /// Records that the framework accepted or declined these inverse offers. They are not sent
@@ -84,10 +90,11 @@ impl SchedulerSession {
         refuse_ms: Option<u64>,
         now_ms: u64,
     ) {
-        let again_ms = now_ms.saturating_add(refuse_ms.unwrap_or(REFUSE_MS));
-        let notices = self.inverse_offers.by_agent.values_mut();
-        for notice in notices.filter(|notice| ids.contains(&notice.id)) {
-            notice.resend_at_ms = Some(again_ms);
+        let again_ms = now_ms.saturating_add(refuse_ms.unwrap_or(DEFAULT_REFUSE_MS));
+        let inverse_offers = self.inverse_offers.by_agent.values_mut();
+        for inverse_offer in inverse_offers.filter(|inverse_offer| ids.contains(&inverse_offer.id))
+        {
+            inverse_offer.resend_at_ms = Some(again_ms);
         }
     }
 }

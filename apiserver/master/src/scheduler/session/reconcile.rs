@@ -27,9 +27,12 @@ impl SchedulerSession {
         }
         let ids = requested
             .iter()
-            .filter_map(|one| check::text(&one["task_id"]));
+            .filter_map(|one| check::id_value(&one["task_id"]));
         let statuses = ids.filter_map(|id| {
-            let known = self.ids.get(id).and_then(|name| self.tasks.get(name));
+            let known = self
+                .names_by_id
+                .get(id)
+                .and_then(|name| self.tasks.get(name));
             known.map(latest).or_else(|| others.get(id).cloned())
         });
         statuses

@@ -8,7 +8,9 @@ use manifests::lifecycle::TaskState;
 use mesos::status;
 use serde_json::Value;
 
-use super::{GROUP, RESEND_MAX_MS, RESEND_MS, SchedulerSession, SentUpdate, SessionEffect};
+use super::{
+    GROUP_LABEL, RESEND_INITIAL_MS, RESEND_MAX_MS, SchedulerSession, SentUpdate, SessionEffect,
+};
 use crate::scheduler::{check, events};
 
 impl SchedulerSession {
@@ -25,16 +27,18 @@ impl SchedulerSession {
         self.holds_updates &= self.tasks.values().any(|task| !task.updates.is_empty());
         let gone = self.tasks.iter().filter(|(_, task)| task.stale);
         let gone: Vec<String> = gone.map(|(name, _)| name.clone()).collect();
-        gone.iter().flat_map(|name| self.task_gone(name)).collect()
+        gone.iter()
+            .flat_map(|name| self.on_task_deleted(name))
+            .collect()
     }
 
     /// Handles a new or changed task.
-    pub(crate) fn task(&mut self, task: &Task, now_ms: u64) -> Vec<SessionEffect> {
+    pub(crate) fn on_task(&mut self, task: &Task, now_ms: u64) -> Vec<SessionEffect> {
         let name = task.metadata.name.clone().unwrap_or_default();
         let info = task.spec.mesos.clone().unwrap_or_default();
-        let from = task.status.clone().unwrap_or_default();
+        let task_status = task.status.clone().unwrap_or_default();
         let id = match &info.task {
-            Some(info) => mesos::launch::id(info).to_owned(),
+            Some(info) => mesos::launch::task_id(info).to_owned(),
             None if info.executor.is_some() => String::new(),
             // A task created outside the Mesos API still belongs to the framework.
             None => name.clone(),
@@ -42,64 +46,68 @@ impl SchedulerSession {
         let executor = info
             .executor
             .as_ref()
-            .and_then(|info| check::text(&info["executor_id"]));
-        let mut out = Vec::new();
+            .and_then(|info| check::id_value(&info["executor_id"]));
+        let mut effects = Vec::new();
         let known = self.tasks.entry(name.clone()).or_default();
         let before = (!known.status.is_null()).then_some(known.state);
         known.stale = false;
-        known.agent = from.agent.clone().or_else(|| task.spec.agent.clone());
-        known.state = from.state;
-        known.status = status::of(task, &id);
-        known.updates.clone_from(&from.updates);
+        known.agent = task_status
+            .agent
+            .clone()
+            .or_else(|| task.spec.agent.clone());
+        known.state = task_status.state;
+        known.status = status::from_task(task, &id);
+        known.updates.clone_from(&task_status.updates);
         known.executor = executor.map(str::to_owned);
         known.killed = task.spec.killed;
         let labels = task.metadata.labels.as_ref();
-        let group = labels.and_then(|labels| labels.get(GROUP).cloned());
+        let group = labels.and_then(|labels| labels.get(GROUP_LABEL).cloned());
         known.group.clone_from(&group);
         if let (Some(executor), Some(agent)) = (known.executor.clone(), known.agent.clone()) {
             let here = self.executors_by_agent.entry(agent.clone()).or_default();
             here.insert(name.clone());
-            let there: BTreeSet<&String> = from.outbox.iter().map(|message| &message.id).collect();
+            let in_outbox: BTreeSet<&String> = task_status
+                .outbox
+                .iter()
+                .map(|message| &message.id)
+                .collect();
             known
                 .sent_messages
-                .retain(|message| there.contains(message));
-            for message in &from.outbox {
+                .retain(|message| in_outbox.contains(message));
+            for message in &task_status.outbox {
                 if known.sent_messages.insert(message.id.clone()) {
-                    out.push(SessionEffect::Send(events::message(
-                        &agent,
-                        &executor,
-                        &message.data,
-                    )));
-                    out.push(SessionEffect::Delivered {
+                    let event = events::message(&agent, &executor, &message.data);
+                    effects.push(SessionEffect::Send(event));
+                    effects.push(SessionEffect::Delivered {
                         task: name.clone(),
                         message_id: message.id.clone(),
                     });
                 }
             }
-            let ends = from.state.is_terminal() && before.is_some_and(|state| !state.is_terminal());
+            let ends =
+                task_status.state.is_terminal() && before.is_some_and(|state| !state.is_terminal());
             if ends {
-                let status = from
+                let status = task_status
                     .signal
-                    .unwrap_or_else(|| from.exit_code.unwrap_or(0) << 8);
-                out.push(SessionEffect::Send(events::executor_lost(
-                    &agent, &executor, status,
-                )));
+                    .unwrap_or_else(|| task_status.exit_code.unwrap_or(0) << 8);
+                let event = events::executor_lost(&agent, &executor, status);
+                effects.push(SessionEffect::Send(event));
             }
         } else {
-            self.ids.insert(id, name.clone());
-            out.extend(self.next_update(&name, now_ms));
+            self.names_by_id.insert(id, name.clone());
+            effects.extend(self.next_update(&name, now_ms));
         }
-        let failed = from.state.is_terminal() && from.state != TaskState::Finished;
+        let failed = task_status.state.is_terminal() && task_status.state != TaskState::Finished;
         if let Some(group) = group.filter(|_| failed)
             && self.failed_by_group.entry(group).or_default().insert(name)
         {
-            out.extend(self.stop_groups());
+            effects.extend(self.kill_failed_groups());
         }
-        out
+        effects
     }
 
     /// Kills the remaining tasks of groups in which a task failed.
-    pub(super) fn stop_groups(&self) -> Vec<SessionEffect> {
+    pub(super) fn kill_failed_groups(&self) -> Vec<SessionEffect> {
         if self.failed_by_group.is_empty() {
             return Vec::new();
         }
@@ -136,7 +144,7 @@ impl SchedulerSession {
         let backoff_ms = match &task.last_sent {
             Some(sent) if sent.uuid == uuid && now_ms < sent.resend_at_ms => return None,
             Some(sent) if sent.uuid == uuid => (sent.backoff_ms * 2).min(RESEND_MAX_MS),
-            Some(_) | None => RESEND_MS,
+            Some(_) | None => RESEND_INITIAL_MS,
         };
         let sent = status::for_framework(update, self.capabilities);
         task.last_sent = Some(SentUpdate {
@@ -154,12 +162,16 @@ impl SchedulerSession {
     }
 
     /// Handles a deleted task. Its unsent updates are sent now, without requiring acknowledgement.
-    pub(crate) fn task_gone(&mut self, name: &str) -> Vec<SessionEffect> {
+    pub(crate) fn on_task_deleted(&mut self, name: &str) -> Vec<SessionEffect> {
         let Some(task) = self.tasks.remove(name) else {
             return Vec::new();
         };
-        if self.ids.get(&task.id).is_some_and(|own| own == name) {
-            self.ids.remove(&task.id);
+        if self
+            .names_by_id
+            .get(&task.id)
+            .is_some_and(|own| own == name)
+        {
+            self.names_by_id.remove(&task.id);
         }
         if let Some(group) = &task.group
             && let Some(ended) = self.failed_by_group.get_mut(group)

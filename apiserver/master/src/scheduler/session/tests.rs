@@ -61,20 +61,23 @@ fn describe(out: impl IntoIterator<Item = SessionEffect>) -> Vec<String> {
 }
 
 #[test]
-fn updates_come_in_order_one_at_a_time_and_again_until_acknowledged() {
+fn updates_are_sent_one_at_a_time_and_resent_until_acknowledged() {
     let mut session = session();
     let both = task("Finished", &[("TASK_RUNNING", A), ("TASK_FINISHED", B)]);
-    assert_eq!(describe(session.task(&both, 0)), ["UPDATE TASK_RUNNING!"]);
-    assert!(session.task(&both, 5_000).is_empty(), "already sent");
+    assert_eq!(
+        describe(session.on_task(&both, 0)),
+        ["UPDATE TASK_RUNNING!"]
+    );
+    assert!(session.on_task(&both, 5_000).is_empty(), "already sent");
     assert!(session.tick(9_999).is_empty());
     assert_eq!(describe(session.tick(10_000)), ["UPDATE TASK_RUNNING!"]);
     assert!(session.tick(29_999).is_empty(), "the pause has doubled");
     let rest = task("Finished", &[("TASK_FINISHED", B)]);
     assert_eq!(
-        describe(session.task(&rest, 11_000)),
+        describe(session.on_task(&rest, 11_000)),
         ["UPDATE TASK_FINISHED!"]
     );
-    assert!(session.task(&task("Finished", &[]), 12_000).is_empty());
+    assert!(session.on_task(&task("Finished", &[]), 12_000).is_empty());
     assert!(session.tick(99_000).is_empty());
 }
 
@@ -82,8 +85,11 @@ fn updates_come_in_order_one_at_a_time_and_again_until_acknowledged() {
 fn updates_wait_for_the_first_offers() {
     let mut session = SchedulerSession::new("s", &json!({}));
     let running = task("Running", &[("TASK_RUNNING", A)]);
-    assert!(session.task(&running, 0).is_empty());
-    assert_eq!(describe(session.offer(&offer("Open"), "a1:1")), ["OFFERS "]);
+    assert!(session.on_task(&running, 0).is_empty());
+    assert_eq!(
+        describe(session.on_offer(&offer("Open"), "a1:1")),
+        ["OFFERS "]
+    );
     assert_eq!(
         describe(session.release_updates(1)),
         ["UPDATE TASK_RUNNING!"]
@@ -92,9 +98,9 @@ fn updates_wait_for_the_first_offers() {
 }
 
 #[test]
-fn states_that_a_framework_does_not_know_are_acknowledged_for_it() {
+fn updates_with_unsupported_states_are_acknowledged_automatically() {
     let mut session = session();
-    let out = session.task(&task("Killing", &[("TASK_KILLING", A)]), 0);
+    let out = session.on_task(&task("Killing", &[("TASK_KILLING", A)]), 0);
     let wanted = SessionEffect::Acknowledge {
         task: "f.t".to_owned(),
         uuid: A.to_owned(),
@@ -103,14 +109,17 @@ fn states_that_a_framework_does_not_know_are_acknowledged_for_it() {
 }
 
 #[test]
-fn what_a_deleted_task_had_to_say_is_said() {
+fn pending_updates_of_a_deleted_task_are_sent() {
     let mut session = session();
-    session.task(
+    session.on_task(
         &task("Killed", &[("TASK_RUNNING", A), ("TASK_KILLED", B)]),
         0,
     );
-    assert_eq!(describe(session.task_gone("f.t")), ["UPDATE TASK_KILLED"]);
-    session.task(&task("Running", &[]), 0);
+    assert_eq!(
+        describe(session.on_task_deleted("f.t")),
+        ["UPDATE TASK_KILLED"]
+    );
+    session.on_task(&task("Running", &[]), 0);
     session.start_task_list();
     assert_eq!(describe(session.finish_task_list()), ["UPDATE TASK_LOST"]);
 }
@@ -118,16 +127,19 @@ fn what_a_deleted_task_had_to_say_is_said() {
 #[test]
 fn offers_are_sent_once_and_rescinded_unless_resolved() {
     let mut session = session();
-    assert_eq!(describe(session.offer(&offer("Open"), "a1:1")), ["OFFERS "]);
-    assert!(session.offer(&offer("Open"), "a1:1").is_none());
-    assert_eq!(describe(session.offer_gone("o")), ["RESCIND "]);
-    session.offer(&offer("Open"), "a1:1");
-    session.resolve_offers(["o"]);
-    assert!(session.offer(&offer("Accepted"), "a1:1").is_none());
-    assert!(session.offer_gone("o").is_none());
-    session.offer(&offer("Open"), "a1:1");
     assert_eq!(
-        describe(session.offers_listed(&BTreeSet::new())),
+        describe(session.on_offer(&offer("Open"), "a1:1")),
+        ["OFFERS "]
+    );
+    assert!(session.on_offer(&offer("Open"), "a1:1").is_none());
+    assert_eq!(describe(session.on_offer_removed("o")), ["RESCIND "]);
+    session.on_offer(&offer("Open"), "a1:1");
+    session.resolve_offers(["o"]);
+    assert!(session.on_offer(&offer("Accepted"), "a1:1").is_none());
+    assert!(session.on_offer_removed("o").is_none());
+    session.on_offer(&offer("Open"), "a1:1");
+    assert_eq!(
+        describe(session.on_offers_listed(&BTreeSet::new())),
         ["RESCIND "]
     );
 }
@@ -135,7 +147,7 @@ fn offers_are_sent_once_and_rescinded_unless_resolved() {
 #[test]
 fn reconciliation_reports_each_requested_task() {
     let mut session = session();
-    session.task(&task("Running", &[]), 0);
+    session.on_task(&task("Running", &[]), 0);
     let request = [
         json!({"task_id": {"value": "T"}}),
         json!({"task_id": {"value": "U"}}),
@@ -156,7 +168,7 @@ fn reconciliation_reports_each_requested_task() {
         describe(session.reconcile(&[], &none)),
         ["UPDATE TASK_RUNNING"]
     );
-    session.task(&task("Finished", &[]), 0);
+    session.on_task(&task("Finished", &[]), 0);
     assert!(
         session.reconcile(&[], &none).is_empty(),
         "acknowledged ends are over"
@@ -164,7 +176,7 @@ fn reconciliation_reports_each_requested_task() {
 }
 
 #[test]
-fn a_newer_stream_or_the_end_of_the_framework_ends_the_stream() {
+fn failover_or_teardown_ends_the_stream() {
     let mut session = session();
     let framework = |status: Value| -> Framework {
         serde_json::from_value(json!({
@@ -175,13 +187,13 @@ fn a_newer_stream_or_the_end_of_the_framework_ends_the_stream() {
     };
     let own =
         |connected: bool| framework(json!({"connection": {"stream": "s", "connected": connected}}));
-    assert_eq!(session.framework(&own(true)), None);
+    assert_eq!(session.on_framework(&own(true)), None);
     let stay = SessionEffect::MarkConnected("7".to_owned());
-    assert_eq!(session.framework(&own(false)), Some(stay.clone()));
+    assert_eq!(session.on_framework(&own(false)), Some(stay.clone()));
     assert_eq!(session.tick(0), [stay]);
-    assert_eq!(session.framework(&own(true)), None);
+    assert_eq!(session.on_framework(&own(true)), None);
     assert!(session.tick(0).is_empty());
-    let over = session.framework(&framework(json!({"connection": {"stream": "t"}})));
+    let over = session.on_framework(&framework(json!({"connection": {"stream": "t"}})));
     assert_eq!(
         over,
         Some(SessionEffect::End(events::error("Framework failed over")))
@@ -189,7 +201,7 @@ fn a_newer_stream_or_the_end_of_the_framework_ends_the_stream() {
     let ended =
         framework(json!({"connection": {"stream": "s"}, "endedAt": "2026-01-01T00:00:00.000000Z"}));
     assert_eq!(
-        session.framework(&ended),
+        session.on_framework(&ended),
         Some(SessionEffect::End(events::error(
             "Framework has been removed"
         )))
@@ -207,25 +219,25 @@ fn an_executor_is_found_on_its_agent_until_it_ends() {
         .unwrap()
     };
     let mut session = session();
-    session.task(&executor("first", "Failed"), 0);
-    session.task(&executor("second", "Running"), 0);
-    assert!(session.has_ended("first") && !session.has_ended("second"));
-    assert_eq!(session.executor("a1", "E"), Some("second"));
-    assert_eq!(session.executor("a2", "E"), None);
-    let Some(SessionEffect::Send(event)) = session.offer(&offer("Open"), "a1:1") else {
+    session.on_task(&executor("first", "Failed"), 0);
+    session.on_task(&executor("second", "Running"), 0);
+    assert!(session.is_terminal("first") && !session.is_terminal("second"));
+    assert_eq!(session.executor_task_name("a1", "E"), Some("second"));
+    assert_eq!(session.executor_task_name("a2", "E"), None);
+    let Some(SessionEffect::Send(event)) = session.on_offer(&offer("Open"), "a1:1") else {
         panic!("no offer");
     };
     let shown = &event["offers"]["offers"][0]["executor_ids"];
     assert_eq!(*shown, json!([{"value": "E"}]));
-    session.task_gone("second");
-    assert_eq!(session.executor("a1", "E"), None);
+    session.on_task_deleted("second");
+    assert_eq!(session.executor_task_name("a1", "E"), None);
 }
 
 #[test]
-fn a_group_is_stopped_in_whatever_order_its_tasks_are_seen() {
+fn a_failed_group_is_killed_regardless_of_event_order() {
     let one = |name: &str, state: &str, killed: bool| -> Task {
         serde_json::from_value(json!({
-            "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": name, "labels": {GROUP: "g"}},
+            "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": name, "labels": {GROUP_LABEL: "g"}},
             "spec": {"framework": "f", "killed": killed, "mesos": {"task": {"task_id": {"value": name}}}},
             "status": {"state": state, "agent": "a1"},
         }))
@@ -233,23 +245,23 @@ fn a_group_is_stopped_in_whatever_order_its_tasks_are_seen() {
     };
     let mut session = session();
     let kill = [SessionEffect::Kill("b".to_owned())];
-    session.task(&one("b", "Running", false), 0);
-    assert_eq!(session.task(&one("a", "Failed", false), 0), kill);
+    session.on_task(&one("b", "Running", false), 0);
+    assert_eq!(session.on_task(&one("a", "Failed", false), 0), kill);
     assert_eq!(session.tick(1), kill, "repeated until the kill is observed");
-    session.task(&one("b", "Running", true), 2);
+    session.on_task(&one("b", "Running", true), 2);
     assert!(session.tick(3).is_empty());
-    session.task(&one("c", "Running", false), 4);
+    session.on_task(&one("c", "Running", false), 4);
     assert_eq!(
         session.tick(5),
         [SessionEffect::Kill("c".to_owned())],
         "it was listed late"
     );
-    session.task_gone("a");
+    session.on_task_deleted("a");
     assert!(session.tick(6).is_empty());
 }
 
 #[test]
-fn a_framework_is_warned_of_maintenance_where_it_has_tasks() {
+fn inverse_offers_are_sent_for_agents_that_run_the_frameworks_tasks() {
     let windows = |from: &str| -> MaintenanceWindowsByAgent {
         let window = json!([{"from": from, "until": "1970-01-01T01:00:00Z"}]);
         serde_json::from_value(json!({"a1": window, "a2": window})).unwrap()
@@ -261,7 +273,7 @@ fn a_framework_is_warned_of_maintenance_where_it_has_tasks() {
     let (mut session, id) = (session(), json!({"value": "f"}));
     assert!(session.update_inverse_offers(&id, &early, 0).is_empty());
 
-    session.task(&task("Running", &[]), 0);
+    session.on_task(&task("Running", &[]), 0);
     let expected = events::inverse_offer(
         "inverse-s-1",
         &id,

@@ -17,7 +17,7 @@ const PATHS_MAX: usize = 1_024;
 const V2: u32 = 0;
 
 /// Returns the run that a cgroup belongs to. Agents name cgroups `stoa/AGENT/UID.ATTEMPT`.
-pub(super) fn run(path: &str) -> Option<&str> {
+pub(super) fn run_name(path: &str) -> Option<&str> {
     let parts: Vec<&str> = path.split('/').collect();
     parts.windows(3).rev().find_map(|parts| {
         let [top, _agent, run] = parts else {
@@ -53,7 +53,7 @@ pub(super) fn of_process(pid: i32) -> Option<String> {
 
 /// Returns the path of the v2 cgroup with this id. Returns `None` for the root cgroup, which proves
 /// nothing: before Linux 5.15 all sockets appear there once `net_cls` is in use.
-pub(super) fn of_id(id: u64) -> Option<String> {
+pub(super) fn path_by_id(id: u64) -> Option<String> {
     let known = || PATHS.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(path) = known().get(&id) {
         return Some(path.clone());
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_is_known_by_the_path_of_its_cgroup() {
+    fn a_cgroup_path_identifies_its_run() {
         for (path, wanted) in [
             ("/stoa/a1/u-1.0", Some("u-1.0")),
             ("/docker/7f/stoa/a1/u-1.12/main", Some("u-1.12")),
@@ -104,7 +104,7 @@ mod tests {
             ("/system.slice/stoa.service", None),
             ("/", None),
         ] {
-            assert_eq!(run(path), wanted, "{path}");
+            assert_eq!(run_name(path), wanted, "{path}");
         }
     }
 }

@@ -11,15 +11,15 @@ use super::SocketOwner;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
 const NLMSG_ERROR: u16 = 2;
-const HEAD_BYTES: u32 = 16;
+const HEADER_BYTES: u32 = 16;
 const REQUEST_BYTES: u32 = 56;
 const TCP: u8 = 6;
 
 /// Field offsets in a response, from the start of the netlink header.
-const STATE_AT: usize = 17;
-const UID_AT: usize = 80;
-const INODE_AT: usize = 84;
-const ATTRIBUTES_AT: usize = 88;
+const STATE_OFFSET: usize = 17;
+const UID_OFFSET: usize = 80;
+const INODE_OFFSET: usize = 84;
+const ATTRIBUTES_OFFSET: usize = 88;
 
 const TCP_LISTEN: u8 = 10;
 
@@ -36,7 +36,7 @@ pub(super) fn find(own: SocketAddr, other: SocketAddr) -> io::Result<Option<Sock
     // The kernel queues the response during `send`, so `recv` need not block.
     let mut response = [0; 1024];
     let (_, length) = rustix::net::recv(&socket, &mut response, RecvFlags::DONTWAIT)?;
-    read(response.get(..length).unwrap_or_default())
+    parse_response(response.get(..length).unwrap_or_default())
 }
 
 fn request(own: SocketAddr, other: SocketAddr) -> Vec<u8> {
@@ -45,7 +45,7 @@ fn request(own: SocketAddr, other: SocketAddr) -> Vec<u8> {
         SocketAddr::V6(_) => AddressFamily::INET6,
     };
     let mut bytes = Vec::new();
-    bytes.extend((HEAD_BYTES + REQUEST_BYTES).to_ne_bytes());
+    bytes.extend((HEADER_BYTES + REQUEST_BYTES).to_ne_bytes());
     bytes.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     bytes.extend(NLM_F_REQUEST.to_ne_bytes());
     // Sequence number and sender port id. The kernel fills in the latter.
@@ -77,24 +77,26 @@ fn octets(address: IpAddr) -> [u8; 16] {
     }
 }
 
-fn read(response: &[u8]) -> io::Result<Option<SocketOwner>> {
-    let short = || io::Error::from(io::ErrorKind::UnexpectedEof);
-    let kind = response.get(4..6).ok_or_else(short)?;
+fn parse_response(response: &[u8]) -> io::Result<Option<SocketOwner>> {
+    let truncated = || io::Error::from(io::ErrorKind::UnexpectedEof);
+    let kind = response.get(4..6).ok_or_else(truncated)?;
     if kind == NLMSG_ERROR.to_ne_bytes() {
-        let code = word(response, 16).ok_or_else(short)?.cast_signed();
+        let code = read_u32(response, 16).ok_or_else(truncated)?.cast_signed();
         let code = code.saturating_neg();
         return match code == Errno::NOENT.raw_os_error() {
             true => Ok(None),
             false => Err(io::Error::from_raw_os_error(code)),
         };
     }
-    let uid = word(response, UID_AT).ok_or_else(short)?;
-    let inode = word(response, INODE_AT).ok_or_else(short)?.into();
+    let uid = read_u32(response, UID_OFFSET).ok_or_else(truncated)?;
+    let inode = read_u32(response, INODE_OFFSET)
+        .ok_or_else(truncated)?
+        .into();
     // Without such a connection, the kernel returns the socket that listens on the address.
-    if response.get(STATE_AT) == Some(&TCP_LISTEN) {
+    if response.get(STATE_OFFSET) == Some(&TCP_LISTEN) {
         return Ok(None);
     }
-    let cgroup_id = response.get(ATTRIBUTES_AT..).and_then(cgroup_id);
+    let cgroup_id = response.get(ATTRIBUTES_OFFSET..).and_then(cgroup_id);
     Ok(Some(SocketOwner {
         cgroup_id,
         ..SocketOwner::new(uid, inode)
@@ -114,7 +116,7 @@ fn cgroup_id(mut attributes: &[u8]) -> Option<u64> {
     }
 }
 
-fn word(bytes: &[u8], at: usize) -> Option<u32> {
+fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {
     let word = bytes.get(at..at + 4)?.try_into().ok()?;
     Some(u32::from_ne_bytes(word))
 }
@@ -124,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_request_has_the_length_that_it_says() {
+    fn the_request_length_matches_its_header() {
         for end in ["127.0.0.1:1", "[::1]:1"] {
             let end = end.parse().unwrap();
             assert_eq!(request(end, end).len(), 72);
@@ -146,13 +148,13 @@ mod tests {
             let mut response = vec![0; 16];
             response[4..6].copy_from_slice(&NLMSG_ERROR.to_ne_bytes());
             response.extend(code.to_ne_bytes());
-            read(&response)
+            parse_response(&response)
         };
         assert_eq!(error(-2).unwrap(), None);
         let denied = error(-13).unwrap_err();
         assert_eq!(denied.kind(), io::ErrorKind::PermissionDenied);
         assert!(error(i32::MIN).is_err());
-        assert!(read(&[0; 80]).is_err());
-        assert!(read(&[]).is_err());
+        assert!(parse_response(&[0; 80]).is_err());
+        assert!(parse_response(&[]).is_err());
     }
 }

@@ -59,7 +59,7 @@ pub(crate) fn is_from_agent(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the origin of a socket. The result is valid only if the socket is still open afterwards.
-pub(super) fn of(owner: &SocketOwner) -> ConnectionOrigin {
+pub(super) fn classify(owner: &SocketOwner) -> ConnectionOrigin {
     if owner.uid == AGENT_UID {
         return ConnectionOrigin::Agent;
     }
@@ -70,14 +70,14 @@ pub(super) fn of(owner: &SocketOwner) -> ConnectionOrigin {
         return ConnectionOrigin::Unknown;
     };
     // A socket stays in the cgroup v2 in which it was created, whoever holds it later.
-    let cgroup = owner.cgroup_id.and_then(cgroup::of_id);
-    let run = cgroup.as_deref().and_then(cgroup::run);
+    let cgroup = owner.cgroup_id.and_then(cgroup::path_by_id);
+    let run = cgroup.as_deref().and_then(cgroup::run_name);
     if run.is_some_and(|run| !server.cgroup_runs.iter().any(|own| own == run)) {
         return ConnectionOrigin::Task;
     }
     match SocketHolder::find(owner.uid, owner.inode) {
         Some(holder) if holder.is_task(&server) => ConnectionOrigin::Task,
-        Some(holder) => match mode(&holder, owner.inode) {
+        Some(holder) => match socket_mode(&holder, owner.inode) {
             Some(0) => ConnectionOrigin::Agent,
             Some(_) => ConnectionOrigin::Host,
             None => ConnectionOrigin::Unknown,
@@ -88,8 +88,8 @@ pub(super) fn of(owner: &SocketOwner) -> ConnectionOrigin {
 }
 
 /// Returns the permission bits of a socket, or `None` if the holder has closed it.
-fn mode(holder: &SocketHolder, inode: u64) -> Option<u32> {
-    let path = super::descriptor(holder.ancestry.first()?.pid, inode).ok()??;
+fn socket_mode(holder: &SocketHolder, inode: u64) -> Option<u32> {
+    let path = super::fd_path(holder.ancestry.first()?.pid, inode).ok()??;
     let socket = fs::metadata(path).ok()?;
     (socket.ino() == inode).then_some(socket.mode() & 0o777)
 }
@@ -108,5 +108,5 @@ fn no_task_can_own(uid: u32, socket_cgroup: Option<&str>) -> bool {
         Some(socket_cgroup? != cgroup::of_process(pid)?)
     };
     let is_harmless = |pid: i32| is_unrelated(pid).unwrap_or_else(|| process::is_absent(pid));
-    sees_all && process::newest_first().is_some_and(|pids| pids.into_iter().all(is_harmless))
+    sees_all && process::pids_newest_first().is_some_and(|pids| pids.into_iter().all(is_harmless))
 }

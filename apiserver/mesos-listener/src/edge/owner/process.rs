@@ -8,11 +8,11 @@ use std::sync::{Mutex, PoisonError};
 use super::cgroup;
 
 /// Recent socket holders. Most clients connect repeatedly, so these pids are checked first.
-static RECENT: Mutex<VecDeque<i32>> = Mutex::new(VecDeque::new());
+static RECENT_HOLDERS: Mutex<VecDeque<i32>> = Mutex::new(VecDeque::new());
 const RECENT_MAX: usize = 16;
 
 /// Maximum attempts to read the ancestors. An attempt fails if one of them exits during it.
-const ATTEMPTS: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
 /// A process. The start time distinguishes it from later ones with the same pid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub struct ProcessId {
     /// Its pid.
     pub pid: i32,
     /// Its start time in clock ticks since boot.
-    pub ticks: u64,
+    pub start_ticks: u64,
 }
 
 /// A process that has a socket open.
@@ -33,14 +33,14 @@ pub struct SocketHolder {
     pub cgroup_runs: Vec<String>,
     /// `STOA_TASK_UID` from its environment. A process can forge it, so it is only ever used to
     /// deny access.
-    task_variable: Option<Vec<u8>>,
+    task_uid_env: Option<Vec<u8>>,
 }
 
 impl SocketHolder {
     /// Finds a process of user `uid` that has the socket open, if `/proc` shows one.
     #[must_use]
     pub fn find(uid: u32, inode: u64) -> Option<Self> {
-        let holds = |pid| super::holds(pid, inode).unwrap_or(false);
+        let holds = |pid| super::holds_socket(pid, inode).unwrap_or(false);
         let holder = |pid: i32| {
             let user = fs::metadata(format!("/proc/{pid}")).ok()?.uid();
             // The `/proc` files of a non-dumpable process belong to root.
@@ -50,10 +50,14 @@ impl SocketHolder {
             let process = *found.ancestry.first()?;
             (holds(pid) && stat(pid)?.0 == process).then_some((pid, found))
         };
-        let recent = || RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = || {
+            RECENT_HOLDERS
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
         let likely = recent().clone();
         let found = likely.into_iter().find_map(holder);
-        let (pid, found) = found.or_else(|| newest_first()?.into_iter().find_map(holder))?;
+        let (pid, found) = found.or_else(|| pids_newest_first()?.into_iter().find_map(holder))?;
         let mut recent = recent();
         recent.retain(|other| *other != pid);
         recent.push_front(pid);
@@ -64,16 +68,18 @@ impl SocketHolder {
     /// Reads the details of any process. Returns `None` if it has exited.
     pub(super) fn read(pid: i32) -> Option<Self> {
         let cgroups = cgroup::paths(pid)?;
-        let runs = cgroups.iter().filter_map(|(_, path)| cgroup::run(path));
+        let runs = cgroups
+            .iter()
+            .filter_map(|(_, path)| cgroup::run_name(path));
         let mut cgroup_runs: Vec<String> = runs.map(str::to_owned).collect();
         cgroup_runs.dedup();
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         let mut variables = environment.split(|byte| *byte == 0);
         let task_variable = variables.find_map(|one| one.strip_prefix(b"STOA_TASK_UID="));
         Some(Self {
-            ancestry: (0..ATTEMPTS).find_map(|_| ancestry(pid))?,
+            ancestry: (0..ATTEMPTS_MAX).find_map(|_| ancestry(pid))?,
             cgroup_runs,
-            task_variable: task_variable.map(<[u8]>::to_vec),
+            task_uid_env: task_variable.map(<[u8]>::to_vec),
         })
     }
 
@@ -86,13 +92,13 @@ impl SocketHolder {
         let mut runs = self.cgroup_runs.iter();
         let mut ancestors = self.ancestry.iter();
         runs.any(|run| !server.cgroup_runs.contains(run))
-            || (self.task_variable.is_some() && self.task_variable != server.task_variable)
+            || (self.task_uid_env.is_some() && self.task_uid_env != server.task_uid_env)
             || ancestors.any(|one| !server.ancestry.contains(one) && may_be_supervisor(one.pid))
     }
 }
 
 /// Returns all pids, highest first, because a client is usually a new process.
-pub(super) fn newest_first() -> Option<Vec<i32>> {
+pub(super) fn pids_newest_first() -> Option<Vec<i32>> {
     let mut pids = Vec::new();
     for entry in fs::read_dir("/proc").ok()? {
         let name = entry.ok()?.file_name();
@@ -159,6 +165,6 @@ fn stat(pid: i32) -> Option<(ProcessId, i32)> {
     let rest = line.rsplit(|byte| *byte == b')').next()?;
     let mut fields = std::str::from_utf8(rest).ok()?.split_whitespace();
     let parent = fields.nth(1)?.parse().ok()?;
-    let ticks = fields.nth(17)?.parse().ok()?;
-    Some((ProcessId { pid, ticks }, parent))
+    let start_ticks = fields.nth(17)?.parse().ok()?;
+    Some((ProcessId { pid, start_ticks }, parent))
 }

@@ -15,7 +15,7 @@ pub(super) fn find(own: SocketAddr, other: SocketAddr) -> io::Result<Option<Sock
         }
     }
     match fs::read_to_string("/proc/net/tcp6") {
-        Ok(table) => Ok(search(&table, mapped(own), mapped(other))),
+        Ok(table) => Ok(search(&table, to_ipv6_mapped(own), to_ipv6_mapped(other))),
         // The host has no IPv6.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -23,7 +23,7 @@ pub(super) fn find(own: SocketAddr, other: SocketAddr) -> io::Result<Option<Sock
 }
 
 /// A program may reach an IPv4 address with an IPv6 socket.
-fn mapped(end: SocketAddr) -> SocketAddr {
+fn to_ipv6_mapped(end: SocketAddr) -> SocketAddr {
     match end.ip() {
         IpAddr::V4(four) => SocketAddr::new(four.to_ipv6_mapped().into(), end.port()),
         IpAddr::V6(_) => end,
@@ -31,7 +31,7 @@ fn mapped(end: SocketAddr) -> SocketAddr {
 }
 
 fn search(table: &str, own: SocketAddr, other: SocketAddr) -> Option<SocketOwner> {
-    let ends = [name(own), name(other)];
+    let ends = [format_address(own), format_address(other)];
     table.lines().skip(1).find_map(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let is_it = ends.iter().all(|end| fields.next() == Some(end));
@@ -47,7 +47,7 @@ fn search(table: &str, own: SocketAddr, other: SocketAddr) -> Option<SocketOwner
 }
 
 /// Formats an address as in `/proc/net/tcp`: 32-bit words in host byte order.
-fn name(end: SocketAddr) -> String {
+fn format_address(end: SocketAddr) -> String {
     let octets = match end.ip() {
         IpAddr::V4(four) => four.octets().to_vec(),
         IpAddr::V6(six) => six.octets().to_vec(),
@@ -81,7 +81,7 @@ mod tests {
         assert_eq!(found(end(50000), end(5050)), Some((1000, 4711)));
         assert_eq!(found(end(5050), end(50000)), Some((0, 12)));
         assert_eq!(found(end(50001), end(5050)), None);
-        let six = |port| mapped(end(port));
+        let six = |port| to_ipv6_mapped(end(port));
         assert_eq!(found(six(50001), six(5050)), Some((1001, 4712)));
     }
 }

@@ -14,23 +14,23 @@ const DEPTH_MAX: usize = 64;
 /// The type of a whole object of this kind. Without a schema, only the metadata has a type.
 #[must_use]
 pub(crate) fn object(kind: &str, schema: Option<&Value>) -> MergeType {
-    let place = SchemaCursor {
+    let cursor = SchemaCursor {
         kind,
         path: String::new(),
         depth: 0,
     };
-    let mut type_ = schema.map_or_else(MergeType::deduced, |schema| place.compile(schema));
+    let mut type_ = schema.map_or_else(MergeType::deduced, |schema| cursor.compile(schema));
     let map = type_.map.get_or_insert_with(|| MergeMap {
         fields: BTreeMap::new(),
-        rest: ElementType::Deduced,
+        undeclared: ElementType::Deduced,
         atomic: false,
     });
-    head(map);
+    add_common_fields(map);
     type_
 }
 
 /// Adds the fields that every object has.
-fn head(map: &mut MergeMap) {
+fn add_common_fields(map: &mut MergeMap) {
     for field in ["apiVersion", "kind"] {
         map.fields
             .insert(field.into(), MergeType::scalar(MergeScalar::Text));
@@ -64,13 +64,13 @@ fn metadata() -> MergeType {
         "finalizers".into(),
         MergeType::list(text(), ListRelation::Set),
     );
-    fields.insert("ownerReferences".into(), owners());
+    fields.insert("ownerReferences".into(), owner_references());
     let entries = MergeType::list(MergeType::deduced(), ListRelation::Atomic);
     fields.insert("managedFields".into(), entries);
-    MergeType::map(fields, ElementType::Nothing, false)
+    MergeType::map(fields, ElementType::Forbidden, false)
 }
 
-fn owners() -> MergeType {
+fn owner_references() -> MergeType {
     let texts = ["apiVersion", "kind", "name", "uid"].map(|name| (name, MergeScalar::Text));
     let flags = ["blockOwnerDeletion", "controller"].map(|name| (name, MergeScalar::Boolean));
     let fields = texts.into_iter().chain(flags);
@@ -79,7 +79,7 @@ fn owners() -> MergeType {
         name: "uid".into(),
         default: None,
     };
-    let owner = MergeType::map(fields.collect(), ElementType::Nothing, true);
+    let owner = MergeType::map(fields.collect(), ElementType::Forbidden, true);
     MergeType::list(owner, ListRelation::Keyed(vec![uid]))
 }
 
@@ -92,7 +92,7 @@ struct SchemaCursor<'a> {
 }
 
 impl SchemaCursor<'_> {
-    fn below(&self, field: &str) -> Self {
+    fn child(&self, field: &str) -> Self {
         let dot = if self.path.is_empty() { "" } else { "." };
         let more = if field.is_empty() { "" } else { dot };
         SchemaCursor {
@@ -133,7 +133,7 @@ impl SchemaCursor<'_> {
         let mut fields: BTreeMap<String, MergeType> = declared
             .into_iter()
             .flatten()
-            .map(|(name, schema)| (name.clone(), self.below(name).compile(schema)))
+            .map(|(name, schema)| (name.clone(), self.child(name).compile(schema)))
             .collect();
         if flag(schema, "x-kubernetes-embedded-resource") {
             fields.insert("metadata".into(), metadata());
@@ -141,20 +141,20 @@ impl SchemaCursor<'_> {
         let keeps_unknown = flag(schema, "x-kubernetes-preserve-unknown-fields");
         let rest = match schema.get("additionalProperties") {
             Some(rest @ Value::Object(_)) => {
-                ElementType::Of(Box::new(self.below("").compile(rest)))
+                ElementType::Of(Box::new(self.child("").compile(rest)))
             }
             Some(Value::Bool(true)) => ElementType::Deduced,
             Some(_) | None if keeps_unknown || declared.is_none() => ElementType::Deduced,
-            Some(_) | None => ElementType::Nothing,
+            Some(_) | None => ElementType::Forbidden,
         };
         let is_marked_atomic = schema.get("x-kubernetes-map-type") == Some(&Value::from("atomic"));
-        let atomic = is_marked_atomic || self.merge_rule().is_some_and(|fact| fact.is_atomic_map);
+        let atomic = is_marked_atomic || self.merge_rule().is_some_and(|rule| rule.is_atomic_map);
         MergeType::map(fields, rest, atomic)
     }
 
     fn list(&self, schema: &Value) -> MergeType {
         let items = schema.get("items");
-        let item = items.map_or_else(MergeType::deduced, |items| self.below("").compile(items));
+        let item = items.map_or_else(MergeType::deduced, |items| self.child("").compile(items));
         let relation = self.relation(schema, &item);
         MergeType {
             list: Some(MergeList {
@@ -179,7 +179,7 @@ impl SchemaCursor<'_> {
                 )
             }
             Some(_) => ListRelation::Atomic,
-            None => match self.merge_rule().and_then(|fact| fact.list) {
+            None => match self.merge_rule().and_then(|rule| rule.list) {
                 Some(ListMergeType::Set) => ListRelation::Set,
                 Some(ListMergeType::Keyed(keys)) => keyed(keys.iter().copied(), schema, item),
                 None => ListRelation::Atomic,
@@ -188,7 +188,7 @@ impl SchemaCursor<'_> {
     }
 
     fn merge_rule(&self) -> Option<lists::MergeRule> {
-        lists::at(self.kind, &self.path)
+        lists::rule_for(self.kind, &self.path)
     }
 }
 
@@ -296,7 +296,7 @@ mod tests {
                 json!({"type": "object", "properties": {"a": {"type": "string"}}}),
                 MergeType::map(
                     BTreeMap::from([("a".into(), text.clone())]),
-                    ElementType::Nothing,
+                    ElementType::Forbidden,
                     false,
                 ),
             ),

@@ -7,7 +7,7 @@ use k8s_openapi::api::admissionregistration::v1::{
 };
 use serde_json::{Value, json};
 
-use super::{age, base, column, count, path, schema_of};
+use super::{age_column, base_descriptor, column, count_column, path_column, schema_of};
 use crate::registry::{ColumnSource, ResourceDescriptor, SpecialKind, Subresources};
 
 /// API group of webhook configurations and policies.
@@ -29,7 +29,7 @@ pub const BINDINGS: &str = "validatingadmissionpolicybindings";
 pub const QUOTAS: &str = "resourcequotas";
 
 /// Plural of LimitRange.
-pub const RANGES: &str = "limitranges";
+pub const LIMIT_RANGES: &str = "limitranges";
 
 /// Returns the admission kinds in discovery order.
 pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
@@ -58,13 +58,13 @@ fn cluster_wide(kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
         unconditional_update: false,
         generation: true,
         special: SpecialKind::Admission,
-        ..base(GROUP, kind, plural, schema)
+        ..base_descriptor(GROUP, kind, plural, schema)
     }
 }
 
 fn webhooks(kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
     ResourceDescriptor {
-        columns: vec![count("Webhooks", ".webhooks"), age()],
+        columns: vec![count_column("Webhooks", ".webhooks"), age_column()],
         ..cluster_wide(kind, plural, schema)
     }
 }
@@ -76,9 +76,9 @@ fn policy() -> ResourceDescriptor {
             ..Subresources::default()
         },
         columns: vec![
-            count("Validations", ".spec.validations"),
-            path("ParamKind", "string", ".spec.paramKind.kind"),
-            age(),
+            count_column("Validations", ".spec.validations"),
+            path_column("ParamKind", "string", ".spec.paramKind.kind"),
+            age_column(),
         ],
         ..cluster_wide(
             "ValidatingAdmissionPolicy",
@@ -91,9 +91,9 @@ fn policy() -> ResourceDescriptor {
 fn binding() -> ResourceDescriptor {
     ResourceDescriptor {
         columns: vec![
-            path("PolicyName", "string", ".spec.policyName"),
-            path("ParamRef", "string", ".spec.paramRef.name"),
-            age(),
+            path_column("PolicyName", "string", ".spec.policyName"),
+            path_column("ParamRef", "string", ".spec.paramRef.name"),
+            age_column(),
         ],
         ..cluster_wide(
             "ValidatingAdmissionPolicyBinding",
@@ -105,7 +105,7 @@ fn binding() -> ResourceDescriptor {
 
 /// Returns the schema of a map from resource names to quantities, which are strings or numbers as
 /// in a task's resources.
-fn amounts(description: &str) -> Value {
+fn quantity_map_schema(description: &str) -> Value {
     json!({
         "type": "object", "description": description,
         "additionalProperties": {"x-kubernetes-int-or-string": true},
@@ -122,15 +122,15 @@ fn resource_quota() -> ResourceDescriptor {
             "spec": {
                 "type": "object", "description": "Spec defines the desired quota.",
                 "properties": {
-                    "hard": amounts("hard is the set of desired hard limits for each named resource."),
+                    "hard": quantity_map_schema("hard is the set of desired hard limits for each named resource."),
                     "scopes": words, "scopeSelector": open,
                 },
             },
             "status": {
                 "type": "object", "description": "Status defines the actual enforced quota and its current usage.",
                 "properties": {
-                    "hard": amounts("Hard is the set of enforced hard limits for each named resource."),
-                    "used": amounts("Used is the current observed total usage of the resource in the namespace."),
+                    "hard": quantity_map_schema("Hard is the set of enforced hard limits for each named resource."),
+                    "used": quantity_map_schema("Used is the current observed total usage of the resource in the namespace."),
                 },
             },
         },
@@ -142,10 +142,10 @@ fn resource_quota() -> ResourceDescriptor {
             status: true,
             ..Subresources::default()
         },
-        columns: vec![usage("Request", false), usage("Limit", true), age()],
+        columns: vec![usage("Request", false), usage("Limit", true), age_column()],
         returns_deleted: true,
         special: SpecialKind::Admission,
-        ..base("", "ResourceQuota", QUOTAS, schema)
+        ..base_descriptor("", "ResourceQuota", QUOTAS, schema)
     }
 }
 
@@ -154,11 +154,11 @@ fn limit_range() -> ResourceDescriptor {
         "type": "object", "required": ["type"],
         "properties": {
             "type": {"type": "string", "description": "Type of resource that this limit applies to."},
-            "default": amounts("Default limit for each resource, used if a task sets none."),
-            "defaultRequest": amounts("Default request for each resource, used if a task sets none."),
-            "max": amounts("Maximum amount of each resource."),
-            "min": amounts("Minimum amount of each resource."),
-            "maxLimitRequestRatio": amounts("Maximum ratio of limit to request for each resource."),
+            "default": quantity_map_schema("Default limit for each resource, used if a task sets none."),
+            "defaultRequest": quantity_map_schema("Default request for each resource, used if a task sets none."),
+            "max": quantity_map_schema("Maximum amount of each resource."),
+            "min": quantity_map_schema("Minimum amount of each resource."),
+            "maxLimitRequestRatio": quantity_map_schema("Maximum ratio of limit to request for each resource."),
         },
     });
     let schema = json!({
@@ -174,9 +174,13 @@ fn limit_range() -> ResourceDescriptor {
     });
     ResourceDescriptor {
         short_names: vec!["limits".into()],
-        columns: vec![path("Created At", "string", ".metadata.creationTimestamp")],
+        columns: vec![path_column(
+            "Created At",
+            "string",
+            ".metadata.creationTimestamp",
+        )],
         create_on_update: true,
         special: SpecialKind::Admission,
-        ..base("", "LimitRange", RANGES, schema)
+        ..base_descriptor("", "LimitRange", LIMIT_RANGES, schema)
     }
 }

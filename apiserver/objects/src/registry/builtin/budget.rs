@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 
-use super::{age, base, path, schema_of};
+use super::{age_column, base_descriptor, path_column, schema_of};
 use crate::registry::{ResourceDescriptor, Subresources};
 use crate::rules::ValidationRules;
 
@@ -25,21 +25,21 @@ pub(super) fn budget() -> ResourceDescriptor {
             ..Subresources::default()
         },
         columns: vec![
-            path("Min Available", "string", ".spec.minAvailable"),
-            path("Max Unavailable", "string", ".spec.maxUnavailable"),
-            path(
+            path_column("Min Available", "string", ".spec.minAvailable"),
+            path_column("Max Unavailable", "string", ".spec.maxUnavailable"),
+            path_column(
                 "Allowed Disruptions",
                 "integer",
                 ".status.disruptionsAllowed",
             ),
-            age(),
+            age_column(),
         ],
         generation: true,
         rules: ValidationRules::compile(&schema, "")
             .ok()
             .flatten()
             .map(Arc::new),
-        ..base(GROUP, "PodDisruptionBudget", PLURAL, schema)
+        ..base_descriptor(GROUP, "PodDisruptionBudget", PLURAL, schema)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 
-use super::{age, base, column, parse, path, schema_of};
+use super::{age_column, base_descriptor, column, parse_path, path_column, schema_of};
 use crate::registry::{ColumnSource, ResourceDescriptor, SpecialKind, Subresources};
 
 /// API group of CertificateSigningRequest.
@@ -22,19 +22,19 @@ pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
             extra: vec!["approval"],
         },
         columns: vec![
-            age(),
-            path("SignerName", "string", ".spec.signerName"),
-            path("Requestor", "string", ".spec.username"),
+            age_column(),
+            path_column("SignerName", "string", ".spec.signerName"),
+            path_column("Requestor", "string", ".spec.username"),
             column(
                 "RequestedDuration",
                 "string",
-                ColumnSource::Duration(parse(".spec.expirationSeconds")),
+                ColumnSource::Duration(parse_path(".spec.expirationSeconds")),
             ),
             column("Condition", "string", ColumnSource::CsrCondition),
         ],
         selectable: vec!["spec.signerName".into()],
         returns_deleted: false,
         special: SpecialKind::Csr,
-        ..base(GROUP, "CertificateSigningRequest", PLURAL, schema)
+        ..base_descriptor(GROUP, "CertificateSigningRequest", PLURAL, schema)
     }]
 }

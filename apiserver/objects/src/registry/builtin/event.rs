@@ -5,7 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::api::events::v1::Event as NewEvent;
 
-use super::{base, column, parse, path, schema_of, wide};
+use super::{base_descriptor, column, parse_path, path_column, schema_of, wide};
 use crate::registry::view::ResourceView;
 use crate::registry::{Column, ColumnSource, ResourceDescriptor, SpecialKind};
 
@@ -25,7 +25,7 @@ const RENAMES: &[(&str, &str)] = &[
 ];
 
 /// Fields of an object reference that selectors may name.
-const REFERENCE: [&str; 7] = [
+const REFERENCE_FIELDS: [&str; 7] = [
     "kind",
     "namespace",
     "name",
@@ -45,7 +45,12 @@ pub(super) fn descriptors() -> [ResourceDescriptor; 2] {
     let newer = ResourceDescriptor {
         selectable: selectable("regarding", &["reason", "reportingController", "type"]),
         view: Some(view),
-        ..with_common_settings(base(GROUP, "Event", "events", schema_of::<NewEvent>()))
+        ..with_common_settings(base_descriptor(
+            GROUP,
+            "Event",
+            "events",
+            schema_of::<NewEvent>(),
+        ))
     };
     [stored, newer]
 }
@@ -60,12 +65,14 @@ fn core() -> ResourceDescriptor {
     ];
     ResourceDescriptor {
         selectable: selectable("involvedObject", &others),
-        ..with_common_settings(base("", "Event", "events", schema_of::<Event>()))
+        ..with_common_settings(base_descriptor("", "Event", "events", schema_of::<Event>()))
     }
 }
 
 fn selectable(reference: &str, others: &[&str]) -> Vec<String> {
-    let involved = REFERENCE.iter().map(|field| format!("{reference}.{field}"));
+    let involved = REFERENCE_FIELDS
+        .iter()
+        .map(|field| format!("{reference}.{field}"));
     involved
         .chain(others.iter().map(ToString::to_string))
         .collect()
@@ -95,29 +102,33 @@ fn columns() -> Vec<Column> {
         ".metadata.creationTimestamp",
     ];
     let first_of =
-        |paths: &[&str]| ColumnSource::First(paths.iter().map(|path| parse(path)).collect());
+        |paths: &[&str]| ColumnSource::First(paths.iter().map(|path| parse_path(path)).collect());
     vec![
         column("Last Seen", "date", first_of(&last)),
-        path("Type", "string", ".type"),
-        path("Reason", "string", ".reason"),
+        path_column("Type", "string", ".type"),
+        path_column("Reason", "string", ".reason"),
         column(
             "Object",
             "string",
-            ColumnSource::Reference(parse(".involvedObject")),
+            ColumnSource::Reference(parse_path(".involvedObject")),
         ),
-        wide(path("Subobject", "string", ".involvedObject.fieldPath")),
+        wide(path_column(
+            "Subobject",
+            "string",
+            ".involvedObject.fieldPath",
+        )),
         wide(column(
             "Source",
             "string",
             first_of(&[".source.component", ".reportingComponent"]),
         )),
-        path("Message", "string", ".message"),
+        path_column("Message", "string", ".message"),
         wide(column("First Seen", "date", first_of(&first))),
         wide(column(
             "Count",
             "integer",
             first_of(&[".series.count", ".count"]),
         )),
-        wide(path("Name", "string", ".metadata.name")),
+        wide(path_column("Name", "string", ".metadata.name")),
     ]
 }

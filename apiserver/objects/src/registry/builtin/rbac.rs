@@ -3,7 +3,7 @@
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use schemars::JsonSchema;
 
-use super::{age, base, column, path, schema_of, wide};
+use super::{age_column, base_descriptor, column, path_column, schema_of, wide};
 use crate::registry::{Column, ColumnSource, ResourceDescriptor, SpecialKind};
 
 /// API group of the RBAC kinds.
@@ -11,32 +11,40 @@ pub const GROUP: &str = "rbac.authorization.k8s.io";
 
 pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
     vec![
-        of::<ClusterRoleBinding>("ClusterRoleBinding", "clusterrolebindings", binding()),
-        of::<ClusterRole>("ClusterRole", "clusterroles", role()),
-        of::<RoleBinding>("RoleBinding", "rolebindings", binding()),
-        of::<Role>("Role", "roles", role()),
+        descriptor::<ClusterRoleBinding>(
+            "ClusterRoleBinding",
+            "clusterrolebindings",
+            binding_columns(),
+        ),
+        descriptor::<ClusterRole>("ClusterRole", "clusterroles", role_columns()),
+        descriptor::<RoleBinding>("RoleBinding", "rolebindings", binding_columns()),
+        descriptor::<Role>("Role", "roles", role_columns()),
     ]
 }
 
-fn of<T: JsonSchema>(kind: &str, plural: &str, columns: Vec<Column>) -> ResourceDescriptor {
+fn descriptor<T: JsonSchema>(kind: &str, plural: &str, columns: Vec<Column>) -> ResourceDescriptor {
     ResourceDescriptor {
         namespaced: !plural.starts_with("cluster"),
         columns,
         create_on_update: true,
         special: SpecialKind::Rbac,
-        ..base(GROUP, kind, plural, schema_of::<T>())
+        ..base_descriptor(GROUP, kind, plural, schema_of::<T>())
     }
 }
 
-fn role() -> Vec<Column> {
-    vec![path("Created At", "string", ".metadata.creationTimestamp")]
+fn role_columns() -> Vec<Column> {
+    vec![path_column(
+        "Created At",
+        "string",
+        ".metadata.creationTimestamp",
+    )]
 }
 
-fn binding() -> Vec<Column> {
+fn binding_columns() -> Vec<Column> {
     let subjects = |name: &str, kind| wide(column(name, "string", ColumnSource::Subjects(kind)));
     vec![
         column("Role", "string", ColumnSource::Role),
-        age(),
+        age_column(),
         subjects("Users", "User"),
         subjects("Groups", "Group"),
         subjects("ServiceAccounts", "ServiceAccount"),

@@ -7,7 +7,7 @@ use k8s_openapi::api::authorization::v1::{
 };
 use serde_json::Value;
 
-use super::{base, schema_of};
+use super::{base_descriptor, schema_of};
 use crate::registry::{ResourceDescriptor, SpecialKind};
 
 /// API group of access reviews.
@@ -65,6 +65,6 @@ pub(super) fn review(group: &str, kind: &str, plural: &str, schema: Value) -> Re
         strategic_merge: false,
         unconditional_update: false,
         special: SpecialKind::Review,
-        ..base(group, kind, plural, schema)
+        ..base_descriptor(group, kind, plural, schema)
     }
 }

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Service;
 use serde_json::Value;
 
-use super::{age, base, column, path, schema_of, wide};
+use super::{age_column, base_descriptor, column, path_column, schema_of, wide};
 use crate::registry::{
     Column, ColumnSource, ResourceDescriptor, ServiceColumn, SpecialKind, Subresources,
 };
@@ -17,23 +17,23 @@ pub(super) fn service() -> ResourceDescriptor {
             ..Subresources::default()
         },
         columns: vec![
-            path("Type", "string", ".spec.type"),
-            part("Cluster-IP", ServiceColumn::ClusterIp),
-            part("External-IP", ServiceColumn::ExternalIp),
-            part("Port(s)", ServiceColumn::Ports),
-            age(),
-            wide(part("Selector", ServiceColumn::Selector)),
+            path_column("Type", "string", ".spec.type"),
+            service_column("Cluster-IP", ServiceColumn::ClusterIp),
+            service_column("External-IP", ServiceColumn::ExternalIp),
+            service_column("Port(s)", ServiceColumn::Ports),
+            age_column(),
+            wide(service_column("Selector", ServiceColumn::Selector)),
         ],
         selectable: vec!["spec.clusterIP".into(), "spec.type".into()],
         returns_deleted: true,
         create_on_update: true,
         special: SpecialKind::Service,
-        ..base("", "Service", "services", schema())
+        ..base_descriptor("", "Service", "services", schema())
     }
 }
 
-fn part(name: &str, facet: ServiceColumn) -> Column {
-    column(name, "string", ColumnSource::Service(facet))
+fn service_column(name: &str, source: ServiceColumn) -> Column {
+    column(name, "string", ColumnSource::Service(source))
 }
 
 /// Returns the schema with a default protocol, which server-side apply needs because it identifies

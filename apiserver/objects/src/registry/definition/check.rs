@@ -5,7 +5,7 @@ use cel::flag;
 use manifests::names;
 use serde_json::Value;
 
-use super::{columns, conversion, defaults, openapi, string, strings};
+use super::{columns, conversion, defaults, openapi, string_at, strings_at};
 use crate::registry::structural;
 use crate::rules::ValidationRules;
 use crate::status::StatusCause;
@@ -16,8 +16,8 @@ const SCHEMA: &str = "/schema/openAPIV3Schema";
 #[must_use]
 pub fn spec(spec: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
-    group(spec, &mut causes);
-    scope(spec, &mut causes);
+    check_group(spec, &mut causes);
+    check_scope(spec, &mut causes);
     if flag(spec, "preserveUnknownFields") {
         const TEXT: &str = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
         causes.push(StatusCause::invalid(
@@ -26,14 +26,14 @@ pub fn spec(spec: &Value) -> Vec<StatusCause> {
             TEXT,
         ));
     }
-    versions(spec, &mut causes);
+    check_versions(spec, &mut causes);
     check_names(spec, &mut causes);
     conversion::check(spec, &mut causes);
     causes
 }
 
-fn group(spec: &Value, causes: &mut Vec<StatusCause>) {
-    let group = string(spec, "/group");
+fn check_group(spec: &Value, causes: &mut Vec<StatusCause>) {
+    let group = string_at(spec, "/group");
     let text = if group.is_empty() {
         causes.push(StatusCause::required("spec.group", ""));
         return;
@@ -47,11 +47,11 @@ fn group(spec: &Value, causes: &mut Vec<StatusCause>) {
     causes.push(StatusCause::invalid("spec.group", &group.into(), &text));
 }
 
-fn scope(spec: &Value, causes: &mut Vec<StatusCause>) {
-    match string(spec, "/scope").as_str() {
+fn check_scope(spec: &Value, causes: &mut Vec<StatusCause>) {
+    match string_at(spec, "/scope").as_str() {
         "" => causes.push(StatusCause::required("spec.scope", "")),
         "Cluster" | "Namespaced" => {}
-        other => causes.push(super::unsupported(
+        other => causes.push(super::unsupported_value(
             "spec.scope".into(),
             other,
             &["Cluster", "Namespaced"],
@@ -59,19 +59,19 @@ fn scope(spec: &Value, causes: &mut Vec<StatusCause>) {
     }
 }
 
-fn versions(spec: &Value, causes: &mut Vec<StatusCause>) {
+fn check_versions(spec: &Value, causes: &mut Vec<StatusCause>) {
     let versions = spec["versions"].as_array().map_or(&[][..], Vec::as_slice);
     for (n, version) in versions.iter().enumerate() {
-        let place = format!("spec.versions[{n}]");
-        let name = string(version, "/name");
+        let field_path = format!("spec.versions[{n}]");
+        let name = string_at(version, "/name");
         if let Some(problem) = names::dns1035_label(&name) {
             causes.push(StatusCause::invalid(
-                format!("{place}.name"),
+                format!("{field_path}.name"),
                 &name.into(),
                 &problem,
             ));
         }
-        self::version(version, &place, causes);
+        self::check_version(version, &field_path, causes);
     }
     let twice = |n: usize| {
         versions[..n]
@@ -100,28 +100,28 @@ fn versions(spec: &Value, causes: &mut Vec<StatusCause>) {
     }
 }
 
-fn version(version: &Value, place: &str, causes: &mut Vec<StatusCause>) {
-    for problem in deprecation(version) {
+fn check_version(version: &Value, field_path: &str, causes: &mut Vec<StatusCause>) {
+    for problem in deprecation_problems(version) {
         let shown = &version["deprecationWarning"];
         causes.push(StatusCause::invalid(
-            format!("{place}.deprecationWarning"),
+            format!("{field_path}.deprecationWarning"),
             shown,
             &problem,
         ));
     }
-    let field = format!("{place}.schema.openAPIV3Schema");
+    let field = format!("{field_path}.schema.openAPIV3Schema");
     match version.pointer(SCHEMA).filter(|schema| !schema.is_null()) {
         None => causes.push(StatusCause::required(field, "")),
         Some(schema) => {
-            self::schema(schema, &field, causes);
-            columns::selectable(version, schema, place, causes);
+            self::check_schema(schema, &field, causes);
+            columns::check_selectable(version, schema, field_path, causes);
         }
     }
-    columns::check(version, place, causes);
+    columns::check(version, field_path, causes);
 }
 
 /// Validates a schema. Each step runs only if the steps that it depends on found no error.
-fn schema(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
+fn check_schema(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     if flag(schema, "nullable") {
         causes.push(StatusCause::forbidden(
             format!("{field}.nullable"),
@@ -146,12 +146,12 @@ fn schema(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
         let rules = ValidationRules::compile(schema, field);
         causes.extend(rules.map_or_else(
             |problems| problems,
-            |rules| rules.map_or(Vec::new(), |rules| rules.broken_patterns(field)),
+            |rules| rules.map_or(Vec::new(), |rules| rules.pattern_errors(field)),
         ));
     }
 }
 
-fn deprecation(version: &Value) -> Vec<String> {
+fn deprecation_problems(version: &Value) -> Vec<String> {
     let Some(warning) = version.get("deprecationWarning").and_then(Value::as_str) else {
         return Vec::new();
     };
@@ -173,10 +173,10 @@ fn deprecation(version: &Value) -> Vec<String> {
 
 fn check_names(spec: &Value, causes: &mut Vec<StatusCause>) {
     for name in ["plural", "singular", "kind", "listKind"] {
-        let text = string(spec, &format!("/names/{name}"));
-        let place = format!("spec.names.{name}");
+        let text = string_at(spec, &format!("/names/{name}"));
+        let field_path = format!("spec.names.{name}");
         if text.is_empty() {
-            causes.push(StatusCause::required(place, ""));
+            causes.push(StatusCause::required(field_path, ""));
             continue;
         }
         let mixed = matches!(name, "kind" | "listKind");
@@ -192,21 +192,31 @@ fn check_names(spec: &Value, causes: &mut Vec<StatusCause>) {
                 ""
             };
             causes.push(StatusCause::invalid(
-                place,
+                field_path,
                 &text.into(),
                 &format!("{intro}{problem}"),
             ));
         }
     }
     for list in ["shortNames", "categories"] {
-        for (n, word) in strings(spec, &format!("/names/{list}")).iter().enumerate() {
+        for (n, word) in strings_at(spec, &format!("/names/{list}"))
+            .iter()
+            .enumerate()
+        {
             if let Some(problem) = names::dns1035_label(word) {
-                let place = format!("spec.names.{list}[{n}]");
-                causes.push(StatusCause::invalid(place, &word.as_str().into(), &problem));
+                let field_path = format!("spec.names.{list}[{n}]");
+                causes.push(StatusCause::invalid(
+                    field_path,
+                    &word.as_str().into(),
+                    &problem,
+                ));
             }
         }
     }
-    let (kind, list) = (string(spec, "/names/kind"), string(spec, "/names/listKind"));
+    let (kind, list) = (
+        string_at(spec, "/names/kind"),
+        string_at(spec, "/names/listKind"),
+    );
     if !kind.is_empty() && kind == list {
         const TEXT: &str = "kind and listKind may not be the same";
         causes.push(StatusCause::invalid(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{path, string};
+use super::{path, string_at};
 use crate::status::StatusCause;
 
 /// Maximum number of selectable fields per version, as in Kubernetes.
@@ -28,14 +28,14 @@ fn entries<'v>(version: &'v Value, list: &str) -> &'v [Value] {
 }
 
 /// Checks the columns and subresources of a version.
-pub(super) fn check(version: &Value, place: &str, causes: &mut Vec<StatusCause>) {
+pub(super) fn check(version: &Value, field_path: &str, causes: &mut Vec<StatusCause>) {
     for (n, column) in entries(version, "additionalPrinterColumns")
         .iter()
         .enumerate()
     {
-        self::column(
+        self::check_column(
             column,
-            &format!("{place}.additionalPrinterColumns[{n}]"),
+            &format!("{field_path}.additionalPrinterColumns[{n}]"),
             causes,
         );
     }
@@ -43,21 +43,21 @@ pub(super) fn check(version: &Value, place: &str, causes: &mut Vec<StatusCause>)
         .pointer("/subresources/scale")
         .filter(|scale| !scale.is_null());
     if let Some(scale) = scale {
-        self::scale(scale, &format!("{place}.subresources.scale"), causes);
+        self::check_scale(scale, &format!("{field_path}.subresources.scale"), causes);
     }
 }
 
-fn column(column: &Value, place: &str, causes: &mut Vec<StatusCause>) {
-    if string(column, "/name").is_empty() {
-        causes.push(StatusCause::required(format!("{place}.name"), ""));
+fn check_column(column: &Value, field_path: &str, causes: &mut Vec<StatusCause>) {
+    if string_at(column, "/name").is_empty() {
+        causes.push(StatusCause::required(format!("{field_path}.name"), ""));
     }
-    let (kind, format) = (string(column, "/type"), string(column, "/format"));
+    let (kind, format) = (string_at(column, "/type"), string_at(column, "/format"));
     let text = format!("must be one of {}", TYPES.join(","));
     if kind.is_empty() {
-        causes.push(StatusCause::required(format!("{place}.type"), &text));
+        causes.push(StatusCause::required(format!("{field_path}.type"), &text));
     } else if !TYPES.contains(&kind.as_str()) {
         causes.push(StatusCause::invalid(
-            format!("{place}.type"),
+            format!("{field_path}.type"),
             &kind.into(),
             &text,
         ));
@@ -65,32 +65,32 @@ fn column(column: &Value, place: &str, causes: &mut Vec<StatusCause>) {
     if !format.is_empty() && !FORMATS.contains(&format.as_str()) {
         let text = format!("must be one of {}", FORMATS.join(","));
         causes.push(StatusCause::invalid(
-            format!("{place}.format"),
+            format!("{field_path}.format"),
             &format.into(),
             &text,
         ));
     }
-    let path = string(column, "/jsonPath");
-    let place = format!("{place}.JSONPath");
+    let path = string_at(column, "/jsonPath");
+    let field_path = format!("{field_path}.JSONPath");
     if path.is_empty() {
-        causes.push(StatusCause::required(place, ""));
-    } else if !simple(&path, &place, causes) {
-        // `simple` has already reported the error.
+        causes.push(StatusCause::required(field_path, ""));
+    } else if !check_simple_path(&path, &field_path, causes) {
+        // `check_simple_path` has already reported the error.
     } else if let Err(problem) = manifests::jsonpath::JsonPathExpr::parse(&path) {
-        causes.push(StatusCause::invalid(place, &path.into(), &problem));
+        causes.push(StatusCause::invalid(field_path, &path.into(), &problem));
     }
 }
 
-fn simple(path: &str, place: &str, causes: &mut Vec<StatusCause>) -> bool {
+fn check_simple_path(path: &str, field_path: &str, causes: &mut Vec<StatusCause>) -> bool {
     let starts = path.starts_with('.');
     if !starts {
         let text = "must be a simple json path starting with .";
-        causes.push(StatusCause::invalid(place, &path.into(), text));
+        causes.push(StatusCause::invalid(field_path, &path.into(), text));
     }
     starts
 }
 
-fn scale(scale: &Value, place: &str, causes: &mut Vec<StatusCause>) {
+fn check_scale(scale: &Value, field_path: &str, causes: &mut Vec<StatusCause>) {
     let paths = [
         (
             "specReplicasPath",
@@ -109,55 +109,68 @@ fn scale(scale: &Value, place: &str, causes: &mut Vec<StatusCause>) {
         ),
     ];
     for (name, prefixes, text) in paths {
-        let path = string(scale, &format!("/{name}"));
-        let place = format!("{place}.{name}");
+        let path = string_at(scale, &format!("/{name}"));
+        let field_path = format!("{field_path}.{name}");
         if path.is_empty() {
             if name != "labelSelectorPath" {
-                causes.push(StatusCause::required(place, ""));
+                causes.push(StatusCause::required(field_path, ""));
             }
-        } else if simple(&path, &place, causes) && !prefixes.iter().any(|p| path.starts_with(p)) {
-            causes.push(StatusCause::invalid(place, &path.into(), text));
+        } else if check_simple_path(&path, &field_path, causes)
+            && !prefixes.iter().any(|p| path.starts_with(p))
+        {
+            causes.push(StatusCause::invalid(field_path, &path.into(), text));
         }
     }
 }
 
 /// Checks the selectable fields of a version against its schema.
-pub(super) fn selectable(
+pub(super) fn check_selectable(
     version: &Value,
     schema: &Value,
-    place: &str,
+    field_path: &str,
     causes: &mut Vec<StatusCause>,
 ) {
-    let place = format!("{place}.selectableFields");
+    let field_path = format!("{field_path}.selectableFields");
     let mut seen = BTreeSet::new();
     for (n, entry) in entries(version, "selectableFields").iter().enumerate() {
-        let path = string(entry, "/jsonPath");
-        let place = format!("{place}[{n}].jsonPath");
+        let path = string_at(entry, "/jsonPath");
+        let field_path = format!("{field_path}[{n}].jsonPath");
         if path.is_empty() {
-            causes.push(StatusCause::required(place, ""));
+            causes.push(StatusCause::required(field_path, ""));
             continue;
         }
         let found = match path::resolve(schema, &path, false) {
             Ok(found) => found,
             Err(problem) => {
                 let text = format!("is an invalid path: {problem}");
-                causes.push(StatusCause::invalid(place, &path.into(), &text));
+                causes.push(StatusCause::invalid(field_path, &path.into(), &text));
                 continue;
             }
         };
         if path == ".metadata" || path.starts_with(".metadata.") {
             const TEXT: &str = "must not point to fields in metadata";
-            causes.push(StatusCause::invalid(&place, &path.as_str().into(), TEXT));
+            causes.push(StatusCause::invalid(
+                &field_path,
+                &path.as_str().into(),
+                TEXT,
+            ));
         }
         if !matches!(
-            string(found, "/type").as_str(),
+            string_at(found, "/type").as_str(),
             "string" | "boolean" | "integer"
         ) {
             const TEXT: &str = "must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed.";
-            causes.push(StatusCause::invalid(&place, &path.as_str().into(), TEXT));
+            causes.push(StatusCause::invalid(
+                &field_path,
+                &path.as_str().into(),
+                TEXT,
+            ));
         }
         if !seen.insert(path.clone()) {
-            causes.push(StatusCause::of(place, format!("Duplicate value: {path:?}")));
+            causes.push(StatusCause::new(
+                field_path,
+                format!("Duplicate value: {path:?}"),
+            ));
         }
     }
     if seen.len() > SELECTABLE_MAX {
@@ -165,6 +178,6 @@ pub(super) fn selectable(
             "Too many: {}: must have at most {SELECTABLE_MAX} items",
             seen.len()
         );
-        causes.push(StatusCause::of(place, text));
+        causes.push(StatusCause::new(field_path, text));
     }
 }

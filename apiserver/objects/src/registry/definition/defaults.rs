@@ -23,7 +23,7 @@ pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) 
 }
 
 fn check_default(schema: &Value, default: &Value, field: &str, causes: &mut Vec<StatusCause>) {
-    if !unknown(schema, default).is_empty() {
+    if !undeclared_fields(schema, default).is_empty() {
         causes.push(StatusCause::invalid(
             field,
             default,
@@ -47,7 +47,7 @@ fn check_default(schema: &Value, default: &Value, field: &str, causes: &mut Vec<
 
 /// Returns the fields of a default that its schema does not declare. The default is wrapped in an
 /// object, because `apiVersion`, `kind` and `metadata` are implicitly allowed only at the root.
-fn unknown(schema: &Value, default: &Value) -> Vec<String> {
+fn undeclared_fields(schema: &Value, default: &Value) -> Vec<String> {
     let wrapped = serde_json::json!({"properties": {"d": schema}});
     schema::unknown_fields(&wrapped, &serde_json::json!({"d": default}))
 }

@@ -32,17 +32,17 @@ pub(super) fn check(
     schema: &Value,
     field: &str,
     root: bool,
-    above: InheritedRestrictions,
+    inherited: InheritedRestrictions,
     causes: &mut Vec<StatusCause>,
 ) {
-    standard(schema, field, above, causes);
+    check_keywords(schema, field, inherited, causes);
     if flag(schema, "uniqueItems") {
         const TEXT: &str =
             "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
         causes.push(StatusCause::forbidden(format!("{field}.uniqueItems"), TEXT));
     }
-    map_of(schema, field, above, causes);
-    properties(schema, field, root, above, causes);
+    check_additional_properties(schema, field, inherited, causes);
+    check_properties(schema, field, root, inherited, causes);
     for word in ["allOf", "oneOf", "anyOf"] {
         let list = schema
             .get(word)
@@ -54,45 +54,49 @@ pub(super) fn check(
                 branch,
                 &format!("{field}.{word}[{n}]"),
                 false,
-                above,
+                inherited,
                 causes,
             );
         }
     }
     for word in ["not", "items"] {
         if let Some(inner) = schema.get(word).filter(|inner| inner.is_object()) {
-            check(inner, &format!("{field}.{word}"), false, above, causes);
+            check(inner, &format!("{field}.{word}"), false, inherited, causes);
         }
     }
     let preserve = "x-kubernetes-preserve-unknown-fields";
     if schema.get(preserve) == Some(&Value::Bool(false)) {
-        let place = format!("{field}.{preserve}");
+        let field_path = format!("{field}.{preserve}");
         causes.push(StatusCause::invalid(
-            place,
+            field_path,
             &false.into(),
             "must be true or undefined",
         ));
     }
     super::lists::check(schema, field, causes);
-    rules(schema, field, causes);
+    check_rules(schema, field, causes);
 }
 
-fn word<'s>(schema: &'s Value, name: &str) -> &'s str {
+fn string_keyword<'s>(schema: &'s Value, name: &str) -> &'s str {
     schema.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn standard(
+fn check_keywords(
     schema: &Value,
     field: &str,
-    above: InheritedRestrictions,
+    inherited: InheritedRestrictions,
     causes: &mut Vec<StatusCause>,
 ) {
-    let kind = word(schema, "type");
+    let kind = string_keyword(schema, "type");
     if !kind.is_empty() && !TYPES.contains(&kind) {
-        causes.push(super::unsupported(format!("{field}.type"), kind, &TYPES));
+        causes.push(super::unsupported_value(
+            format!("{field}.type"),
+            kind,
+            &TYPES,
+        ));
     }
-    if let (Some(why), Some(_)) = (above.no_defaults, schema.get("default")) {
-        let text = format!("must not be set {why}");
+    if let (Some(reason), Some(_)) = (inherited.no_defaults, schema.get("default")) {
+        let text = format!("must not be set {reason}");
         causes.push(StatusCause::forbidden(format!("{field}.default"), &text));
     }
     for word in UNSUPPORTED {
@@ -109,19 +113,19 @@ fn standard(
         const TEXT: &str = "items must be a schema object and not an array";
         causes.push(StatusCause::forbidden(format!("{field}.items"), TEXT));
     }
-    if above.metadata && flag(schema, "x-kubernetes-embedded-resource") {
-        let place = format!("{field}.x-kubernetes-embedded-resource");
+    if inherited.metadata && flag(schema, "x-kubernetes-embedded-resource") {
+        let field_path = format!("{field}.x-kubernetes-embedded-resource");
         causes.push(StatusCause::forbidden(
-            place,
+            field_path,
             "must not be used inside of resource meta",
         ));
     }
 }
 
-fn map_of(
+fn check_additional_properties(
     schema: &Value,
     field: &str,
-    above: InheritedRestrictions,
+    inherited: InheritedRestrictions,
     causes: &mut Vec<StatusCause>,
 ) {
     let Some(rest) = schema
@@ -130,33 +134,35 @@ fn map_of(
     else {
         return;
     };
-    let place = format!("{field}.additionalProperties");
+    let field_path = format!("{field}.additionalProperties");
     let fields = schema.get("properties").and_then(Value::as_object);
     if fields.is_some_and(|fields| !fields.is_empty()) && *rest != Value::Bool(true) {
         const TEXT: &str = "additionalProperties and properties are mutual exclusive";
-        causes.push(StatusCause::forbidden(&place, TEXT));
+        causes.push(StatusCause::forbidden(&field_path, TEXT));
     }
     if rest.is_object() {
         let inside = "inside additionalProperties applying to object metadata";
-        let no_defaults = above.no_defaults.or(above.metadata.then_some(inside));
+        let no_defaults = inherited
+            .no_defaults
+            .or(inherited.metadata.then_some(inside));
         check(
             rest,
-            &place,
+            &field_path,
             false,
             InheritedRestrictions {
                 no_defaults,
-                ..above
+                ..inherited
             },
             causes,
         );
     }
 }
 
-fn properties(
+fn check_properties(
     schema: &Value,
     field: &str,
     root: bool,
-    above: InheritedRestrictions,
+    inherited: InheritedRestrictions,
     causes: &mut Vec<StatusCause>,
 ) {
     let object = root || flag(schema, "x-kubernetes-embedded-resource");
@@ -168,7 +174,7 @@ fn properties(
             "apiVersion" => "in top-level apiVersion",
             _ => "",
         };
-        let mut here = above;
+        let mut here = inherited;
         if object && !top.is_empty() {
             here.metadata = true;
             here.no_defaults = here.no_defaults.or(root.then_some(top));
@@ -185,13 +191,16 @@ fn properties(
 
 /// Validates the fields of CEL rules. The rules are compiled only if the rest of the schema is
 /// valid.
-fn rules(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
+fn check_rules(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     let all = schema
         .get("x-kubernetes-validations")
         .and_then(Value::as_array);
     for (n, entry) in all.into_iter().flatten().enumerate() {
         let at = |part: &str| format!("{field}.x-kubernetes-validations[{n}].{part}");
-        let (rule, message) = (word(entry, "rule").trim(), word(entry, "message"));
+        let (rule, message) = (
+            string_keyword(entry, "rule").trim(),
+            string_keyword(entry, "message"),
+        );
         let broken = |text: &str| text.contains(['\n', '\r']);
         let shown = || message.into();
         if rule.is_empty() {
@@ -212,7 +221,7 @@ fn rules(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
             const TEXT: &str = "message must be specified if rule contains line breaks";
             causes.push(StatusCause::required(at("message"), TEXT));
         }
-        let expression = word(entry, "messageExpression");
+        let expression = string_keyword(entry, "messageExpression");
         if !expression.is_empty() && expression.trim().is_empty() {
             const TEXT: &str = "messageExpression must be non-empty if specified";
             causes.push(StatusCause::required(at("messageExpression"), TEXT));
@@ -236,9 +245,9 @@ fn check_reason_and_path(
     if let Some(reason) = entry.get("reason").and_then(Value::as_str)
         && !REASONS.contains(&reason)
     {
-        causes.push(super::unsupported(at("reason"), reason, &REASONS));
+        causes.push(super::unsupported_value(at("reason"), reason, &REASONS));
     }
-    let path = word(entry, "fieldPath");
+    let path = string_keyword(entry, "fieldPath");
     if path.is_empty() {
         return;
     }

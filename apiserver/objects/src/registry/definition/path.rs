@@ -1,6 +1,6 @@
 //! Resolves paths of selectable fields and of rules within a schema (`ValidFieldPath`).
 
-use cel::entries;
+use cel::map_value_schema;
 use serde_json::Value;
 
 /// Returns the schema at a path. `brackets` allows the `['name']` notation.
@@ -25,20 +25,20 @@ pub(super) fn resolve<'s>(
             if !brackets {
                 return Err("array notation is not allowed".to_owned());
             }
-            quoted(after)?
+            parse_quoted(after)?
         } else {
             let mut later = rest.char_indices().skip(1);
             let end = later.find(|(_, c)| matches!(c, '.' | '[' | ']'));
             let end = end.map_or(rest.len(), |(at, _)| at);
             return Err(format!("expected [ or . but got: {}", &rest[..end]));
         };
-        here = step(here, &name)?;
+        here = property_schema(here, &name)?;
         rest = after;
     }
     Ok(here)
 }
 
-fn quoted(text: &str) -> Result<(String, &str), String> {
+fn parse_quoted(text: &str) -> Result<(String, &str), String> {
     let body = text.strip_prefix('\'').ok_or_else(|| {
         let end = text.find(']').unwrap_or(text.len());
         format!("expected single quoted string but got {}", &text[..end])
@@ -62,10 +62,10 @@ fn quoted(text: &str) -> Result<(String, &str), String> {
     Err("unexpected end of JSON path".to_owned())
 }
 
-fn step<'s>(schema: &'s Value, name: &str) -> Result<&'s Value, String> {
+fn property_schema<'s>(schema: &'s Value, name: &str) -> Result<&'s Value, String> {
     let found = match schema.get("properties").and_then(Value::as_object) {
         Some(fields) => fields.get(name),
-        None => entries(schema),
+        None => map_value_schema(schema),
     };
     found.ok_or_else(|| "does not refer to a valid field".to_owned())
 }

@@ -1,7 +1,7 @@
 //! Checks `allOf`, `anyOf`, `oneOf` and `not` in a structural schema: they may only restrict fields
 //! that are declared outside of them.
 
-use cel::compiles;
+use cel::validate_schema_pattern;
 use serde_json::{Value, json};
 
 use crate::status::StatusCause;
@@ -72,20 +72,20 @@ fn is_int_or_string(branch: &Value, field: &str) -> bool {
 pub(super) fn check(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     let types = json!([{"type": "integer"}, {"type": "string"}]);
     let spelled = schema.get("anyOf") == Some(&types);
-    for (place, branch) in branches(schema, field) {
-        if spelled && place.starts_with(&format!("{field}.anyOf[")) {
+    for (field_path, branch) in branches(schema, field) {
+        if spelled && field_path.starts_with(&format!("{field}.anyOf[")) {
             continue;
         }
-        if is_int_or_string(branch, &place) {
+        if is_int_or_string(branch, &field_path) {
             let mut rest = branch.clone();
             rest.as_object_mut().and_then(|map| map.remove("anyOf"));
-            nested(&rest, &place, causes);
+            check_branch(&rest, &field_path, causes);
         } else {
-            nested(branch, &place, causes);
+            check_branch(branch, &field_path, causes);
         }
     }
     if let Some(pattern) = schema.get("pattern").and_then(Value::as_str)
-        && let Err(error) = compiles(pattern)
+        && let Err(error) = validate_schema_pattern(pattern)
     {
         let text = format!("must be a valid regular expression, but isn't: {error}");
         causes.push(StatusCause::invalid(
@@ -107,81 +107,87 @@ fn is_set(branch: &Value, word: &str) -> bool {
     }
 }
 
-fn nested(branch: &Value, field: &str, causes: &mut Vec<StatusCause>) {
+fn check_branch(branch: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     for (word, text) in FORBIDDEN {
         if is_set(branch, word) {
             causes.push(StatusCause::forbidden(format!("{field}.{word}"), text));
         }
     }
     if is_set(branch, "x-kubernetes-validations") {
-        let place = format!("{field}.x-kubernetes-validations");
+        let field_path = format!("{field}.x-kubernetes-validations");
         causes.push(StatusCause::forbidden(
-            place,
+            field_path,
             "must be empty to be structural",
         ));
     }
     check(branch, field, causes);
     if let Some(items) = branch.get("items").filter(|items| items.is_object()) {
-        nested(items, &format!("{field}.items"), causes);
+        check_branch(items, &format!("{field}.items"), causes);
     }
     let properties = branch.get("properties").and_then(Value::as_object);
     for (name, inner) in properties.into_iter().flatten() {
-        let place = format!("{field}.properties[{name}]");
+        let field_path = format!("{field}.properties[{name}]");
         if name == "metadata" {
             causes.push(StatusCause::forbidden(
-                &place,
+                &field_path,
                 "must not be specified in a nested context",
             ));
         }
-        nested(inner, &place, causes);
+        check_branch(inner, &field_path, causes);
     }
 }
 
 /// Checks that fields in a branch are also declared outside of it.
-pub(super) fn complete(
+pub(super) fn check_completeness(
     value: &Value,
     schema: &Value,
     field: &str,
-    place: &str,
+    field_path: &str,
     causes: &mut Vec<StatusCause>,
 ) {
-    for (place, branch) in branches(value, place) {
-        within(branch, schema, field, &place, causes);
+    for (field_path, branch) in branches(value, field_path) {
+        check_declared(branch, schema, field, &field_path, causes);
     }
     if !std::ptr::eq(value, schema) {
         return;
     }
     let properties = schema.get("properties").and_then(Value::as_object);
     for (name, inner) in properties.into_iter().flatten() {
-        let below = format!("{field}.properties[{name}]");
-        complete(inner, inner, &below, &below, causes);
+        let child = format!("{field}.properties[{name}]");
+        check_completeness(inner, inner, &child, &child, causes);
     }
 }
 
-fn within(branch: &Value, schema: &Value, field: &str, place: &str, causes: &mut Vec<StatusCause>) {
-    for (place, inner) in branches(branch, place) {
-        within(inner, schema, field, &place, causes);
+fn check_declared(
+    branch: &Value,
+    schema: &Value,
+    field: &str,
+    field_path: &str,
+    causes: &mut Vec<StatusCause>,
+) {
+    for (field_path, inner) in branches(branch, field_path) {
+        check_declared(inner, schema, field, &field_path, causes);
     }
-    let missing = |below: &str, place: &str| {
+    let missing = |child: &str, field_path: &str| {
         StatusCause::required(
-            below.to_owned(),
-            &format!("because it is defined in {place}"),
+            child.to_owned(),
+            &format!("because it is defined in {field_path}"),
         )
     };
     if let Some(items) = branch.get("items").filter(|items| items.is_object()) {
-        let (below, place) = (format!("{field}.items"), format!("{place}.items"));
+        let (child, field_path) = (format!("{field}.items"), format!("{field_path}.items"));
         match schema.get("items") {
-            Some(schema) => within(items, schema, &below, &place, causes),
-            None => causes.push(missing(&below, &place)),
+            Some(schema) => check_declared(items, schema, &child, &field_path, causes),
+            None => causes.push(missing(&child, &field_path)),
         }
     }
     let properties = branch.get("properties").and_then(Value::as_object);
     for (name, inner) in properties.into_iter().flatten() {
-        let below = format!("{field}.properties[{name}]");
-        let place = format!("{place}.properties[{name}]");
+        let child = format!("{field}.properties[{name}]");
+        let field_path = format!("{field_path}.properties[{name}]");
         match schema.get("properties").and_then(|all| all.get(name)) {
-            Some(schema) => within(inner, schema, &below, &place, causes),
-            None => causes.push(missing(&below, &place)),
+            Some(schema) => check_declared(inner, schema, &child, &field_path, causes),
+            None => causes.push(missing(&child, &field_path)),
         }
     }
 }

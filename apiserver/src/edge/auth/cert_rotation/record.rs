@@ -34,7 +34,7 @@ struct EncryptedRotation {
 
 /// Returns the latest CA rotation, if there has been one. A finished rotation is kept for the
 /// cross-signed certificates that link the old CA to the new one.
-pub(crate) fn read(context: &ApiContext) -> Option<StoredRotation> {
+pub(crate) fn read_rotation(context: &ApiContext) -> Option<StoredRotation> {
     let item = context.store().view().get(&keys::ca_rotation())?;
     let opened = || {
         let sealed: EncryptedRotation = serde_json::from_slice(&item.value).ok()?;
@@ -42,11 +42,11 @@ pub(crate) fn read(context: &ApiContext) -> Option<StoredRotation> {
         let roots = context.engine.vault().roots();
         serde_json::from_slice(&roots.unwrap(&sealed.root, ASSOCIATED_DATA, &bytes)?).ok()
     };
-    let lacking =
+    let missing_key =
         "the server does not have the root key for Secrets that the new CA's key is encrypted with";
     Some(StoredRotation {
         revision: item.mod_revision,
-        content: opened().ok_or_else(|| lacking.to_owned()),
+        content: opened().ok_or_else(|| missing_key.to_owned()),
     })
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn read(context: &ApiContext) -> Option<StoredRotation> {
 ///
 /// # Errors
 /// 409 if it is not, 503 without a quorum.
-pub(crate) async fn write(
+pub(crate) async fn write_rotation(
     context: &ApiContext,
     change: &CaRotation,
     present: Option<u64>,
@@ -101,8 +101,8 @@ pub(crate) fn server_progress(context: &ApiContext) -> BTreeMap<String, CaRotati
     };
     let each = view.prefix(keys::CA_ROTATION_SERVERS);
     each.filter_map(|item| {
-        let standing = serde_json::from_slice(&item.value).ok()?;
-        Some((name(&item.key)?, standing))
+        let progress = serde_json::from_slice(&item.value).ok()?;
+        Some((name(&item.key)?, progress))
     })
     .collect()
 }

@@ -16,8 +16,8 @@ pub(super) const USER_PREFIX: &str = "stoa:agent:";
 
 /// Updates an agent's record from the verified certificate of a request. Issuing a certificate proves too
 /// little: the response may get lost, or the agent's disk may be full.
-pub(crate) async fn record(context: &ApiContext, shown: &CertIdentity) {
-    let Some(name) = authorize::agent_name(&shown.user) else {
+pub(crate) async fn record(context: &ApiContext, certificate: &CertIdentity) {
+    let Some(name) = authorize::agent_name(&certificate.user) else {
         return;
     };
     let trust = context.cas.current();
@@ -27,7 +27,7 @@ pub(crate) async fn record(context: &ApiContext, shown: &CertIdentity) {
     let (key, ca) = (keys::agent_ca(name), trust.issuing.hash());
     let recorded = context.store().view().get(&key);
     let is_recorded = recorded.is_some_and(|item| item.value == ca.as_bytes());
-    let op = match (shown.ca_hash == ca, is_recorded) {
+    let op = match (certificate.ca_hash == ca, is_recorded) {
         (true, false) => TxnOp::Put {
             key,
             value: ca.to_owned().into(),

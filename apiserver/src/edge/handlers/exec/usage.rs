@@ -26,17 +26,21 @@ use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::response;
 
 /// How many agents are queried concurrently.
-const AT_A_TIME: usize = 256;
+const CONCURRENCY: usize = 256;
 
 /// Timeout per agent. A busy agent measures a thousand tasks in less.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum size of an agent's response, enough for a few thousand tasks.
-const RESPONSE_BYTES: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Returns true for the path of the usage endpoint.
-pub(crate) fn serves(place: &ResourcePath) -> bool {
-    (&*place.group, &*place.version, &*place.resource) == (GROUP, VERSION, "usage")
+pub(crate) fn serves(resource_path: &ResourcePath) -> bool {
+    (
+        &*resource_path.group,
+        &*resource_path.version,
+        &*resource_path.resource,
+    ) == (GROUP, VERSION, "usage")
 }
 
 /// Handles a usage request by querying the agents.
@@ -52,41 +56,44 @@ pub(crate) async fn handle(
     let mut agents = agent_proxy::list(context, info, "agents").await?;
     if namespace.is_some() {
         let tasks = agent_proxy::list(context, info, "tasks").await?;
-        let theirs: BTreeSet<&str> = tasks.iter().filter_map(runs_on).collect();
+        let theirs: BTreeSet<&str> = tasks.iter().filter_map(running_agent).collect();
         agents.retain(|agent| {
-            let name = agent_proxy::text(agent, "/metadata/name");
+            let name = agent_proxy::str_at(agent, "/metadata/name");
             name.is_some_and(|name| theirs.contains(name))
         });
     }
     let queries = agents.into_iter().map(|agent| agent_usage(context, agent));
     let all: Vec<AgentUsage> = stream::iter(queries)
-        .buffer_unordered(AT_A_TIME)
+        .buffer_unordered(CONCURRENCY)
         .collect()
         .await;
     let mut agents: Vec<AgentUsage> = match namespace {
         None => all,
-        Some(name) => all.into_iter().filter_map(|one| only(one, name)).collect(),
+        Some(name) => all
+            .into_iter()
+            .filter_map(|one| restrict_to_namespace(one, name))
+            .collect(),
     };
     agents.sort_by(|one, other| one.agent.cmp(&other.agent));
     response::object(200, &UsageList { agents })
 }
 
 /// The agent on which a task runs, if it does.
-fn runs_on(task: &Value) -> Option<&str> {
+fn running_agent(task: &Value) -> Option<&str> {
     let state = TaskState::deserialize(task.pointer("/status/state")?).ok()?;
-    agent_proxy::text(task, "/status/agent").filter(|_| state.is_active())
+    agent_proxy::str_at(task, "/status/agent").filter(|_| state.is_active())
 }
 
 /// Restricts an agent's usage to one namespace. Returns `None` if nothing is left.
-fn only(mut usage: AgentUsage, namespace: &str) -> Option<AgentUsage> {
+fn restrict_to_namespace(mut usage: AgentUsage, namespace: &str) -> Option<AgentUsage> {
     usage.host = ResourceUsageSample::default();
     usage.tasks.retain(|task| task.namespace == namespace);
     (usage.problem.is_some() || !usage.tasks.is_empty()).then_some(usage)
 }
 
 async fn agent_usage(context: &ApiContext, agent: Value) -> AgentUsage {
-    let name = agent_proxy::text(&agent, "/metadata/name").unwrap_or_default();
-    let result = timeout(TIMEOUT, query_agent(context, name, &agent)).await;
+    let name = agent_proxy::str_at(&agent, "/metadata/name").unwrap_or_default();
+    let result = timeout(AGENT_TIMEOUT, query_agent(context, name, &agent)).await;
     let result = result.unwrap_or_else(|_late| Err("it does not respond".to_owned()));
     let usage = result.unwrap_or_else(|problem| AgentUsage {
         problem: Some(problem),
@@ -104,11 +111,11 @@ async fn query_agent(
     agent: &Value,
 ) -> Result<AgentUsage, String> {
     // Do not wait for an agent that is not Ready.
-    let phase = agent_proxy::text(agent, "/status/phase").unwrap_or("Ready");
+    let phase = agent_proxy::str_at(agent, "/status/phase").unwrap_or("Ready");
     if phase != "Ready" {
         return Err(format!("it is {phase}"));
     }
-    let address = agent_proxy::text(agent, "/status/address");
+    let address = agent_proxy::str_at(agent, "/status/address");
     let headers = HeaderMap::new();
     let response = context.agents.get(name, address, ("/v1/usage", &headers));
     let (head, body) = response.await?.into_parts();
@@ -118,7 +125,7 @@ async fn query_agent(
             "it returned status {code}; it may be running an older release"
         ));
     }
-    let body = Limited::new(body, RESPONSE_BYTES).collect().await;
+    let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
     let body = body.map_err(|error| error.to_string())?.to_bytes();
     serde_json::from_slice(&body).map_err(|error| format!("cannot parse its response: {error}"))
 }
@@ -144,15 +151,15 @@ mod tests {
             tasks: vec![task("a"), task("b")],
             ..AgentUsage::default()
         };
-        let seen = only(usage.clone(), "a").unwrap();
+        let seen = restrict_to_namespace(usage.clone(), "a").unwrap();
         assert_eq!(seen.tasks, [task("a")]);
         assert_eq!(seen.host, ResourceUsageSample::default());
-        assert_eq!(only(usage, "c"), None);
+        assert_eq!(restrict_to_namespace(usage, "c"), None);
         let silent = AgentUsage {
             problem: Some("it does not respond".to_owned()),
             ..AgentUsage::default()
         };
-        assert_eq!(only(silent.clone(), "a"), Some(silent));
+        assert_eq!(restrict_to_namespace(silent.clone(), "a"), Some(silent));
     }
 
     #[test]
@@ -165,7 +172,7 @@ mod tests {
             (Value::Null, None),
         ] {
             let task = json!({"status": status});
-            assert_eq!(runs_on(&task), expected, "{task}");
+            assert_eq!(running_agent(&task), expected, "{task}");
         }
     }
 }

@@ -19,17 +19,17 @@ use crate::cluster_counts::{ClusterCounts, CountedKind, CountedObject};
 
 /// The counts are dropped after this long without a scrape. Prometheus scrapes every minute or more
 /// often.
-const IDLE: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long the first scrape waits for the initial count. 100,000 tasks take a fifth of a second.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const INITIAL_COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Delay between two reads of the change history, so that a burst of changes is handled in few
 /// batches.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Backoff before a full recount, after falling behind the history.
-const RETRY: Duration = Duration::from_secs(1);
+const RECOUNT_BACKOFF: Duration = Duration::from_secs(1);
 
 type LabelPairs<const N: usize> = [(&'static str, String); N];
 
@@ -58,7 +58,7 @@ impl ClusterGauges {
         self.scraped.send_replace(true);
         let counted = counts.wait_for(Option::is_some);
         // On a timeout, the other metrics are still worth returning.
-        _ = tokio::time::timeout(TIMEOUT, counted).await;
+        _ = tokio::time::timeout(INITIAL_COUNT_TIMEOUT, counted).await;
     }
 
     /// Registers the metrics if the counts are available.
@@ -102,45 +102,49 @@ impl ClusterGauges {
                     }
                 }
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RECOUNT_BACKOFF).await;
         }
     }
 
     fn apply(&self, changes: &[Arc<KeyChange>]) {
-        let facts: Vec<_> = changes.iter().filter_map(|change| facts(change)).collect();
-        if facts.is_empty() {
+        let updates: Vec<_> = changes
+            .iter()
+            .filter_map(|change| counted_change(change))
+            .collect();
+        if updates.is_empty() {
             return;
         }
         self.counts.send_modify(|counts| {
             let counts = counts.get_or_insert_default();
-            for (old, new) in &facts {
-                counts.change(old.as_ref(), new.as_ref());
+            for (old, new) in &updates {
+                counts.apply_change(old.as_ref(), new.as_ref());
             }
         });
     }
 }
 
-/// Completes once there has been no scrape for `IDLE`.
+/// Completes once there has been no scrape for `IDLE_TIMEOUT`.
 async fn idle(scraped: &mut watch::Receiver<bool>) {
-    while let Ok(Ok(())) = tokio::time::timeout(IDLE, scraped.changed()).await {}
+    while let Ok(Ok(())) = tokio::time::timeout(IDLE_TIMEOUT, scraped.changed()).await {}
 }
 
 /// Counts all objects. Blocks.
 fn count_all(view: &StoreView) -> ClusterCounts {
-    let prefixes = CountedKind::ALL.map(|kind| (kind, keys::resource(GROUP, kind.plural())));
-    let facts = prefixes.iter().flat_map(|(kind, prefix)| {
+    let prefixes = CountedKind::ALL.map(|kind| (kind, keys::resource_prefix(GROUP, kind.plural())));
+    let objects = prefixes.iter().flat_map(|(kind, prefix)| {
         let items = view.prefix(prefix);
-        items.filter_map(move |item| CountedObject::of(*kind, object::text(&item)))
+        items.filter_map(move |item| CountedObject::parse(*kind, object::stored_json(&item)))
     });
-    ClusterCounts::count(facts)
+    ClusterCounts::count(objects)
 }
 
 /// Returns the counted attributes of the object before and after the change, or `None` if its kind
 /// is not counted.
-fn facts(change: &KeyChange) -> Option<(Option<CountedObject>, Option<CountedObject>)> {
-    let kind = CountedKind::of(&keys::parse(&change.key)?)?;
-    let fact = |item: &Option<KvItem>| CountedObject::of(kind, object::text(item.as_ref()?));
-    Some((fact(&change.old), fact(&change.new)))
+fn counted_change(change: &KeyChange) -> Option<(Option<CountedObject>, Option<CountedObject>)> {
+    let kind = CountedKind::from_key(&keys::parse(&change.key)?)?;
+    let parse =
+        |item: &Option<KvItem>| CountedObject::parse(kind, object::stored_json(item.as_ref()?));
+    Some((parse(&change.old), parse(&change.new)))
 }
 
 fn register(metrics: &ClusterCounts, now_s: i64, to: &mut Registry) {
@@ -154,28 +158,28 @@ fn register(metrics: &ClusterCounts, now_s: i64, to: &mut Registry) {
     };
     let phases = metrics.phases().into_iter();
     let phases = phases.map(|(phase, count)| (phase.into_owned(), count));
-    let of = "Agents by phase; every server reports all of them";
-    to.register("stoa_agents", of, gauges("phase", phases.collect()));
-    let of = "Agents that get no tasks because their disk is nearly full";
+    let help = "Agents by phase; every server reports all of them";
+    to.register("stoa_agents", help, gauges("phase", phases.collect()));
+    let help = "Agents that get no tasks because their disk is nearly full";
     let full = ConstGauge::new(metrics.disk_pressure());
-    to.register("stoa_agents_disk_pressure", of, full);
+    to.register("stoa_agents_disk_pressure", help, full);
     let states = metrics.states();
     let states = states.map(|(state, count)| (state.to_string(), count));
-    let of = "Tasks by state; every server reports all of them";
-    to.register("stoa_tasks", of, gauges("state", states.collect()));
+    let help = "Tasks by state; every server reports all of them";
+    to.register("stoa_tasks", help, gauges("state", states.collect()));
     let waiting = metrics.waiting();
     let waiting = waiting.map(|(reason, count)| (reason.to_owned(), count));
-    let of = "Pending tasks, by the main reason they cannot be placed";
+    let help = "Pending tasks, by the main reason they cannot be placed";
     let waiting = gauges("reason", waiting.collect());
-    to.register("stoa_tasks_waiting", of, waiting);
-    let of = "How long the oldest pending task has been waiting";
+    to.register("stoa_tasks_waiting", help, waiting);
+    let help = "How long the oldest pending task has been waiting";
     let longest = ConstGauge::new(metrics.longest_wait_s(now_s));
-    to.register("stoa_tasks_longest_wait_seconds", of, longest);
+    to.register("stoa_tasks_longest_wait_seconds", help, longest);
     let ended = Family::<LabelPairs<2>, Counter>::default();
     for (state, reason, count) in metrics.ended() {
         let labels = [("state", state.to_string()), ("reason", reason.to_owned())];
         ended.get_or_create(&labels).inc_by(count);
     }
-    let of = "Runs that have ended since this server started counting, by state and reason";
-    to.register("stoa_tasks_ended", of, ended);
+    let help = "Runs that have ended since this server started counting, by state and reason";
+    to.register("stoa_tasks_ended", help, ended);
 }

@@ -17,15 +17,15 @@ use crate::edge::transport::request_info::{self, PathTarget};
 
 /// Maximum number of label sets. Users can define any number of resources; those beyond the limit
 /// count as `other`.
-const SETS_MAX: usize = 2_000;
+const LABEL_SETS_MAX: usize = 2_000;
 
 /// Histogram buckets, from the read of a small object up to the request timeout.
-const SECONDS: [f64; 14] = [
+const BUCKETS_S: [f64; 14] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 5.0, 15.0, 60.0,
 ];
 
 /// Resources that are served without a descriptor.
-const OWN: [&str; 6] = [
+const STOA_ENDPOINTS: [&str; 6] = [
     "transactions",
     "join",
     "heartbeats",
@@ -34,8 +34,8 @@ const OWN: [&str; 6] = [
     "usage",
 ];
 
-type ByVerb = [(&'static str, &'static str); 1];
-type ByAll = (
+type VerbLabel = [(&'static str, &'static str); 1];
+type CounterLabels = (
     [(&'static str, Cow<'static, str>); 2],
     [(&'static str, u16); 1],
 );
@@ -60,8 +60,8 @@ impl Default for RequestLabels {
 
 impl RequestLabels {
     /// Derives the labels from a request.
-    pub(crate) fn of(method: &Method, target: &PathTarget, query: &str) -> Self {
-        let PathTarget::Resource(place) = target else {
+    pub(crate) fn from_request(method: &Method, target: &PathTarget, query: &str) -> Self {
+        let PathTarget::Resource(path) = target else {
             let is_read = matches!(*method, Method::GET | Method::HEAD);
             return Self {
                 verb: if is_read { "get" } else { "other" },
@@ -70,7 +70,7 @@ impl RequestLabels {
         };
         let mut pairs = query.split('&');
         let watches = pairs.any(|pair| matches!(pair, "watch" | "watch=true" | "watch=1"));
-        let resource = match (&*place.resource, place.subresource.as_deref()) {
+        let resource = match (&*path.resource, path.subresource.as_deref()) {
             // The most frequent of all requests of a large cluster.
             ("agents", Some("heartbeat")) => Cow::Borrowed("agents/heartbeat"),
             ("agents", Some("metrics")) => Cow::Borrowed("agents/metrics"),
@@ -79,14 +79,14 @@ impl RequestLabels {
             (resource, _) => Cow::Owned(resource.to_owned()),
         };
         Self {
-            verb: request_info::verb(method, place, watches).unwrap_or("other"),
+            verb: request_info::verb(method, path, watches).unwrap_or("other"),
             resource,
         }
     }
 
     fn is_known(&self, resources: &Resources) -> bool {
         matches!(self.resource, Cow::Borrowed(_))
-            || OWN.contains(&&*self.resource)
+            || STOA_ENDPOINTS.contains(&&*self.resource)
             || resources.iter().any(|one| one.plural == self.resource)
     }
 }
@@ -94,18 +94,18 @@ impl RequestLabels {
 /// The request counters and latency histograms. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestMetrics {
-    total: Family<ByAll, Counter>,
+    total: Family<CounterLabels, Counter>,
     /// How many sets of labels there are.
-    sets: Arc<AtomicUsize>,
-    took: Family<ByVerb, Histogram, fn() -> Histogram>,
+    label_sets: Arc<AtomicUsize>,
+    latency: Family<VerbLabel, Histogram, fn() -> Histogram>,
 }
 
 impl Default for RequestMetrics {
     fn default() -> Self {
         Self {
             total: Family::default(),
-            sets: Arc::default(),
-            took: Family::new_with_constructor(|| Histogram::new(SECONDS)),
+            label_sets: Arc::default(),
+            latency: Family::new_with_constructor(|| Histogram::new(BUCKETS_S)),
         }
     }
 }
@@ -115,27 +115,27 @@ impl RequestMetrics {
     /// path that names no known resource gets no label of its own.
     pub(crate) fn observe(
         &self,
-        aim: &RequestLabels,
+        request_labels: &RequestLabels,
         code: StatusCode,
-        took: Duration,
+        duration: Duration,
         resources: impl FnOnce() -> Arc<Resources>,
     ) {
-        let verb = aim.verb;
-        self.took
+        let verb = request_labels.verb;
+        self.latency
             .get_or_create(&[("verb", verb)])
-            .observe(took.as_secs_f64());
-        let labels = |resource: Cow<'static, str>| -> ByAll {
+            .observe(duration.as_secs_f64());
+        let labels = |resource: Cow<'static, str>| -> CounterLabels {
             let texts = [("verb", Cow::Borrowed(verb)), ("resource", resource)];
             (texts, [("code", code.as_u16())])
         };
-        let exact = labels(aim.resource.clone());
+        let exact = labels(request_labels.resource.clone());
         if let Some(count) = self.total.get(&exact) {
             count.inc();
             return;
         }
-        let has_capacity = self.sets.load(Relaxed) < SETS_MAX;
-        let admitted = if has_capacity && aim.is_known(&resources()) {
-            self.sets.fetch_add(1, Relaxed);
+        let has_capacity = self.label_sets.load(Relaxed) < LABEL_SETS_MAX;
+        let admitted = if has_capacity && request_labels.is_known(&resources()) {
+            self.label_sets.fetch_add(1, Relaxed);
             exact
         } else {
             labels(Cow::Borrowed("other"))
@@ -144,10 +144,10 @@ impl RequestMetrics {
     }
 
     pub(super) fn register(&self, to: &mut Registry) {
-        let of = "Requests handled, by verb, resource and status code";
-        to.register("stoa_requests", of, self.total.clone());
-        let of = "Time from the arrival of a request to the start of its response";
-        to.register("stoa_request_seconds", of, self.took.clone());
+        let help = "Requests handled, by verb, resource and status code";
+        to.register("stoa_requests", help, self.total.clone());
+        let help = "Time from the arrival of a request to the start of its response";
+        to.register("stoa_request_seconds", help, self.latency.clone());
     }
 }
 
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn aims() {
+    fn labels_of_requests() {
         let tasks = "/apis/stoa.dev/v1/namespaces/default/tasks";
         let one = "/apis/stoa.dev/v1/namespaces/default/tasks/x";
         let log = "/apis/stoa.dev/v1/namespaces/default/tasks/x/log";
@@ -180,9 +180,10 @@ mod tests {
                 "agents/heartbeat",
             ),
         ] {
-            let aim = RequestLabels::of(&method, &request_info::target(path), query);
+            let request_labels =
+                RequestLabels::from_request(&method, &request_info::target(path), query);
             assert_eq!(
-                (aim.verb, &*aim.resource),
+                (request_labels.verb, &*request_labels.resource),
                 (verb, resource),
                 "{method} {path}"
             );
@@ -199,8 +200,9 @@ mod tests {
             ("/api/v1/garbage-1", StatusCode::NOT_FOUND),
             ("/api/v1/garbage-2", StatusCode::NOT_FOUND),
         ] {
-            let aim = RequestLabels::of(&Method::GET, &request_info::target(path), "");
-            requests.observe(&aim, code, Duration::from_micros(300), none);
+            let request_labels =
+                RequestLabels::from_request(&Method::GET, &request_info::target(path), "");
+            requests.observe(&request_labels, code, Duration::from_micros(300), none);
         }
         let mut registry = Registry::default();
         requests.register(&mut registry);

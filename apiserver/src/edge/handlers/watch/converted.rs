@@ -22,7 +22,7 @@ use crate::hub::WatchEventType;
 /// Converts the stored objects in a watch's lines.
 pub(super) struct WatchConverter {
     pub(super) engine: ApiEngine,
-    pub(super) lines: WatchEncoder,
+    pub(super) encoder: WatchEncoder,
 }
 
 /// A parsed line of the underlying watch.
@@ -36,22 +36,22 @@ enum WatchLine {
 impl WatchConverter {
     /// The body of the watch.
     pub(super) fn body(self, watch: WatchBody) -> Body {
-        let pieces = Box::pin(BodyStream::new(watch));
-        let made = stream::unfold(Some((self, pieces)), |state| async move {
-            let (mut converter, mut pieces) = state?;
-            let piece = next(&mut pieces).await?;
-            match converter.piece(&piece).await {
-                Ok(made) => Some((made, Some((converter, pieces)))),
+        let chunks = Box::pin(BodyStream::new(watch));
+        let made = stream::unfold(Some((self, chunks)), |state| async move {
+            let (mut converter, mut chunks) = state?;
+            let chunk = next_chunk(&mut chunks).await?;
+            match converter.chunk(&chunk).await {
+                Ok(made) => Some((made, Some((converter, chunks)))),
                 Err(failure) => Some((encoder::error(&failure), None)),
             }
         });
         // A chunk may contain no event for this watch.
-        let made = made.filter(|piece| future::ready(!piece.is_empty()));
+        let made = made.filter(|chunk| future::ready(!chunk.is_empty()));
         Body::from_stream(made.map(Ok::<_, Infallible>))
     }
 
-    async fn piece(&mut self, piece: &[u8]) -> Result<Bytes, StatusError> {
-        let lines: Vec<WatchLine> = piece
+    async fn chunk(&mut self, chunk: &[u8]) -> Result<Bytes, StatusError> {
+        let lines: Vec<WatchLine> = chunk
             .split_inclusive(|byte| *byte == b'\n')
             .map(parse)
             .collect();
@@ -62,7 +62,7 @@ impl WatchConverter {
         let items = items.collect();
         let mut shown = self
             .engine
-            .convert_items(&self.lines.resource, items)
+            .convert_items(&self.encoder.resource, items)
             .await?
             .into_iter();
         let mut out = BytesMut::new();
@@ -71,11 +71,11 @@ impl WatchConverter {
                 WatchLine::Event(kind, _) => {
                     let item = shown.next();
                     let item = item.ok_or_else(|| StatusError::internal("an object was lost"))?;
-                    out.put(self.lines.encode(kind, &item));
+                    out.put(self.encoder.encode(kind, &item));
                 }
                 WatchLine::Bookmark(metadata) => {
                     let ends_initial = metadata.get("annotations").is_some();
-                    out.put(self.lines.bookmark(revision(&metadata), ends_initial));
+                    out.put(self.encoder.bookmark(revision(&metadata), ends_initial));
                 }
                 WatchLine::Other(line) => out.put(line),
             }
@@ -84,10 +84,10 @@ impl WatchConverter {
     }
 }
 
-async fn next(pieces: &mut Pin<Box<BodyStream<WatchBody>>>) -> Option<Bytes> {
-    while let Some(frame) = pieces.next().await {
+async fn next_chunk(chunks: &mut Pin<Box<BodyStream<WatchBody>>>) -> Option<Bytes> {
+    while let Some(frame) = chunks.next().await {
         match frame.map(http_body::Frame::into_data) {
-            Ok(Ok(piece)) => return Some(piece),
+            Ok(Ok(chunk)) => return Some(chunk),
             // A watch has no trailers, and its body never fails.
             Ok(Err(_)) => {}
             Err(never) => match never {},

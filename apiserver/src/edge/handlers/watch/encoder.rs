@@ -30,9 +30,9 @@ pub(super) enum WatchInput {
 /// Encodes the events of one watch.
 pub(super) struct WatchEncoder {
     pub(super) resource: Arc<ResourceDescriptor>,
-    shape: Representation,
+    representation: Representation,
     include: IncludeObject,
-    given: WatchInput,
+    input: WatchInput,
     /// True until the first Table is sent, which contains the columns.
     first: bool,
 }
@@ -40,15 +40,15 @@ pub(super) struct WatchEncoder {
 impl WatchEncoder {
     pub(super) fn new(
         resource: Arc<ResourceDescriptor>,
-        shape: Representation,
+        representation: Representation,
         include: IncludeObject,
-        given: WatchInput,
+        input: WatchInput,
     ) -> Self {
         Self {
             resource,
-            shape,
+            representation,
             include,
-            given,
+            input,
             first: true,
         }
     }
@@ -56,7 +56,10 @@ impl WatchEncoder {
     /// The line for an event. Watches share it where possible.
     pub(super) fn event(&mut self, event: &Event, kind: WatchEventType) -> Bytes {
         match event.item(kind) {
-            Some(item) if self.shape == Representation::Full && self.shows(kind, item) => {
+            Some(item)
+                if self.representation == Representation::Full
+                    && self.can_send_as_stored(kind, item) =>
+            {
                 event.frame(kind)
             }
             Some(item) => self.encode(kind, item),
@@ -66,14 +69,16 @@ impl WatchEncoder {
 
     /// The line for a stored object.
     pub(super) fn encode(&mut self, kind: WatchEventType, item: &KvItem) -> Bytes {
-        let form = match self.resource.crd_versions.is_none() || self.shows(kind, item) {
+        let form = match self.resource.crd_versions.is_none() || self.can_send_as_stored(kind, item)
+        {
             true => ResponseObject::Stored(item.clone()),
-            false => {
-                ResponseObject::Stored(self.resource.item(item, &self.resource.completed(item)))
-            }
+            false => ResponseObject::Stored(
+                self.resource
+                    .item_with_value(item, &self.resource.decode_normalized(item)),
+            ),
         };
-        match self.shape {
-            Representation::Full if self.given == WatchInput::Raw => {
+        match self.representation {
+            Representation::Full if self.input == WatchInput::Raw => {
                 frame(kind.as_str(), |out| object::append_to(out, item))
             }
             Representation::Full | Representation::Discovery => frame(kind.as_str(), |out| {
@@ -93,12 +98,12 @@ impl WatchEncoder {
 
     /// Returns true if the object can be sent as stored. A deleted object's last revision is that
     /// of its deletion; it was last written earlier, at the earliest when it was created.
-    fn shows(&self, kind: WatchEventType, item: &KvItem) -> bool {
+    fn can_send_as_stored(&self, kind: WatchEventType, item: &KvItem) -> bool {
         let written = match kind {
             WatchEventType::Added | WatchEventType::Modified => item.mod_revision,
             WatchEventType::Deleted => item.create_revision,
         };
-        match self.given {
+        match self.input {
             WatchInput::Raw | WatchInput::Converted => true,
             WatchInput::Stored => self.resource.can_serve_unchanged(item, written),
         }
@@ -106,7 +111,7 @@ impl WatchEncoder {
 
     /// The bookmark for a revision.
     pub(super) fn bookmark(&self, revision: Revision, ends_initial: bool) -> Bytes {
-        let (kind, version) = match self.shape {
+        let (kind, version) = match self.representation {
             Representation::Table => ("Table".to_owned(), "meta.k8s.io/v1".to_owned()),
             Representation::Partial => (
                 "PartialObjectMetadata".to_owned(),
@@ -123,7 +128,7 @@ impl WatchEncoder {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         let mut object = json!({"kind": kind, "apiVersion": version, "metadata": metadata});
-        if self.shape == Representation::Table {
+        if self.representation == Representation::Table {
             object["rows"] = json!([]);
         }
         frame("BOOKMARK", |out| order::append(out, &object))

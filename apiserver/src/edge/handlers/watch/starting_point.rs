@@ -15,7 +15,7 @@ use crate::hub::{Event, HubSubscription, WatchFilter, WatchHub};
 use crate::vault::Vault;
 
 /// How long a watch waits for a future revision, as in Kubernetes.
-const TOO_NEW: Duration = Duration::from_secs(3);
+const FUTURE_REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Where the client wants a watch to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) enum WatchFrom {
 
 /// A watch that has started.
 pub(super) struct StartedWatch {
-    pub(super) joined: HubSubscription,
+    pub(super) subscription: HubSubscription,
     /// Everything up to this revision is in the initial state or does not match the watch.
     pub(super) sent: Revision,
     pub(super) start: InitialEvents,
@@ -78,10 +78,10 @@ pub(super) fn parse(params: &Params) -> Result<WatchFrom, StatusError> {
 }
 
 /// Subscribes to the hub and collects the earlier changes.
-pub(super) async fn begin(
+pub(super) async fn start(
     engine: ApiEngine,
     hub: WatchHub,
-    (resource, interest): (Arc<ResourceDescriptor>, WatchFilter),
+    (resource, filter): (Arc<ResourceDescriptor>, WatchFilter),
     from: WatchFrom,
 ) -> Result<StartedWatch, StatusError> {
     let store = engine.store();
@@ -89,46 +89,52 @@ pub(super) async fn begin(
         WatchFrom::State(requested) => {
             match requested {
                 None => _ = store.barrier().await?,
-                Some(at_least) => reach(store, at_least).await?,
+                Some(at_least) => wait_for_revision(store, at_least).await?,
             }
-            let joined = hub.subscribe(interest, None);
+            let subscription = hub.subscribe(filter, None);
             // Taken after subscribing, so that no change is lost between the view and the queue.
             let view = store.view();
             let WatchFilter {
                 namespace,
                 selector,
                 ..
-            } = joined.interest();
-            let place = (&*resource, namespace.as_deref());
-            let among = engine.candidates(&view, place, selector);
+            } = subscription.filter();
+            let collection = (&*resource, namespace.as_deref());
+            let candidates = engine.candidates(&view, collection, selector);
             Ok(StartedWatch {
-                joined,
+                subscription,
                 sent: view.revision(),
-                start: InitialEvents::State(view, among.map(Arc::from)),
+                start: InitialEvents::State(view, candidates.map(Arc::from)),
             })
         }
         WatchFrom::Now => {
             store.barrier().await?;
-            let joined = hub.subscribe(interest, None);
-            let sent = joined.at.max(store.view().revision());
+            let subscription = hub.subscribe(filter, None);
+            let sent = subscription.at.max(store.view().revision());
             let start = InitialEvents::Live(VecDeque::new());
             Ok(StartedWatch {
-                joined,
+                subscription,
                 sent,
                 start,
             })
         }
         WatchFrom::After(revision) => {
             // No replica has this revision yet. The watch waits for it and skips earlier changes.
-            let mut joined = hub.subscribe(interest, Some(revision));
-            let replay = match joined.replay.take() {
+            let mut subscription = hub.subscribe(filter, Some(revision));
+            let replay = match subscription.replay.take() {
                 Some(replay) => replay,
                 None => {
-                    history((store, hub.vault()), joined.interest(), revision, joined.at).await?
+                    history(
+                        (store, hub.vault()),
+                        subscription.filter(),
+                        revision,
+                        subscription.at,
+                    )
+                    .await?
                 }
             };
             Ok(StartedWatch {
-                joined,
+                subscription,
                 sent: revision,
                 start: InitialEvents::Live(replay),
             })
@@ -136,8 +142,8 @@ pub(super) async fn begin(
     }
 }
 
-async fn reach(store: &ReplicatedStore, at_least: Revision) -> Result<(), StatusError> {
-    match store.wait_revision(at_least, TOO_NEW).await {
+async fn wait_for_revision(store: &ReplicatedStore, at_least: Revision) -> Result<(), StatusError> {
+    match store.wait_revision(at_least, FUTURE_REVISION_TIMEOUT).await {
         Ok(_) => Ok(()),
         Err(too_new) => Err(StatusError::timeout_too_new(at_least, too_new.current)),
     }
@@ -146,7 +152,7 @@ async fn reach(store: &ReplicatedStore, at_least: Revision) -> Result<(), Status
 /// Returns the changes in `(after, until]` that match this watch, from the store's history.
 async fn history(
     (store, vault): (&ReplicatedStore, &Vault),
-    interest: &WatchFilter,
+    filter: &WatchFilter,
     after: Revision,
     until: Revision,
 ) -> Result<VecDeque<Arc<Event>>, StatusError> {
@@ -160,8 +166,8 @@ async fn history(
     while reached < until {
         for change in cursor.next().await.map_err(expired)? {
             reached = change.revision;
-            let event = Event::new(vault.opened(change));
-            if reached <= until && interest.covers(&event) {
+            let event = Event::new(vault.open_change(change));
+            if reached <= until && filter.covers(&event) {
                 found.push_back(Arc::new(event));
             }
         }
@@ -182,7 +188,7 @@ mod tests {
     use objects::selector::Selector;
 
     /// 300 tasks of 100 agents.
-    async fn tasks(rig: &EngineFixture) {
+    async fn tasks(fixture: &EngineFixture) {
         let put = |n: usize| {
             let name = format!("t{n:03}");
             let task = json!({
@@ -200,11 +206,11 @@ mod tests {
             guards: Vec::new(),
             ops: (0..300).map(put).collect(),
         };
-        rig.engine.store().txn(txn).await.unwrap();
+        fixture.engine.store().txn(txn).await.unwrap();
     }
 
     #[tokio::test]
-    async fn the_state_is_looked_for_where_it_can_be() {
+    async fn initial_state_uses_the_index_candidates() {
         let rig = EngineFixture::start().await;
         tasks(&rig).await;
         let engine = &rig.engine;
@@ -234,15 +240,15 @@ mod tests {
             ("", "spec.agent!=a7", None, None),
             ("x=y", "", None, None),
         ] {
-            let interest = WatchFilter {
+            let filter = WatchFilter {
                 group: "stoa.dev".into(),
                 plural: "tasks".into(),
                 namespace: namespace.map(str::to_owned),
                 selector: Selector::parse(labels, fields, &resource).unwrap(),
             };
             let (hub, _feeder) = WatchHub::new(engine.store().clone(), Arc::clone(engine.vault()));
-            let what = (Arc::clone(&resource), interest);
-            let begun = begin(engine.clone(), hub, what, WatchFrom::State(None))
+            let what = (Arc::clone(&resource), filter);
+            let begun = start(engine.clone(), hub, what, WatchFrom::State(None))
                 .await
                 .unwrap();
             let InitialEvents::State(view, among) = begun.start else {
@@ -258,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn beginnings() {
+    fn start_parameters() {
         for (query, expected) in [
             ("", Ok(WatchFrom::State(None))),
             ("resourceVersion=0", Ok(WatchFrom::State(Some(0)))),

@@ -27,31 +27,31 @@ use crate::scope::ReadScope;
 
 /// The time between bookmarks. It is much shorter than the kept history, so that an idle watcher's
 /// revision never expires.
-const BOOKMARK: Duration = Duration::from_secs(60);
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long before the deadline the last bookmark is sent.
-const LAST_BOOKMARK: Duration = Duration::from_secs(2);
+const LAST_BOOKMARK_MARGIN: Duration = Duration::from_secs(2);
 
 /// Bytes per chunk.
-const PIECE: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// How many objects are processed before yielding to other tasks.
 const BATCH: usize = 256;
 
 /// An empty queue keeps capacity for this many events.
-const KEPT: usize = 16;
+const IDLE_QUEUE_CAPACITY: usize = 16;
 
 pub(super) enum WatchPhase {
-    Begin(BoxFuture<'static, Result<StartedWatch, StatusError>>),
+    Starting(BoxFuture<'static, Result<StartedWatch, StatusError>>),
     State {
-        joined: HubSubscription,
+        subscription: HubSubscription,
         view: StoreView,
         /// Only the objects with these keys can match.
-        among: Option<Arc<[Bytes]>>,
+        candidates: Option<Arc<[Bytes]>>,
         last: Option<Bytes>,
     },
     Live {
-        joined: HubSubscription,
+        subscription: HubSubscription,
         pending: VecDeque<Arc<Event>>,
     },
     End,
@@ -62,17 +62,17 @@ pub(super) struct WatchBody {
     pub(super) hub: WatchHub,
     /// Every object sent must be within this scope, however it was found.
     pub(super) scope: ReadScope,
-    pub(super) lines: WatchEncoder,
+    pub(super) encoder: WatchEncoder,
     pub(super) bookmarks: bool,
     /// True if the client expects a bookmark at the end of the initial state.
-    pub(super) marks_initial: bool,
+    pub(super) bookmarks_initial_end: bool,
     pub(super) phase: WatchPhase,
     /// All events up to this revision have been sent or do not match this watch.
-    pub(super) sent: Revision,
+    pub(super) sent_revision: Revision,
     pub(super) next_bookmark: Instant,
     pub(super) deadline: Instant,
     /// Fires at the next bookmark or at the end.
-    pub(super) alarm: Option<Pin<Box<Sleep>>>,
+    pub(super) timer: Option<Pin<Box<Sleep>>>,
     #[expect(dead_code, reason = "held until the watch ends")]
     pub(super) permit: RequestPermit,
 }
@@ -85,13 +85,13 @@ impl Body for WatchBody {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        match self.get_mut().poll_piece(cx) {
+        match self.get_mut().poll_chunk(cx) {
             // Many events may not match this watch, so yield to other tasks in between.
-            Poll::Ready(Some(piece)) if piece.is_empty() => {
+            Poll::Ready(Some(chunk)) if chunk.is_empty() => {
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
-            Poll::Ready(Some(piece)) => Poll::Ready(Some(Ok(Frame::data(piece)))),
+            Poll::Ready(Some(chunk)) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
             Poll::Ready(None) => Poll::Ready(None),
             Poll::Pending => Poll::Pending,
         }
@@ -100,11 +100,11 @@ impl Body for WatchBody {
 
 impl WatchBody {
     /// Returns the next chunk of the body, which may be empty, or `None` when the watch is over.
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         match mem::replace(&mut self.phase, WatchPhase::End) {
-            WatchPhase::Begin(mut future) => match future.as_mut().poll(cx) {
+            WatchPhase::Starting(mut future) => match future.as_mut().poll(cx) {
                 Poll::Pending => {
-                    self.phase = WatchPhase::Begin(future);
+                    self.phase = WatchPhase::Starting(future);
                     Poll::Pending
                 }
                 Poll::Ready(Ok(begun)) => {
@@ -114,208 +114,230 @@ impl WatchBody {
                 Poll::Ready(Err(failure)) => Poll::Ready(Some(encoder::error(&failure))),
             },
             WatchPhase::State {
-                joined,
+                subscription,
                 view,
-                among,
+                candidates,
                 last,
-            } => Poll::Ready(Some(self.state(joined, (view, among), last))),
-            WatchPhase::Live { joined, pending } => self.poll_live(joined, pending, cx),
+            } => Poll::Ready(Some(self.initial_state_chunk(
+                subscription,
+                (view, candidates),
+                last,
+            ))),
+            WatchPhase::Live {
+                subscription,
+                pending,
+            } => self.poll_live(subscription, pending, cx),
             WatchPhase::End => Poll::Ready(None),
         }
     }
 
-    // Begin → State | Live
+    // Starting → State | Live
     fn enter(&mut self, begun: StartedWatch) {
         let StartedWatch {
-            joined,
+            subscription,
             sent,
             start,
         } = begun;
-        self.sent = sent;
+        self.sent_revision = sent;
         self.phase = match start {
-            InitialEvents::State(view, among) => WatchPhase::State {
-                joined,
+            InitialEvents::State(view, candidates) => WatchPhase::State {
+                subscription,
                 view,
-                among,
+                candidates,
                 last: None,
             },
-            InitialEvents::Live(pending) => WatchPhase::Live { joined, pending },
+            InitialEvents::Live(pending) => WatchPhase::Live {
+                subscription,
+                pending,
+            },
         };
     }
 
     // State → State | Live
-    fn state(
+    fn initial_state_chunk(
         &mut self,
-        joined: HubSubscription,
-        (view, among): (StoreView, Option<Arc<[Bytes]>>),
+        subscription: HubSubscription,
+        (view, candidates): (StoreView, Option<Arc<[Bytes]>>),
         mut last: Option<Bytes>,
     ) -> Bytes {
-        let interest = joined.interest();
-        let prefix = keys::list(&self.lines.resource, interest.namespace.as_deref());
+        let filter = subscription.filter();
+        let prefix = keys::list_prefix(&self.encoder.resource, filter.namespace.as_deref());
         let after = last.clone();
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         let mut seen = 0;
-        for item in rest(&view, (&prefix, among.as_deref()), after.as_ref()) {
+        for item in items_after(&view, (&prefix, candidates.as_deref()), after.as_ref()) {
             let item = self.hub.vault().open(item);
             seen += 1;
-            if self.scope.contains(&item.key) && selects(interest, &item) {
-                piece.extend_from_slice(&self.lines.encode(WatchEventType::Added, &item));
+            if self.scope.contains(&item.key) && selects(filter, &item) {
+                chunk.extend_from_slice(&self.encoder.encode(WatchEventType::Added, &item));
             }
             last = Some(item.key);
-            if seen == BATCH || piece.len() > PIECE {
+            if seen == BATCH || chunk.len() > CHUNK_BYTES {
                 self.phase = WatchPhase::State {
                     view: view.clone(),
-                    among: among.clone(),
-                    joined,
+                    candidates: candidates.clone(),
+                    subscription,
                     last,
                 };
-                return piece.into();
+                return chunk.into();
             }
         }
-        if self.marks_initial {
-            piece.extend_from_slice(&self.lines.bookmark(self.sent, true));
+        if self.bookmarks_initial_end {
+            chunk.extend_from_slice(&self.encoder.bookmark(self.sent_revision, true));
         }
         let pending = VecDeque::new();
-        self.phase = WatchPhase::Live { joined, pending };
-        piece.into()
+        self.phase = WatchPhase::Live {
+            subscription,
+            pending,
+        };
+        chunk.into()
     }
 
     // Live → Live | End
     fn poll_live(
         &mut self,
-        mut joined: HubSubscription,
+        mut subscription: HubSubscription,
         mut pending: VecDeque<Arc<Event>>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Bytes>> {
-        if self.poll_alarm(cx).is_ready() {
+        if self.poll_timer(cx).is_ready() {
             let now = Instant::now();
             if now >= self.deadline {
                 return Poll::Ready(None);
             }
             self.schedule_bookmark(now);
-            self.alarm = None;
-            let piece = self.progress(&mut joined, &mut pending);
-            self.phase = WatchPhase::Live { joined, pending };
-            return Poll::Ready(Some(piece));
+            self.timer = None;
+            let chunk = self.bookmark_chunk(&mut subscription, &mut pending);
+            self.phase = WatchPhase::Live {
+                subscription,
+                pending,
+            };
+            return Poll::Ready(Some(chunk));
         }
         if pending.is_empty() {
-            match joined.poll_take(cx, &mut pending) {
+            match subscription.poll_take(cx, &mut pending) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(WatchCloseReason::Resume)) => return Poll::Ready(None),
                 Poll::Ready(Err(WatchCloseReason::Expired)) => {
                     let current = self.store.view().revision();
-                    let failure = StatusError::expired(self.sent, current);
+                    let failure = StatusError::expired(self.sent_revision, current);
                     return Poll::Ready(Some(encoder::error(&failure)));
                 }
                 Poll::Pending => {
-                    self.phase = WatchPhase::Live { joined, pending };
+                    self.phase = WatchPhase::Live {
+                        subscription,
+                        pending,
+                    };
                     return Poll::Pending;
                 }
             }
         }
-        let piece = self.piece(joined.interest(), &mut pending);
-        self.phase = WatchPhase::Live { joined, pending };
-        Poll::Ready(Some(piece))
+        let chunk = self.chunk(subscription.filter(), &mut pending);
+        self.phase = WatchPhase::Live {
+            subscription,
+            pending,
+        };
+        Poll::Ready(Some(chunk))
     }
 
-    fn poll_alarm(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let wake = if self.bookmarks {
             self.deadline.min(self.next_bookmark)
         } else {
             self.deadline
         };
-        let alarm = self
-            .alarm
+        let timer = self
+            .timer
             .get_or_insert_with(|| Box::pin(tokio::time::sleep_until(wake)));
-        alarm.as_mut().poll(cx)
+        timer.as_mut().poll(cx)
     }
 
     /// Encodes as many pending events as fit in one chunk. If there is only one, its line is shared
     /// with other watchers, not copied.
-    fn piece(&mut self, interest: &WatchFilter, pending: &mut VecDeque<Arc<Event>>) -> Bytes {
+    fn chunk(&mut self, filter: &WatchFilter, pending: &mut VecDeque<Arc<Event>>) -> Bytes {
         let mut first = Bytes::new();
         let mut more = Vec::new();
-        while more.len() < PIECE
+        while more.len() < CHUNK_BYTES
             && let Some(event) = pending.pop_front()
         {
-            let line = self.line(interest, &event);
+            let line = self.line(filter, &event);
             if first.is_empty() {
                 first = line;
                 continue;
             }
             if more.is_empty() && !line.is_empty() {
                 let all = (line.len() + 64) * (pending.len() + 1) + first.len();
-                more.reserve(all.min(PIECE + first.len() + line.len()));
+                more.reserve(all.min(CHUNK_BYTES + first.len() + line.len()));
                 more.extend_from_slice(&first);
             }
             more.extend_from_slice(&line);
         }
         if pending.is_empty() {
-            pending.shrink_to(KEPT);
+            pending.shrink_to(IDLE_QUEUE_CAPACITY);
         }
         if more.is_empty() { first } else { more.into() }
     }
 
     /// Encodes the pending events, followed by a bookmark.
-    fn progress(
+    fn bookmark_chunk(
         &mut self,
-        joined: &mut HubSubscription,
+        subscription: &mut HubSubscription,
         pending: &mut VecDeque<Arc<Event>>,
     ) -> Bytes {
         // Read before the queue: all events up to this revision are queued by now, or do not match
         // this watch.
-        let reached = self.hub.progress();
-        joined.take(pending);
-        let mut piece = Vec::new();
+        let reached = self.hub.dispatched_revision();
+        subscription.take(pending);
+        let mut chunk = Vec::new();
         while !pending.is_empty() {
-            piece.extend_from_slice(&self.piece(joined.interest(), pending));
+            chunk.extend_from_slice(&self.chunk(subscription.filter(), pending));
         }
-        self.sent = self.sent.max(reached);
-        piece.extend_from_slice(&self.lines.bookmark(self.sent, false));
-        piece.into()
+        self.sent_revision = self.sent_revision.max(reached);
+        chunk.extend_from_slice(&self.encoder.bookmark(self.sent_revision, false));
+        chunk.into()
     }
 
     /// Sets the time of the next bookmark, with some jitter, so that a thousand watches do not wake
     /// at once.
     pub(super) fn schedule_bookmark(&mut self, now: Instant) {
         let spread = Duration::from_millis(u64::try_from(ambient::seed() % 5_000).unwrap_or(0));
-        let usual = now + BOOKMARK - spread;
+        let usual = now + BOOKMARK_INTERVAL - spread;
         let last = self
             .deadline
-            .checked_sub(LAST_BOOKMARK)
+            .checked_sub(LAST_BOOKMARK_MARGIN)
             .filter(|&last| last > now);
         self.next_bookmark = last.map_or(usual, |last| usual.min(last));
     }
 
     /// Returns the line for an event; empty if it does not match this watch.
-    fn line(&mut self, interest: &WatchFilter, event: &Event) -> Bytes {
-        if event.revision() <= self.sent {
+    fn line(&mut self, filter: &WatchFilter, event: &Event) -> Bytes {
+        if event.revision() <= self.sent_revision {
             return Bytes::new();
         }
-        self.sent = event.revision();
+        self.sent_revision = event.revision();
         if !self.scope.contains(event.key()) {
             return Bytes::new();
         }
-        let kind = event.kind_for(&interest.selector);
-        kind.map_or_else(Bytes::new, |kind| self.lines.event(event, kind))
+        let kind = event.kind_for(&filter.selector);
+        kind.map_or_else(Bytes::new, |kind| self.encoder.event(event, kind))
     }
 }
 
 /// The objects of a view after a key: all with a prefix, or only those with certain keys.
-fn rest<'a>(
+fn items_after<'a>(
     view: &'a StoreView,
-    (prefix, among): (&'a Bytes, Option<&'a [Bytes]>),
+    (prefix, candidates): (&'a Bytes, Option<&'a [Bytes]>),
     after: Option<&'a Bytes>,
 ) -> impl Iterator<Item = KvItem> + use<'a> {
     let start = match after {
         Some(key) => Bound::Excluded(&key[..]),
         None => Bound::Included(&prefix[..]),
     };
-    let all = among.is_none().then(|| {
+    let all = candidates.is_none().then(|| {
         let items = view.range(start, Bound::Unbounded);
         items.take_while(|item| item.key.starts_with(prefix))
     });
-    let some = among.map(|keys| {
+    let some = candidates.map(|keys| {
         let first = after.map_or(0, |after| keys.partition_point(|key| key <= after));
         keys[first..].iter().filter_map(|key| view.get(key))
     });
@@ -323,8 +345,8 @@ fn rest<'a>(
     all.chain(some)
 }
 
-fn selects(interest: &WatchFilter, item: &KvItem) -> bool {
-    let selector = &interest.selector;
+fn selects(filter: &WatchFilter, item: &KvItem) -> bool {
+    let selector = &filter.selector;
     selector.is_everything()
-        || selector.may_match(object::text(item)) && selector.matches(&object::decode(item))
+        || selector.may_match(object::stored_json(item)) && selector.matches(&object::decode(item))
 }

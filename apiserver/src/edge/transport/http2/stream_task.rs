@@ -21,16 +21,16 @@ use super::wakers::StreamWaker;
 use crate::ambient;
 
 /// How many bytes one stream sends before it yields to the others.
-const SHARE: usize = 64 << 10;
+const YIELD_BYTES: usize = 64 << 10;
 
 /// The state of a stream.
 pub(super) struct StreamTask {
     pub(super) stream: u32,
     pub(super) waker: Arc<StreamWaker>,
     pub(super) upload: Option<Upload>,
-    pub(super) work: StreamPhase,
+    pub(super) phase: StreamPhase,
     /// When the peer stopped reading the available data.
-    pub(super) stuck: Option<Instant>,
+    pub(super) stalled_since: Option<Instant>,
 }
 
 pub(super) enum StreamPhase {
@@ -38,7 +38,7 @@ pub(super) enum StreamPhase {
     Sending {
         body: Body,
         /// The unsent part of the body, and whether it is the last.
-        piece: Bytes,
+        chunk: Bytes,
         is_last: bool,
     },
     /// The response has been sent; the request may still be arriving.
@@ -72,31 +72,31 @@ impl StreamTask {
 
     /// Returns true if, for `limit`, the peer has neither read the available data nor finished a
     /// request whose response is already sent. Other streams of the connection may be active.
-    pub(super) fn is_stuck(
+    pub(super) fn is_stalled(
         &mut self,
         session: &Http2Session,
         now: Instant,
         limit: Duration,
     ) -> bool {
-        let waits = match &self.work {
+        let waits = match &self.phase {
             StreamPhase::Handling(_) => false,
-            StreamPhase::Sending { piece, .. } => {
-                !piece.is_empty() && session.send_capacity(self.stream) == 0
+            StreamPhase::Sending { chunk, .. } => {
+                !chunk.is_empty() && session.send_capacity(self.stream) == 0
             }
             // It waits for the rest of the request.
             StreamPhase::Sent => true,
         };
         if !waits {
-            self.stuck = None;
+            self.stalled_since = None;
             return false;
         }
-        now.duration_since(*self.stuck.get_or_insert(now)) >= limit
+        now.duration_since(*self.stalled_since.get_or_insert(now)) >= limit
     }
 
     fn advance(&mut self, session: &mut Http2Session, out: &mut Vec<u8>) -> StreamPoll {
         let waker = Waker::from(Arc::clone(&self.waker));
         let mut cx = Context::from_waker(&waker);
-        if let StreamPhase::Handling(response) = &mut self.work {
+        if let StreamPhase::Handling(response) = &mut self.phase {
             let Poll::Ready(response) = response.as_mut().poll(&mut cx) else {
                 self.release_window(session, out);
                 return StreamPoll::Pending;
@@ -105,7 +105,7 @@ impl StreamTask {
         }
         self.release_window(session, out);
         match self.send(&mut cx, session, out) {
-            StreamPoll::Done => self.end(session, out),
+            StreamPoll::Done => self.finish(session, out),
             turn @ (StreamPoll::Pending | StreamPoll::Yielded) => turn,
         }
     }
@@ -113,7 +113,7 @@ impl StreamTask {
     /// Opens the peer's flow-control window by the number of request bytes that were read.
     fn release_window(&self, session: &mut Http2Session, out: &mut Vec<u8>) {
         if let Some(upload) = &self.upload {
-            session.release_capacity(self.stream, upload.read(), out);
+            session.release_capacity(self.stream, upload.take_bytes_read(), out);
         }
     }
 
@@ -133,11 +133,11 @@ impl StreamTask {
         }
         headers.entry(header::DATE).or_insert_with(ambient::date);
         session.respond(self.stream, (head.status, headers), is_empty, out);
-        self.work = match is_empty {
+        self.phase = match is_empty {
             true => StreamPhase::Sent,
             false => StreamPhase::Sending {
                 body,
-                piece: Bytes::new(),
+                chunk: Bytes::new(),
                 is_last: false,
             },
         };
@@ -152,43 +152,43 @@ impl StreamTask {
         let start = out.len();
         let StreamPhase::Sending {
             body,
-            piece,
+            chunk,
             is_last,
-        } = &mut self.work
+        } = &mut self.phase
         else {
             return StreamPoll::Done;
         };
         loop {
-            if piece.is_empty() && !*is_last {
+            if chunk.is_empty() && !*is_last {
                 match Pin::new(&mut *body).poll_frame(cx) {
                     Poll::Pending => return StreamPoll::Pending,
                     Poll::Ready(Some(Ok(frame))) => {
                         // No handler sends trailers.
-                        *piece = frame.into_data().unwrap_or_default();
+                        *chunk = frame.into_data().unwrap_or_default();
                         *is_last = body.is_end_stream();
                     }
                     Poll::Ready(Some(Err(error))) => {
                         tracing::debug!(%error, stream = self.stream, "a response body failed");
                         session.reset(self.stream, Http2ErrorCode::Internal, out);
-                        self.work = StreamPhase::Sent;
+                        self.phase = StreamPhase::Sent;
                         return StreamPoll::Done;
                     }
                     Poll::Ready(None) => *is_last = true,
                 }
             }
-            let waiting = piece.len();
-            session.data(self.stream, piece, *is_last, out);
-            if piece.len() < waiting {
-                self.stuck = None;
+            let waiting = chunk.len();
+            session.send_data(self.stream, chunk, *is_last, out);
+            if chunk.len() < waiting {
+                self.stalled_since = None;
             }
-            if !piece.is_empty() && session.send_capacity(self.stream) == 0 {
+            if !chunk.is_empty() && session.send_capacity(self.stream) == 0 {
                 return StreamPoll::Pending;
             }
-            if piece.is_empty() && *is_last {
-                self.work = StreamPhase::Sent;
+            if chunk.is_empty() && *is_last {
+                self.phase = StreamPhase::Sent;
                 return StreamPoll::Done;
             }
-            if out.len() - start >= SHARE {
+            if out.len() - start >= YIELD_BYTES {
                 return StreamPoll::Yielded;
             }
         }
@@ -196,12 +196,12 @@ impl StreamTask {
 
     /// Ends the response. The rest of the request is still accepted if it is short or still being
     /// read, because curl reports a stream that is reset during an upload as a failure.
-    fn end(&self, session: &mut Http2Session, out: &mut Vec<u8>) -> StreamPoll {
+    fn finish(&self, session: &mut Http2Session, out: &mut Vec<u8>) -> StreamPoll {
         let is_read = self
             .upload
             .as_ref()
-            .is_some_and(|upload| !upload.is_unread());
-        if session.is_open(self.stream) && (is_read || session.is_short(self.stream)) {
+            .is_some_and(|upload| !upload.is_reader_dropped());
+        if session.is_open(self.stream) && (is_read || session.has_little_body_left(self.stream)) {
             return StreamPoll::Pending;
         }
         session.reset(self.stream, Http2ErrorCode::None, out);

@@ -10,13 +10,13 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// A client that has sent nothing for this long is pinged, and has the same time again to respond.
-const PING: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The time limits of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionTimeouts {
     /// How long a client may be idle, or go without reading its responses.
-    pub(crate) head: Duration,
+    pub(crate) idle: Duration,
     /// How long open streams may take to finish after GOAWAY.
     pub(crate) drain: Duration,
 }
@@ -27,9 +27,9 @@ pub(super) struct ConnectionActivity {
     /// Bytes received.
     pub(super) received: u64,
     /// Bytes sent, if more are pending.
-    pub(super) waiting: Option<u64>,
+    pub(super) sent_while_pending: Option<u64>,
     /// The latest stream, if no request is in progress.
-    pub(super) idle: Option<u32>,
+    pub(super) idle_after_stream: Option<u32>,
 }
 
 /// What the connection must do now.
@@ -45,16 +45,16 @@ pub(super) enum TimerAction {
 #[derive(Debug)]
 pub(super) struct ConnectionTimers {
     timeouts: ConnectionTimeouts,
-    alarm: Pin<Box<Sleep>>,
+    timer: Pin<Box<Sleep>>,
     /// Fires when the server stops. None afterwards.
     stop: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     activity: ConnectionActivity,
     /// When each counter last changed.
-    quiet: Instant,
-    stalled: Instant,
-    idle: Instant,
+    quiet_since: Instant,
+    stalled_since: Instant,
+    idle_since: Instant,
     has_pinged: bool,
-    /// True if the timer has fired since the last call of `stall`.
+    /// True if the timer has fired since the last call of `take_stall_check`.
     has_fired: bool,
     /// When GOAWAY was sent.
     goaway_at: Option<Instant>,
@@ -63,15 +63,15 @@ pub(super) struct ConnectionTimers {
 impl ConnectionTimers {
     pub(super) fn new(timeouts: ConnectionTimeouts, shutdown: CancellationToken) -> Self {
         let now = Instant::now();
-        let alarm = tokio::time::sleep_until(now + timeouts.head.min(PING));
+        let timer = tokio::time::sleep_until(now + timeouts.idle.min(PING_INTERVAL));
         Self {
             timeouts,
-            alarm: Box::pin(alarm),
+            timer: Box::pin(timer),
             stop: Some(Box::pin(shutdown.cancelled_owned())),
             activity: ConnectionActivity::default(),
-            quiet: now,
-            stalled: now,
-            idle: now,
+            quiet_since: now,
+            stalled_since: now,
+            idle_since: now,
             has_pinged: false,
             has_fired: false,
             goaway_at: None,
@@ -96,7 +96,7 @@ impl ConnectionTimers {
         } else {
             TimerAction::Nothing
         };
-        while self.alarm.as_mut().poll(cx).is_ready() {
+        while self.timer.as_mut().poll(cx).is_ready() {
             let now = Instant::now();
             self.has_fired = true;
             action = match self.check(now, activity) {
@@ -104,18 +104,18 @@ impl ConnectionTimers {
                 other @ (TimerAction::Ping | TimerAction::GoAway | TimerAction::Abort) => other,
             };
             let next = now + self.period();
-            self.alarm.as_mut().reset(next);
+            self.timer.as_mut().reset(next);
         }
         action
     }
 
     /// Returns the stall timeout if the streams are due to be checked for stalls.
-    pub(super) fn stall(&mut self) -> Option<Duration> {
-        std::mem::take(&mut self.has_fired).then_some(self.timeouts.head)
+    pub(super) fn take_stall_check(&mut self) -> Option<Duration> {
+        std::mem::take(&mut self.has_fired).then_some(self.timeouts.idle)
     }
 
     fn period(&self) -> Duration {
-        let usual = self.timeouts.head.min(PING);
+        let usual = self.timeouts.idle.min(PING_INTERVAL);
         self.goaway_at
             .map_or(usual, |_| usual.min(self.timeouts.drain))
     }
@@ -124,35 +124,45 @@ impl ConnectionTimers {
         let now = Instant::now();
         self.goaway_at = Some(now);
         let next = now + self.period();
-        self.alarm.as_mut().reset(next);
+        self.timer.as_mut().reset(next);
         TimerAction::GoAway
     }
 
     fn check(&mut self, now: Instant, activity: ConnectionActivity) -> TimerAction {
         let before = std::mem::replace(&mut self.activity, activity);
         if activity.received != before.received {
-            self.quiet = now;
+            self.quiet_since = now;
             self.has_pinged = false;
         }
-        if activity.waiting.is_none() || activity.waiting != before.waiting {
-            self.stalled = now;
+        if activity.sent_while_pending.is_none()
+            || activity.sent_while_pending != before.sent_while_pending
+        {
+            self.stalled_since = now;
         }
-        if activity.idle.is_none() || activity.idle != before.idle {
-            self.idle = now;
+        if activity.idle_after_stream.is_none()
+            || activity.idle_after_stream != before.idle_after_stream
+        {
+            self.idle_since = now;
         }
-        let ConnectionTimeouts { head, drain } = self.timeouts;
+        let ConnectionTimeouts { idle, drain } = self.timeouts;
         let is_over = |since: Instant, limit: Duration| now.duration_since(since) >= limit;
         let stops = self.stop.is_none();
         match self.goaway_at {
-            _ if is_over(self.stalled, head) || is_over(self.quiet, PING * 2) => TimerAction::Abort,
-            Some(left) if is_over(left, drain) && (stops || activity.idle.is_some()) => {
+            _ if is_over(self.stalled_since, idle)
+                || is_over(self.quiet_since, PING_INTERVAL * 2) =>
+            {
                 TimerAction::Abort
             }
-            None if is_over(self.idle, head) => {
+            Some(left)
+                if is_over(left, drain) && (stops || activity.idle_after_stream.is_some()) =>
+            {
+                TimerAction::Abort
+            }
+            None if is_over(self.idle_since, idle) => {
                 self.goaway_at = Some(now);
                 TimerAction::GoAway
             }
-            _ if is_over(self.quiet, PING) && !self.has_pinged => {
+            _ if is_over(self.quiet_since, PING_INTERVAL) && !self.has_pinged => {
                 self.has_pinged = true;
                 TimerAction::Ping
             }
@@ -169,13 +179,13 @@ mod tests {
 
     const BUSY: ConnectionActivity = ConnectionActivity {
         received: 1,
-        waiting: None,
-        idle: None,
+        sent_while_pending: None,
+        idle_after_stream: None,
     };
 
     fn timers() -> ConnectionTimers {
         let timeouts = ConnectionTimeouts {
-            head: SECOND * 10,
+            idle: SECOND * 10,
             drain: SECOND * 5,
         };
         ConnectionTimers::new(timeouts, CancellationToken::new())
@@ -187,7 +197,7 @@ mod tests {
         activity: ConnectionActivity,
         seconds: &[u32],
     ) -> Vec<TimerAction> {
-        let start = timers.idle;
+        let start = timers.idle_since;
         let look = |second: &u32| timers.check(start + SECOND * *second, activity);
         seconds.iter().map(look).collect()
     }
@@ -195,7 +205,7 @@ mod tests {
     #[tokio::test]
     async fn an_idle_connection_gets_goaway_and_is_then_aborted() {
         let idle = ConnectionActivity {
-            idle: Some(1),
+            idle_after_stream: Some(1),
             ..BUSY
         };
         let found = actions(&mut timers(), idle, &[1, 9, 11, 12, 16]);
@@ -212,9 +222,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_takes_nothing_is_cut() {
+    async fn a_client_that_stops_reading_is_aborted() {
         let stalled = ConnectionActivity {
-            waiting: Some(7),
+            sent_while_pending: Some(7),
             ..BUSY
         };
         let found = actions(&mut timers(), stalled, &[1, 10, 11]);

@@ -36,12 +36,12 @@ struct UploadChannel {
 
 #[derive(Debug, Default)]
 struct UploadState {
-    pieces: VecDeque<Bytes>,
+    chunks: VecDeque<Bytes>,
     end: Option<UploadEnd>,
     /// Bytes read since the connection last took the count.
-    read: usize,
+    bytes_read: usize,
     reader: Option<Waker>,
-    is_unread: bool,
+    is_reader_dropped: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,11 +65,15 @@ pub(super) fn upload(waker: &Arc<StreamWaker>, length: Option<u64>) -> (Upload, 
 
 impl Upload {
     /// Adds a chunk. Returns how many of its bytes will never be read.
-    pub(super) fn put(&self, piece: Bytes, ends: bool) -> usize {
+    pub(super) fn push(&self, chunk: Bytes, ends: bool) -> usize {
         let mut state = self.0.lock();
-        let unread = if state.is_unread { piece.len() } else { 0 };
-        if !state.is_unread && !piece.is_empty() {
-            state.pieces.push_back(piece);
+        let unread = if state.is_reader_dropped {
+            chunk.len()
+        } else {
+            0
+        };
+        if !state.is_reader_dropped && !chunk.is_empty() {
+            state.chunks.push_back(chunk);
         }
         if ends {
             state.end.get_or_insert(UploadEnd::Complete);
@@ -79,13 +83,13 @@ impl Upload {
     }
 
     /// The number of bytes that were read since the last call.
-    pub(super) fn read(&self) -> usize {
-        mem::take(&mut self.0.lock().read)
+    pub(super) fn take_bytes_read(&self) -> usize {
+        mem::take(&mut self.0.lock().bytes_read)
     }
 
     /// True if the handler has dropped its end.
-    pub(super) fn is_unread(&self) -> bool {
-        self.0.lock().is_unread
+    pub(super) fn is_reader_dropped(&self) -> bool {
+        self.0.lock().is_reader_dropped
     }
 }
 
@@ -102,7 +106,7 @@ impl Upload {
     /// Returns the number of bytes received but not yet released to flow control.
     pub(super) fn outstanding(&self) -> usize {
         let state = self.0.lock();
-        state.read + state.pieces.iter().map(Bytes::len).sum::<usize>()
+        state.bytes_read + state.chunks.iter().map(Bytes::len).sum::<usize>()
     }
 }
 
@@ -131,7 +135,7 @@ impl Body for UploadReader {
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let channel = Arc::clone(&self.channel);
         let mut state = channel.lock();
-        let Some(piece) = state.pieces.pop_front() else {
+        let Some(chunk) = state.chunks.pop_front() else {
             return match state.end {
                 Some(UploadEnd::Complete) => Poll::Ready(None),
                 Some(UploadEnd::Broken) => {
@@ -143,21 +147,21 @@ impl Body for UploadReader {
                 }
             };
         };
-        state.read += piece.len();
-        let wakes = state.read >= WAKE_BYTES;
+        state.bytes_read += chunk.len();
+        let wakes = state.bytes_read >= WAKE_BYTES;
         drop(state);
         if wakes {
             channel.waker.notify();
         }
         self.length = self
             .length
-            .map(|length| length.saturating_sub(piece.len() as u64));
-        Poll::Ready(Some(Ok(Frame::data(piece))))
+            .map(|length| length.saturating_sub(chunk.len() as u64));
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {
         let state = self.channel.lock();
-        state.pieces.is_empty() && state.end == Some(UploadEnd::Complete)
+        state.chunks.is_empty() && state.end == Some(UploadEnd::Complete)
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -169,11 +173,11 @@ impl Body for UploadReader {
 impl Drop for UploadReader {
     fn drop(&mut self) {
         let mut state = self.channel.lock();
-        state.is_unread = true;
-        state.read += state
-            .pieces
+        state.is_reader_dropped = true;
+        state.bytes_read += state
+            .chunks
             .drain(..)
-            .map(|piece| piece.len())
+            .map(|chunk| chunk.len())
             .sum::<usize>();
         // A complete body needs no window update.
         let matters = state.end.is_none();
@@ -191,7 +195,7 @@ mod tests {
     use super::super::wakers::ReadyList;
     use super::*;
 
-    fn ends(length: Option<u64>) -> (Upload, UploadReader) {
+    fn channel(length: Option<u64>) -> (Upload, UploadReader) {
         upload(
             &StreamWaker::new(1, &Arc::new(ReadyList::default())),
             length,
@@ -199,18 +203,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_put_in_is_read() {
-        let (upload, reader) = ends(Some(5));
+    async fn pushed_chunks_are_read() {
+        let (upload, reader) = channel(Some(5));
         assert_eq!(reader.size_hint().exact(), Some(5));
-        upload.put(Bytes::from_static(b"abc"), false);
-        assert_eq!((upload.read(), upload.outstanding()), (0, 3));
-        upload.put(Bytes::from_static(b"de"), true);
+        upload.push(Bytes::from_static(b"abc"), false);
+        assert_eq!((upload.take_bytes_read(), upload.outstanding()), (0, 3));
+        upload.push(Bytes::from_static(b"de"), true);
         let whole = reader.collect().await.unwrap().to_bytes();
         assert_eq!(whole, "abcde");
-        assert_eq!((upload.read(), upload.read()), (5, 0));
-        assert!(upload.is_unread());
+        assert_eq!((upload.take_bytes_read(), upload.take_bytes_read()), (5, 0));
+        assert!(upload.is_reader_dropped());
         assert_eq!(
-            upload.put(Bytes::from_static(b"f"), false),
+            upload.push(Bytes::from_static(b"f"), false),
             1,
             "thrown away"
         );
@@ -218,9 +222,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn half_a_body_is_none() {
-        let (upload, mut reader) = ends(None);
-        upload.put(Bytes::from_static(b"abc"), false);
+    async fn a_truncated_body_is_an_error() {
+        let (upload, mut reader) = channel(None);
+        upload.push(Bytes::from_static(b"abc"), false);
         drop(upload);
         assert!(reader.frame().await.unwrap().is_ok());
         assert!(reader.frame().await.unwrap().is_err());

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{CPUS, MEM_MIB};
 
 /// Timestamps from this value on mean "after the end of the trace".
-pub(super) const NEVER_US: u64 = 1 << 62;
+pub(super) const AFTER_TRACE_US: u64 = 1 << 62;
 
 /// The resources of a task or host, in millicores and MiB.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,10 +16,10 @@ pub(super) struct TraceResources {
 
 impl TraceResources {
     /// Converts fractions of the largest host. Missing values are passed as zero.
-    fn of(cpus: f64, mem: f64) -> Self {
+    fn from_fractions(cpus: f64, mem: f64) -> Self {
         Self {
-            cpus_milli: whole(cpus * CPUS * 1_000.0),
-            mem_mib: whole(mem * MEM_MIB),
+            cpus_milli: round_to_u32(cpus * CPUS * 1_000.0),
+            mem_mib: round_to_u32(mem * MEM_MIB),
         }
     }
 
@@ -33,7 +33,7 @@ impl TraceResources {
     clippy::cast_sign_loss,
     reason = "the value is clamped first, and rounding is irrelevant for a trace"
 )]
-fn whole(amount: f64) -> u32 {
+fn round_to_u32(amount: f64) -> u32 {
     amount.clamp(0.0, f64::from(u32::MAX)).round() as u32
 }
 
@@ -57,29 +57,32 @@ pub(super) struct TaskTraceRow {
     pub(super) priority: i32,
     pub(super) size: TraceResources,
     /// Whether the row uses the 2019 priority range (up to 450) instead of that of 2011 (up to 11).
-    is_wide: bool,
+    is_2019_format: bool,
 }
 
 impl TaskTraceRow {
-    pub(super) fn read(line: &str) -> Result<Self, String> {
+    pub(super) fn parse(line: &str) -> Result<Self, String> {
         let line = line.trim();
         if line.starts_with('{') {
-            let row = object(line)?;
+            let row = parse_json(line)?;
             let size = &row["resource_request"];
             return Ok(Self {
-                at_us: number(&row["time"], "time")?,
-                kind: match number(&row["type"], "type")? {
+                at_us: json_integer(&row["time"], "time")?,
+                kind: match json_integer(&row["type"], "type")? {
                     0 => TaskEventKind::Submitted,
                     3 => TaskEventKind::Scheduled,
                     4 => TaskEventKind::Evicted,
                     5..=8 => TaskEventKind::Ended,
                     _other => TaskEventKind::Other,
                 },
-                job: number(&row["collection_id"], "collection_id")?,
-                index: number(&row["instance_index"], "instance_index")?,
-                priority: small(number(&row["priority"], "priority").unwrap_or(0)),
-                size: TraceResources::of(part(&size["cpus"]), part(&size["memory"])),
-                is_wide: true,
+                job: json_integer(&row["collection_id"], "collection_id")?,
+                index: json_integer(&row["instance_index"], "instance_index")?,
+                priority: saturate_to_i32(json_integer(&row["priority"], "priority").unwrap_or(0)),
+                size: TraceResources::from_fractions(
+                    json_fraction(&size["cpus"]),
+                    json_fraction(&size["memory"]),
+                ),
+                is_2019_format: true,
             });
         }
         let columns: Vec<&str> = line.split(',').collect();
@@ -92,25 +95,29 @@ impl TaskTraceRow {
             ));
         };
         Ok(Self {
-            at_us: column(at, "the time")?,
-            kind: match column(event, "the event")? {
+            at_us: csv_integer(at, "the time")?,
+            kind: match csv_integer(event, "the event")? {
                 0 => TaskEventKind::Submitted,
                 1 => TaskEventKind::Scheduled,
                 2 => TaskEventKind::Evicted,
                 3..=6 => TaskEventKind::Ended,
                 _other => TaskEventKind::Other,
             },
-            job: column(job, "the job")?,
-            index: column(index, "the index")?,
-            priority: small(column(priority, "the priority").unwrap_or(0)),
-            size: TraceResources::of(fraction(cpus), fraction(mem)),
-            is_wide: false,
+            job: csv_integer(job, "the job")?,
+            index: csv_integer(index, "the index")?,
+            priority: saturate_to_i32(csv_integer(priority, "the priority").unwrap_or(0)),
+            size: TraceResources::from_fractions(csv_fraction(cpus), csv_fraction(mem)),
+            is_2019_format: false,
         })
     }
 
     /// Returns the pool for the task, by Google's priority bands.
     pub(super) fn pool(&self) -> &'static str {
-        let (batch, production) = if self.is_wide { (100, 120) } else { (2, 9) };
+        let (batch, production) = if self.is_2019_format {
+            (100, 120)
+        } else {
+            (2, 9)
+        };
         match self.priority {
             priority if priority >= production => "production",
             priority if priority >= batch => "batch",
@@ -137,20 +144,23 @@ pub(super) struct HostTraceRow {
 }
 
 impl HostTraceRow {
-    pub(super) fn read(line: &str) -> Result<Self, String> {
+    pub(super) fn parse(line: &str) -> Result<Self, String> {
         let line = line.trim();
         if line.starts_with('{') {
-            let row = object(line)?;
+            let row = parse_json(line)?;
             let size = &row["capacity"];
             return Ok(Self {
-                at_us: number(&row["time"], "time")?,
-                id: number(&row["machine_id"], "machine_id")?,
-                change: match number(&row["type"], "type")? {
+                at_us: json_integer(&row["time"], "time")?,
+                id: json_integer(&row["machine_id"], "machine_id")?,
+                change: match json_integer(&row["type"], "type")? {
                     1 => HostEventKind::Added,
                     2 => HostEventKind::Removed,
                     _other => HostEventKind::Updated,
                 },
-                size: TraceResources::of(part(&size["cpus"]), part(&size["memory"])),
+                size: TraceResources::from_fractions(
+                    json_fraction(&size["cpus"]),
+                    json_fraction(&size["memory"]),
+                ),
             });
         }
         let columns: Vec<&str> = line.split(',').collect();
@@ -162,41 +172,41 @@ impl HostTraceRow {
             ));
         };
         Ok(Self {
-            at_us: column(at, "the time")?,
-            id: column(id, "the host")?,
-            change: match column(event, "the event")? {
+            at_us: csv_integer(at, "the time")?,
+            id: csv_integer(id, "the host")?,
+            change: match csv_integer(event, "the event")? {
                 0 => HostEventKind::Added,
                 1 => HostEventKind::Removed,
                 _other => HostEventKind::Updated,
             },
-            size: TraceResources::of(fraction(cpus), fraction(mem)),
+            size: TraceResources::from_fractions(csv_fraction(cpus), csv_fraction(mem)),
         })
     }
 }
 
-fn object(line: &str) -> Result<Value, String> {
+fn parse_json(line: &str) -> Result<Value, String> {
     serde_json::from_str(line).map_err(|error| format!("invalid JSON: {error}"))
 }
 
 /// Parses an integer, which BigQuery exports as a string.
-fn number(value: &Value, name: &str) -> Result<u64, String> {
+fn json_integer(value: &Value, name: &str) -> Result<u64, String> {
     let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
     number.ok_or_else(|| format!("{name} is {value}, which is not a number"))
 }
 
-fn part(value: &Value) -> f64 {
+fn json_fraction(value: &Value) -> f64 {
     value.as_f64().unwrap_or(0.0)
 }
 
-fn column(text: &str, name: &str) -> Result<u64, String> {
+fn csv_integer(text: &str, name: &str) -> Result<u64, String> {
     let number = text.trim().parse().ok();
     number.ok_or_else(|| format!("{name} is {text:?}, which is not a number"))
 }
 
-fn fraction(text: &str) -> f64 {
+fn csv_fraction(text: &str) -> f64 {
     text.trim().parse().unwrap_or(0.0)
 }
 
-fn small(number: u64) -> i32 {
+fn saturate_to_i32(number: u64) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }

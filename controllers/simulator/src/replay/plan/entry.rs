@@ -34,12 +34,12 @@ pub(super) struct AgentSetSpec {
 }
 
 impl AgentSetSpec {
-    pub(super) fn read(value: &Value) -> Result<Self, String> {
+    pub(super) fn parse(value: &Value) -> Result<Self, String> {
         let nodes = Self::deserialize(value).map_err(|error| error.to_string())?;
-        let faults = nodes.resources.exact().err().unwrap_or_default();
-        match faults.first() {
+        let errors = nodes.resources.exact().err().unwrap_or_default();
+        match errors.first() {
             None => Ok(nodes),
-            Some(fault) => Err(format!("resources.{}: {}", fault.key, fault.message)),
+            Some(error) => Err(format!("resources.{}: {}", error.key, error.message)),
         }
     }
 
@@ -107,7 +107,7 @@ pub(super) struct TaskSetSpec {
 
 impl TaskSetSpec {
     /// Parses an entry. Each error is a path within the entry and a message.
-    pub(super) fn read(value: &Value) -> Result<Self, Vec<(String, String)>> {
+    pub(super) fn parse(value: &Value) -> Result<Self, Vec<(String, String)>> {
         let batch = Self::deserialize(value);
         let mut batch = batch.map_err(|error| vec![(String::new(), error.to_string())])?;
         if !batch.spec.is_object() {
@@ -123,17 +123,17 @@ impl TaskSetSpec {
             ..ManifestDocument::default()
         };
         let problems = check(&document).into_iter().filter(|one| !one.warning);
-        let faults: Vec<(String, String)> = problems
+        let errors: Vec<(String, String)> = problems
             .map(|one| (format!(".{}", one.path), one.message))
             .collect();
-        if faults.is_empty() {
+        if errors.is_empty() {
             Ok(batch)
         } else {
-            Err(faults)
+            Err(errors)
         }
     }
 
-    pub(super) fn size(&self) -> usize {
+    pub(super) fn task_count(&self) -> usize {
         let tasks = u64::from(self.count.unwrap_or(1)) * u64::from(self.gang.max(1));
         usize::try_from(tasks).unwrap_or(usize::MAX)
     }
@@ -145,14 +145,14 @@ impl TaskSetSpec {
             metadata: json!({ "labels": self.labels }),
             spec: self.spec,
             declares_duration: self.declares_duration,
-            gang: self.gang,
+            gang_size: self.gang,
         });
         let (every, lasts) = (self.every.unwrap_or_default(), self.lasts);
         let mut at_ms = self.at.map_or(0, Span::ms);
         let names = names(&self.name, self.count);
         (0_u32..).zip(names).map(move |(number, name)| {
             if number > 0 {
-                at_ms = at_ms.saturating_add(every.gap_ms(number));
+                at_ms = at_ms.saturating_add(every.interval_ms(number));
             }
             ReplayJob {
                 at_ms,
@@ -160,8 +160,8 @@ impl TaskSetSpec {
                     namespace: namespace.clone(),
                     name: name.into(),
                 },
-                lasts_ms: lasts.map(|lasts| lasts.length_ms(number)),
-                model: Arc::clone(&model),
+                duration_ms: lasts.map(|lasts| lasts.duration_ms(number)),
+                template: Arc::clone(&model),
             }
         })
     }
@@ -175,7 +175,7 @@ pub(super) struct ImportedKind {
 
 impl ImportedKind {
     /// Returns `None` for a kind that does not affect allocation, and for a terminated task.
-    pub(super) fn of(object: &Value) -> Option<Self> {
+    pub(super) fn from_object(object: &Value) -> Option<Self> {
         let plural = plural(object["kind"].as_str()?)?;
         let is_cluster_wide = match plural {
             "resourcepools" | "agents" => true,
@@ -193,7 +193,7 @@ impl ImportedKind {
     }
 
     /// Returns the object without its server-populated fields.
-    pub(super) fn fresh(&self, object: &Value) -> Value {
+    pub(super) fn reset(&self, object: &Value) -> Value {
         let before = &object["metadata"];
         let mut metadata = json!({ "name": before["name"], "labels": before["labels"] });
         if !self.is_cluster_wide {
@@ -210,8 +210,8 @@ impl ImportedKind {
                 fresh["status"] = json!({ "phase": "Ready", "allocatable": resources });
             }
             // External schedulers are not simulated; the built-in scheduler replaces them.
-            "frameworks" => forget(&mut fresh, &["scheduler", "mesos", "demand"]),
-            "tasks" => forget(
+            "frameworks" => remove_spec_fields(&mut fresh, &["scheduler", "mesos", "demand"]),
+            "tasks" => remove_spec_fields(
                 &mut fresh,
                 &["agent", "reservation", "pool", "mesos", "group"],
             ),
@@ -221,7 +221,7 @@ impl ImportedKind {
     }
 }
 
-fn forget(object: &mut Value, fields: &[&str]) {
+fn remove_spec_fields(object: &mut Value, fields: &[&str]) {
     if let Some(spec) = object["spec"].as_object_mut() {
         spec.retain(|field, _| !fields.contains(&field.as_str()));
     }

@@ -18,7 +18,7 @@ pub(in crate::allocator) struct BindingTracker {
     /// Keyed by task name.
     pub(in crate::allocator) bound: BTreeMap<String, BindingTimes>,
     /// The agent of each observed run.
-    pub(in crate::allocator) books: AllocationAudit,
+    pub(in crate::allocator) audit: AllocationAudit,
 }
 
 /// When a task was bound.
@@ -27,7 +27,7 @@ pub(in crate::allocator) struct BindingTimes {
     /// The server's timestamp.
     pub(in crate::allocator) at: Option<Timestamp>,
     /// When the watch delivered the binding.
-    pub(in crate::allocator) seen: Instant,
+    pub(in crate::allocator) seen_at: Instant,
 }
 
 /// A watch event, with only the fields needed here.
@@ -71,7 +71,7 @@ struct PartialTaskStatus {
 
 impl TaskWatchEvent {
     /// The task that changed.
-    pub(super) fn task(self) -> TestResult<PartialTask> {
+    pub(super) fn into_task(self) -> TestResult<PartialTask> {
         match self.kind.as_str() {
             "ADDED" | "MODIFIED" => Ok(self.object),
             other => Err(TestError::new(format!(
@@ -87,14 +87,14 @@ impl BindingTracker {
     pub(super) fn record(&mut self, task: PartialTask) -> Option<String> {
         let (agent, status) = (task.spec.agent?, task.status.unwrap_or_default());
         let run = format!("{}/{}", task.metadata.uid, status.attempt);
-        self.books.record_run(&run, &agent);
-        let Entry::Vacant(place) = self.bound.entry(task.metadata.name) else {
+        self.audit.record_run(&run, &agent);
+        let Entry::Vacant(entry) = self.bound.entry(task.metadata.name) else {
             return None;
         };
-        let name = place.key().clone();
-        place.insert(BindingTimes {
+        let name = entry.key().clone();
+        entry.insert(BindingTimes {
             at: status.bound_at.map(|at| at.0),
-            seen: Instant::now(),
+            seen_at: Instant::now(),
         });
         (status.state == TaskState::Staging).then_some(name)
     }
@@ -118,7 +118,7 @@ mod tests {
             } });
             serde_json::from_value::<TaskWatchEvent>(line)
                 .unwrap()
-                .task()
+                .into_task()
                 .unwrap()
         };
         for (agent, state, acknowledged) in [
@@ -132,6 +132,6 @@ mod tests {
         }
         assert!(board.bound["t"].at.is_some());
         board.record(reported(Some("b"), "Running"));
-        assert!(board.books.finish().is_err(), "one run on two agents");
+        assert!(board.audit.finish().is_err(), "one run on two agents");
     }
 }

@@ -10,7 +10,7 @@ use http2::streams::Http2StreamMap;
 use super::session::Event;
 
 /// Maximum bytes kept from a response with an unexpected status.
-const TEXT_MAX: usize = 16 << 10;
+const ERROR_BODY_MAX: usize = 16 << 10;
 
 /// What a caller needs from its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,14 +26,14 @@ pub(super) struct PendingResponses(Http2StreamMap<PendingResponse>);
 
 #[derive(Debug)]
 struct PendingResponse {
-    wanted: ResponseInterest,
+    interest: ResponseInterest,
     waker: Option<Waker>,
     status: Option<StatusCode>,
     bytes: usize,
     /// Lines not yet reported to the caller, and whether any data has arrived since.
     lines: usize,
     has_new_data: bool,
-    text: Vec<u8>,
+    error_body: Vec<u8>,
     end: Option<ResponseEnd>,
 }
 
@@ -41,15 +41,15 @@ struct PendingResponse {
 type ResponseEnd = Result<(), Arc<str>>;
 
 impl PendingResponses {
-    pub(super) fn add(&mut self, stream: u32, wanted: ResponseInterest) {
+    pub(super) fn add(&mut self, stream: u32, interest: ResponseInterest) {
         let caller = PendingResponse {
-            wanted,
+            interest,
             waker: None,
             status: None,
             bytes: 0,
             lines: 0,
             has_new_data: false,
-            text: Vec::new(),
+            error_body: Vec::new(),
             end: None,
         };
         self.0.push(stream, caller);
@@ -64,35 +64,39 @@ impl PendingResponses {
     /// Applies the event to the affected callers and collects their wakers.
     pub(super) fn handle_event(&mut self, event: &Event<'_>, woken: &mut Vec<Waker>) {
         match *event {
-            Event::Head {
+            Event::Headers {
                 stream,
                 status,
-                ends,
+                end_stream,
             } => self.update(stream, woken, |caller| {
                 caller.status = Some(status);
-                caller.end = ends.then_some(Ok(()));
+                caller.end = end_stream.then_some(Ok(()));
             }),
-            Event::Data { stream, data, ends } => self.update(stream, woken, |caller| {
-                caller.take(data);
-                caller.end = ends.then_some(Ok(()));
+            Event::Data {
+                stream,
+                data,
+                end_stream,
+            } => self.update(stream, woken, |caller| {
+                caller.receive_data(data);
+                caller.end = end_stream.then_some(Ok(()));
             }),
-            Event::Reset { stream, why } => self.update(stream, woken, |caller| {
-                let text = format!("the stream was reset with HTTP/2 error {why}");
+            Event::Reset { stream, code } => self.update(stream, woken, |caller| {
+                let text = format!("the stream was reset with HTTP/2 error {code}");
                 caller.end = Some(Err(text.into()));
             }),
-            Event::GoAway { last, why } => {
-                let text = format!("the server sent GOAWAY with HTTP/2 error {why}");
+            Event::GoAway { last, code } => {
+                let text = format!("the server sent GOAWAY with HTTP/2 error {code}");
                 self.fail(last, &text, woken);
             }
         }
     }
 
     /// Fails all streams after `last`.
-    pub(super) fn fail(&mut self, last: u32, why: &str, woken: &mut Vec<Waker>) {
-        let why: Arc<str> = why.into();
+    pub(super) fn fail(&mut self, last: u32, reason: &str, woken: &mut Vec<Waker>) {
+        let reason: Arc<str> = reason.into();
         for (stream, caller) in self.0.iter_mut() {
             if stream > last && caller.end.is_none() {
-                caller.end = Some(Err(Arc::clone(&why)));
+                caller.end = Some(Err(Arc::clone(&reason)));
                 woken.extend(caller.waker.take());
             }
         }
@@ -106,35 +110,39 @@ impl PendingResponses {
     ) {
         if let Some(caller) = self.0.get_mut(stream) {
             what(caller);
-            if caller.end.is_some() || caller.wanted == ResponseInterest::Lines {
+            if caller.end.is_some() || caller.interest == ResponseInterest::Lines {
                 woken.extend(caller.waker.take());
             }
         }
     }
 
     /// Polls for the length of the complete response.
-    pub(super) fn length(&mut self, stream: u32, cx: &mut Context<'_>) -> Poll<TestResult<usize>> {
+    pub(super) fn poll_length(
+        &mut self,
+        stream: u32,
+        cx: &mut Context<'_>,
+    ) -> Poll<TestResult<usize>> {
         self.poll(stream, cx, |caller| {
-            Some(caller.ended()?.and_then(|()| caller.length()))
+            Some(caller.result()?.and_then(|()| caller.length()))
         })
     }
 
     /// Polls for the response status.
-    pub(super) fn status(
+    pub(super) fn poll_status(
         &mut self,
         stream: u32,
         cx: &mut Context<'_>,
     ) -> Poll<TestResult<StatusCode>> {
         self.poll(stream, cx, |caller| match (caller.status, &caller.end) {
             (Some(status), _) => Some(Ok(status)),
-            (None, Some(Err(why))) => Some(Err(fault(why))),
+            (None, Some(Err(reason))) => Some(Err(test_error(reason))),
             (None, _) => None,
         })
     }
 
     /// Polls for the number of lines completed since the last call. `None` marks the end of the
     /// stream.
-    pub(super) fn lines(
+    pub(super) fn poll_lines(
         &mut self,
         stream: u32,
         cx: &mut Context<'_>,
@@ -143,7 +151,7 @@ impl PendingResponses {
             if std::mem::take(&mut caller.has_new_data) {
                 return Some(Ok(Some(std::mem::take(&mut caller.lines))));
             }
-            Some(caller.ended()?.map(|()| None))
+            Some(caller.result()?.map(|()| None))
         })
     }
 
@@ -151,12 +159,12 @@ impl PendingResponses {
         &mut self,
         stream: u32,
         cx: &mut Context<'_>,
-        look: impl FnOnce(&mut PendingResponse) -> Option<TestResult<T>>,
+        check: impl FnOnce(&mut PendingResponse) -> Option<TestResult<T>>,
     ) -> Poll<TestResult<T>> {
         let Some(caller) = self.0.get_mut(stream) else {
             return Poll::Ready(Err(TestError::new("no request is pending on this stream")));
         };
-        if let Some(found) = look(caller) {
+        if let Some(found) = check(caller) {
             return Poll::Ready(found);
         }
         match &mut caller.waker {
@@ -168,12 +176,12 @@ impl PendingResponses {
 }
 
 impl PendingResponse {
-    fn take(&mut self, data: &[u8]) {
+    fn receive_data(&mut self, data: &[u8]) {
         self.bytes += data.len();
-        match self.wanted {
+        match self.interest {
             ResponseInterest::Length(expected) if self.status != Some(expected) => {
-                let capacity = TEXT_MAX.saturating_sub(self.text.len());
-                self.text
+                let capacity = ERROR_BODY_MAX.saturating_sub(self.error_body.len());
+                self.error_body
                     .extend_from_slice(&data[..capacity.min(data.len())]);
             }
             ResponseInterest::Length(_) => {}
@@ -185,15 +193,15 @@ impl PendingResponse {
     }
 
     /// Returns the final result if the response has ended.
-    fn ended(&self) -> Option<TestResult<()>> {
+    fn result(&self) -> Option<TestResult<()>> {
         let end = self.end.as_ref()?;
-        Some(end.as_ref().copied().map_err(|why| fault(why)))
+        Some(end.as_ref().copied().map_err(|reason| test_error(reason)))
     }
 
     fn length(&self) -> TestResult<usize> {
-        match (self.wanted, self.status) {
+        match (self.interest, self.status) {
             (ResponseInterest::Length(expected), Some(status)) if status != expected => {
-                let text = String::from_utf8_lossy(&self.text);
+                let text = String::from_utf8_lossy(&self.error_body);
                 Err(TestError::new(format!("{status}: {text}")))
             }
             _ => Ok(self.bytes),
@@ -201,8 +209,8 @@ impl PendingResponse {
     }
 }
 
-fn fault(why: &str) -> TestError {
-    TestError::new(why)
+fn test_error(reason: &str) -> TestError {
+    TestError::new(reason)
 }
 
 /// Counts newlines. Summing in `u8` lets the compiler vectorise the loop; the naive version took a
@@ -271,39 +279,39 @@ mod tests {
         }
 
         fn length(&mut self) -> Option<Result<usize, String>> {
-            self.poll(|callers, cx| callers.length(1, cx))
+            self.poll(|callers, cx| callers.poll_length(1, cx))
         }
 
         fn lines(&mut self) -> Option<Result<Option<usize>, String>> {
-            self.poll(|callers, cx| callers.lines(1, cx))
+            self.poll(|callers, cx| callers.poll_lines(1, cx))
         }
     }
 
-    fn head(status: StatusCode) -> Event<'static> {
-        Event::Head {
+    fn headers_event(status: StatusCode) -> Event<'static> {
+        Event::Headers {
             stream: 1,
             status,
-            ends: false,
+            end_stream: false,
         }
     }
 
-    fn data(data: &[u8], ends: bool) -> Event<'_> {
+    fn data(data: &[u8], end_stream: bool) -> Event<'_> {
         Event::Data {
             stream: 1,
             data,
-            ends,
+            end_stream,
         }
     }
 
     #[test]
-    fn lengths() {
+    fn length_caller_gets_length_or_status_error() {
         for (status, expected) in [
             (StatusCode::OK, Ok(5)),
             (StatusCode::CONFLICT, Err("409 Conflict: abcde".to_owned())),
         ] {
             let mut case = CallerFixture::new(ResponseInterest::Length(StatusCode::OK));
             assert_eq!(case.length(), None);
-            case.receive(&head(status));
+            case.receive(&headers_event(status));
             case.receive(&data(b"abc", false));
             assert_eq!(case.wake_count(), 0, "not before the end");
             case.receive(&data(b"de", true));
@@ -313,11 +321,11 @@ mod tests {
     }
 
     #[test]
-    fn watches() {
+    fn watch_caller_gets_line_counts() {
         let mut case = CallerFixture::new(ResponseInterest::Lines);
-        let status = |case: &mut CallerFixture| case.poll(|callers, cx| callers.status(1, cx));
+        let status = |case: &mut CallerFixture| case.poll(|callers, cx| callers.poll_status(1, cx));
         assert_eq!(status(&mut case), None);
-        case.receive(&head(StatusCode::OK));
+        case.receive(&headers_event(StatusCode::OK));
         assert_eq!(case.wake_count(), 1);
         assert_eq!(status(&mut case), Some(Ok(StatusCode::OK)));
         assert_eq!(case.lines(), None);
@@ -334,9 +342,9 @@ mod tests {
     #[test]
     fn missing_responses_fail_the_caller() {
         let [reset, early, late] = [
-            Event::Reset { stream: 1, why: 8 },
-            Event::GoAway { last: 0, why: 2 },
-            Event::GoAway { last: 1, why: 2 },
+            Event::Reset { stream: 1, code: 8 },
+            Event::GoAway { last: 0, code: 2 },
+            Event::GoAway { last: 1, code: 2 },
         ];
         for (event, expected) in [
             (reset, Some("the stream was reset with HTTP/2 error 8")),
@@ -353,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_of_lines() {
+    fn newlines_are_counted() {
         for (text, expected) in [("", 0), ("a\nb\n", 2), ("\n".repeat(1_000).as_str(), 1_000)] {
             assert_eq!(count_newlines(text.as_bytes()), expected);
         }

@@ -21,7 +21,7 @@ use super::tls::ClientTlsCodec;
 use super::{BenchRequest, reader};
 
 /// Buffer space reserved for a request's headers.
-const HEAD_BYTES: usize = 256;
+const HEADER_BYTES: usize = 256;
 
 pub(super) struct SharedConnection {
     state: Mutex<BenchConnectionState>,
@@ -71,29 +71,29 @@ impl ConnectionGuard {
             is_coalescing: false,
             close_reason: None,
         };
-        let link = Arc::new(SharedConnection {
+        let shared = Arc::new(SharedConnection {
             state: Mutex::new(state),
             socket: write,
             runtime: Handle::current(),
         });
-        link.flush();
-        tokio::spawn(reader::run(Arc::clone(&link), read, ping));
-        Arc::new(Self(link))
+        shared.flush();
+        tokio::spawn(reader::run(Arc::clone(&shared), read, ping));
+        Arc::new(Self(shared))
     }
 
     /// Sends a request.
     pub(super) fn send(
         self: &Arc<Self>,
         request: BenchRequest,
-        wanted: ResponseInterest,
+        interest: ResponseInterest,
     ) -> TestResult<ResponseHandle> {
-        let link = &self.0;
-        let stream = link.lock().send(request, wanted)?;
+        let shared = &self.0;
+        let stream = shared.lock().send(request, interest)?;
         let response = ResponseHandle {
             guard: Arc::clone(self),
             stream,
         };
-        link.flush();
+        shared.flush();
         Ok(response)
     }
 }
@@ -102,7 +102,7 @@ impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.lock().close();
         self.0.flush();
-        self.0.hang_up();
+        self.0.shutdown();
     }
 }
 
@@ -122,8 +122,9 @@ impl SharedConnection {
             match self.write(&ciphertext) {
                 Ok(sent) if sent == ciphertext.len() => next = self.lock().continue_writing(),
                 Ok(sent) => {
-                    let link = Arc::clone(self);
-                    self.runtime.spawn(link.write_later(ciphertext, sent));
+                    let shared = Arc::clone(self);
+                    self.runtime
+                        .spawn(shared.write_when_ready(ciphertext, sent));
                     return;
                 }
                 Err(error) => return self.fail(&TestError::from(error)),
@@ -147,7 +148,7 @@ impl SharedConnection {
 
     /// Waits until the full socket is writable, then sends the rest and anything appended
     /// meanwhile.
-    async fn write_later(self: Arc<Self>, ciphertext: Vec<u8>, mut sent: usize) {
+    async fn write_when_ready(self: Arc<Self>, ciphertext: Vec<u8>, mut sent: usize) {
         while sent < ciphertext.len() {
             let written = match self.socket.writable().await {
                 Ok(()) => self.write(&ciphertext[sent..]),
@@ -181,33 +182,33 @@ impl SharedConnection {
         self.flush();
     }
 
-    /// Closes the connection and fails all callers with `why`.
-    pub(super) fn fail(self: &Arc<Self>, why: &TestError) {
+    /// Closes the connection and fails all callers with `reason`.
+    pub(super) fn fail(self: &Arc<Self>, reason: &TestError) {
         let mut woken = Vec::new();
-        self.lock().fail(&why.to_string(), &mut woken);
+        self.lock().fail(&reason.to_string(), &mut woken);
         woken.into_iter().for_each(Waker::wake);
-        self.hang_up();
+        self.shutdown();
     }
 
     /// Shuts down both directions; queued data is still sent. Fails harmlessly if the socket is
     /// already closed.
-    fn hang_up(&self) {
+    fn shutdown(&self) {
         let socket: &TcpStream = self.socket.as_ref();
         rustix::net::shutdown(socket, Shutdown::Both).ok();
     }
 }
 
 impl BenchConnectionState {
-    fn send(&mut self, request: BenchRequest, wanted: ResponseInterest) -> TestResult<u32> {
-        if let Some(why) = &self.close_reason {
-            return Err(TestError::new(&**why));
+    fn send(&mut self, request: BenchRequest, interest: ResponseInterest) -> TestResult<u32> {
+        if let Some(reason) = &self.close_reason {
+            return Err(TestError::new(&**reason));
         }
-        self.out.reserve(HEAD_BYTES + request.body.len());
+        self.out.reserve(HEADER_BYTES + request.body.len());
         let stream = self.session.send(request, &mut self.out);
         let stream = stream.ok_or_else(|| {
             TestError::new("the server accepts no more requests on this connection")
         })?;
-        self.callers.add(stream, wanted);
+        self.callers.add(stream, interest);
         Ok(stream)
     }
 
@@ -270,10 +271,10 @@ impl BenchConnectionState {
         })
     }
 
-    fn fail(&mut self, why: &str, woken: &mut Vec<Waker>) {
+    fn fail(&mut self, reason: &str, woken: &mut Vec<Waker>) {
         if self.close_reason.is_none() {
-            self.close_reason = Some(why.into());
-            self.callers.fail(0, why, woken);
+            self.close_reason = Some(reason.into());
+            self.callers.fail(0, reason, woken);
         }
     }
 
@@ -291,17 +292,17 @@ impl BenchConnectionState {
 impl ResponseHandle {
     /// Returns the length of the complete response, if it has the expected status.
     pub(super) async fn length(&mut self) -> TestResult<usize> {
-        std::future::poll_fn(|cx| self.state().callers.length(self.stream, cx)).await
+        std::future::poll_fn(|cx| self.state().callers.poll_length(self.stream, cx)).await
     }
 
     pub(super) async fn status(&mut self) -> TestResult<StatusCode> {
-        std::future::poll_fn(|cx| self.state().callers.status(self.stream, cx)).await
+        std::future::poll_fn(|cx| self.state().callers.poll_status(self.stream, cx)).await
     }
 
     /// Returns the number of lines completed since the last call, or `None` at the end of the
     /// stream.
     pub(super) async fn lines(&mut self) -> TestResult<Option<usize>> {
-        std::future::poll_fn(|cx| self.state().callers.lines(self.stream, cx)).await
+        std::future::poll_fn(|cx| self.state().callers.poll_lines(self.stream, cx)).await
     }
 
     fn state(&self) -> MutexGuard<'_, BenchConnectionState> {

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use http2::frame::{self, HEAD, Http2ErrorCode, Http2FrameHeader};
+use http2::frame::{self, HEADER_BYTES, Http2ErrorCode, Http2FrameHeader};
 
 /// The next item parsed from the input.
 #[derive(Debug, PartialEq, Eq)]
@@ -11,22 +11,22 @@ pub(super) enum ParsedItem<'a> {
     /// A complete frame other than DATA.
     Frame(Http2FrameHeader, Cow<'a, [u8]>),
     /// The header of a DATA frame, and the payload length that follows in chunks.
-    Body(Http2FrameHeader, usize),
+    DataHeader(Http2FrameHeader, usize),
     /// A chunk of DATA payload, and whether it is the frame's last.
-    Part(Http2FrameHeader, &'a [u8], bool),
+    DataChunk(Http2FrameHeader, &'a [u8], bool),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct FrameParser {
     /// Buffer for an incomplete frame.
-    part: Vec<u8>,
-    body: Option<PartialDataFrame>,
+    buffer: Vec<u8>,
+    data_frame: Option<PartialDataFrame>,
 }
 
 /// A partly received DATA frame: the payload and padding bytes that remain.
 #[derive(Debug)]
 struct PartialDataFrame {
-    head: Http2FrameHeader,
+    header: Http2FrameHeader,
     data: usize,
     padding: usize,
 }
@@ -37,12 +37,12 @@ impl FrameParser {
         &mut self,
         bytes: &mut &'a [u8],
     ) -> Result<Option<ParsedItem<'a>>, Http2ErrorCode> {
-        if let Some(body) = &mut self.body {
+        if let Some(body) = &mut self.data_frame {
             if bytes.is_empty() {
                 return Ok(None);
             }
             if body.data > 0 {
-                return Ok(Some(body.part(bytes)));
+                return Ok(Some(body.take_chunk(bytes)));
             }
             let padding = body.padding.min(bytes.len());
             *bytes = &bytes[padding..];
@@ -50,14 +50,16 @@ impl FrameParser {
             if body.padding > 0 {
                 return Ok(None);
             }
-            self.body = None;
+            self.data_frame = None;
         }
-        if self.part.is_empty()
-            && let Some(head) = Http2FrameHeader::read(bytes)
-            && let Some((whole, rest)) = bytes.split_at_checked(required_bytes(head)?)
+        if self.buffer.is_empty()
+            && let Some(header) = Http2FrameHeader::parse(bytes)
+            && let Some((whole, rest)) = bytes.split_at_checked(required_bytes(header)?)
         {
             *bytes = rest;
-            return self.piece(head, Cow::Borrowed(&whole[HEAD..])).map(Some);
+            return self
+                .finish_frame(header, Cow::Borrowed(&whole[HEADER_BYTES..]))
+                .map(Some);
         }
         self.reassemble(bytes)
     }
@@ -68,68 +70,70 @@ impl FrameParser {
         bytes: &mut &'a [u8],
     ) -> Result<Option<ParsedItem<'a>>, Http2ErrorCode> {
         loop {
-            let head = Http2FrameHeader::read(&self.part);
-            let wanted = head.map_or(Ok(HEAD), required_bytes)?;
-            if let Some(head) = head
-                && self.part.len() == wanted
+            let header = Http2FrameHeader::parse(&self.buffer);
+            let wanted = header.map_or(Ok(HEADER_BYTES), required_bytes)?;
+            if let Some(header) = header
+                && self.buffer.len() == wanted
             {
-                let mut payload = std::mem::take(&mut self.part);
-                payload.drain(..HEAD);
-                return self.piece(head, Cow::Owned(payload)).map(Some);
+                let mut payload = std::mem::take(&mut self.buffer);
+                payload.drain(..HEADER_BYTES);
+                return self.finish_frame(header, Cow::Owned(payload)).map(Some);
             }
             if bytes.is_empty() {
                 return Ok(None);
             }
-            let missing = wanted - self.part.len();
+            let missing = wanted - self.buffer.len();
             let (more, rest) = bytes.split_at(missing.min(bytes.len()));
-            self.part.extend_from_slice(more);
+            self.buffer.extend_from_slice(more);
             *bytes = rest;
         }
     }
 
-    fn piece<'a>(
+    fn finish_frame<'a>(
         &mut self,
-        head: Http2FrameHeader,
+        header: Http2FrameHeader,
         payload: Cow<'a, [u8]>,
     ) -> Result<ParsedItem<'a>, Http2ErrorCode> {
-        if head.kind != frame::DATA {
-            return Ok(ParsedItem::Frame(head, payload));
+        if header.kind != frame::DATA {
+            return Ok(ParsedItem::Frame(header, payload));
         }
         // At most the Pad Length byte of the payload has been read.
         let padding = payload.first().map_or(0, |padding| usize::from(*padding));
-        let data = (head.length - payload.len()).checked_sub(padding);
+        let data = (header.length - payload.len()).checked_sub(padding);
         let data = data.ok_or(Http2ErrorCode::Protocol)?;
-        self.body = (data + padding > 0).then_some(PartialDataFrame {
-            head,
+        self.data_frame = (data + padding > 0).then_some(PartialDataFrame {
+            header,
             data,
             padding,
         });
-        Ok(ParsedItem::Body(head, data))
+        Ok(ParsedItem::DataHeader(header, data))
     }
 }
 
 impl PartialDataFrame {
-    fn part<'a>(&mut self, bytes: &mut &'a [u8]) -> ParsedItem<'a> {
+    fn take_chunk<'a>(&mut self, bytes: &mut &'a [u8]) -> ParsedItem<'a> {
         let (part, rest) = bytes.split_at(self.data.min(bytes.len()));
         *bytes = rest;
         self.data -= part.len();
-        ParsedItem::Part(self.head, part, self.data == 0)
+        ParsedItem::DataChunk(self.header, part, self.data == 0)
     }
 }
 
 /// Returns how many bytes must be buffered: the whole frame, or for DATA everything before the
 /// data.
-fn required_bytes(head: Http2FrameHeader) -> Result<usize, Http2ErrorCode> {
-    let padding = usize::from(head.has(frame::PADDED));
-    if head.length > frame::PAYLOAD || head.kind == frame::DATA && head.length < padding {
+fn required_bytes(header: Http2FrameHeader) -> Result<usize, Http2ErrorCode> {
+    let padding = usize::from(header.has(frame::PADDED));
+    if header.length > frame::DEFAULT_PAYLOAD_MAX
+        || header.kind == frame::DATA && header.length < padding
+    {
         return Err(Http2ErrorCode::FrameSize);
     }
-    let first = if head.kind == frame::DATA {
+    let first = if header.kind == frame::DATA {
         padding
     } else {
-        head.length
+        header.length
     };
-    Ok(HEAD + first)
+    Ok(HEADER_BYTES + first)
 }
 
 #[cfg(test)]
@@ -149,10 +153,10 @@ mod tests {
                         assert_eq!(head.length, payload.len());
                         found.push(format!("{} {payload:?}", head.kind));
                     }
-                    ParsedItem::Body(head, data) => {
+                    ParsedItem::DataHeader(head, data) => {
                         found.push(format!("body {data} of {}", head.length));
                     }
-                    ParsedItem::Part(_, part, is_last) => {
+                    ParsedItem::DataChunk(_, part, is_last) => {
                         body.extend_from_slice(part);
                         if is_last {
                             found.push(format!("{:?}", std::mem::take(&mut body)));
@@ -162,20 +166,20 @@ mod tests {
             }
             assert!(piece.is_empty(), "all of it is taken");
         }
-        assert!(cutter.part.is_empty(), "nothing is left");
+        assert!(cutter.buffer.is_empty(), "nothing is left");
         Ok(found)
     }
 
     #[test]
-    fn frames_in_pieces() {
+    fn frames_split_across_reads_are_parsed() {
         let mut bytes = Vec::new();
-        frame::frame(&mut bytes, frame::SETTINGS, 0, 0, &[]);
-        frame::frame(&mut bytes, frame::DATA, 0, 1, b"abc");
-        frame::frame(&mut bytes, frame::DATA, frame::END_STREAM, 1, b"");
-        frame::frame(&mut bytes, frame::DATA, frame::PADDED, 3, &[1, 7, 0]);
-        frame::frame(&mut bytes, frame::DATA, frame::PADDED, 3, &[0]);
-        frame::frame(&mut bytes, frame::DATA, frame::PADDED, 3, &[2, 0, 0]);
-        frame::frame(&mut bytes, frame::PING, 0, 0, &[9; 8]);
+        frame::write(&mut bytes, frame::SETTINGS, 0, 0, &[]);
+        frame::write(&mut bytes, frame::DATA, 0, 1, b"abc");
+        frame::write(&mut bytes, frame::DATA, frame::END_STREAM, 1, b"");
+        frame::write(&mut bytes, frame::DATA, frame::PADDED, 3, &[1, 7, 0]);
+        frame::write(&mut bytes, frame::DATA, frame::PADDED, 3, &[0]);
+        frame::write(&mut bytes, frame::DATA, frame::PADDED, 3, &[2, 0, 0]);
+        frame::write(&mut bytes, frame::PING, 0, 0, &[9; 8]);
         let expected = [
             "4 []",
             "body 3 of 3",
@@ -195,16 +199,16 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_are_none() {
+    fn malformed_frames_are_rejected() {
         for (length, kind, flags, expected) in [
             (
-                frame::PAYLOAD + 1,
+                frame::DEFAULT_PAYLOAD_MAX + 1,
                 frame::DATA,
                 0,
                 Http2ErrorCode::FrameSize,
             ),
             (
-                frame::PAYLOAD + 1,
+                frame::DEFAULT_PAYLOAD_MAX + 1,
                 frame::HEADERS,
                 0,
                 Http2ErrorCode::FrameSize,
@@ -213,7 +217,7 @@ mod tests {
             (9, frame::DATA, frame::PADDED, Http2ErrorCode::Protocol),
         ] {
             let mut bytes = Vec::new();
-            frame::head(&mut bytes, length, kind, flags, 1);
+            frame::write_header(&mut bytes, length, kind, flags, 1);
             bytes.push(9);
             for size in [1, 10] {
                 assert_eq!(parse(&bytes, |_| size), Err(expected), "{length} of {kind}");

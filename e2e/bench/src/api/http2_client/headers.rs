@@ -29,8 +29,8 @@ pub(super) fn write(out: &mut Vec<u8>, request: &BenchRequest, host: &str) {
     indexed(out, HTTPS);
     literal(out, HOST_INDEX, host.as_bytes());
     literal(out, PATH, request.path.as_bytes());
-    if !request.media.is_empty() {
-        literal(out, CONTENT_TYPE, request.media.as_bytes());
+    if !request.content_type.is_empty() {
+        literal(out, CONTENT_TYPE, request.content_type.as_bytes());
     }
     if !request.body.is_empty() {
         let mut digits = [0; 20];
@@ -61,13 +61,13 @@ fn decimal(mut number: usize, digits: &mut [u8; 20]) -> &[u8] {
 /// A header block is invalid HPACK, which breaks the connection, or is a malformed response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HeaderBlockError {
-    Block,
-    Response,
+    InvalidHpack,
+    MalformedResponse,
 }
 
 /// Returns the block's `:status`, if any. The whole block is always decoded, to keep the dynamic
 /// table in sync.
-pub(super) fn status(
+pub(super) fn decode_status(
     decoder: &mut HpackDecoder,
     block: &[u8],
 ) -> Result<Option<StatusCode>, HeaderBlockError> {
@@ -79,9 +79,9 @@ pub(super) fn status(
             status = read;
         }
     });
-    unpacked.map_err(|_unpacked| HeaderBlockError::Block)?;
+    unpacked.map_err(|_unpacked| HeaderBlockError::InvalidHpack)?;
     if is_broken {
-        return Err(HeaderBlockError::Response);
+        return Err(HeaderBlockError::MalformedResponse);
     }
     Ok(status)
 }
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_of_requests() {
+    fn request_headers_are_encoded() {
         let packed = BenchRequest {
             gzip: true,
             ..BenchRequest::get("/a?b=c".to_owned())
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses() {
+    fn response_status_is_decoded() {
         for (block, expected) in [
             (&b"\x88"[..], Ok(Some(StatusCode::OK))),
             (
@@ -174,11 +174,11 @@ mod tests {
                 Ok(Some(StatusCode::CREATED)),
             ),
             (b"\x0f\x10\x01x", Ok(None)),
-            (b"\x08\x0220", Err(HeaderBlockError::Response)),
-            (b"\x88\x89", Err(HeaderBlockError::Response)),
-            (b"\x80", Err(HeaderBlockError::Block)),
+            (b"\x08\x0220", Err(HeaderBlockError::MalformedResponse)),
+            (b"\x88\x89", Err(HeaderBlockError::MalformedResponse)),
+            (b"\x80", Err(HeaderBlockError::InvalidHpack)),
         ] {
-            let found = status(&mut HpackDecoder::default(), block);
+            let found = decode_status(&mut HpackDecoder::default(), block);
             assert_eq!(found, expected, "{block:?}");
         }
     }

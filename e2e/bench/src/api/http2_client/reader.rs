@@ -15,25 +15,29 @@ use tokio_util::io::poll_read_buf;
 use super::connection::SharedConnection;
 
 /// Bytes per read: several maximum-size TLS records.
-const READ: usize = 64 << 10;
+const READ_BYTES: usize = 64 << 10;
 
 /// Timeout for a ping acknowledgement.
-const PONG_MAX: Duration = Duration::from_secs(20);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Reads until the connection ends, then fails all remaining callers.
-pub(super) async fn run(link: Arc<SharedConnection>, read: OwnedReadHalf, ping: Option<Duration>) {
+pub(super) async fn run(
+    connection: Arc<SharedConnection>,
+    read: OwnedReadHalf,
+    ping: Option<Duration>,
+) {
     let mut reader = ConnectionReader {
-        link,
+        connection,
         read,
         keepalive: ping.map(PingKeepalive::new),
         woken: Vec::new(),
     };
-    let why = reader.listen().await;
-    reader.link.fail(&why);
+    let reason = reader.read_until_error().await;
+    reader.connection.fail(&reason);
 }
 
 struct ConnectionReader {
-    link: Arc<SharedConnection>,
+    connection: Arc<SharedConnection>,
     read: OwnedReadHalf,
     keepalive: Option<PingKeepalive>,
     woken: Vec<Waker>,
@@ -41,13 +45,13 @@ struct ConnectionReader {
 
 impl ConnectionReader {
     /// Reads until an error occurs and returns it.
-    async fn listen(&mut self) -> TestError {
+    async fn read_until_error(&mut self) -> TestError {
         // Data may have arrived together with the end of the handshake.
         let mut received = self.receive(&[]).await;
         loop {
             match received {
                 Ok(()) => received = self.read_once().await,
-                Err(why) => return why,
+                Err(reason) => return reason,
             }
         }
     }
@@ -56,7 +60,7 @@ impl ConnectionReader {
     async fn read_once(&mut self) -> TestResult<()> {
         let ciphertext = match &mut self.keepalive {
             None => read_chunk(&mut self.read).await?,
-            Some(keepalive) => keepalive.wait(&self.link, &mut self.read).await?,
+            Some(keepalive) => keepalive.wait(&self.connection, &mut self.read).await?,
         };
         if ciphertext.is_empty() {
             return Err(TestError::new("the server closed the connection"));
@@ -65,13 +69,13 @@ impl ConnectionReader {
     }
 
     async fn receive(&mut self, ciphertext: &[u8]) -> TestResult<()> {
-        let received = self.link.receive(ciphertext, &mut self.woken);
+        let received = self.connection.receive(ciphertext, &mut self.woken);
         let several = self.woken.len() > 1;
         self.woken.drain(..).for_each(Waker::wake);
         if several {
             yield_to_woken().await;
         }
-        self.link.stop_coalescing();
+        self.connection.stop_coalescing();
         received
     }
 }
@@ -79,7 +83,7 @@ impl ConnectionReader {
 /// Returns the next bytes, or none at EOF. Holds no buffer while idle.
 async fn read_chunk(read: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
     poll_fn(|cx| {
-        let mut ciphertext = Vec::with_capacity(READ);
+        let mut ciphertext = Vec::with_capacity(READ_BYTES);
         let polled = poll_read_buf(Pin::new(&mut *read), cx, &mut ciphertext);
         polled.map_ok(|_bytes| ciphertext)
     })
@@ -102,59 +106,61 @@ async fn yield_to_woken() {
 
 /// Pings a server that has been silent.
 struct PingKeepalive {
-    every: Duration,
+    interval: Duration,
     last_received: Instant,
     is_ping_pending: bool,
     timer: Pin<Box<Sleep>>,
 }
 
 impl PingKeepalive {
-    fn new(every: Duration) -> Self {
+    fn new(interval: Duration) -> Self {
         Self {
-            every,
+            interval,
             last_received: Instant::now(),
             is_ping_pending: false,
-            timer: Box::pin(tokio::time::sleep(every)),
+            timer: Box::pin(tokio::time::sleep(interval)),
         }
     }
 
     /// Waits for data, sending pings while there is none.
     async fn wait(
         &mut self,
-        link: &Arc<SharedConnection>,
+        connection: &Arc<SharedConnection>,
         read: &mut OwnedReadHalf,
     ) -> TestResult<Vec<u8>> {
         loop {
             tokio::select! {
                 biased;
                 arrived = read_chunk(read) => {
-                    self.receive();
+                    self.record_activity();
                     return Ok(arrived?);
                 }
-                () = self.timer.as_mut() => self.on_timer(link)?,
+                () = self.timer.as_mut() => self.on_timer(connection)?,
             }
         }
     }
 
-    fn receive(&mut self) {
+    fn record_activity(&mut self) {
         self.last_received = Instant::now();
         if std::mem::take(&mut self.is_ping_pending) {
-            self.timer.as_mut().reset(self.last_received + self.every);
+            self.timer
+                .as_mut()
+                .reset(self.last_received + self.interval);
         }
     }
 
     /// The timer is rearmed only when it fires, not on every read.
-    fn on_timer(&mut self, link: &Arc<SharedConnection>) -> TestResult<()> {
+    fn on_timer(&mut self, connection: &Arc<SharedConnection>) -> TestResult<()> {
         let now = Instant::now();
-        let mut due = self.last_received + self.every;
+        let mut due = self.last_received + self.interval;
         if self.is_ping_pending {
-            let text = format!("no ping acknowledgement within {PONG_MAX:?}");
+            let text = format!("no ping acknowledgement within {PING_TIMEOUT:?}");
             return Err(TestError::new(text));
         }
         if due <= now {
-            link.ping();
+            connection.ping();
             self.is_ping_pending = true;
-            due = now + PONG_MAX;
+            due = now + PING_TIMEOUT;
         }
         self.timer.as_mut().reset(due);
         Ok(())
@@ -173,7 +179,7 @@ mod tests {
     /// A task that has used up its tokio budget gets `Pending` although data is ready, and must be
     /// woken again.
     #[tokio::test]
-    async fn what_came_is_read_by_a_task_that_had_its_share() -> TestResult<()> {
+    async fn ready_data_is_read_after_the_tokio_budget_runs_out() -> TestResult<()> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let mut far = TcpStream::connect(listener.local_addr()?).await?;
         let (mut read, _write) = listener.accept().await?.0.into_split();
@@ -191,7 +197,7 @@ mod tests {
             assert!(read_chunk(&mut read).await?.is_empty(), "the end");
             io::Result::Ok(came)
         });
-        let read = wait::at_most("what came", Duration::from_secs(10), reading).await???;
+        let read = wait::timeout("what came", Duration::from_secs(10), reading).await???;
         assert_eq!(read, b"abcd");
         Ok(())
     }

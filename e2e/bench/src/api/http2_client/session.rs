@@ -21,30 +21,31 @@ const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 1 << 30;
 
 /// Stream limit assumed until the server's SETTINGS arrive.
-const STREAMS: usize = 512;
+const INITIAL_STREAMS_MAX: usize = 512;
 
 /// Maximum size of a header block that spans several frames.
-const BLOCK_MAX: usize = 64 << 10;
+const HEADER_BLOCK_MAX: usize = 64 << 10;
 
 /// An event received from the server.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Event<'a> {
     /// Response headers.
-    Head {
+    Headers {
         stream: u32,
         status: StatusCode,
-        ends: bool,
+        end_stream: bool,
     },
     /// A chunk of the response body, already credited to flow control.
     Data {
         stream: u32,
         data: &'a [u8],
-        ends: bool,
+        end_stream: bool,
     },
-    /// The stream was reset, by the server or for a protocol error. `why` is the HTTP/2 error code.
-    Reset { stream: u32, why: u32 },
+    /// The stream was reset, by the server or for a protocol error. `code` is the HTTP/2 error
+    /// code.
+    Reset { stream: u32, code: u32 },
     /// The server sent GOAWAY. Streams after `last` get no response.
-    GoAway { last: u32, why: u32 },
+    GoAway { last: u32, code: u32 },
 }
 
 #[derive(Debug)]
@@ -55,20 +56,20 @@ pub(super) struct Http2ClientSession {
     block: Option<Box<PartialHeaderBlock>>,
     streams: Http2StreamMap<ClientStream>,
     /// Requests waiting for a free stream.
-    waiting: VecDeque<(u32, BenchRequest)>,
+    queued: VecDeque<(u32, BenchRequest)>,
     /// The highest stream ID assigned, and the highest sent.
-    last: u32,
-    sent: u32,
+    last_assigned: u32,
+    last_sent: u32,
     /// Connection-level send window.
-    window: i64,
+    send_window: i64,
     /// The server's settings: initial stream window, maximum frame size and maximum concurrent
     /// streams.
-    first: u32,
-    payload: usize,
+    initial_window: u32,
+    frame_size_max: usize,
     streams_max: usize,
-    intake: ReceiveWindow,
+    receive_window: ReceiveWindow,
     /// The server's SETTINGS have arrived.
-    is_open: bool,
+    has_settings: bool,
     /// The server has sent GOAWAY.
     is_going_away: bool,
 }
@@ -76,11 +77,11 @@ pub(super) struct Http2ClientSession {
 /// A stream whose response is incomplete.
 #[derive(Debug)]
 struct ClientStream {
-    window: i64,
-    intake: ReceiveWindow,
+    send_window: i64,
+    receive_window: ReceiveWindow,
     /// The unsent part of the request body.
-    rest: Bytes,
-    has_head: bool,
+    unsent_body: Bytes,
+    has_headers: bool,
 }
 
 impl Http2ClientSession {
@@ -89,23 +90,23 @@ impl Http2ClientSession {
         out.extend_from_slice(frame::PREFACE);
         // Disable server push.
         let settings = [(2, 0), (4, STREAM_WINDOW)];
-        frame::settings(out, &settings);
-        frame::window(out, 0, CONNECTION_WINDOW - INITIAL_WINDOW);
+        frame::write_settings(out, &settings);
+        frame::write_window_update(out, 0, CONNECTION_WINDOW - INITIAL_WINDOW);
         Self {
             host: host.into(),
             parser: FrameParser::default(),
             decoder: HpackDecoder::default(),
             block: None,
             streams: Http2StreamMap::default(),
-            waiting: VecDeque::new(),
-            last: 0,
-            sent: 0,
-            window: i64::from(INITIAL_WINDOW),
-            first: INITIAL_WINDOW,
-            payload: frame::PAYLOAD,
-            streams_max: STREAMS,
-            intake: ReceiveWindow::new(CONNECTION_WINDOW),
-            is_open: false,
+            queued: VecDeque::new(),
+            last_assigned: 0,
+            last_sent: 0,
+            send_window: i64::from(INITIAL_WINDOW),
+            initial_window: INITIAL_WINDOW,
+            frame_size_max: frame::DEFAULT_PAYLOAD_MAX,
+            streams_max: INITIAL_STREAMS_MAX,
+            receive_window: ReceiveWindow::new(CONNECTION_WINDOW),
+            has_settings: false,
             is_going_away: false,
         }
     }
@@ -113,81 +114,90 @@ impl Http2ClientSession {
     /// Sends as much of the request as the limits allow. Returns its stream ID, or `None` if the
     /// server accepts no more.
     pub(super) fn send(&mut self, request: BenchRequest, out: &mut Vec<u8>) -> Option<u32> {
-        let stream = if self.last == 0 { 1 } else { self.last + 2 };
-        if self.is_going_away || stream > frame::MAX {
+        let stream = if self.last_assigned == 0 {
+            1
+        } else {
+            self.last_assigned + 2
+        };
+        if self.is_going_away || stream > frame::U31_MAX {
             return None;
         }
-        self.last = stream;
-        if self.waiting.is_empty() && self.streams.len() < self.streams_max {
-            self.open(stream, request, out);
+        self.last_assigned = stream;
+        if self.queued.is_empty() && self.streams.len() < self.streams_max {
+            self.open_stream(stream, request, out);
         } else {
-            self.waiting.push_back((stream, request));
+            self.queued.push_back((stream, request));
         }
         Some(stream)
     }
 
-    fn open(&mut self, stream: u32, request: BenchRequest, out: &mut Vec<u8>) {
-        self.sent = stream;
+    fn open_stream(&mut self, stream: u32, request: BenchRequest, out: &mut Vec<u8>) {
+        self.last_sent = stream;
         let end = if request.body.is_empty() {
             frame::END_STREAM
         } else {
             0
         };
-        frame::headers(out, (stream, end), self.payload, |out| {
+        frame::write_header_block(out, (stream, end), self.frame_size_max, |out| {
             headers::write(out, &request, &self.host);
         });
-        let mut flow = ClientStream {
-            window: i64::from(self.first),
-            intake: ReceiveWindow::new(STREAM_WINDOW),
-            rest: request.body,
-            has_head: false,
+        let mut state = ClientStream {
+            send_window: i64::from(self.initial_window),
+            receive_window: ReceiveWindow::new(STREAM_WINDOW),
+            unsent_body: request.body,
+            has_headers: false,
         };
-        flow.send(stream, &mut self.window, self.payload, out);
-        self.streams.push(stream, flow);
+        state.send(stream, &mut self.send_window, self.frame_size_max, out);
+        self.streams.push(stream, state);
     }
 
     /// Cancels a request.
     pub(super) fn cancel(&mut self, stream: u32, out: &mut Vec<u8>) {
-        self.waiting.retain(|(waiting, _)| *waiting != stream);
-        self.end(stream, Some(Http2ErrorCode::Cancel), out);
+        self.queued.retain(|(waiting, _)| *waiting != stream);
+        self.close_stream(stream, Some(Http2ErrorCode::Cancel), out);
     }
 
     /// Sends a PING.
     pub(super) fn ping(&self, out: &mut Vec<u8>) {
-        frame::frame(out, frame::PING, 0, 0, b"are you?");
+        frame::write(out, frame::PING, 0, 0, b"are you?");
     }
 
     /// Sends GOAWAY.
     pub(super) fn go_away(&self, reason: Http2ErrorCode, out: &mut Vec<u8>) {
-        frame::goaway(out, 0, reason);
+        frame::write_goaway(out, 0, reason);
     }
 
     /// Closes a stream, sends RST_STREAM if needed, and starts a queued request.
-    fn end(&mut self, stream: u32, reset_reason: Option<Http2ErrorCode>, out: &mut Vec<u8>) {
-        let Some(flow) = self.streams.remove(stream) else {
+    fn close_stream(
+        &mut self,
+        stream: u32,
+        reset_reason: Option<Http2ErrorCode>,
+        out: &mut Vec<u8>,
+    ) {
+        let Some(state) = self.streams.remove(stream) else {
             return;
         };
         // If the response arrived before the whole request was sent, the rest is cancelled.
-        let unsent = (!flow.rest.is_empty()).then_some(Http2ErrorCode::Cancel);
+        let unsent = (!state.unsent_body.is_empty()).then_some(Http2ErrorCode::Cancel);
         if let Some(reason) = reset_reason.or(unsent) {
-            frame::reset(out, stream, reason);
+            frame::write_rst_stream(out, stream, reason);
         }
-        self.admit(out);
+        self.start_queued(out);
     }
 
     /// Starts queued requests up to the stream limit.
-    fn admit(&mut self, out: &mut Vec<u8>) {
+    fn start_queued(&mut self, out: &mut Vec<u8>) {
         while self.streams.len() < self.streams_max
-            && let Some((stream, request)) = self.waiting.pop_front()
+            && let Some((stream, request)) = self.queued.pop_front()
         {
-            self.open(stream, request, out);
+            self.open_stream(stream, request, out);
         }
     }
 
     /// Sends pending request bodies as far as the windows allow.
-    fn pump(&mut self, out: &mut Vec<u8>) {
-        for (stream, flow) in self.streams.iter_mut() {
-            flow.send(stream, &mut self.window, self.payload, out);
+    fn send_bodies(&mut self, out: &mut Vec<u8>) {
+        for (stream, state) in self.streams.iter_mut() {
+            state.send(stream, &mut self.send_window, self.frame_size_max, out);
         }
     }
 }
@@ -195,21 +205,21 @@ impl Http2ClientSession {
 impl ClientStream {
     /// Sends as much of the remaining body as the windows allow.
     fn send(&mut self, stream: u32, window: &mut i64, payload: usize, out: &mut Vec<u8>) {
-        while !self.rest.is_empty() {
-            let available = usize::try_from(self.window.min(*window)).unwrap_or(0);
-            let bytes = available.min(payload).min(self.rest.len());
+        while !self.unsent_body.is_empty() {
+            let available = usize::try_from(self.send_window.min(*window)).unwrap_or(0);
+            let bytes = available.min(payload).min(self.unsent_body.len());
             if bytes == 0 {
                 return;
             }
-            let piece = self.rest.split_to(bytes);
-            self.window -= bytes as i64;
+            let piece = self.unsent_body.split_to(bytes);
+            self.send_window -= bytes as i64;
             *window -= bytes as i64;
-            let is_last = self.rest.is_empty();
+            let is_last = self.unsent_body.is_empty();
             let end = if is_last { frame::END_STREAM } else { 0 };
-            frame::frame(out, frame::DATA, end, stream, &piece);
+            frame::write(out, frame::DATA, end, stream, &piece);
         }
         // An empty slice would keep the original buffer alive.
-        self.rest = Bytes::new();
+        self.unsent_body = Bytes::new();
     }
 }
 

@@ -12,7 +12,7 @@ use harness::{TestResult, wait};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
-use http2::frame::{self, HEAD, Http2FrameHeader};
+use http2::frame::{self, HEADER_BYTES, Http2FrameHeader};
 use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
@@ -27,7 +27,7 @@ use tokio_rustls::server::TlsStream;
 use super::{BenchConnection, BenchDialer, BenchRequest, JSON, WatchLineCounter, now_s};
 
 /// A generous timeout, since the host may be busy.
-const LONG: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const STREAMS: u32 = 3;
 const WINDOW: u32 = 1_000;
@@ -93,7 +93,7 @@ async fn response(
     Ok(response)
 }
 
-async fn served(stream: TlsStream<TcpStream>, seen: Arc<ServerObservations>) {
+async fn serve(stream: TlsStream<TcpStream>, seen: Arc<ServerObservations>) {
     let service = service_fn(move |request| response(request, Arc::clone(&seen)));
     let served = Builder::new(TokioExecutor::new())
         .max_concurrent_streams(STREAMS)
@@ -106,7 +106,7 @@ async fn served(stream: TlsStream<TcpStream>, seen: Arc<ServerObservations>) {
 }
 
 /// Connects to a server that runs as a tokio task.
-async fn connected<F: Future<Output = ()> + Send + 'static>(
+async fn connect<F: Future<Output = ()> + Send + 'static>(
     serve: impl FnOnce(TlsStream<TcpStream>) -> F + Send + 'static,
 ) -> TestResult<(BenchConnection, JoinHandle<()>)> {
     let now_s = now_s()?;
@@ -122,7 +122,8 @@ async fn connected<F: Future<Output = ()> + Send + 'static>(
         let (stream, _) = listener.accept().await.unwrap();
         serve(acceptor.accept(stream).await.unwrap()).await;
     });
-    let dialer = BenchDialer::signed(&ca, &server, now_s)?.pinging(Duration::from_millis(50));
+    let dialer =
+        BenchDialer::from_ca(&ca, &server, now_s)?.with_keepalive(Duration::from_millis(50));
     Ok((dialer.dial(&address).await?, task))
 }
 
@@ -135,13 +136,12 @@ fn get(path: &str) -> BenchRequest {
     BenchRequest::get(path.to_owned())
 }
 
-async fn in_time<T>(future: impl Future<Output = T>) -> TestResult<T> {
-    wait::at_most("this", LONG, future).await
+async fn with_timeout<T>(future: impl Future<Output = T>) -> TestResult<T> {
+    wait::timeout("this", TIMEOUT, future).await
 }
 
 async fn many_callers() -> TestResult<()> {
-    let (connection, server) =
-        connected(|stream| served(stream, ServerObservations::new())).await?;
+    let (connection, server) = connect(|stream| serve(stream, ServerObservations::new())).await?;
     // The server's settings are known after its first response.
     assert_eq!(connection.call(get("/1"), StatusCode::OK).await?, 1);
     let mut callers = JoinSet::new();
@@ -157,16 +157,19 @@ async fn many_callers() -> TestResult<()> {
             Ok(())
         });
     }
-    let done: TestResult<()> = in_time(callers.join_all()).await?.into_iter().collect();
+    let done: TestResult<()> = with_timeout(callers.join_all())
+        .await?
+        .into_iter()
+        .collect();
     done?;
     let large = connection.call(get("/30000000"), StatusCode::OK);
-    assert_eq!(in_time(large).await??, 30_000_000);
+    assert_eq!(with_timeout(large).await??, 30_000_000);
     let missing = connection.call(get("/missing"), StatusCode::OK);
-    let fault = in_time(missing).await?.unwrap_err();
+    let fault = with_timeout(missing).await?.unwrap_err();
     assert_eq!(fault.to_string(), "404 Not Found: there is nothing");
     drop(connection);
     // Dropping the last handle closes the connection.
-    Ok(in_time(server).await??)
+    Ok(with_timeout(server).await??)
 }
 
 #[tokio::test]
@@ -183,7 +186,7 @@ async fn many_callers_on_several_threads_share_a_connection() -> TestResult<()> 
 async fn cancelled_request_frees_its_stream() -> TestResult<()> {
     let seen = ServerObservations::new();
     let far = Arc::clone(&seen);
-    let (connection, _server) = connected(|stream| served(stream, far)).await?;
+    let (connection, _server) = connect(|stream| serve(stream, far)).await?;
     let mut callers = JoinSet::new();
     // The server's settings are known after its first response.
     assert_eq!(connection.call(get("/1"), StatusCode::OK).await?, 1);
@@ -191,25 +194,25 @@ async fn cancelled_request_frees_its_stream() -> TestResult<()> {
         let connection = connection.clone();
         callers.spawn(async move { connection.call(get("/never"), StatusCode::OK).await });
     }
-    let all = in_time(seen.started.acquire_many(STREAMS)).await?;
+    let all = with_timeout(seen.started.acquire_many(STREAMS)).await?;
     all?.forget();
     assert_eq!(seen.started.available_permits(), 0);
     callers.abort_all();
     assert!(callers.join_next().await.unwrap().is_err());
     while callers.join_next().await.is_some() {}
-    in_time(seen.given_up.acquire_many(STREAMS))
+    with_timeout(seen.given_up.acquire_many(STREAMS))
         .await??
         .forget();
-    let after = in_time(connection.call(get("/3"), StatusCode::OK)).await?;
+    let after = with_timeout(connection.call(get("/3"), StatusCode::OK)).await?;
     assert_eq!(after?, 3);
     Ok(())
 }
 
 #[tokio::test]
-async fn a_watch_is_followed() -> TestResult<()> {
+async fn watch_lines_are_counted() -> TestResult<()> {
     let seen = ServerObservations::new();
     let far = Arc::clone(&seen);
-    let (connection, _server) = connected(|stream| served(stream, far)).await?;
+    let (connection, _server) = connect(|stream| serve(stream, far)).await?;
     let fault = WatchLineCounter::open(&connection, "/missing".to_owned())
         .await
         .err();
@@ -218,22 +221,22 @@ async fn a_watch_is_followed() -> TestResult<()> {
     drop(connection);
     for count in [1, 1, 1] {
         seen.go.add_permits(1);
-        assert_eq!(in_time(lines.next()).await??, Some(count));
+        assert_eq!(with_timeout(lines.next()).await??, Some(count));
     }
-    assert_eq!(in_time(lines.next()).await??, None);
+    assert_eq!(with_timeout(lines.next()).await??, None);
     Ok(())
 }
 
 #[tokio::test]
-async fn a_server_that_goes_leaves_nobody_waiting() -> TestResult<()> {
+async fn server_disconnect_fails_all_callers() -> TestResult<()> {
     let seen = ServerObservations::new();
     let far = Arc::clone(&seen);
-    let (connection, server) = connected(|stream| served(stream, far)).await?;
+    let (connection, server) = connect(|stream| serve(stream, far)).await?;
     let other = connection.clone();
     let call = tokio::spawn(async move { other.call(get("/never"), StatusCode::OK).await });
-    in_time(seen.started.acquire()).await??.forget();
+    with_timeout(seen.started.acquire()).await??.forget();
     server.abort();
-    assert!(in_time(call).await??.is_err());
+    assert!(with_timeout(call).await??.is_err());
     let fault = connection
         .call(get("/1"), StatusCode::OK)
         .await
@@ -247,11 +250,11 @@ async fn a_server_that_goes_leaves_nobody_waiting() -> TestResult<()> {
 
 /// Larger than the socket buffer, so that the write has to wait.
 #[tokio::test]
-async fn a_server_may_read_late() -> TestResult<()> {
+async fn large_write_waits_for_a_slow_server() -> TestResult<()> {
     const BODY: usize = 64 << 20;
     let go = Arc::new(Semaphore::new(0));
     let far = Arc::clone(&go);
-    let (connection, _server) = connected(|stream| late(stream, far, BODY)).await?;
+    let (connection, _server) = connect(|stream| serve_late(stream, far, BODY)).await?;
     // The windows are known after the first response.
     connection.call(get("/"), StatusCode::OK).await?;
     let mut large = std::pin::pin!(connection.call(post(BODY), StatusCode::OK));
@@ -259,31 +262,31 @@ async fn a_server_may_read_late() -> TestResult<()> {
     assert!(futures::poll!(&mut large).is_pending());
     assert!(futures::poll!(&mut small).is_pending());
     go.add_permits(1);
-    in_time(async { futures::try_join!(large, small) }).await??;
+    with_timeout(async { futures::try_join!(large, small) }).await??;
     Ok(())
 }
 
 /// Responds to the first request. Continues only once `go` allows it, and responds after the second
 /// request's whole body.
-async fn late(mut stream: TlsStream<TcpStream>, go: Arc<Semaphore>, body: usize) {
+async fn serve_late(mut stream: TlsStream<TcpStream>, go: Arc<Semaphore>, body: usize) {
     let mut plaintext = Vec::new();
-    frame::frame(
+    frame::write(
         &mut plaintext,
         frame::SETTINGS,
         0,
         0,
         &[0, 4, 0x7f, 0, 0, 0],
     );
-    frame::window(&mut plaintext, 0, 1 << 30);
+    frame::write_window_update(&mut plaintext, 0, 1 << 30);
     stream.write_all(&plaintext).await.unwrap();
     let mut preface = [0; frame::PREFACE.len()];
     stream.read_exact(&mut preface).await.unwrap();
     let mut left = body;
     for _ in 0..3 {
         let stream_number = loop {
-            let mut head = [0; HEAD];
+            let mut head = [0; HEADER_BYTES];
             stream.read_exact(&mut head).await.unwrap();
-            let head = Http2FrameHeader::read(&head).unwrap();
+            let head = Http2FrameHeader::parse(&head).unwrap();
             let mut payload = vec![0; head.length];
             stream.read_exact(&mut payload).await.unwrap();
             if head.kind == frame::DATA {
@@ -295,7 +298,7 @@ async fn late(mut stream: TlsStream<TcpStream>, go: Arc<Semaphore>, body: usize)
         };
         let mut plaintext = Vec::new();
         let flags = frame::END_HEADERS | frame::END_STREAM;
-        frame::frame(
+        frame::write(
             &mut plaintext,
             frame::HEADERS,
             flags,

@@ -7,7 +7,7 @@ use crate::check::history::{
     HistoryKey, HistoryOp, HistoryRevision, KeySelection, RecordedHistory,
 };
 use crate::check::model::{ModelChange, ModelDecision};
-use crate::check::replay::reads::difference;
+use crate::check::replay::reads::first_difference;
 use crate::check::replay::{Replayer, UnplacedRequest};
 use crate::check::requests::RequestOutcome;
 use crate::check::violation::{CallLabel, ChangeLogViolation, Violation, WriteViolation};
@@ -23,29 +23,29 @@ pub(super) enum PlacementFailure {
     Content {
         first: HistoryRevision,
         present: usize,
-        of: usize,
+        total: usize,
     },
 }
 
 impl PlacementFailure {
-    pub(super) fn content(truth: &ObservedLog<'_>, changes: &[ModelChange]) -> Self {
+    pub(super) fn content(log: &ObservedLog<'_>, changes: &[ModelChange]) -> Self {
         Self::Content {
             first: changes.first().map_or(0, |change| change.revision),
-            present: changes.iter().filter(|change| truth.agrees(change)).count(),
-            of: changes.len(),
+            present: changes.iter().filter(|change| log.contains(change)).count(),
+            total: changes.len(),
         }
     }
 }
 
 impl<'h> Replayer<'_, 'h> {
     /// Reports an acknowledged request whose revision has passed without a match.
-    pub(super) fn expire(&mut self, waiting: &UnplacedRequest) {
+    pub(super) fn report_unplaced(&mut self, waiting: &UnplacedRequest) {
         self.report_duplicate_revision(waiting);
-        if std::mem::replace(&mut self.spent[waiting.request], true) {
+        if std::mem::replace(&mut self.is_resolved[waiting.request], true) {
             return;
         }
         let reported = waiting.revision;
-        let fault = match &waiting.reason {
+        let violation = match &waiting.reason {
             Some(PlacementFailure::Guard { guard, at }) => WriteViolation::DespiteGuard {
                 guard: *guard,
                 at: *at,
@@ -54,22 +54,24 @@ impl<'h> Replayer<'_, 'h> {
                 reported: self.acknowledged_revisions(waiting.request),
                 expected: expected.clone(),
             },
-            Some(PlacementFailure::Content { first, present, of }) if *present > 0 => {
-                WriteViolation::Partial {
-                    first: *first,
-                    present: *present,
-                    of: *of,
-                }
-            }
+            Some(PlacementFailure::Content {
+                first,
+                present,
+                total,
+            }) if *present > 0 => WriteViolation::Partial {
+                first: *first,
+                present: *present,
+                total: *total,
+            },
             Some(PlacementFailure::Content { .. }) | None => WriteViolation::Lost {
                 reported,
                 instead: self
-                    .truth
+                    .log
                     .at(reported)
-                    .map(|stands| HistoryKey::clone(stands.key)),
+                    .map(|logged| HistoryKey::clone(logged.key)),
             },
         };
-        self.fault(waiting.request, fault);
+        self.report(waiting.request, violation);
     }
 
     /// Reports two requests that were acknowledged with the same revision.
@@ -78,12 +80,12 @@ impl<'h> Replayer<'_, 'h> {
         let rival = (waiting.earliest + 1..=waiting.revision).find_map(|revision| {
             let index = usize::try_from(revision.checked_sub(base + 1)?).ok()?;
             let other = self.authors.get(index).copied().flatten()?;
-            matches!(self.requests[other].verdict, RequestOutcome::Applied { .. })
+            matches!(self.requests[other].outcome, RequestOutcome::Applied { .. })
                 .then_some((revision, other))
         });
         if let Some((revision, other)) = rival {
-            let other = CallLabel::of(self.requests[other].call);
-            self.fault(
+            let other = CallLabel::from_call(self.requests[other].call);
+            self.report(
                 waiting.request,
                 WriteViolation::DuplicateRevision { revision, other },
             );
@@ -91,38 +93,38 @@ impl<'h> Replayer<'_, 'h> {
     }
 
     /// Reports a change that no request explains at this revision.
-    pub(super) fn blame(&mut self, change: &ModelChange) {
+    pub(super) fn report_unexplained(&mut self, change: &ModelChange) {
         let culprit = self
-            .waiting
+            .unplaced
             .iter()
-            .position(|waiting| self.belongs(waiting, change));
+            .position(|waiting| self.claims_change(waiting, change));
         if let Some(culprit) = culprit {
             // It is reported once its revision has passed.
-            self.waiting[culprit].is_misplaced = true;
+            self.unplaced[culprit].is_misplaced = true;
             return;
         }
-        let suspects = self.candidates(change);
-        let Some(suspect) = suspects.first().copied() else {
+        let matches = self.candidates(change);
+        let Some(candidate) = matches.first().copied() else {
             self.violations
-                .add(Violation::Sequence(ChangeLogViolation::Unexplained {
+                .add(Violation::ChangeLog(ChangeLogViolation::Unexplained {
                     revision: change.revision,
                     key: HistoryKey::clone(&change.key),
                     value: change.value().cloned(),
                 }));
             return;
         };
-        if let Some(fault) = self.violation_of(suspect, change.revision) {
-            self.spent[suspect] = true;
-            self.fault(suspect, fault);
+        if let Some(violation) = self.violation_of(candidate, change.revision) {
+            self.is_resolved[candidate] = true;
+            self.report(candidate, violation);
         }
     }
 
-    fn belongs(&self, waiting: &UnplacedRequest, change: &ModelChange) -> bool {
+    fn claims_change(&self, waiting: &UnplacedRequest, change: &ModelChange) -> bool {
         let claimed = waiting.earliest < change.revision && change.revision <= waiting.revision;
-        claimed && self.makes(waiting.request, change)
+        claimed && self.writes_change(waiting.request, change)
     }
 
-    fn makes(&self, request: RequestIndex, change: &ModelChange) -> bool {
+    fn writes_change(&self, request: RequestIndex, change: &ModelChange) -> bool {
         self.requests[request].txn.ops.iter().any(|op| match op {
             HistoryOp::Put { key, value } => *key == change.key && Some(value) == change.value(),
             HistoryOp::Delete { key } => *key == change.key && change.new.is_none(),
@@ -133,38 +135,38 @@ impl<'h> Replayer<'_, 'h> {
     /// applied or reported.
     fn candidates(&mut self, change: &ModelChange) -> Vec<RequestIndex> {
         let writers = self.writers();
-        let mut suspects: Vec<RequestIndex> = match change.value() {
-            Some(value) => writers.put(&change.key, value).collect(),
-            None => writers.delete(&change.key).to_vec(),
+        let mut matches: Vec<RequestIndex> = match change.value() {
+            Some(value) => writers.writers_of_put(&change.key, value).collect(),
+            None => writers.writers_of_delete(&change.key).to_vec(),
         };
         let is_deletion = change.new.is_none();
-        suspects.retain(|suspect| {
-            self.makes(*suspect, change) && (!is_deletion || self.spent[*suspect])
+        matches.retain(|candidate| {
+            self.writes_change(*candidate, change) && (!is_deletion || self.is_resolved[*candidate])
         });
-        suspects
+        matches
     }
 
     /// Returns the request's violation, or `None` if it was already reported.
     fn violation_of(
         &self,
-        suspect: RequestIndex,
+        candidate: RequestIndex,
         revision: HistoryRevision,
     ) -> Option<WriteViolation> {
-        let request = &self.requests[suspect];
+        let request = &self.requests[candidate];
         let has_moved = matches!(
-            request.verdict,
+            request.outcome,
             RequestOutcome::Applied { .. } | RequestOutcome::Unknown
         );
-        if let Some(place) = self.result.places[suspect].filter(|_| has_moved) {
-            return Some(WriteViolation::Twice {
-                first: place.before + 1,
+        if let Some(span) = self.result.spans[candidate].filter(|_| has_moved) {
+            return Some(WriteViolation::AppliedTwice {
+                first: span.before + 1,
                 again: revision,
             });
         }
-        if self.spent[suspect] {
+        if self.is_resolved[candidate] {
             return None;
         }
-        Some(match request.verdict {
+        Some(match request.outcome {
             RequestOutcome::Refused { .. } => WriteViolation::DespiteRefusal { revision },
             RequestOutcome::Failed => WriteViolation::DespiteFailure { revision },
             RequestOutcome::Applied {
@@ -172,10 +174,10 @@ impl<'h> Replayer<'_, 'h> {
             } => {
                 let near = revision..revision + request.txn.ops.len() as u64;
                 if near.contains(&reported) {
-                    // Its response is inconsistent, which `expire` reports.
+                    // Its response is inconsistent, which `report_unplaced` reports.
                     return None;
                 }
-                WriteViolation::Elsewhere {
+                WriteViolation::AppliedAtOtherRevision {
                     reported,
                     actual: revision,
                 }
@@ -189,9 +191,9 @@ impl<'h> Replayer<'_, 'h> {
                     first: revision,
                     present: changes
                         .iter()
-                        .filter(|change| self.truth.agrees(change))
+                        .filter(|change| self.log.contains(change))
                         .count(),
-                    of: changes.len(),
+                    total: changes.len(),
                 },
             },
         })
@@ -200,26 +202,28 @@ impl<'h> Replayer<'_, 'h> {
     /// Finishes the replay: reports the requests that were never placed, and checks the final
     /// state.
     pub(super) fn finish(&mut self, history: &'h RecordedHistory) {
-        let mut left = std::mem::take(&mut self.waiting);
+        let mut left = std::mem::take(&mut self.unplaced);
         left.extend(std::mem::take(&mut self.queue).into_iter().rev());
-        left.iter().for_each(|waiting| self.expire(waiting));
-        let observations = std::mem::take(&mut self.observations);
+        left.iter()
+            .for_each(|waiting| self.report_unplaced(waiting));
+        let observations = std::mem::take(&mut self.read_checks);
         observations.finish(self.last, self.requests, self.violations);
         let everything = KeySelection::Prefix(HistoryKey::from([]));
         let expected = self.model.select(&everything);
-        if let Some((key, reported, expected)) = difference(&history.end.snapshot.items, &expected)
+        if let Some((key, reported, expected)) =
+            first_difference(&history.final_state.snapshot.items, &expected)
         {
-            let fault = ChangeLogViolation::Final {
+            let violation = ChangeLogViolation::FinalStateMismatch {
                 key,
                 reported,
                 expected,
             };
-            self.violations.add(Violation::Sequence(fault));
+            self.violations.add(Violation::ChangeLog(violation));
         }
     }
 
     fn acknowledged_revisions(&self, request: RequestIndex) -> Vec<HistoryRevision> {
-        match self.requests[request].verdict {
+        match self.requests[request].outcome {
             RequestOutcome::Applied { revisions, .. } => revisions.to_vec(),
             RequestOutcome::Refused { .. } | RequestOutcome::Failed | RequestOutcome::Unknown => {
                 Vec::new()
@@ -227,8 +231,8 @@ impl<'h> Replayer<'_, 'h> {
         }
     }
 
-    fn fault(&mut self, request: RequestIndex, fault: WriteViolation) {
-        let name = CallLabel::of(self.requests[request].call);
+    fn report(&mut self, request: RequestIndex, fault: WriteViolation) {
+        let name = CallLabel::from_call(self.requests[request].call);
         self.violations.add(Violation::Write(name, fault));
     }
 }

@@ -28,18 +28,18 @@ struct ObservedRead<'h> {
 }
 
 impl<'h> PendingReadChecks<'h> {
-    pub(super) fn of(history: &'h RecordedHistory, requests: &[TxnRequest<'h>]) -> Self {
+    pub(super) fn from_history(history: &'h RecordedHistory, requests: &[TxnRequest<'h>]) -> Self {
         let mut reads: Vec<_> = history.calls.iter().filter_map(read).collect();
         reads.sort_by_key(|read| Reverse(read.seen.revision));
         let mut refusals: Vec<_> = (requests.iter().enumerate())
-            .filter_map(|(index, request)| Some((refused(request)?, index)))
+            .filter_map(|(index, request)| Some((refusal_revision(request)?, index)))
             .collect();
         refusals.sort_unstable_by_key(|refusal| Reverse(*refusal));
         Self { reads, refusals }
     }
 
     /// Checks the reads at the model's revision.
-    pub(super) fn visit(
+    pub(super) fn check_reads(
         &mut self,
         model: &StoreModel,
         is_boundary: bool,
@@ -49,29 +49,32 @@ impl<'h> PendingReadChecks<'h> {
         while let Some(read) = self.reads.pop_if(|read| read.seen.revision <= now) {
             // Reads older than the base cannot be checked.
             if read.seen.revision == now
-                && let Some(fault) = read.fault(model, is_boundary)
+                && let Some(violation) = read.find_violation(model, is_boundary)
             {
-                violations.add(Violation::Read(CallLabel::of(read.call), fault));
+                violations.add(Violation::Read(CallLabel::from_call(read.call), violation));
             }
         }
     }
 
     /// Checks the refusals at this boundary and since the previous one.
-    pub(super) fn decide(
+    pub(super) fn check_refusals(
         &mut self,
         model: &StoreModel,
         requests: &[TxnRequest<'_>],
-        places: &mut [Option<RevisionSpan>],
+        spans: &mut [Option<RevisionSpan>],
         violations: &mut Violations,
     ) {
         let now = model.revision;
         while let Some((revision, index)) = self.refusals.pop_if(|(revision, _)| *revision <= now) {
-            places[index] = Some(RevisionSpan {
+            spans[index] = Some(RevisionSpan {
                 before: revision,
                 after: revision,
             });
-            if let Some(fault) = refusal_fault(&requests[index], revision, model) {
-                violations.add(Violation::Write(CallLabel::of(requests[index].call), fault));
+            if let Some(violation) = refusal_violation(&requests[index], revision, model) {
+                violations.add(Violation::Write(
+                    CallLabel::from_call(requests[index].call),
+                    violation,
+                ));
             }
         }
     }
@@ -84,21 +87,24 @@ impl<'h> PendingReadChecks<'h> {
         violations: &mut Violations,
     ) {
         for read in self.reads.iter().rev() {
-            let fault = ReadViolation::Beyond {
+            let violation = ReadViolation::BeyondFinalRevision {
                 at: read.seen.revision,
                 last,
             };
-            violations.add(Violation::Read(CallLabel::of(read.call), fault));
+            violations.add(Violation::Read(CallLabel::from_call(read.call), violation));
         }
         for (at, index) in self.refusals.into_iter().rev() {
-            let fault = WriteViolation::Beyond { at, last };
-            violations.add(Violation::Write(CallLabel::of(requests[index].call), fault));
+            let violation = WriteViolation::BeyondFinalRevision { at, last };
+            violations.add(Violation::Write(
+                CallLabel::from_call(requests[index].call),
+                violation,
+            ));
         }
     }
 }
 
 impl ObservedRead<'_> {
-    fn fault(&self, model: &StoreModel, is_boundary: bool) -> Option<ReadViolation> {
+    fn find_violation(&self, model: &StoreModel, is_boundary: bool) -> Option<ReadViolation> {
         let reported = self.seen.revision;
         match self.mode {
             ReadConsistency::Exact(requested) if requested != reported => {
@@ -114,7 +120,8 @@ impl ObservedRead<'_> {
             }
             ReadConsistency::Linearizable | ReadConsistency::Stale => {}
         }
-        let (key, reported, expected) = difference(&self.seen.items, &model.select(self.select))?;
+        let (key, reported, expected) =
+            first_difference(&self.seen.items, &model.select(self.select))?;
         Some(ReadViolation::Content {
             at: self.seen.revision,
             key,
@@ -124,12 +131,12 @@ impl ObservedRead<'_> {
     }
 }
 
-fn refusal_fault(
+fn refusal_violation(
     request: &TxnRequest<'_>,
     at: HistoryRevision,
     model: &StoreModel,
 ) -> Option<WriteViolation> {
-    let RequestOutcome::Refused { guard, .. } = request.verdict else {
+    let RequestOutcome::Refused { guard, .. } = request.outcome else {
         return None;
     };
     if at < model.revision {
@@ -147,7 +154,7 @@ fn refusal_fault(
 }
 
 /// Returns the first key that differs, with the observed and the expected item.
-pub(super) fn difference(
+pub(super) fn first_difference(
     reported: &[(HistoryKey, HistoryItem)],
     expected: &[(&HistoryKey, &HistoryItem)],
 ) -> Option<(HistoryKey, Option<HistoryItem>, Option<HistoryItem>)> {
@@ -187,8 +194,8 @@ fn read(call: &RecordedCall) -> Option<ObservedRead<'_>> {
     }
 }
 
-fn refused(request: &TxnRequest<'_>) -> Option<HistoryRevision> {
-    match request.verdict {
+fn refusal_revision(request: &TxnRequest<'_>) -> Option<HistoryRevision> {
+    match request.outcome {
         RequestOutcome::Refused { revision, .. } => Some(revision),
         RequestOutcome::Applied { .. } | RequestOutcome::Failed | RequestOutcome::Unknown => None,
     }

@@ -5,16 +5,16 @@ use super::simulate::SimulatedHistory;
 use crate::check::history::*;
 use crate::check::real_time::response_revision;
 
-fn notes(run: &mut SimulatedHistory) -> impl Iterator<Item = &mut Vec<WatchNotification>> {
+fn notifications(run: &mut SimulatedHistory) -> impl Iterator<Item = &mut Vec<WatchNotification>> {
     let watches = run.history.watches.iter_mut();
     watches
-        .flat_map(|watch| &mut watch.parts)
-        .map(|part| &mut part.notes)
+        .flat_map(|watch| &mut watch.segments)
+        .map(|part| &mut part.notifications)
 }
 
 /// Finds a watch event that has events on both sides.
-fn inner(run: &mut SimulatedHistory) -> Option<(&mut Vec<WatchNotification>, usize)> {
-    let notes = notes(run).find(|notes| notes.len() >= 8)?;
+fn find_inner_event(run: &mut SimulatedHistory) -> Option<(&mut Vec<WatchNotification>, usize)> {
+    let notes = notifications(run).find(|notes| notes.len() >= 8)?;
     let is_event = |note: &WatchNotification| matches!(note, WatchNotification::Event(_));
     let at = notes
         .windows(4)
@@ -23,7 +23,7 @@ fn inner(run: &mut SimulatedHistory) -> Option<(&mut Vec<WatchNotification>, usi
 }
 
 fn inner_event(run: &mut SimulatedHistory) -> Option<&mut RecordedEvent> {
-    let (notes, at) = inner(run)?;
+    let (notes, at) = find_inner_event(run)?;
     match &mut notes[at] {
         WatchNotification::Event(event) => Some(event),
         WatchNotification::Progress(_) => None,
@@ -31,19 +31,19 @@ fn inner_event(run: &mut SimulatedHistory) -> Option<&mut RecordedEvent> {
 }
 
 pub(super) fn reorder_events(run: &mut SimulatedHistory) -> Option<()> {
-    let (notes, at) = inner(run)?;
+    let (notes, at) = find_inner_event(run)?;
     notes.swap(at, at + 1);
     Some(())
 }
 
 pub(super) fn lose_event(run: &mut SimulatedHistory) -> Option<()> {
-    let (notes, at) = inner(run)?;
+    let (notes, at) = find_inner_event(run)?;
     notes.remove(at);
     Some(())
 }
 
 pub(super) fn repeat_event(run: &mut SimulatedHistory) -> Option<()> {
-    let (notes, at) = inner(run)?;
+    let (notes, at) = find_inner_event(run)?;
     let note = notes[at].clone();
     notes.insert(at + 1, note);
     Some(())
@@ -60,7 +60,7 @@ pub(super) fn wrong_new_value(run: &mut SimulatedHistory) -> Option<()> {
 }
 
 pub(super) fn promise_too_much(run: &mut SimulatedHistory) -> Option<()> {
-    let (notes, at) = inner(run)?;
+    let (notes, at) = find_inner_event(run)?;
     let WatchNotification::Event(event) = notes[at + 1].clone() else {
         return None;
     };
@@ -69,15 +69,18 @@ pub(super) fn promise_too_much(run: &mut SimulatedHistory) -> Option<()> {
 }
 
 pub(super) fn older_than_requested(run: &mut SimulatedHistory) -> Option<()> {
-    let log = run.history.end.log.clone();
+    let log = run.history.final_state.log.clone();
     let watch = run
         .history
         .watches
         .iter_mut()
         .find(|watch| watch.prefix.is_empty())?;
-    let part = watch.parts.iter_mut().find(|part| !part.notes.is_empty())?;
+    let part = watch
+        .segments
+        .iter_mut()
+        .find(|part| !part.notifications.is_empty())?;
     let old = log.iter().rfind(|event| event.revision <= part.after)?;
-    part.notes.insert(
+    part.notifications.insert(
         0,
         WatchNotification::Event(RecordedEvent {
             at: u64::MAX,
@@ -88,33 +91,33 @@ pub(super) fn older_than_requested(run: &mut SimulatedHistory) -> Option<()> {
 }
 
 /// Finds a watch segment that resumes the previous one without a compaction.
-fn resumed(run: &mut SimulatedHistory) -> Option<&mut WatchSegment> {
+fn resumed_segment(run: &mut SimulatedHistory) -> Option<&mut WatchSegment> {
     let watches = run
         .history
         .watches
         .iter_mut()
         .filter(|watch| watch.prefix.is_empty());
     for watch in watches {
-        let at = watch.parts.windows(2).position(|parts| {
+        let at = watch.segments.windows(2).position(|parts| {
             parts[0].end == SegmentEnd::Disconnected
-                && !parts[0].notes.is_empty()
-                && parts[1].notes.len() > 3
+                && !parts[0].notifications.is_empty()
+                && parts[1].notifications.len() > 3
         });
         if let Some(at) = at {
-            return watch.parts.get_mut(at + 1);
+            return watch.segments.get_mut(at + 1);
         }
     }
     None
 }
 
 pub(super) fn resume_without_first(run: &mut SimulatedHistory) -> Option<()> {
-    resumed(run)?.notes.remove(0);
+    resumed_segment(run)?.notifications.remove(0);
     Some(())
 }
 
 pub(super) fn resume_too_late(run: &mut SimulatedHistory) -> Option<()> {
-    let part = resumed(run)?;
-    match part.notes.remove(0) {
+    let part = resumed_segment(run)?;
+    match part.notifications.remove(0) {
         WatchNotification::Event(event) => part.after = event.revision,
         WatchNotification::Progress(_) => return None,
     }
@@ -122,7 +125,7 @@ pub(super) fn resume_too_late(run: &mut SimulatedHistory) -> Option<()> {
 }
 
 pub(super) fn compact_too_much(run: &mut SimulatedHistory) -> Option<()> {
-    let part = resumed(run)?;
+    let part = resumed_segment(run)?;
     part.end = SegmentEnd::Compacted { oldest: part.after };
     Some(())
 }
@@ -144,7 +147,7 @@ fn reads(run: &mut SimulatedHistory) -> impl Iterator<Item = (&mut RecordedCall,
         })
 }
 
-fn seen(call: &mut RecordedCall) -> &mut HistorySnapshot {
+fn read_snapshot(call: &mut RecordedCall) -> &mut HistorySnapshot {
     match &mut call.operation {
         CallOperation::Read {
             response: CallResult::Known(seen),
@@ -165,7 +168,7 @@ pub(super) fn wrong_content(run: &mut SimulatedHistory) -> Option<()> {
         } => !seen.items.is_empty(),
         CallOperation::Read { .. } | CallOperation::Txn { .. } => false,
     })?;
-    seen(call).items[0].1.value = HistoryValue::from(*b"never");
+    read_snapshot(call).items[0].1.value = HistoryValue::from(*b"never");
     Some(())
 }
 
@@ -177,7 +180,9 @@ pub(super) fn wrong_exact_content(run: &mut SimulatedHistory) -> Option<()> {
         mod_revision: 1,
         version: 1,
     };
-    seen(call).items.push((HistoryKey::from(*b"k9"), item));
+    read_snapshot(call)
+        .items
+        .push((HistoryKey::from(*b"k9"), item));
     Some(())
 }
 
@@ -194,23 +199,23 @@ pub(super) fn another_revision(run: &mut SimulatedHistory) -> Option<()> {
 
 pub(super) fn read_beyond(run: &mut SimulatedHistory) -> Option<()> {
     let (call, _) = reads(run).find(|(_, mode)| *mode == ReadConsistency::Stale)?;
-    seen(call).revision += 100_000;
+    read_snapshot(call).revision += 100_000;
     Some(())
 }
 
 /// Moves a read before a transaction that it saw.
 pub(super) fn read_from_the_future(run: &mut SimulatedHistory) -> Option<()> {
-    let written: Vec<_> = moved(run)
+    let written: Vec<_> = single_put_calls(run)
         .filter_map(|(call, revision, _)| (call.started_at > 2).then_some(revision))
         .collect();
     let mut reads = reads(run).filter(|(_, mode)| *mode == ReadConsistency::Linearizable);
     let (call, _) = reads.find(|(call, _)| written.contains(&response_revision(call).unwrap()))?;
-    (call.started_at, call.ended) = (0, Some(1));
+    (call.started_at, call.ended_at) = (0, Some(1));
     Some(())
 }
 
 /// Returns the acknowledged calls that have one attempt and a single put.
-fn moved(
+fn single_put_calls(
     run: &SimulatedHistory,
 ) -> impl Iterator<Item = (&RecordedCall, HistoryRevision, RequestId)> {
     run.history
@@ -228,7 +233,7 @@ fn moved(
             } if revisions == &[*revision]
                 && txn.guards.is_empty()
                 && matches!(txn.ops[..], [HistoryOp::Put { .. }])
-                && moves(run, txn, *revision)
+                && is_sole_writer(run, txn, *revision)
                 && attempts(run, *request) == 1 =>
             {
                 Some((call, *revision, *request))
@@ -238,7 +243,7 @@ fn moved(
 }
 
 /// Returns true if no other request put the same value, so the change at `revision` is this one's.
-fn moves(run: &SimulatedHistory, txn: &HistoryTxn, revision: HistoryRevision) -> bool {
+fn is_sole_writer(run: &SimulatedHistory, txn: &HistoryTxn, revision: HistoryRevision) -> bool {
     let same = |call: &&RecordedCall| match &call.operation {
         CallOperation::Txn { txn: other, .. } => other.ops.iter().any(|op| txn.ops.contains(op)),
         CallOperation::Read { .. } => false,
@@ -252,8 +257,10 @@ fn attempts(run: &SimulatedHistory, id: RequestId) -> usize {
 }
 
 /// Returns the index of the middle call among those that changed a key.
-fn middle(run: &SimulatedHistory) -> Option<usize> {
-    let moved: Vec<_> = moved(run).map(|(call, ..)| call.clone()).collect();
+fn middle_write(run: &SimulatedHistory) -> Option<usize> {
+    let moved: Vec<_> = single_put_calls(run)
+        .map(|(call, ..)| call.clone())
+        .collect();
     let call = moved.get(moved.len() / 2)?;
     run.history.calls.iter().position(|other| other == call)
 }
@@ -267,15 +274,15 @@ fn response(call: &mut RecordedCall) -> &mut CallResult<HistoryOutcome> {
 
 /// Moves a transaction after one that followed it.
 pub(super) fn travel_in_time(run: &mut SimulatedHistory) -> Option<()> {
-    let at = middle(run)?;
+    let at = middle_write(run)?;
     let end = run
         .history
         .calls
         .iter()
-        .filter_map(|call| call.ended)
+        .filter_map(|call| call.ended_at)
         .max()?;
     let call = &mut run.history.calls[at];
-    (call.started_at, call.ended) = (end + 1, Some(end + 2));
+    (call.started_at, call.ended_at) = (end + 1, Some(end + 2));
     Some(())
 }
 
@@ -289,8 +296,8 @@ pub(super) fn swap_stale_reads(run: &mut SimulatedHistory) -> Option<()> {
         let two = stale[at + 1..].iter().find(|two| {
             (one.client, one.replica) == (two.client, two.replica)
                 && response_revision(one) < response_revision(two)
-                && one.ended.is_some_and(|ended| ended < two.started_at)
-                && two.ended.is_some()
+                && one.ended_at.is_some_and(|ended| ended < two.started_at)
+                && two.ended_at.is_some()
         })?;
         Some((one.clone(), two.clone()))
     })?;
@@ -306,13 +313,13 @@ pub(super) fn swap_stale_reads(run: &mut SimulatedHistory) -> Option<()> {
 }
 
 pub(super) fn deny_success(run: &mut SimulatedHistory) -> Option<()> {
-    let at = middle(run)?;
+    let at = middle_write(run)?;
     *response(&mut run.history.calls[at]) = CallResult::Failed;
     Some(())
 }
 
 pub(super) fn refuse_success(run: &mut SimulatedHistory) -> Option<()> {
-    let at = middle(run)?;
+    let at = middle_write(run)?;
     let revision = response_revision(&run.history.calls[at])? - 1;
     *response(&mut run.history.calls[at]) =
         CallResult::Known(HistoryOutcome::Refused { guard: 0, revision });
@@ -320,9 +327,9 @@ pub(super) fn refuse_success(run: &mut SimulatedHistory) -> Option<()> {
 }
 
 pub(super) fn same_revision_twice(run: &mut SimulatedHistory) -> Option<()> {
-    let at = middle(run)?;
+    let at = middle_write(run)?;
     let later = response_revision(&run.history.calls[at])?;
-    let earlier = moved(run)
+    let earlier = single_put_calls(run)
         .map(|(_, revision, _)| revision)
         .find(|one| *one < later)?;
     let outcome = HistoryOutcome::Applied {
@@ -334,7 +341,7 @@ pub(super) fn same_revision_twice(run: &mut SimulatedHistory) -> Option<()> {
 }
 
 pub(super) fn wrong_revisions(run: &mut SimulatedHistory) -> Option<()> {
-    let at = middle(run)?;
+    let at = middle_write(run)?;
     let revision = response_revision(&run.history.calls[at])?;
     let outcome = HistoryOutcome::Applied {
         revision,
@@ -346,8 +353,8 @@ pub(super) fn wrong_revisions(run: &mut SimulatedHistory) -> Option<()> {
 
 /// Adds an acknowledged write that appears nowhere else in the history.
 pub(super) fn acknowledge_nothing(run: &mut SimulatedHistory) -> Option<()> {
-    let mut call = run.history.calls[middle(run)?].clone();
-    let revision = run.history.end.snapshot.revision + 1;
+    let mut call = run.history.calls[middle_write(run)?].clone();
+    let revision = run.history.final_state.snapshot.revision + 1;
     let put = HistoryOp::Put {
         key: HistoryKey::from(*b"k1"),
         value: HistoryValue::from(*b"lost"),
@@ -369,10 +376,13 @@ pub(super) fn acknowledge_nothing(run: &mut SimulatedHistory) -> Option<()> {
 
 /// Adds a retry with a different response.
 pub(super) fn retry_gets_different_response(run: &mut SimulatedHistory) -> Option<()> {
-    let at = middle(run)?;
+    let at = middle_write(run)?;
     let mut again = run.history.calls[at].clone();
     let revision = response_revision(&again)?;
-    (again.started_at, again.ended) = (again.started_at + 1, again.ended.map(|ended| ended + 500));
+    (again.started_at, again.ended_at) = (
+        again.started_at + 1,
+        again.ended_at.map(|ended| ended + 500),
+    );
     *response(&mut again) = CallResult::Known(HistoryOutcome::Refused { guard: 0, revision });
     run.history.calls.push(again);
     Some(())
@@ -395,7 +405,7 @@ pub(super) fn refuse_for_another_guard(run: &mut SimulatedHistory) -> Option<()>
 }
 
 pub(super) fn lose_in_the_end(run: &mut SimulatedHistory) -> Option<()> {
-    run.history.end.snapshot.items.pop().map(drop)
+    run.history.final_state.snapshot.items.pop().map(drop)
 }
 
 /// Removes every observation of a change made by a request of unknown outcome.
@@ -410,7 +420,7 @@ pub(super) fn forget_change(run: &mut SimulatedHistory) -> Option<()> {
         })
         .flatten()
         .collect();
-    let log = &mut run.history.end.log;
+    let log = &mut run.history.final_state.log;
     let at = log
         .iter()
         .position(|event| !known.contains(&event.revision))?;

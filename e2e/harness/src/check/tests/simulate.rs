@@ -70,10 +70,10 @@ struct HistorySimulator {
     is_reported: bool,
 }
 
-pub(super) fn simulate(plan: HistorySimConfig) -> SimulatedHistory {
+pub(super) fn simulate(config: HistorySimConfig) -> SimulatedHistory {
     let mut simulation = HistorySimulator {
-        plan,
-        rng: CheckerRng(plan.seed),
+        plan: config,
+        rng: CheckerRng(config.seed),
         store: SimulatedStore::new(),
         base: 0,
         steps: BinaryHeap::new(),
@@ -95,12 +95,12 @@ impl HistorySimulator {
         for _ in 0..self.rng.below(2) * 5 {
             let txn = self.txn();
             self.store
-                .apply(RequestId(u128::from(self.rng.roll())), &txn, 0, true);
+                .apply(RequestId(u128::from(self.rng.next_u64())), &txn, 0, true);
         }
         self.base = self.store.revision;
         self.store.bug = self.plan.bug;
         self.shown = vec![self.store.boundaries.len() - 1; 3];
-        self.store.read(&everything(), self.store.revision)
+        self.store.read(&all_keys(), self.store.revision)
     }
 
     fn run(&mut self) {
@@ -112,17 +112,17 @@ impl HistorySimulator {
         while let Some(Reverse((now, step))) = self.steps.pop() {
             match step {
                 HistorySimStep::Begin(client) if self.calls.len() < self.plan.calls => {
-                    self.begin(client, now);
+                    self.start_call(client, now);
                 }
                 HistorySimStep::Begin(_) => {}
-                HistorySimStep::Effect(call) => self.effect(call, now),
+                HistorySimStep::Effect(call) => self.apply_call(call, now),
             }
         }
     }
 
-    fn begin(&mut self, client: ClientId, started_at: Nanos) {
-        self.is_reported = !self.rng.percent(self.plan.unknown_percent);
-        let operation = if self.rng.percent(60) {
+    fn start_call(&mut self, client: ClientId, started_at: Nanos) {
+        self.is_reported = !self.rng.chance(self.plan.unknown_percent);
+        let operation = if self.rng.chance(60) {
             self.write(client)
         } else {
             self.random_read()
@@ -136,7 +136,7 @@ impl HistorySimulator {
             number: *number,
             replica: ReplicaIncarnation(u32::try_from(self.rng.below(REPLICAS)).unwrap()),
             started_at,
-            ended: Some(ended),
+            ended_at: Some(ended),
             operation,
         };
         self.schedule_outcome(call, effect);
@@ -150,19 +150,19 @@ impl HistorySimulator {
         let index = self.calls.len();
         let mut happens = true;
         if !self.is_reported {
-            happens = self.rng.percent(60);
-            if self.rng.percent(30) {
+            happens = self.rng.chance(60);
+            if self.rng.chance(30) {
                 effect += self.rng.below(400);
             }
-            if self.rng.percent(30) {
-                call.ended = None;
+            if self.rng.chance(30) {
+                call.ended_at = None;
             }
             if let CallOperation::Txn { request, txn, .. } = &call.operation {
                 self.unacknowledged
                     .insert(call.client, (*request, txn.clone()));
             }
         } else {
-            promise(&mut call.operation);
+            mark_failed(&mut call.operation);
         }
         if happens {
             self.steps
@@ -171,7 +171,7 @@ impl HistorySimulator {
         self.calls.push(call);
     }
 
-    fn effect(&mut self, index: usize, now: Nanos) {
+    fn apply_call(&mut self, index: usize, now: Nanos) {
         let replica = usize::try_from(self.calls[index].replica.0).unwrap();
         let acknowledged = self.acknowledged(self.calls[index].started_at);
         let mut operation = self.calls[index].operation.clone();
@@ -248,12 +248,12 @@ impl HistorySimulator {
         wrong
     }
 
-    /// Returns the highest revision acknowledged before `began`. Only used to inject bugs.
+    /// Returns the highest revision acknowledged before `started_at`. Only used to inject bugs.
     fn acknowledged(&self, started_at: Nanos) -> HistoryRevision {
         if self.store.bug == InjectedStoreBug::None {
             return 0;
         }
-        let ended = |call: &&RecordedCall| call.ended.is_some_and(|ended| ended < started_at);
+        let ended = |call: &&RecordedCall| call.ended_at.is_some_and(|ended| ended < started_at);
         let reported = self
             .calls
             .iter()
@@ -263,7 +263,7 @@ impl HistorySimulator {
     }
 
     fn write(&mut self, client: ClientId) -> CallOperation {
-        let retried = if self.rng.percent(10) {
+        let retried = if self.rng.chance(10) {
             self.unacknowledged.remove(&client)
         } else {
             None
@@ -286,7 +286,7 @@ impl HistorySimulator {
             _ => ReadConsistency::Stale,
         };
         let select = match self.rng.below(4) {
-            0 if self.plan.keys < 100 => everything(),
+            0 if self.plan.keys < 100 => all_keys(),
             1 if self.plan.keys < 100 => KeySelection::Prefix(HistoryKey::from(*b"k1")),
             _ => KeySelection::Keys(vec![self.key(), self.key()]),
         };
@@ -306,9 +306,9 @@ impl HistorySimulator {
 
     fn guard(&mut self) -> HistoryGuard {
         let key = self.key();
-        let wrong = self.rng.percent(15);
+        let wrong = self.rng.chance(15);
         match self.store.get(&key) {
-            Some(item) if self.rng.percent(60) => HistoryGuard::RevisionIs {
+            Some(item) if self.rng.chance(60) => HistoryGuard::RevisionIs {
                 key,
                 revision: item.mod_revision - u64::from(wrong),
             },
@@ -321,12 +321,12 @@ impl HistorySimulator {
 
     fn op(&mut self) -> HistoryOp {
         let key = self.key();
-        if self.rng.percent(25) {
+        if self.rng.chance(25) {
             return HistoryOp::Delete { key };
         }
         // Bugs are detected by value, so values must be unique.
         let copies =
-            self.is_reported && self.plan.bug == InjectedStoreBug::None && self.rng.percent(10);
+            self.is_reported && self.plan.bug == InjectedStoreBug::None && self.rng.chance(10);
         let same = self.store.get(&key).filter(|_| copies);
         let value = same
             .map(|item| HistoryValue::clone(&item.value))
@@ -349,13 +349,13 @@ impl HistorySimulator {
         let watches = (0..self.plan.watches)
             .map(|number| self.watch(number, base.revision, &log))
             .collect();
-        let snapshot = self.store.read(&everything(), self.store.revision);
+        let snapshot = self.store.read(&all_keys(), self.store.revision);
         SimulatedHistory {
             history: RecordedHistory {
                 base,
                 calls: self.calls,
                 watches,
-                end: FinalState { snapshot, log },
+                final_state: FinalState { snapshot, log },
             },
             is_wrong: self.store.is_wrong,
         }
@@ -373,22 +373,22 @@ impl HistorySimulator {
             HistoryKey::from(*b"k1")
         };
         let mut position = base + self.rng.below(4).min(log.len() as u64);
-        let mut parts = Vec::new();
+        let mut segments = Vec::new();
         for _ in 0..1 + self.rng.below(4) {
             let replica = ReplicaIncarnation(u32::try_from(self.rng.below(REPLICAS)).unwrap());
             let after = position;
-            let notes = self.notes(&prefix, base, &mut position, log);
+            let notifications = self.notifications(&prefix, base, &mut position, log);
             let mut end = SegmentEnd::Disconnected;
             let last = base + log.len() as u64;
-            if self.rng.percent(20) && position < last {
+            if self.rng.chance(20) && position < last {
                 let oldest = position + 1 + self.rng.below(last - position);
                 end = SegmentEnd::Compacted { oldest };
                 position = oldest;
             }
-            parts.push(WatchSegment {
+            segments.push(WatchSegment {
                 replica,
                 after,
-                notes,
+                notifications,
                 end,
             });
         }
@@ -396,11 +396,11 @@ impl HistorySimulator {
             client: ClientId(100 + number),
             number: 1,
             prefix,
-            parts,
+            segments,
         }
     }
 
-    fn notes(
+    fn notifications(
         &mut self,
         prefix: &HistoryKey,
         base: HistoryRevision,
@@ -421,7 +421,7 @@ impl HistorySimulator {
                 ..event.clone()
             }));
             *to = event.revision;
-            if self.rng.percent(5) {
+            if self.rng.chance(5) {
                 notes.push(WatchNotification::Progress(event.revision));
             }
         }
@@ -429,13 +429,13 @@ impl HistorySimulator {
     }
 }
 
-fn promise(operation: &mut CallOperation) {
+fn mark_failed(operation: &mut CallOperation) {
     match operation {
         CallOperation::Txn { response, .. } => *response = CallResult::Failed,
         CallOperation::Read { response, .. } => *response = CallResult::Failed,
     }
 }
 
-pub(super) fn everything() -> KeySelection {
+pub(super) fn all_keys() -> KeySelection {
     KeySelection::Prefix(HistoryKey::from([]))
 }

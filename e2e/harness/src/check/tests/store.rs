@@ -93,7 +93,7 @@ impl SimulatedStore {
         if !txn.ops.is_empty() {
             self.decided.insert(id, outcome.clone());
         }
-        self.repeat(now);
+        self.reapply(now);
         outcome
     }
 
@@ -135,7 +135,7 @@ impl SimulatedStore {
         match failed {
             Some(guard) if is_reported && self.is_armed(InjectedStoreBug::IgnoreGuards) => {
                 let before = self.revision;
-                let outcome = self.make(txn, now);
+                let outcome = self.apply_ops(txn, now);
                 self.is_wrong = self.revision > before;
                 if self.is_wrong {
                     outcome
@@ -154,11 +154,11 @@ impl SimulatedStore {
                     revision: self.revision,
                 }
             }
-            None => self.make(txn, now),
+            None => self.apply_ops(txn, now),
         }
     }
 
-    fn make(&mut self, txn: &HistoryTxn, now: Nanos) -> HistoryOutcome {
+    fn apply_ops(&mut self, txn: &HistoryTxn, now: Nanos) -> HistoryOutcome {
         let before = self.revision;
         let mut revisions = Vec::new();
         for op in &txn.ops {
@@ -205,12 +205,12 @@ impl SimulatedStore {
         }
     }
 
-    fn repeat(&mut self, now: Nanos) {
+    fn reapply(&mut self, now: Nanos) {
         let op = if self.is_armed(InjectedStoreBug::Invent) && self.revision > 20 {
             let (key, value) = (HistoryKey::from(*b"k0"), HistoryValue::from(*b"invented"));
             Some(HistoryOp::Put { key, value })
         } else {
-            self.again.clone().filter(|op| self.has_moved_on(op))
+            self.again.clone().filter(|op| self.is_overwritten(op))
         };
         if let Some(op) = op {
             self.change(&op, now);
@@ -220,7 +220,7 @@ impl SimulatedStore {
         }
     }
 
-    fn has_moved_on(&self, op: &HistoryOp) -> bool {
+    fn is_overwritten(&self, op: &HistoryOp) -> bool {
         match op {
             HistoryOp::Put { key, value } => self.get(key).is_none_or(|item| item.value != *value),
             HistoryOp::Delete { .. } => false,

@@ -9,7 +9,7 @@ use crate::check::violation::{
 };
 
 /// Maximum bytes of a key or value to print.
-const SHOWN_MAX: usize = 48;
+const PRINT_BYTES_MAX: usize = 48;
 
 impl Display for ClientId {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -24,11 +24,15 @@ impl Display for CallLabel {
             client,
             number,
             started_at,
-            ended,
+            ended_at,
         } = self;
-        write!(f, "{verb} #{number} of {client} ({}", seconds(*started_at))?;
-        match ended {
-            Some(ended) => write!(f, " to {} s)", seconds(*ended)),
+        write!(
+            f,
+            "{verb} #{number} of {client} ({}",
+            format_seconds(*started_at)
+        )?;
+        match ended_at {
+            Some(ended_at) => write!(f, " to {} s)", format_seconds(*ended_at)),
             None => write!(f, " s, no response)"),
         }
     }
@@ -51,9 +55,9 @@ impl Display for WatchLabel {
             Self::Client {
                 client,
                 number,
-                part,
+                segment,
             } => {
-                write!(f, "watch #{number} of {client}, part {part},")
+                write!(f, "watch #{number} of {client}, part {segment},")
             }
         }
     }
@@ -61,7 +65,7 @@ impl Display for WatchLabel {
 
 impl Display for WriteViolation {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let words = match self {
+        let message = match self {
             Self::Lost {
                 reported,
                 instead: None,
@@ -72,7 +76,7 @@ impl Display for WriteViolation {
                 reported,
                 instead: Some(key),
             } => {
-                let key = shown(key);
+                let key = format_bytes(key);
                 format!(
                     "was acknowledged at revision {reported}, but its change is lost: {key} \
                      changed there instead"
@@ -81,13 +85,17 @@ impl Display for WriteViolation {
             Self::DuplicateRevision { revision, other } => {
                 format!("was acknowledged at revision {revision}, which belongs to {other}")
             }
-            Self::Partial { first, present, of } => {
+            Self::Partial {
+                first,
+                present,
+                total,
+            } => {
                 format!(
-                    "was partly applied: {present} of its {of} changes are present from revision \
+                    "was partly applied: {present} of its {total} changes are present from revision \
                      {first}"
                 )
             }
-            Self::Twice { first, again } => {
+            Self::AppliedTwice { first, again } => {
                 format!("was applied at revision {first} and again at revision {again}")
             }
             Self::DespiteGuard { guard, at } => {
@@ -99,10 +107,8 @@ impl Display for WriteViolation {
             Self::DespiteFailure { revision } => {
                 format!("was reported as failed, but its change is present at revision {revision}")
             }
-            Self::Elsewhere { reported, actual } => {
-                format!(
-                    "was acknowledged at revision {reported}, but its change is at revision {actual}"
-                )
+            Self::AppliedAtOtherRevision { reported, actual } => {
+                format!("was acknowledged at revision {reported}, but applied at revision {actual}")
             }
             Self::WrongRevisions { reported, expected } => {
                 format!("was acknowledged with revisions {reported:?}, expected {expected:?}")
@@ -115,41 +121,42 @@ impl Display for WriteViolation {
                 failed,
                 at,
             } => {
-                format!(
-                    "was refused at revision {at} for guard {reported}, but guard {failed} was \
-                     the first to fail"
-                )
+                format!("was refused at revision {at} for guard {reported}; {failed} failed first")
             }
             Self::Torn { at } => {
                 format!("was decided at revision {at}, in the middle of another transaction")
             }
-            Self::Beyond { at, last } => {
+            Self::BeyondFinalRevision { at, last } => {
                 format!("was decided at revision {at}, but the final revision is {last}")
             }
             Self::InconsistentRetry { before } => {
                 format!("got a different response than {before}, an attempt of the same request")
             }
         };
-        f.write_str(&words)
+        f.write_str(&message)
     }
 }
 
 impl Display for ReadViolation {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let words = match self {
+        let message = match self {
             Self::Content {
                 at,
                 key,
                 reported,
                 expected,
             } => {
-                let (key, reported, expected) = (shown(key), stored(reported), stored(expected));
+                let (key, reported, expected) = (
+                    format_bytes(key),
+                    format_item(reported),
+                    format_item(expected),
+                );
                 format!("at revision {at} saw {key} as {reported}, expected {expected}")
             }
             Self::Torn { at } => {
                 format!("saw revision {at}, in the middle of a transaction")
             }
-            Self::Beyond { at, last } => {
+            Self::BeyondFinalRevision { at, last } => {
                 format!("saw revision {at}, but the final revision is {last}")
             }
             Self::WrongRevision {
@@ -159,13 +166,13 @@ impl Display for ReadViolation {
                 format!("requested revision {requested} but got revision {reported}")
             }
         };
-        f.write_str(&words)
+        f.write_str(&message)
     }
 }
 
 impl Display for RealTimeViolation {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let words = match self {
+        let message = match self {
             Self::Backwards { at, seen, by } => {
                 format!("was at revision {at}, but {by} had seen revision {seen} before it started")
             }
@@ -179,21 +186,21 @@ impl Display for RealTimeViolation {
                 format!("saw revision {at} on a replica that had shown revision {seen} to {by}")
             }
         };
-        f.write_str(&words)
+        f.write_str(&message)
     }
 }
 
 impl Display for WatchViolation {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let words = match self {
-            Self::Lost { first, count } => {
+        let message = match self {
+            Self::Skipped { first, count } => {
                 format!("skipped {count} changes, the first at revision {first}")
             }
-            Self::Twice { revision } => format!("delivered revision {revision} twice"),
+            Self::Duplicate { revision } => format!("delivered revision {revision} twice"),
             Self::OutOfOrder { revision, after } => {
                 format!("delivered revision {revision} after revision {after}")
             }
-            Self::Old {
+            Self::BeforeStart {
                 revision,
                 requested,
             } => {
@@ -201,22 +208,22 @@ impl Display for WatchViolation {
                     "delivered revision {revision}, but only changes after {requested} were requested"
                 )
             }
-            Self::Wrong {
+            Self::WrongEvent {
                 revision,
                 reported,
                 expected: None,
             } => {
                 format!(
                     "reported at revision {revision} that {}, but nothing changed there",
-                    moved(reported)
+                    format_change(reported)
                 )
             }
-            Self::Wrong {
+            Self::WrongEvent {
                 revision,
                 reported,
                 expected: Some(expected),
             } => {
-                let (reported, expected) = (moved(reported), moved(expected));
+                let (reported, expected) = (format_change(reported), format_change(expected));
                 format!("reported at revision {revision} that {reported}, but actually {expected}")
             }
             Self::ResumedPast { known, resumed } => {
@@ -231,13 +238,13 @@ impl Display for WatchViolation {
                 )
             }
         };
-        f.write_str(&words)
+        f.write_str(&message)
     }
 }
 
 impl Display for ChangeLogViolation {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let words = match self {
+        let message = match self {
             Self::Gap { revision } => {
                 format!("no client observed a change at revision {revision}, but later ones exist")
             }
@@ -246,39 +253,43 @@ impl Display for ChangeLogViolation {
                 key,
                 value,
             } => {
-                let (key, value) = (shown(key), change(value.as_ref()));
+                let (key, value) = (format_bytes(key), format_value(value.as_ref()));
                 format!("at revision {revision} {key} became {value}, which no request explains")
             }
-            Self::Final {
+            Self::FinalStateMismatch {
                 key,
                 reported,
                 expected,
             } => {
-                let (key, reported, expected) = (shown(key), stored(reported), stored(expected));
+                let (key, reported, expected) = (
+                    format_bytes(key),
+                    format_item(reported),
+                    format_item(expected),
+                );
                 format!(
                     "in the final state {key} is {reported}, but replaying the changes gives {expected}"
                 )
             }
         };
-        f.write_str(&words)
+        f.write_str(&message)
     }
 }
 
-fn seconds(at: Nanos) -> String {
+fn format_seconds(at: Nanos) -> String {
     format!("{}.{:09}", at / 1_000_000_000, at % 1_000_000_000)
 }
 
-fn shown(bytes: &[u8]) -> String {
-    let cut = &bytes[..bytes.len().min(SHOWN_MAX)];
+fn format_bytes(bytes: &[u8]) -> String {
+    let cut = &bytes[..bytes.len().min(PRINT_BYTES_MAX)];
     let more = if cut.len() < bytes.len() { "…" } else { "" };
     format!("`{}{more}`", cut.escape_ascii())
 }
 
-fn change(value: Option<&HistoryValue>) -> String {
-    value.map_or_else(|| "absent".to_owned(), |value| shown(value))
+fn format_value(value: Option<&HistoryValue>) -> String {
+    value.map_or_else(|| "absent".to_owned(), |value| format_bytes(value))
 }
 
-fn stored(item: &Option<HistoryItem>) -> String {
+fn format_item(item: &Option<HistoryItem>) -> String {
     let Some(HistoryItem {
         value,
         create_revision,
@@ -288,11 +299,13 @@ fn stored(item: &Option<HistoryItem>) -> String {
     else {
         return "absent".to_owned();
     };
-    let value = shown(value);
+    let value = format_bytes(value);
     format!("{value} (created at {create_revision}, changed at {mod_revision}, version {version})")
 }
 
-fn moved((key, old, new): &(HistoryKey, Option<HistoryValue>, Option<HistoryValue>)) -> String {
-    let (old, new) = (change(old.as_ref()), change(new.as_ref()));
-    format!("{} went from {old} to {new}", shown(key))
+fn format_change(
+    (key, old, new): &(HistoryKey, Option<HistoryValue>, Option<HistoryValue>),
+) -> String {
+    let (old, new) = (format_value(old.as_ref()), format_value(new.as_ref()));
+    format!("{} went from {old} to {new}", format_bytes(key))
 }

@@ -12,7 +12,7 @@ echo '== groups'; cat /proc/self/cgroup
 echo '== devices'; ls /dev";
 
 /// The fields of `/proc/self/status` with IDs, capabilities and seccomp state.
-const STATUS: [&str; 11] = [
+const STATUS_FIELDS: [&str; 11] = [
     "CapAmb",
     "CapBnd",
     "CapEff",
@@ -27,10 +27,10 @@ const STATUS: [&str; 11] = [
 ];
 
 /// Why the mount of a masked file differs.
-const READ_ONLY: &str = "the mount that masks a file is also read-only";
+const READ_ONLY_REASON: &str = "the mount that masks a file is also read-only";
 
 /// Intended differences and their reasons. A trailing `*` matches any suffix.
-const INTENDED: [(&str, &str); 10] = [
+const INTENDED_DIFFERENCES: [(&str, &str); 10] = [
     (
         "mount /",
         "the root is nodev, since images should not contain devices",
@@ -44,9 +44,9 @@ const INTENDED: [(&str, &str); 10] = [
         "mount /proc/acpi",
         "the empty directory that masks it is noexec and nodev",
     ),
-    ("mount /proc/interrupts", READ_ONLY),
-    ("mount /proc/keys", READ_ONLY),
-    ("mount /proc/timer_list", READ_ONLY),
+    ("mount /proc/interrupts", READ_ONLY_REASON),
+    ("mount /proc/keys", READ_ONLY_REASON),
+    ("mount /proc/timer_list", READ_ONLY_REASON),
     (
         "mount /proc/scsi",
         "the empty directory that masks it is noexec and nodev",
@@ -72,58 +72,58 @@ pub(super) struct EnvironmentDifference {
     pub(super) reason: Option<&'static str>,
 }
 
-/// Parses the script's output. `here` holds the host's namespaces.
-pub(super) fn read(output: &str, here: &BTreeMap<String, String>) -> ProcessEnvironment {
+/// Parses the script's output. `host` holds the host's namespaces.
+pub(super) fn parse(output: &str, host: &BTreeMap<String, String>) -> ProcessEnvironment {
     let mut view = ProcessEnvironment::new();
     for part in output.split("== ") {
         let (title, text) = part.split_once('\n').unwrap_or_default();
         match title {
-            "status" => view.extend(status(text)),
-            "mounts" => view.extend(text.lines().filter_map(mount)),
-            "limits" => view.extend(text.lines().skip(1).filter_map(limit)),
-            "namespaces" => view.extend(namespaces(text).into_iter().map(|(name, id)| {
-                let whose = if here.get(&name) == Some(&id) {
+            "status" => view.extend(parse_status(text)),
+            "mounts" => view.extend(text.lines().filter_map(parse_mount)),
+            "limits" => view.extend(text.lines().skip(1).filter_map(parse_limit)),
+            "namespaces" => view.extend(parse_namespaces(text).into_iter().map(|(name, id)| {
+                let whose = if host.get(&name) == Some(&id) {
                     "the host's"
                 } else {
                     "its own"
                 };
                 (format!("namespace {name}"), whose.to_owned())
             })),
-            "groups" | "devices" => view.extend([(title.to_owned(), words(text))]),
+            "groups" | "devices" => view.extend([(title.to_owned(), collapse_whitespace(text))]),
             _ => {}
         }
     }
     view
 }
 
-fn status(text: &str) -> impl Iterator<Item = (String, String)> {
+fn parse_status(text: &str) -> impl Iterator<Item = (String, String)> {
     let lines = text.lines().filter_map(|line| line.split_once(':'));
-    let known = lines.filter(|(name, _)| STATUS.contains(name));
-    known.map(|(name, value)| (name.to_owned(), words(value)))
+    let known = lines.filter(|(name, _)| STATUS_FIELDS.contains(name));
+    known.map(|(name, value)| (name.to_owned(), collapse_whitespace(value)))
 }
 
 /// Parses the per-mount options. The superblock options depend on the host.
-fn mount(line: &str) -> Option<(String, String)> {
+fn parse_mount(line: &str) -> Option<(String, String)> {
     let mut fields = line.split(' ').skip(4);
     let (target, options) = (fields.next()?, fields.next()?);
     Some((format!("mount {target}"), options.to_owned()))
 }
 
 /// Columns are separated by at least two spaces.
-fn limit(line: &str) -> Option<(String, String)> {
+fn parse_limit(line: &str) -> Option<(String, String)> {
     let (name, values) = line.split_once("  ")?;
-    Some((name.trim().to_owned(), words(values)))
+    Some((name.trim().to_owned(), collapse_whitespace(values)))
 }
 
 /// Parses namespace IDs by name from lines that end in `net -> net:[4026531840]`.
-pub(super) fn namespaces(text: &str) -> BTreeMap<String, String> {
+pub(super) fn parse_namespaces(text: &str) -> BTreeMap<String, String> {
     let lines = text.lines().filter_map(|line| line.split_once(" -> "));
     lines
         .filter_map(|(before, id)| Some((before.split(' ').next_back()?.to_owned(), id.to_owned())))
         .collect()
 }
 
-fn words(text: &str) -> String {
+fn collapse_whitespace(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
@@ -142,18 +142,20 @@ pub(super) fn differences(
                 [ours, theirs].map(|view| view.get(name).map_or("none", String::as_str));
             EnvironmentDifference {
                 description: format!("{name} is {ours}, and {theirs} under runc"),
-                reason: reason(name),
+                reason: intended_reason(name),
             }
         })
         .collect()
 }
 
-fn reason(name: &str) -> Option<&'static str> {
+fn intended_reason(name: &str) -> Option<&'static str> {
     let fits = |pattern: &str| match pattern.strip_suffix('*') {
         Some(start) => name.starts_with(start),
         None => name == pattern,
     };
-    let meant = INTENDED.iter().find(|(pattern, _)| fits(pattern));
+    let meant = INTENDED_DIFFERENCES
+        .iter()
+        .find(|(pattern, _)| fits(pattern));
     meant.map(|(_, reason)| *reason)
 }
 
@@ -167,12 +169,12 @@ mod tests {
         == namespaces\ntotal 0\nlrwx 1 web web 0 Dec 21 13:58 net -> net:[2]\nlrwx 1 w w 0 user -> user:[1]\n";
 
     #[test]
-    fn a_difference_is_named_and_those_that_are_meant_have_a_reason() {
+    fn differences_are_reported_and_intended_ones_have_a_reason() {
         let here = BTreeMap::from([
             ("net".to_owned(), "net:[1]".to_owned()),
             ("user".to_owned(), "user:[1]".to_owned()),
         ]);
-        let ours = read(OUTPUT, &here);
+        let ours = parse(OUTPUT, &here);
         let all: Vec<_> = ours
             .iter()
             .map(|(name, value)| format!("{name}={value}"))
@@ -186,7 +188,7 @@ mod tests {
             "namespace user=the host's",
         ];
         assert_eq!(all, expected);
-        let theirs = read(&OUTPUT.replace(",nodev", "").replace("20 ", "21 "), &here);
+        let theirs = parse(&OUTPUT.replace(",nodev", "").replace("20 ", "21 "), &here);
         let found = differences(&ours, &theirs);
         let words: Vec<_> = found
             .iter()

@@ -25,14 +25,14 @@ const KEYS: u32 = 8;
 /// Request timeout. Frozen and partitioned replicas do not respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum delay between two calls.
-const REST_MAX_MS: u64 = 8;
+const DELAY_MAX_MS: u64 = 8;
 /// Maximum age of an exact read, in revisions.
-const BACK_MAX: HistoryRevision = 40;
+const READ_AGE_MAX: HistoryRevision = 40;
 /// List limit, above the number of keys.
 const LIST_MAX: usize = 1_000;
 
 struct RandomClient {
-    shared: Arc<HistoryRecorder>,
+    recorder: Arc<HistoryRecorder>,
     id: ClientId,
     random: StdRng,
     number: u32,
@@ -43,15 +43,15 @@ struct RandomClient {
 
 /// The start and end of a call, and the replica incarnation that served it.
 struct CallSpan {
-    began: Nanos,
-    ended: Nanos,
+    started_at: Nanos,
+    ended_at: Nanos,
     replica: ReplicaIncarnation,
 }
 
 /// Makes calls until the test stops.
 pub(super) async fn run(shared: Arc<HistoryRecorder>, id: u32, seed: u64) {
     let mut client = RandomClient {
-        shared: Arc::clone(&shared),
+        recorder: Arc::clone(&shared),
         id: ClientId(id),
         random: StdRng::seed_from_u64(seed),
         number: 0,
@@ -64,7 +64,7 @@ pub(super) async fn run(shared: Arc<HistoryRecorder>, id: u32, seed: u64) {
         } else {
             client.read().await;
         }
-        let rest = client.random.random_range(0..REST_MAX_MS);
+        let rest = client.random.random_range(0..DELAY_MAX_MS);
         tokio::time::sleep(Duration::from_millis(rest)).await;
     }
 }
@@ -73,20 +73,20 @@ impl RandomClient {
     async fn write(&mut self) {
         let txn = self.txn();
         let request = RequestId(self.random.random_range(1..u128::MAX));
-        let place = self.place();
-        let response = self.attempt(place, request, &txn).await;
+        let index = self.random_replica();
+        let response = self.attempt(index, request, &txn).await;
         // After an unknown outcome, usually retry on another replica with the same request ID.
         if response == CallResult::Unknown && self.random.random_bool(0.7) {
-            let elsewhere = (place + 1) % self.shared.replicas.len();
+            let elsewhere = (index + 1) % self.recorder.replicas.len();
             self.attempt(elsewhere, request, &txn).await;
         }
     }
 
     fn txn(&mut self) -> HistoryTxn {
         let guards = match self.random.random_range(0..6) {
-            0 => vec![HistoryGuard::Exists(self.key())],
-            1 => vec![HistoryGuard::Absent(self.key())],
-            2 | 3 => self.newest_of_some_key().into_iter().collect(),
+            0 => vec![HistoryGuard::Exists(self.random_key())],
+            1 => vec![HistoryGuard::Absent(self.random_key())],
+            2 | 3 => self.random_revision_guard().into_iter().collect(),
             _ => Vec::new(),
         };
         let count = self.random.random_range(1..4_u32);
@@ -94,30 +94,30 @@ impl RandomClient {
         HistoryTxn { guards, ops }
     }
 
-    fn newest_of_some_key(&mut self) -> Option<HistoryGuard> {
-        let key = self.key();
+    fn random_revision_guard(&mut self) -> Option<HistoryGuard> {
+        let key = self.random_key();
         let revision = *self.keys.get(&key)?;
         Some(HistoryGuard::RevisionIs { key, revision })
     }
 
-    fn op(&mut self, place: u32) -> HistoryOp {
-        let key = self.key();
+    fn op(&mut self, index: u32) -> HistoryOp {
+        let key = self.random_key();
         if self.random.random_bool(0.2) {
             return HistoryOp::Delete { key };
         }
-        let value = format!("{}-{}-{place}", self.id.0, self.number);
+        let value = format!("{}-{}-{index}", self.id.0, self.number);
         let value = convert::key(value.as_bytes());
         HistoryOp::Put { key, value }
     }
 
     async fn attempt(
         &mut self,
-        place: usize,
+        index: usize,
         request: RequestId,
         txn: &HistoryTxn,
     ) -> CallResult<HistoryOutcome> {
         let wire_request = NodeRequest::Txn(convert::txn(txn, request.0, now_ms()));
-        let (span, result) = self.call(place, wire_request).await;
+        let (span, result) = self.call(index, wire_request).await;
         let response = match result {
             Ok(NodeResponse::Outcome(outcome)) => CallResult::Known(convert::outcome(outcome)),
             Ok(_) => CallResult::Unknown,
@@ -139,16 +139,16 @@ impl RandomClient {
         let mode = match self.random.random_range(0..5) {
             0 => ReadConsistency::Stale,
             1 => {
-                let back = self.random.random_range(0..BACK_MAX);
+                let back = self.random.random_range(0..READ_AGE_MAX);
                 ReadConsistency::Exact(self.newest.saturating_sub(back))
             }
             _ => ReadConsistency::Linearizable,
         };
         let (select, wire_request) = self.read_request(mode);
-        let place = self.place();
-        let (span, result) = self.call(place, wire_request).await;
+        let index = self.random_replica();
+        let (span, result) = self.call(index, wire_request).await;
         let response = match result {
-            Ok(NodeResponse::Read(read)) => CallResult::Known(self.learn(&read)),
+            Ok(NodeResponse::Read(read)) => CallResult::Known(self.observe(&read)),
             Ok(_) => CallResult::Failed,
             Err(error) => convert::failure(&error),
         };
@@ -173,7 +173,7 @@ impl RandomClient {
             return (KeySelection::Prefix(convert::key(b"")), prefix);
         }
         let first = self.random.random_range(0..KEYS);
-        let keys: Vec<_> = (first..KEYS.min(first + 3)).map(named).collect();
+        let keys: Vec<_> = (first..KEYS.min(first + 3)).map(nth_key).collect();
         let get = NodeRequest::Get {
             keys: convert::keys(&keys),
             mode: wire_mode,
@@ -181,7 +181,7 @@ impl RandomClient {
         (KeySelection::Keys(keys), get)
     }
 
-    fn learn(&mut self, read: &NodeReadResult) -> HistorySnapshot {
+    fn observe(&mut self, read: &NodeReadResult) -> HistorySnapshot {
         let snapshot = convert::snapshot(read);
         self.newest = self.newest.max(snapshot.revision);
         for (key, item) in &snapshot.items {
@@ -192,17 +192,17 @@ impl RandomClient {
 
     async fn call(
         &mut self,
-        place: usize,
+        index: usize,
         request: NodeRequest,
     ) -> (CallSpan, Result<NodeResponse, CallError>) {
-        let shared = Arc::clone(&self.shared);
-        let replica = &shared.replicas[place];
-        let before = replica.replica();
-        let began = shared.now();
+        let shared = Arc::clone(&self.recorder);
+        let replica = &shared.replicas[index];
+        let before = replica.incarnation();
+        let started_at = shared.now();
         let result = replica.client.call(request, REQUEST_TIMEOUT).await;
         let span = CallSpan {
-            began,
-            ended: shared.now(),
+            started_at,
+            ended_at: shared.now(),
             replica: shared.serving_incarnation(replica, before),
         };
         (span, result)
@@ -211,25 +211,25 @@ impl RandomClient {
     /// Records a call. A call with an unknown outcome has no end time.
     fn record(&mut self, span: &CallSpan, operation: CallOperation, is_unknown: bool) {
         self.number += 1;
-        self.shared.record(RecordedCall {
+        self.recorder.record(RecordedCall {
             client: self.id,
             number: self.number,
             replica: span.replica,
-            started_at: span.began,
-            ended: (!is_unknown).then_some(span.ended),
+            started_at: span.started_at,
+            ended_at: (!is_unknown).then_some(span.ended_at),
             operation,
         });
     }
 
-    fn key(&mut self) -> HistoryKey {
-        named(self.random.random_range(0..KEYS))
+    fn random_key(&mut self) -> HistoryKey {
+        nth_key(self.random.random_range(0..KEYS))
     }
 
-    fn place(&mut self) -> usize {
-        self.random.random_range(0..self.shared.replicas.len())
+    fn random_replica(&mut self) -> usize {
+        self.random.random_range(0..self.recorder.replicas.len())
     }
 }
 
-fn named(number: u32) -> HistoryKey {
+fn nth_key(number: u32) -> HistoryKey {
     convert::key(format!("k{number}").as_bytes())
 }

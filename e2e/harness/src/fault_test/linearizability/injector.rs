@@ -17,19 +17,19 @@ const INTERVAL_MAX_MS: u64 = 700;
 /// Duration of a fault, ranging from shorter to longer than an election.
 const FAULT_MS: std::ops::Range<u64> = 100..4_000;
 /// Duration of a leader partition in `IsolateLeader` mode. Elections take up to two seconds.
-const CUT_OFF: Duration = Duration::from_secs(4);
+const PARTITION_DURATION: Duration = Duration::from_secs(4);
 
 /// Which faults to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultMode {
     /// Kills, freezes, partitions and leadership transfers.
-    Everything,
+    All,
     /// All nodes are killed at once.
     KillAll,
     /// The leader is partitioned from the other nodes, but clients can still reach it.
     IsolateLeader,
     /// A replica omits a change from its watch history.
-    ForgetChanges,
+    DropWatchEvents,
     /// No faults.
     NoFaults,
 }
@@ -37,16 +37,16 @@ pub enum FaultMode {
 impl FaultMode {
     pub(super) fn needs_partitions(self) -> bool {
         match self {
-            Self::Everything | Self::IsolateLeader => true,
-            Self::KillAll | Self::ForgetChanges | Self::NoFaults => false,
+            Self::All | Self::IsolateLeader => true,
+            Self::KillAll | Self::DropWatchEvents | Self::NoFaults => false,
         }
     }
 }
 
 /// Injects faults and records their descriptions.
 pub(super) struct FaultInjector<'a> {
-    stores: &'a mut StoreCluster,
-    shared: &'a HistoryRecorder,
+    cluster: &'a mut StoreCluster,
+    recorder: &'a HistoryRecorder,
     mode: FaultMode,
     partitions: bool,
     random: StdRng,
@@ -55,14 +55,14 @@ pub(super) struct FaultInjector<'a> {
 
 impl<'a> FaultInjector<'a> {
     pub(super) fn new(
-        stores: &'a mut StoreCluster,
-        shared: &'a HistoryRecorder,
+        cluster: &'a mut StoreCluster,
+        recorder: &'a HistoryRecorder,
         options: &Options,
         partitions: bool,
     ) -> Self {
         Self {
-            stores,
-            shared,
+            cluster,
+            recorder,
             mode: options.fault_mode,
             partitions,
             random: StdRng::seed_from_u64(options.seed),
@@ -73,20 +73,20 @@ impl<'a> FaultInjector<'a> {
     /// Injects faults until `end`, leaves everything healed, and returns their descriptions.
     pub(super) async fn run(&mut self, end: Instant) -> TestResult<Vec<String>> {
         while Instant::now() < end {
-            self.rest(0..INTERVAL_MAX_MS).await;
+            self.sleep_random(0..INTERVAL_MAX_MS).await;
             match self.mode {
-                FaultMode::Everything => self.anything().await?,
+                FaultMode::All => self.inject_random_fault().await?,
                 FaultMode::KillAll => self.kill_all().await?,
                 FaultMode::IsolateLeader => self.isolate_leader().await?,
-                FaultMode::ForgetChanges => self.forget_a_change().await?,
+                FaultMode::DropWatchEvents => self.drop_watch_event().await?,
                 FaultMode::NoFaults => {}
             }
         }
         Ok(std::mem::take(&mut self.faults))
     }
 
-    async fn anything(&mut self) -> TestResult<()> {
-        let leader = self.stores.leader().await?;
+    async fn inject_random_fault(&mut self) -> TestResult<()> {
+        let leader = self.cluster.leader().await?;
         let victim = if self.random.random_bool(0.5) {
             leader
         } else {
@@ -98,66 +98,66 @@ impl<'a> FaultInjector<'a> {
             3 => self.transfer(&victim).await,
             _ if !self.partitions => self.freeze(&victim).await,
             4 => self.isolate(&victim).await,
-            _ => self.cut_one_way(&victim).await,
+            _ => self.partition_one_way(&victim).await,
         }
     }
 
     async fn kill(&mut self, victim: &str) -> TestResult<()> {
-        self.note(&format!("`{victim}` is killed"));
-        self.stores.kill(victim).await?;
-        self.rest(FAULT_MS).await;
-        self.revive(victim)?;
-        self.stores.serving(victim).await
+        self.record_fault(&format!("`{victim}` is killed"));
+        self.cluster.kill(victim).await?;
+        self.sleep_random(FAULT_MS).await;
+        self.restart(victim)?;
+        self.cluster.wait_serving(victim).await
     }
 
     async fn kill_all(&mut self) -> TestResult<()> {
-        self.note("all are killed");
-        self.stores.kill_all().await?;
-        for name in self.stores.names() {
-            self.revive(&name)?;
+        self.record_fault("all are killed");
+        self.cluster.kill_all().await?;
+        for name in self.cluster.names() {
+            self.restart(&name)?;
         }
-        self.stores.ready().await
+        self.cluster.wait_ready().await
     }
 
-    fn revive(&mut self, name: &str) -> TestResult<()> {
-        self.shared.new_incarnation(name)?;
-        self.stores.restart(name)
+    fn restart(&mut self, name: &str) -> TestResult<()> {
+        self.recorder.new_incarnation(name)?;
+        self.cluster.restart(name)
     }
 
     async fn freeze(&mut self, victim: &str) -> TestResult<()> {
-        self.note(&format!("`{victim}` is frozen"));
-        self.stores.freeze(victim)?;
-        self.rest(FAULT_MS).await;
-        self.stores.thaw(victim)?;
-        self.stores.serving(victim).await
+        self.record_fault(&format!("`{victim}` is frozen"));
+        self.cluster.freeze(victim)?;
+        self.sleep_random(FAULT_MS).await;
+        self.cluster.thaw(victim)?;
+        self.cluster.wait_serving(victim).await
     }
 
     async fn transfer(&mut self, target: &str) -> TestResult<()> {
-        self.note(&format!("leadership is transferred to `{target}`"));
-        let id = self.stores.client(target)?.status().await?.status.id;
-        let leader = self.stores.client(&self.stores.leader().await?)?;
+        self.record_fault(&format!("leadership is transferred to `{target}`"));
+        let id = self.cluster.client(target)?.status().await?.status.id;
+        let leader = self.cluster.client(&self.cluster.leader().await?)?;
         // A transfer may be refused, for example if the target is already the leader.
         drop(leader.command(NodeRequest::Transfer(id)).await);
-        self.stores.leader().await.map(drop)
+        self.cluster.leader().await.map(drop)
     }
 
     async fn isolate(&mut self, victim: &str) -> TestResult<()> {
-        self.note(&format!("`{victim}` is partitioned"));
-        self.stores.net()?.isolate(victim)?;
-        self.rest(FAULT_MS).await;
+        self.record_fault(&format!("`{victim}` is partitioned"));
+        self.cluster.net()?.isolate(victim)?;
+        self.sleep_random(FAULT_MS).await;
         self.heal(victim).await
     }
 
     async fn isolate_leader(&mut self) -> TestResult<()> {
-        let leader = self.stores.leader().await?;
-        self.note(&format!("the leader `{leader}` is partitioned"));
-        self.stores.net()?.isolate(&leader)?;
-        tokio::time::sleep(CUT_OFF).await;
+        let leader = self.cluster.leader().await?;
+        self.record_fault(&format!("the leader `{leader}` is partitioned"));
+        self.cluster.net()?.isolate(&leader)?;
+        tokio::time::sleep(PARTITION_DURATION).await;
         self.heal(&leader).await
     }
 
-    async fn cut_one_way(&mut self, victim: &str) -> TestResult<()> {
-        let names = self.stores.names();
+    async fn partition_one_way(&mut self, victim: &str) -> TestResult<()> {
+        let names = self.cluster.names();
         let others: Vec<_> = names.iter().filter(|name| *name != victim).collect();
         let other = others.choose(&mut self.random);
         let other = other.ok_or_else(|| TestError::new("there is no other node"))?;
@@ -166,36 +166,36 @@ impl<'a> FaultInjector<'a> {
         } else {
             (other.as_str(), victim)
         };
-        self.note(&format!("traffic from `{from}` to `{to}` is dropped"));
-        self.stores.net()?.cut(from, to)?;
-        self.rest(FAULT_MS).await;
+        self.record_fault(&format!("traffic from `{from}` to `{to}` is dropped"));
+        self.cluster.net()?.drop_traffic(from, to)?;
+        self.sleep_random(FAULT_MS).await;
         self.heal(victim).await
     }
 
     async fn heal(&mut self, victim: &str) -> TestResult<()> {
-        self.stores.net()?.heal()?;
-        self.stores.serving(victim).await
+        self.cluster.net()?.heal()?;
+        self.cluster.wait_serving(victim).await
     }
 
-    async fn forget_a_change(&mut self) -> TestResult<()> {
+    async fn drop_watch_event(&mut self) -> TestResult<()> {
         let name = self.random_node()?;
-        self.note(&format!("`{name}` leaves a change out of its history"));
-        self.stores.arm(&name, "history=lie*1").await
+        self.record_fault(&format!("`{name}` leaves a change out of its history"));
+        self.cluster.arm_failpoints(&name, "history=lie*1").await
     }
 
     fn random_node(&mut self) -> TestResult<String> {
-        let names = self.stores.names();
+        let names = self.cluster.names();
         let chosen = names.choose(&mut self.random).cloned();
         chosen.ok_or_else(|| TestError::new("there are no nodes"))
     }
 
-    fn note(&mut self, words: &str) {
-        let at = self.shared.now() / 1_000_000;
-        eprintln!("{at:>7} ms: {words}");
-        self.faults.push(format!("{at} ms {words}"));
+    fn record_fault(&mut self, description: &str) {
+        let at = self.recorder.now() / 1_000_000;
+        eprintln!("{at:>7} ms: {description}");
+        self.faults.push(format!("{at} ms {description}"));
     }
 
-    async fn rest(&mut self, range: std::ops::Range<u64>) {
+    async fn sleep_random(&mut self, range: std::ops::Range<u64>) {
         let rest = self.random.random_range(range);
         tokio::time::sleep(Duration::from_millis(rest)).await;
     }

@@ -35,12 +35,12 @@ pub(super) struct TrackedReplica {
 }
 
 impl HistoryRecorder {
-    pub(super) fn new(stores: &StoreCluster) -> TestResult<Self> {
-        let names = stores.names();
+    pub(super) fn new(cluster: &StoreCluster) -> TestResult<Self> {
+        let names = cluster.names();
         let mut replicas = Vec::new();
         for (name, incarnation) in names.into_iter().zip(0..) {
             replicas.push(TrackedReplica {
-                client: stores.client(&name)?,
+                client: cluster.client(&name)?,
                 name,
                 incarnation: AtomicU32::new(incarnation),
             });
@@ -82,7 +82,7 @@ impl HistoryRecorder {
         replica: &TrackedReplica,
         before: ReplicaIncarnation,
     ) -> ReplicaIncarnation {
-        if replica.replica() == before {
+        if replica.incarnation() == before {
             before
         } else {
             ReplicaIncarnation(self.next_incarnation())
@@ -100,20 +100,20 @@ impl HistoryRecorder {
     }
 
     /// Returns the recorded history with this final state.
-    pub(super) fn history(&self, end: FinalState) -> RecordedHistory {
+    pub(super) fn history(&self, final_state: FinalState) -> RecordedHistory {
         let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
         let mut watches = self.watches.lock().unwrap_or_else(PoisonError::into_inner);
         RecordedHistory {
             base: crate::check::history::HistorySnapshot::default(),
             calls: std::mem::take(&mut *calls),
             watches: std::mem::take(&mut *watches),
-            end,
+            final_state,
         }
     }
 }
 
 impl TrackedReplica {
-    pub(super) fn replica(&self) -> ReplicaIncarnation {
+    pub(super) fn incarnation(&self) -> ReplicaIncarnation {
         ReplicaIncarnation(self.incarnation.load(Ordering::SeqCst))
     }
 }

@@ -25,9 +25,9 @@ const STAY_MAX_MS: u64 = 3_000;
 /// Backoff after a replica fails to respond.
 const BACKOFF: Duration = Duration::from_millis(30);
 /// Timeout for the log recorder to catch up after all faults are healed.
-const CATCH_UP_MAX: Duration = Duration::from_secs(20);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Consecutive compaction errors, across all replicas, after which the log recorder gives up.
-const REFUSALS_MAX: u32 = 300;
+const COMPACTION_ERRORS_MAX: u32 = 300;
 
 /// Watches until the test stops, and records the watch.
 pub(super) async fn run(recorder: Arc<HistoryRecorder>, id: u32, seed: u64) {
@@ -36,16 +36,16 @@ pub(super) async fn run(recorder: Arc<HistoryRecorder>, id: u32, seed: u64) {
         client: ClientId(id),
         number: 1,
         prefix: convert::key(b""),
-        parts: Vec::new(),
+        segments: Vec::new(),
     };
     let mut after = 0;
     while !recorder.stop.is_cancelled() {
-        let place = random.random_range(0..recorder.replicas.len());
+        let index = random.random_range(0..recorder.replicas.len());
         let stay = Duration::from_millis(random.random_range(50..STAY_MAX_MS));
-        match part(&recorder, place, after, stay).await {
+        match watch_segment(&recorder, index, after, stay).await {
             Some(part) => {
-                after = resume(&part);
-                watch.parts.push(part);
+                after = resume_revision(&part);
+                watch.segments.push(part);
             }
             None => tokio::time::sleep(BACKOFF).await,
         }
@@ -54,16 +54,16 @@ pub(super) async fn run(recorder: Arc<HistoryRecorder>, id: u32, seed: u64) {
 }
 
 /// Watches one replica for a while. Returns `None` if it does not respond.
-async fn part(
+async fn watch_segment(
     recorder: &HistoryRecorder,
-    place: usize,
+    index: usize,
     after: HistoryRevision,
     stay: Duration,
 ) -> Option<WatchSegment> {
-    let replica = &recorder.replicas[place];
-    let before = replica.replica();
+    let replica = &recorder.replicas[index];
+    let before = replica.incarnation();
     let mut changes = replica.client.watch(after).await.ok()?;
-    let mut notes = Vec::new();
+    let mut notifications = Vec::new();
     let leave = tokio::time::sleep(stay);
     tokio::pin!(leave);
     let end = loop {
@@ -76,20 +76,20 @@ async fn part(
             Ok(changes) => {
                 let at = recorder.now();
                 let events = changes.iter().map(|change| convert::event(change, at));
-                notes.extend(events.map(WatchNotification::Event));
+                notifications.extend(events.map(WatchNotification::Event));
             }
-            Err(error) => break end(&error),
+            Err(error) => break segment_end(&error),
         }
     };
     Some(WatchSegment {
         replica: recorder.serving_incarnation(replica, before),
         after,
-        notes,
+        notifications,
         end,
     })
 }
 
-fn end(error: &CallError) -> SegmentEnd {
+fn segment_end(error: &CallError) -> SegmentEnd {
     match compacted(error) {
         Some(oldest) => SegmentEnd::Compacted { oldest },
         None => SegmentEnd::Disconnected,
@@ -110,8 +110,8 @@ fn compacted(error: &CallError) -> Option<HistoryRevision> {
 }
 
 /// Returns the revision from which to resume after this segment.
-fn resume(part: &WatchSegment) -> HistoryRevision {
-    let seen = part.notes.iter().map(|note| match note {
+fn resume_revision(part: &WatchSegment) -> HistoryRevision {
+    let seen = part.notifications.iter().map(|note| match note {
         WatchNotification::Event(event) => event.revision,
         WatchNotification::Progress(revision) => *revision,
     });
@@ -145,7 +145,7 @@ impl ChangeLogRecorder {
     /// reports a short log.
     pub(super) async fn finish(mut self, upto: HistoryRevision) -> TestResult<Vec<RecordedEvent>> {
         let reached = self.position.wait_for(|seen| *seen >= upto);
-        let reached = tokio::time::timeout(CATCH_UP_MAX, reached).await;
+        let reached = tokio::time::timeout(CATCH_UP_TIMEOUT, reached).await;
         let is_lost = matches!(reached, Ok(Err(_)));
         self.close.cancel();
         let log = self.task.await?;
@@ -181,7 +181,7 @@ async fn record_changes(
             let is_refusal = compacted(&end).is_some();
             refusals = if is_refusal { refusals + 1 } else { 0 };
         }
-        if close.is_cancelled() || refusals > REFUSALS_MAX {
+        if close.is_cancelled() || refusals > COMPACTION_ERRORS_MAX {
             break;
         }
         tokio::time::sleep(BACKOFF).await;

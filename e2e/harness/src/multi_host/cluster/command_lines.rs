@@ -12,7 +12,7 @@ const RESOURCES: &str = "cpus=8;mem=8Gi;disk=8Gi;ports=[31000-32000]";
 const AGENT_TIMEOUT: &str = "5s";
 
 /// Several heartbeats must fit in the timeout.
-const HEARTBEAT: &str = "1s";
+const HEARTBEAT_INTERVAL: &str = "1s";
 
 impl MultiHostCluster {
     /// Returns a node's data directory, `/var/lib/stoa` in the guide.
@@ -30,80 +30,80 @@ impl MultiHostCluster {
     }
 
     /// Returns `host:port` for the node's host.
-    fn at(&self, name: &str, port: u16) -> TestResult<String> {
-        Ok(format!("{}:{port}", self.net.host(&host_of(name))?))
+    fn address(&self, name: &str, port: u16) -> TestResult<String> {
+        Ok(format!("{}:{port}", self.net.ip_address(&host_of(name))?))
     }
 
     /// Returns the value of `--initial-cluster`.
-    pub(in crate::multi_host) fn members(&self) -> TestResult<String> {
+    pub(in crate::multi_host) fn initial_cluster(&self) -> TestResult<String> {
         let mut members = Vec::new();
         for name in SERVERS {
-            members.push(format!("{name}={}", self.at(name, 7444)?));
+            members.push(format!("{name}={}", self.address(name, 7444)?));
         }
         Ok(members.join(","))
     }
 
     /// Returns the arguments for a single-server cluster.
-    pub(super) fn alone(&self, name: &str) -> TestResult<Vec<String>> {
+    pub(super) fn standalone_args(&self, name: &str) -> TestResult<Vec<String>> {
         let args = [
             ("--name", name.to_owned()),
-            ("--data-dir", text(&self.data_dir(name))),
-            ("--listen", self.at(name, 7443)?),
-            ("--peer-listen", self.at(name, 7444)?),
+            ("--data-dir", path_string(&self.data_dir(name))),
+            ("--listen", self.address(name, 7443)?),
+            ("--peer-listen", self.address(name, 7444)?),
             ("--agent-timeout", AGENT_TIMEOUT.to_owned()),
         ];
-        Ok(line("server", args))
+        Ok(subcommand_args("server", args))
     }
 
     /// Returns the arguments for one of three initial servers.
-    pub(super) fn founding(&self, name: &str) -> TestResult<Vec<String>> {
-        let mut args = self.alone(name)?;
-        args.extend(["--pki-dir".to_owned(), text(&self.pki_dir(name))]);
-        args.extend(["--initial-cluster".to_owned(), self.members()?]);
+    pub(super) fn initial_member_args(&self, name: &str) -> TestResult<Vec<String>> {
+        let mut args = self.standalone_args(name)?;
+        args.extend(["--pki-dir".to_owned(), path_string(&self.pki_dir(name))]);
+        args.extend(["--initial-cluster".to_owned(), self.initial_cluster()?]);
         Ok(args)
     }
 
     /// Returns the arguments for joining the cluster of `other`.
-    pub(super) fn joining(&self, name: &str, other: &str) -> TestResult<Vec<String>> {
-        let mut args = self.alone(name)?;
+    pub(super) fn join_args(&self, name: &str, other: &str) -> TestResult<Vec<String>> {
+        let mut args = self.standalone_args(name)?;
         args.extend(["--join".to_owned(), self.url(other)?]);
         args.extend(["--token".to_owned(), self.token(other, "server")?]);
         Ok(args)
     }
 
     /// Returns the arguments for an agent that knows all servers.
-    pub(super) fn agent(&self, name: &str) -> TestResult<Vec<String>> {
+    pub(super) fn agent_args(&self, name: &str) -> TestResult<Vec<String>> {
         let mut urls = Vec::new();
         for server in SERVERS {
             urls.push(self.url(server)?);
         }
         let args = [
             ("--name", name.to_owned()),
-            ("--data-dir", text(&self.data_dir(name))),
+            ("--data-dir", path_string(&self.data_dir(name))),
             ("--server", urls.join(",")),
             ("--token", self.token("s1", "agent")?),
-            ("--listen", self.at(name, 5051)?),
+            ("--listen", self.address(name, 5051)?),
             ("--resources", RESOURCES.to_owned()),
-            ("--heartbeat", HEARTBEAT.to_owned()),
+            ("--heartbeat", HEARTBEAT_INTERVAL.to_owned()),
         ];
-        Ok(line("agent", args))
+        Ok(subcommand_args("agent", args))
     }
 
     fn url(&self, server: &str) -> TestResult<String> {
-        Ok(format!("https://{}", self.at(server, 7443)?))
+        Ok(format!("https://{}", self.address(server, 7443)?))
     }
 
     /// Returns this server's current join token.
     fn token(&self, server: &str, role: &str) -> TestResult<String> {
         let file = self.data_dir(server).join("tokens").join(role);
         let token = std::fs::read_to_string(&file);
-        let token = token.map_err(|e| TestError::from(e).context(&text(&file)))?;
+        let token = token.map_err(|e| TestError::from(e).context(&path_string(&file)))?;
         Ok(token.trim().to_owned())
     }
 }
 
 /// Builds the arguments for a `stoa` subcommand.
-fn line<const N: usize>(command: &str, flags: [(&str, String); N]) -> Vec<String> {
+fn subcommand_args<const N: usize>(command: &str, flags: [(&str, String); N]) -> Vec<String> {
     let mut words = vec![command.to_owned()];
     for (flag, value) in flags {
         words.extend([flag.to_owned(), value]);
@@ -111,6 +111,6 @@ fn line<const N: usize>(command: &str, flags: [(&str, String); N]) -> Vec<String
     words
 }
 
-fn text(path: &Path) -> String {
+fn path_string(path: &Path) -> String {
     path.display().to_string()
 }

@@ -11,7 +11,7 @@ use super::{AGENTS, MultiHostCluster, SERVERS, TENANT};
 use crate::{TestError, TestResult, connect, error, members, objects, wait};
 
 /// Timeout for each wait. It allows for debug binaries on a host that is also compiling.
-const READY_MAX: Duration = Duration::from_secs(90);
+const READY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A server that takes longer to respond to `/readyz` is skipped.
 const READYZ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,15 +21,15 @@ impl MultiHostCluster {
     ///
     /// # Errors
     /// Fails if no server is ready now.
-    pub(in crate::multi_host) async fn serving(&self) -> TestResult<(String, Client)> {
+    pub(in crate::multi_host) async fn any_ready_server(&self) -> TestResult<(String, Client)> {
         let mut reasons = Vec::new();
         for name in SERVERS {
             if !self.is_running(name) {
                 continue;
             }
-            match wait::at_most("/readyz", READYZ_TIMEOUT, self.ready_client(name)).await {
+            match wait::timeout("/readyz", READYZ_TIMEOUT, self.ready_client(name)).await {
                 Ok(Ok(client)) => return Ok((name.to_owned(), client)),
-                Ok(Err(fault)) | Err(fault) => reasons.push(format!("{name}: {fault}")),
+                Ok(Err(error)) | Err(error) => reasons.push(format!("{name}: {error}")),
             }
         }
         let reasons = reasons.join("; ");
@@ -46,9 +46,9 @@ impl MultiHostCluster {
     ///
     /// # Errors
     /// Fails if it exits, or on timeout.
-    pub(in crate::multi_host) async fn server_ready(&mut self, name: &str) -> TestResult<()> {
+    pub(in crate::multi_host) async fn wait_server_ready(&mut self, name: &str) -> TestResult<()> {
         let what = format!("server {name} to be ready");
-        wait::until(&what, READY_MAX, async || {
+        wait::until(&what, READY_TIMEOUT, async || {
             self.node_mut(name)?.process.ensure_alive()?;
             self.ready_client(name).await.map(drop)
         })
@@ -59,12 +59,12 @@ impl MultiHostCluster {
     ///
     /// # Errors
     /// Fails if an agent exits, or on timeout.
-    pub(in crate::multi_host) async fn agents_ready(&mut self) -> TestResult<()> {
+    pub(in crate::multi_host) async fn wait_agents_ready(&mut self) -> TestResult<()> {
         for name in AGENTS {
             let what = format!("agent {name} to be Ready");
-            wait::until(&what, READY_MAX, async || {
+            wait::until(&what, READY_TIMEOUT, async || {
                 self.node_mut(name)?.process.ensure_alive()?;
-                self.agent_is(name, AgentPhase::Ready).await
+                self.check_agent_phase(name, AgentPhase::Ready).await
             })
             .await?;
         }
@@ -75,12 +75,12 @@ impl MultiHostCluster {
     ///
     /// # Errors
     /// Fails with the actual phase.
-    pub(in crate::multi_host) async fn agent_is(
+    pub(in crate::multi_host) async fn check_agent_phase(
         &self,
         name: &str,
         phase: AgentPhase,
     ) -> TestResult<()> {
-        let (_, client) = self.serving().await?;
+        let (_, client) = self.any_ready_server().await?;
         let agents: Api<Agent> = Api::all(client);
         let found = agents.get(name).await?.status.unwrap_or_default().phase;
         error::ensure(found == phase, || format!("it is {found:?}"))
@@ -90,11 +90,11 @@ impl MultiHostCluster {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub(in crate::multi_host) async fn all_voters_ready(&self, count: usize) -> TestResult<()> {
+    pub(in crate::multi_host) async fn wait_all_voters(&self, count: usize) -> TestResult<()> {
         let what = format!("{count} reachable voters");
-        wait::until(&what, READY_MAX, async || {
-            let (_, client) = self.serving().await?;
-            members::all_voters(&client, count).await.map(drop)
+        wait::until(&what, READY_TIMEOUT, async || {
+            let (_, client) = self.any_ready_server().await?;
+            members::check_all_voters(&client, count).await.map(drop)
         })
         .await
     }
@@ -103,10 +103,10 @@ impl MultiHostCluster {
     ///
     /// # Errors
     /// Fails on timeout.
-    pub(in crate::multi_host) async fn agreed(&self) -> TestResult<(u64, String)> {
-        wait::until("the servers to agree", READY_MAX, async || {
-            let (_, client) = self.serving().await?;
-            members::agreed(&client, SERVERS.len()).await
+    pub(in crate::multi_host) async fn wait_converged(&self) -> TestResult<(u64, String)> {
+        wait::until("the servers to agree", READY_TIMEOUT, async || {
+            let (_, client) = self.any_ready_server().await?;
+            members::agreed_state(&client, SERVERS.len()).await
         })
         .await
     }
@@ -116,8 +116,8 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if no leader is elected in time.
     pub(in crate::multi_host) async fn leader(&self) -> TestResult<String> {
-        wait::until("a leader", READY_MAX, async || {
-            let (_, client) = self.serving().await?;
+        wait::until("a leader", READY_TIMEOUT, async || {
+            let (_, client) = self.any_ready_server().await?;
             members::leader(&client).await
         })
         .await
@@ -127,7 +127,9 @@ impl MultiHostCluster {
     ///
     /// # Errors
     /// Fails if no leader is elected in time.
-    pub(in crate::multi_host) async fn roles(&self) -> TestResult<(String, [String; 2])> {
+    pub(in crate::multi_host) async fn leader_and_followers(
+        &self,
+    ) -> TestResult<(String, [String; 2])> {
         let leader = self.leader().await?;
         let others = SERVERS.into_iter().filter(|name| *name != leader);
         let others: Vec<_> = others.map(str::to_owned).collect();
@@ -143,7 +145,10 @@ impl MultiHostCluster {
     ///
     /// # Errors
     /// Fails if the task does not finish in time.
-    pub(in crate::multi_host) async fn probe(&mut self, agent: &str) -> TestResult<Duration> {
+    pub(in crate::multi_host) async fn run_probe_task(
+        &mut self,
+        agent: &str,
+    ) -> TestResult<Duration> {
         self.probes += 1;
         let mut task = objects::task(&format!("probe-{}", self.probes), TENANT, "true", "0.1");
         task.spec.constraints = vec![Constraint {
@@ -153,18 +158,22 @@ impl MultiHostCluster {
         }];
         let started = Instant::now();
         let mut is_created = false;
-        wait::until(&format!("{agent} to run a task"), READY_MAX, async || {
-            let (_, client) = self.serving().await?;
-            if !is_created {
-                create_once(&client, &task).await?;
-                is_created = true;
-            }
-            let found = objects::tasks(&client).get(&task.name_any()).await?;
-            let state = objects::state(&found);
-            error::ensure(state == TaskState::Finished, || {
-                format!("it is {state} ({:?})", found.status)
-            })
-        })
+        wait::until(
+            &format!("{agent} to run a task"),
+            READY_TIMEOUT,
+            async || {
+                let (_, client) = self.any_ready_server().await?;
+                if !is_created {
+                    ensure_created(&client, &task).await?;
+                    is_created = true;
+                }
+                let found = objects::tasks(&client).get(&task.name_any()).await?;
+                let state = objects::state(&found);
+                error::ensure(state == TaskState::Finished, || {
+                    format!("it is {state} ({:?})", found.status)
+                })
+            },
+        )
         .await?;
         Ok(started.elapsed())
     }
@@ -174,7 +183,7 @@ impl MultiHostCluster {
 ///
 /// # Errors
 /// Fails if the task may not exist.
-pub(in crate::multi_host) async fn create_once(client: &Client, task: &Task) -> TestResult<()> {
+pub(in crate::multi_host) async fn ensure_created(client: &Client, task: &Task) -> TestResult<()> {
     match objects::tasks(client)
         .create(&PostParams::default(), task)
         .await

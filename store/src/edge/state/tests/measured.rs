@@ -31,7 +31,7 @@ fn item(n: u64, version: u64) -> KvItem {
 }
 
 /// Returns the CPU time that the process has used.
-fn used() -> Duration {
+fn cpu_time() -> Duration {
     let stat = fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = stat.rsplit(") ").next().unwrap().split(' ').collect();
     let ticks: u64 = fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap();
@@ -39,9 +39,9 @@ fn used() -> Duration {
 }
 
 fn timed<T>(what: &str, action: impl FnOnce() -> T) -> T {
-    let (wall, cpu) = (Instant::now(), used());
+    let (wall, cpu) = (Instant::now(), cpu_time());
     let result = action();
-    let (wall, cpu) = (wall.elapsed(), used() - cpu);
+    let (wall, cpu) = (wall.elapsed(), cpu_time() - cpu);
     println!("{what}: {wall:.2?}, {cpu:.2?} of CPU time");
     result
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{GroupCommit, QUICK, WalSyncState};
+use super::{FAST_SYNC_MAX, GroupCommit, WalSyncState};
 use crate::edge::wal::files::WalDisk;
 use crate::edge::wal::waiter::{DurabilityWaiter, complete};
 use crate::faults::{FailpointBehavior, Point};
@@ -15,7 +15,7 @@ use crate::wal::commit::{SegmentStorage, commit};
 use crate::wal::writer::WalBatch;
 
 /// How long the `Lie` failpoint delays a write that it has acknowledged.
-const LIE: Duration = Duration::from_millis(30);
+const LIE_DELAY: Duration = Duration::from_millis(30);
 
 impl GroupCommit {
     fn sync_state(&self) -> MutexGuard<'_, WalSyncState> {
@@ -25,21 +25,21 @@ impl GroupCommit {
     }
 
     pub(super) fn run(&self) {
-        while self.has_work() {
+        while self.wait_for_work() {
             self.sync(&mut self.sync_state());
         }
-        if let Err(error) = self.end(&mut self.sync_state()) {
+        if let Err(error) = self.write_final_mark(&mut self.sync_state()) {
             tracing::warn!(%error, "the log's end could not be marked; nothing is lost by it");
         }
     }
 
     /// Waits for work. False when the log is closed and nothing is left.
-    fn has_work(&self) -> bool {
+    fn wait_for_work(&self) -> bool {
         let mut inner = self.lock();
         loop {
-            // The task that made the promise may have ended with its runtime.
+            // The task that was to sync inline may have ended with its runtime.
             match inner.is_idle() {
-                false if !inner.promised || inner.closed => return true,
+                false if !inner.inline_sync_pending || inner.closed => return true,
                 true if inner.closed => return false,
                 _ => {}
             }
@@ -50,7 +50,7 @@ impl GroupCommit {
 
     /// Makes the pending records durable, if there are any.
     pub(super) fn sync(&self, sync_state: &mut WalSyncState) {
-        let Some(healthy) = self.take(sync_state) else {
+        let Some(healthy) = self.take_batch(sync_state) else {
             return;
         };
         let WalSyncState {
@@ -68,11 +68,11 @@ impl GroupCommit {
             self.metrics.log_synced(started.elapsed(), bytes, awaited);
             written
         });
-        self.finish(batch, waiters, result, started.elapsed() < QUICK);
+        self.finish(batch, waiters, result, started.elapsed() < FAST_SYNC_MAX);
     }
 
     /// Takes the pending records as a batch. Returns `None` if another thread took them first.
-    fn take(&self, sync_state: &mut WalSyncState) -> Option<io::Result<()>> {
+    fn take_batch(&self, sync_state: &mut WalSyncState) -> Option<io::Result<()>> {
         let mut inner = self.lock();
         if inner.is_idle() {
             return None;
@@ -82,9 +82,9 @@ impl GroupCommit {
         sync_state.batch.clear();
         if !inner.writer.is_idle() {
             inner.write_delayed_vote();
-            inner.writer.cut(&mut sync_state.batch);
+            inner.writer.take_batch(&mut sync_state.batch);
         }
-        Some(inner.unbroken())
+        Some(inner.check_not_failed())
     }
 
     fn write_batch(
@@ -95,7 +95,7 @@ impl GroupCommit {
     ) -> io::Result<()> {
         if self.faults.hit(Point::WalWrite)? == FailpointBehavior::Lie {
             complete(waiters, &Ok(()), &self.durable);
-            std::thread::sleep(LIE);
+            std::thread::sleep(LIE_DELAY);
         }
         commit(batch, disk)
     }
@@ -111,27 +111,30 @@ impl GroupCommit {
         complete(waiters, &result, &self.durable);
         let mut inner = self.lock();
         inner.busy = false;
-        inner.quick = u32::from(quick) * inner.quick.saturating_add(1);
+        inner.fast_syncs = u32::from(quick) * inner.fast_syncs.saturating_add(1);
         if result.is_err() {
             return;
         }
-        inner.writer.written(batch.number);
+        inner.writer.record_written(batch.number);
         let (_, used) = inner.writer.end();
         drop(inner);
-        self.pool.used(used);
+        self.pool.record_used(used);
         if let Some(below) = batch.free_below {
             self.pool.retire(&self.files.take_below(below));
         }
     }
 
     /// Writes a final mark, so that the next start can distinguish corruption from a torn write.
-    fn end(&self, WalSyncState { disk, batch, .. }: &mut WalSyncState) -> io::Result<()> {
+    fn write_final_mark(
+        &self,
+        WalSyncState { disk, batch, .. }: &mut WalSyncState,
+    ) -> io::Result<()> {
         let mut inner = self.lock();
-        inner.unbroken()?;
+        inner.check_not_failed()?;
         inner.writer.flush_commit();
         batch.clear();
         if !inner.writer.is_idle() {
-            inner.writer.cut(batch);
+            inner.writer.take_batch(batch);
         }
         let (seq, _) = inner.writer.end();
         drop(inner);

@@ -9,7 +9,7 @@ use super::*;
 const SEGMENT_BYTES: u64 = 64 << 10;
 
 /// Waits for this level of space and this many ready segments.
-fn until(pool: &SegmentPool, level: LogSpace, ready: usize) {
+fn wait_for(pool: &SegmentPool, level: LogSpace, ready: usize) {
     let deadline = Instant::now() + Duration::from_secs(30);
     let now = || {
         let ready = pool.lock().ready.len();
@@ -31,11 +31,11 @@ impl Drop for ClosePoolOnDrop<'_> {
 }
 
 fn segment(dir: &TempDir, seq: u64) {
-    make(dir.path(), seq, SEGMENT_BYTES, &[], |_| Ok(())).unwrap();
+    create_segment(dir.path(), seq, SEGMENT_BYTES, &[], |_| Ok(())).unwrap();
 }
 
 #[test]
-fn what_others_claim_is_left_and_purged_segments_are_used_again() {
+fn claimed_space_is_not_taken_and_purged_segments_are_reused() {
     let dir = TempDir::new().unwrap();
     for seq in 1..=4 {
         segment(&dir, seq);
@@ -44,16 +44,16 @@ fn what_others_claim_is_left_and_purged_segments_are_used_again() {
     thread::scope(|scope| {
         let _closing = ClosePoolOnDrop(&pool);
         scope.spawn(|| pool.run());
-        pool.leave(DiskSpaceClaim::Later);
+        pool.yield_space(DiskSpaceClaim::Later);
         assert_eq!(*pool.space().borrow(), LogSpace::Tight);
-        pool.used(SEGMENT_BYTES);
-        until(&pool, LogSpace::Low, 0);
+        pool.record_used(SEGMENT_BYTES);
+        wait_for(&pool, LogSpace::Low, 0);
         pool.retire(&[1]);
-        until(&pool, LogSpace::Low, 1);
+        wait_for(&pool, LogSpace::Low, 1);
         pool.take(5).unwrap();
-        until(&pool, LogSpace::Low, 0);
+        wait_for(&pool, LogSpace::Low, 0);
         pool.retire(&[2, 3]);
-        until(&pool, LogSpace::Tight, 2);
+        wait_for(&pool, LogSpace::Tight, 2);
         let names = || fs::read_dir(dir.path()).unwrap().count();
         assert_eq!(names(), 4, "three were used again, none was made");
         // A segment that the log needs to make progress is still created, unless the space is
@@ -62,13 +62,13 @@ fn what_others_claim_is_left_and_purged_segments_are_used_again() {
             pool.take(seq).unwrap();
         }
         assert_eq!(names(), 5);
-        pool.leave(DiskSpaceClaim::Now);
+        pool.yield_space(DiskSpaceClaim::Now);
         let taking = scope.spawn(|| pool.take(9).unwrap());
-        until(&pool, LogSpace::Exhausted, 0);
-        thread::sleep(2 * RETRY);
+        wait_for(&pool, LogSpace::Exhausted, 0);
+        thread::sleep(2 * RETRY_INTERVAL);
         assert!(!taking.is_finished());
-        pool.leave(DiskSpaceClaim::Nothing);
+        pool.yield_space(DiskSpaceClaim::Nothing);
         taking.join().unwrap();
-        until(&pool, LogSpace::Ample, 2);
+        wait_for(&pool, LogSpace::Ample, 2);
     });
 }

@@ -59,7 +59,7 @@ impl Master {
     }
 
     /// Starts a master that accepts every call and sends these events to each new subscriber.
-    pub(crate) fn friendly(events: Vec<Vec<u8>>) -> Self {
+    pub(crate) fn accepting_all(events: Vec<Vec<u8>>) -> Self {
         Self::start(move |kind| match kind {
             1 => MockReply::Events([vec![subscribed()], events.clone()].concat()),
             _ => MockReply::Plain(202, String::new()),
@@ -67,7 +67,7 @@ impl Master {
     }
 
     /// Closes every connection, and the port.
-    pub(crate) fn die(&self) {
+    pub(crate) fn kill(&self) {
         self.is_dead.store(true, Ordering::SeqCst);
         // Wake the accept thread so that it closes the listener.
         drop(TcpStream::connect(&self.address));
@@ -95,7 +95,7 @@ impl Master {
 
 impl Drop for Master {
     fn drop(&mut self) {
-        self.die();
+        self.kill();
     }
 }
 
@@ -143,7 +143,7 @@ fn request(socket: &mut TcpStream) -> Option<Vec<u8>> {
 
 /// An id of any kind.
 pub(crate) fn id(value: &str) -> Vec<u8> {
-    ProtoBuilder::new().bytes(1, value).done()
+    ProtoBuilder::new().bytes(1, value).build()
 }
 
 /// The event SUBSCRIBED for a scheduler.
@@ -151,13 +151,13 @@ pub(crate) fn subscribed() -> Vec<u8> {
     let body = ProtoBuilder::new()
         .bytes(1, id("f-1"))
         .double(2, 15.0)
-        .done();
-    ProtoBuilder::new().number(1, 1).bytes(2, body).done()
+        .build();
+    ProtoBuilder::new().number(1, 1).bytes(2, body).build()
 }
 
 /// The event OFFERS, with one offer.
 pub(crate) fn offers() -> Vec<u8> {
-    let offer = ProtoBuilder::new().bytes(1, id("o")).done();
-    let body = ProtoBuilder::new().bytes(1, offer).done();
-    ProtoBuilder::new().number(1, 2).bytes(3, body).done()
+    let offer = ProtoBuilder::new().bytes(1, id("o")).build();
+    let body = ProtoBuilder::new().bytes(1, offer).build();
+    ProtoBuilder::new().number(1, 2).bytes(3, body).build()
 }

@@ -6,7 +6,7 @@ use http2::block::{self, PartialHeaderBlock};
 use http2::flow::grow;
 use http2::frame::{self, Http2ErrorCode, Http2FrameHeader};
 
-use super::{BLOCK_MAX, CONNECTION_WINDOW, Event, Http2ClientSession, STREAM_WINDOW};
+use super::{CONNECTION_WINDOW, Event, HEADER_BLOCK_MAX, Http2ClientSession, STREAM_WINDOW};
 use crate::api::http2_client::frame_parser::ParsedItem;
 use crate::api::http2_client::headers::{self, HeaderBlockError};
 
@@ -26,11 +26,11 @@ impl Http2ClientSession {
     ) -> Result<Option<Event<'a>>, Http2ErrorCode> {
         while let Some(piece) = self.parser.parse(bytes)? {
             let event = match piece {
-                ParsedItem::Frame(head, payload) => self.frame(head, &payload, out)?,
-                ParsedItem::Body(head, data) => self.body(head, data, out)?,
-                ParsedItem::Part(head, data, is_last) => {
+                ParsedItem::Frame(head, payload) => self.on_frame(head, &payload, out)?,
+                ParsedItem::DataHeader(head, data) => self.on_data_header(head, data, out)?,
+                ParsedItem::DataChunk(head, data, is_last) => {
                     let ends = is_last && head.has(frame::END_STREAM);
-                    self.data(head.stream, data, ends, out)
+                    self.on_data(head.stream, data, ends, out)
                 }
             };
             if event.is_some() {
@@ -41,17 +41,17 @@ impl Http2ClientSession {
     }
 
     /// Checks that the frame is allowed at this point and on its stream.
-    fn expected(&self, head: Http2FrameHeader) -> Result<(), Http2ErrorCode> {
-        let is_first = head.kind == frame::SETTINGS && !head.has(frame::ACK);
-        let is_next = self.block.is_none() || head.kind == frame::CONTINUATION;
-        let fits = match head.kind {
-            frame::DATA | frame::HEADERS | frame::RESET => self.is_known(head.stream),
-            frame::CONTINUATION | frame::PRIORITY => head.stream != 0,
-            frame::SETTINGS | frame::PING | frame::GOAWAY => head.stream == 0,
-            frame::WINDOW => head.stream == 0 || self.is_known(head.stream),
+    fn check_frame(&self, header: Http2FrameHeader) -> Result<(), Http2ErrorCode> {
+        let is_first = header.kind == frame::SETTINGS && !header.has(frame::ACK);
+        let is_next = self.block.is_none() || header.kind == frame::CONTINUATION;
+        let fits = match header.kind {
+            frame::DATA | frame::HEADERS | frame::RST_STREAM => self.was_opened(header.stream),
+            frame::CONTINUATION | frame::PRIORITY => header.stream != 0,
+            frame::SETTINGS | frame::PING | frame::GOAWAY => header.stream == 0,
+            frame::WINDOW_UPDATE => header.stream == 0 || self.was_opened(header.stream),
             _ => true,
         };
-        if fits && is_next && (is_first || self.is_open) {
+        if fits && is_next && (is_first || self.has_settings) {
             Ok(())
         } else {
             Err(Http2ErrorCode::Protocol)
@@ -59,26 +59,31 @@ impl Http2ClientSession {
     }
 
     /// Returns true if the client has opened this stream.
-    fn is_known(&self, stream: u32) -> bool {
-        stream <= self.sent && stream % 2 == 1
+    fn was_opened(&self, stream: u32) -> bool {
+        stream <= self.last_sent && stream % 2 == 1
     }
 
-    fn frame(&mut self, head: Http2FrameHeader, payload: &[u8], out: &mut Vec<u8>) -> FrameResult {
-        self.expected(head)?;
-        match head.kind {
-            frame::HEADERS => self.headers(head, payload, out),
-            frame::CONTINUATION => self.continuation(head, payload, out),
-            frame::RESET => {
-                let why = frame::number(payload)?;
-                Ok(self.reset(head.stream, why, None, out))
+    fn on_frame(
+        &mut self,
+        header: Http2FrameHeader,
+        payload: &[u8],
+        out: &mut Vec<u8>,
+    ) -> FrameResult {
+        self.check_frame(header)?;
+        match header.kind {
+            frame::HEADERS => self.on_headers(header, payload, out),
+            frame::CONTINUATION => self.on_continuation(header, payload, out),
+            frame::RST_STREAM => {
+                let reason = frame::parse_u32(payload)?;
+                Ok(self.reset_stream(header.stream, reason, None, out))
             }
-            frame::SETTINGS if head.has(frame::ACK) && payload.is_empty() => Ok(None),
-            frame::SETTINGS if head.has(frame::ACK) => Err(Http2ErrorCode::FrameSize),
-            frame::SETTINGS => self.settings(payload, out),
-            frame::PING => ping(head, payload, out),
-            frame::WINDOW => self.window(head.stream, payload, out),
-            frame::GOAWAY => self.goaway(payload),
-            frame::PROMISE => Err(Http2ErrorCode::Protocol),
+            frame::SETTINGS if header.has(frame::ACK) && payload.is_empty() => Ok(None),
+            frame::SETTINGS if header.has(frame::ACK) => Err(Http2ErrorCode::FrameSize),
+            frame::SETTINGS => self.on_settings(payload, out),
+            frame::PING => on_ping(header, payload, out),
+            frame::WINDOW_UPDATE => self.on_window_update(header.stream, payload, out),
+            frame::GOAWAY => self.on_goaway(payload),
+            frame::PUSH_PROMISE => Err(Http2ErrorCode::Protocol),
             // PRIORITY and unknown frame types are ignored.
             _ => Ok(None),
         }
@@ -86,132 +91,153 @@ impl Http2ClientSession {
 
     /// Handles the start of a DATA frame. Callers discard the data, so its window is granted back
     /// immediately.
-    fn body(&mut self, head: Http2FrameHeader, data: usize, out: &mut Vec<u8>) -> FrameResult {
-        self.expected(head)?;
-        self.intake.spend(head.length)?;
-        if let Some(granted) = self.intake.grant(head.length, CONNECTION_WINDOW) {
-            frame::window(out, 0, granted);
+    fn on_data_header(
+        &mut self,
+        header: Http2FrameHeader,
+        data: usize,
+        out: &mut Vec<u8>,
+    ) -> FrameResult {
+        self.check_frame(header)?;
+        self.receive_window.record_received(header.length)?;
+        if let Some(granted) = self
+            .receive_window
+            .release(header.length, CONNECTION_WINDOW)
+        {
+            frame::write_window_update(out, 0, granted);
         }
-        let ends = head.has(frame::END_STREAM);
-        let Some(flow) = self.streams.get_mut(head.stream) else {
+        let ends = header.has(frame::END_STREAM);
+        let Some(state) = self.streams.get_mut(header.stream) else {
             // The frame was in flight when the stream closed.
             return Ok(None);
         };
-        if !flow.has_head {
-            return Ok(self.broken(head.stream, Http2ErrorCode::Protocol, out));
+        if !state.has_headers {
+            return Ok(self.stream_error(header.stream, Http2ErrorCode::Protocol, out));
         }
-        if let Err(reason) = flow.intake.spend(head.length) {
-            return Ok(self.broken(head.stream, reason, out));
+        if let Err(reason) = state.receive_window.record_received(header.length) {
+            return Ok(self.stream_error(header.stream, reason, out));
         }
-        if let Some(granted) = flow.intake.grant(head.length, STREAM_WINDOW)
+        if let Some(granted) = state.receive_window.release(header.length, STREAM_WINDOW)
             && !ends
         {
-            frame::window(out, head.stream, granted);
+            frame::write_window_update(out, header.stream, granted);
         }
         if ends && data == 0 {
-            return Ok(self.data(head.stream, &[], true, out));
+            return Ok(self.on_data(header.stream, &[], true, out));
         }
         Ok(None)
     }
 
-    fn data<'a>(
+    fn on_data<'a>(
         &mut self,
         stream: u32,
         data: &'a [u8],
-        ends: bool,
+        end_stream: bool,
         out: &mut Vec<u8>,
     ) -> Option<Event<'a>> {
         self.streams.get(stream)?;
-        if ends {
-            self.end(stream, None, out);
+        if end_stream {
+            self.close_stream(stream, None, out);
         }
-        Some(Event::Data { stream, data, ends })
+        Some(Event::Data {
+            stream,
+            data,
+            end_stream,
+        })
     }
 
     /// Closes a stream that either side resets.
-    fn reset(
+    fn reset_stream(
         &mut self,
         stream: u32,
-        why: u32,
+        reason: u32,
         reset_reason: Option<Http2ErrorCode>,
         out: &mut Vec<u8>,
     ) -> Option<Event<'static>> {
-        let flow = self.streams.get_mut(stream)?;
-        flow.rest.clear();
-        self.end(stream, reset_reason, out);
-        Some(Event::Reset { stream, why })
+        let state = self.streams.get_mut(stream)?;
+        state.unsent_body.clear();
+        self.close_stream(stream, reset_reason, out);
+        Some(Event::Reset {
+            stream,
+            code: reason,
+        })
     }
 
-    fn broken(
+    fn stream_error(
         &mut self,
         stream: u32,
-        why: Http2ErrorCode,
+        reason: Http2ErrorCode,
         out: &mut Vec<u8>,
     ) -> Option<Event<'static>> {
-        self.reset(stream, why as u32, Some(why), out)
+        self.reset_stream(stream, reason as u32, Some(reason), out)
     }
 
-    fn headers(
+    fn on_headers(
         &mut self,
-        head: Http2FrameHeader,
+        header: Http2FrameHeader,
         payload: &[u8],
         out: &mut Vec<u8>,
     ) -> FrameResult {
-        let bytes = block::fragment(head, payload)?;
-        if head.has(frame::END_HEADERS) {
-            let ends = head.has(frame::END_STREAM);
-            return self.block(head.stream, ends, bytes, out);
+        let bytes = block::fragment(header, payload)?;
+        if header.has(frame::END_HEADERS) {
+            let ends = header.has(frame::END_STREAM);
+            return self.on_header_block(header.stream, ends, bytes, out);
         }
-        self.block = Some(Box::new(PartialHeaderBlock::begin(head, bytes)));
+        self.block = Some(Box::new(PartialHeaderBlock::new(header, bytes)));
         Ok(None)
     }
 
-    fn continuation(
+    fn on_continuation(
         &mut self,
-        head: Http2FrameHeader,
+        header: Http2FrameHeader,
         payload: &[u8],
         out: &mut Vec<u8>,
     ) -> FrameResult {
         let mut block = self.block.take().ok_or(Http2ErrorCode::Protocol)?;
-        block.add(head, payload, BLOCK_MAX)?;
-        if head.has(frame::END_HEADERS) {
-            return self.block(block.stream, block.ends, block.bytes(), out);
+        block.add(header, payload, HEADER_BLOCK_MAX)?;
+        if header.has(frame::END_HEADERS) {
+            return self.on_header_block(block.stream, block.end_stream, block.bytes(), out);
         }
         self.block = Some(block);
         Ok(None)
     }
 
     /// Handles a complete header block: response headers, an informational response, or trailers.
-    fn block(&mut self, stream: u32, ends: bool, bytes: &[u8], out: &mut Vec<u8>) -> FrameResult {
-        let status = match headers::status(&mut self.decoder, bytes) {
-            Err(HeaderBlockError::Block) => return Err(Http2ErrorCode::Compression),
-            Err(HeaderBlockError::Response) => {
-                return Ok(self.broken(stream, Http2ErrorCode::Protocol, out));
+    fn on_header_block(
+        &mut self,
+        stream: u32,
+        end_stream: bool,
+        bytes: &[u8],
+        out: &mut Vec<u8>,
+    ) -> FrameResult {
+        let status = match headers::decode_status(&mut self.decoder, bytes) {
+            Err(HeaderBlockError::InvalidHpack) => return Err(Http2ErrorCode::Compression),
+            Err(HeaderBlockError::MalformedResponse) => {
+                return Ok(self.stream_error(stream, Http2ErrorCode::Protocol, out));
             }
             Ok(status) => status,
         };
-        let Some(flow) = self.streams.get_mut(stream) else {
+        let Some(state) = self.streams.get_mut(stream) else {
             return Ok(None);
         };
-        match (flow.has_head, status) {
-            (false, Some(status)) if status.is_informational() && !ends => Ok(None),
+        match (state.has_headers, status) {
+            (false, Some(status)) if status.is_informational() && !end_stream => Ok(None),
             (false, Some(status)) if !status.is_informational() => {
-                flow.has_head = true;
-                if ends {
-                    self.end(stream, None, out);
+                state.has_headers = true;
+                if end_stream {
+                    self.close_stream(stream, None, out);
                 }
-                Ok(Some(Event::Head {
+                Ok(Some(Event::Headers {
                     stream,
                     status,
-                    ends,
+                    end_stream,
                 }))
             }
-            (true, None) if ends => Ok(self.data(stream, &[], true, out)),
-            _ => Ok(self.broken(stream, Http2ErrorCode::Protocol, out)),
+            (true, None) if end_stream => Ok(self.on_data(stream, &[], true, out)),
+            _ => Ok(self.stream_error(stream, Http2ErrorCode::Protocol, out)),
         }
     }
 
-    fn settings(&mut self, payload: &[u8], out: &mut Vec<u8>) -> FrameResult {
+    fn on_settings(&mut self, payload: &[u8], out: &mut Vec<u8>) -> FrameResult {
         let (settings, []) = payload.as_chunks::<6>() else {
             return Err(Http2ErrorCode::FrameSize);
         };
@@ -220,83 +246,83 @@ impl Http2ClientSession {
             match (u16::from_be_bytes([*a, *b]), value) {
                 (2, 1..) => return Err(Http2ErrorCode::Protocol),
                 (3, _) => self.streams_max = value as usize,
-                (4, _) => self.first_window(value)?,
-                (5, 16_384..=16_777_215) => self.payload = value as usize,
+                (4, _) => self.set_initial_window(value)?,
+                (5, 16_384..=16_777_215) => self.frame_size_max = value as usize,
                 (5, _) => return Err(Http2ErrorCode::Protocol),
                 // Other settings do not matter: requests use no dynamic table and have small
                 // headers.
                 _ => {}
             }
         }
-        self.is_open = true;
-        frame::frame(out, frame::SETTINGS, frame::ACK, 0, &[]);
-        self.pump(out);
-        self.admit(out);
+        self.has_settings = true;
+        frame::write(out, frame::SETTINGS, frame::ACK, 0, &[]);
+        self.send_bodies(out);
+        self.start_queued(out);
         Ok(None)
     }
 
     /// Applies a new initial window size, which also adjusts the windows of open streams.
-    fn first_window(&mut self, first: u32) -> Result<(), Http2ErrorCode> {
-        if first > frame::MAX {
+    fn set_initial_window(&mut self, size: u32) -> Result<(), Http2ErrorCode> {
+        if size > frame::U31_MAX {
             return Err(Http2ErrorCode::FlowControl);
         }
-        let more = i64::from(first) - i64::from(mem::replace(&mut self.first, first));
-        for (_, flow) in self.streams.iter_mut() {
-            grow(&mut flow.window, more)?;
+        let delta = i64::from(size) - i64::from(mem::replace(&mut self.initial_window, size));
+        for (_, state) in self.streams.iter_mut() {
+            grow(&mut state.send_window, delta)?;
         }
         Ok(())
     }
 
-    fn window(&mut self, stream: u32, payload: &[u8], out: &mut Vec<u8>) -> FrameResult {
-        let more = i64::from(frame::number(payload)? & frame::MAX);
+    fn on_window_update(&mut self, stream: u32, payload: &[u8], out: &mut Vec<u8>) -> FrameResult {
+        let increment = i64::from(frame::parse_u32(payload)? & frame::U31_MAX);
         if stream == 0 {
-            if more == 0 {
+            if increment == 0 {
                 return Err(Http2ErrorCode::Protocol);
             }
-            grow(&mut self.window, more)?;
-            self.pump(out);
+            grow(&mut self.send_window, increment)?;
+            self.send_bodies(out);
             return Ok(None);
         }
-        let Some(flow) = self.streams.get_mut(stream) else {
+        let Some(state) = self.streams.get_mut(stream) else {
             return Ok(None);
         };
-        let grown = match more {
+        let grown = match increment {
             0 => Err(Http2ErrorCode::Protocol),
-            more => grow(&mut flow.window, more),
+            increment => grow(&mut state.send_window, increment),
         };
         if let Err(reason) = grown {
-            return Ok(self.broken(stream, reason, out));
+            return Ok(self.stream_error(stream, reason, out));
         }
-        flow.send(stream, &mut self.window, self.payload, out);
+        state.send(stream, &mut self.send_window, self.frame_size_max, out);
         Ok(None)
     }
 
     /// Handles GOAWAY: the server will not process later streams.
-    fn goaway(&mut self, payload: &[u8]) -> FrameResult {
-        let (Some(last), Some(why)) = (payload.get(..4), payload.get(4..8)) else {
+    fn on_goaway(&mut self, payload: &[u8]) -> FrameResult {
+        let (Some(last), Some(reason)) = (payload.get(..4), payload.get(4..8)) else {
             return Err(Http2ErrorCode::FrameSize);
         };
-        let last = frame::number(last)? & frame::MAX;
+        let last = frame::parse_u32(last)? & frame::U31_MAX;
         self.is_going_away = true;
-        self.waiting.clear();
+        self.queued.clear();
         let gone = self.streams.iter_mut().map(|(stream, _)| stream);
         let gone: Vec<u32> = gone.filter(|stream| *stream > last).collect();
         for stream in gone {
             self.streams.remove(stream);
         }
-        let why = frame::number(why)?;
+        let reason = frame::parse_u32(reason)?;
         // Queued requests were never sent.
-        let last = last.min(self.sent);
-        Ok(Some(Event::GoAway { last, why }))
+        let last = last.min(self.last_sent);
+        Ok(Some(Event::GoAway { last, code: reason }))
     }
 }
 
-fn ping(head: Http2FrameHeader, payload: &[u8], out: &mut Vec<u8>) -> FrameResult {
+fn on_ping(header: Http2FrameHeader, payload: &[u8], out: &mut Vec<u8>) -> FrameResult {
     let payload: [u8; 8] = payload
         .try_into()
         .map_err(|_length| Http2ErrorCode::FrameSize)?;
-    if !head.has(frame::ACK) {
-        frame::frame(out, frame::PING, frame::ACK, 0, &payload);
+    if !header.has(frame::ACK) {
+        frame::write(out, frame::PING, frame::ACK, 0, &payload);
     }
     Ok(None)
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::Method;
-use http2::frame::{self, HEAD, Http2ErrorCode, Http2FrameHeader};
+use http2::frame::{self, HEADER_BYTES, Http2ErrorCode, Http2FrameHeader};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -11,10 +11,10 @@ use crate::api::http2_client::{BenchRequest, JSON};
 
 /// HPACK blocks: `:status 200`, `:status 404`, and a `date` trailer.
 const OK: &[u8] = &[0x88];
-const MISSING: &[u8] = &[0x8d];
+const NOT_FOUND: &[u8] = &[0x8d];
 const TRAILER: &[u8] = &[0x0f, 0x12, 1, b'1'];
 
-const WHOLE: u8 = frame::END_HEADERS | frame::END_STREAM;
+const END_FLAGS: u8 = frame::END_HEADERS | frame::END_STREAM;
 
 /// A session and its output.
 struct SessionFixture {
@@ -66,7 +66,7 @@ impl SessionFixture {
         let mut rest = bytes;
         let mut events = Vec::new();
         while let Some(event) = self.session.next(&mut rest, &mut self.out)? {
-            events.push(words(&event));
+            events.push(describe(&event));
         }
         assert!(rest.is_empty(), "every byte is part of something");
         Ok(events)
@@ -80,7 +80,7 @@ impl SessionFixture {
         payload: &[u8],
     ) -> Result<Vec<String>, Http2ErrorCode> {
         let mut bytes = Vec::new();
-        frame::frame(&mut bytes, kind, flags, stream, payload);
+        frame::write(&mut bytes, kind, flags, stream, payload);
         self.feed(&bytes)
     }
 
@@ -89,9 +89,9 @@ impl SessionFixture {
         let out = std::mem::take(&mut self.out);
         let mut rest = &out[..];
         let mut frames = Vec::new();
-        while let Some(head) = Http2FrameHeader::read(rest) {
+        while let Some(head) = Http2FrameHeader::parse(rest) {
             frames.push((head.kind, head.flags, head.stream, head.length));
-            rest = &rest[HEAD + head.length..];
+            rest = &rest[HEADER_BYTES + head.length..];
         }
         frames
     }
@@ -103,27 +103,34 @@ impl SessionFixture {
     }
 }
 
-fn words(event: &Event<'_>) -> String {
+fn describe(event: &Event<'_>) -> String {
     match event {
-        Event::Head {
+        Event::Headers {
             stream,
             status,
-            ends,
-        } => format!("{stream} head {} {ends}", status.as_u16()),
-        Event::Data { stream, data, ends } => {
-            format!("{stream} data {} {ends}", String::from_utf8_lossy(data))
+            end_stream,
+        } => format!("{stream} head {} {end_stream}", status.as_u16()),
+        Event::Data {
+            stream,
+            data,
+            end_stream,
+        } => {
+            format!(
+                "{stream} data {} {end_stream}",
+                String::from_utf8_lossy(data)
+            )
         }
-        Event::Reset { stream, why } => format!("{stream} reset {why}"),
-        Event::GoAway { last, why } => format!("left {last} {why}"),
+        Event::Reset { stream, code } => format!("{stream} reset {code}"),
+        Event::GoAway { last, code } => format!("left {last} {code}"),
     }
 }
 
 #[test]
-fn what_clients_begin_with() {
+fn client_starts_with_preface_and_settings() {
     let mut talk = SessionFixture::new();
     assert!(talk.out.starts_with(frame::PREFACE));
     talk.out.drain(..frame::PREFACE.len());
-    let expected = [(frame::SETTINGS, 0, 0, 12), (frame::WINDOW, 0, 0, 4)];
+    let expected = [(frame::SETTINGS, 0, 0, 12), (frame::WINDOW_UPDATE, 0, 0, 4)];
     assert_eq!(talk.sent(), expected);
     assert_eq!(talk.get(), Some(1), "nothing was heard, which is no matter");
     talk.settings(&[(1, 0), (9, 9)]);
@@ -132,28 +139,28 @@ fn what_clients_begin_with() {
 }
 
 #[test]
-fn responses() {
+fn responses_produce_events() {
     let mut talk = SessionFixture::open(&[]);
     for stream in [1, 3, 5, 7] {
         assert_eq!(talk.get(), Some(stream));
     }
     let head = talk.sent()[0];
-    assert_eq!((head.0, head.1, head.2), (frame::HEADERS, WHOLE, 1));
+    assert_eq!((head.0, head.1, head.2), (frame::HEADERS, END_FLAGS, 1));
     let ends = frame::END_HEADERS;
     let mut bytes = Vec::new();
-    frame::frame(&mut bytes, frame::HEADERS, ends, 1, OK);
-    frame::frame(&mut bytes, frame::HEADERS, WHOLE, 3, MISSING);
-    frame::frame(&mut bytes, frame::DATA, 0, 1, b"a");
-    frame::frame(&mut bytes, frame::DATA, frame::PADDED | 1, 1, b"\x02b\0\0");
+    frame::write(&mut bytes, frame::HEADERS, ends, 1, OK);
+    frame::write(&mut bytes, frame::HEADERS, END_FLAGS, 3, NOT_FOUND);
+    frame::write(&mut bytes, frame::DATA, 0, 1, b"a");
+    frame::write(&mut bytes, frame::DATA, frame::PADDED | 1, 1, b"\x02b\0\0");
     // Headers split over two frames, then a response with a 1xx prefix and trailers.
-    frame::frame(&mut bytes, frame::HEADERS, 0, 5, b"\x08\x03");
-    frame::frame(&mut bytes, frame::CONTINUATION, ends, 5, b"201");
-    frame::frame(&mut bytes, frame::HEADERS, ends, 7, b"\x08\x03103");
-    frame::frame(&mut bytes, frame::HEADERS, ends, 7, OK);
-    frame::frame(&mut bytes, frame::DATA, 0, 7, b"");
-    frame::frame(&mut bytes, frame::HEADERS, WHOLE, 7, TRAILER);
-    frame::frame(&mut bytes, frame::DATA, 1, 5, b"");
-    frame::frame(&mut bytes, 77, 0, 0, b"?");
+    frame::write(&mut bytes, frame::HEADERS, 0, 5, b"\x08\x03");
+    frame::write(&mut bytes, frame::CONTINUATION, ends, 5, b"201");
+    frame::write(&mut bytes, frame::HEADERS, ends, 7, b"\x08\x03103");
+    frame::write(&mut bytes, frame::HEADERS, ends, 7, OK);
+    frame::write(&mut bytes, frame::DATA, 0, 7, b"");
+    frame::write(&mut bytes, frame::HEADERS, END_FLAGS, 7, TRAILER);
+    frame::write(&mut bytes, frame::DATA, 1, 5, b"");
+    frame::write(&mut bytes, 77, 0, 0, b"?");
     let expected = [
         "1 head 200 false",
         "3 head 404 true",
@@ -173,7 +180,8 @@ fn nothing_is_sent_beyond_the_windows() {
     let mut talk = SessionFixture::open(&[(4, 5)]);
     talk.post(8);
     assert_eq!(talk.sent()[1..], [(frame::DATA, 0, 1, 5)]);
-    talk.receive(frame::WINDOW, 0, 1, &[0, 0, 0, 9]).unwrap();
+    talk.receive(frame::WINDOW_UPDATE, 0, 1, &[0, 0, 0, 9])
+        .unwrap();
     assert_eq!(talk.sent(), [(frame::DATA, 1, 1, 3)]);
     // Enlarge all stream windows. The connection window then runs out: 65,535 bytes, of which eight
     // are used.
@@ -186,11 +194,12 @@ fn nothing_is_sent_beyond_the_windows() {
             .map(|frame| frame.3)
             .collect()
     };
-    let most = frame::PAYLOAD;
+    let most = frame::DEFAULT_PAYLOAD_MAX;
     assert_eq!(lengths(&mut talk), [most, most, most, most - 1 - 8 - 5]);
     talk.post(1);
     assert!(lengths(&mut talk).is_empty());
-    talk.receive(frame::WINDOW, 0, 0, &[1, 0, 0, 0]).unwrap();
+    talk.receive(frame::WINDOW_UPDATE, 0, 0, &[1, 0, 0, 0])
+        .unwrap();
     assert_eq!(
         lengths(&mut talk),
         [most, most, 100_000 - 6 * most + 14 - 5, 1]
@@ -200,33 +209,38 @@ fn nothing_is_sent_beyond_the_windows() {
     talk.post(20);
     assert_eq!(lengths(&mut talk), [10]);
     talk.settings(&[(4, 2)]);
-    talk.receive(frame::WINDOW, 0, 7, &[0, 0, 0, 8]).unwrap();
+    talk.receive(frame::WINDOW_UPDATE, 0, 7, &[0, 0, 0, 8])
+        .unwrap();
     assert!(lengths(&mut talk).is_empty());
-    talk.receive(frame::WINDOW, 0, 7, &[0, 0, 0, 4]).unwrap();
+    talk.receive(frame::WINDOW_UPDATE, 0, 7, &[0, 0, 0, 4])
+        .unwrap();
     assert_eq!(lengths(&mut talk), [4]);
     let largest = [0x7f, 0xff, 0xff, 0xff];
-    assert_eq!(talk.receive(frame::WINDOW, 0, 7, &largest), Ok(Vec::new()));
+    assert_eq!(
+        talk.receive(frame::WINDOW_UPDATE, 0, 7, &largest),
+        Ok(Vec::new())
+    );
     assert_eq!(lengths(&mut talk), [6]);
-    let over = talk.receive(frame::WINDOW, 0, 7, &largest);
+    let over = talk.receive(frame::WINDOW_UPDATE, 0, 7, &largest);
     assert_eq!(over.unwrap(), ["7 reset 3"]);
-    let over = talk.receive(frame::WINDOW, 0, 0, &largest);
+    let over = talk.receive(frame::WINDOW_UPDATE, 0, 0, &largest);
     assert_eq!(over, Err(Http2ErrorCode::FlowControl));
 }
 
 #[test]
-fn no_more_streams_than_are_allowed() {
+fn concurrent_stream_limit_is_respected() {
     let mut talk = SessionFixture::open(&[(3, 2)]);
     let requested: Vec<_> = (0..5).map(|_| talk.get()).collect();
     assert_eq!(requested, [1, 3, 5, 7, 9].map(Some));
     assert_eq!(talk.kinds(), [(frame::HEADERS, 1), (frame::HEADERS, 3)]);
-    let early = talk.receive(frame::HEADERS, WHOLE, 5, OK);
+    let early = talk.receive(frame::HEADERS, END_FLAGS, 5, OK);
     assert_eq!(early, Err(Http2ErrorCode::Protocol), "5 was not begun");
     talk.session.cancel(5, &mut talk.out);
     assert!(talk.kinds().is_empty(), "the server never heard of it");
-    talk.receive(frame::HEADERS, WHOLE, 3, OK).unwrap();
+    talk.receive(frame::HEADERS, END_FLAGS, 3, OK).unwrap();
     assert_eq!(talk.kinds(), [(frame::HEADERS, 7)]);
     talk.session.cancel(1, &mut talk.out);
-    assert_eq!(talk.kinds(), [(frame::RESET, 1), (frame::HEADERS, 9)]);
+    assert_eq!(talk.kinds(), [(frame::RST_STREAM, 1), (frame::HEADERS, 9)]);
     assert_eq!(talk.get(), Some(11));
     assert!(talk.kinds().is_empty());
     talk.settings(&[(3, 3)]);
@@ -240,12 +254,12 @@ fn received_data_replenishes_the_window() {
     talk.receive(frame::HEADERS, frame::END_HEADERS, 1, OK)
         .unwrap();
     talk.out.clear();
-    let piece = vec![0; frame::PAYLOAD];
+    let piece = vec![0; frame::DEFAULT_PAYLOAD_MAX];
     let mut granted = [0, 0];
     let pieces = 3 * CONNECTION_WINDOW as usize / 4 / piece.len();
     for _ in 0..pieces {
         let mut bytes = Vec::new();
-        frame::frame(&mut bytes, frame::DATA, 0, 1, &piece);
+        frame::write(&mut bytes, frame::DATA, 0, 1, &piece);
         let mut rest = &bytes[..];
         while talk
             .session
@@ -253,9 +267,9 @@ fn received_data_replenishes_the_window() {
             .unwrap()
             .is_some()
         {}
-        for frame in talk.out.chunks(HEAD + 4) {
-            let head = Http2FrameHeader::read(frame).unwrap();
-            granted[head.stream as usize] += frame::number(&frame[HEAD..]).unwrap();
+        for frame in talk.out.chunks(HEADER_BYTES + 4) {
+            let head = Http2FrameHeader::parse(frame).unwrap();
+            granted[head.stream as usize] += frame::parse_u32(&frame[HEADER_BYTES..]).unwrap();
         }
         talk.out.clear();
     }
@@ -268,7 +282,7 @@ fn received_data_replenishes_the_window() {
 }
 
 #[test]
-fn streams_that_break_off() {
+fn streams_can_be_reset_or_cancelled() {
     let mut talk = SessionFixture::open(&[(4, 5)]);
     for _ in 0..6 {
         talk.post(8);
@@ -277,7 +291,7 @@ fn streams_that_break_off() {
     let ends = frame::END_HEADERS;
     let [cancel, one] = [&[0, 0, 0, 8], &[0, 0, 0, 1]];
     for (stream, kind, flags, payload, event, reported) in [
-        (1, frame::RESET, 0, &cancel[..], "1 reset 8", None),
+        (1, frame::RST_STREAM, 0, &cancel[..], "1 reset 8", None),
         (
             3,
             frame::DATA,
@@ -304,7 +318,7 @@ fn streams_that_break_off() {
         ),
         (
             9,
-            frame::WINDOW,
+            frame::WINDOW_UPDATE,
             0,
             &[0; 4],
             "9 reset 1",
@@ -314,7 +328,7 @@ fn streams_that_break_off() {
         (
             11,
             frame::HEADERS,
-            WHOLE,
+            END_FLAGS,
             OK,
             "11 head 200 true",
             Some(Http2ErrorCode::Cancel),
@@ -323,7 +337,7 @@ fn streams_that_break_off() {
         assert_eq!(talk.receive(kind, flags, stream, payload).unwrap(), [event]);
         let mut expected = Vec::new();
         if let Some(reason) = reported {
-            frame::reset(&mut expected, stream, reason);
+            frame::write_rst_stream(&mut expected, stream, reason);
         }
         assert_eq!(talk.out, expected, "{stream}");
         talk.out.clear();
@@ -333,8 +347,8 @@ fn streams_that_break_off() {
         for (kind, flags, payload) in [
             (frame::HEADERS, ends, OK),
             (frame::DATA, 0, b"x"),
-            (frame::WINDOW, 0, one),
-            (frame::RESET, 0, cancel),
+            (frame::WINDOW_UPDATE, 0, one),
+            (frame::RST_STREAM, 0, cancel),
         ] {
             assert_eq!(talk.receive(kind, flags, stream, payload), Ok(Vec::new()));
         }
@@ -343,7 +357,7 @@ fn streams_that_break_off() {
 }
 
 #[test]
-fn pings_and_farewells() {
+fn ping_and_goaway_are_handled() {
     let mut talk = SessionFixture::open(&[(3, 2)]);
     for _ in 0..3 {
         talk.get();
@@ -358,9 +372,12 @@ fn pings_and_farewells() {
     assert_eq!(talk.get(), None);
     let last = talk.receive(frame::GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 2, b'?']);
     assert_eq!(last.unwrap(), ["left 1 2"]);
-    let response = talk.receive(frame::HEADERS, WHOLE, 1, OK).unwrap();
+    let response = talk.receive(frame::HEADERS, END_FLAGS, 1, OK).unwrap();
     assert_eq!(response, ["1 head 200 true"]);
-    assert_eq!(talk.receive(frame::HEADERS, WHOLE, 3, OK), Ok(Vec::new()));
+    assert_eq!(
+        talk.receive(frame::HEADERS, END_FLAGS, 3, OK),
+        Ok(Vec::new())
+    );
 }
 
 /// An invalid frame: description, expected error, type, flags, stream and payload.
@@ -368,9 +385,9 @@ type InvalidFrame = (&'static str, Http2ErrorCode, u8, u8, u32, &'static [u8]);
 
 #[rustfmt::skip]
 const INVALID_FRAMES: [InvalidFrame; 17] = [
-    ("a promise", Http2ErrorCode::Protocol, frame::PROMISE, 0, 1, &[0; 4]),
-    ("a stream of the server", Http2ErrorCode::Protocol, frame::HEADERS, WHOLE, 2, OK),
-    ("a stream of nobody", Http2ErrorCode::Protocol, frame::HEADERS, WHOLE, 3, OK),
+    ("a promise", Http2ErrorCode::Protocol, frame::PUSH_PROMISE, 0, 1, &[0; 4]),
+    ("a stream of the server", Http2ErrorCode::Protocol, frame::HEADERS, END_FLAGS, 2, OK),
+    ("a stream of nobody", Http2ErrorCode::Protocol, frame::HEADERS, END_FLAGS, 3, OK),
     ("data of nobody", Http2ErrorCode::Protocol, frame::DATA, 0, 3, b"x"),
     ("data of the connection", Http2ErrorCode::Protocol, frame::DATA, 0, 0, b"x"),
     ("settings of a stream", Http2ErrorCode::Protocol, frame::SETTINGS, 0, 1, b""),
@@ -380,15 +397,15 @@ const INVALID_FRAMES: [InvalidFrame; 17] = [
     ("small frames", Http2ErrorCode::Protocol, frame::SETTINGS, 0, 0, &[0, 5, 0, 0, 0, 1]),
     ("settings with their echo", Http2ErrorCode::FrameSize, frame::SETTINGS, frame::ACK, 0, &[0; 6]),
     ("a ping of seven bytes", Http2ErrorCode::FrameSize, frame::PING, 0, 0, &[0; 7]),
-    ("a window of nothing", Http2ErrorCode::Protocol, frame::WINDOW, 0, 0, &[0; 4]),
+    ("a window of nothing", Http2ErrorCode::Protocol, frame::WINDOW_UPDATE, 0, 0, &[0; 4]),
     ("a farewell of seven bytes", Http2ErrorCode::FrameSize, frame::GOAWAY, 0, 0, &[0; 7]),
     ("a continuation of nothing", Http2ErrorCode::Protocol, frame::CONTINUATION, frame::END_HEADERS, 1, OK),
-    ("half a field", Http2ErrorCode::Compression, frame::HEADERS, WHOLE, 1, &[0, 9]),
+    ("half a field", Http2ErrorCode::Compression, frame::HEADERS, END_FLAGS, 1, &[0, 9]),
     ("padding beyond all", Http2ErrorCode::Protocol, frame::DATA, frame::PADDED, 1, &[9, 0]),
 ];
 
 #[test]
-fn rules_that_are_broken_end_the_connection() {
+fn invalid_frames_close_the_connection() {
     for (what, reason, kind, flags, stream, payload) in INVALID_FRAMES {
         let mut talk = SessionFixture::open(&[]);
         talk.get();
@@ -398,7 +415,7 @@ fn rules_that_are_broken_end_the_connection() {
 }
 
 #[test]
-fn an_order_that_is_broken_ends_the_connection() {
+fn out_of_order_frames_close_the_connection() {
     let mut talk = SessionFixture::new();
     let first = talk.receive(frame::PING, 0, 0, &[0; 8]);
     assert_eq!(first, Err(Http2ErrorCode::Protocol), "settings come first");
@@ -422,12 +439,12 @@ fn an_order_that_is_broken_ends_the_connection() {
 /// Returns random server output for streams 1 to 7, partly corrupted.
 fn transcript(random: &mut StdRng) -> Vec<u8> {
     let mut bytes = Vec::new();
-    frame::frame(&mut bytes, frame::SETTINGS, 0, 0, &[]);
+    frame::write(&mut bytes, frame::SETTINGS, 0, 0, &[]);
     for _ in 0..random.random_range(1..40) {
         let stream = random.random_range(0..4) * 2 + 1;
         let long = vec![b'y'; random.random_range(0..300)];
         let block: &[u8] =
-            [OK, MISSING, TRAILER, b"\x40\x01a\x01b", b"\xbe"][random.random_range(0..5)];
+            [OK, NOT_FOUND, TRAILER, b"\x40\x01a\x01b", b"\xbe"][random.random_range(0..5)];
         let flags = u8::from(random.random_bool(0.2));
         let (kind, flags, stream, payload) = match random.random_range(0..12) {
             0..4 => (frame::HEADERS, flags | frame::END_HEADERS, stream, block),
@@ -439,10 +456,10 @@ fn transcript(random: &mut StdRng) -> Vec<u8> {
                 &b"\x02abc\0\0"[..],
             ),
             9 => (frame::PING, 0, 0, &[1; 8][..]),
-            10 => (frame::WINDOW, 0, 0, &[0, 0, 1, 0][..]),
+            10 => (frame::WINDOW_UPDATE, 0, 0, &[0, 0, 1, 0][..]),
             _ => (frame::SETTINGS, 0, 0, &[0, 4, 0, 1, 0, 0][..]),
         };
-        frame::frame(&mut bytes, kind, flags, stream, payload);
+        frame::write(&mut bytes, kind, flags, stream, payload);
     }
     if random.random_bool(0.5) {
         let place = random.random_range(0..bytes.len());
@@ -472,15 +489,20 @@ fn events_for(
                 Ok(None) => break,
                 Err(reason) => return (events, talk.out, Some(reason)),
             };
-            let Event::Data { stream, data, ends } = event else {
+            let Event::Data {
+                stream,
+                data,
+                end_stream,
+            } = event
+            else {
                 events.extend(body.take());
-                events.push(words(&event));
+                events.push(describe(&event));
                 continue;
             };
             let front = format!("{stream} data ");
             let same = body.take_if(|body| body.starts_with(&front));
             events.extend(body.take());
-            let end = if ends { "." } else { "" };
+            let end = if end_stream { "." } else { "" };
             let text = String::from_utf8_lossy(data);
             body = Some(format!("{}{text}{end}", same.unwrap_or(front)));
         }
@@ -490,7 +512,7 @@ fn events_for(
 }
 
 #[test]
-fn it_does_not_matter_how_it_comes_in_pieces() {
+fn events_do_not_depend_on_input_chunking() {
     for seed in 0..2_000 {
         let mut random = StdRng::seed_from_u64(seed);
         let bytes = transcript(&mut random);
@@ -502,17 +524,17 @@ fn it_does_not_matter_how_it_comes_in_pieces() {
 }
 
 #[test]
-fn bytes_of_any_kind_break_nothing() {
+fn random_input_does_not_panic() {
     for seed in 0..2_000 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut bytes = Vec::new();
-        frame::frame(&mut bytes, frame::SETTINGS, 0, 0, &[]);
+        frame::write(&mut bytes, frame::SETTINGS, 0, 0, &[]);
         for _ in 0..random.random_range(1..60) {
             let payload: Vec<u8> = (0..random.random_range(0..20))
                 .map(|_| random.random())
                 .collect();
             let stream = random.random_range(0..9);
-            frame::frame(
+            frame::write(
                 &mut bytes,
                 random.random_range(0..11),
                 random.random(),

@@ -1,0 +1,74 @@
+//! Handles the exit of a container's process: cleans up after it and records how it ended.
+
+use std::{fs, mem};
+
+use rustix::process::{Signal, kill_process_group};
+
+use super::SupervisedRun;
+use crate::edge::kernel::clock;
+use crate::edge::process::container::ContainerTermination;
+use crate::edge::process::exit_status::ProcessExit;
+use crate::edge::process::kill;
+use crate::edge::process::supervise::log_error;
+
+impl SupervisedRun<'_> {
+    pub(super) fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
+        // It may have reported a launch error just before exiting.
+        self.check_launch(index);
+        let container = &mut self.containers[index];
+        let Some(mut process) = container.process.take() else {
+            return;
+        };
+        if let Some((hook, _)) = process.hook {
+            kill::kill_all(&[hook.as_raw_nonzero().get()]);
+        }
+        if self.has_plans && !container.plan.own_pids {
+            // Leftover processes could hold a port that the next instance needs. A PID namespace is
+            // cleaned up by the kernel.
+            let _nothing_left = kill_process_group(process.pid, Signal::KILL);
+        }
+        let termination = process.termination(status);
+        let termination = if !self.has_plans {
+            termination.diagnosed(&container.plan)
+        } else if fs::remove_file(self.dir.failure_marker(&container.plan.name)).is_ok()
+            && termination.is_success()
+        {
+            ContainerTermination::Terminated(ProcessExit::Signaled(container.plan.stop_signal))
+        } else {
+            termination
+        };
+        self.record_termination(index, termination);
+    }
+
+    /// Records a container's termination and passes it to the state machine.
+    pub(super) fn record_termination(&mut self, index: usize, termination: ContainerTermination) {
+        let container = &mut self.containers[index];
+        container.record.running = None;
+        container.record.ended = Some((termination.code(), clock::now_us()));
+        container.record.refused = termination.start_error().map(str::to_owned);
+        if self.has_plans {
+            // The cgroups are shared by the whole run, so only new OOM kills belong to this exit.
+            let oom_kills = container.oom_kills();
+            let has_new_kills = mem::replace(&mut self.oom_kills, oom_kills) < oom_kills;
+            let is_oom = has_new_kills && container.is_out_of_memory();
+            container.record.out_of_memory = !termination.is_success() && is_oom;
+            let written = self
+                .dir
+                .write_process_record(&container.plan.name, &container.record);
+            if let Err(error) = written {
+                log_error(&format!("cannot record a process's exit: {error}"));
+            }
+        }
+        self.lifecycle
+            .on_exited(index, termination.is_success(), clock::now_ms());
+        container.termination = Some(termination);
+        // A run whose process failed to launch and is waiting to retry must be stoppable in the
+        // meantime.
+        if self.has_plans
+            && self.lifecycle.wake_ms().is_some()
+            && let Err(error) = self.record_supervisor_pid(clock::now_us())
+        {
+            log_error(&format!("cannot record the supervisor's PID: {error}"));
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Runs the controllers while this replica is the leader, and restarts them if they fail.
+
+use std::time::Duration;
+
+use apiserver::{Handle, ServerLeadership};
+use log_throttle::LogThrottle;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// Delay before failed controllers are restarted within the same epoch.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// Runs the controllers whenever this replica is the leader.
+pub(super) async fn run_controllers(
+    handle: Handle,
+    options: controllers::Options,
+    shutdown: CancellationToken,
+) {
+    let mut leadership = handle.leadership();
+    while !shutdown.is_cancelled() {
+        let now = leadership.borrow_and_update().clone();
+        if now.local {
+            let stop = shutdown.child_token();
+            let mut controllers =
+                std::pin::pin!(run_epoch(&handle, &options, now.epoch, stop.clone()));
+            tokio::select! {
+                () = &mut controllers => {}
+                () = wait_for_leadership_loss(&mut leadership, now.epoch) => {
+                    stop.cancel();
+                    // Let in-flight requests finish. The epoch guard rejects those that arrive too
+                    // late.
+                    controllers.await;
+                }
+            }
+        } else {
+            tokio::select! {
+                changed = leadership.changed() => if changed.is_err() { return },
+                () = shutdown.cancelled() => return,
+            }
+        }
+    }
+}
+
+/// Runs the controllers for one epoch until `stop`, restarting them if they fail.
+async fn run_epoch(
+    handle: &Handle,
+    options: &controllers::Options,
+    epoch: u64,
+    stop: CancellationToken,
+) {
+    tracing::info!(epoch, "became leader; starting controllers");
+    let mut throttle = LogThrottle::new();
+    while !stop.is_cancelled() {
+        let options = controllers::Options {
+            client: handle.client(),
+            epoch,
+            ..options.clone()
+        };
+        // Use a separate task, so that a controller panic does not stop the server.
+        let run = tokio::spawn(controllers::Service::new(options).run(stop.clone()));
+        match run.await {
+            Ok(Ok(())) => tracing::info!(epoch, "controllers stopped"),
+            Ok(Err(error)) => {
+                if throttle.observe((), Instant::now().into_std()).is_some() {
+                    tracing::warn!(
+                        epoch,
+                        error = &error as &dyn std::error::Error,
+                        "controllers failed; restarting them every second"
+                    );
+                }
+            }
+            Err(error) => tracing::error!(epoch, %error, "controllers panicked"),
+        }
+        tokio::select! {
+            () = tokio::time::sleep(RESTART_DELAY) => {}
+            () = stop.cancelled() => {}
+        }
+    }
+}
+
+async fn wait_for_leadership_loss(
+    leadership: &mut tokio::sync::watch::Receiver<ServerLeadership>,
+    epoch: u64,
+) {
+    let still = |now: &ServerLeadership| now.local && now.epoch == epoch;
+    // An error means that the server is stopping, which also cancels `stop`.
+    let ended = leadership.wait_for(|now| !still(now)).await.is_ok();
+    tracing::info!(epoch, ended, "no longer the leader");
+}
