@@ -12,7 +12,7 @@ pub(crate) struct DetectedResources {
 
 const GIB: u64 = 1 << 30;
 
-/// Mesos' default range.
+/// Mesos's default port range.
 const DEFAULT_PORTS: (u16, u16) = (31_000, 32_000);
 
 /// Returns the resources to offer: those detected, minus a system reserve, plus the GPUs. An amount

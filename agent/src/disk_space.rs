@@ -15,8 +15,9 @@ pub(crate) struct FilesystemStats {
     pub(crate) free_inodes: u64,
 }
 
-/// The free space and inodes to maintain: a tenth of the file system, capped at these values. A
-/// fixed amount would not suit a small disk, and a tenth of a large disk would be wasted.
+/// The disk space and inodes to keep free. The effective threshold is a tenth of the file system,
+/// capped at these values. A fixed amount alone would be too high for a small disk, and a tenth
+/// alone would waste a large disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskThreshold {
     pub(crate) bytes: u64,
@@ -24,7 +25,8 @@ pub(crate) struct DiskThreshold {
 }
 
 impl DiskThreshold {
-    /// Creates a threshold of this many bytes, and enough inodes for a few hundred tasks.
+    /// Creates a threshold that keeps `bytes` bytes free, along with enough inodes for a few
+    /// hundred tasks.
     pub(crate) const fn from_bytes(bytes: u64) -> Self {
         Self {
             bytes,

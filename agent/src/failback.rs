@@ -1,9 +1,12 @@
-//! Failback: when an agent connected to another server tries its preferred one.
+//! Failback: decides when an agent that has failed over to another server tries to reconnect to its
+//! preferred server.
 //!
-//! The preferred server may have been down or may have just joined. Thousands of agents can be in
-//! this state at once, so each waits a random time to avoid a thundering herd.
+//! The preferred server may have been down or may have just joined the cluster. Thousands of agents
+//! can be waiting to fail back at once, so each agent waits a random time to avoid a thundering
+//! herd.
 
-/// The minimum wait, so that agents do not follow a flapping server.
+/// The minimum wait before a failback attempt, so that agents do not keep returning to a flapping
+/// server.
 const WAIT_MIN_MS: u64 = 60_000;
 
 /// The range of the random jitter.
@@ -16,8 +19,9 @@ pub(crate) struct FailbackTimer {
 }
 
 impl FailbackTimer {
-    /// Creates the timer of an agent that has just started. It fires as soon as the servers are
-    /// known, so that agents started with the same address spread out.
+    /// Creates the timer of an agent that has just started. It fires as soon as the agent knows the
+    /// list of servers, so that agents started with the same server address spread out over all
+    /// servers.
     pub(crate) const fn at_start() -> Self {
         Self { due_ms: Some(0) }
     }

@@ -33,11 +33,11 @@ pub(crate) struct GpuDiscoveryInput {
 /// A GPU.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Gpu {
-    /// Unique on this host, and stable while its hardware is unchanged.
+    /// A name that is unique on this host, and stable while the host's hardware is unchanged.
     pub(crate) name: String,
-    /// Its ID for NVIDIA's tools: the UUID if known, otherwise the number.
+    /// The GPU's ID for NVIDIA's tools: its UUID if known, otherwise its device number.
     nvidia_id: Option<NvidiaId>,
-    /// Everything needed to use it.
+    /// The device files, environment variables and mounts needed to use the GPU.
     edits: GpuEdits,
 }
 
@@ -124,7 +124,7 @@ fn apply_cdi_file(file: &Value, vendor: &str, found: &mut BTreeMap<PathBuf, Gpu>
                 gpu.edits = GpuEdits::default();
                 Some(gpu)
             }
-            // The file is out of date, or the entry describes a GPU partition.
+            // The CDI file is out of date, or this device entry describes a GPU partition.
             (None, _) => None,
         };
         if let Some(gpu) = gpu {
@@ -148,7 +148,7 @@ fn parse_information(text: &str) -> Option<(u32, String)> {
 /// Picks `count` free GPUs.
 ///
 /// # Errors
-/// A message if too few are free.
+/// Returns a message if too few GPUs are free.
 pub(crate) fn allocate<'a>(
     all: &'a [Gpu],
     taken: &BTreeSet<String>,
@@ -181,8 +181,8 @@ pub(crate) fn edits_for(gpus: &[&Gpu]) -> GpuEdits {
     }
     let names: Vec<String> = known.iter().map(ToString::to_string).collect();
     let names = names.join(",");
-    // CUDA numbers only the devices that a process can see, so inside an image a number would
-    // select a different GPU.
+    // Set `CUDA_VISIBLE_DEVICES` only if every GPU has a UUID. CUDA numbers only the devices that a
+    // process can see, so inside a container the host's number would select a different GPU.
     if known.iter().all(|known| matches!(known, NvidiaId::Uuid(_))) {
         edits
             .env

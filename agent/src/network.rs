@@ -38,8 +38,8 @@ pub struct NetworkOptions {
     pub cni_configs: PathBuf,
     /// The directories searched for CNI plugins, in order.
     pub cni_plugins: Vec<PathBuf>,
-    /// The port on 127.0.0.1 at which Mesos executors reach the agent. Runs on the bridge use the
-    /// same port at the bridge's address.
+    /// The port on 127.0.0.1 at which Mesos executors reach the agent. A run that is attached to
+    /// the bridge uses the same port at the bridge's address.
     pub executor_port: Option<u16>,
 }
 
@@ -54,7 +54,8 @@ impl Default for NetworkOptions {
     }
 }
 
-/// What to tear down when a run ends. It is written to disk before anything is created.
+/// The network resources to tear down when a run ends. This record is written to disk before any of
+/// them is created.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum NetworkRecord {
@@ -63,29 +64,29 @@ pub(crate) enum NetworkRecord {
     LoopbackOnly,
     /// An endpoint on the agent's bridge.
     Bridged {
-        /// The bridge.
+        /// The name of the bridge.
         bridge: String,
         /// The bridge's subnet.
         subnet: Subnet,
         /// The run's address.
         address: Ipv4Addr,
-        /// Its published ports.
+        /// The run's published ports.
         ports: Vec<port::PublishedPort>,
     },
     /// A network created by CNI plugins.
     #[serde(rename = "plugged")]
     Cni {
-        /// The configuration that was used to create it.
+        /// The CNI configuration that was used to create the network.
         chain: cni::CniConfigList,
-        /// Its published ports.
+        /// The run's published ports.
         ports: Vec<port::PublishedPort>,
-        /// The plugins' result. `None` if not all of them have been called.
+        /// The result that the plugins returned. `None` until all plugins have been called.
         result: Option<serde_json::Value>,
     },
 }
 
 /// Rewrites the agent endpoint in Mesos's environment variables from loopback to the gateway
-/// address, for a run on the bridge.
+/// address. This is for a run that is attached to the bridge.
 pub(crate) fn rewrite_agent_endpoint(env: &mut BTreeMap<String, String>, gateway: IpAddr) {
     for name in ["MESOS_AGENT_ENDPOINT", "MESOS_SLAVE_PID"] {
         if let Some(value) = env.get_mut(name) {

@@ -16,7 +16,7 @@ use crate::task::LogRotation;
 pub struct Options {
     /// Name of the Agent object.
     pub name: String,
-    /// The directory for the key, runs and sandboxes. Only one agent may use it at a time.
+    /// The directory for the agent's key, runs and sandboxes. Only one agent may use it at a time.
     pub data_dir: PathBuf,
     /// The servers, each as `https://host:port`.
     pub servers: Vec<String>,
@@ -32,23 +32,23 @@ pub struct Options {
     pub reserved: Vec<Reserved>,
     /// Where the agent's HTTPS endpoint listens. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// The `host` or `host:port` at which servers reach that endpoint. Defaults to the listening
-    /// address, or to the hostname if other hosts cannot use that address.
+    /// The `host` or `host:port` at which servers reach the agent's HTTPS endpoint. Defaults to the
+    /// listening address, or to the hostname if other hosts cannot use that address.
     pub advertise: Option<String>,
     /// The program and arguments that run [`crate::supervise`].
     pub supervisor: Vec<String>,
-    /// The heartbeat interval. An agent notices at its next heartbeat that its server is
-    /// partitioned from the others.
+    /// The heartbeat interval. If the agent's server is partitioned from the other servers, the
+    /// agent notices at its next heartbeat.
     pub heartbeat_ms: u64,
     /// How long a run's files are kept after its task is deleted.
     pub retention_ms: u64,
     /// How much of a task's output is kept.
     pub log_rotation: LogRotation,
-    /// Disk space to keep free, capped at a tenth of the disk. Below it, the agent accepts no new
-    /// tasks.
+    /// Disk space to keep free, capped at a tenth of the disk. While less space is free, the agent
+    /// accepts no new tasks.
     pub keep_free_bytes: u64,
-    /// Registries that may be reached over plain HTTP, each with its port if it has one. Registries
-    /// on this host always may.
+    /// Registries that may be reached over plain HTTP, each as `host` or `host:port`. Plain HTTP is
+    /// always allowed for registries on this host.
     pub insecure_registries: Vec<String>,
     /// Settings for tasks with their own network namespace.
     pub networks: NetworkOptions,
@@ -92,9 +92,10 @@ impl Default for Options {
     }
 }
 
-/// Returns the `host:port` to advertise, from the option and the bound address. Frameworks treat
-/// the host as the agent's hostname, so a loopback address is only advertised if all servers
-/// (`https://host:port`) are local. Remote servers use the agent's tunnels instead.
+/// Returns the `host:port` to advertise, from the `advertise` option and the listening address.
+/// Frameworks treat the advertised host as the agent's hostname, so a loopback address is only
+/// advertised if all `servers` (`https://host:port`) are on this host. Remote servers connect
+/// through the agent's tunnels instead.
 pub(crate) fn advertised_address(
     advertise: Option<&str>,
     bound: SocketAddr,
@@ -102,7 +103,7 @@ pub(crate) fn advertised_address(
     servers: &[String],
 ) -> String {
     let port = bound.port();
-    // Whether the servers can reach the bound address.
+    // Whether the servers can reach the address that the agent listens on.
     let is_reachable = !bound.ip().is_loopback() || servers.iter().all(|url| is_loopback(url));
     match advertise {
         Some(address) if address.parse::<SocketAddr>().is_ok() => address.to_owned(),

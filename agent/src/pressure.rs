@@ -1,11 +1,13 @@
 //! Node-pressure handling: which runs to freeze, thaw or evict when the host is short of CPU,
 //! memory or disk.
 //!
-//! Only runs that use more than they requested are affected, lowest priority first, and one at a
-//! time so that each action can take effect. The kernel already shares CPU by request, so under CPU
-//! pressure a run is frozen only if a higher-priority run is on the host, and none is evicted. A
-//! frozen run keeps its memory and disk, so if freezing does not relieve those, the worst offender
-//! is evicted.
+//! Only runs that use more than they requested are affected, lowest priority first. The agent acts
+//! on one run at a time, so that each action has time to take effect.
+//!
+//! The kernel already shares CPU in proportion to requests. Under CPU pressure, a run is therefore
+//! frozen only if a higher-priority run is on the host, and no run is evicted. A frozen run keeps
+//! its memory and disk space, so if freezing does not relieve memory or disk pressure, the worst
+//! offender is evicted.
 
 mod messages;
 
@@ -51,8 +53,8 @@ pub(crate) struct PressureReadings {
 }
 
 impl PressureReadings {
-    /// Whether the resource is under pressure. It clears at a much lower threshold, or a frozen run
-    /// would be thawed at once.
+    /// Whether the resource is under pressure. Pressure clears at a much lower threshold than the
+    /// one that triggers it. Otherwise, a frozen run would be thawed at once.
     const fn is_under_pressure(self, resource: PressureResource, was_short: bool) -> bool {
         match resource {
             PressureResource::Memory => self.memory >= if was_short { 5 } else { 20 },
@@ -114,7 +116,7 @@ enum PressureVictimState {
         resource: PressureResource,
         since_ms: u64,
     },
-    /// It was thawed, and is exempt from freezing for CPU until this time.
+    /// The run was thawed. Until `until_ms`, it cannot be frozen again for CPU pressure.
     Exempt {
         until_ms: u64,
     },
@@ -124,27 +126,28 @@ enum PressureVictimState {
 /// Tracks the host's resource pressure and the actions taken.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PressureManager {
-    /// The resources under pressure, and since when.
+    /// The resources under pressure, each with the time at which its pressure started.
     pressured_since: BTreeMap<PressureResource, u64>,
     /// When the last action was taken.
     last_action_ms: Option<u64>,
     victims: BTreeMap<RunId, PressureVictimState>,
 }
 
-/// How long pressure must last before the agent acts. Shorter pressure passes by itself, or is
+/// How long pressure must last before the agent acts. Short spikes pass by themselves, or are
 /// relieved by deleting unused files.
 const GRACE_MS: u64 = 15_000;
 
 /// Minimum time between actions, because PSI values are ten-second averages.
 const ACTION_INTERVAL_MS: u64 = 10_000;
 
-/// How long freezing may fail to relieve pressure before a run is evicted.
+/// A run is evicted if freezing has not relieved the pressure within this time.
 const EVICT_AFTER_MS: u64 = 30_000;
 
-/// Longest freeze for CPU pressure, so that every run makes progress.
+/// The longest time that a run stays frozen for CPU pressure. The limit ensures that every run
+/// makes progress.
 const FREEZE_MAX_MS: u64 = 300_000;
 
-/// How long a thawed run is exempt from freezing for CPU.
+/// How long a thawed run is protected from being frozen again for CPU pressure.
 const EXEMPT_MS: u64 = 60_000;
 
 impl PressureManager {
@@ -168,7 +171,7 @@ impl PressureManager {
         self.pressured_since.keys().copied().collect()
     }
 
-    /// Returns the next action, if any. `runs` must list all running runs.
+    /// Returns the next action, if any. `runs` must list every run that is currently running.
     pub(crate) fn step(
         &mut self,
         runs: &[RunPressureUsage],
@@ -192,7 +195,7 @@ impl PressureManager {
         action
     }
 
-    /// Thaws the highest-priority run that is due.
+    /// Thaws the highest-priority run among those that are due to be thawed.
     fn thaw_next(&mut self, runs: &[RunPressureUsage], now_ms: u64) -> Option<PressureAction> {
         let is_due = |run: &&RunPressureUsage| match self.victims.get(&run.id) {
             Some(PressureVictimState::Frozen { resource, since_ms }) => {

@@ -1,5 +1,6 @@
-//! The agent's pure core: which runs exist, what each does next, and which statuses go to the
-//! servers. These are functions of events and `now`; `edge` performs the effects.
+//! The agent's pure core: which runs exist, what each run does next, and which statuses go to the
+//! servers. Every decision depends only on events and the current time. The `edge` module performs
+//! the effects.
 
 mod confine;
 pub mod container_spec;

@@ -1,9 +1,9 @@
 //! Resolves a task's environment and volume files from ConfigMaps, Secrets and the downward API, by
 //! Kubernetes' rules.
 //!
-//! `sources.rs` holds the data from the servers and the host, `env.rs` builds a container's
-//! environment from it, and `files.rs` a volume's files. `edge/volume.rs` queries the servers and
-//! writes the files to disk.
+//! `sources.rs` holds the data from the servers and the host. From that data, `env.rs` builds a
+//! container's environment and `files.rs` builds a volume's files. `edge/volume.rs` queries the
+//! servers and writes the files to disk.
 
 mod env;
 mod files;
@@ -27,7 +27,8 @@ pub(crate) use sources::{ConfigSources, DownwardIdentity};
 /// Why an environment or volume cannot be built. The text is shown to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum VolumeConfigError {
-    /// An object or a key does not exist yet. The run waits for it.
+    /// A ConfigMap or Secret, or one of its keys, does not exist yet. The run waits until it
+    /// exists.
     Missing(String),
     /// The task's spec is invalid.
     Invalid(String),
@@ -91,7 +92,8 @@ pub(crate) fn resolve_content(
     Ok(content)
 }
 
-/// Returns the variables that a container gets implicitly, which its own variables may refer to.
+/// Returns the environment variables that a container gets implicitly. The variables that the
+/// container declares may refer to them.
 fn implicit_env(
     container: &Container,
     pod: &RunContainers,
@@ -99,7 +101,7 @@ fn implicit_env(
 ) -> BTreeMap<String, String> {
     let mut env = base_env.clone();
     if container.image.is_some() {
-        // An image has its own paths.
+        // Paths on the host do not apply inside an image.
         env.remove("PATH");
         env.remove("HOME");
         env.insert("STOA_SANDBOX".to_owned(), SANDBOX.to_owned());

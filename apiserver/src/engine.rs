@@ -183,9 +183,9 @@ impl ApiEngine {
         let object = match object {
             ResponseObject::Stored(item) if resource.crd_versions.is_some() => {
                 let shown = self.convert_items(resource, vec![item]).await?.pop();
-                ResponseObject::Stored(
-                    shown.ok_or_else(|| StatusError::internal("an object was lost"))?,
-                )
+                ResponseObject::Stored(shown.ok_or_else(|| {
+                    StatusError::internal("version conversion returned no object")
+                })?)
             }
             other @ (ResponseObject::Stored(_) | ResponseObject::Value(_)) => other,
         };

@@ -121,7 +121,7 @@ pub enum ServerStartError {
     #[error("the server's certificates cannot be prepared")]
     Pki(#[from] PkiError),
     /// Joining a running cluster failed.
-    #[error("the server cannot join")]
+    #[error("the server cannot join the cluster")]
     Join(#[from] ServerJoinError),
     /// The keys that encrypt the stored Secrets are missing.
     #[error(

@@ -41,7 +41,7 @@ fn release_text() {
     };
     for (start, length) in clean_mappings(&maps, &program) {
         if let Err(error) = madvise_dontneed(start, length) {
-            tracing::debug!(%error, "cannot release program text");
+            tracing::debug!(%error, "cannot release the memory pages of the program's code");
         }
     }
 }

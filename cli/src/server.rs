@@ -333,7 +333,7 @@ pub(crate) fn parse_initial_cluster(
     if !initial.iter().any(|(known, _)| *known == *name) {
         return Err(
             CliError::usage(format!("--initial-cluster does not name {name}")).hint(
-                "list every replica, this one included, under the names they are started with",
+                "list every replica, including this one, under the --name that it is started with",
             ),
         );
     }

@@ -13,8 +13,8 @@ use crate::model::{CachedTask, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{AssumedEvictions, ObjectCache};
 use rule::BudgetRule;
 
-/// A snapshot of all disruption budgets. Build a new one for each pass: it scans the tasks of each
-/// namespace that has budgets, and is free if there are none.
+/// A snapshot of all disruption budgets. Build a new one for each pass. Building it scans the tasks
+/// of each namespace that has budgets, so it costs nothing if there are no budgets.
 #[derive(Debug, Default)]
 pub(crate) struct DisruptionBudgets {
     by_namespace: BTreeMap<ObjectName, Vec<DisruptionBudget>>,
@@ -54,7 +54,7 @@ impl DisruptionBudget {
         (self.healthy - self.desired()).max(0)
     }
 
-    /// Whether `task` may be evicted as part of an eviction of `disrupted` healthy tasks. As in
+    /// Whether `task` may be evicted when `disrupted` healthy tasks are evicted at once. As in
     /// Kubernetes, a running but unready task may be evicted unless the budget is already violated.
     fn permits(&self, task: &CachedTask, disrupted: i32) -> bool {
         let unready = task.state == TaskState::Running && !task.ready;
@@ -131,8 +131,8 @@ impl DisruptionBudgets {
         Ok(())
     }
 
-    /// Records that the task is being evicted. The eviction counts immediately, also in later
-    /// snapshots, until the cache shows it.
+    /// Records that the task is being evicted. The task counts as unhealthy at once, in this
+    /// snapshot and in later ones, even before the cache shows the eviction.
     pub(crate) fn record_eviction(&mut self, task: &CachedTask) {
         let healthy = is_healthy(task, &self.stopping);
         self.stopping.insert(task);

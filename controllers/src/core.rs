@@ -1,10 +1,10 @@
 //! `ControllerCore`: takes events and returns effects for the I/O layer (`edge`) to perform. It is
-//! pure: the caller passes in the time, and each step returns when the next one is due.
+//! pure: the caller passes in the time, and each step returns the time of the next step.
 //!
-//! An event updates the object cache and marks its dependents dirty. A step then plans from the
-//! current state, so a change, a timer and a restart all take the same path. Offers and their
-//! acceptance are the hot path and are handled here. The reconcilers do everything else, in
-//! sequence.
+//! An event updates the object cache and marks whatever depends on the changed object as dirty. A
+//! step then plans from the current state, so a change, a timer and a restart all take the same
+//! path. Offers and their acceptance are the hot path and are handled here. The reconcilers do
+//! everything else, in sequence.
 
 mod observe;
 mod write_results;
@@ -21,12 +21,12 @@ use crate::reconcile::restored::RestoreGate;
 use crate::reconcile::{self, ReconcileContext, Reconciler};
 use crate::recorder::EventRecorder;
 
-/// Delay before a task whose binding was rejected is retried. By then the cache should have its
-/// current version.
+/// Delay before retrying a task whose binding was rejected. By then the cache should have the
+/// task's current version.
 const BIND_RETRY_MS: u64 = 50;
 
-/// Delay before a new round for capacity that was released after the last one, such as an abandoned
-/// nomination.
+/// Delay before another allocation round, if capacity was released after the last round (for
+/// example, by an abandoned nomination).
 const FREED_CAPACITY_DELAY_MS: u64 = 250;
 
 /// Settings of the controller core.
@@ -58,7 +58,7 @@ pub struct ControllerCore {
     reconcilers: Vec<Box<dyn Reconciler>>,
     outbox: WriteOutbox,
     recorder: EventRecorder,
-    /// Set by the first step after the initial list of every kind.
+    /// Whether a step has run since the initial lists of all kinds completed.
     synced: bool,
 }
 
@@ -175,8 +175,8 @@ impl ControllerCore {
         step
     }
 
-    /// False while bindings or offers are queued for writing. Anything that arrives meanwhile joins
-    /// the next round.
+    /// Whether an allocation round may run. False while the restore gate is closed, or while
+    /// bindings or offers are queued for writing. Work that arrives meanwhile joins the next round.
     fn may_place(&self) -> bool {
         let is_free = |lane| self.outbox.has_capacity(lane);
         self.restore_gate.until_ms().is_none()
@@ -246,7 +246,8 @@ impl ControllerCore {
         step
     }
 
-    /// Returns when the hot path, the explainer or the event recorder next needs a step.
+    /// Returns the earliest time at which the hot path, the explainer or the event recorder needs a
+    /// step.
     fn wake_ms(&self) -> Option<u64> {
         let times = [
             self.queue.next_ms(),
@@ -258,8 +259,9 @@ impl ControllerCore {
         times.into_iter().flatten().min()
     }
 
-    /// Returns when a timer makes the next round due. Returns `None` while rounds are blocked: the
-    /// awaited response will wake the core, and an expired timer would make it spin.
+    /// Returns the time of the next timer-driven allocation round. Returns `None` while rounds are
+    /// blocked, because an expired timer would make the core spin. The pending write's response
+    /// wakes the core instead.
     fn next_round_ms(&self, now_ms: u64) -> Option<u64> {
         if !self.may_place() {
             return None;

@@ -1,10 +1,10 @@
-//! Defragmentation: finds tasks to move so that a larger task fits, which is pending because free
-//! capacity is fragmented.
+//! Defragmentation: when a large task is pending because free capacity is fragmented, finds smaller
+//! tasks to move so that it fits.
 //!
-//! A task is moved only if it restarts elsewhere and its disruption budgets allow it. Every task
-//! has a destination before any is evicted, and together they are never larger than the pending
-//! task. This module only plans: `reconcile/defrag.rs` executes a plan, and `stoa defrag` prints
-//! it.
+//! A task is moved only if it restarts elsewhere and its disruption budgets allow the eviction.
+//! Every moved task has a destination before any is evicted. Together, the moved tasks are never
+//! larger than the pending task. This module only plans: `reconcile/defrag.rs` executes a plan, and
+//! `stoa defrag` prints it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use crate::model::{CachedTask, ObjectName, saturating_add};
 use crate::object_cache::ObjectCache;
 use crate::placement::{PlacementRequest, check_fit, choose};
 
-/// Maximum number of pending tasks to plan for: the oldest of each framework and shape.
+/// Maximum number of pending tasks to plan for. Only the oldest task of each (framework, shape)
+/// pair is considered.
 const PENDING_MAX: usize = 16;
 
 /// Number of least-loaded agents to consider, both as agents to clear and as destinations.
@@ -35,7 +36,7 @@ const TASKS_MAX: usize = 32;
 pub struct DefragMove {
     /// The task, still bound to its current agent.
     pub task: Arc<CachedTask>,
-    /// An agent with enough free capacity for it. The scheduler may choose another.
+    /// An agent with enough free capacity for the task. The scheduler may choose a different agent.
     pub destination: ObjectName,
     /// Whether the task's pool or an ancestor allows moves (`defragment`).
     pub is_allowed: bool,
@@ -46,7 +47,7 @@ pub struct DefragMove {
 pub struct DefragPlan {
     /// The pending task.
     pub pending: Arc<CachedTask>,
-    /// The agent on which it fits after the moves.
+    /// The agent on which the pending task fits after the moves.
     pub agent: ObjectName,
     /// The moves; never empty.
     pub moves: Vec<DefragMove>,
@@ -85,8 +86,8 @@ impl<'a> DefragSearch<'a> {
         }
     }
 
-    /// Returns a plan for each class of pending task that moves would help, longest wait first. The
-    /// plans are independent of each other.
+    /// Returns a plan for each class of pending task that would fit after moving other tasks,
+    /// longest-waiting first. The plans are independent of each other.
     pub fn plans(&self) -> impl Iterator<Item = DefragPlan> {
         let waiting = self.pending_tasks().into_iter();
         waiting.filter_map(move |task| self.plan_for(task))
@@ -174,7 +175,8 @@ impl<'a> DefragSearch<'a> {
         }
         let mut leaving: Vec<&Arc<CachedTask>> = Vec::new();
         while !fits(&leaving) {
-            // Take the smallest task that frees enough, or else the largest.
+            // Take the smallest task whose removal lets the pending task fit. If there is none,
+            // take the largest task.
             let enough = here.iter().position(|task| {
                 let with: Vec<&Arc<CachedTask>> = leaving.iter().copied().chain([*task]).collect();
                 fits(&with)

@@ -33,7 +33,7 @@ pub enum WriteTag {
     Rescind(ObjectKey),
     /// Deletes an offer that was accepted or declined.
     DeleteOffer(ObjectKey),
-    /// Writes why this task is pending.
+    /// Writes to a pending task's status why the task is pending.
     Explain(ObjectKey),
     /// Evicts a task to free capacity for others.
     Evict(ObjectKey),
@@ -67,7 +67,7 @@ impl QueuedWrite {
 }
 
 /// The server's response to a transaction. The outcome is never unknown: the I/O layer retries with
-/// the same request id until it gets one.
+/// the same request id until it gets a response.
 #[derive(Clone, Debug, PartialEq)]
 pub enum BatchResponse {
     /// Applied. Holds the resulting objects, one per operation.
@@ -95,18 +95,18 @@ pub type WriteOutcome = Result<Vec<Value>, WriteRejection>;
 pub struct EventRecord {
     /// Kind of the involved object.
     pub kind: &'static str,
-    /// Its namespace; empty for a cluster-scoped object.
+    /// Namespace of the involved object; empty if the object is cluster-scoped.
     pub namespace: String,
-    /// Its name.
+    /// Name of the involved object.
     pub name: String,
-    /// Its uid.
+    /// Uid of the involved object.
     pub uid: String,
-    /// The framework that gets a summary Event if there are too many Events. `None`: never
-    /// summarised.
+    /// The framework that gets a summary Event if there are too many Events. If `None`, this Event
+    /// is never summarised.
     pub framework: Option<ObjectKey>,
     /// Whether the type is `Warning` instead of `Normal`.
     pub warning: bool,
-    /// One CamelCase word.
+    /// The Event's reason, as one CamelCase word.
     pub reason: &'static str,
     /// Human-readable message.
     pub message: String,

@@ -18,7 +18,8 @@ pub enum Event {
     Heartbeats(HeartbeatAges),
     /// The response to a transaction.
     BatchCompleted(BatchId, BatchResponse),
-    /// A purge of a terminating namespace finished. Holds what remains in it.
+    /// A purge of a terminating namespace finished. Holds the namespace's name and the objects that
+    /// remain in it.
     NamespacePurged(String, NamespaceContents),
     /// All resource types that the API currently serves.
     ResourceTypes(Vec<Arc<ResourceType>>),

@@ -3,8 +3,8 @@
 //!
 //! The eviction is recorded on the run and not in the spec, so that `spec.killed` reflects only the
 //! user's intent. An agent stops any run that was started from an outdated spec, and an eviction
-//! makes the run look outdated. The run does not count against `retry.maxAttempts`, and the next
-//! one starts without backoff (`manifests::lifecycle`).
+//! makes the run look outdated. The evicted run does not count against `retry.maxAttempts`, and the
+//! next run starts without backoff (`manifests::lifecycle`).
 
 use std::sync::Arc;
 

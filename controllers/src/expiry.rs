@@ -1,5 +1,6 @@
-//! Event retention: deletes core/v1 Events last seen over an hour ago, as in Kubernetes. Also
-//! deletes the oldest if there are too many, because the store keeps them in memory.
+//! Event retention: deletes core/v1 Events that were last seen over an hour ago, as Kubernetes
+//! does. If there are too many Events, it also deletes the oldest ones, because the store keeps all
+//! Events in memory.
 
 use k8s_openapi::api::core::v1::Event;
 use manifests::bundle::TransactionOperation;

@@ -1,10 +1,10 @@
-//! Explains why a task is pending (`stoa why`), using the same checks that failed to place it, and
-//! writes the result to its status. No scheduling decision depends on this module.
+//! Explains why a task is pending (`stoa why`) and writes the explanation to the task's status. It
+//! uses the same checks as placement. No scheduling decision depends on this module.
 //!
 //! Tasks with identical requests are pending for the same reason, so each class of tasks has one
-//! explanation (`class_explanations.rs`). It combines obstacles for the whole class (`reasons.rs`)
-//! with those on each agent (`agent_scan.rs`). `explainer.rs` decides which tasks are examined, and
-//! when.
+//! explanation (`class_explanations.rs`). An explanation combines the obstacles for the whole class
+//! (`reasons.rs`) with the obstacles on each agent (`agent_scan.rs`). `explainer.rs` decides which
+//! tasks are examined, and when.
 
 mod agent_scan;
 mod class_explanations;

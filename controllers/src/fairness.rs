@@ -4,13 +4,14 @@
 //!
 //! The rules apply level by level from the root of the pool tree (hierarchical weighted DRF: Ghodsi
 //! et al., NSDI 2011):
-//! 1. A pool goes first while it, or a descendant with demand, is below its guarantee in every
-//!    guaranteed resource and in dominant share.
-//! 2. Otherwise the smallest weighted dominant share goes first. Ties go to the higher priority,
-//!    then by name. A pool's own frameworks compete with its child pools as one child of weight 1.
+//! 1. A pool is served first while it, or a descendant with demand, is below its guarantee. It must
+//!    be below in every guaranteed resource and in dominant share.
+//! 2. Otherwise the pool with the smallest weighted dominant share is served first. Ties are broken
+//!    by higher priority, then by name. A pool's own frameworks compete with its child pools as one
+//!    child of weight 1.
 //! 3. A pool's subtree never exceeds any limit on the path to the root.
-//! 4. The unused part of a guarantee is withheld from other pools, unless the pool lends it. Of
-//!    nested guarantees, only the larger counts.
+//! 4. The unused part of a guarantee is withheld from other pools, unless the pool lends it. If
+//!    guarantees are nested, only the larger one counts.
 //!
 //! `Shares` is updated on every charge, in time proportional to the pool's depth. `order.rs`
 //! explains why a change of the cluster total needs no re-sort.
@@ -39,9 +40,11 @@ use sum::ExactSum;
 /// A pool's position in DRF order.
 #[derive(Clone, Debug)]
 pub struct DrfPosition {
-    /// The pool, or its ancestor that has siblings ahead of it, and its weighted share.
+    /// Name and weighted share of the pool, or of its highest ancestor that has siblings ahead of
+    /// it.
     pub pool: (ObjectName, Ratio),
-    /// The siblings that are served before it, in order.
+    /// The sibling pools that are served before `pool`, in serving order, with their weighted
+    /// shares.
     pub ahead: Vec<(ObjectName, Ratio)>,
 }
 
@@ -49,8 +52,8 @@ pub struct DrfPosition {
 #[derive(Debug, Default)]
 pub struct Shares {
     frameworks: BTreeMap<ObjectKey, FrameworkShare>,
-    /// By name; the root's name is empty. Every ancestor name has a node, even if no such pool
-    /// exists.
+    /// The nodes of the pool tree, by pool name. The root's name is empty. Every ancestor name has
+    /// a node, even if no such pool exists.
     pools: BTreeMap<ObjectName, PoolNode>,
     basis: ShareBasis,
     /// Number of pools that are below their guarantee in any resource.
@@ -62,7 +65,8 @@ pub struct Shares {
 struct FrameworkShare {
     /// The framework's default pool, or `None` if the framework does not exist.
     default_pool: Option<ObjectName>,
-    /// Allocation by charged pool. `None` stands for the current default pool.
+    /// The framework's allocation, keyed by the pool that is charged. The key `None` means the
+    /// current default pool.
     by_pool: BTreeMap<Option<ObjectName>, ExactSum>,
     /// Pools in which the framework has demand.
     active_pools: BTreeSet<ObjectName>,

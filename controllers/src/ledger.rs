@@ -70,8 +70,8 @@ impl Ledger {
         self.accounts.get(agent)
     }
 
-    /// Returns the account of an agent, or an empty closed one, because a task or offer may be
-    /// observed before its agent.
+    /// Returns the account of an agent. For an unknown agent, returns an empty, closed account,
+    /// because a task or offer may be observed before its agent.
     #[must_use]
     pub fn account(&self, agent: &ObjectName) -> &AgentAccount {
         self.accounts.get(agent).unwrap_or(&self.empty_account)
@@ -82,7 +82,7 @@ impl Ledger {
         self.accounts.iter()
     }
 
-    /// Returns the total scalar resources of all agents, which shares are relative to.
+    /// Returns the total scalar resources of all agents. Fair shares are fractions of this total.
     #[must_use]
     pub fn total(&self) -> &Resources {
         self.total.saturated()
@@ -94,8 +94,8 @@ impl Ledger {
         self.free.saturated()
     }
 
-    /// Sets an agent's capacity. Also marks the agent as changed, so that pending tasks recheck it:
-    /// its attributes or taints may have changed too.
+    /// Sets an agent's capacity. Also marks the agent as changed, so that pending tasks are checked
+    /// against it again: the agent's attributes or taints may have changed too.
     pub fn set_capacity(&mut self, agent: &ObjectName, total: Resources) {
         let known = self.accounts.get(agent);
         let none = Resources::default();
@@ -104,7 +104,8 @@ impl Ledger {
         self.update_account(agent, true, |account| account.set_capacity(total));
     }
 
-    /// Charges a task or offer. An owner with ports may have only one charge at a time.
+    /// Charges the resources of a task or offer to the agent. If the charge includes ports, it must
+    /// be the owner's only charge.
     pub(crate) fn charge(
         &mut self,
         agent: &ObjectName,
@@ -130,8 +131,9 @@ impl Ledger {
         });
     }
 
-    /// Sets what a reservation holds on the agent, or clears it. An agent's static reservations use
-    /// keys with an empty namespace, which no Reservation object has.
+    /// Sets or clears the resources that a reservation holds on the agent. The keys of an agent's
+    /// static reservations have an empty namespace, so they cannot collide with Reservation
+    /// objects.
     pub fn set_hold(
         &mut self,
         agent: &ObjectName,
@@ -204,8 +206,8 @@ impl Ledger {
         self.journal.stamp()
     }
 
-    /// Returns the agents that may have gained free capacity after `stamp`, each once. `None` means
-    /// that the journal overflowed and the caller must check all agents.
+    /// Returns the agents that may have gained free capacity after `stamp`, without duplicates.
+    /// `None` means that the journal overflowed and the caller must check all agents.
     #[must_use]
     pub(crate) fn freed_since(&self, stamp: u64) -> Option<impl Iterator<Item = &ObjectName>> {
         self.journal.since(stamp)
@@ -223,8 +225,8 @@ impl Ledger {
         self.load_index.buckets()
     }
 
-    /// Returns the open agents with unused reservations for exactly this pool, least or most loaded
-    /// first.
+    /// Returns the open agents with unused reservations for exactly this pool. The least loaded
+    /// agent comes first if `min_first` is set, otherwise the most loaded.
     pub(crate) fn reserved_agents(
         &self,
         pool: &str,
@@ -234,8 +236,8 @@ impl Ledger {
         ranks.map(|(_, agent)| agent)
     }
 
-    /// Records that a task is, or is being, bound to this agent, for inter-task affinity and
-    /// topology spread. Idempotent.
+    /// Records that a task is bound to this agent, or is about to be. Inter-task affinity and
+    /// topology spread use this record. Idempotent.
     pub(crate) fn add_task(&mut self, agent: &ObjectName, task: &CachedTask) {
         if self.affinity.add(agent, task) {
             self.mark_changed(agent);

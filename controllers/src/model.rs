@@ -35,7 +35,8 @@ pub use pool_tree::self_and_ancestors;
 pub(crate) use raw_object::RawObject;
 pub(crate) use shape::{PlacementRules, ShapeInterner, TaskShape};
 
-/// Finalizer on a bound task. The task is not deleted until its agent has reported.
+/// Finalizer on a task that is bound to an agent. The task is not deleted until that agent has
+/// reported on it.
 pub const AGENT_FINALIZER: &str = "stoa.dev/agent";
 
 /// Finalizer for foreground deletion: dependents are deleted first.
@@ -58,7 +59,7 @@ pub trait HasMeta: Debug {
 
 /// The cached form of a kind that the controllers watch.
 pub trait Cacheable: HasMeta + Sized {
-    /// The API type that it is parsed from.
+    /// The API type that this cached form is parsed from.
     type Kind: Resource<DynamicType = (), Scope: 'static>
         + Clone
         + Debug

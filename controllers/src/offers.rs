@@ -1,8 +1,9 @@
-//! The allocator. In rounds, it offers agent resources to external frameworks and binds the tasks
-//! of built-in ones. An offer or binding stays charged until the watch shows its tasks as bound.
+//! The allocator. It works in rounds: it offers agent resources to external frameworks, and binds
+//! the tasks of built-in frameworks to agents. An offer or binding stays charged until the watch
+//! shows that its tasks are bound to their agent.
 //!
-//! Invariant after every step, which `sim/audit.rs` verifies from the objects: on each agent, task
-//! charges, offer charges and reservations together never exceed its capacity.
+//! Invariant after every step: on each agent, task charges, offer charges and reservations together
+//! never exceed the agent's capacity. `sim/audit.rs` verifies this from the objects.
 //!
 //! Read `round.rs` first, then `pending_bindings.rs` for built-in frameworks, and `entry.rs` and
 //! `lifecycle.rs` for external ones.
@@ -57,7 +58,8 @@ pub struct Allocator {
     external_state: ExternalOfferState,
     /// Frameworks whose offers the server rejected, and when their backoff ends.
     backoff_until: BTreeMap<ObjectKey, u64>,
-    /// Offers being rescinded, and the starved built-in framework that each is rescinded for.
+    /// Maps each offer that is being rescinded to the starved built-in framework that needs its
+    /// resources.
     rescinding_for: BTreeMap<ObjectKey, ObjectKey>,
     /// The last class examined by `rescind_for_starved`, if the scan must resume after it.
     rescind_cursor: Option<(ObjectKey, TaskClass)>,
@@ -81,8 +83,8 @@ pub struct Allocator {
 }
 
 impl Allocator {
-    /// Creates the allocator for one controller run in one epoch. Offer names include both, so they
-    /// are unique across runs.
+    /// Creates the allocator for one controller run in one epoch. Offer names include both `epoch`
+    /// and `run`, so they are unique across runs.
     #[must_use]
     pub fn new(epoch: u64, run: u64, offer_timeout_ms: u64) -> Self {
         let offer_name_prefix = format!("offer-{epoch}-{:x}-", run & 0xffff_ffff);
@@ -93,7 +95,7 @@ impl Allocator {
         }
     }
 
-    /// Returns when the next offer, filter or backoff expires.
+    /// Returns the earliest time at which an offer, a decline filter or a backoff expires.
     #[must_use]
     pub fn next_ms(&self) -> Option<u64> {
         let backoffs = self

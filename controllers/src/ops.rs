@@ -134,7 +134,7 @@ pub(crate) struct BindingSpec<'a> {
     pub(crate) agent: &'a ObjectName,
     /// The pool that is charged.
     pub(crate) pool: Option<&'a ObjectName>,
-    /// The reservation whose resources it uses.
+    /// The reservation whose resources the task uses, if any.
     pub(crate) reservation: Option<&'a ObjectKey>,
     /// The host ports assigned to the task.
     pub(crate) ports: &'a Ranges,

@@ -18,7 +18,8 @@ fn operations_max(lane: WriteLane) -> usize {
     }
 }
 
-/// The rest of a rejected transaction is resent unsplit if it has at most this many writes.
+/// After the failed write is removed from a rejected transaction, the remaining writes are resent
+/// as one transaction if there are at most this many. Otherwise they are split.
 const UNSPLIT_RETRY_MAX: usize = 16;
 
 /// Queued and in-flight writes. Every write produces exactly one [`CompletedWrite`].
@@ -46,8 +47,8 @@ pub(crate) struct CompletedWrite {
     pub result: WriteOutcome,
 }
 
-/// Maximum in-flight transactions per lane. About two keep the Raft log busy during round trips;
-/// more would only shrink the batches.
+/// Maximum in-flight transactions per lane. About two transactions are enough to keep the Raft log
+/// busy during round trips; more would only shrink the batches.
 fn in_flight_max(lane: WriteLane) -> usize {
     match lane {
         WriteLane::Offer | WriteLane::Background => 2,
@@ -145,8 +146,9 @@ impl LaneQueue {
         Some(writes)
     }
 
-    /// Handles a rejection. A lone write fails. In a batch, the write that the server identified
-    /// fails and the rest are resent; if it identified none, the batch is bisected.
+    /// Handles a rejected transaction. If it has a single write, that write fails. If it has
+    /// several and the server identified the offending write, that write fails and the rest are
+    /// resent. Otherwise the transaction is resent in two halves.
     fn on_rejected(
         &mut self,
         mut writes: Vec<QueuedWrite>,
@@ -171,8 +173,9 @@ impl LaneQueue {
                 if writes.len() <= UNSPLIT_RETRY_MAX {
                     self.retries.push_back(writes);
                 } else {
-                    // The server reports only the first failing write. Stale writes come in
-                    // hundreds, so split the rest instead of resending all of it for each one.
+                    // The server reports only the first failing write, and hundreds of writes may
+                    // be stale at once. Split the remaining writes, so that they are not all resent
+                    // after every failure.
                     let mut unchecked = writes.split_off(failed);
                     let last = unchecked.split_off(unchecked.len() / 2);
                     let parts = [writes, unchecked, last].into_iter();

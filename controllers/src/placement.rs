@@ -23,9 +23,9 @@ pub(crate) struct PlacementRequest<'a> {
     /// The shapes of the tasks that must share the agent, usually one. The rules of all of them
     /// apply.
     pub shapes: Vec<&'a TaskShape>,
-    /// Their total resources.
+    /// The total resources of all these tasks.
     pub resources: &'a Resources,
-    /// Additional host ports.
+    /// Host ports requested in addition to those in `resources`.
     pub ports: &'a HostPortRequest,
     /// The pool to charge.
     pub pool: &'a str,
@@ -109,8 +109,8 @@ pub(crate) enum PlacementObstacle {
 
 impl PlacementObstacle {
     /// Returns a phrase about the agent, such as `has the taint gpu:NoSchedule, which it does not
-    /// tolerate`. Returns `None` for the obstacles that the explainer describes itself: amounts,
-    /// reservations and agent state.
+    /// tolerate`. Returns `None` for the obstacles that the explainer describes itself, such as
+    /// resource shortages, reservations and the agent's state.
     #[must_use]
     pub(crate) fn message(&self) -> Option<String> {
         match self {
@@ -178,7 +178,8 @@ pub(crate) fn check_fit(
         ));
     }
     let source = find_source(account, request)?;
-    // Checked last because it is the most expensive.
+    // Inter-task affinity and topology spread are checked last because they are the most expensive
+    // checks.
     for shape in &request.shapes {
         let admitted = account.with_topology_counts(cache, shape, |counts| counts.admits(agent));
         admitted
@@ -280,7 +281,8 @@ fn find_source(
             return Ok(source);
         }
     }
-    // Report a reservation if the request would fit without other pools' reservations.
+    // If the request would fit without other pools' reservations, report one of those reservations
+    // as the obstacle.
     let others = account.holds().iter().find(|(_, held)| !within(&held.pool));
     if let Some((reservation, held)) = others
         && request.fits(&account.uncharged())

@@ -1,10 +1,11 @@
-//! `Preemptor`: evicts tasks so that pending ones can run. Victims are revocable tasks first, then
-//! lower-priority tasks and tasks on borrowed guarantees.
+//! `Preemptor`: evicts tasks so that pending tasks can run. Revocable tasks are evicted first, then
+//! lower-priority tasks and tasks that use resources borrowed from another pool's guarantee.
 //!
-//! It considers only units that are blocked by capacity, never by a limit or by fair sharing.
-//! Victims are chosen only if the unit would fit without them. Their capacity is then nominated:
-//! the ledger holds it until the unit is placed. A failed nomination costs only the victims' runs.
-//! Nominations are not persisted, so a new leader searches again.
+//! The preemptor considers only scheduling units (a task or a gang) that lack free capacity, not
+//! those blocked by a limit or by fair sharing. Victims are chosen only if evicting them lets the
+//! unit fit. Their capacity is then nominated: the ledger holds it for the unit until the unit is
+//! placed. If a nomination fails, only the victims' runs are lost. Nominations are not persisted,
+//! so a new leader searches again.
 
 mod candidate;
 mod messages;
@@ -36,31 +37,34 @@ const PASS_INTERVAL_MS: u64 = 250;
 /// milliseconds.
 const SEARCHES_MAX: usize = 16;
 
-/// Maximum concurrent victims: enough to free a rack, but few enough that a wrong priority can
-/// still be corrected.
+/// Maximum number of victims being evicted at once. It is enough to free a rack, but small enough
+/// that a wrongly set priority can still be corrected.
 const VICTIMS_MAX: usize = 128;
 
 /// Maximum concurrent nominations per class.
 const NOMINATIONS_MAX: usize = 16;
 
-/// Initial backoff for a class with no eligible victims. It doubles after each failed search.
+/// Initial backoff for a task class whose search found no eligible victims. The backoff doubles
+/// after each failed search.
 const BACKOFF_MS: u64 = 1_000;
 
 /// Maximum backoff.
 const BACKOFF_MAX_MS: u64 = 60_000;
 
-/// A nomination whose victims have terminated, so that its unit can be placed.
+/// A nomination whose victims have terminated, so that the pending scheduling unit can now be
+/// placed.
 #[derive(Clone, Debug)]
 pub struct ReadyNomination {
     /// The framework of the pending unit.
     pub framework: ObjectKey,
-    /// The unit, as of the nomination.
+    /// The pending scheduling unit, as it was when the nomination was made.
     pub unit: SchedulingUnit,
     /// The nominated agents.
     pub agents: BTreeSet<ObjectName>,
 }
 
-/// Evicts tasks for pending units and holds the freed capacity for them.
+/// Evicts tasks on behalf of pending scheduling units, and holds the freed capacity for those
+/// units.
 #[derive(Debug, Default)]
 pub(crate) struct Preemptor {
     sequence: u64,
@@ -77,8 +81,8 @@ pub(crate) struct Preemptor {
 /// Backoff state after a search that found no victims.
 #[derive(Debug)]
 struct FailedSearch {
-    /// The ledger stamp and task turnover at the time. While both are unchanged, a new search would
-    /// fail too.
+    /// The values of `Ledger::stamp` and `ObjectCache::task_churn` when the search failed. While
+    /// both are unchanged, a new search would fail too.
     fingerprint: (u64, u64),
     until_ms: u64,
     backoff_ms: u64,
@@ -104,8 +108,8 @@ pub(crate) fn is_nomination(hold: &ObjectKey) -> bool {
 }
 
 impl Preemptor {
-    /// Runs one pass, searching for victims for units that are blocked by capacity. Returns the
-    /// evictions and Events.
+    /// Runs one pass: searches for victims on behalf of the scheduling units that lack free
+    /// capacity. Returns the eviction writes and the Events.
     pub(crate) fn run_pass(
         &mut self,
         cache: &ObjectCache,
@@ -168,8 +172,8 @@ impl Preemptor {
         (pass.writes, pass.records)
     }
 
-    /// Searches for each class of the framework that is blocked by capacity. Returns false if the
-    /// pass has used up its budget.
+    /// Searches for victims for each of the framework's task classes that lacks free capacity.
+    /// Returns false if the pass has reached its limit on searches or victims.
     fn preempt_for_framework(
         &mut self,
         pass: &mut PreemptionPass<'_>,
@@ -217,7 +221,8 @@ impl Preemptor {
         true
     }
 
-    /// False if nothing changed since the last failed search, or its backoff has not expired.
+    /// Whether to search for victims for this class. False if nothing has changed since the last
+    /// failed search, or if the backoff after that search has not expired.
     fn should_search(
         &mut self,
         id: &(ObjectKey, TaskClass),
@@ -318,7 +323,7 @@ impl Preemptor {
         }
     }
 
-    /// Returns when the next pass is due or a nomination expires.
+    /// Returns the earliest time at which a pass is due or a nomination expires.
     #[must_use]
     pub(crate) fn next_ms(&self) -> Option<u64> {
         let ends = self.nominations.values().map(Nomination::next_ms);
@@ -331,7 +336,7 @@ impl Preemptor {
         self.next_ms().is_some_and(|at| at <= now_ms)
     }
 
-    /// Returns the tasks being evicted for this class, for its explanation.
+    /// Returns the tasks that are being evicted on behalf of this class. The explainer lists them.
     pub(crate) fn victims_of(
         &self,
         framework: &ObjectKey,

@@ -1,14 +1,15 @@
 //! `SchedulingQueue`: the pending tasks of built-in frameworks, by framework and class.
 //!
 //! All tasks of a class have the same request, so if one cannot be placed, the whole class is
-//! marked blocked. A class blocked by capacity is retried when an agent frees some, and only on
-//! those agents. Any other block ends on a broader change. A round therefore costs one attempt per
-//! class, not per task, and an oversized task causes no head-of-line blocking. `queue/rank.rs`
-//! defines the order.
+//! marked blocked. A class that lacks capacity is retried when agents free capacity, and only on
+//! those agents. A class that is blocked for another reason is retried after a broader change, such
+//! as a changed limit. A round therefore costs one attempt per class, not per task, and an
+//! oversized task causes no head-of-line blocking. `queue/rank.rs` defines the order.
 //!
 //! A gang is dequeued all-or-nothing, so two gangs cannot deadlock by each holding half of what
-//! they need. A gang that does not fit is blocked like any other class. [`SchedulingQueue::starved_classes`] finds
-//! the classes that small tasks starve, but the allocator does not hold capacity for them.
+//! they need. A gang that does not fit is blocked like any other class.
+//! [`SchedulingQueue::starved_classes`] finds the classes that starve because small tasks take all
+//! freed capacity, but the allocator does not hold capacity for those classes.
 
 mod blocking;
 mod framework_queue;
@@ -41,7 +42,8 @@ use crate::object_cache::{ObjectCache, ObjectDelta};
 /// One hour, in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
 
-/// Maximum doublings of the backoff after a failed binding: from 50 ms to about 13 s.
+/// Maximum number of times that the backoff doubles after failed bindings. The backoff thus grows
+/// from 50 ms to about 13 s.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 
 /// An equivalence class of tasks for placement.
@@ -58,7 +60,7 @@ pub enum TaskClass {
 /// The unit of scheduling: one task, or all tasks of a gang.
 #[derive(Clone, Debug)]
 pub struct SchedulingUnit {
-    /// Its class.
+    /// The class that the unit's tasks belong to.
     pub class: TaskClass,
     /// The tasks.
     pub tasks: Vec<Arc<CachedTask>>,
@@ -89,7 +91,8 @@ pub struct SchedulingQueue {
 struct QueuedTask {
     /// Sequence number in the order in which the queue first saw the tasks.
     arrival: u64,
-    /// End of the binding backoff. It applies in addition to the task's own `notBefore`.
+    /// Time at which the backoff after a failed binding ends. The task also waits for its own
+    /// `notBefore`.
     backoff_until_ms: u64,
     /// Number of failed bindings.
     failed_bindings: u32,
@@ -99,7 +102,7 @@ struct QueuedTask {
 /// The state of a task within the queue.
 #[derive(Debug)]
 enum QueueEntryState {
-    /// Temporarily in no structure, while being moved.
+    /// The task is being moved between states, and is temporarily neither queued nor parked.
     Detached,
     Queued(Arc<FrameworkClass>, TaskRank),
     /// Delayed until this time.
@@ -213,7 +216,8 @@ impl SchedulingQueue {
         }
     }
 
-    /// Sets the cluster total. Bidding tasks are compared by the share of it that they request.
+    /// Sets the total resources of the cluster. Tasks with bids are compared by the share of this
+    /// total that they request.
     pub(crate) fn set_total(&mut self, total: &Resources) {
         if self.total != *total {
             self.total = total.clone();
@@ -223,7 +227,7 @@ impl SchedulingQueue {
         }
     }
 
-    /// Dequeues a task that is being bound.
+    /// Dequeues a task that is being bound to an agent.
     pub fn claim(&mut self, task: &CachedTask) {
         self.detach(&task.key);
         self.entry(&task.key).state = QueueEntryState::Claimed;
@@ -240,7 +244,7 @@ impl SchedulingQueue {
         self.frameworks.is_empty() && self.parked.is_empty()
     }
 
-    /// Returns the number of dequeued tasks that have not been observed as bound.
+    /// Returns the number of dequeued tasks that the watch has not yet shown as bound to an agent.
     #[must_use]
     pub fn claimed(&self) -> usize {
         self.claimed
@@ -278,7 +282,7 @@ impl SchedulingQueue {
         }
     }
 
-    /// Returns when the next parked task is due.
+    /// Returns the time at which the next parked task is due.
     #[must_use]
     pub fn next_ms(&self) -> Option<u64> {
         self.parked.first().map(|(at, _)| *at)
@@ -352,10 +356,10 @@ fn classify(cache: &ObjectCache, task: &CachedTask) -> TaskClass {
     }
 }
 
-/// Encodes the task's class id from its shape, its expected duration (rounded to a power of two of
-/// hours), and whether its request is invalid. Duration matters because an agent near maintenance
-/// accepts only short tasks. Validity matters because an invalid request would otherwise block
-/// tasks that request nothing.
+/// Computes the task's class id from three inputs: its shape, its expected duration (rounded to a
+/// power of two of hours), and whether its request is invalid. Duration matters because an agent
+/// with upcoming maintenance accepts only short tasks. Validity matters because a task with an
+/// invalid request would otherwise share a class with tasks that request nothing, and block them.
 fn class_id(task: &CachedTask) -> u64 {
     let hours = task.expected_ms.unwrap_or(0) / HOUR_MS;
     // Fits in six bits, since a `u64` of milliseconds is less than 2^43 hours.

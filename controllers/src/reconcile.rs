@@ -1,8 +1,8 @@
-//! The reconcilers: everything that the controllers do besides allocation, one module each.
+//! The reconcilers, one per module. They do all the work of the controllers other than allocation.
 //!
-//! A reconciler marks the objects that a change affects, later reconciles them against the current
-//! state, returns the writes to make, and receives their results. A change, a timer and a restart
-//! all take the same path.
+//! A reconciler marks the objects that a change affects. Later it reconciles them against the
+//! current state, returns the writes to make, and receives the results of those writes. Changes,
+//! timers and restarts are all handled this way.
 
 mod work_queue;
 
@@ -78,8 +78,8 @@ pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
 
 /// A control loop with one responsibility.
 pub(crate) trait Reconciler: Debug + Send {
-    /// Called after a change has been applied to the cache. It should only mark objects: the cache
-    /// is incomplete until every kind has been listed.
+    /// Called after a change has been applied to the cache. It should only mark objects for a later
+    /// reconcile, because the cache is incomplete until every kind has been listed.
     fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64);
 
     /// Called for events other than cache changes, such as heartbeat reports.
@@ -115,14 +115,15 @@ pub(crate) struct ReconcileResult {
     pub records: Vec<EventRecord>,
     /// Other effects for the I/O layer.
     pub effects: Vec<Effect>,
-    /// When to reconcile again if no event arrives earlier.
+    /// The time of the next reconcile, unless an event arrives earlier.
     pub wake_ms: Option<u64>,
 }
 
 /// An atomic write issued by a reconciler.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ReconcileWrite {
-    /// The object that is passed back to the reconciler with the result.
+    /// The object that the write concerns. It is passed back to the reconciler with the write's
+    /// result.
     pub object: ObjectRef,
     /// What to write.
     pub operations: Vec<TransactionOperation>,

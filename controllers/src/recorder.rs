@@ -1,6 +1,6 @@
 //! `EventRecorder`: writes core/v1 Events in rate-limited batches, off the hot path. When thousands
-//! of tasks run per second, most of their Events are aggregated into one Event with counts on their
-//! framework.
+//! of tasks run per second, most of their Events are only counted. The counts are reported in one
+//! summary Event on the tasks' framework.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,10 +15,11 @@ use crate::ops;
 /// Token bucket size: enough for the full lifecycle of a few dozen tasks.
 const BURST: u64 = 300;
 
-/// Sustained rate of Events per second. The store keeps them for an hour.
+/// Sustained rate of Events per second. The store keeps each Event for an hour.
 const PER_SECOND: u64 = 20;
 
-/// The part of the burst that only warnings may use, so that normal Events cannot crowd them out.
+/// Number of tokens in the bucket that only warnings may use, so that normal Events cannot crowd
+/// out warnings.
 const WARNING_RESERVE: u64 = 60;
 
 /// Minimum interval between batches.
@@ -30,15 +31,16 @@ const SUMMARY_REASON: &str = "ManyTasks";
 /// Minimum interval between summary Events.
 const SUMMARY_INTERVAL_MS: u64 = 10_000;
 
-/// Number of recent Events remembered. A repeat with the same object and reason increments the
-/// count.
+/// Number of recent Events remembered. A new Event with the same object and reason as a remembered
+/// Event increments that Event's count.
 const RECENT_MAX: usize = 2_048;
 
-/// Maximum characters of the object's name in an Event name. The rest of the 253 is for a unique
-/// suffix.
+/// Maximum number of characters of the object's name in an Event name. The rest of the
+/// 253-character name limit is left for a unique suffix.
 const NAME_MAX: usize = 200;
 
-/// The object's uid and the reason. Events that share both are merged into one with a count.
+/// The uid of the involved object, and the Event's reason. Events with the same key are merged into
+/// one Event with a count.
 type EventDedupKey = (String, &'static str);
 
 /// Queues, rate-limits and deduplicates Events.
@@ -107,8 +109,8 @@ impl EventRecorder {
         }
     }
 
-    /// Returns when the next batch is due. `None` while one is in flight, since its response wakes
-    /// the core.
+    /// Returns the time of the next batch. Returns `None` while a batch is in flight, because its
+    /// response wakes the controller core.
     #[must_use]
     pub(crate) fn next_ms(&self) -> Option<u64> {
         let batch = (!self.waiting.is_empty()).then_some(self.next_ms);
@@ -144,8 +146,8 @@ impl EventRecorder {
             .collect()
     }
 
-    /// Handles a write result. After a failure the Event may have expired, so the next one is
-    /// created instead of patched.
+    /// Handles the result of an Event write. A failure may mean that the stored Event has expired,
+    /// so the next occurrence creates a new Event instead of patching the old one.
     pub(crate) fn on_write_result(&mut self, uid: &str, reason: &'static str, succeeded: bool) {
         self.in_flight = self.in_flight.saturating_sub(1);
         if !succeeded {
@@ -162,7 +164,7 @@ impl EventRecorder {
             (TransactionVerb::Patch, name.clone(), body)
         } else {
             let name = self.event_name(&record.name);
-            // Summaries are never merged, since each counts different tasks.
+            // Summary Events are never merged, because each summary counts different tasks.
             if record.reason != SUMMARY_REASON {
                 self.remember(key.clone(), name.clone());
             }

@@ -97,7 +97,8 @@ fn matches_node_requirement(requirement: &NodeSelectorRequirement, value: Option
     }
 }
 
-/// Returns the required node affinity terms, one of which must match. `None` means any agent.
+/// Returns the required node affinity terms; an agent must match at least one. `None` means that
+/// any agent is allowed.
 #[must_use]
 pub(crate) fn required_node_terms(rules: &PlacementRules) -> Option<&[NodeSelectorTerm]> {
     let affinity = rules.affinity.as_ref()?.node_affinity.as_ref()?;
@@ -144,8 +145,8 @@ pub(crate) struct TaskSelector {
 }
 
 impl TaskSelector {
-    /// Builds the selector for an affinity term of a task with this namespace and labels. Any
-    /// `namespaceSelector` is treated as all namespaces.
+    /// Builds the selector for an affinity term of a task with this namespace and labels. If the
+    /// term has a `namespaceSelector`, it matches in all namespaces, whatever that selector says.
     #[must_use]
     pub(crate) fn from_term(
         term: &PodAffinityTerm,

@@ -125,8 +125,8 @@ fn agent_name(task: &CachedTask) -> &str {
     task.agent.as_deref().unwrap_or("?")
 }
 
-/// Returns the Event for a task that has been pending for long. `None` for a retry backoff, which
-/// the `Retried` Event already covers.
+/// Returns the Event for a task that has been pending for a long time. Returns `None` if the task
+/// is in retry backoff, because the `Retried` Event already reports that.
 #[must_use]
 pub(crate) fn waiting_event(task: &CachedTask, why: &Explanation) -> Option<EventRecord> {
     if why

@@ -53,7 +53,7 @@ pub enum ArchiveDefect {
     #[error("it is not a Stoa state file")]
     BadMagic,
     /// A newer release wrote it.
-    #[error("it has format version {0}, this release reads 1")]
+    #[error("it has format version {0}, but this release reads only version 1")]
     Version(u32),
     /// The file is truncated.
     #[error("it is truncated")]

@@ -177,7 +177,7 @@ impl fmt::Display for DigestMismatch {
         } = self;
         write!(
             f,
-            "after log entry {index} the state here has digest {local:032x}"
+            "after log entry {index}, this replica's state has digest {local:032x}"
         )?;
         for (id, digest) in others {
             write!(f, ", on member {id} {digest:032x}")?;

@@ -22,12 +22,14 @@ pub enum TxnError {
     Timeout,
     /// This replica stopped; the reason says why. Another replica may serve.
     #[error(
-        "this replica has stopped ({0}): use another replica, and see this one's log before restarting it"
+        "this replica has stopped ({0}): use another replica, and check this replica's log output \
+         before restarting it"
     )]
     Stopped(String),
     /// The transaction is larger than one log entry may be.
     #[error(
-        "the transaction has {bytes} bytes, at most {max} are allowed: split it or store smaller values"
+        "the transaction has {bytes} bytes, but at most {max} are allowed: split it or store \
+         smaller values"
     )]
     TooLarge {
         /// Its encoded size.

@@ -19,7 +19,8 @@ type UnixSeconds = f64;
 /// Limit on queued outgoing calls, in bytes. Further calls are dropped and logged.
 const CALLS_BYTES_MAX: usize = 64 << 20;
 
-/// Limit on queued callbacks, in bytes. Above it, the event stream is not read (backpressure).
+/// Limit on queued callbacks, in bytes. Above this limit, the driver stops reading the event stream
+/// (backpressure).
 const CALLBACKS_BYTES_MAX: usize = 64 << 20;
 
 /// The driver's status, numbered as in `Protos.Status`.
@@ -41,8 +42,8 @@ pub(crate) struct DriverState {
     status: DriverStatus,
     /// Whether the server has confirmed the subscription and the event stream is open.
     is_connected: bool,
-    /// Whether the driver may resubscribe. False after an abort, because another instance may have
-    /// taken over.
+    /// Whether the driver may resubscribe. False after an abort, because another instance of the
+    /// application may have taken over.
     may_resubscribe: bool,
     calls: VecDeque<DriverCall>,
     calls_bytes: usize,
@@ -69,7 +70,7 @@ impl DriverState {
         }
     }
 
-    /// Queues a call, or returns it if the queue is full.
+    /// Queues a call. If the queue is full, returns the call as the error.
     fn send(&mut self, call: DriverCall) -> Result<(), DriverCall> {
         if self.calls_bytes + call.size() > CALLS_BYTES_MAX {
             return Err(call);
@@ -140,7 +141,8 @@ pub(crate) trait DriverProtocol {
     /// Encodes the SUBSCRIBE call from the current state.
     fn encode_subscribe(&self) -> Vec<u8>;
 
-    /// Wraps a call in its `Call` message. Returns `None` until the server has assigned an ID.
+    /// Encodes `call` as a protobuf `Call` message. Returns `None` until the server has assigned
+    /// the framework ID.
     fn encode_call(&self, call: &DriverCall) -> Option<Vec<u8>>;
 
     /// Handles an event from the server.
@@ -167,8 +169,8 @@ pub(crate) trait DriverProtocol {
     /// Handles the expiry of the reconnect timeout.
     fn give_up(&mut self, shared: &mut DriverState);
 
-    /// After a shutdown request, returns once the milliseconds that the application has left before
-    /// it is killed.
+    /// Returns the milliseconds that the application has left before it is killed. Returns `Some`
+    /// only once, after a shutdown request.
     fn take_shutdown_grace_ms(&mut self) -> Option<u64>;
 }
 
@@ -192,7 +194,7 @@ impl<P: DriverProtocol> MesosDriver<P> {
         self.shared.status
     }
 
-    /// *Not started → running.* No effect in any other status.
+    /// Changes the status from `NotStarted` to `Running`. Has no effect in any other status.
     pub(crate) fn start(&mut self) -> DriverStatus {
         if self.shared.status == DriverStatus::NotStarted {
             self.shared.status = DriverStatus::Running;
@@ -200,12 +202,13 @@ impl<P: DriverProtocol> MesosDriver<P> {
         self.shared.status
     }
 
-    /// *Running → aborted.* The application gets an `error` callback with `message`.
+    /// Aborts a running driver. The application gets an `error` callback with `message`.
     pub(crate) fn fail(&mut self, message: String) {
         self.shared.fail(message);
     }
 
-    /// *Running → aborted.* No more callbacks are delivered. Calls already queued are still sent.
+    /// Aborts a running driver. No more callbacks are delivered, but calls already queued are still
+    /// sent.
     pub(crate) fn abort(&mut self) -> DriverStatus {
         if self.shared.status == DriverStatus::Running {
             self.shared.clear_callbacks();
@@ -215,9 +218,11 @@ impl<P: DriverProtocol> MesosDriver<P> {
         self.shared.status
     }
 
-    /// *Running, aborted → stopped.* Queues `last` after all other calls. An aborted driver returns
-    /// `Aborted` one last time and does not send `last`, because another instance may have taken
-    /// over.
+    /// Stops a running or aborted driver. A running driver queues the call `last` after all other
+    /// calls.
+    ///
+    /// An aborted driver does not send `last`, because another instance of the application may have
+    /// taken over. It returns `Aborted` one final time.
     pub(crate) fn stop(&mut self, last: Option<DriverCall>) -> DriverStatus {
         let before = self.shared.status;
         match before {
@@ -252,7 +257,8 @@ impl<P: DriverProtocol> MesosDriver<P> {
         self.shared.may_resubscribe && self.should_keep_stream()
     }
 
-    /// Whether an open stream should stay open: while the driver is running or calls are queued.
+    /// Whether the event stream should stay open. True while the driver is running or calls are
+    /// queued.
     pub(crate) fn should_keep_stream(&self) -> bool {
         self.shared.status == DriverStatus::Running || !self.is_drained()
     }

@@ -16,12 +16,12 @@ impl ProtoBuilder {
         Self::default()
     }
 
-    /// Creates a message that appends to the encoded fields in `bytes`.
+    /// Creates a message that starts with the already encoded fields in `bytes`.
     pub(crate) fn from_bytes(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }
 
-    /// Adds a string, bytes, or a message.
+    /// Adds a field that holds a string, bytes or a nested message.
     pub(crate) fn bytes(mut self, field: u32, value: impl AsRef<[u8]>) -> Self {
         let value = value.as_ref();
         self.varint(u64::from(field) << 3 | 2);
@@ -145,7 +145,8 @@ pub(crate) fn repeated(message: &[u8], field: u32) -> impl Iterator<Item = &[u8]
     })
 }
 
-/// Returns a string, bytes or message field. As in protobuf, the last occurrence wins.
+/// Returns the value of a string, bytes or message field. If the field is repeated, returns the
+/// last value, as protobuf parsers do.
 pub(crate) fn bytes(message: &[u8], field: u32) -> Option<&[u8]> {
     repeated(message, field).last()
 }
@@ -179,7 +180,8 @@ pub(crate) fn double(message: &[u8], field: u32) -> Option<f64> {
     values.last()
 }
 
-/// Returns the message without these fields, so that they can be replaced.
+/// Returns a copy of the message without the fields numbered in `fields`, so that the caller can
+/// replace them.
 pub(crate) fn without(message: &[u8], fields: &[u32]) -> Vec<u8> {
     let mut rest = ProtoFieldIter(message);
     let mut kept = Vec::with_capacity(message.len());

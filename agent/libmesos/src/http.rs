@@ -27,8 +27,8 @@ pub(crate) struct CallResponseHead {
 }
 
 impl CallResponseHead {
-    /// Parses the head at the start of `bytes` and returns it with the offset of the body. Returns
-    /// `None` if it is incomplete.
+    /// Parses the response head at the start of `bytes`. Returns the head and the offset of the
+    /// body, or `None` if the head is incomplete.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Option<(Self, usize)>, String> {
         let end = bytes.windows(4).position(|window| window == b"\r\n\r\n");
         let Some(end) = end else {
@@ -57,7 +57,7 @@ impl CallResponseHead {
         Ok(Some((Self { status, headers }, end + 4)))
     }
 
-    /// The value of a header. `name` is in lower case.
+    /// Returns the value of a header. `name` must be in lower case.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.headers.iter();
         headers
@@ -75,7 +75,7 @@ impl CallResponseHead {
 /// What the body decoder expects next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum BodyRemainder {
-    /// This many bytes.
+    /// This many bytes of a fixed-length body.
     Length(u64),
     /// A chunk size line.
     ChunkSize,
@@ -87,7 +87,7 @@ enum BodyRemainder {
     Trailer,
     /// Everything until the connection closes.
     UntilClose,
-    /// Nothing.
+    /// No more bytes: the body is complete.
     Nothing,
 }
 
@@ -191,7 +191,8 @@ impl HttpBodyDecoder {
     }
 }
 
-/// Moves up to `length` bytes to `out` and returns how many are still missing.
+/// Moves up to `length` bytes from `bytes` to `out`. Returns how many of the `length` bytes have
+/// not arrived yet.
 fn take(bytes: &mut &[u8], length: u64, out: &mut Vec<u8>) -> u64 {
     let now = usize::try_from(length).map_or(bytes.len(), |length| length.min(bytes.len()));
     let (taken, rest) = bytes.split_at(now);

@@ -1,5 +1,5 @@
-//! A second build of the library, as an example, for `tests/java`. Cargo builds examples for tests,
-//! but not a cdylib that only Java loads.
+//! Builds the library a second time, as a Cargo example, for use by `tests/java`. When Cargo runs
+//! tests, it builds examples, but it does not build a cdylib that only Java loads.
 
 mod driver;
 mod edge;

@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 /// Mesos's default port.
 const DEFAULT_PORT: u16 = 5050;
 
-/// Redirects to follow before backing off, so that a redirect loop ends.
+/// Maximum number of redirects to follow before backing off. This ends a redirect loop.
 const REDIRECTS_MAX: usize = 5;
 
-/// Upper bound of the first backoff after unreachable masters. It is short because a restarting
-/// server is back soon.
+/// Upper bound of the first backoff when no master was reachable. It is short because a restarting
+/// server comes back quickly.
 const FIRST_BACKOFF_UNREACHABLE_MS: u64 = 200;
 
-/// Upper bound of the first backoff after busy masters, as in Mesos's own driver.
+/// Upper bound of the first backoff when a master was busy. Mesos's own driver uses the same value.
 const FIRST_BACKOFF_BUSY_MS: u64 = 2_000;
 
 /// The maximum backoff.
@@ -30,7 +30,7 @@ pub(crate) enum MasterLocation {
         /// The path, with a leading slash.
         path: String,
     },
-    /// A file that contains a `master` argument.
+    /// The path of a file that contains the actual `master` argument.
     File(String),
 }
 
@@ -76,8 +76,8 @@ fn parse_addresses(text: &str, port: u16) -> Result<Vec<String>, String> {
     Ok(found)
 }
 
-/// Adds the default port to an address that has none. Accepts IPv6 addresses in brackets, or bare
-/// without a port.
+/// Parses an address and adds the default `port` if it has none. An IPv6 address needs brackets
+/// only if a port follows.
 fn parse_address(text: &str, port: u16) -> Result<String, String> {
     let invalid = || format!("the address \"{text}\" is wrong: expected host:port");
     if text.parse::<std::net::Ipv6Addr>().is_ok() {
@@ -98,7 +98,8 @@ fn parse_address(text: &str, port: u16) -> Result<String, String> {
     Ok(format!("{host}:{given}"))
 }
 
-/// The address in a `Location` header: `//host:port/path`, with or without a scheme.
+/// Extracts the address from a `Location` header of the form `//host:port/path`, with or without a
+/// scheme.
 pub(crate) fn redirect_address(location: &str) -> Option<String> {
     let (_, rest) = location.split_once("//")?;
     parse_address(rest.split('/').next()?, DEFAULT_PORT).ok()
@@ -135,7 +136,8 @@ pub(crate) struct MasterSearch {
 }
 
 impl MasterSearch {
-    /// `failover_ms` is the framework's failover timeout. The backoff is capped at a tenth of it.
+    /// Creates a search whose backoff is capped at a tenth of `failover_ms`, the framework's
+    /// failover timeout.
     pub(crate) fn new(failover_ms: u64) -> Self {
         let backoff_max_ms = match failover_ms / 10 {
             0 => FIRST_BACKOFF_BUSY_MS,
@@ -150,7 +152,7 @@ impl MasterSearch {
         }
     }
 
-    /// Starts a round over these addresses.
+    /// Starts a new round of the search, in which these addresses are tried in order.
     pub(crate) fn start_round(&mut self, addresses: impl IntoIterator<Item = String>) {
         self.untried = addresses.into_iter().collect();
         self.redirects = 0;
@@ -174,7 +176,7 @@ impl MasterSearch {
         MasterSearchStep::Backoff(backoff.as_millis().try_into().unwrap_or(longest))
     }
 
-    /// Records that a master responded but could not serve.
+    /// Records that a master responded but could not accept the subscription yet.
     pub(crate) fn on_busy(&mut self) {
         self.was_busy = true;
     }
@@ -188,8 +190,8 @@ impl MasterSearch {
         }
     }
 
-    /// Records that a working subscription has ended. `at` is tried last, since it has probably
-    /// died.
+    /// Records that a working subscription to the master at address `at` has ended. That master has
+    /// probably died, so it is tried last.
     pub(crate) fn on_disconnect(&mut self, at: &str, all: impl IntoIterator<Item = String>) {
         self.rounds = 0;
         self.was_busy = false;

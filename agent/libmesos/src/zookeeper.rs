@@ -15,7 +15,7 @@ pub(crate) fn connect_request() -> Vec<u8> {
     frame.extend(0_u64.to_be_bytes()); // last transaction seen
     frame.extend(SESSION_TIMEOUT_MS.to_be_bytes());
     frame.extend(0_u64.to_be_bytes()); // a new session
-    put_buffer(&mut frame, &[0; 16]); // its password
+    put_buffer(&mut frame, &[0; 16]); // the session's password
     framed(&frame)
 }
 
@@ -66,7 +66,8 @@ pub(crate) fn parse_data(response: &[u8]) -> Result<Vec<u8>, i32> {
     read_buffer(&mut body).map(<[u8]>::to_vec).ok_or(0)
 }
 
-/// Returns the masters' znodes by sequence number. The first is the leader's.
+/// Returns the names of the masters' znodes, sorted by sequence number. The first znode belongs to
+/// the leading master.
 pub(crate) fn master_znodes(mut names: Vec<String>) -> Vec<String> {
     names.retain(|name| name.starts_with("json.info_"));
     names.sort();

@@ -48,14 +48,15 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 /// Capacity of each channel into the event loop.
 const QUEUE_MAX: usize = 1_024;
 
-/// Maximum number of events per journal write. They share one fsync.
+/// Maximum number of events handled per journal write. Their records share one fsync.
 const BURST_MAX: usize = 256;
 
 /// Grace period of an executor that is stopped because it did not subscribe.
 const LATE_GRACE_MS: u64 = 3_000;
 
-/// Retries and retry interval for binding the previous port, the only one that surviving executors
-/// know. Another program may briefly hold it as an ephemeral source port.
+/// Number of retries, and the interval between them, for binding the port used before the agent
+/// restarted. Running executors know only that port, and another program may briefly hold it as an
+/// ephemeral source port.
 const PORT_TRIES: u32 = 50;
 const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -107,7 +108,7 @@ impl ExecutorEndpoint {
     }
 }
 
-/// Listens on the previous port, or else on any free port.
+/// Listens on the port used before the agent restarted, or else on any free port.
 async fn listen(previous_port: Option<u16>) -> io::Result<TcpListener> {
     let address = (Ipv4Addr::LOCALHOST, previous_port.unwrap_or(0));
     let mut tries = 0;
@@ -130,8 +131,8 @@ async fn listen(previous_port: Option<u16>) -> io::Result<TcpListener> {
     }
 }
 
-/// Writes a file and only logs a failure, so that the agent starts on a full disk. It then uses
-/// another port or key after its next restart.
+/// Writes the port file or key file. A failure is only logged, so that the agent can start on a
+/// full disk. After such a failure, the agent uses a different port or key at its next restart.
 fn write_or_warn(path: &Path, text: &str) {
     if let Err(error) = write_atomic(path, text.as_bytes()) {
         warn!(%error, "cannot write {}", path.display());
@@ -245,7 +246,7 @@ fn replay_journal(
         for record in records {
             core.replay(record, now());
         }
-        // If the disk is full, the old journal remains valid.
+        // A failure, such as a full disk, is not fatal: the old journal remains valid.
         if let Err(error) = journal.rewrite(&core.records()) {
             warn!(%error, "cannot compact the executor journal");
         }
@@ -303,7 +304,7 @@ impl ExecutorLoop {
             }
             let batch = lock(&self.core).take_writes(now());
             if let Some(batch) = batch {
-                // The channel has capacity, because only one batch is in flight at a time.
+                // This send never blocks, because only one status batch is in flight at a time.
                 let _stopping = self.batches.send(batch).await;
             }
         }
@@ -315,8 +316,8 @@ impl ExecutorLoop {
         events.flat_map(|event| core.handle(event, now())).collect()
     }
 
-    /// Writes the records among `effects` to the journal. Returns false if the write fails. The
-    /// state then stays in memory and is included in the next write.
+    /// Writes the records in `effects` to the journal. Returns false if the write fails. The
+    /// unwritten state then stays in memory and is included in the next write.
     async fn persist(&self, effects: &[Effect]) -> bool {
         let records = effects.iter().filter_map(|effect| match effect {
             Effect::Persist(record) => Some(record.clone()),
@@ -325,7 +326,8 @@ impl ExecutorLoop {
         let records: Vec<ExecutorRecord> = records.collect();
         let is_accepted =
             |effect: &Effect| matches!(effect, Effect::Respond(_, ExecutorReply::Accepted));
-        // A retried call produces no new record, but its first write may have failed.
+        // A retried call produces no new record, but the record from its first attempt may not have
+        // reached the journal.
         let must_flush = effects.iter().any(is_accepted) && lock(&self.journal).is_behind();
         if records.is_empty() && !must_flush {
             return true;
@@ -354,7 +356,7 @@ impl ExecutorLoop {
         replies: &mut BTreeMap<u64, oneshot::Sender<ExecutorReply>>,
     ) {
         match effect {
-            // Already written by `persist`.
+            // `persist` has already written this record to the journal.
             Effect::Persist(_) => {}
             Effect::Respond(call, reply) => {
                 let reply = if reply == ExecutorReply::Accepted && !is_persisted {

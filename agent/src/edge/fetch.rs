@@ -42,15 +42,15 @@ use download::{DownloadTimeouts, Downloader};
 use job::FetchJob;
 use transfer_slots::TransferSlots;
 
-/// Maximum number of archives extracted concurrently. Each takes CPU, up to 128 MiB of memory, and
-/// a blocking thread from the pool that kills also use.
+/// Maximum number of archives extracted concurrently. Each extraction takes CPU, up to 128 MiB of
+/// memory, and a thread from the blocking pool. Killing a run needs a thread from the same pool.
 const EXTRACTIONS_MAX: usize = 8;
 
 /// Initial interval between progress reports to the servers. It doubles after each report.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum interval between progress reports. Each report is a write, and thousands of agents may
-/// be fetching at once.
+/// Maximum interval between progress reports. Each report is a write to the servers, and thousands
+/// of agents may be fetching at once.
 const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(8);
 
 /// The result of fetching a run's files.
@@ -196,8 +196,9 @@ impl Fetcher {
     }
 }
 
-/// Empties the sandbox and creates the staging directory. An agent that stopped before the command
-/// started may have left files behind, including read-only directories.
+/// Empties the sandbox and creates the staging directory. If the agent was restarted before the
+/// run's command started, the earlier fetch may have left files behind, including read-only
+/// directories.
 fn prepare(
     data_dir: &AgentDataDir,
     id: &RunId,
@@ -206,8 +207,8 @@ fn prepare(
 ) -> io::Result<FetchSpec> {
     let run = data_dir.run(id);
     if run.read_claim()?.is_some() {
-        // A supervisor spawned before the agent restarted already claimed the run. Its command has
-        // its files and may have modified them.
+        // A supervisor that was spawned before the agent restarted has already claimed the run.
+        // Fetch nothing: the run's command already has its files and may have modified them.
         return Ok(FetchSpec::default());
     }
     remove_tree(staging_dir)?;

@@ -30,8 +30,8 @@ pub(crate) fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync_dir)
 }
 
-/// Writes a file with mode 0600, because specs contain environment variables with secrets.
-/// Truncates only after writing, so that an existing file keeps its allocated blocks.
+/// Writes a file with mode 0600, because run specs contain environment variables with secrets. The
+/// file is truncated only after the write, so that an existing file keeps its allocated blocks.
 fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
     let mut options = OpenOptions::new();
     let mut file = options
@@ -45,8 +45,11 @@ fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// Preallocates the temporary file of a later [`write_atomic`] or record write, so that it succeeds
-/// on a full disk. A shared reserve would not work, because tasks can take any space that is freed.
+/// Preallocates the temporary file that [`write_atomic`] or a record write will use for `path`, so
+/// that the write succeeds on a full disk.
+///
+/// A single reserve file for all records would not work, because tasks could take the space as soon
+/// as it is freed.
 fn preallocate(path: &Path) -> io::Result<()> {
     /// One block on most file systems, which is enough for most records.
     const RESERVED_BYTES: usize = 4_096;
@@ -55,9 +58,11 @@ fn preallocate(path: &Path) -> io::Result<()> {
     write_private(Path::new(&temp_path), &[b' '; RESERVED_BYTES]).map(|_file| ())
 }
 
-/// Opens a regular file in a sandbox. The run's processes may have another user or mount namespace
-/// and can replace the file, so a symlink must not redirect the agent to a host file and a FIFO
-/// must not block it.
+/// Opens a file in a sandbox, and fails unless it is a regular file.
+///
+/// The run's processes can replace the file, and they may have a different user or mount namespace
+/// than the agent. A symlink must not redirect the agent to a host file, and a FIFO must not block
+/// the agent.
 fn open_regular(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     let not_regular = || io::Error::new(ErrorKind::InvalidInput, "it is no longer a regular file");
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;

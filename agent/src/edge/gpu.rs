@@ -110,12 +110,12 @@ impl GpuAllocator {
             let run = name.and_then(|name| name.parse::<RunId>().ok());
             match run {
                 Some(run) if !gpus.data_dir.run(&run).is_finished()? => {
-                    // The file was written atomically, so only manual editing can have corrupted
-                    // it.
+                    // The allocation file was written atomically, so it can only be corrupt if
+                    // someone edited it manually.
                     let names = serde_json::from_slice(&fs::read(&path)?).unwrap_or_default();
                     gpus.allocations().insert(run, names);
                 }
-                // The file of a finished run, or a leftover temporary file.
+                // Remove the allocation file of a finished run, or a leftover temporary file.
                 Some(_) | None => fs::remove_file(&path)?,
             }
         }
@@ -123,7 +123,7 @@ impl GpuAllocator {
     }
 
     /// Allocates `count` GPUs to a run. Repeated calls return the same GPUs. Allocates nothing on a
-    /// host without GPUs, where the resource is only declared (`--resources gpus=2`).
+    /// host that has no GPUs and only declares the resource (`--resources gpus=2`).
     ///
     /// # Errors
     /// Returns a message if too few GPUs are free.
@@ -144,7 +144,8 @@ impl GpuAllocator {
             }
         }
         held.remove(run);
-        // The servers may learn that a run has finished before its GPUs are released here.
+        // Free the GPUs of finished runs first. The servers may learn that a run has finished
+        // before this agent releases the run's GPUs.
         held.retain(|other, _| !self.data_dir.run(other).is_finished().unwrap_or(false));
         let taken = held.values().flatten().cloned().collect();
         let chosen = allocate(&self.all, &taken, count)?;

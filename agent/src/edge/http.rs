@@ -35,8 +35,8 @@ use logs::{LogReadOptions, LogStream, LogStreamSelector};
 /// Maximum concurrent log streams. Each uses a connection, three file descriptors and about 100 KB.
 const LOGS_MAX: usize = 4_096;
 
-/// Maximum concurrent connections, and likewise tunnels: one per log stream, plus some for other
-/// requests, including rejected log requests.
+/// Maximum number of concurrent connections, and also of tunnels. Allows one per log stream, plus a
+/// margin for other requests and for rejecting excess log requests.
 pub(crate) const CONNECTIONS_MAX: usize = LOGS_MAX + 256;
 
 /// TLS handshake timeout.
@@ -91,7 +91,8 @@ async fn serve_connection(
         .peer_certificates()
         .and_then(<[_]>::first);
     let is_server = certificate.is_some_and(|certificate| is_server_certificate(certificate));
-    // Agents and users have certificates from the same CA but are not authorized here.
+    // Only servers are authorized. Agents and users have certificates from the same CA, so a valid
+    // certificate is not enough.
     let router = if is_server {
         router
     } else {
@@ -162,7 +163,8 @@ struct LogQuery {
     timestamps: Option<String>,
 }
 
-/// As in Kubernetes, a flag without a value means `true`.
+/// Returns true if a boolean query parameter is set. As in Kubernetes, a parameter without a value
+/// means `true`.
 fn is_flag_set(flag: Option<&String>) -> bool {
     flag.is_some_and(|text| !matches!(text.as_str(), "false" | "0"))
 }
@@ -222,7 +224,7 @@ async fn get_log(
         since_s,
         limit_bytes: query.limit_bytes,
     };
-    // Finding the last lines may require scanning 50 MB.
+    // Open the log on a blocking thread, because finding its last lines may require scanning 50 MB.
     let opened =
         spawn_blocking(move || LogStream::open(&sandbox, dir.path(), &process, wanted)).await;
     match opened.map_err(io::Error::other).flatten() {

@@ -49,8 +49,8 @@ use job::LayerPullJob;
 use origin::{ResolvedImage, resolve_local};
 use registry::RegistryClient;
 
-/// Maximum number of layers unpacked concurrently. Each takes CPU, up to 128 MiB of memory, and a
-/// blocking thread from the pool that kills also use.
+/// Maximum number of layers unpacked concurrently. Unpacking a layer takes CPU, up to 128 MiB of
+/// memory, and a thread from the blocking pool. Killing a run needs a thread from the same pool.
 const EXTRACTIONS_MAX: usize = 4;
 
 /// Interval between pull progress reports.
@@ -95,7 +95,7 @@ struct LastPull {
 /// One run's pull of an image.
 struct PullContext<'a> {
     request: &'a ImageRequest,
-    /// The key of the reference's record in the image store.
+    /// The key under which the image store records this image reference.
     key: String,
     /// `user:password` for the registry.
     credentials: Option<String>,
@@ -105,7 +105,8 @@ struct PullContext<'a> {
 }
 
 impl ImageManager {
-    /// Opens the image store and removes incomplete pulls from before the agent restarted.
+    /// Opens the image store and removes the incomplete pulls left over from before the agent
+    /// restarted.
     ///
     /// # Errors
     /// The image directory cannot be read or written.
@@ -127,8 +128,8 @@ impl ImageManager {
         Self { min_free, ..self }
     }
 
-    /// Allows plain HTTP for these registries (`host` or `host:port`). It is always allowed on
-    /// loopback.
+    /// Allows plain HTTP for these registries (`host` or `host:port`). Plain HTTP is always allowed
+    /// for registries on loopback.
     pub(crate) fn with_insecure_registries(self, insecure_registries: Vec<String>) -> Self {
         Self {
             insecure_registries,
@@ -149,7 +150,7 @@ impl ImageManager {
         stop: &CancellationToken,
     ) -> Result<UnpackedImage, ImageError> {
         let own = stop.child_token();
-        // Also cancels the unpacking threads if this future is dropped.
+        // If this future is dropped, the guard also cancels the threads that unpack layers.
         let _guard = own.clone().drop_guard();
         let pulled = tokio::select! {
             biased;
@@ -212,7 +213,8 @@ impl ImageManager {
         on_progress(format!("pulling {}", request.name));
         let requested = Instant::now();
         let mut known = self.name_locks.lock(&pull.key).await;
-        // Reuse the result of a pull that finished while this one waited for the lock.
+        // Reuse the result of another pull of this image, if that pull finished while this call
+        // waited for the lock.
         let last = known.as_ref().filter(|last| last.at >= requested);
         if let Some(error) = last.and_then(|last| last.error.clone()) {
             return Err(error);
@@ -223,7 +225,8 @@ impl ImageManager {
             return Ok(image);
         }
         let pulled = self.fetch(name, &pull).await;
-        // Do not pass this run's cancellation on to other waiters.
+        // Do not share a cancelled pull's result with the other runs that are waiting for this
+        // image.
         let is_shareable = !matches!(pulled, Err(ImageErrorKind::Cancelled));
         *known = is_shareable.then(|| LastPull {
             at: Instant::now(),

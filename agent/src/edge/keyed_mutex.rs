@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 
-/// A map of async mutexes by key. Each guards a value that one holder can leave for the next.
+/// A map with one async mutex per key. Each mutex guards a value that one lock holder can leave for
+/// the next holder.
 #[derive(Debug, Default)]
 pub(super) struct KeyedMutex<T>(Mutex<BTreeMap<String, Arc<Turn<T>>>>);
 

@@ -1,8 +1,9 @@
 //! Container networking: network namespaces, the agent's bridge with published ports, and CNI
 //! plugins.
 //!
-//! A record is written before anything is created, so that [`NetworkManager::release`] can clean up
-//! after an agent crash. Namespaces, veth pairs and published ports outlive the agent.
+//! A run's network is recorded on disk before any part of it is created, so that
+//! [`NetworkManager::release`] can clean up after an agent crash. Namespaces, veth pairs and
+//! published ports outlive the agent.
 
 mod bridge;
 mod flows;
@@ -61,7 +62,7 @@ struct Inner {
 }
 
 impl NetworkManager {
-    /// Opens a data directory only to manage its networks, without an agent.
+    /// Opens a data directory to manage its networks without running an agent.
     ///
     /// # Errors
     /// The directory is unusable or locked by an agent.
@@ -78,7 +79,8 @@ impl NetworkManager {
             options,
             locks: KeyedMutex::default(),
         };
-        // Existing runs keep working. The next run that needs the bridge will report the error.
+        // A failed recovery is not fatal: existing runs keep working, and the next run that needs
+        // the bridge will report the error.
         if let Err(error) = inner.recover() {
             warn!(%error, "cannot recover the networks of running tasks");
         }
@@ -135,7 +137,8 @@ impl NetworkManager {
         attached
     }
 
-    /// Tears down the network of a finished run. Idempotent, and safe for runs that never had one.
+    /// Tears down the network of a finished run. Idempotent, and safe for runs that never had a
+    /// network.
     ///
     /// # Errors
     /// Teardown is incomplete. A retry may finish it.
@@ -167,8 +170,9 @@ impl NetworkManager {
         self.blocking(move |_| dir.remove()).await
     }
 
-    /// Runs forever: releases the networks of finished runs that were leaked by a crash or a failed
-    /// teardown. The first pass also runs CNI CHECK on the other networks.
+    /// Periodically releases the networks of finished runs, and never returns. A crash or a failed
+    /// teardown can leak such networks. The first pass also runs CNI CHECK on the networks of
+    /// unfinished runs.
     pub(crate) async fn collect_garbage(&self) {
         let mut is_first = true;
         loop {
@@ -378,7 +382,8 @@ impl Inner {
     /// Disconnects a run from the bridge, if it is connected. Returns its network record.
     fn disconnect(&self, id: &RunId) -> io::Result<Option<NetworkRecord>> {
         let record = self.network_dir(id).read()?;
-        // The record may predate a reboot, so use the bridge's in-memory state.
+        // The network record may predate a reboot, so take the veth name from the bridge's
+        // in-memory state.
         let veth = self.bridge().veth_name(id);
         if let Some(veth) = veth {
             bridge::disconnect(&veth)?;
@@ -388,7 +393,8 @@ impl Inner {
     }
 }
 
-/// Writes the `/etc` files of a run with its own namespace and describes its network.
+/// Writes the `/etc` files of a run that has its own network namespace. Returns a description of
+/// the run's network.
 fn write_etc_files(
     dir: &NetworkDir,
     hostname: &str,

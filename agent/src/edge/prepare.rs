@@ -41,7 +41,7 @@ use crate::volume::{fill_addresses, references};
 /// Interval between disk pressure checks for image garbage collection.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Number of disk checks between two collections of long-unused images.
+/// Number of disk pressure checks between two garbage collections of long-unused images.
 const CHECKS_PER_IMAGE_GC: u64 = 360;
 
 /// The result of preparing a run.
@@ -80,7 +80,8 @@ pub(crate) struct PreparerConfig {
     pub(crate) insecure_registries: Vec<String>,
     /// Settings for runs that have their own network namespace.
     pub(crate) networks: NetworkOptions,
-    /// The host's IP address, if it was given as an IP rather than a name.
+    /// The host's IP address. `None` unless the address was configured as an IP address rather than
+    /// a host name.
     pub(crate) address: Option<IpAddr>,
     /// The API server client.
     pub(crate) client: LazyClient,
@@ -142,8 +143,8 @@ impl RunPreparer {
         })
     }
 
-    /// Prepares a run and writes its launch plans. On cancellation the current step still
-    /// completes, so that [`Self::release`] finds everything that was created.
+    /// Prepares a run and writes its launch plans. If preparation is cancelled, the current step
+    /// still completes, so that [`Self::release`] finds everything that was created.
     pub(crate) async fn prepare(&self, id: &RunId, stop: &CancellationToken) -> PrepareOutcome {
         let _guard = self.locks.lock(&id.to_string()).await;
         let outcome = self.prepare_all(id, stop).await;
@@ -180,15 +181,16 @@ impl RunPreparer {
             return PrepareOutcome::Ready;
         };
         if matches!(self.data_dir.run(id).read_claim(), Ok(Some(_))) {
-            // A supervisor spawned before the agent restarted already claimed the run. Do not
-            // recreate resources that its processes are using.
+            // A supervisor that was spawned before the agent restarted has already claimed the run.
+            // Do not recreate resources that the run's processes are using.
             return PrepareOutcome::Ready;
         }
         let outcome = Box::pin(self.prepare_containers(id, &spec, pod, stop)).await;
         outcome.map_or_else(PrepareOutcome::Failed, |()| PrepareOutcome::Ready)
     }
 
-    /// Chowns the fetched files to the namespace's user, unless the command has already started.
+    /// Chowns the fetched files to the Unix user of the task's namespace, unless the run's command
+    /// has already started.
     async fn chown_fetched(&self, id: &RunId, spec: &RunSpec) -> io::Result<()> {
         let Some(user) = spec.namespace_user.as_ref().and_then(|user| user.id) else {
             return Ok(());
@@ -301,7 +303,7 @@ impl RunPreparer {
     }
 
     /// Returns a non-blocking callback that reports a status message for the run. If the channel is
-    /// full the message is dropped, since the next one supersedes it.
+    /// full, the callback drops the message, since the next message supersedes it.
     fn reporter(&self, id: &RunId, note: fn(String) -> RunNote) -> impl Fn(String) + Send + Sync {
         let (id, events) = (id.clone(), self.events.clone());
         move |message| {
@@ -330,7 +332,8 @@ impl RunPreparer {
             images.release(&run);
             let scrubbed = scrub_secrets(&dir);
             let released = volumes.release(&run);
-            // The writable layers are no longer accessible and may be large.
+            // Delete the run's writable layers now, because they are no longer accessible and may
+            // be large.
             remove_tree(&dir.writable_layers())
                 .and(released)
                 .and(scrubbed)
@@ -372,7 +375,8 @@ impl RunPreparer {
         }
     }
 
-    /// Returns false for a plain command, which has no resources besides its files.
+    /// Returns true if the run may have container resources to release. A plain command has no
+    /// resources besides its files.
     fn has_container_resources(&self, id: &RunId) -> bool {
         let spec = self.data_dir.run(id).spec();
         spec.map_or(true, |spec| {
@@ -381,7 +385,8 @@ impl RunPreparer {
     }
 }
 
-/// Scrubs Secret values from the records of a finished run, which are kept for days.
+/// Scrubs Secret values from the records of a finished run, because those records are kept for
+/// days.
 fn scrub_secrets(dir: &RunDir) -> io::Result<()> {
     let pod = dir.spec()?.and_then(|spec| spec.container_spec);
     if pod.is_none_or(|pod| references(&pod).secrets.is_empty()) {
@@ -394,7 +399,7 @@ fn scrub_secrets(dir: &RunDir) -> io::Result<()> {
     if let Some(mut plans) = dir.plans()? {
         for plan in &mut plans {
             plan.env.clear();
-            // Arguments may contain expanded variables.
+            // The command's arguments may contain Secret values from expanded variables.
             plan.command.clear();
         }
         dir.write_plans(&plans)?;

@@ -1,5 +1,5 @@
-//! Monitors CPU, memory and disk pressure on the host, and pauses or evicts runs that use more than
-//! they requested. `crate::pressure` selects the runs.
+//! Monitors CPU, memory and disk pressure on the host, and freezes or evicts runs that use more
+//! than they requested. `crate::pressure` selects the runs.
 
 mod usage;
 
@@ -97,7 +97,8 @@ impl PressureMonitor {
                     self.send(Event::Note(id, RunNote::Paused(Some(reason))))
                         .await;
                 }
-                // If the pressure persists, this run is evicted earlier than it would have been.
+                // The run cannot be frozen. If the pressure persists, it is evicted sooner than a
+                // frozen run would be.
                 Err(error) => debug!(run = %id, %error, "cannot pause the run"),
             },
             PressureAction::Thaw(id) => match self.set_paused(&id, false).await {

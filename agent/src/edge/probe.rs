@@ -1,5 +1,5 @@
-//! Runs the liveness, readiness and startup probes of runs that are more than a plain command, and
-//! reports container status to the task manager.
+//! Runs liveness, readiness and startup probes, and reports container status to the task manager.
+//! Runs that are only a plain command are not probed.
 //!
 //! The decisions are made in `crate::probe`. Each run has one [`ProbeWorker`], which sleeps until a
 //! process starts or exits or a probe is due.
@@ -38,8 +38,9 @@ const EXEC_PROBES_MAX: usize = 16;
 /// Maximum concurrent network probes (HTTP, TCP, gRPC).
 const NETWORK_PROBES_MAX: usize = 256;
 
-/// A probe releases its concurrency permit after this long, when it costs little any more.
-/// Otherwise a few hanging tasks with long timeouts would block all other probes.
+/// Maximum time that a probe holds its concurrency permit. A probe that is still waiting after this
+/// long uses few resources. Without this limit, a few hanging tasks with long timeouts would block
+/// all other probes.
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(2);
 
 /// Default grace period between the stop signal and SIGKILL, as in Mesos.
@@ -65,7 +66,8 @@ pub(crate) struct Prober {
 }
 
 impl Prober {
-    /// `supervisor` is the executable that enters a container, with its leading arguments.
+    /// Creates a prober. `supervisor` is the executable that enters a container, followed by its
+    /// leading arguments.
     pub(crate) fn new(
         data_dir: Arc<AgentDataDir>,
         supervisor: &[String],
@@ -73,8 +75,8 @@ impl Prober {
     ) -> Self {
         let program = supervisor.first();
         let program = program.map(|program| ReadOnlyExe::new(Path::new(program)));
-        // Use the read-only path directly, or the supervisor would re-execute itself for every
-        // probe.
+        // Run the supervisor from its read-only mount directly. Otherwise it would re-execute
+        // itself for every probe.
         let path = program.as_ref().map(|program| program.path().display());
         let args = supervisor.iter().skip(1).cloned();
         Self {
@@ -91,9 +93,11 @@ impl Prober {
         }
     }
 
-    /// Reports the container status of a started or recovered run and spawns its probe worker. Call
-    /// it just before notifying the task manager that the run has started, so that one status
-    /// update carries both. Does nothing for a plain command.
+    /// Reports the container status of a started or recovered run and spawns the run's probe
+    /// worker. Does nothing for a plain command.
+    ///
+    /// Call this just before notifying the task manager that the run has started, so that one
+    /// status update carries both the start and the container status.
     pub(crate) async fn start(self: &Arc<Self>, id: &RunId) {
         if self.data_dir.run(id).has_plans() {
             self.report_status(id).await;
@@ -106,8 +110,8 @@ impl Prober {
         }
     }
 
-    /// Reports a run's container status to the task manager. Call it just before notifying the task
-    /// manager that the run has finished, because later reports are ignored.
+    /// Reports a run's container status to the task manager. Call this just before notifying the
+    /// task manager that the run has finished, because later reports are ignored.
     pub(crate) async fn report_status(&self, id: &RunId) {
         match status_notes(&self.data_dir.run(id)) {
             Ok(notes) => {
@@ -149,8 +153,8 @@ impl Prober {
     }
 }
 
-/// Reads a run's container status from its records. Also used after an agent restart, for runs that
-/// finished in the meantime. Empty for a plain command.
+/// Reads a run's container status from its records. Returns an empty list for a plain command. Also
+/// used for runs that finished while the agent was restarting.
 ///
 /// # Errors
 /// The records cannot be read.
@@ -180,7 +184,7 @@ struct LastProbeReport {
 }
 
 impl ProbeWorker {
-    /// Returns when the run has finished, or immediately for a plain command.
+    /// Monitors the run until it finishes. Returns immediately for a plain command.
     pub(crate) async fn run(self) {
         let dir = self.shared.data_dir.run(&self.id);
         while let Err(error) = self.monitor(&dir).await {
@@ -235,7 +239,8 @@ impl ProbeWorker {
             match state.on_result(&due_probe, result, now()) {
                 None => {}
                 Some(ProbeVerdict::StopRun(failure)) => {
-                    // Persist the reason first, in case the agent restarts.
+                    // Persist the probe failure before stopping the run, so that the reason
+                    // survives an agent restart.
                     self.report_changes(&mut state, dir, &mut last_report).await;
                     self.shared
                         .send(Event::Failing(self.id.clone(), failure))
@@ -280,8 +285,8 @@ impl ProbeWorker {
             } else {
                 shared.run_probe(&target, &due_probe.probe).await
             };
-            // A paused process cannot respond. It becomes unready, but does not fail its other
-            // probes.
+            // A frozen process cannot respond. Its readiness probe may fail, but its liveness and
+            // startup probes count as successful.
             let is_paused = was_paused || target.dir.is_paused();
             if is_paused && due_probe.probe.kind != ProbeKind::Readiness {
                 return (due_probe, Ok(()));
@@ -330,7 +335,8 @@ struct ProbedRun {
 
 /// Loads a run for probing. Returns `None` for a plain command.
 fn load_run(dir: &RunDir, jitter_seed: u64) -> io::Result<Option<ProbedRun>> {
-    // There may be thousands of plain commands, and this test is cheaper than reading their specs.
+    // Check for launch plans first. There may be thousands of plain commands, and this check is
+    // cheaper than reading their specs.
     if !dir.has_plans() {
         return Ok(None);
     }
@@ -363,8 +369,8 @@ fn refresh(state: &mut RunProber, dir: &RunDir) -> io::Result<()> {
     Ok(())
 }
 
-/// Also returns true if the run's directory is gone, which happens when its exit was reported from
-/// memory on a full disk.
+/// Returns true if the run has exited or its directory is gone. The directory can be gone without
+/// an exit record if the disk was full and the exit was reported from memory.
 fn is_finished(dir: &RunDir) -> io::Result<bool> {
     Ok(dir.exit()?.is_some() || !dir.path().exists())
 }
@@ -394,8 +400,8 @@ async fn stop_process(target: ProbeTarget, running: (i32, u64), grace: Duration)
         sleep_until(last).await;
         let _has_ended = kill::signal_process(running, Signal::KILL);
     } else {
-        // The process had already exited. Remove the marker, so that it does not apply to the next
-        // instance.
+        // The process had already exited. Remove the failure marker, so that it does not affect the
+        // process after a restart.
         let _read_by_now = fs::remove_file(&marker);
     }
 }

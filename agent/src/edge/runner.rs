@@ -90,7 +90,7 @@ pub enum AgentRunError {
     /// The agent's key or certificate is unusable.
     #[error("cannot use the key and certificates in {}", path.display())]
     Identity {
-        /// The directory that contains them.
+        /// The directory that contains the key and the certificates.
         path: PathBuf,
         /// The underlying error.
         source: io::Error,
@@ -145,15 +145,15 @@ impl Handle {
     }
 }
 
-/// Capacity of the event queue. A full queue applies backpressure to the watch and the runs; no
-/// event is dropped.
+/// Capacity of the event queue. When the queue is full, the task watch and the runs wait to send
+/// their events, so no event is dropped.
 const EVENTS_MAX: usize = 1_024;
 
 impl Service {
     /// Locks the data directory and binds the listening address.
     ///
     /// # Errors
-    /// Either is unavailable, or an option is invalid.
+    /// The data directory or the address is unavailable, or an option is invalid.
     pub async fn start(options: Options) -> Result<(Self, Handle), AgentStartError> {
         validate_options(&options)?;
         host::raise_nofile_limit();
@@ -216,7 +216,8 @@ impl Service {
     /// The cluster rejects the agent, or the runs on disk cannot be read.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), AgentRunError> {
         let (events, inbox) = mpsc::channel(EVENTS_MAX);
-        // One batch is in flight at a time, while the next accumulates.
+        // Only one batch of status reports is in flight at a time. The next batch accumulates in
+        // the meantime.
         let (batches, outbox) = mpsc::channel(1);
         let (run_queries, query_receiver) = mpsc::channel(1);
         let cgroups = Arc::new(self.open_cgroups());
@@ -232,7 +233,8 @@ impl Service {
             preparer.clone(),
         );
         let core = self.recover(&runner, cgroups.clone()).await?;
-        // If the agent is PID 1, its exit stops its container and all tasks with it.
+        // If the agent is PID 1 of a container, its exit stops that container and therefore all
+        // tasks.
         let kill = self.options.kill_tasks_on_exit || std::process::id() == 1;
         let mut components = JoinSet::new();
         let mut not_enforced = cgroups.not_enforced.clone();
@@ -259,7 +261,7 @@ impl Service {
         };
         cgroups.close();
         if outcome? && let Some(client) = client.get() {
-            // Stop the heartbeats first, so that none follows the shutdown notice.
+            // Stop the heartbeats first, so that no heartbeat is sent after the shutdown notice.
             components.shutdown().await;
             shutdown_notice::send(client, &name).await;
         }
@@ -331,7 +333,8 @@ impl Service {
         }
     }
 
-    /// Joins the cluster, then runs all components that need the servers, forever.
+    /// Joins the cluster, then runs the components that depend on the servers. They run until the
+    /// agent stops.
     async fn connect(
         self,
         not_enforced: Vec<String>,
@@ -350,7 +353,8 @@ impl Service {
         let executors = executors.await.map_err(AgentRunError::Recover)?;
         let executor_events = executors.events();
         let (executor_batches, executor_outbox) = mpsc::channel(1);
-        // Executors can reconnect to the agent without any server.
+        // Start the executor API before joining, because executors can reconnect to the agent even
+        // if no server is reachable.
         tasks.spawn(executors.serve(executor_batches, events.clone()));
         let identity = enrolment.ensure_identity().await?;
         let tls_configs = AgentTlsConfigs::new(&identity)?;

@@ -1,9 +1,9 @@
 //! Streaming endpoints of the agent: exec (`exec.rs`), attach (`attach.rs`) and port-forward
 //! (`forward.rs`, and `tunnel.rs` for kubectl), plus resource usage (`usage.rs`).
 //!
-//! The first three use Kubernetes' streaming protocols over a WebSocket, which the server only
-//! proxies. They therefore work with kubectl, and a slow client applies backpressure only to its
-//! own command.
+//! Exec, attach and port-forward use Kubernetes' streaming protocols over a WebSocket, and the
+//! server only proxies that WebSocket. They therefore work with kubectl, and a slow client applies
+//! backpressure only to its own command.
 
 mod attach;
 mod exec;
@@ -49,7 +49,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
 /// Interval between WebSocket pings, which keep proxies from closing the connection.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Timeout for the client's first pong. Nothing is started before it arrives.
+/// Timeout for the client's first WebSocket pong. The session's work does not start until that pong
+/// arrives.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// State shared by the streaming handlers.
@@ -59,8 +60,8 @@ pub(crate) struct StreamingState {
     /// The supervisor executable and its leading arguments.
     supervisor: Arc<[String]>,
     stream_slots: Arc<Semaphore>,
-    /// Serializes usage measurements, so that many clients cannot occupy the blocking threads
-    /// needed to stop tasks.
+    /// Allows only one usage measurement at a time. Otherwise many clients could occupy all the
+    /// blocking threads that are needed to stop tasks.
     usage_lock: Arc<Mutex<()>>,
 }
 
@@ -182,8 +183,8 @@ fn offered_protocols(headers: &HeaderMap) -> Vec<&str> {
         .collect()
 }
 
-/// Returns the client's WebSocket key and the first `known` subprotocol that it offers. The server
-/// has validated the rest of the handshake.
+/// Returns the client's WebSocket key and the first subprotocol in `known` that the client offers.
+/// The server has already validated the rest of the handshake.
 fn handshake(
     headers: &HeaderMap,
     known: &[&'static str],
@@ -249,9 +250,9 @@ impl StreamingSession {
             supports_close: self.supports_close,
             last_activity: std::sync::Mutex::new(Instant::now()),
         };
-        // A server that gets no response on one connection retries on another, but only one of them
-        // reaches the client. Waiting for the client's pong ensures that the command runs only
-        // once.
+        // If a server gets no response on one connection to this agent, it retries the request on
+        // another. Only one of those connections reaches the client, so waiting for the client's
+        // pong ensures that the command runs only once.
         let hello = async {
             conn.ws_writer.lock().await.ping().await?;
             ws_reader.wait_for_activity().await
@@ -317,8 +318,8 @@ fn idle_error() -> ExecResult {
 }
 
 impl StreamingClient {
-    /// Sends a frame, waiting while the client is not reading. Returns `None` if the client
-    /// disconnected.
+    /// Sends a frame to the client. Waits if the client is not reading. Returns `None` if the
+    /// client disconnected.
     async fn send_frame(&self, frame: &ChannelFrame) -> Option<()> {
         if matches!(frame, ChannelFrame::End(_)) && !self.supports_close {
             return Some(());
@@ -345,7 +346,7 @@ impl StreamingClient {
             .unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// Returns when the idle timeout expires.
+    /// Waits until the idle timeout expires.
     async fn wait_for_idle_timeout(&self) {
         loop {
             let last_activity = *self
@@ -363,7 +364,8 @@ impl StreamingClient {
     async fn keep_alive(&self) {
         loop {
             sleep(PING_INTERVAL).await;
-            // `wait_for_idle_timeout` handles a client that stops reading.
+            // The ping has no timeout, because `wait_for_idle_timeout` handles a client that stops
+            // reading.
             if self.ws_writer.lock().await.ping().await.is_none() {
                 return;
             }

@@ -1,9 +1,10 @@
-//! The volumes of runs, and environment variables from ConfigMaps, Secrets and the downward API.
+//! Provides runs with their volumes, and with environment variables from ConfigMaps, Secrets and
+//! the downward API.
 //!
-//! `config_client.rs` fetches the objects from the servers, `crate::volume` computes the content,
-//! and `provisioner.rs` writes it to disk. `atomic_writer.rs` updates files atomically,
-//! `empty_dir.rs` and `host_path.rs` implement those volume types, and `volume_dirs.rs` removes
-//! everything again.
+//! `config_client.rs` fetches ConfigMaps and Secrets from the servers, `crate::volume` computes
+//! each volume's content, and `provisioner.rs` writes it to disk. `atomic_writer.rs` updates files
+//! atomically, `empty_dir.rs` and `host_path.rs` implement the emptyDir and hostPath volume types,
+//! and `volume_dirs.rs` removes the volumes.
 
 mod atomic_writer;
 mod config_client;
@@ -41,21 +42,22 @@ pub(crate) use volume_dirs::not_enforced;
 /// Interval between size checks of emptyDir volumes whose limit the kernel does not enforce.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Checks between two polls for changes, so that a changed ConfigMap reaches its files within a
-/// minute.
+/// Number of size checks between two polls for changed ConfigMaps and Secrets. With this value, a
+/// change reaches the volume's files within a minute.
 const CHECKS_PER_REFRESH: u32 = 3;
 
-/// Checks between two scans for leftover volumes of finished runs.
+/// Number of size checks between two scans for leftover volumes of finished runs.
 const CHECKS_PER_SWEEP: u32 = 60;
 
-/// Initial and maximum backoff while a referenced object is missing, in milliseconds.
+/// Initial and maximum backoff while waiting for a missing ConfigMap or Secret, in milliseconds.
 const MISSING_BACKOFF_MS: (u64, u64) = (500, 10_000);
 
 /// The volumes, environment variables and pull secrets prepared for a run.
 pub(crate) struct PreparedVolumes {
     /// The host path of each volume.
     pub(crate) volumes: BTreeMap<String, PathBuf>,
-    /// The environment of each container, including its `env`. IP addresses are filled in later.
+    /// The environment variables of each container, including those in its `env` field. IP
+    /// addresses are filled in later.
     pub(crate) env: BTreeMap<String, BTreeMap<String, String>>,
     /// Registry credentials, in `.dockerconfigjson` format.
     pub(crate) pull_secrets: Vec<Vec<u8>>,
@@ -76,7 +78,8 @@ pub(crate) struct VolumeManager {
 struct TrackedVolumes {
     task_ref: DownwardIdentity,
     pod: Arc<RunContainers>,
-    /// The version of the objects that its files were rendered from. Empty after an agent restart.
+    /// The version of the ConfigMaps and Secrets from which the run's volume files were generated.
+    /// Empty after an agent restart.
     version: String,
     measured: Vec<MeasuredVolume>,
 }
@@ -93,8 +96,8 @@ impl VolumeManager {
         }
     }
 
-    /// Sets the channel to the task manager, which is used to evict runs that exceed a volume's
-    /// size limit.
+    /// Sets the channel to the task manager. The channel is used to evict runs that exceed a
+    /// volume's size limit.
     pub(crate) fn with_events(self, events: mpsc::Sender<Event>) -> Self {
         Self {
             events: Some(events),
@@ -102,8 +105,8 @@ impl VolumeManager {
         }
     }
 
-    /// Creates a run's volumes and its containers' environment. Waits while a required object is
-    /// missing, and reports that through `report`. Idempotent.
+    /// Creates a run's volumes and its containers' environment. If a required ConfigMap or Secret
+    /// is missing, waits for it and reports the wait through `report`. Idempotent.
     ///
     /// # Errors
     /// Returns a message if the task's spec cannot be satisfied.
@@ -232,7 +235,7 @@ impl VolumeManager {
         }
     }
 
-    /// Removes the volumes of finished runs and starts tracking those of the others.
+    /// Removes the volumes of finished runs and starts tracking the volumes of unfinished runs.
     fn sweep(&self) {
         for id in self.provisioner.dirs.list_runs() {
             let run = self.data_dir.run(&id);
@@ -265,8 +268,8 @@ impl VolumeManager {
             version: String::new(),
             measured: self.provisioner.measured_volumes(id, pod),
         };
-        // Keep an existing entry: a preparation that finished in the meantime has newer
-        // information.
+        // If the run is already tracked, keep that entry. It comes from a `prepare` call that
+        // finished in the meantime and has newer information.
         if volume::needs_refresh(pod) || !tracked.measured.is_empty() {
             self.tracked().entry(id.clone()).or_insert(tracked);
         }
@@ -320,7 +323,7 @@ impl VolumeManager {
         match done.map_err(|error| error.to_string()).flatten() {
             Ok(()) if self.set_version(id, &version) => {}
             Ok(()) => {
-                // The run finished during the update, so remove the files again.
+                // The run finished during the update, so remove the files that were just written.
                 let (provisioner, run) = (Arc::clone(&self.provisioner), id.clone());
                 let _swept_later = spawn_blocking(move || provisioner.dirs.remove(&run)).await;
             }
@@ -329,7 +332,8 @@ impl VolumeManager {
         }
     }
 
-    /// Records the version of a run's files. Returns false if its volumes have been released.
+    /// Records the configuration version of a run's volume files. Returns false if the run's
+    /// volumes have been released.
     fn set_version(&self, id: &RunId, version: &str) -> bool {
         let mut all = self.tracked();
         let Some(tracked) = all.get_mut(id) else {
@@ -365,7 +369,7 @@ impl VolumeManager {
 
     async fn evict(&self, id: RunId, message: String) {
         info!(run = %id, "{message}");
-        // Evict only once.
+        // Stop measuring the run's volumes, so that the run is evicted only once.
         if let Some(tracked) = self.tracked().get_mut(&id) {
             tracked.measured.clear();
         }

@@ -1,4 +1,5 @@
-//! The context for handling one event: its effects in order, and the objects that may need a write.
+//! The context for handling one event. It collects the event's effects in order, and the Task
+//! objects that may need a status write.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -46,7 +47,7 @@ pub(crate) enum ExecutorRecord {
         of: ExecutorTarget,
         /// `TaskStatus`.
         status: Value,
-        /// Its size in bytes.
+        /// The size of `status`, in bytes.
         bytes: usize,
     },
     /// The servers have stored the update with this UUID.
@@ -70,7 +71,7 @@ pub(crate) enum ExecutorRecord {
 /// The response to an executor call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ExecutorReply {
-    /// Open the event stream. Its ID is the call's number.
+    /// Open the event stream. The number of the SUBSCRIBE call becomes the stream ID.
     Stream,
     /// 202: the call's content is on disk.
     Accepted,
@@ -78,8 +79,8 @@ pub(crate) enum ExecutorReply {
     Refused(CallRejection),
 }
 
-/// An action for the I/O layer, which persists all records of an event before it performs any other
-/// effect.
+/// An action for the I/O layer to perform. That layer persists all journal records of an event
+/// before it performs any other effect.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Effect {
     /// Append this record to the journal.
@@ -94,7 +95,7 @@ pub(crate) enum Effect {
     Stop(RunId),
 }
 
-/// A deduplicated FIFO queue of objects that may need a write.
+/// A deduplicated FIFO queue of the executors and tasks that may need a status write.
 #[derive(Debug, Default)]
 pub(super) struct DirtyTargets {
     queue: VecDeque<ExecutorTarget>,
@@ -119,7 +120,8 @@ impl DirtyTargets {
 #[derive(Debug)]
 pub(super) struct ExecutorContext<'a> {
     pub(super) agent_info: &'a LocalAgentInfo,
-    /// Whether the initial list has arrived, so that an unknown task does not exist.
+    /// Whether the initial task list has arrived from the servers. If so, a task that the agent
+    /// does not know does not exist.
     pub(super) is_synced: bool,
     pub(super) now: EventTime,
     pub(super) executor: &'a MesosTaskKey,

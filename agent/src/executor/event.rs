@@ -27,7 +27,8 @@ pub(crate) struct LocalAgentInfo {
     pub(crate) sandboxes_dir: String,
 }
 
-/// The executor annotation that holds its `FrameworkInfo`, if the framework's server wrote one.
+/// The annotation on an executor's Task that holds the `FrameworkInfo`. It is present only if the
+/// server that the framework is connected to wrote it.
 const FRAMEWORK_ANNOTATION: &str = "mesos.stoa.dev/framework";
 
 impl LocalAgentInfo {
@@ -47,8 +48,8 @@ impl LocalAgentInfo {
     }
 }
 
-/// Builds `ExecutorInfo`. The ID messages hold only the value, because some clients compare whole
-/// messages.
+/// Builds `ExecutorInfo`. The executor ID and framework ID contain only their `value` field,
+/// because some clients compare whole protobuf messages.
 pub(super) fn executor_info(executor: &MesosTaskVersion) -> Value {
     let mut info = executor
         .executor_info()

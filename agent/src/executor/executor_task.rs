@@ -1,9 +1,9 @@
 //! `ExecutorTask`: a task that an executor runs, from launch to the last acknowledgement.
 //!
 //! A status update moves through three queues: received from the executor (`pending`), stored by
-//! the servers (`stored`), and acknowledged by the framework (`acknowledged`), which the executor
-//! is then notified of. The next update is written only when the watch shows the previous one, so
-//! none is skipped.
+//! the servers (`stored`), and acknowledged by the framework (`acknowledged`). The executor is
+//! notified of each acknowledgement. The next update is written only when the watch shows the
+//! previous one, so no update is skipped.
 
 mod status_patch;
 
@@ -23,7 +23,7 @@ use super::write_backoff::WriteBackoff;
 pub(super) enum ExecutorLiveness {
     /// The executor is running or starting.
     Alive,
-    /// The servers do not know, because the agent has not reported yet.
+    /// The servers do not know the executor's state, because the agent has not reported it yet.
     Unknown,
     /// The executor did not subscribe in time.
     TimedOut,
@@ -33,11 +33,11 @@ pub(super) enum ExecutorLiveness {
     Missing,
 }
 
-/// Whether and when an object needs a write.
+/// Whether and when a Task object needs a status write.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum WriteDue<T> {
     Nothing,
-    /// At this time, in milliseconds.
+    /// The write is due at this time, in milliseconds.
     Later(u64),
     Now(T),
 }
@@ -74,7 +74,7 @@ pub(super) struct ExecutorTask {
     pending: VecDeque<PendingUpdate>,
     stored: VecDeque<String>,
     acknowledged: VecDeque<String>,
-    /// The stream on which KILL was sent, and the grace period.
+    /// The stream on which KILL was sent, and the grace period in that KILL event.
     kill_sent: Option<(u64, Option<u64>)>,
 }
 
@@ -123,7 +123,8 @@ impl ExecutorTask {
             // agent start.
             self.is_launched |= self.object.state().is_terminal();
             self.record_launch(context);
-            // Trust the servers over the journal, which a full disk may have truncated.
+            // The stored status shows that the launch was delivered. Trust it over the journal,
+            // because a full disk may have truncated the journal.
             self.loss = self.loss.filter(|loss| *loss != LaunchLoss::NotDelivered);
         }
         let status = self.object.status();
@@ -244,8 +245,8 @@ impl ExecutorTask {
         }
     }
 
-    /// Handles a resubscription of the executor. `is_claimed` means that it listed the task as
-    /// unacknowledged.
+    /// Handles a resubscription of the executor. `is_claimed` means that the executor listed this
+    /// task as unacknowledged.
     pub(super) fn on_subscribed(
         &mut self,
         is_claimed: bool,
@@ -300,7 +301,8 @@ impl ExecutorTask {
         }
         let id = self.object.task_id().to_owned();
         if is_acknowledged {
-            // A duplicate after a lost acknowledgement, or an update after the terminal one.
+            // This update is a duplicate sent after a lost acknowledgement, or it came after the
+            // terminal update.
             if let Some(stream) = stream {
                 context.send(stream, event::acknowledged(&id, &update_uuid));
             }
@@ -317,8 +319,8 @@ impl ExecutorTask {
         context.mark_dirty(Some(&id));
     }
 
-    /// The largest status that is stored untruncated. It appears twice in the object: as the latest
-    /// report and among the unacknowledged updates.
+    /// Returns the size of the largest status that is stored untruncated. A status appears twice in
+    /// the Task object: as the latest report and among the unacknowledged updates.
     pub(super) const fn status_bytes_max(&self) -> usize {
         self.budget_bytes / 2
     }

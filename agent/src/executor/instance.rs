@@ -27,9 +27,9 @@ pub(super) struct ExecutorInstance {
     /// The executor's event stream.
     stream: Option<u64>,
     has_subscribed: bool,
-    /// Since when it has been running without subscribing, in milliseconds.
+    /// The time since which the executor has been running without subscribing, in milliseconds.
     running_since_ms: Option<u64>,
-    /// Whether it missed the subscription timeout and is being stopped.
+    /// Whether the executor failed to subscribe in time and is being stopped.
     is_timed_out: bool,
     messages: FrameworkMessages,
     /// Bytes that the executor may still send before the backlog is recounted.
@@ -44,7 +44,7 @@ const SUBSCRIBE_TIMEOUT_MS: u64 = 60_000;
 /// exceeded.
 const PENDING_BYTES_MAX: usize = 64 << 20;
 
-/// Size limit of a framework message, in Base64.
+/// Size limit of a Base64-encoded framework message.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 impl ExecutorInstance {
@@ -79,8 +79,9 @@ impl ExecutorInstance {
         self.object = Some(object);
         self.deliver_messages(context);
         context.mark_dirty(None);
-        // Only on a relevant change: every framework message creates a new version, and there may
-        // be thousands of tasks.
+        // Reconcile the tasks only if the executor's run, stream or liveness has changed. Every
+        // framework message creates a new version of the executor's object, and there may be
+        // thousands of tasks.
         if is_other || before != (self.active_stream(), self.liveness()) {
             self.reconcile_all(context);
         }
@@ -92,7 +93,8 @@ impl ExecutorInstance {
         self.reconcile_all(context);
     }
 
-    /// Resets the state for a new run of the executor, which knows nothing of the previous one.
+    /// Resets the state for a new run of the executor. The new run knows nothing about the previous
+    /// run.
     fn reset(&mut self, context: &mut ExecutorContext<'_>) {
         self.close_stream(context);
         self.executor_tasks
@@ -146,7 +148,7 @@ impl ExecutorInstance {
         }
     }
 
-    /// Returns the stream, unless the executor is shutting down.
+    /// Returns the ID of the executor's event stream, unless the executor is shutting down.
     fn active_stream(&self) -> Option<u64> {
         self.stream.filter(|_| !self.is_shutting_down())
     }
@@ -201,7 +203,8 @@ impl ExecutorInstance {
             context.persist(ExecutorRecord::Subscribed(object.task.clone()));
         }
         context.send(call, event::subscribed(&object, context.agent_info));
-        // Some clients only process an event once the next one starts.
+        // Send a heartbeat at once, because some clients only process an event when the next event
+        // starts to arrive.
         context.send(call, event::without_body("HEARTBEAT"));
         // If the backlog is full, skip the updates. The executor resends them when it next
         // subscribes.
@@ -218,7 +221,8 @@ impl ExecutorInstance {
         self.deliver_messages(context);
     }
 
-    /// Handles a closed stream. Returns whether it was this executor's.
+    /// Handles the closing of an event stream. Returns whether the stream belonged to this
+    /// executor.
     pub(super) fn on_stream_closed(&mut self, stream: u64) -> bool {
         let is_mine = self.stream == Some(stream);
         self.stream = self.stream.filter(|own| *own != stream);

@@ -1,5 +1,5 @@
-//! `ExecutorManager`: all executors of this agent. Events in; effects and batched status writes
-//! out.
+//! `ExecutorManager`: all executors of this agent. It takes events, and returns effects and batches
+//! of status writes.
 
 mod status_writes;
 
@@ -26,7 +26,8 @@ pub(crate) enum Event {
     Observed(MesosTaskVersion),
     /// A task was deleted or is no longer bound to this agent.
     Deleted(MesosTaskVersion),
-    /// A call from an executor that [`ExecutorManager::find`] returned.
+    /// A call has arrived from an executor. The executor was looked up with
+    /// [`ExecutorManager::find`].
     Call {
         /// Unique number of the call. It is also the stream ID if the call opens a stream.
         call: u64,
@@ -46,15 +47,15 @@ pub(crate) enum Event {
 /// A status patch to write.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ExecutorStatusWrite {
-    /// The executor or task that it belongs to.
+    /// The executor or task whose status is patched.
     target: ExecutorTarget,
     /// The ID of the last framework message in the patch, if any.
     last_message: Option<String>,
     /// Namespace and name of the object.
     pub(crate) key: MesosTaskKey,
-    /// The run that it refers to. Its uid is a precondition.
+    /// The run that the patch refers to. The task's uid is a precondition of the write.
     pub(crate) run: RunId,
-    /// The resourceVersion that the patch is based on, also a precondition.
+    /// The resourceVersion that the patch is based on. It is a precondition of the write.
     pub(crate) version: u64,
     /// The merge patch of `status`.
     pub(crate) status: Value,
@@ -70,7 +71,8 @@ pub(crate) struct ExecutorManager {
     timers: BTreeSet<(u64, ExecutorTarget)>,
     dirty: DirtyTargets,
     in_flight: bool,
-    /// Whether the initial list has arrived. Until then only the journal is known.
+    /// Whether the initial task list has arrived from the servers. Until then, the only known state
+    /// comes from the journal.
     is_synced: bool,
 }
 
@@ -231,16 +233,18 @@ impl ExecutorManager {
         }
     }
 
-    /// Returns when the next [`Event::Tick`] is due, in milliseconds.
+    /// Returns the time of the next [`Event::Tick`], in milliseconds.
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         self.timers.first().map(|(at_ms, _)| *at_ms)
     }
 
     /// Returns the executors that a call may come from, each with its run. Frameworks choose their
-    /// own IDs, so two namespaces may use the same ones and the caller must disambiguate.
+    /// own IDs, so two namespaces may use the same IDs. The caller must then determine which
+    /// executor sent the call.
     ///
     /// # Errors
-    /// 400 if there is none, or 503 if there is none yet and the initial list has not arrived.
+    /// 400 if no executor matches, or 503 if none matches and the initial task list has not arrived
+    /// yet.
     pub(crate) fn find(
         &self,
         framework: &str,

@@ -12,7 +12,8 @@ pub(super) struct FrameworkMessages {
     outbox: VecDeque<Letter>,
     /// Total size of `outbox`, in bytes.
     bytes: usize,
-    /// IDs of messages delivered to the executor that may still be in the stored inbox.
+    /// IDs of messages that were delivered to the executor but may still be in the inbox of its
+    /// stored status.
     delivered: BTreeSet<String>,
 }
 
@@ -26,7 +27,8 @@ const OBJECT_BYTES_MAX: usize = 512 << 10;
 /// JSON overhead of a message, besides its ID and data.
 const OVERHEAD_BYTES: usize = 24;
 
-/// Returns the size of a message in its object. For short messages the ID dominates.
+/// Returns the size that a message takes up in the executor's Task object. For a short message, the
+/// ID accounts for most of that size.
 pub(super) const fn stored_size(message: &Letter) -> usize {
     message.id.len() + message.data.len() + OVERHEAD_BYTES
 }

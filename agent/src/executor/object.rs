@@ -58,7 +58,7 @@ impl MesosTaskVersion {
         Self::new(Arc::new(task))
     }
 
-    /// Whether this module tracks the task.
+    /// Whether the `executor` module tracks the task.
     pub(crate) fn is_relevant(task: &Task) -> bool {
         task.spec.mesos.is_some() || Self::runs_in_executor(task)
     }

@@ -11,27 +11,29 @@ use serde_json::{Value, json};
 use super::call::string_at;
 use super::context::EventTime;
 
-/// Space in an object for its `TaskInfo` and status updates. The whole object is limited to 1.5
+/// Space in a Task object for its `TaskInfo` and status updates. The whole object is limited to 1.5
 /// MiB.
 const BUDGET_BYTES: usize = 1_400 << 10;
 
-/// Unacknowledged updates that an object may hold before the next one waits. The servers allow a
-/// few more.
+/// The number of unacknowledged updates that a Task object may hold before the next update has to
+/// wait. The servers allow a few more.
 const UPDATES_MAX: usize = 48;
 
-/// Returns the bytes left for status updates besides this `TaskInfo`.
+/// Returns the bytes left for status updates in a Task object that holds this `TaskInfo`.
 pub(super) fn budget_bytes(info: Option<&Value>) -> usize {
     BUDGET_BYTES.saturating_sub(info.map_or(0, size))
 }
 
-/// Returns the JSON size of a value. The protobuf call is smaller, since its data is not in Base64.
+/// Returns the size of a value encoded as JSON. The same value is smaller in protobuf, where binary
+/// data is not Base64-encoded.
 pub(super) fn size(value: &Value) -> usize {
     value.to_string().len()
 }
 
-/// Whether an object with these updates has space for two copies of one more. The first update
-/// always fits. An ending task ignores the count limit, because waiting for a disconnected
-/// framework would hold its resources.
+/// Whether a Task object that holds `updates` has space for two copies of a new update of size
+/// `bytes`. The first update always fits. The limit on the number of updates does not apply to a
+/// terminating task, which would otherwise hold its resources while it waits for a disconnected
+/// framework.
 pub(super) fn has_space(
     updates: &[Value],
     bytes: usize,
@@ -43,7 +45,8 @@ pub(super) fn has_space(
     updates.is_empty() || is_one_of_few && taken() + 2 * bytes < budget_bytes
 }
 
-/// Strips the data from a status that does not fit in its object, and notes that in its message.
+/// Strips the data from a status that does not fit in its Task object, and adds a note about the
+/// truncation to the status message.
 pub(super) fn truncate(status: &mut Value, bytes: usize, max: usize) {
     let Some(fields) = status.as_object_mut() else {
         return;
@@ -141,8 +144,8 @@ pub(super) fn patch_from_update(
     patch
 }
 
-/// Returns the merge patch that turns `old` into `new`. Removed fields are set to null, or a
-/// framework would receive one update's data with the next.
+/// Returns the merge patch that turns `old` into `new`. Removed fields are set to null. Otherwise,
+/// the data of one update would reach the framework again as part of the next update.
 fn merge_patch(old: Option<&Value>, new: &Value) -> Value {
     let (Some(Value::Object(old)), Value::Object(new)) = (old, new) else {
         return new.clone();

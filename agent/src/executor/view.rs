@@ -13,14 +13,14 @@ use super::object::MesosTaskVersion;
 /// The Mesos version that this API reports. Some clients use it to detect features.
 pub(crate) const VERSION: &str = "1.11.0";
 
-/// A framework's process and the tasks that it runs: an executor with its tasks, or a command,
-/// which Mesos shows as the only task of a command executor.
+/// A framework's process and the tasks that it runs. The process is either an executor with its
+/// tasks, or a command. Mesos shows a command as the only task of a command executor.
 struct ExecutorView<'a> {
     process: &'a MesosTaskVersion,
     tasks: Vec<&'a MesosTaskVersion>,
 }
 
-/// Groups the objects into executor views, by framework.
+/// Groups Task objects into executor views, keyed by framework ID.
 fn views_by_framework(objects: &[MesosTaskVersion]) -> BTreeMap<&str, Vec<ExecutorView<'_>>> {
     let mut executor_tasks: BTreeMap<_, Vec<&MesosTaskVersion>> = BTreeMap::new();
     for object in objects {
@@ -57,7 +57,8 @@ impl ExecutorView<'_> {
         self.process.state().is_terminal()
     }
 
-    /// Returns the `ExecutorInfo`. Like Mesos, the agent synthesises one for a command.
+    /// Returns the `ExecutorInfo`. For a task that runs a plain command, the agent synthesises an
+    /// `ExecutorInfo`, as Mesos does.
     fn info(&self) -> Value {
         if self.process.executor_info().is_some() {
             return executor_info(self.process);

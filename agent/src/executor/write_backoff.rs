@@ -1,19 +1,20 @@
-//! `WriteBackoff`: when an object may be written again after the response to its last write.
+//! `WriteBackoff`: uses the response to a Task object's last status write to decide when the object
+//! may be written again.
 
 use crate::task::ReportResponse;
 
-/// Delays the next write of an object.
+/// Delays the next status write of a Task object.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct WriteBackoff {
-    /// The delay ends when the watch shows this version or a later one.
+    /// The delay ends when the watch shows this resourceVersion of the object, or a later one.
     version: u64,
     until_ms: u64,
-    /// Consecutive failed writes.
+    /// The number of consecutive failed writes.
     failures: u32,
 }
 
-/// How long to wait for the watch to show a write. It takes milliseconds unless the watch is
-/// broken.
+/// How long to wait for a write to appear in the watch. A write appears within milliseconds unless
+/// the watch is broken.
 const WATCH_TIMEOUT_MS: u64 = 60_000;
 
 /// Backoff after the first failed write. It doubles with each further failure.
@@ -23,7 +24,7 @@ const BACKOFF_MS: u64 = 500;
 const BACKOFF_MAX_MS: u64 = 30_000;
 
 impl WriteBackoff {
-    /// Handles the response to a write based on `version`.
+    /// Handles the response to a write that was based on the resourceVersion `version`.
     pub(super) fn on_response(&mut self, version: u64, response: &ReportResponse, now_ms: u64) {
         (self.version, self.until_ms) = match response {
             ReportResponse::Stored { version } => {
@@ -38,7 +39,7 @@ impl WriteBackoff {
         };
     }
 
-    /// Returns when the object may next be written, or `None` if it may be written now.
+    /// Returns the earliest time for the object's next write, or `None` if it may be written now.
     pub(super) fn blocked_until(&self, version: u64, now_ms: u64) -> Option<u64> {
         (version < self.version && now_ms < self.until_ms).then_some(self.until_ms)
     }

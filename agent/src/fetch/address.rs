@@ -80,7 +80,8 @@ impl FetchUrl {
         Self { token, ..self }
     }
 
-    /// Returns the origin, `https://host:port/`. One connection serves one origin.
+    /// Returns the origin, `https://host:port/`. A connection can only be reused for URLs with the
+    /// same origin.
     pub(crate) fn origin(&self) -> String {
         let scheme = self.uri.scheme_str().unwrap_or_default();
         let host_port = self
@@ -96,7 +97,7 @@ impl FetchUrl {
         path.map_or("/", http::uri::PathAndQuery::as_str)
     }
 
-    /// `user:password`, if the address has them.
+    /// Returns the URL's credentials as `user:password`, if it has any.
     pub(crate) fn credentials(&self) -> Option<&str> {
         self.credentials.as_deref()
     }
@@ -147,8 +148,8 @@ impl FetchUrl {
     }
 }
 
-/// Decodes userinfo to `user:password`. A token is often given as a user without a password, and
-/// still needs the colon.
+/// Decodes a URL's userinfo to `user:password`. A token is often given as a user name without a
+/// password, and the result must still contain the colon.
 fn decode_userinfo(user: &str) -> String {
     let colon = if user.contains(':') { "" } else { ":" };
     percent_decode_str(user).decode_utf8_lossy().into_owned() + colon

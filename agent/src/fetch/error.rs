@@ -1,4 +1,4 @@
-//! Fetch errors, with messages that say how to fix them.
+//! Fetch errors, with messages that say how to fix the problem.
 
 use std::io;
 
@@ -27,7 +27,7 @@ pub(crate) enum FetchError {
         /// The cause.
         why: String,
     },
-    /// The file's digest does not match the task's.
+    /// The file's digest does not match the digest that the task expects.
     #[error("its digest is sha256:{found}, but the task expects sha256:{wanted}")]
     DigestMismatch {
         /// The digest of the downloaded file.
@@ -46,7 +46,7 @@ pub(crate) enum FetchError {
         "not enough disk space on the agent: {free} bytes are free, and the agent keeps a reserve"
     )]
     NoSpace {
-        /// How many are free.
+        /// The free disk space, in bytes.
         free: u64,
     },
     /// A local file cannot be read or written.
@@ -66,7 +66,7 @@ pub(crate) enum FetchError {
 }
 
 impl FetchError {
-    /// Returns a function that wraps the I/O error of this local operation.
+    /// Returns a function that wraps an I/O error from the local operation that `what` describes.
     pub(crate) fn disk(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
         move |source| Self::Disk { what, source }

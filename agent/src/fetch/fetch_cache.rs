@@ -9,9 +9,9 @@ use super::response::HttpValidators;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct FetchCacheRecord {
-    /// Its size in bytes.
+    /// The size of the cached file, in bytes.
     pub(crate) size: u64,
-    /// The validators that identify its version.
+    /// The HTTP validators that identify the version of the cached file.
     #[serde(default)]
     pub(crate) stamp: HttpValidators,
 }
@@ -26,16 +26,16 @@ pub(crate) fn key(address: &str, digest: Option<&str>) -> String {
 /// A cached file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CachedFile {
-    /// Its cache key.
+    /// The file's cache key.
     pub(crate) key: String,
-    /// Its size in bytes.
+    /// The file's size in bytes.
     pub(crate) size: u64,
-    /// When it was last used, in Unix milliseconds.
+    /// When the file was last used, in Unix milliseconds.
     pub(crate) used_ms: u64,
 }
 
-/// Returns the keys to evict so that at most `bytes_max` bytes remain. Files are kept in order of
-/// most recent use, skipping any that do not fit.
+/// Returns the keys to evict so that at most `bytes_max` bytes remain. The most recently used files
+/// are kept first. A file that does not fit in the remaining space is evicted.
 pub(crate) fn to_evict(mut files: Vec<CachedFile>, bytes_max: u64) -> Vec<String> {
     files.sort_by_key(|file| std::cmp::Reverse(file.used_ms));
     let mut left = bytes_max;

@@ -13,17 +13,17 @@ use crate::task::FetchSpec;
 /// One file to fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FetchItem {
-    /// The URL for messages, with secrets removed.
+    /// The URL with its secrets removed, for use in messages.
     pub(crate) redacted_url: String,
-    /// Where to fetch it from.
+    /// Where to fetch the file from.
     pub(crate) source: FetchSource,
     /// The destination in the sandbox.
     pub(crate) destination: SandboxPath,
-    /// Whether to make it executable.
+    /// Whether to make the file executable.
     pub(crate) is_executable: bool,
-    /// The archive format and target directory, if it is extracted.
+    /// The archive format and target directory, if the file is to be extracted.
     pub(crate) unpack: Option<(ArchiveFormat, SandboxPath)>,
-    /// Whether to cache it for other tasks.
+    /// Whether to cache the file for other tasks.
     pub(crate) is_cached: bool,
     /// The expected SHA-256, in lower-case hex.
     pub(crate) digest: Option<String>,

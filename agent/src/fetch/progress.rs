@@ -23,11 +23,12 @@ pub(crate) enum FetchStage {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FetchProgress(Vec<(String, FetchStage)>);
 
-/// Byte counts are only shown from this size on. Smaller files finish too quickly.
+/// Byte counts are only shown for files of at least this size. Smaller files finish downloading too
+/// quickly.
 const SHOW_BYTES_MIN: u64 = 10_000_000;
 
 impl FetchProgress {
-    /// Creates the progress of these files, all queued.
+    /// Creates a progress tracker for the named files, with every file queued.
     pub(crate) fn new(names: impl IntoIterator<Item = String>) -> Self {
         Self(
             names
@@ -49,7 +50,8 @@ impl FetchProgress {
         self.0.iter().map(|(_, stage)| *stage)
     }
 
-    /// `fetching 12 of 59 files: flink-dist.jar, 84 of 200 MB`.
+    /// Describes the progress in text such as `fetching 12 of 59 files: flink-dist.jar, 84 of 200
+    /// MB`.
     pub(crate) fn describe(&self) -> String {
         let is_done = |(_, stage): &&(String, FetchStage)| *stage == FetchStage::Done;
         let (done, all) = (self.0.iter().filter(is_done).count(), self.0.len());

@@ -51,11 +51,11 @@ impl HttpValidators {
 /// What to do after a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DownloadAction {
-    /// The body is the whole file. Holds its size, if known.
+    /// The response body is the whole file. The value is the file's size, if known.
     Start(Option<u64>),
-    /// The body is the rest of the file. Holds the total size, if known.
+    /// The response body is the rest of the file. The value is the file's total size, if known.
     Resume(Option<u64>),
-    /// The server cannot resume from this offset.
+    /// The server cannot resume from the requested offset, so the download must start over.
     Restart,
     /// The cached copy is current.
     NotModified,

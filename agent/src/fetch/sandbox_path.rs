@@ -26,7 +26,8 @@ impl SandboxPath {
                 }
             }
         }
-        // A directory of that name would also replace the output file.
+        // Check the first component, because a directory with a reserved name would also replace
+        // the task's output file.
         let top = inner.iter().next().and_then(OsStr::to_str);
         if top.is_some_and(is_reserved_output_name) {
             return Err("is where the task's own output goes");

@@ -1,4 +1,4 @@
-//! Image pull errors, with messages that say how to fix them.
+//! Image pull errors, with messages that say how to fix the problem.
 
 use http::StatusCode;
 
@@ -9,14 +9,15 @@ use crate::task::StartBlocker;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot use the image {image}: {fault}")]
 pub(crate) struct ImageError {
-    /// The image as the task names it.
+    /// The image name, as written in the task.
     pub(crate) image: String,
     /// The cause.
     pub(crate) fault: ImageErrorKind,
 }
 
 impl ImageError {
-    /// Returns the start failure for this error, which maps to a reason that Kubernetes tools know.
+    /// Returns the `StartBlocker` for this error. Each blocker maps to a status reason that
+    /// Kubernetes tools recognise.
     pub(crate) const fn start_blocker(&self) -> StartBlocker {
         match self.fault {
             ImageErrorKind::InvalidName(_) => StartBlocker::ImageName,
@@ -44,7 +45,8 @@ impl ImageError {
         )
     }
 
-    /// Whether the pull was cancelled because the run was stopped. The stop carries its own reason.
+    /// Whether the pull was cancelled because the run was stopped. The request to stop the run has
+    /// its own reason.
     #[cfg(test)]
     pub(crate) const fn is_cancelled(&self) -> bool {
         matches!(self.fault, ImageErrorKind::Cancelled)
@@ -77,7 +79,7 @@ pub(crate) enum ImageErrorKind {
     /// There is no such image.
     #[error("{at} has no such image; check its name and tag")]
     NotFound {
-        /// The registry, directory or file.
+        /// The registry, directory or file where the image was looked up.
         at: String,
     },
     /// The registry denied access.
@@ -109,7 +111,7 @@ pub(crate) enum ImageErrorKind {
         why: String,
     },
     /// The image is for another platform.
-    #[error("it is for {offered}, but this host is {here}; use an image for that platform")]
+    #[error("it is for {offered}, but this host is {here}; use an image for this host's platform")]
     OtherPlatform {
         /// The image's platforms.
         offered: String,
@@ -138,7 +140,7 @@ pub(crate) enum ImageErrorKind {
          reserve; free some space or run the task elsewhere"
     )]
     NoSpace {
-        /// The free bytes.
+        /// The free disk space, in bytes.
         free: u64,
     },
     /// A local failure on this host.
@@ -150,7 +152,8 @@ pub(crate) enum ImageErrorKind {
 }
 
 impl ImageErrorKind {
-    /// Converts a fetch error for an image at `at`, which is a registry, directory or file.
+    /// Converts a fetch error into an image error. `at` is the registry, directory or file that the
+    /// image comes from.
     pub(crate) fn from_fetch_error(error: &FetchError, at: &str) -> Self {
         let at = at.to_owned();
         match error {
@@ -189,7 +192,7 @@ impl ImageErrorKind {
         }
     }
 
-    /// Returns a function that wraps the I/O error of this local operation.
+    /// Returns a function that wraps an I/O error from the local operation that `what` describes.
     pub(crate) fn host(what: &str) -> impl FnOnce(std::io::Error) -> Self {
         move |error| Self::Host(format!("the agent cannot {what}: {error}"))
     }

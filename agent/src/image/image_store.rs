@@ -32,8 +32,8 @@ pub(crate) struct ImageNameRecord {
     pub(crate) version: Option<Digest>,
 }
 
-/// Returns a record's key. It includes the credentials, so an image pulled with credentials is only
-/// found by tasks that have them.
+/// Returns the key of an `ImageNameRecord`. The key depends on the credentials, so an image pulled
+/// with credentials is only found by tasks that have the same credentials.
 pub(crate) fn key(name: &str, credentials: Option<&str>) -> String {
     let whole = format!("{}\n{name}", credentials.unwrap_or_default());
     Digest::compute(whole.as_bytes()).hex().to_owned()
@@ -42,9 +42,9 @@ pub(crate) fn key(name: &str, credentials: Option<&str>) -> String {
 /// An image on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ImageUsage {
-    /// The digest of its configuration.
+    /// The image ID: the digest of the image's configuration.
     pub(crate) id: Digest,
-    /// When a task last acquired or released it, in Unix milliseconds.
+    /// When a task last acquired or released the image, in Unix milliseconds.
     pub(crate) used_ms: u64,
 }
 

@@ -62,8 +62,8 @@ pub(crate) fn normalize_path(path: &Path) -> Result<PathBuf, &'static str> {
     Ok(found)
 }
 
-/// Whether an image may set this extended attribute. Others control overlayfs and would let an
-/// image read files outside itself.
+/// Whether an image may set this extended attribute. The rejected attributes include those that
+/// control overlayfs, which would let an image read files outside itself.
 pub(crate) fn is_allowed_xattr(attribute: &str) -> bool {
     attribute == "security.capability" || attribute.starts_with("user.")
 }

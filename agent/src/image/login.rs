@@ -60,10 +60,10 @@ impl DockerAuthEntry {
 }
 
 impl DockerConfig {
-    /// Parses the value of a Secret.
+    /// Parses the Docker configuration stored in a Secret.
     ///
     /// # Errors
-    /// It is malformed. The message does not quote any of its content.
+    /// The configuration is malformed. The error message does not quote any of its content.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         let text: DockerConfigFile = serde_json::from_slice(bytes).map_err(|_may_quote_secret| {
             "a Secret in imagePullSecrets is not a Docker configuration; create it with: kubectl \
@@ -104,7 +104,7 @@ pub(crate) fn credentials<'a>(
 ) -> Option<&'a str> {
     let all = configs.iter().flat_map(|config| &config.0);
     let fitting = all.filter(|(registry, _)| matches_registry(registry, image));
-    // On a tie, the first one listed wins.
+    // If two registry keys have the same length, the first one listed wins.
     let best = fitting.reduce(|best, next| {
         if next.0.len() > best.0.len() {
             next
@@ -221,7 +221,8 @@ fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, ENCODED).to_string()
 }
 
-/// Extracts the token from a token response. Registries use either field name.
+/// Extracts the token from a token response. Registries name the field either `token` or
+/// `access_token`.
 pub(crate) fn parse_token(response: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     struct RegistryTokenResponse {

@@ -32,12 +32,12 @@ const TAG_ANNOTATION: &str = "org.opencontainers.image.ref.name";
 /// An OCI content descriptor: a reference to a blob or manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct OciDescriptor {
-    /// The digest of its bytes.
+    /// The digest of the referenced content.
     pub(crate) digest: Digest,
-    /// Its size in bytes.
+    /// The size of the referenced content, in bytes.
     #[serde(default)]
     pub(crate) size: u64,
-    /// The platform that it is for.
+    /// The platform that the referenced image is built for.
     #[serde(default)]
     platform: Option<Platform>,
     #[serde(default)]
@@ -66,9 +66,9 @@ pub(crate) struct Platform {
 /// The manifest of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ImageManifest {
-    /// Its configuration, whose digest is the image's id.
+    /// The image's configuration. Its digest is the image ID.
     pub(crate) config: OciDescriptor,
-    /// Its layers, the lowest first.
+    /// The image's layers, the lowest first.
     pub(crate) layers: Vec<OciDescriptor>,
 }
 
@@ -99,7 +99,7 @@ impl ImageDocument {
     /// Parses an index or manifest.
     ///
     /// # Errors
-    /// It does not describe a runnable image.
+    /// The document does not describe a runnable image.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ImageErrorKind> {
         let fields: ImageDocumentFields = serde_json::from_slice(bytes).map_err(|error| {
             ImageErrorKind::Malformed(format!("its manifest cannot be read: {error}"))
@@ -147,8 +147,8 @@ impl Platform {
         }
     }
 
-    /// Ranks an image's platform for this host; lower is better. Returns `None` if it cannot run
-    /// here.
+    /// Ranks an image's platform for this host; lower is better. Returns `None` if the image cannot
+    /// run on this host.
     fn rank(&self, offered: &Self) -> Option<usize> {
         if offered.os != self.os || offered.architecture != self.architecture {
             return None;
@@ -174,8 +174,8 @@ impl Platform {
     }
 }
 
-/// Picks the image for this host from an index. A sole entry without a platform is accepted, and
-/// checked later against its configuration.
+/// Picks the image for this host from an index. If the index has only one entry and that entry
+/// names no platform, it is accepted. Its platform is checked later, from the image configuration.
 ///
 /// # Errors
 /// No image matches.
@@ -214,7 +214,7 @@ pub(crate) fn select_for_platform<'a>(
     })
 }
 
-/// Returns the images of a layout that have this tag, or all of them if no tag is given.
+/// Returns the images of an OCI layout that have this tag, or all images if no tag is given.
 pub(crate) fn filter_by_tag(images: Vec<OciDescriptor>, tag: Option<&str>) -> Vec<OciDescriptor> {
     let Some(tag) = tag else {
         return images;
@@ -329,18 +329,19 @@ impl From<OciProcessConfig> for ImageConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct DockerArchiveEntry {
-    /// Path of its configuration file.
+    /// Path of the image's configuration file.
     pub(crate) config: String,
-    /// Its names.
+    /// The image's names.
     #[serde(default)]
     repo_tags: Option<Vec<String>>,
-    /// Paths of its layers, the lowest first.
+    /// Paths of the image's layers, the lowest first.
     #[serde(default)]
     pub(crate) layers: Option<Vec<String>>,
 }
 
 impl DockerArchiveEntry {
-    /// Whether it has this name. The default tag and registry may be omitted.
+    /// Whether the image has this name. The default tag and the default registry may be omitted
+    /// from the name.
     pub(crate) fn is_named(&self, name: &str) -> bool {
         let wanted = ImageName::parse(name).ok();
         let mut tags = self.repo_tags.iter().flatten();

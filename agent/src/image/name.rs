@@ -20,7 +20,7 @@ pub(crate) enum ImageName {
 pub(crate) struct RegistryReference {
     /// The registry as users write it, with an optional port: `docker.io`.
     pub(crate) host: String,
-    /// `library/busybox`.
+    /// The repository, such as `library/busybox`.
     pub(crate) repository: String,
     /// The tag. It is ignored if there is a digest.
     pub(crate) tag: String,
@@ -35,7 +35,7 @@ pub(crate) struct LocalImage {
     pub(crate) format: LocalImageFormat,
     /// The directory or file.
     pub(crate) path: PathBuf,
-    /// Selects one image if there are several.
+    /// The tag that selects one image, if the directory or file contains several.
     pub(crate) tag: Option<String>,
 }
 
@@ -66,18 +66,19 @@ const LATEST: &str = "latest";
 /// When the agent contacts the registry for an image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum PullPolicy {
-    /// For every run. Only changed layers are downloaded.
+    /// Contact the registry for every run. Only changed layers are downloaded.
     Always,
-    /// Only if the image is not on this host.
+    /// Contact the registry only if the image is not on this host.
     #[default]
     IfNotPresent,
-    /// Never. The run fails if the image is missing.
+    /// Never contact the registry. The run fails if the image is missing.
     Never,
 }
 
 impl PullPolicy {
-    /// Returns the task's policy, or Kubernetes' default: `Always` for the mutable tag `latest`.
-    /// Local images also default to `Always`, since checking them is cheap.
+    /// Returns the task's pull policy. If the task sets none, Kubernetes' default applies: `Always`
+    /// for the mutable tag `latest`, otherwise `IfNotPresent`. Local images also default to
+    /// `Always`, since checking them is cheap.
     pub(crate) fn for_image(policy: Option<&str>, image: &str) -> Self {
         match policy {
             Some("Always") => Self::Always,
@@ -205,8 +206,8 @@ impl RegistryReference {
     }
 }
 
-/// Docker's rule for the first component: `busybox/x` is on Docker Hub, while `busybox.org/x` names
-/// a registry.
+/// Whether the first component of an image name is a registry host, by Docker's rule: `busybox/x`
+/// is on Docker Hub, while `busybox.org/x` names a registry.
 fn is_host(text: &str) -> bool {
     text == "localhost" || text.contains(['.', ':']) || text.bytes().any(|b| b.is_ascii_uppercase())
 }
@@ -233,7 +234,8 @@ fn validate_host(host: &str) -> Result<(), String> {
     }
 }
 
-/// `[a-z0-9]+` with `.`, `_`, `__` or dashes between, as in `distribution/reference`.
+/// Whether `part` consists of `[a-z0-9]+` groups separated by `.`, `_`, `__` or dashes, as in
+/// `distribution/reference`.
 fn is_path_component(part: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let fits = |between: &str| {

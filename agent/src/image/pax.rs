@@ -26,7 +26,8 @@ pub(crate) struct PaxRecords {
 /// A sparse file in GNU tar's format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SparseFile {
-    /// The real name. The header has a different one, for readers without sparse file support.
+    /// The file's real name. The tar header holds a different name, for readers without sparse file
+    /// support.
     pub(crate) name: Option<Vec<u8>>,
     /// The real size, including holes.
     pub(crate) size: u64,

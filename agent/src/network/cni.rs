@@ -158,7 +158,7 @@ pub(crate) fn dns(result: &Value) -> Dns {
 /// Extracts a failed plugin's error message from its stdout. Falls back to stderr, then the exit
 /// status.
 pub(crate) fn error_message(output: &[u8], stderr: &[u8], status: &str) -> String {
-    /// Length limit, since the output is arbitrary.
+    /// Maximum length of the message, since a plugin can print anything.
     const MESSAGE_CHARS_MAX: usize = 1_000;
     let response: Value = serde_json::from_slice(output).unwrap_or_default();
     let parts = [&response["msg"], &response["details"]];

@@ -1,7 +1,8 @@
 //! Finds and deletes conntrack entries of UDP flows (`linux/netfilter/nfnetlink_conntrack.h`).
 //!
-//! NAT is decided on a flow's first packet. A client that has been sending to a port since before a
-//! run published it would never reach the run, so such entries must be deleted.
+//! The kernel decides NAT on a flow's first packet. If a client started sending to a port before a
+//! run published it, the client's packets would never reach the run. The conntrack entries of such
+//! flows must therefore be deleted.
 
 use std::net::Ipv4Addr;
 
@@ -33,8 +34,8 @@ pub(crate) fn dump_request(port: u16) -> Vec<u8> {
     message(GET, DUMP, &NFGENMSG, &attributes)
 }
 
-/// Builds the request that deletes a dumped entry. Returns `None` unless it is a UDP flow to this
-/// port at an address for which `is_local` holds.
+/// Builds the request that deletes a conntrack entry from a dump. Returns `None` unless the entry
+/// is a UDP flow to `port` whose destination address satisfies `is_local`.
 pub(crate) fn delete_request(
     entry: &[u8],
     port: u16,

@@ -13,9 +13,9 @@ pub(crate) fn hosts(hostname: &str, address: Option<IpAddr>) -> String {
     )
 }
 
-/// Generates a run's `/etc/resolv.conf` from the host's. A run cannot reach name servers on the
-/// host's loopback, so `upstream`, the file with systemd-resolved's upstream servers, is the
-/// fallback.
+/// Generates a run's `/etc/resolv.conf` from the host's file. A run cannot reach name servers on
+/// the host's loopback. If the host's file lists no other server, `upstream` is used instead: the
+/// file that lists systemd-resolved's upstream servers.
 pub(crate) fn resolv_conf(host: &str, upstream: Option<&str>) -> String {
     let has_server = |text: &&str| {
         text.lines()

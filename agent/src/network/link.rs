@@ -55,8 +55,8 @@ pub(crate) fn create_bridge(name: &str, owner: Mac) -> Vec<u8> {
     message(NEW_LINK, flags, &ifinfomsg(0, 0, true), &attributes)
 }
 
-/// Creates a veth pair from a bridge into the network namespace that is open as file descriptor
-/// `namespace`.
+/// Creates a veth pair with one end on a bridge and the other in a network namespace. `namespace`
+/// is an open file descriptor of that namespace.
 pub(crate) fn create_veth_pair(
     name: &str,
     bridge: InterfaceIndex,

@@ -21,8 +21,8 @@ const NESTED: u16 = 0x8000;
 
 const HEADER_BYTES: usize = 16;
 
-/// Encodes an attribute. The value must be under 64 KiB. A longer one gets a wrong length, which
-/// the kernel rejects.
+/// Encodes an attribute. The value must be under 64 KiB. A longer value is encoded with a wrong
+/// length, and the kernel rejects it.
 pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let length = u16::try_from(value.len() + 4).unwrap_or(u16::MAX);
     let mut bytes = Vec::with_capacity(padded(value.len() + 4));
@@ -84,7 +84,7 @@ pub(crate) enum NetlinkResponse {
     Payload(Vec<u8>),
 }
 
-/// Splits received bytes into messages. Stops at a truncated one.
+/// Splits received bytes into messages. Parsing stops at the first truncated message.
 pub(crate) fn parse_responses(mut bytes: &[u8]) -> Vec<NetlinkResponse> {
     const ERROR: u16 = 2;
     const DONE: u16 = 3;

@@ -171,7 +171,8 @@ pub(crate) fn delete_table(bridge: &str) -> Vec<u8> {
     messages.concat()
 }
 
-/// Wraps messages in an atomic batch. It appends a no-op whose acknowledgement signals completion.
+/// Wraps messages in an atomic batch. A no-op message is appended, and its acknowledgement signals
+/// that the batch is complete.
 fn batch(bridge: &str, messages: &[Vec<u8>]) -> Vec<u8> {
     let last = nft_message(NEW_TABLE, CREATE | ACKNOWLEDGE, &[string(1, bridge)]);
     [
@@ -384,8 +385,9 @@ mod tests {
         ]
     }
 
-    /// A kernel accepted the table with this digest, and `nft` printed it as shown above. After
-    /// changing the table, run `agent/tests/agent/network.rs` before you update the digest.
+    /// A kernel accepted the table that has this digest, and `nft` printed that table as shown in
+    /// the module comment. After changing the table, run `agent/tests/agent/network.rs` before you
+    /// update the digest.
     #[test]
     fn the_table_matches_the_golden_digest() {
         let block = "10.209.0.0/21".parse().unwrap();

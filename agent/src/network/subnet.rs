@@ -1,4 +1,5 @@
-//! IP address management: subnets, each agent's block, and the leases within it.
+//! IP address management: subnets, the address block of each agent, and the IP leases within a
+//! block.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,16 +16,19 @@ pub struct Subnet {
     prefix: u8,
 }
 
-/// The size of each agent's block, enough for 2,045 runs. The default subnet has 32 blocks.
+/// The prefix length of each agent's address block. A block has enough addresses for 2,045 runs,
+/// and the default subnet has 32 blocks.
 const BLOCK_PREFIX: u8 = 21;
 
-/// Maximum number of blocks to try. No host has that many agents.
+/// Maximum number of address blocks that an agent tries when it looks for a free block. No host has
+/// that many agents.
 const BLOCKS_MAX: u32 = 256;
 
-/// The smallest subnet holds the bridge and one run.
+/// The longest prefix allowed. A subnet of this size has addresses for the bridge and one run.
 const PREFIX_MAX: u8 = 30;
 
-/// A range that Docker, Podman, Kubernetes and their common network plugins do not use.
+/// The default subnet is a range that Docker, Podman, Kubernetes and their common network plugins
+/// do not use.
 impl Default for Subnet {
     fn default() -> Self {
         Self {
@@ -126,7 +130,7 @@ impl Subnet {
         (self.bits() ^ address.to_bits()) & mask == 0
     }
 
-    /// The blocks that agents may take, with the names of their bridges.
+    /// Returns the address blocks that agents may claim, each with the name of its bridge.
     pub(crate) fn blocks(self) -> impl Iterator<Item = (String, Self)> {
         let prefix = self.prefix.max(BLOCK_PREFIX);
         let count = 1_u32
@@ -142,8 +146,8 @@ impl Subnet {
     }
 }
 
-/// The address allocator of a block. It allocates round-robin, so that a released address is not
-/// reused at once.
+/// The IP address allocator of one address block. It allocates round-robin, so that a released
+/// address is not reused at once.
 #[derive(Debug)]
 pub(crate) struct IpLeases {
     subnet: Subnet,

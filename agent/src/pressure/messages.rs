@@ -16,7 +16,8 @@ pub(super) fn frozen(resource: PressureResource, usage: UsageAndRequest) -> Stri
     format!("paused, because the host is short of {what}. {account}. It resumes automatically")
 }
 
-/// Returns the `status.message` of an evicted run. It starts like the kubelet's.
+/// Returns the `status.message` of an evicted run. The message starts with the same words as the
+/// kubelet's eviction message.
 pub(super) fn evicted(resource: PressureResource, usage: UsageAndRequest) -> String {
     let what = match resource {
         PressureResource::Memory => "memory",

@@ -14,9 +14,9 @@ const REASON_INTERVAL_MS: u64 = 60_000;
 pub(crate) struct ContainerProber {
     probes: Vec<ProbeTracker>,
     results: ProbeResults,
-    /// Why it is not ready, and when that reason was recorded.
+    /// Why the container is not ready, and when that reason was recorded.
     reason: Option<(String, u64)>,
-    /// Whether it is being stopped for a failed probe. No more probes run.
+    /// Whether the container is being stopped because a probe failed. If so, no more probes run.
     has_failed: bool,
 }
 
@@ -24,9 +24,9 @@ pub(crate) struct ContainerProber {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ProbeResults {
-    /// Whether its startup probe has succeeded, or it has none.
+    /// Whether the container's startup probe has succeeded. True if it has no startup probe.
     pub(crate) is_started: bool,
-    /// Whether its readiness probe passes, or it has none.
+    /// Whether the container's readiness probe passes. True if it has no readiness probe.
     pub(crate) is_ready: bool,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct ProbeResults {
 #[derive(Clone, Debug)]
 struct ProbeTracker {
     probe: ProbeSpec,
-    /// When it is due.
+    /// The time of the probe's next attempt.
     next_ms: u64,
     /// Whether an attempt is in flight.
     is_in_flight: bool,
@@ -47,7 +47,8 @@ struct ProbeTracker {
 pub(crate) struct ProbeFailure {
     /// Which probe failed, and its last error.
     pub(crate) reason: String,
-    /// The grace period. `None` means the task's own.
+    /// The grace period for stopping the container. `None` means that the task's grace period
+    /// applies.
     pub(crate) grace_ms: Option<u64>,
 }
 
@@ -65,7 +66,7 @@ impl ContainerProber {
     }
 
     /// Resumes probing after an agent restart, with no failures counted for the downtime. `spread`
-    /// is any number that differs between runs, so that they are not all probed at once.
+    /// is any number that differs between runs, so that the runs are not all probed at once.
     pub(crate) fn resumed(
         probes: Vec<ProbeSpec>,
         results: ProbeResults,
@@ -112,12 +113,13 @@ impl ContainerProber {
         has_probe.then_some(is_started && is_ready && !self.has_failed)
     }
 
-    /// Returns why it is not ready, from the last recorded failure.
+    /// Returns the reason why the container is not ready, taken from the last recorded probe
+    /// failure.
     pub(crate) fn reason(&self) -> Option<&str> {
         self.reason.as_ref().map(|(reason, _since)| reason.as_str())
     }
 
-    /// Returns when the next probe is due, in milliseconds.
+    /// Returns the time of the next probe, in milliseconds.
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         let waiting = self
             .probes
@@ -126,8 +128,8 @@ impl ContainerProber {
         waiting.map(|tracker| tracker.next_ms).min()
     }
 
-    /// Returns the probes that are due, with their indexes. Each is in flight until
-    /// [`Self::on_result`].
+    /// Returns the probes that are due, with their indexes. Each returned probe counts as in flight
+    /// until [`Self::on_result`] is called for it.
     pub(crate) fn take_due(&mut self, now_ms: u64) -> Vec<(usize, ProbeSpec)> {
         let open: Vec<bool> = self
             .probes

@@ -17,9 +17,10 @@ use crate::task::container_spec::{
 /// What the agent knows about one container.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ContainerObservation {
-    /// The supervisor's record. It is the default value before the first start.
+    /// The supervisor's record of the container's process. It has its default value until the
+    /// container first starts.
     pub(crate) record: ProcessRecord,
-    /// Its probe results, or `None` while it is not running.
+    /// The container's probe results, or `None` while the container is not running.
     pub(crate) results: Option<ProbeResults>,
 }
 
@@ -122,7 +123,7 @@ fn running(record: &ProcessRecord) -> ContainerState {
     }
 }
 
-/// Returns the last termination, if any. A failed start counts as one.
+/// Returns the container's last termination state, if any. A failed start counts as a termination.
 fn last_termination(record: &ProcessRecord) -> Option<ContainerState> {
     /// Exit code of a container that could not be started.
     const NOT_STARTED: i32 = 128;
@@ -139,7 +140,7 @@ fn last_termination(record: &ProcessRecord) -> Option<ContainerState> {
         _ => "Error",
     };
     let started_us = record.started_us.filter(|started_us| {
-        // The recorded start may belong to the next restart.
+        // The recorded start time may belong to a restart that happened after this termination.
         at_us.is_some_and(|at_us| *started_us <= at_us)
     });
     Some(terminated(ContainerStateTerminated {
@@ -179,7 +180,7 @@ fn has_succeeded(state: &ContainerState) -> bool {
     end.is_some_and(|end| end.exit_code == 0)
 }
 
-/// Truncates to whole seconds, as Kubernetes does.
+/// Converts Unix microseconds to a `Time`, truncated to whole seconds as in Kubernetes.
 fn time(at_us: i64) -> Option<Time> {
     let at = Timestamp::from_second(at_us.div_euclid(1_000_000));
     at.ok().map(Time)

@@ -8,7 +8,7 @@ pub(crate) const PATH: &str = "/grpc.health.v1.Health/Check";
 /// Length of the gRPC message prefix.
 const PREFIX_BYTES: usize = 5;
 
-/// `HealthCheckRequest { service: 1 }`.
+/// Encodes a `HealthCheckRequest`, in which `service` is protobuf field 1.
 pub(crate) fn request(service: &str) -> Vec<u8> {
     let mut message = Vec::new();
     if !service.is_empty() {
@@ -23,10 +23,10 @@ pub(crate) fn request(service: &str) -> Vec<u8> {
     framed
 }
 
-/// Interprets the response. `status` is the `grpc-status` header or trailer.
+/// Interprets the health check response. `status` is the `grpc-status` header or trailer.
 ///
 /// # Errors
-/// A message, unless the service is SERVING.
+/// Returns a message unless the service's status is SERVING.
 pub(crate) fn check_response(status: Option<&str>, body: &[u8]) -> Result<(), String> {
     match status {
         Some("0") => {}
@@ -43,8 +43,8 @@ pub(crate) fn check_response(status: Option<&str>, body: &[u8]) -> Result<(), St
     }
 }
 
-/// Decodes `HealthCheckResponse { status: 1 }`. A zero status is omitted, and other fields may
-/// follow.
+/// Decodes the status from a `HealthCheckResponse`, where it is protobuf field 1. Protobuf omits a
+/// zero status, and other fields may follow the status.
 fn serving_status(message: &[u8]) -> Option<u8> {
     match message {
         [0x08, status, ..] => Some(*status),

@@ -1,5 +1,5 @@
-//! Probe state of one run: takes supervisor records and probe results, returns the probes that are
-//! due, failures, and each container's status.
+//! Probe state of one run. It takes the supervisor's records and probe results. It returns the
+//! probes that are due, probe failures, and each container's status.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,8 @@ pub(crate) struct RunProber {
     prepared: PreparedResources,
     /// The state saved by the previous agent process.
     saved_state: SavedProbeState,
-    /// A per-run value that staggers resumed probes.
+    /// A number that differs between runs. It staggers the probes that resume after an agent
+    /// restart.
     spread: u64,
     containers: BTreeMap<String, ProbedContainer>,
     /// The run's deadline, from `maxRunTime`.
@@ -52,15 +53,15 @@ pub(crate) struct RunProber {
 #[derive(Clone, Debug, Default)]
 struct ProbedContainer {
     record: ProcessRecord,
-    /// Its prober, or `None` while it is not running.
+    /// The container's prober, or `None` while the container is not running.
     prober: Option<ContainerProber>,
-    /// Whether it is being stopped for a failed probe.
+    /// Whether the container is being stopped because a probe failed.
     has_failed: bool,
 }
 
 impl ProbedContainer {
-    /// Returns its probe results. A container that is being stopped for a failed probe is not
-    /// ready.
+    /// Returns the container's probe results. A container that is being stopped because a probe
+    /// failed counts as not ready.
     fn results(&self) -> Option<ProbeResults> {
         let known = self.prober.as_ref()?.results();
         let is_ready = known.is_ready && !self.has_failed;
@@ -92,7 +93,8 @@ struct SavedContainerProbes {
 pub(crate) struct DueProbe {
     /// The container's name.
     pub(crate) name: String,
-    /// Its PID and start time, so that a result from before a restart can be ignored.
+    /// The PID and start time of the container's process. They are used to ignore a probe result
+    /// from before a restart.
     pub(crate) running: (i32, u64),
     index: usize,
     pub(crate) probe: ProbeSpec,
@@ -107,7 +109,8 @@ pub(crate) enum ProbeVerdict {
     RestartContainer {
         /// The PID and process start time.
         running: (i32, u64),
-        /// The grace period. `None` means the task's own.
+        /// The grace period for stopping the container. `None` means that the task's grace period
+        /// applies.
         grace_ms: Option<u64>,
     },
 }
@@ -158,7 +161,8 @@ impl RunProber {
             .any(|probed_container| probed_container.record != ProcessRecord::default())
     }
 
-    /// Records that the run is being stopped. From now on no probe stops anything.
+    /// Records that the run is being stopped. From now on, a failed probe stops neither the run nor
+    /// a container.
     pub(crate) const fn on_stopping(&mut self) {
         self.is_stopping = true;
     }
@@ -195,7 +199,8 @@ impl RunProber {
         probed_container.record = record;
     }
 
-    /// Returns when the next probe or the deadline is due, in milliseconds.
+    /// Returns the time of the next probe or of the run's deadline, whichever is earlier, in
+    /// milliseconds.
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         if self.is_stopping {
             return None;
@@ -234,7 +239,7 @@ impl RunProber {
         due_probes
     }
 
-    /// Returns a failure, once, if the run has exceeded its deadline.
+    /// Returns a failure if the run has exceeded its deadline. The failure is returned only once.
     pub(crate) fn check_deadline(&mut self, now: ProbeTime) -> Option<RunFailure> {
         self.deadline_ms
             .filter(|at_ms| *at_ms <= now.ms && !self.is_stopping)?;
@@ -343,8 +348,8 @@ impl RunProber {
         let is_ready = reason.is_none();
         let before = self.readiness.as_ref();
         let before = before.filter(|before| before.is_ready == is_ready);
-        // It has been unready since it started. Use that time, so that every agent process reports
-        // the same one.
+        // On the first report, an unready run counts as unready since it started. Using the start
+        // time means that the agent reports the same time after a restart.
         let starts = self
             .containers
             .values()
@@ -359,7 +364,7 @@ impl RunProber {
         })
     }
 
-    /// Returns why this container is not ready, if it is not.
+    /// Returns the reason why this container is not ready, or `None` if it is ready.
     fn not_ready_reason(&self, name: &str) -> Option<String> {
         let prober = self
             .containers

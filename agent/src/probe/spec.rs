@@ -6,11 +6,12 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 /// The kind of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProbeKind {
-    /// Whether the container has finished starting. The other probes wait for it.
+    /// Checks whether the container has finished starting. The other probes wait until this probe
+    /// succeeds.
     Startup,
-    /// Whether it is ready to serve requests.
+    /// Checks whether the container is ready to serve requests.
     Readiness,
-    /// Whether it is still healthy.
+    /// Checks whether the container is still healthy.
     Liveness,
 }
 
@@ -50,8 +51,8 @@ pub(crate) struct ProbeSpec {
     pub(crate) action: ProbeAction,
     /// Timeout of one attempt.
     pub(crate) timeout_ms: u64,
-    /// The grace period if the container is stopped because of this probe. `None` means the task's
-    /// own.
+    /// The grace period if the container is stopped because of this probe. `None` means that the
+    /// task's grace period applies.
     pub(crate) grace_ms: Option<u64>,
     /// Delay from the container's start to the first attempt.
     pub(super) delay_ms: u64,
@@ -63,8 +64,8 @@ pub(crate) struct ProbeSpec {
     pub(super) failure_threshold: u32,
 }
 
-/// Returns a container's probes. `allocated` holds the task's ports as allocated. `is_on_host`
-/// means that the task uses the host network and so listens on `hostPort`.
+/// Returns a container's probes. `allocated` holds the ports that were allocated to the task.
+/// `is_on_host` means that the task uses the host network and so listens on `hostPort`.
 pub(crate) fn probe_specs(
     container: &Container,
     allocated: &[ContainerPort],

@@ -4,8 +4,10 @@
 //! [`super::RunSpec::plan`] builds the list for a plain command, and [`super::isolate`] for
 //! everything else. Both check each step against the host's features, so a run that cannot be
 //! isolated fails before anything starts. The supervisor's second stage applies the steps in order
-//! (`edge/process/steps.rs`). To add a step, add a variant here, a line in the plan, its check, and
-//! its implementation in that file.
+//! (`edge/process/steps.rs`).
+//!
+//! To add a step, add a variant here, add it to the plan, check it against the host's features, and
+//! implement it in `edge/process/steps.rs`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -29,7 +31,7 @@ pub enum IsolationStep {
     Session,
     /// Joins a cgroup that the agent has created.
     Cgroup {
-        /// Its directory.
+        /// The cgroup's directory.
         path: PathBuf,
     },
     /// Sets a soft rlimit, which the command may raise up to the hard limit.
@@ -44,8 +46,9 @@ pub enum IsolationStep {
         /// The mask.
         mask: u32,
     },
-    /// Passes on no file descriptors except stdin, stdout and stderr. Until exec, other processes
-    /// in the same namespaces cannot inspect the process or reach the host's binary through it.
+    /// Lets the command inherit no file descriptors except stdin, stdout and stderr. Until exec,
+    /// the step also stops other processes in the same namespaces from inspecting this process or
+    /// using it to reach the host's binary.
     Descriptors,
     /// Unshares these namespaces.
     Namespaces {
@@ -69,11 +72,11 @@ pub enum IsolationStep {
     Users,
     /// Changes user, or drops capabilities.
     Identity(ProcessIdentity),
-    /// Becomes the unprivileged user of the task's namespace, with no supplementary groups or
-    /// capabilities. Unlike [`IsolationStep::Identity`] it reads no file, since the task's volumes
-    /// may cover `/etc` by now.
+    /// Switches to the unprivileged user of the task's Kubernetes namespace, with no supplementary
+    /// groups or capabilities. Unlike [`IsolationStep::Identity`], this step reads no file, since
+    /// the task's volumes may already be mounted over `/etc`.
     NamespaceUser {
-        /// Its uid and gid.
+        /// The user's uid, which is also its gid.
         id: u32,
     },
     /// Sets `no_new_privs`, so that exec can never grant privileges.
@@ -134,8 +137,8 @@ pub struct HostFeatures {
     pub open_files_max: Option<u64>,
     /// The agent is root, so it can run commands as other users.
     pub users: bool,
-    /// The agent may mount, and the kernel can set mount attributes before attaching (Linux 5.12 or
-    /// newer).
+    /// The agent is allowed to mount, and the kernel can set a mount's attributes before the mount
+    /// is attached (Linux 5.12 or newer).
     pub mounts: bool,
     /// overlayfs is available for image layers.
     pub overlay: bool,
@@ -143,13 +146,14 @@ pub struct HostFeatures {
     pub seccomp: bool,
     /// User namespaces and idmapped layers are available (Linux 5.19 or newer).
     pub user_namespaces: bool,
-    /// The uids of the per-namespace users are mapped in the agent's own user namespace.
+    /// The uids that are assigned to Kubernetes namespaces are mapped in the agent's own Linux user
+    /// namespace.
     pub namespace_user_ids: bool,
 }
 
 impl HostFeatures {
-    /// Returns the abilities that the agent reports to the servers, so that it only gets tasks that
-    /// it can run.
+    /// Returns the abilities that the agent reports to the servers, so that the agent is only
+    /// assigned tasks that it can run.
     #[must_use]
     pub fn abilities(&self) -> Vec<&'static str> {
         let images = self.users && self.mounts && self.overlay;
@@ -165,8 +169,8 @@ impl HostFeatures {
         able.map(|(_, ability)| ability.name()).collect()
     }
 
-    /// Whether commands can run as their namespace's user. This needs mounts, which hide the
-    /// agent's files from them.
+    /// Whether commands can run as the unprivileged user of their Kubernetes namespace. This needs
+    /// mount support, because mounts hide the agent's files from those commands.
     #[must_use]
     pub(crate) const fn has_namespace_users(&self) -> bool {
         self.users && self.mounts && self.namespace_user_ids
@@ -260,8 +264,9 @@ impl IsolationStep {
         }
     }
 
-    /// Whether the step affects only the process itself. The other steps set up its environment,
-    /// and also apply to every process that joins it.
+    /// Whether the step affects only the process itself. The other steps set up the process's
+    /// environment, such as its cgroups and namespaces, and so also apply to every process that
+    /// joins that environment.
     #[must_use]
     pub(crate) const fn is_per_process(&self) -> bool {
         match self {

@@ -1,10 +1,10 @@
 //! The container settings of a task that is more than a plain command, the resources prepared for
-//! it, and the plan of each process.
+//! the task, and the plan for starting each process.
 //!
 //! `RunContainers` is built from the task (`container_spec/from_task.rs`) and is part of the
 //! checkpoint. The agent prepares images, volumes, environment and network (`edge/prepare.rs`) and
-//! records them as `PreparedResources`. From both, `isolate::plans` builds a list of
-//! `ProcessPlan`s, which the supervisor executes.
+//! records them as `PreparedResources`. From these two types, `isolate::plans` builds a list of
+//! `ProcessPlan`s for the supervisor to execute.
 
 mod from_task;
 
@@ -30,23 +30,23 @@ pub struct RunContainers {
     /// The task's volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Volume>,
-    /// Its ports, as allocated when the task was bound.
+    /// The task's ports, as allocated when the task was bound to its agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<ContainerPort>,
     /// The network that the containers share.
     #[serde(default)]
     pub network: NetworkMode,
-    /// Their hostname. By default there is none on the host network.
+    /// The hostname that the containers share. On the host network, no hostname is set by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
     /// The task-level security context, which containers may override.
     #[serde(default)]
     pub security: Security,
-    /// Whether the containers run in their own, shared user namespace.
+    /// Whether the containers share a user namespace that is separate from the host's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub own_users: bool,
-    /// The group that owns volume files if there is no `fsGroup`: that of the namespace's user,
-    /// which must be able to read them.
+    /// The group that owns volume files if the task sets no `fsGroup`. It is the group of the
+    /// Kubernetes namespace's unprivileged user, so that this user can read the files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_group: Option<u32>,
     /// The names of the image pull Secrets.
@@ -58,8 +58,9 @@ pub struct RunContainers {
 }
 
 impl RunContainers {
-    /// Returns the `localhostProfile` names, for [`PreparedResources::profiles`]. They are paths in
-    /// the agent's seccomp directory. Names that would escape it are skipped.
+    /// Returns the `localhostProfile` names, for [`PreparedResources::profiles`]. Each name is a
+    /// path within the agent's seccomp directory. Names that would escape that directory are
+    /// skipped.
     #[must_use]
     pub(crate) fn seccomp_profiles(&self) -> BTreeSet<&str> {
         let own = self.containers.iter().filter_map(|container| {
@@ -75,7 +76,7 @@ impl RunContainers {
         names.filter(stays).collect()
     }
 
-    /// Whether its containers need only the standard devices.
+    /// Whether the run's containers need only the standard devices.
     #[must_use]
     pub(crate) fn needs_only_standard_devices(&self) -> bool {
         let task_privileged = self.security.privileged;
@@ -91,9 +92,10 @@ impl RunContainers {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RunContainer {
-    /// Its role in the task.
+    /// The container's role in the task.
     pub role: ContainerRole,
-    /// Its spec. For a task with `command`, it is built from the task's own fields.
+    /// The container's spec. For a task with `command`, the spec is built from the task's own
+    /// fields.
     #[serde(rename = "container")]
     pub spec: Container,
     /// The task's `user`: a name or uid, with an optional group.
@@ -151,7 +153,8 @@ pub struct PreparedResources {
     /// Device files that the run may use, such as those of its GPUs.
     #[serde(default)]
     pub devices: Vec<PathBuf>,
-    /// Host files that those devices need, such as driver libraries. They are mounted into images.
+    /// Host files, such as driver libraries, that are needed to use `devices`. They are mounted
+    /// into containers that have an image.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<RootfsMount>,
     /// The run's directory for the writable layers of its containers. It is removed with the run.
@@ -166,13 +169,13 @@ pub struct PreparedResources {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UnpackedImage {
-    /// The name as the task gives it.
+    /// The image name, as written in the task.
     pub name: String,
-    /// Digest of its configuration, `sha256:...`.
+    /// The digest of the image's configuration, `sha256:...`.
     pub id: String,
     /// The layer directories, the topmost first.
     pub layers: Vec<PathBuf>,
-    /// Its configuration.
+    /// The image's configuration.
     pub config: ImageConfig,
 }
 
@@ -219,31 +222,31 @@ pub struct RunNetwork {
 pub struct ProcessPlan {
     /// The container's name.
     pub name: String,
-    /// Its role in the run.
+    /// The container's role in the run.
     pub role: ContainerRole,
     /// Program and arguments.
     pub command: Vec<String>,
-    /// Its whole environment.
+    /// The process's complete environment.
     pub env: BTreeMap<String, String>,
-    /// The working directory, inside its root file system.
+    /// The working directory, as a path inside the container's root file system.
     pub working_dir: PathBuf,
     /// The isolation steps to apply before exec, in order.
     pub steps: Vec<IsolationStep>,
-    /// Whether it gets its own PID namespace, under a small init that reaps children and forwards
-    /// signals.
+    /// Whether the process gets its own PID namespace. If so, it runs under a small init process
+    /// that reaps children and forwards signals.
     pub own_pids: bool,
     /// The stop signal: 15 unless the image or the task sets another.
     pub stop_signal: i32,
-    /// Its restart policy within the run.
+    /// The process's restart policy within the run.
     #[serde(rename = "again")]
     pub restart: ProcessRestartPolicy,
-    /// Its lifecycle hooks.
+    /// The container's lifecycle hooks.
     #[serde(default)]
     pub hooks: LifecycleHooks,
 }
 
 impl ProcessPlan {
-    /// True if the process runs as the user of its namespace.
+    /// Whether the process runs as the unprivileged user of its Kubernetes namespace.
     #[must_use]
     pub(crate) fn runs_as_namespace_user(&self) -> bool {
         self.steps
@@ -256,7 +259,7 @@ impl ProcessPlan {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum ProcessRestartPolicy {
-    /// Never. Its exit counts towards the run's result.
+    /// Never restart the process. Its exit status counts towards the run's result.
     #[default]
     Never,
     /// After a failure.
@@ -269,9 +272,9 @@ pub enum ProcessRestartPolicy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LifecycleHooks {
-    /// `postStart`. If it fails, the process is stopped.
+    /// The `postStart` hook. If the hook fails, the process is stopped.
     pub started: Option<Vec<String>>,
-    /// `preStop`. It counts against the grace period.
+    /// The `preStop` hook. The time that it takes counts against the grace period.
     pub stopping: Option<Vec<String>>,
 }
 

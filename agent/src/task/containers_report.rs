@@ -12,9 +12,9 @@ use serde_json::{Map, Value, json};
 /// The container-level status of a run that is more than a plain command.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ContainersReport {
-    /// Whether all its readiness probes pass. `None` if it has none.
+    /// Whether all readiness probes of the run pass. `None` if the run has no readiness probes.
     pub ready: Option<Readiness>,
-    /// Its IP address, if it has its own network.
+    /// The run's IP address, if the run has its own network.
     pub address: Option<IpAddr>,
     /// The status of each container.
     pub containers: Vec<ContainerStatus>,
@@ -23,17 +23,17 @@ pub struct ContainersReport {
 /// Whether a run is ready to serve requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
-    /// Whether it is ready.
+    /// Whether the run is ready.
     pub is_ready: bool,
-    /// Why it is not ready.
+    /// Why the run is not ready.
     pub reason: Option<String>,
     /// When readiness last changed, in Unix microseconds.
     pub since_us: i64,
 }
 
 impl ContainersReport {
-    /// Returns the corresponding fields of `status`. `finished_us` is when the run ended, if it
-    /// has.
+    /// Returns this report as fields of the task's `status`. `finished_us` is the time at which the
+    /// run ended, if it has ended.
     pub(super) fn fields(&self, finished_us: Option<i64>) -> Map<String, Value> {
         let ready = self.ready.as_ref();
         let ready = ready.map(|ready| ready.is_ready && finished_us.is_none());

@@ -1,4 +1,4 @@
-//! How a run can end, and the terminal task state that follows.
+//! The ways in which a run can end, and the terminal task state that results from each.
 
 use manifests::lifecycle::{self, TaskState};
 use serde::{Deserialize, Serialize};
@@ -11,21 +11,21 @@ use super::stop::StopReason;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RunExit {
-    /// What ended it.
+    /// What ended the run.
     pub cause: ExitCause,
     /// Set if the command was stopped by something other than this agent, as part of a host-wide
     /// shutdown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<StopReason>,
-    /// Whether the OOM killer killed one of its processes because the host ran out of memory,
-    /// although the run was within its limit.
+    /// Whether the OOM killer killed one of the run's processes because the host ran out of memory,
+    /// although the run was within its own memory limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "machineOutOfMemory")]
     pub host_out_of_memory: bool,
-    /// When the command started, if it did, in Unix microseconds.
+    /// The time at which the command started, in Unix microseconds. `None` if it never started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_us: Option<i64>,
-    /// When it ended, in Unix microseconds.
+    /// The time at which the run ended, in Unix microseconds.
     pub finished_us: i64,
 }
 
@@ -41,14 +41,15 @@ pub enum ExitCause {
     Exited {
         /// The exit code.
         code: i32,
-        /// Whether one of its processes was OOM-killed at the run's memory limit.
+        /// Whether one of the run's processes was OOM-killed because the run reached its memory
+        /// limit.
         out_of_memory: bool,
     },
     /// The command was killed by a signal.
     Signaled {
         /// The signal number.
         signal: i32,
-        /// Whether it was an OOM kill at the run's memory limit.
+        /// Whether the command was OOM-killed because the run reached its memory limit.
         out_of_memory: bool,
     },
     /// The command could not be started.
@@ -60,7 +61,7 @@ pub enum ExitCause {
     },
     /// The run was stopped before the command started.
     KilledBeforeStart {
-        /// Why it was stopped.
+        /// Why the run was stopped.
         #[serde(default)]
         stop: StopReason,
     },
@@ -82,7 +83,7 @@ pub enum ExitCause {
     },
     /// A file that the command needs could not be fetched.
     NotFetched {
-        /// The file, the cause and the remedy.
+        /// A message that names the file, the cause and the remedy.
         message: String,
     },
     /// Another prerequisite, such as an image, could not be provided.
@@ -90,7 +91,7 @@ pub enum ExitCause {
     NotProvisioned {
         /// The kind of failure.
         obstacle: StartBlocker,
-        /// The resource, the cause and the remedy.
+        /// A message that names the prerequisite, the cause and the remedy.
         message: String,
     },
     /// The agent's disk has no space for the run.
@@ -120,7 +121,8 @@ pub(crate) struct TerminalStatus {
 const SIGNAL_BASE: i32 = 128;
 
 impl RunExit {
-    /// Creates an exit with this cause and no external interference.
+    /// Creates an exit with this cause, for a run that was affected by neither a host shutdown nor
+    /// a host-wide OOM kill.
     #[must_use]
     pub const fn new(cause: ExitCause, started_us: Option<i64>, now_us: i64) -> Self {
         Self {
@@ -144,11 +146,11 @@ impl RunExit {
         matches!(self.cause, ExitCause::Exited { code: 0, .. })
     }
 
-    /// Returns the terminal status. `killed` is the reason if this agent stopped the run.
+    /// Returns the terminal status. If this agent stopped the run, `killed` holds the reason.
     ///
-    /// A command that exits with 0 has finished even if a user requested the stop
-    /// ([`lifecycle::state_after_exit`]). If it only exited because its agent stopped, its work is
-    /// incomplete whatever its exit code.
+    /// A command that exits with 0 counts as finished even if a user requested the stop
+    /// ([`lifecycle::state_after_exit`]). A command that only exited because its agent stopped
+    /// counts as incomplete, whatever its exit code.
     #[must_use]
     pub(crate) fn terminal_status(&self, killed: Option<StopReason>) -> TerminalStatus {
         let status = self.cause.terminal_status(self.host_out_of_memory);
@@ -195,8 +197,8 @@ impl RunExit {
         }
     }
 
-    /// Whether the command never started for a reason unrelated to the task or a user's request, so
-    /// that another agent or a later attempt may start it.
+    /// Whether the command failed to start for a reason on the agent's side: a full disk or an
+    /// agent shutdown. Another agent or a later attempt may then be able to start it.
     pub(super) const fn is_refusal(&self) -> bool {
         matches!(
             self.cause,

@@ -38,7 +38,7 @@ struct PlanContext<'a> {
     pod: &'a RunContainers,
     prepared: &'a PreparedResources,
     container: &'a RunContainer,
-    /// `None` if it uses the host's file system.
+    /// The container's image, or `None` if the container uses the host's file system.
     image: Option<&'a UnpackedImage>,
 }
 
@@ -91,7 +91,8 @@ fn plain_command_plan(spec: &RunSpec, features: &HostFeatures) -> Result<Process
 }
 
 impl PlanContext<'_> {
-    /// Set if this process runs as the user of its namespace.
+    /// Returns the unprivileged user of the task's Kubernetes namespace, if this process runs as
+    /// that user.
     fn namespace_user(&self) -> Option<&NamespaceUser> {
         self.spec
             .namespace_user
@@ -119,7 +120,8 @@ impl PlanContext<'_> {
         })
     }
 
-    /// The order matters: after dropping privileges, a process cannot apply steps that need them.
+    /// Returns the container's isolation steps. Their order matters: after dropping privileges, a
+    /// process cannot apply steps that need those privileges.
     fn steps(
         &self,
         privileges: &ContainerPrivileges,
@@ -140,7 +142,8 @@ impl PlanContext<'_> {
             steps.push(IsolationStep::Hostname { name });
         }
         if self.image.is_some() {
-            // Each container has its own cgroups, and sees them as the root.
+            // Each container has its own cgroups, and sees them as the root of the cgroup
+            // hierarchy.
             let of = vec![UnsharedNamespace::Cgroup];
             steps.push(IsolationStep::Namespaces { of });
         }

@@ -23,9 +23,9 @@ pub struct CgroupLimits {
 }
 
 impl CgroupLimits {
-    /// Memory is limited to the request unless the task sets a limit. CPU is limited only if the
-    /// task sets a limit, so that tasks can use idle cores (the Mesos default). `pids_max` applies
-    /// if the task sets no PID limit.
+    /// Derives a run's cgroup limits from its task. Memory is limited to the request unless the
+    /// task sets a limit. CPU is limited only if the task sets a limit, so that tasks can use idle
+    /// cores (the Mesos default). `pids_max` applies if the task sets no PID limit.
     #[must_use]
     pub fn new(request: &Resources, limits: &Resources, pids_max: u64) -> Self {
         let millicores = |from: &Resources| u64::try_from(from.get(CPUS).get()).unwrap_or(0);
@@ -67,7 +67,7 @@ impl CgroupController {
     /// All controllers.
     pub const ALL: [Self; 4] = [Self::Cpu, Self::Memory, Self::Devices, Self::Pids];
 
-    /// The kernel's name.
+    /// Returns the kernel's name for this controller.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -86,7 +86,8 @@ pub struct CgroupSetting {
     pub file: &'static str,
     /// What to write.
     pub value: String,
-    /// False if some kernels lack the file and the limit still holds without it.
+    /// Whether the write must succeed. It is false for a file that some kernels lack, if the limit
+    /// still holds without that file.
     pub required: bool,
 }
 
@@ -96,10 +97,11 @@ const PID_MAX_LIMIT: u64 = 1 << 22;
 /// The CFS period for a hard CPU limit: the default of both the kernel and Mesos.
 const PERIOD_US: u64 = 100_000;
 
-/// The kernel rejects a smaller quota.
+/// The smallest CFS quota that the kernel accepts.
 const QUOTA_MIN_US: u64 = 1_000;
 
-/// Returns the files to write for one controller. It is empty if the run has no such limit.
+/// Returns the cgroup files to write for one controller. The list is empty if the run has no limit
+/// for that controller.
 #[must_use]
 pub fn settings(
     controller: CgroupController,
@@ -149,7 +151,8 @@ const STANDARD_DEVICE_RULES: [&str; 11] = [
     "c 136:* rwm",
 ];
 
-/// The kernel accepts one device rule per write.
+/// Returns the settings that restrict device access. Each rule is a separate setting, because the
+/// kernel accepts one device rule per write.
 fn devices(limits: &CgroupLimits) -> Vec<CgroupSetting> {
     if !limits.few_devices {
         return vec![];
@@ -160,7 +163,7 @@ fn devices(limits: &CgroupLimits) -> Vec<CgroupSetting> {
     settings
 }
 
-/// 1,024 shares per core, and at least the kernel's minimum of 2.
+/// Returns the run's CPU shares: 1,024 per core, and at least the kernel's minimum of 2.
 fn shares(limits: &CgroupLimits) -> u64 {
     (limits.cpu_request.saturating_mul(1_024) / 1_000).clamp(2, 262_144)
 }
@@ -191,7 +194,8 @@ fn cpu_v2(limits: &CgroupLimits) -> Vec<CgroupSetting> {
     files
 }
 
-/// cgroup v1 limits memory plus swap. v2 limits swap separately, and it is set to zero.
+/// Returns the memory settings, which leave no extra allowance for swap. cgroup v1 has a combined
+/// limit for memory and swap. cgroup v2 has a separate swap limit, which is set to zero.
 fn memory(
     limits: &CgroupLimits,
     file: &'static str,
@@ -221,10 +225,10 @@ pub(crate) enum OomScope {
     Host,
 }
 
-/// Classifies an OOM kill from a run's cgroup counters. Returns `None` if there was none.
+/// Classifies an OOM kill from a run's cgroup counters. Returns `None` if there was no OOM kill.
 ///
-/// `events` is the content of `memory.events` (v2) or `memory.oom_control` (v1). v1 has no `oom`
-/// counter, so there `hits` says how often the cgroup reached its limit.
+/// `events` is the content of `memory.events` (v2) or `memory.oom_control` (v1). cgroup v1 has no
+/// `oom` counter, so on v1 `hits` gives the number of times that the cgroup reached its limit.
 #[must_use]
 pub(crate) fn oom_scope(events: &str, hits: u64) -> Option<OomScope> {
     let count = |name: &str| {

@@ -38,8 +38,8 @@ impl MesosEnvironment {
         format!("{:x}", Sha256::digest(inner))
     }
 
-    /// Adds the variables to the environment of a Mesos task's run. A task may override only the
-    /// library path.
+    /// Adds the `MESOS_*` variables to the environment of a Mesos task's run. Of these, a task may
+    /// override only the path of the Mesos library.
     pub(super) fn add_to(
         &self,
         env: &mut BTreeMap<String, String>,

@@ -13,9 +13,9 @@ pub struct ObservedTask {
     pub id: RunId,
     /// The resourceVersion.
     pub version: u64,
-    /// The agent it is bound to.
+    /// The agent that the task is bound to.
     pub agent: Option<String>,
-    /// Its stored state.
+    /// The task's state, as stored by the servers.
     pub state: TaskState,
     /// Whether the stored status says that the current run's command has started.
     pub has_started: bool,
@@ -63,8 +63,8 @@ impl ObservedTask {
             version: task.metadata.resource_version.as_deref()?.parse().ok()?,
             agent: task.spec.agent.clone(),
             state: status.state,
-            // A retry clears `startedAt`. It cannot be compared with `boundAt`, because the two
-            // come from different clocks.
+            // A retry clears `startedAt`, so a value always belongs to the current run. Comparing
+            // it with `boundAt` would not work, because the two times come from different clocks.
             has_started: status.started_at.is_some(),
             stop,
             grace_ms: grace.map_or(default_ms, |grace| grace.ms()),

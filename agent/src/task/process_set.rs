@@ -7,27 +7,28 @@
 use super::container_spec::{ContainerRole, ProcessPlan, ProcessRestartPolicy};
 use super::observed::DEFAULT_GRACE_MS;
 
-/// Backoff before the second restart. The first restart is immediate, and the backoff then doubles,
-/// as in the kubelet.
+/// Backoff before the second restart. The first restart is immediate, and the backoff doubles with
+/// each restart after the second, as in the kubelet.
 const BACKOFF_MS: u64 = 10_000;
 
 /// The maximum backoff.
 const BACKOFF_MAX_MS: u64 = 300_000;
 
-/// Running this long resets the backoff, so that the next restart is immediate.
+/// If a process runs for this long, its backoff is reset and its next restart is immediate.
 const BACKOFF_RESET_MS: u64 = 600_000;
 
-/// Interval between SIGKILLs, since the first may be sent before the process exists.
+/// Interval between repeated SIGKILLs. The signal is repeated because the first one may be sent
+/// before the process exists.
 const KILL_RETRY_MS: u64 = 1_000;
 
 /// An action for the supervisor. The process is given by its index in the list of plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProcessAction {
-    /// Start it.
+    /// Start the process.
     Start(usize),
-    /// Send it its stop signal.
+    /// Send the process its stop signal.
     Terminate(usize),
-    /// Kill it.
+    /// Kill the process.
     Kill(usize),
 }
 
@@ -49,9 +50,9 @@ struct ProcessSlot {
     role: ContainerRole,
     restart: ProcessRestartPolicy,
     state: SlotState,
-    /// Whether it has exec'd its command at least once.
+    /// Whether the process has exec'd its command at least once.
     has_started: bool,
-    /// The backoff before its next restart.
+    /// The backoff before the process's next restart.
     backoff_ms: u64,
 }
 
@@ -62,18 +63,18 @@ enum SlotState {
     /// Running.
     Alive {
         since_ms: u64,
-        /// When to kill it, if it has been sent its stop signal.
+        /// The time at which to kill the process. It is set once the stop signal has been sent.
         kill_ms: Option<u64>,
     },
-    /// Exited, and restarts at this time.
+    /// The process has exited, and restarts at `until_ms`.
     BackingOff { until_ms: u64 },
-    /// It will not be started again.
+    /// The process will not be started again.
     Done,
 }
 
 impl ProcessSet {
-    /// Creates the set for these plans, with nothing started. `grace_ms` is the grace period when
-    /// the run stops on its own.
+    /// Creates the process set for these plans, with no process started. `grace_ms` is the grace
+    /// period that applies when the run stops without an outside request.
     #[must_use]
     pub(crate) fn new(plans: &[ProcessPlan], grace_ms: Option<u64>) -> Self {
         let slot = |plan: &ProcessPlan| ProcessSlot {
@@ -146,12 +147,12 @@ impl ProcessSet {
         }
     }
 
-    /// Stops the run within its own grace period.
+    /// Stops the run, allowing the grace period that was passed to `new`.
     pub(crate) fn stop_gracefully(&mut self, now_ms: u64) {
         self.stop(now_ms.saturating_add(self.grace_ms));
     }
 
-    /// Returns the actions that are due. Each is returned once.
+    /// Returns the actions that are due. Each action is returned only once.
     pub(crate) fn take_actions(&mut self, now_ms: u64) -> Vec<ProcessAction> {
         if self.stop_deadline_ms.is_none() && self.should_stop() {
             self.stop_gracefully(now_ms);
@@ -171,7 +172,7 @@ impl ProcessSet {
         actions
     }
 
-    /// Returns when the next timed action may be due.
+    /// Returns the earliest time at which a timed action may be due.
     #[must_use]
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         let times = self.slots.iter().filter_map(|slot| match slot.state {
@@ -188,8 +189,8 @@ impl ProcessSet {
         self.stop_deadline_ms.is_some() && !self.slots.iter().any(ProcessSlot::is_alive)
     }
 
-    /// Returns the process whose exit status is the run's: the first that failed, or else the last
-    /// to exit. Returns `None` if none started.
+    /// Returns the process that determines the run's exit status: the first process that failed, or
+    /// else the last one to exit. Returns `None` if no process started.
     #[must_use]
     pub(crate) fn deciding_process(&self) -> Option<usize> {
         self.first_failed.or(self.last_exited)
@@ -261,7 +262,7 @@ impl ProcessSlot {
         }
     }
 
-    /// Whether the following processes may start.
+    /// Whether the processes that come after this one in start order may start.
     const fn unblocks_next(&self) -> bool {
         let is_done = matches!(self.state, SlotState::Done);
         match self.role {

@@ -24,17 +24,17 @@ pub(crate) fn candidates(program: &str, path: &str) -> Vec<String> {
 /// A file that failed to exec, with the facts needed to explain why.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExecFailure {
-    /// Its path.
+    /// The file's path.
     pub file: String,
     /// The OS error.
     pub error: String,
     /// Whether exec failed with ENOENT although the file exists.
     pub is_interpreter_missing: bool,
-    /// Whether it is a directory.
+    /// Whether the file is a directory.
     pub is_directory: bool,
-    /// Whether its mode has an execute bit.
+    /// Whether the file's mode has an execute bit.
     pub is_executable: bool,
-    /// Its first bytes, if it is readable.
+    /// The first bytes of the file, if it is readable.
     pub head: Vec<u8>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn is_plain_text(head: &[u8]) -> bool {
     matches!(detect_format(head), ExecutableFormat::Text)
 }
 
-/// Returns the error message for a script with CRLF line endings, if it is one.
+/// Returns an error message if the file is a script with CRLF line endings.
 #[must_use]
 pub(crate) fn crlf_script_error(program: &str, file: &str, head: &[u8]) -> Option<String> {
     let ExecutableFormat::Script(line) = detect_format(head) else {
@@ -73,8 +73,9 @@ pub(crate) fn crlf_script_error(program: &str, file: &str, head: &[u8]) -> Optio
     ))
 }
 
-/// Returns the exit code and message for a program that could not be started. `failure` is the
-/// first candidate that exists. `path` and `sandbox` say where it was searched for.
+/// Returns the exit code and message for a program that could not be started. `failure` describes
+/// the first candidate path that exists. `path` and `sandbox` are the locations where the program
+/// was searched for.
 #[must_use]
 pub(crate) fn explain(
     program: &str,

@@ -7,13 +7,14 @@ use super::stop::{Kill, KillStage, StopReason};
 /// What a run's files show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunDiskState {
-    /// Whether a supervisor claimed the run, or the agent did to prevent a start.
+    /// Whether the run has been claimed: either by a supervisor, or by the agent to prevent the run
+    /// from starting.
     pub claimed: bool,
     /// Set if the command was started.
     pub started: Option<Started>,
     /// Set if the run has ended.
     pub end: Option<RunExit>,
-    /// The time since it ended, in milliseconds.
+    /// The time since the run ended, in milliseconds.
     pub ended_for_ms: u64,
     /// The kill that was in progress.
     pub kill: Option<Kill>,
@@ -34,9 +35,9 @@ pub enum DowntimeCause {
     Rebooted,
 }
 
-/// Returns the recovered state and the actions to take at once. A claimed run that has not ended
-/// must have a live supervisor: for a dead one, the I/O layer first writes the exit from
-/// [`lost_exit`].
+/// Returns the run's recovered state and the actions to take at once. A claimed run that has not
+/// ended must have a live supervisor. If the supervisor is dead, the I/O layer first writes the
+/// exit record that [`lost_exit`] builds.
 #[must_use]
 pub fn recover(disk_state: RunDiskState, now_ms: u64) -> (RunState, Vec<RunAction>) {
     let RunDiskState {
@@ -79,7 +80,7 @@ pub fn recover(disk_state: RunDiskState, now_ms: u64) -> (RunState, Vec<RunActio
     }
 }
 
-/// Builds the exit of a run whose supervisor died without writing one.
+/// Builds the exit record of a run whose supervisor died without writing one.
 #[must_use]
 pub fn lost_exit(downtime: DowntimeCause, started: Option<Started>, now_us: i64) -> RunExit {
     let (cause, stopped) = match downtime {
@@ -97,8 +98,8 @@ pub fn lost_exit(downtime: DowntimeCause, started: Option<Started>, now_us: i64)
 /// The signals that a host or service shutdown sends.
 const SHUTDOWN_SIGNALS: [i32; 2] = [9, 15];
 
-/// Reinterprets an exit that was written while the agent was down. A run killed by a shutdown
-/// counts as stopped, not failed.
+/// Reinterprets an exit record that was written while the agent was down. A run killed by a
+/// shutdown counts as stopped, not failed.
 #[must_use]
 pub(crate) fn reinterpret_exit(end: RunExit, downtime: DowntimeCause) -> RunExit {
     let is_stopped = end.stopped.is_some()

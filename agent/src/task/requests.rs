@@ -25,7 +25,8 @@ pub struct RunRequests {
 }
 
 impl RunRequests {
-    /// `request` holds the task's exact resources.
+    /// Builds the requests of a run. `request` holds the exact amounts of the resources that the
+    /// task requests.
     pub(super) fn new(task: &Task, request: &Resources) -> Self {
         let mesos = task.spec.mesos.as_ref();
         Self {

@@ -28,61 +28,63 @@ pub struct Started {
 pub enum RunState {
     /// Waiting for a launch slot. A kill takes effect at once.
     Waiting {
-        /// Whether its checkpoint is already on disk.
+        /// Whether the run's checkpoint is already on disk.
         checkpointed: bool,
     },
-    /// Its checkpoint is being written.
+    /// The run's checkpoint is being written.
     Accepted {
-        /// Set if a kill arrived meanwhile, in which case it will not start.
+        /// Set if a kill arrived while the checkpoint was being written. The run will then not
+        /// start.
         kill: Option<StopReason>,
     },
-    /// Found on disk after an agent restart, and not started. Waits for the servers to confirm that
-    /// it is still bound here.
+    /// The run was found on disk after an agent restart, and has not started. It waits for the
+    /// servers to confirm that its task is still bound to this agent.
     Held,
-    /// Checkpointed. Its files, images, volumes and network are being prepared, which may take
-    /// hours and blocks no other run.
+    /// The run is checkpointed, and its files, images, volumes and network are being prepared.
+    /// Preparation may take hours, and does not block other runs.
     Fetching {
-        /// Since when, in milliseconds.
+        /// The time at which fetching started, in milliseconds.
         since_ms: u64,
     },
-    /// Checkpointed. Its supervisor is being started.
+    /// The run is checkpointed, and its supervisor is being started.
     Launching {
-        /// Since when, in milliseconds.
+        /// The time at which the launch started, in milliseconds.
         since_ms: u64,
-        /// A kill that arrived meanwhile.
+        /// A kill that arrived during the launch.
         kill: Option<Kill>,
     },
-    /// It will not be started, and that is being written to disk.
+    /// The run will not be started, and this decision is being written to disk.
     Aborting {
-        /// The stop reason, in case a supervisor has started it anyway.
+        /// The stop reason. It is used if a supervisor has started the command anyway.
         stop: StopReason,
     },
     /// The command is running.
     Running {
-        /// Its process.
+        /// The command's process.
         started: Started,
     },
     /// The command has been sent its stop signal.
     Killing {
-        /// Its process.
+        /// The command's process.
         started: Started,
-        /// The reason, and the deadline for SIGKILL.
+        /// The stop reason, and the deadline for SIGKILL.
         kill: Kill,
         /// The progress of the kill.
         stage: KillStage,
     },
-    /// Ended, and the servers may not know yet.
+    /// The run has ended, but the servers may not have stored its terminal status yet.
     Ended {
-        /// How it ended.
+        /// How the run ended.
         end: RunExit,
-        /// Why it was stopped, if it was.
+        /// The stop reason, if the run was stopped.
         killed: Option<StopReason>,
     },
-    /// Ended, and the servers know or no longer need to.
+    /// The run has ended, and the servers have stored its terminal status or no longer need it.
     Reported {
-        /// How it ended. `None` if only the marker file is left.
+        /// How the run ended. `None` if the only file left is the marker that says the run was
+        /// reported.
         end: Option<RunExit>,
-        /// Why it was stopped, if it was.
+        /// The stop reason, if the run was stopped.
         killed: Option<StopReason>,
     },
 }
@@ -97,17 +99,17 @@ pub enum RunEvent {
         /// Whether files must be fetched before the command starts.
         needs_fetch: bool,
     },
-    /// The servers still want a held run here.
+    /// The servers have confirmed that a run in the `Held` state should still run on this agent.
     Confirmed {
-        /// Whether files must be fetched before the command starts. The previous agent's progress
-        /// is unknown, so they are fetched again.
+        /// Whether files must be fetched before the command starts. It is unknown how far the
+        /// previous agent process got, so all files are fetched again.
         needs_fetch: bool,
     },
-    /// All its files have been fetched.
+    /// All of the run's files have been fetched.
     Fetched,
     /// The supervisor has started the command.
     Started(Started),
-    /// The run has ended, and its exit is on disk.
+    /// The run has ended, and its exit record is on disk.
     Ended(RunExit),
     /// A stop was requested.
     Kill {
@@ -120,18 +122,18 @@ pub enum RunEvent {
     TooLate,
     /// The time set by [`RunAction::WakeAt`] has been reached.
     Tick,
-    /// The servers have stored its terminal state, or do not need it.
+    /// The servers have stored the run's terminal state, or do not need it.
     Acknowledged,
-    /// The servers have lost its terminal state in a restore from a snapshot.
+    /// The servers were restored from a snapshot and have lost the run's terminal state.
     Reopened,
 }
 
-/// An action that a transition requires. The I/O layer has one function for each.
+/// An action that a state transition requires. The I/O layer has one function for each action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RunAction {
     /// Write the checkpoint. Reply with `Checkpointed`, or with `Ended` on failure.
     Checkpoint,
-    /// Fetch its files. Reply with `Fetched`, or with `Ended` on failure.
+    /// Fetch the run's files. Reply with `Fetched`, or with `Ended` on failure.
     Fetch,
     /// Start the supervisor. Reply with `Started` and later `Ended`.
     Spawn,
@@ -141,7 +143,7 @@ pub enum RunAction {
     /// Record the kill on disk, then send every process its stop signal. Reply with `TooLate` if
     /// the command has already exited.
     Terminate(Kill),
-    /// Kill every process of the run, or its supervisor if there is none.
+    /// Kill every process of the run. If the run has no processes, kill its supervisor.
     Destroy,
     /// Send Tick at this time, in milliseconds.
     WakeAt(u64),
@@ -273,13 +275,13 @@ impl RunState {
             Self::Launching {
                 kill: Some(kill), ..
             } => terminate(started, kill),
-            // Aborting, Accepted → Killing: a supervisor from an earlier agent process started it
-            // first.
+            // Aborting, Accepted → Killing: a supervisor from an earlier agent process has already
+            // started the command.
             Self::Aborting { stop } | Self::Accepted { kill: Some(stop) } => {
                 let deadline_ms = now_ms;
                 terminate(started, Kill { deadline_ms, stop })
             }
-            // → Running: the process exists.
+            // → Running: the command's process exists, whatever the previous state was.
             Self::Waiting { .. }
             | Self::Accepted { kill: None }
             | Self::Held
@@ -296,7 +298,8 @@ impl RunState {
         let killed = match &self {
             Self::Accepted { kill } => *kill,
             Self::Launching { kill, .. } => kill.map(|kill| kill.stop),
-            // It succeeded before the signal, so it does not count as stopped.
+            // The command succeeded before it could be signalled, so the run does not count as
+            // stopped.
             Self::Killing {
                 stage: KillStage::TooLate,
                 ..
@@ -316,14 +319,14 @@ impl RunState {
 
     fn on_kill(self, requested: Kill) -> (Self, Vec<RunAction>) {
         match self {
-            // Accepted: it is killed as soon as its checkpoint is written.
+            // Accepted: the run is killed as soon as its checkpoint is written.
             Self::Accepted { kill } => {
                 let stop = kill.map_or(requested.stop, |earlier| earlier.min(requested.stop));
                 (Self::Accepted { kill: Some(stop) }, vec![])
             }
             // Waiting, Held, Fetching → Aborting
             Self::Waiting { .. } | Self::Held | Self::Fetching { .. } => abort(requested.stop),
-            // Launching: it is killed as soon as it has a process, or when the launch hangs.
+            // Launching: the run is killed as soon as it has a process, or when the launch hangs.
             Self::Launching { since_ms, kill } => {
                 let kill = kill.map_or(requested, |earlier| earlier.merge(requested));
                 let hung_at_ms = kill.deadline_ms.max(since_ms + LAUNCH_TIMEOUT_MS);
@@ -403,7 +406,7 @@ impl RunState {
                 };
                 (run, actions)
             }
-            // Launching, and hung: kill its supervisor.
+            // Launching: the launch has hung, so kill the run's supervisor.
             Self::Launching {
                 since_ms,
                 kill: Some(kill),

@@ -1,4 +1,4 @@
-//! `RunEntry`: one run, its stored status, and when a status report is due.
+//! `RunEntry`: one run, its task's stored status, and the timing of its status reports.
 
 use manifests::kinds::TaskStatus;
 use manifests::lifecycle::TaskState;
@@ -45,7 +45,8 @@ pub enum ReportResponse {
         /// The new resourceVersion.
         version: u64,
     },
-    /// Conflict: the object has changed. The agent re-evaluates on the next version that it sees.
+    /// Conflict: the Task object has changed. The agent reconsiders the report when it sees the
+    /// next version of the object.
     Stale,
     /// The object no longer exists.
     Gone,
@@ -60,7 +61,7 @@ pub enum ReportResponse {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum ReportDue {
     Nothing,
-    /// At this time, in milliseconds.
+    /// A report is due at this time, in milliseconds.
     Later(u64),
     Now(Box<StatusReport>),
 }
@@ -70,7 +71,7 @@ pub(super) enum ReportDue {
 struct StoredStatus {
     version: u64,
     status: TaskStatus,
-    /// Why the run must be stopped, if it must.
+    /// The stop reason, if the run must be stopped.
     stop: Option<StopReason>,
 }
 
@@ -82,29 +83,31 @@ pub(super) struct RunEntry {
     pub(super) notes: RunNotes,
     /// Whether the servers no longer need this run.
     pub(super) is_abandoned: bool,
-    /// When its files may be garbage-collected, in milliseconds.
+    /// The time from which the run's files may be deleted by garbage collection, in milliseconds.
     pub(super) gc_at_ms: Option<u64>,
-    /// Until when the files of the ended run are kept even under disk pressure, in milliseconds.
+    /// After the run has ended, its files are kept until this time even under disk pressure. In
+    /// milliseconds.
     pub(super) keep_until_ms: u64,
     /// The grace period, from the latest version of the task.
     pub(super) grace_ms: u64,
-    /// Whether it is queued to be checked for a status report.
+    /// Whether the run is queued to be checked for a status report.
     pub(super) is_dirty: bool,
-    /// Whether it was reported to a different cluster, and the current one has not listed its task
-    /// yet.
+    /// Whether the run was reported to a previous cluster, and the agent's current cluster has not
+    /// listed the run's task yet.
     pub(super) is_foreign: bool,
     stored: Option<StoredStatus>,
-    /// The last report from this agent process that the servers stored.
+    /// The last status that this agent process reported and the servers stored.
     reported: Option<ObservedStatus>,
-    /// When a pending change other than the state will be reported, in milliseconds.
+    /// The time at which to report a pending change to status fields other than the state, in
+    /// milliseconds.
     detail_due_ms: Option<u64>,
     backoff: Option<ReportBackoff>,
     /// Consecutive failed reports.
     failures: u32,
 }
 
-/// Backoff after a failed report: the same state is not retried against the same version before
-/// `until_ms`.
+/// Backoff after a failed report. Before `until_ms`, the agent does not report the same `state`
+/// again for the same resourceVersion.
 #[derive(Clone, Copy, Debug)]
 struct ReportBackoff {
     version: u64,
@@ -112,8 +115,8 @@ struct ReportBackoff {
     until_ms: u64,
 }
 
-/// Debounce for changes other than the state. A task whose progress changes constantly costs one
-/// write per second.
+/// Debounce interval for changes to status fields other than the state. It limits a task whose
+/// progress changes constantly to one write per second.
 const DETAIL_DEBOUNCE_MS: u64 = 1_000;
 
 /// Backoff after the first failed report. It doubles with each further failure.
@@ -142,7 +145,8 @@ impl RunEntry {
         }
     }
 
-    /// Records a version of the task. Returns false if it is not newer than the last.
+    /// Records a version of the task. Returns false if it is not newer than the last recorded
+    /// version.
     pub(super) fn observe(&mut self, observed: &ObservedTask) -> bool {
         if self
             .stored
@@ -165,15 +169,15 @@ impl RunEntry {
         true
     }
 
-    /// Forgets the stored status after a move to another cluster, whose resourceVersions may be
-    /// lower.
+    /// Forgets the stored status after the agent has moved to another cluster, because that
+    /// cluster's resourceVersions may be lower.
     pub(super) fn reset_for_new_cluster(&mut self) {
         self.is_foreign = true;
         (self.stored, self.reported) = (None, None);
         (self.backoff, self.failures) = (None, 0);
     }
 
-    /// Records that the servers stored a report as this version.
+    /// Records that the servers stored a report, which gave the task this resourceVersion.
     pub(super) fn on_stored(&mut self, version: u64, observed: ObservedStatus) {
         (self.backoff, self.failures) = (None, 0);
         // The watch may already have shown a later version.
@@ -219,7 +223,8 @@ impl RunEntry {
         };
         let state = observed.state();
         if state == stored.status.state {
-            // The agent only reasserts the state, since other fields may have other writers.
+            // If another writer changes the stored status, the agent restores only the state, since
+            // other fields may legitimately have other writers.
             let is_reported = match &self.reported {
                 Some(reported) => *reported == observed,
                 None => observed.is_reflected_in(&stored.status, agent),

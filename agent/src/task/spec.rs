@@ -1,4 +1,5 @@
-//! `RunSpec`: everything a supervisor needs to know, and the checkpoint of a run.
+//! `RunSpec`: everything that a supervisor needs to know about a run. It also serves as the run's
+//! checkpoint.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,10 +22,10 @@ pub struct RunSpec {
     pub namespace: String,
     /// Name of the task.
     pub name: String,
-    /// The reservation whose resources it uses, if any.
+    /// The reservation whose resources the run uses, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<String>,
-    /// The pool that is charged, if it is not the framework's first pool.
+    /// The pool that the run's resources are charged to, unless that is the framework's first pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
     /// Program and arguments.
@@ -38,14 +39,16 @@ pub struct RunSpec {
     pub limits: CgroupLimits,
     /// The arguments that make the supervisor's binary run as the supervisor.
     pub supervisor: Vec<String>,
-    /// The run's cgroup directories, created by the agent. They are used to find its processes.
+    /// The run's cgroup directories, created by the agent. They are used to find the run's
+    /// processes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cgroups: Vec<PathBuf>,
     /// The command's soft limit on open files. The agent's higher limit is not inherited, because
     /// some programs cannot handle large descriptor numbers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_files: Option<u64>,
-    /// The isolation steps from [`Self::plan`]. Checkpoints of release 59ace76 have none.
+    /// The isolation steps from [`Self::plan`]. The list is empty in checkpoints written by release
+    /// 59ace76.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<IsolationStep>,
     /// Descriptions of the limits that this host does not enforce.
@@ -66,11 +69,12 @@ pub struct RunSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "pod")]
     pub container_spec: Option<RunContainers>,
-    /// Its resource requests. `None` in checkpoints of releases before 224d170.
+    /// The run's resource requests. `None` in checkpoints written by releases before 224d170.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "asked")]
     pub requests: Option<RunRequests>,
-    /// Set if its commands without an image run as the user of its namespace.
+    /// Set if commands that have no image run as the unprivileged user of the task's Kubernetes
+    /// namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace_user: Option<NamespaceUser>,
 }
@@ -79,20 +83,21 @@ pub struct RunSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NamespaceUser {
-    /// Its uid and gid.
+    /// The user's uid, which is also its gid.
     pub id: Option<u32>,
-    /// The directory to hide, except for the sandbox: the data directory, or a parent of it that
-    /// this user cannot access.
+    /// The directory to hide from the command; only the sandbox inside it stays visible. This is
+    /// the agent's data directory, or a parent of it that this user cannot access.
     pub hidden: PathBuf,
     /// The directory with copies of [`Self::ACCOUNT_FILES`] that list this user.
     pub accounts: PathBuf,
 }
 
 impl NamespaceUser {
-    /// Files in `/etc` that name users and groups. Programs such as `whoami` and Hadoop fail without an entry.
+    /// The files in `/etc` that name users and groups. Programs such as `whoami` and Hadoop fail if
+    /// the current user has no entry there.
     pub(crate) const ACCOUNT_FILES: [&str; 2] = ["passwd", "group"];
 
-    /// The user's name, and that of its group.
+    /// Returns the name of this namespace's user. The user's group has the same name.
     #[must_use]
     pub fn name(namespace: &str) -> String {
         format!("stoa-{namespace}")
@@ -105,8 +110,9 @@ impl NamespaceUser {
 pub struct FetchSpec {
     /// The task's `uris`.
     pub uris: Vec<Uri>,
-    /// The limit on their total size, including extracted files: the task's disk limit or else its
-    /// request. Mesos does not enforce disk requests, so only a limit applies to Mesos tasks.
+    /// The limit on the total size of the fetched and extracted files. It is the task's disk limit,
+    /// or its disk request if it sets no limit. Mesos does not enforce disk requests, so a Mesos
+    /// task is only restricted by a disk limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_max: Option<u64>,
     /// Whether archives are extracted at the sandbox root instead of next to the file. True for
@@ -237,7 +243,7 @@ impl RunSpec {
         !self.files.is_empty() || self.container_spec.is_some()
     }
 
-    /// The checkpoint of a run that will not be started.
+    /// Builds the checkpoint of a run that will not be started.
     #[must_use]
     pub fn empty(task: &Task) -> Self {
         Self {

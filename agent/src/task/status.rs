@@ -15,8 +15,9 @@ use super::run::RunState;
 use super::start_blocker::StartBlocker;
 use super::stop::{KillStage, StopReason};
 
-/// How long a launch or fetch may take before Starting is reported. Most runs reach Running sooner,
-/// and saving one write per task doubles the servers' task throughput.
+/// How long a launch or fetch may take before the agent reports the state Starting. Most runs reach
+/// Running sooner and skip that report. Saving this one write per task doubles the servers' task
+/// throughput.
 pub(super) const STARTING_AFTER_MS: u64 = 200;
 
 /// A status detail of a run that does not change its state.
@@ -24,16 +25,16 @@ pub(super) const STARTING_AFTER_MS: u64 = 200;
 pub enum RunNote {
     /// A message about the run's current state. It is cleared when the state changes.
     Message(Option<String>),
-    /// Why the run cannot start yet, with a message. It is cleared by a state change or the next
-    /// message.
+    /// Why the run cannot start yet, with a message. A state change or the next `Message` note
+    /// clears this note.
     Blocked(StartBlocker, String),
     /// A condition, such as health or progress. It lasts until the next condition of the same type.
     Condition(Condition),
-    /// The status of its containers. It lasts until the next such note.
+    /// The status of the run's containers. It lasts until the next `Containers` note.
     Containers(Arc<ContainersReport>),
     /// Why the agent itself is stopping the run. It is never cleared.
     Failure(String),
-    /// Why the agent has frozen the run, or `None` once it is thawed.
+    /// Why the agent has frozen the run, or `None` once the run is thawed.
     Paused(Option<String>),
 }
 
@@ -125,8 +126,8 @@ impl ObservedStatus {
         self.summary.state
     }
 
-    /// Returns the conditions after this report. A merge patch replaces whole lists, so other
-    /// writers' conditions are included.
+    /// Returns the task's conditions as they will be after this report. A merge patch replaces
+    /// whole lists, so the result includes conditions set by other writers.
     pub(super) fn conditions(&self, present: &[Condition]) -> Vec<Condition> {
         let mut conditions = present.to_vec();
         for noted in &self.conditions {
@@ -163,8 +164,8 @@ impl ObservedStatus {
         conditions
     }
 
-    /// Returns the merge patch of `status`. Unset fields are null, which clears values from other
-    /// writers, such as a controller that marked the agent unreachable.
+    /// Returns the merge patch of `status`. Unset fields are null in the patch. This clears values
+    /// left by other writers, such as a controller that marked the agent unreachable.
     pub(super) fn patch(&self, agent: &str, present: &[Condition]) -> Value {
         let micros = |at: Option<i64>| at.and_then(timestamp).map(MicroTime);
         let limits = if self.not_enforced.is_empty() {
@@ -254,12 +255,13 @@ fn final_status(
     notes: &RunNotes,
     stored: StoredTaskState,
 ) -> TerminalStatus {
-    // The stored state shows a stop that the agent may not have recorded, because it died or its
-    // disk was full. If no user requested it, the agent was shutting down.
+    // A stored state of Killing shows that the run was being stopped. The agent may have no record
+    // of the stop, because the agent died or its disk was full. If no user requested the stop, its
+    // cause was an agent shutdown.
     let is_killing = stored.state == TaskState::Killing;
     let is_known = is_killing && !end.is_success();
     let stored_reason = is_known.then(|| stored.stop.unwrap_or(StopReason::AgentStopped));
-    // The servers reject a failure for a task that is Killing.
+    // The servers reject a failure report for a task in the Killing state.
     let local_reason = killed.filter(|stop| !(is_killing && stop.is_failure()));
     let stop_reason = local_reason.or(stored_reason);
     let status = end.terminal_status(stop_reason);
@@ -274,10 +276,11 @@ fn final_status(
     status
 }
 
-/// The reason of a run that the agent has frozen.
+/// The `status.reason` of a run that the agent has frozen.
 const PAUSED: &str = "Paused";
 
-/// The message of a run that has survived SIGKILL for a second, and so is stuck in the kernel.
+/// The `status.message` of a run that has survived SIGKILL for a second, and so is stuck in the
+/// kernel.
 const FORCED_MESSAGE: &str = "outlived its grace period, and SIGKILL has not ended it yet";
 
 fn timestamp(at_us: i64) -> Option<Timestamp> {

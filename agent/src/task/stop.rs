@@ -3,8 +3,8 @@
 use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, SPEC_CHANGED};
 use serde::{Deserialize, Serialize};
 
-/// Why a run is stopped. If several reasons apply, the one listed first is reported: a user's
-/// request is final, while the others allow the task to run again.
+/// Why a run is stopped. If several reasons apply, the earliest variant is reported. A user's
+/// request comes first because it is final, while the other reasons allow the task to run again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum StopReason {
@@ -25,13 +25,14 @@ pub enum StopReason {
     Evicted,
 }
 
-/// The reason of a run whose probe failed. It is the name of Kubernetes' event.
+/// The `status.reason` of a run whose probe failed. Kubernetes uses the same name for its probe
+/// failure event.
 const UNHEALTHY: &str = "Unhealthy";
 
-/// The reason of a run that exceeded its deadline, as for Pods and Jobs.
+/// The `status.reason` of a run that exceeded its deadline. Pods and Jobs use the same value.
 const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 
-/// The reason of an evicted run, as for Pods.
+/// The `status.reason` of an evicted run. Pods use the same value.
 const EVICTED: &str = "Evicted";
 
 impl StopReason {
@@ -100,7 +101,8 @@ pub struct Kill {
 }
 
 impl Kill {
-    /// Merges a second kill into this one. As in Mesos, it can only shorten the grace period.
+    /// Merges a second kill into this one. As in Mesos, the second kill can shorten the grace
+    /// period but never extend it.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         Self {
@@ -115,15 +117,15 @@ impl Kill {
 pub enum KillStage {
     /// The command was sent its stop signal.
     Signaled,
-    /// It exited before it could be signalled, and its exit is being recorded.
+    /// The command exited before it could be signalled, and its exit is being recorded.
     TooLate,
-    /// It was sent SIGKILL.
+    /// The command was sent SIGKILL.
     Forced,
 }
 
 impl KillStage {
-    /// Returns the stage after SIGKILL. Even if the command has exited, processes that it left
-    /// behind may need it.
+    /// Returns the stage after SIGKILL has been sent. SIGKILL is sent even if the command has
+    /// exited, because the command may have left processes behind.
     pub(super) const fn forced(self) -> Self {
         match self {
             Self::Signaled | Self::Forced => Self::Forced,

@@ -1,4 +1,5 @@
-//! `TaskManager`: the state machine for all runs of this agent. Events in, effects out.
+//! `TaskManager`: the state machine for all runs of this agent. It takes events and returns
+//! effects.
 
 mod collect;
 mod intake;
@@ -54,7 +55,8 @@ pub enum Event {
     Note(RunId, RunNote),
     /// A run must be stopped because of a failure, such as a failed probe.
     Failing(RunId, RunFailure),
-    /// A run's checkpoint has been written. Lists the limits that are not enforced.
+    /// A run's checkpoint has been written. The strings describe the limits that this host does not
+    /// enforce.
     Prepared(RunId, Vec<String>),
     /// The servers' responses to the last batch of reports.
     ReportResponses(Vec<(StatusReport, ReportResponse)>),
@@ -62,19 +64,20 @@ pub enum Event {
     Tick,
     /// Stop all runs, because the agent is shutting down without leaving tasks behind.
     KillAll,
-    /// The disk is nearly full: remove the files of unneeded runs now, above all those of deleted
-    /// tasks. Send it repeatedly while the pressure lasts, since more runs end meanwhile.
+    /// The disk is nearly full, so remove the files of unneeded runs now, especially the runs of
+    /// deleted tasks. Send this event repeatedly while the pressure lasts, since more runs end in
+    /// the meantime.
     DiskPressure,
 }
 
 /// Why the agent stops a run on its own initiative.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunFailure {
-    /// The stop reason. It is one of those that count as a failure.
+    /// The stop reason. It is always a reason that counts as a failure.
     pub stop: StopReason,
     /// The text for `status.message`.
     pub message: String,
-    /// The grace period in milliseconds, if it differs from the task's own.
+    /// The grace period in milliseconds, if it differs from the task's grace period.
     pub grace_ms: Option<u64>,
 }
 
@@ -95,7 +98,7 @@ pub(crate) enum Effect {
     /// Record the kill on disk, then send every process its stop signal. Reply with `TooLate` if
     /// the command has already exited.
     Terminate(RunId, Kill),
-    /// Kill every process of the run, or its supervisor if there is none.
+    /// Kill every process of the run. If the run has no processes, kill its supervisor.
     Destroy(RunId),
     /// Record on disk that the servers have the terminal status.
     MarkReported(RunId),
@@ -132,8 +135,8 @@ impl TaskManager {
         }
     }
 
-    /// Adopts a run found on disk. A claimed run that has not ended has a live supervisor, which
-    /// the I/O layer watches from now on.
+    /// Adopts a run found on disk. If the run was claimed by a supervisor and has not ended, that
+    /// supervisor is alive, and the I/O layer watches it from now on.
     pub(crate) fn adopt(
         &mut self,
         id: &RunId,
@@ -185,13 +188,14 @@ impl TaskManager {
         effects
     }
 
-    /// Returns when the next [`Event::Tick`] is due, in milliseconds.
+    /// Returns the time of the next [`Event::Tick`], in milliseconds.
     #[must_use]
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         self.timers.first().map(|(at_ms, _)| *at_ms)
     }
 
-    /// Whether any command is running or about to, or any terminal status is unreported.
+    /// Whether any command is running or about to run, or any terminal status has yet to be
+    /// reported.
     #[must_use]
     pub(crate) fn is_busy(&self) -> bool {
         self.runs.values().any(|entry| match entry.run {
@@ -236,8 +240,8 @@ impl TaskManager {
         entry.run = after;
         if has_changed {
             entry.notes.apply(RunNote::Message(None));
-            // Before the actions, because this cancels the launch timer and they may set one for
-            // the same time.
+            // Call `on_transition` before applying the actions. It cancels the launch timer, and an
+            // action may set a new timer for the same time.
             self.on_transition(id, was_over, now_ms);
         }
         self.push_effects(id, actions, effects);
@@ -248,7 +252,7 @@ impl TaskManager {
         }
     }
 
-    /// Stops a run for a failure, unless it is already stopping or has ended.
+    /// Stops a run because of a failure, unless the run is already stopping or has ended.
     fn fail(&mut self, id: &RunId, failure: RunFailure, now_ms: u64, effects: &mut Vec<Effect>) {
         let Some(entry) = self.runs.get_mut(id) else {
             return;

@@ -43,8 +43,8 @@ pub(crate) fn environment(
     Ok(env)
 }
 
-/// Replaces the address placeholders once the network exists. A run on the host network has the
-/// host's address.
+/// Replaces the address placeholders in the environments, once the run's network exists. A run on
+/// the host network has the host's address.
 pub(crate) fn fill_addresses(
     env: &mut BTreeMap<String, BTreeMap<String, String>>,
     host: Option<IpAddr>,
@@ -61,8 +61,8 @@ pub(crate) fn fill_addresses(
     }
 }
 
-/// Adds every key that is a valid variable, as Kubernetes does. A ConfigMap's `binaryData` is only
-/// available as files.
+/// Adds the keys of a ConfigMap or Secret as environment variables, skipping invalid ones as
+/// Kubernetes does. A ConfigMap's `binaryData` is only available as files.
 fn add_env_from(
     env: &mut BTreeMap<String, String>,
     source: &EnvFromSource,

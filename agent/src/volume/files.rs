@@ -16,16 +16,16 @@ use crate::task::container_spec::RunContainers;
 /// The default file mode.
 const DEFAULT_MODE: i32 = 0o644;
 
-/// One file.
+/// One generated file in a volume.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct VolumeFile {
-    /// Its permissions.
+    /// The file's permission bits.
     pub(crate) mode: u32,
-    /// Its content.
+    /// The file's content.
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Omits the content, which may come from a Secret.
+/// The debug output omits the file's content, because the content may come from a Secret.
 impl std::fmt::Debug for VolumeFile {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:o} {} bytes", self.mode, self.bytes.len())
@@ -43,7 +43,7 @@ pub(crate) fn is_generated(volume: &Volume) -> bool {
         || volume.projected.is_some()
 }
 
-/// True if a Secret is among its sources.
+/// Whether any of the volume's sources is a Secret.
 pub(crate) fn is_secret(volume: &Volume) -> bool {
     let projected = volume.projected.as_ref();
     let mut parts = projected
@@ -74,7 +74,8 @@ pub(crate) fn files(
     Ok(builder.files)
 }
 
-/// Converts the volume's sources to projections, and returns them with its default mode.
+/// Converts the volume's sources to projections, and returns them with the volume's default file
+/// mode.
 fn projections(volume: &Volume) -> (Vec<VolumeProjection>, Option<i32>) {
     if let Some(projected) = &volume.projected {
         let sources = projected.sources.clone().unwrap_or_default();
@@ -147,7 +148,8 @@ impl VolumeFilesBuilder<'_> {
         Ok(())
     }
 
-    /// Adds all keys of an object, or only those in `items`.
+    /// Adds a file for each key of a ConfigMap or Secret. If `items` lists keys, only those are
+    /// added.
     fn add_object(
         &mut self,
         kind: ConfigObjectKind,
@@ -194,7 +196,7 @@ impl VolumeFilesBuilder<'_> {
         self.sources.resource_value(self.container(name)?, resource)
     }
 
-    /// Finds a container by name. The name is optional if there is only one.
+    /// Finds a container by name. The name is optional if the run has only one container.
     fn container(&self, name: Option<&str>) -> Result<&Container, VolumeConfigError> {
         let containers = &self.pod.containers;
         let found = match (name, containers.as_slice()) {

@@ -1,10 +1,12 @@
-//! Finds the mounts under a directory, so that cleanup never deletes files through a mount.
+//! Finds the mounts under a directory, so that cleaning up the directory never deletes files on a
+//! mounted file system.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// Returns the mount points at or below a directory from `/proc/self/mountinfo`, the deepest first.
+/// Returns the mount points at or below `dir`, the deepest first. `table` is the content of
+/// `/proc/self/mountinfo`.
 pub(crate) fn mounts_below(table: &[u8], dir: &Path) -> Vec<PathBuf> {
     let lines = table.split(|&byte| byte == b'\n');
     // The fifth field is the mount point (proc_pid_mountinfo(5)).

@@ -34,9 +34,10 @@ pub(crate) struct ConfigSources {
     pub(crate) labels: BTreeMap<String, String>,
     /// The task's annotations.
     pub(crate) annotations: BTreeMap<String, String>,
-    /// The ConfigMaps and Secrets that exist, keyed as in the servers' response.
+    /// The referenced ConfigMaps and Secrets that exist, under the same keys as in the servers'
+    /// response.
     pub(crate) objects: Arc<BTreeMap<String, ConfigData>>,
-    /// The host's resources: the default limits of a container that sets none.
+    /// The host's resources. They serve as the default limits for a container that sets no limits.
     pub(crate) host: DetectedResources,
 }
 
@@ -64,7 +65,7 @@ impl ConfigObjectKind {
 }
 
 impl ConfigSources {
-    /// Returns the named object, or `None` if it is optional and missing.
+    /// Returns the named ConfigMap or Secret, or `None` if it is optional and missing.
     pub(super) fn object(
         &self,
         kind: ConfigObjectKind,
@@ -81,7 +82,8 @@ impl ConfigSources {
         }
     }
 
-    /// Returns a key's value, or `None` if it is optional and missing.
+    /// Returns the value of a key in a ConfigMap or Secret, or `None` if the key is optional and
+    /// missing.
     pub(super) fn value(
         &self,
         kind: ConfigObjectKind,
@@ -196,7 +198,7 @@ fn value<'a>(object: &'a ConfigData, key: &str) -> Option<&'a [u8]> {
     text.or_else(|| object.bytes.get(key).map(|bytes| bytes.0.as_slice()))
 }
 
-/// Splits `metadata.labels['app']` into map and key.
+/// Splits a path such as `metadata.labels['app']` into the map's name and the key.
 fn split_subscript(path: &str) -> Option<(&str, &str)> {
     let (map, rest) = path.split_once("['")?;
     Some((map, rest.strip_suffix("']")?))

@@ -58,8 +58,8 @@ struct CallerIdentity {
     namespace: String,
     user: String,
     groups: Vec<String>,
-    /// When the password was issued. A later login with the same password is a different
-    /// credential.
+    /// When the password was issued. If the same password is issued again later, it counts as a
+    /// different credential.
     issued_at: Option<Timestamp>,
 }
 
@@ -131,8 +131,8 @@ impl MesosAuthenticator {
 }
 
 impl CallerIdentity {
-    /// The identity of local programs without credentials. Its group is bound to a role that allows
-    /// running frameworks.
+    /// The identity of local programs that send no credentials. A role binding allows this
+    /// identity's group to run frameworks.
     fn local() -> Self {
         Self {
             principal: None,
@@ -174,8 +174,8 @@ impl CallerIdentity {
         }
     }
 
-    /// Returns the identity only if `name`, as sent by the client, is its own. Frameworks are
-    /// distinguished by this name.
+    /// Returns the identity only if `name`, which the client sent, is its user name or principal.
+    /// Frameworks are distinguished by this name.
     fn filter_by_name(self, name: &str) -> Option<Self> {
         let is_own = self.user == name || self.principal.as_deref() == Some(name);
         is_own.then_some(self)

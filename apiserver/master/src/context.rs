@@ -10,8 +10,9 @@ use serde_json::Value;
 /// Creates a client that impersonates a user with these groups.
 pub(crate) type ImpersonateFn = Arc<dyn Fn(&str, &[String]) -> Client + Send + Sync>;
 
-/// Returns whether a user with these groups may use a verb on a `stoa.dev` resource, given by
-/// plural, namespace and name. An empty namespace or name means all. Works without a leader.
+/// Returns whether a user with these groups may use a verb on a `stoa.dev` resource. The resource
+/// is given by its plural, namespace and name. An empty namespace or name matches any. The check
+/// works without a Raft leader.
 pub(crate) type AuthorizeFn =
     Arc<dyn Fn(&str, &[String], &str, &str, (&str, &str)) -> bool + Send + Sync>;
 
@@ -26,7 +27,7 @@ pub struct MasterContext {
     pub authorize: AuthorizeFn,
     /// Name of this server.
     pub server: String,
-    /// The advertised address of this endpoint.
+    /// The advertised address of this server's Mesos API.
     pub address: SocketAddr,
     /// The cluster id, reported as the Mesos master id.
     pub cluster: String,
@@ -44,8 +45,8 @@ impl std::fmt::Debug for MasterContext {
 }
 
 impl MasterContext {
-    /// Returns the context for a client that connected to the local address `at`. A wildcard listen
-    /// address is replaced with that address.
+    /// Returns the context for a client that connected to the local address `at`. If the server
+    /// listens on a wildcard address, the context advertises the IP address of `at` instead.
     #[must_use]
     pub(crate) fn for_local_address(&self, at: SocketAddr) -> Self {
         let mut context = self.clone();

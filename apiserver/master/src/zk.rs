@@ -1,10 +1,10 @@
-//! A minimal ZooKeeper server for Mesos master detection, so that clients with a
-//! `zk://host:port/path` URL find this server unchanged.
+//! A minimal ZooKeeper server for Mesos master detection, so that unmodified clients with a
+//! `zk://host:port/path` URL can find this server.
 //!
-//! Every path has exactly one child, which holds the address of this server's endpoint. Any server
-//! can act as the master, so there is no state, no consensus and no writing. A client that loses
-//! its server moves to the next one in its URL, which reports the session as expired. The client
-//! then reads again and finds that server.
+//! Every path has exactly one child, which holds the address of this server's Mesos endpoint. Any
+//! server can act as the master, so no state, consensus or writes are needed. A client that loses
+//! its server connects to the next server in its URL. That server reports the session as expired,
+//! so the client reads the path again and finds the new server's address.
 //!
 //! `ZkSession` implements the protocol, and `edge/zk.rs` listens. The protocol is that of ZooKeeper
 //! 3.4 to 3.9 (`zookeeper.jute` and `ZooDefs.java` in apache/zookeeper).
@@ -21,8 +21,8 @@ use jute::{JuteReader, JuteWriter};
 /// Name prefix of the sequential znodes that Mesos masters create.
 const ZNODE_PREFIX: &str = "json.info_";
 
-/// The constant transaction id. A client rejects a server whose zxid is lower than that of its
-/// previous server.
+/// The transaction id (zxid) in all responses. It is the same on every server, because a client
+/// rejects a server whose zxid is lower than the last one it saw.
 const ZXID: i64 = 1;
 
 /// Minimum and maximum session timeout in milliseconds: ZooKeeper's defaults.
@@ -77,7 +77,7 @@ pub(crate) struct ZkReply {
 pub(crate) struct ZkSession {
     /// Name of the only child znode.
     child: String,
-    /// Its data: a `MasterInfo` as JSON.
+    /// The data of the child znode: a `MasterInfo` as JSON.
     data: Vec<u8>,
     /// The session id. Sessions have no state, so all clients of this server share one.
     session: i64,
@@ -86,7 +86,7 @@ pub(crate) struct ZkSession {
 }
 
 impl ZkSession {
-    /// Creates a session that reports `master` at this address.
+    /// Creates a session that serves `master`, the `MasterInfo` of the Mesos endpoint at `address`.
     #[must_use]
     pub(crate) fn new(address: SocketAddr, master: &Value) -> Self {
         let number = sequence_number(address);
@@ -154,7 +154,8 @@ impl ZkSession {
             .int(timeout_ms)
             .long(session)
             .bytes(&[0; 16]);
-        // Read-only would mean that this server is partitioned, and Mesos clients would leave it.
+        // Send the read-only flag as false. True would mean that this server is partitioned, and
+        // Mesos clients would disconnect from it.
         let response = if is_old {
             response
         } else {
@@ -197,8 +198,9 @@ impl ZkSession {
             }
             op::CREATE | op::CREATE_2 => {
                 let path = input.text()?;
-                // Detectors try to create the path that they watch. The flags come last; bit 1
-                // requests a sequential node, as a master would.
+                // Master detectors try to create the path that they watch. The last field of the
+                // request holds the flags. Bit 1 requests a sequential znode, which is how a Mesos
+                // master registers.
                 let is_sequential = input.0.last().is_some_and(|flags| flags & 2 != 0);
                 let exists = !is_sequential && self.resolve_path(path).is_ok();
                 let refusal = if exists {
@@ -220,8 +222,8 @@ impl ZkSession {
         }
     }
 
-    /// Resolves a path. Every path is a directory, except this server's child znode, paths below
-    /// it, and the znodes of other servers.
+    /// Resolves a path to a znode. This server's child znode resolves to the master. Paths below it
+    /// and the znodes of other servers do not exist. Every other path is a directory.
     fn resolve_path(&self, path: &str) -> Result<ZkNode, ZkRequestError> {
         let names = path
             .strip_prefix('/')
@@ -274,10 +276,11 @@ impl From<MalformedZkRequest> for ZkRequestError {
     }
 }
 
-/// Returns the sequence number of a master's znode. It differs per address, because clients cache a
-/// znode's data by name. Mesos parses it as a signed 32-bit integer.
+/// Returns the sequence number in the name of a master's znode. The number is a hash of the
+/// master's address, because clients cache a znode's data by name. It must fit in a signed 32-bit
+/// integer, because Mesos parses it as one.
 ///
-/// The hash is FNV-1a. A weaker one gives servers in neighbouring networks the same number.
+/// The hash is FNV-1a. A weaker hash would give servers in neighbouring networks the same number.
 fn sequence_number(address: SocketAddr) -> u32 {
     const OFFSET_BASIS: u32 = 0x811c_9dc5;
     const PRIME: u32 = 0x0100_0193;

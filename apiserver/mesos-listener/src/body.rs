@@ -18,7 +18,7 @@ pub struct MesosBody(Box<BodyParts>);
 #[derive(Debug)]
 struct BodyParts {
     content: BodyContent,
-    /// Dropped when the body has been sent.
+    /// Marks the request as in progress. It is dropped when the body has been sent.
     request_guard: Option<ActiveRequestGuard>,
 }
 

@@ -1,5 +1,5 @@
-//! Connection limits, in total and per address. At the limit, new connections are refused and
-//! existing ones are kept.
+//! Limits on the number of connections, in total and per client address. When a limit is reached,
+//! new connections are refused and existing ones are kept.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -19,7 +19,8 @@ struct OpenConnectionCounts {
     by_address: HashMap<IpAddr, usize>,
 }
 
-/// Counts as one connection until it is dropped.
+/// A permit for one connection. The connection counts against the limits until the permit is
+/// dropped.
 #[derive(Debug)]
 pub(crate) struct MesosConnectionPermit {
     limiter: MesosConnectionLimiter,

@@ -11,9 +11,11 @@ use crate::edge::record_stream::RecordPipe;
 /// The shared state of one connection.
 #[derive(Debug)]
 pub(crate) struct HttpConnectionState {
-    /// How long the client may stall mid-transfer. A stream has its own timeout.
+    /// How long the client may stall in the middle of a request or response. A streaming response
+    /// uses its own timeout instead.
     timeout: Duration,
-    /// Even while the connection waits for a request, odd while one is being handled.
+    /// A counter that is incremented at the start and end of each request. Its value is odd while a
+    /// request is being handled, and an even number while the connection is idle.
     sequence: AtomicU64,
     abort: CancellationToken,
     stream: Mutex<Weak<RecordPipe>>,
@@ -62,7 +64,7 @@ impl HttpConnectionState {
         *self.lock() = Arc::downgrade(pipe);
     }
 
-    /// Ends the stream, if there is one.
+    /// Ends the streaming response on this connection, if there is one.
     pub(crate) fn end_stream(&self) {
         let stream = self.lock().upgrade();
         if let Some(pipe) = stream {

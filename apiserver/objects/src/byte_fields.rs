@@ -36,7 +36,7 @@ pub fn decode(value: &Value) -> Result<Vec<u8>, String> {
             bytes.ok_or_else(|| "an item of the list is not a byte".to_owned())
         }
         Value::Bool(_) | Value::Number(_) | Value::Object(_) => {
-            Err("must be text in base64".to_owned())
+            Err("must be a base64-encoded string".to_owned())
         }
     }
 }

@@ -118,7 +118,7 @@ impl ApiHandler {
         let mut response = handled.unwrap_or_else(|_panic| {
             let RequestLog { method, uri, .. } = &log;
             tracing::error!(%method, %uri, "a request handler panicked; see the preceding log line");
-            response::failure(&StatusError::internal("the server failed on this request"))
+            response::failure(&StatusError::internal("the server failed while handling this request"))
         });
         log.finish(&id, summary.user.as_deref(), &response);
         context.metrics.requests.observe(

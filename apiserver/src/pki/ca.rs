@@ -342,8 +342,9 @@ fn leaf_params(
     key: &[u8],
 ) -> Result<CertificateParams, PkiError> {
     let (name, group, usage) = subject.parts()?;
-    let mut params =
-        CertificateParams::new(sans).map_err(failed_to("use the names for a certificate"))?;
+    let mut params = CertificateParams::new(sans).map_err(failed_to(
+        "use the subject alternative names in a certificate",
+    ))?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params
         .distinguished_name

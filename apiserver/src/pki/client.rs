@@ -39,7 +39,7 @@ impl CsrSubject {
         let der = CertificateSigningRequestDer::from_pem_slice(pem.as_bytes())
             .map_err(|_pem| "PEM block type must be CERTIFICATE REQUEST".to_owned())?;
         let (_, parsed) = X509CertificationRequest::from_der(&der)
-            .map_err(|error| format!("the request does not parse: {error}"))?;
+            .map_err(|error| format!("cannot parse the certificate request: {error}"))?;
         let subject = &parsed.certification_request_info.subject;
         if subject.iter().any(|rdn| rdn.iter().count() != 1) {
             return Err("each part of the subject must have one attribute".to_owned());

@@ -21,7 +21,7 @@ impl ReconcileFailureLog {
         match failure {
             // Expected when another write was faster or the object is being deleted.
             Some(failure) if matches!(failure.code(), 403 | 404 | 409) => {
-                tracing::debug!(reconciler, item, %failure, "will be reconciled again");
+                tracing::debug!(reconciler, item, %failure, "reconcile failed; will retry");
             }
             Some(failure) => {
                 self.failing.insert(item.to_owned());
@@ -36,7 +36,11 @@ impl ReconcileFailureLog {
                     && let Some(lasted) = self.throttle.clear(now)
                 {
                     let lasted_s = lasted.as_secs();
-                    tracing::info!(reconciler, lasted_s, "everything is reconciled again");
+                    tracing::info!(
+                        reconciler,
+                        lasted_s,
+                        "all items that were failing have now been reconciled"
+                    );
                 }
             }
         }

@@ -120,8 +120,9 @@ fn check_envelope(transaction: &Transaction) -> Result<(), StatusError> {
     }
     let count = transaction.operations.len().max(transaction.guards.len());
     if count > OPERATIONS_MAX {
-        let text =
-            format!("a transaction may have {OPERATIONS_MAX} operations, this one has {count}");
+        let text = format!(
+            "a transaction may have at most {OPERATIONS_MAX} operations, but this one has {count}"
+        );
         return Err(StatusError::too_large(text));
     }
     Ok(())

@@ -96,7 +96,7 @@ impl UpDataDir {
             Err(Errno::WOULDBLOCK) => {
                 let root = self.root.display();
                 Err(CliError::new(format!("another `stoa up` uses {root}"))
-                    .hint("stop it, or choose another directory with --data-dir"))
+                    .hint("stop that process, or choose another directory with --data-dir"))
             }
             Err(e) => Err(std::io::Error::from(e).into()),
         }

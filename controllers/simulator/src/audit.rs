@@ -29,8 +29,8 @@ use super::server::{binding_allocation, key_of, parse_resources, spec, state};
 use controllers::core::ControllerCore;
 use controllers::model::{CachedAgent, ObjectKey, ObjectName};
 
-/// Resources of an agent that are in use or could be taken: an active task, an open offer, or an
-/// in-flight offer or binding.
+/// Resources of an agent that are in use or could be taken. A claim comes from an active task, an
+/// open offer, or an in-flight offer or binding.
 #[derive(Clone, Debug)]
 pub struct ResourceClaim {
     key: ObjectKey,
@@ -43,7 +43,7 @@ pub struct ResourceClaim {
 }
 
 impl ResourceClaim {
-    /// Returns a task's claim, which is what it was bound with, or `None` if it is not active.
+    /// Returns the resources that a task claims on its agent, or `None` if the task is not active.
     #[must_use]
     pub fn from_task(task: &Value) -> Option<Self> {
         let claim = Self::new(task).filter(|_| state(task).is_active())?;
@@ -62,7 +62,8 @@ impl ResourceClaim {
         Self::new(offer).filter(|_| phase == "Open")
     }
 
-    /// Returns the claim that this binding would create, or `None` if it will be rejected.
+    /// Returns the claim that this binding would create, or `None` if the server will reject the
+    /// binding.
     #[must_use]
     pub(crate) fn from_binding(task: &Value, binding: &Value) -> Option<Self> {
         if binding["resourceVersion"] != task["metadata"]["resourceVersion"] {
@@ -93,8 +94,9 @@ impl ResourceClaim {
     }
 }
 
-/// Checks a core's accounting against all claims. `planned` lists the offers and bindings that were
-/// just planned. `quiescent` means that nothing is in flight and the core has seen everything.
+/// Checks the core's accounting against all claims. `planned` lists the offers and bindings that
+/// were just planned. `quiescent` means that no request is in flight and the core has seen every
+/// change.
 ///
 /// # Errors
 /// Returns a message for each violation.
@@ -136,7 +138,8 @@ pub fn audit<'a>(
     }
 }
 
-/// Thousandths by resource. Ports are excluded, since they cannot be summed across agents.
+/// Total amount of each resource, in thousandths of a unit. Ports are excluded, since they cannot
+/// be summed across agents.
 type ClaimTotals = BTreeMap<String, i64>;
 
 fn add(sums: &mut ClaimTotals, resources: &Resources) {
@@ -159,14 +162,15 @@ struct AccountingAuditor<'a> {
     quiescent: bool,
     agents: BTreeMap<&'a ObjectName, Vec<&'a ResourceClaim>>,
     frameworks: BTreeMap<&'a ObjectKey, ClaimTotals>,
-    /// By framework and the pool that is charged.
+    /// Claim totals for each pair of a framework and the pool that is charged.
     by_framework_and_pool: BTreeMap<(&'a ObjectKey, Option<&'a ObjectName>), ClaimTotals>,
     violations: Vec<String>,
 }
 
 impl<'a> AccountingAuditor<'a> {
-    /// Rule 1. Exempts an offer that is already marked for rescinding because its agent or pool
-    /// changed while it was queued.
+    /// Checks that a new offer fits its agent and its pools' limits (rule 1). An offer is exempt if
+    /// it is already marked for rescinding, which happens when its agent or pool changed while the
+    /// offer was queued.
     fn check_offer(&mut self, offer: &'a ResourceClaim) {
         let entry = self.core.allocator.offers.get(&offer.key);
         if entry.is_some_and(|entry| entry.must_rescind) {
@@ -269,7 +273,8 @@ impl<'a> AccountingAuditor<'a> {
         sums
     }
 
-    /// Rules 2 and 3 for agents, in total and per reservation.
+    /// Checks that the charges on each agent match the claims, in total and per reservation (rules
+    /// 2 and 3).
     fn check_agents(&mut self) {
         let ledger = &self.core.allocator.ledger;
         let known = ledger.iter().map(|(agent, _)| agent);
@@ -300,7 +305,7 @@ impl<'a> AccountingAuditor<'a> {
         }
     }
 
-    /// Rules 2 and 3 for frameworks and pools.
+    /// Checks that the charges of each framework and pool match the claims (rules 2 and 3).
     fn check_frameworks_and_pools(&mut self) {
         let (cache, usage) = (&self.core.cache, &self.core.allocator.shares);
         let known = cache.frameworks.iter().map(|framework| &framework.key);

@@ -68,7 +68,7 @@ impl<'a> CommandFields<'a> {
         validate_amounts(named.filter_map(|(n, amount)| Some((n, amount?))).collect())
     }
 
-    /// Takes all remaining fields.
+    /// Removes and returns all fields that have not been read yet.
     pub(super) fn take_remaining(&mut self) -> BTreeMap<&'a str, &'a str> {
         std::mem::take(&mut self.unread)
     }

@@ -1,9 +1,9 @@
-//! Random scenarios: generates a script from a seed, runs it with all audits, and shrinks it if it
-//! fails.
+//! Random scenarios: generates a script from a seed and runs it with all audits. A failing script
+//! is shrunk to fewer lines.
 //!
 //! A script uses the scenario language, plus commands that control ordering: `deliver KIND` and
-//! `relist KIND` (a kind's watch), `serve N` (apply transactions), `hear N` (deliver responses),
-//! `step N`, `settle now`, and `obey now` (agents stop the tasks that should stop).
+//! `relist KIND` (act on the watch of that kind), `serve N` (apply transactions), `hear N` (deliver
+//! responses), `step N`, `settle now`, and `obey now` (agents stop the tasks that should stop).
 
 use manifests::lifecycle::{EVICTED, TaskState};
 use serde_json::json;
@@ -15,7 +15,8 @@ use super::{ControllerSimulation, ScenarioCommand, SimScenario, resources};
 /// Number of random actions after the cluster is set up.
 const ACTIONS: u64 = 60;
 
-/// Long enough for every timer in a scenario to fire.
+/// Time to advance after the last line of a script. It is long enough for every timer in a scenario
+/// to fire.
 const FINAL_WAIT_MS: u64 = 60_000;
 
 /// A `SplitMix64` generator: small, and identical on every platform.
@@ -219,7 +220,7 @@ fn ignore_rejection(outcome: Result<(), ScenarioProblem>) -> Result<(), Scenario
     })
 }
 
-/// Filters out state transitions that no agent would report.
+/// Returns false if the command reports a task state transition that no agent would report.
 fn is_possible(simulation: &ControllerSimulation, command: &ScenarioCommand) -> bool {
     let ScenarioCommand::Report(task, next) = command else {
         return true;

@@ -48,13 +48,13 @@ use super::view::ShowView;
 /// Default namespace for names without a `NAMESPACE/` prefix.
 const NAMESPACE: &str = "default";
 
-/// The heartbeat age that `silence` reports.
+/// The time since an agent's last heartbeat, as reported by the scenario command `silence`.
 const SILENCE_MS: u64 = 10_000;
 
 /// The commands of a scenario, each with its line number.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SimScenario {
-    /// In order.
+    /// The commands in script order.
     pub commands: Vec<(usize, ScenarioCommand)>,
 }
 
@@ -63,7 +63,7 @@ pub struct SimScenario {
 pub enum ScenarioCommand {
     /// Applies objects, as a user would.
     Write {
-        /// Their resource name.
+        /// The API resource name of the objects, such as `tasks`.
         resource: &'static str,
         /// The objects.
         objects: Vec<Value>,
@@ -89,11 +89,12 @@ pub enum ScenarioCommand {
 /// An external framework's response to an offer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OfferReply {
-    /// The agent whose offer it is.
+    /// The agent whose resources are offered.
     pub agent: String,
-    /// The offer's pool. `None` matches any.
+    /// The offer's pool. `None` matches an offer for any pool.
     pub pool: Option<String>,
-    /// Whether to include all offers with the same framework, pool and reservation.
+    /// Whether the reply also covers the agent's other open offers with the same framework, pool
+    /// and reservation.
     pub all: bool,
     /// `accept` or `decline`.
     pub verb: &'static str,
@@ -327,7 +328,8 @@ fn constraint(text: &str) -> Result<Value, ScenarioProblem> {
     Ok(json!({ "attribute": attribute, "operator": operator, "values": values }))
 }
 
-/// With `count=` the names are `NAME-1`, `NAME-2`, and so on.
+/// Builds the command that writes tasks. With `count=`, their names are `NAME-1`, `NAME-2`, and so
+/// on.
 fn tasks(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, ScenarioProblem> {
     let (count, mut spec) = (from.number("count", 0_u32)?, task(from)?);
     let labels = placement_rules(from, &mut spec)?;

@@ -34,7 +34,7 @@ pub struct ServerModel {
     pending_events: Vec<(String, Event)>,
     /// Undo log of the current transaction.
     undo_log: Vec<(String, ObjectKey, Option<Value>)>,
-    /// Audit violations in the controllers' task writes.
+    /// Violations that the audit found when the controllers wrote tasks.
     violations: Vec<String>,
 }
 
@@ -73,12 +73,12 @@ impl ServerModel {
             .flat_map(BTreeMap::values)
     }
 
-    /// Returns the claims of all active tasks and open offers.
+    /// Returns the resource claims of all active tasks and open offers.
     pub fn claims(&self) -> impl Iterator<Item = &ResourceClaim> {
         self.claims.values()
     }
 
-    /// Returns the audit violations in the controllers' task writes so far.
+    /// Returns the violations that the audit has found so far when the controllers wrote tasks.
     pub(super) fn violations(&self) -> &[String] {
         &self.violations
     }
@@ -100,9 +100,9 @@ impl ServerModel {
         self.streams.insert(resource.to_owned(), stream);
     }
 
-    /// Creates or replaces an object, as a client other than the controllers. A replaced object
-    /// keeps its uid, and its status unless a new one is given. Tasks cannot be replaced, because
-    /// that would drop their binding.
+    /// Creates or replaces an object on behalf of a client other than the controllers. A replaced
+    /// object keeps its uid. It also keeps its status, unless a new one is given. Tasks cannot be
+    /// replaced, because that would drop their binding to an agent.
     ///
     /// # Errors
     /// Fails if the object is invalid, or is a task that already exists.
@@ -119,7 +119,7 @@ impl ServerModel {
         self.write(|server| server.store(resource, &key, object))
     }
 
-    /// Applies a merge patch, as a client other than the controllers.
+    /// Applies a merge patch on behalf of a client other than the controllers.
     ///
     /// # Errors
     /// Fails if the object does not exist or the result is invalid.
@@ -216,7 +216,7 @@ impl ServerModel {
         known.collect()
     }
 
-    /// Audits the tasks that the controllers wrote against their previous versions.
+    /// Audits each task that the controllers wrote, by comparing it with its version in `before`.
     fn audit_tasks(&mut self, before: &BTreeMap<ObjectKey, Value>) {
         for (key, before) in before {
             let Some(after) = self.get("tasks", key) else {
@@ -328,7 +328,8 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Replaces an object and its claim. Returns the previous object.
+    /// Replaces or removes an object, and updates its resource claim for the audit. Returns the
+    /// previous object.
     fn set(&mut self, resource: &str, key: &ObjectKey, object: Option<Value>) -> Option<Value> {
         let claim_key = (resource.to_owned(), key.clone());
         let claim = object.as_ref().and_then(|object| match resource {

@@ -23,10 +23,12 @@ use super::stream::resources;
 /// Start time of scenarios. Not zero, so that unset timestamps stand out.
 const START_MS: u64 = 1_000_000;
 
-/// How long the first leader has led at the start: long enough to detect unreachable agents.
+/// Age of the first leader's term when a scenario starts. It is long enough for the leader to
+/// detect unreachable agents.
 const INITIAL_TERM_AGE_MS: u64 = 50_000;
 
-/// Delivery rounds at one instant after which the controllers are considered not to converge.
+/// Maximum number of delivery rounds at one instant. Beyond it, the scenario fails because the
+/// controllers do not converge.
 const ROUNDS_MAX: usize = 2_000;
 
 /// A controller core and its server model.
@@ -46,7 +48,7 @@ pub struct ControllerSimulation {
     served: usize,
 }
 
-/// Uses timeouts that suit a short scenario.
+/// Creates a simulation with timeouts that suit a short scenario.
 impl Default for ControllerSimulation {
     fn default() -> Self {
         Self::new(CoreSettings {
@@ -151,8 +153,8 @@ impl ControllerSimulation {
             match effect {
                 Effect::Submit(batch, operations) => {
                     fresh.extend(offers(&operations).map(|offer| key_of(&offer.body)));
-                    // The rest of a rejected transaction is resent. It was audited when it was
-                    // first planned.
+                    // When a transaction is rejected, its remaining bindings are resent. Skip
+                    // those: they were audited when they were first planned.
                     let tasks = bindings(&operations).map(bound_task);
                     fresh.extend(tasks.filter(|task| !before.contains(task)));
                     self.sent.push_back((batch, operations));
@@ -205,10 +207,10 @@ impl ControllerSimulation {
         Err(ScenarioProblem::NotConverging(last))
     }
 
-    /// Advances time, firing the timers on the way.
+    /// Advances time by `ms`, and fires the timers that expire in that period.
     ///
     /// # Errors
-    /// As [`ControllerSimulation::run_until_idle`].
+    /// Fails in the same cases as [`ControllerSimulation::run_until_idle`].
     pub fn advance(&mut self, ms: u64) -> Result<(), ScenarioProblem> {
         let end = self.now_ms.saturating_add(ms);
         self.run_until_idle()?;
@@ -227,7 +229,7 @@ impl ControllerSimulation {
         self.server.now_ms = self.now_ms;
     }
 
-    /// Checks whether the owner exists.
+    /// Checks whether the object that an owner reference names exists with the same uid.
     fn verify(&self, owner: OwnerRef) -> (OwnerRef, Option<bool>) {
         let object = self
             .server

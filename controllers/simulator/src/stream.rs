@@ -11,7 +11,8 @@ pub fn resources() -> impl Iterator<Item = &'static str> {
         .map(|resource_type| resource_type.plural.as_str())
 }
 
-/// Builds the core's event, or `None` for a kind that it does not watch.
+/// Converts a watch event to an event for the controller core. Returns `None` for a kind that the
+/// core does not watch.
 ///
 /// # Errors
 /// Fails if the object is not valid for its kind.

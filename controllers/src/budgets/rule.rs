@@ -41,8 +41,8 @@ impl BudgetRule {
         selector.is_some_and(|selector| selects(selector, labels))
     }
 
-    /// Returns how many of `expected` tasks must be healthy. All must be if the rule gives no
-    /// number or an invalid one.
+    /// Returns how many of the `expected` tasks must be healthy. If the rule has no valid number,
+    /// all of them must be healthy.
     pub(super) fn desired(&self, expected: i32) -> i32 {
         let amount = |value: &IntOrString| resolve_count(value, expected);
         match (&self.min_available, &self.max_unavailable) {

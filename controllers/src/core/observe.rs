@@ -34,8 +34,8 @@ impl ControllerCore {
                     let pool = pool.as_ref()?;
                     Some((pool.policy, pool.ageing_ms))
                 };
-                // Pool status changes constantly and a pool can have many frameworks, so reorder
-                // only if the ordering changed.
+                // A pool's status changes constantly and a pool can have many frameworks, so
+                // reorder the queue only if the pool's policy or ageing changed.
                 if order(&delta.old) != order(&delta.new) {
                     self.reorder_pool(&delta.latest().name, now_ms);
                 }

@@ -41,8 +41,8 @@ impl ControllerCore {
                 if let Err(rejection) = &result {
                     let (code, message) = (rejection.code, &rejection.message);
                     tracing::debug!(?about, code, message, "write rejected");
-                    // The write may have been an eviction, which would otherwise count against its
-                    // disruption budget forever.
+                    // The rejected write may have been an eviction. Forget that eviction, or it
+                    // would count against the task's disruption budget forever.
                     if about.resource_type.kind == "Task" {
                         self.cache.stopping.remove(&about.key);
                     }

@@ -3,8 +3,9 @@
 
 use std::time::Instant;
 
-/// A larger difference from the wall clock means that the wall clock was stepped; a synchronised
-/// clock drifts less. The run then ends, and the next one recomputes all deadlines.
+/// Maximum difference between this clock and the wall clock. A synchronised clock drifts less, so a
+/// larger difference means that the wall clock was stepped. The controller run then ends, and the
+/// next run recomputes all deadlines.
 const MAX_SKEW_MS: u64 = 1_000;
 
 /// A monotonic clock anchored to the wall-clock time at the start of a controller run.
@@ -44,7 +45,7 @@ impl MonotonicClock {
         self.started_ms.saturating_add(passed_ms)
     }
 
-    /// Whether the wall clock was stepped, or the host was suspended, since the start.
+    /// Whether the wall clock was stepped, or the host was suspended, since this clock was started.
     pub(super) fn was_stepped(&self) -> bool {
         self.now_ms().abs_diff(wall_ms()) > MAX_SKEW_MS
     }

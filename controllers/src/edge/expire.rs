@@ -21,8 +21,8 @@ const PAGE_SIZE: u32 = 500;
 /// Deletions per transaction. Kept small so that other writes are not delayed.
 const BATCH_SIZE: usize = 256;
 
-/// Sweeps until this controller run is deposed. `request_id` generates the request ids of its
-/// transactions.
+/// Deletes expired Events periodically, until this controller run is superseded. `request_id`
+/// generates the request id of each transaction.
 pub(super) async fn sweep(client: Client, fence: Fence, request_id: impl Fn(u64) -> String + Send) {
     let mut number = 0;
     loop {

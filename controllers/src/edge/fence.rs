@@ -2,9 +2,9 @@
 //! transaction conditional on that Lease's resourceVersion.
 //!
 //! The epoch separates runs under different leaders. Within one epoch, the controllers may fail and
-//! restart while transactions of the previous run are still in flight. Such a transaction is either
-//! applied before the Lease is written, so that the new run's lists include it, or it arrives
-//! later, finds a different Lease version and is rejected.
+//! restart while a transaction of the previous run is still in flight. If that transaction is
+//! applied before the Lease is written, the new run's lists include its changes. If it arrives
+//! later, the Lease version no longer matches and the server rejects the transaction.
 
 use kube::Client;
 use manifests::bundle::{
@@ -33,7 +33,7 @@ pub(super) enum FenceError {
 }
 
 impl Fence {
-    /// Acquires the fence. From then on, no earlier run can write.
+    /// Acquires the fence by writing the Lease. From then on, no earlier controller run can write.
     pub(super) async fn acquire(
         client: &Client,
         epoch: u64,

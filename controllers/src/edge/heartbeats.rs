@@ -12,8 +12,8 @@ use crate::event::Event;
 
 const PATH: &str = "/apis/stoa.dev/v1/heartbeats";
 
-/// Retry delay after a failed request. Nothing is placed before the first response, because until
-/// then it is unknown whether the agents have reported their runs to this cluster.
+/// Retry delay after a failed request. No task is placed before the first response, because until
+/// then the controllers do not know whether the agents have reported their runs.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Polls until the inbox is closed. A new interval takes effect immediately.
@@ -46,7 +46,8 @@ pub(super) async fn poll(
 async fn fetch_ages(client: &Client, epoch: u64) -> Option<HeartbeatAges> {
     let request = http::Request::get(PATH).body(Vec::new()).ok()?;
     match client.request::<HeartbeatAges>(request).await {
-        // Ignore a response from another epoch: that leader's controllers act on it.
+        // Ignore a response from another epoch: the controllers of that epoch's leader are
+        // responsible for those heartbeats.
         Ok(heartbeats) => (heartbeats.epoch == epoch).then_some(heartbeats),
         Err(error) => {
             tracing::debug!(%error, "cannot fetch agent heartbeats");

@@ -26,9 +26,9 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 /// not be flooded.
 const DISCOVERY_DELAY: Duration = Duration::from_millis(200);
 
-/// Batching delay. Garbage collection is not urgent, and these watches see every write in the
-/// cluster. Short enough that the server does not drop the watch as too slow at 10,000 writes per
-/// second.
+/// Delay for batching watch events: garbage collection is not urgent, and these watches see every
+/// write in the cluster. The delay is short enough that the server does not drop a watch as too
+/// slow, even at 10,000 writes per second.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// Runs the watches until the inbox is closed.

@@ -18,7 +18,7 @@ const CONCURRENCY: usize = 50;
 /// The namespace finalizer that this module removes.
 const KUBERNETES_FINALIZER: &str = "kubernetes";
 
-/// Attempts to remove the finalizer when the write conflicts.
+/// Maximum number of attempts to remove the finalizer if the write keeps conflicting.
 const FINALIZE_ATTEMPTS: usize = 5;
 
 /// Deletes the namespace's objects and returns those that remain. Removes the namespace's finalizer
@@ -100,7 +100,8 @@ async fn delete_each(api: &Api<DynamicObject>, objects: &[&PartialObject]) {
         for object in chunk {
             let (api, name) = (api.clone(), object.key.name.clone());
             deletions.spawn(async move {
-                // The error from the collection deletion is already reported.
+                // Ignore this error: the caller already reports the error from deleting the whole
+                // collection.
                 api.delete(&name, &DeleteParams::background()).await.ok();
             });
         }

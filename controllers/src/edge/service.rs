@@ -26,7 +26,8 @@ const INBOX_CAPACITY: usize = 4_096;
 /// Maximum number of events handled between two steps.
 const EVENTS_PER_STEP: usize = 1_024;
 
-/// First batch number of the Event sweeper, far above any that the core uses.
+/// First batch number used for deleting expired Events. It is far above any batch number that the
+/// core uses.
 const SWEEP_BATCH_BASE: u64 = 1 << 40;
 
 /// Configuration of the controllers.
@@ -87,7 +88,7 @@ pub enum Error {
         /// The server's error message.
         message: String,
     },
-    /// A watch or another background task panicked. Without it the cache would go stale.
+    /// A watch or another background task panicked. Without that task, the cache would go stale.
     #[error("a background task of the controllers panicked: {message}")]
     Panicked {
         /// The message of the panic.
@@ -139,7 +140,7 @@ async fn run_once(
     shutdown: &CancellationToken,
 ) -> Result<ControllerExit, Error> {
     let epoch = options.epoch;
-    // Distinguishes the offers and request ids of this run from those of any other.
+    // Distinguishes the offers and request ids of this controller run from those of other runs.
     let run_id = wall_time().as_nanosecond().unsigned_abs();
     let now = crate::ops::format_micro_time(clock.now_ms());
     let request_id = request_id(run_id, epoch, BatchId(0));

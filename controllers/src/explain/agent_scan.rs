@@ -18,8 +18,8 @@ use crate::queue::SchedulingUnit;
 /// Maximum number of example agents listed per reason.
 const EXAMPLES_MAX: usize = 3;
 
-/// Maximum number of distinct reasons. Further ones are merged by cause, because inter-task
-/// affinity messages may differ on every agent.
+/// Maximum number of distinct rejection reasons. Further reasons are merged by cause, because
+/// inter-task affinity messages may differ on every agent.
 const REASONS_MAX: usize = 12;
 
 /// The cause and wording for a shortage of total capacity; `FREE_SHORTAGE` is the same for free
@@ -30,7 +30,7 @@ const FREE_SHORTAGE: (Cause, &str) = (Cause::Insufficient, "free");
 /// The request that each agent is checked against.
 #[derive(Clone, Debug)]
 pub(super) struct ScanRequest {
-    /// The tasks.
+    /// The tasks that are scheduled together.
     pub(super) unit: SchedulingUnit,
     /// The pool that would be charged.
     pub(super) pool: ObjectName,
@@ -66,7 +66,7 @@ impl ScanRequest {
         }
     }
 
-    /// Returns the namespace of the explanation's readers.
+    /// Returns the namespace of the tasks. The explanation is written for users of that namespace.
     pub(super) fn namespace(&self) -> &str {
         let first = self.unit.tasks.first();
         first.map_or("", |task| &task.key.namespace)
@@ -106,8 +106,8 @@ impl ScanRequest {
     }
 }
 
-/// Returns the tasks that a single agent must fit: all of a colocated group, otherwise only the
-/// first.
+/// Returns the tasks that must fit on a single agent: all tasks of a colocated group, otherwise
+/// only the unit's first task.
 fn tasks_per_agent(unit: &SchedulingUnit) -> impl Iterator<Item = &Arc<CachedTask>> {
     let count = if unit.colocated { unit.tasks.len() } else { 1 };
     unit.tasks.iter().take(count)
@@ -155,8 +155,8 @@ impl AgentScan {
         }
     }
 
-    /// Checks up to `budget` agents and subtracts them from `budget`. Returns true once all agents
-    /// are checked.
+    /// Checks up to `budget` agents and subtracts the number checked from `budget`. Returns true
+    /// once all agents are checked.
     pub(super) fn resume(
         &mut self,
         cache: &ObjectCache,
@@ -191,7 +191,8 @@ impl AgentScan {
         true
     }
 
-    /// Returns the request, the number of agents that fit, and the rejections, most frequent first.
+    /// Returns the request, the number of agents on which it fits, and the rejection reasons, most
+    /// frequent first.
     pub(super) fn finish(self) -> (ScanRequest, u32, Vec<Refused>) {
         let reasons = self.counts.reasons.into_iter();
         let refused = reasons.map(|((cause, detail), reason)| Refused {
@@ -234,7 +235,7 @@ impl ScanCounts {
             .iter()
             .map(|shortfall| &*shortfall.resource)
             .collect();
-        // Only a grouping key; the message is built from the amounts.
+        // The joined resource names are only a grouping key; the message is built from the amounts.
         let name = names.join(" ");
         let reason = self.count_agent(agent, (kind.0, name));
         if reason.agents == 1 {

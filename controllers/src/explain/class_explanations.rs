@@ -35,10 +35,10 @@ struct ClassState {
     explanation: Option<SharedExplanation>,
     /// Value of the cache change counter when the explanation was computed.
     computed_at_change: u64,
-    /// The earliest time to recompute it.
+    /// The earliest time to recompute the explanation.
     due_ms: u64,
-    /// The explanation was never computed, or the last result was discarded, so it is due even
-    /// without a change.
+    /// Whether the explanation is recomputed even if the cluster has not changed. Set if it was
+    /// never computed, or if the last result was discarded.
     is_forced: bool,
     up_to_date: BTreeSet<ObjectKey>,
     outdated: BTreeSet<ObjectKey>,
@@ -59,10 +59,10 @@ pub(super) struct SharedExplanation {
 #[derive(Debug, Default)]
 pub(super) struct ClassExplanations {
     classes: BTreeMap<ClassKey, ClassState>,
-    /// Classes that are due unconditionally, by due time.
+    /// Classes to recompute even if the cluster has not changed, ordered by due time.
     forced: BTreeSet<(u64, ClassKey)>,
-    /// Classes that are due only if the cluster has changed, by due time. The first was computed
-    /// earliest.
+    /// Classes to recompute only if the cluster has changed, ordered by due time. This is also the
+    /// order in which they were last computed.
     computed: BTreeSet<(u64, ClassKey)>,
     /// Classes with tasks that do not have the current explanation yet.
     outdated: BTreeSet<ClassKey>,
@@ -129,8 +129,9 @@ impl ClassExplanations {
         self.classes.get(class_key)?.explanation.as_ref()
     }
 
-    /// Samples one task and returns it if it has left the class. For example, once a group has
-    /// started, its tasks are queued individually.
+    /// Checks one task of the class and returns it if it no longer belongs to the class. For
+    /// example, the tasks of a group leave their class once the group has started, because they are
+    /// then queued individually.
     pub(super) fn departed_task(
         &self,
         class_key: &ClassKey,
@@ -158,8 +159,9 @@ impl ClassExplanations {
         due.map(|(_, class_key)| Arc::clone(class_key))
     }
 
-    /// Returns the first computed class if it has missed a change. If it has not, neither have the
-    /// others, which were computed later.
+    /// Returns the first entry of `computed` if the cluster has changed since that class was
+    /// explained. Otherwise all classes in `computed` are current, because the others were
+    /// explained later.
     fn first_stale(&self, changes: u64) -> Option<&(u64, ClassKey)> {
         let first = self.computed.first()?;
         let stamp = self
@@ -169,7 +171,7 @@ impl ClassExplanations {
         (stamp != Some(changes)).then_some(first)
     }
 
-    /// Defers a class that cannot be explained yet until `until_ms`.
+    /// Postpones a class to `until_ms`, because it cannot be explained yet.
     pub(super) fn postpone(&mut self, class_key: &ClassKey, until_ms: u64) {
         self.schedule(class_key, until_ms, None);
     }
@@ -214,8 +216,8 @@ impl ClassExplanations {
         self.schedule(class_key, next_ms, Some(changes));
     }
 
-    /// Schedules a recomputation at `at_ms`: only after a change if `stamp` is given, otherwise
-    /// unconditionally.
+    /// Schedules a recomputation at `at_ms`. If `stamp` is given, the recomputation happens only
+    /// once the change counter differs from `stamp`.
     fn schedule(&mut self, class_key: &ClassKey, at_ms: u64, stamp: Option<u64>) {
         let Some(class_state) = self.classes.get_mut(class_key) else {
             return;
@@ -266,8 +268,8 @@ impl ClassExplanations {
         Some((task, explanation))
     }
 
-    /// Returns when the next recomputation is due, given the current change counter. Ignores
-    /// outstanding writes to tasks.
+    /// Returns the time of the next recomputation, given the current change counter. Ignores
+    /// explanations that have yet to be written to tasks.
     pub(super) fn next_ms(&self, changes: u64) -> Option<u64> {
         let all = [self.forced.first(), self.first_stale(changes)];
         all.into_iter().flatten().map(|(at, _)| *at).min()
@@ -284,7 +286,8 @@ fn next_cyclic<T: Ord + Clone>(set: &BTreeSet<T>, last: Option<&T>) -> Option<T>
     next.or_else(|| set.first()).cloned()
 }
 
-/// Returns the causes without their details: each cause, and whether it applies to any agents.
+/// Returns the explanation's causes without their details. Each cause is paired with whether it
+/// applies to at least one agent.
 fn causes(explanation: &Explanation) -> impl Iterator<Item = (Cause, bool)> {
     let rejections = explanation.refusals.iter();
     rejections.map(|refused| (refused.cause, refused.agents > 0))

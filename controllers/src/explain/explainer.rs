@@ -26,11 +26,12 @@ const INITIAL_DELAY_MS: u64 = 300;
 /// Minimum interval between passes.
 const PASS_INTERVAL_MS: u64 = 250;
 
-/// Maximum tasks and classes examined per pass, a few milliseconds of work. The rest wait for the
-/// next pass.
+/// Maximum number of tasks and classes examined per pass (a few milliseconds of work). The rest
+/// wait for the next pass.
 const STEPS_MAX: usize = 2_000;
 
-/// Maximum agents checked per pass. Scanning 50,000 agents takes 3 s, and 0.1 s of CPU time.
+/// Maximum number of agents checked per pass. At this rate, a scan of 50,000 agents is spread over
+/// 3 s and uses 0.1 s of CPU time.
 const AGENTS_MAX: usize = 4_000;
 
 /// A task that is pending for this long gets an Event. Most waits for free capacity are shorter.
@@ -39,7 +40,7 @@ const EVENT_DELAY_MS: u64 = 3_000;
 /// Minimum interval between recomputations for one class. It grows with the number of agents.
 const RECOMPUTE_INTERVAL_MS: u64 = 1_000;
 
-/// This many agents add 1 ms to the recomputation interval, so 50,000 add 10 s.
+/// The recomputation interval grows by 1 ms per this many agents, so 50,000 agents add 10 s.
 const AGENTS_PER_MS: u64 = 5;
 
 /// The explainer's state for one pending task.
@@ -69,7 +70,7 @@ pub(crate) struct Explainer {
     in_flight: BTreeSet<ObjectKey>,
     /// Why all placement is currently suspended, if it is.
     suspended: Option<Explanation>,
-    /// Counts the changes that may affect an explanation.
+    /// Number of changes so far that may have affected an explanation.
     changes: u64,
     /// Earliest time of the next pass.
     next_ms: u64,
@@ -148,7 +149,7 @@ impl Explainer {
                 since_ms: now_ms,
                 class_key: None,
                 at_ms: None,
-                // A previous leader already recorded the Event.
+                // If the task already has an explanation, a previous leader has recorded the Event.
                 event_recorded: task.explanation_hash.is_some(),
             };
             self.tasks.insert(task.key.clone(), wait);
@@ -189,8 +190,8 @@ impl Explainer {
         self.in_backoff.remove(task);
     }
 
-    /// Runs one pass. Returns the explanations to write, and Events for tasks that have been
-    /// pending for long.
+    /// Runs one pass. Returns the explanation writes, and Events for tasks that have been pending
+    /// for a long time.
     pub(crate) fn run_pass(
         &mut self,
         cache: &ObjectCache,
@@ -238,7 +239,8 @@ impl Explainer {
         records
     }
 
-    /// Assigns the task to its class. Returns an Event if it has been pending for long.
+    /// Assigns the task to its class. Returns an Event once the task has been pending for
+    /// `EVENT_DELAY_MS`.
     fn visit_one(&mut self, view: ExplainContext<'_>, key: &ObjectKey) -> Option<EventRecord> {
         let (task, now_ms) = (view.cache.tasks.get(key)?, view.now_ms);
         let wait = self.tasks.get_mut(key)?;
@@ -306,7 +308,8 @@ impl Explainer {
         }
     }
 
-    /// Starts on the next due class. Returns `None` if no class is due or it needs no agent scan.
+    /// Starts explaining the next class that is due. Returns `None` if no class is due, or if the
+    /// class needs no agent scan.
     fn start_scan(&mut self, view: ExplainContext<'_>) -> Option<(ClassKey, AgentScan)> {
         let class_key = self.classes.next_due(self.changes, view.now_ms)?;
         self.steps += 1;

@@ -7,8 +7,8 @@ use crate::object_cache::ObjectCache;
 use crate::placement::PlacementObstacle;
 use crate::preempt::is_nomination;
 
-/// Returns the cause, and a phrase whose implied subject is the agent. Missing amounts are reported
-/// separately, aggregated over agents.
+/// Returns the obstacle's cause and a phrase about the agent, such as "is cordoned". Resource
+/// shortages are reported separately, aggregated over all agents.
 pub(super) fn describe_obstacle(
     cache: &ObjectCache,
     namespace: &str,

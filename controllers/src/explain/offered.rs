@@ -103,7 +103,8 @@ fn all_pools_closed(cache: &ObjectCache, framework: &CachedFramework) -> Option<
     })
 }
 
-/// Reports a framework whose long-lived decline filters cover all free resources.
+/// Returns the reason and message if the framework's long-lived decline filters cover all free
+/// resources.
 fn all_declined(
     cache: &ObjectCache,
     ledger: &Ledger,

@@ -1,5 +1,5 @@
-//! Builds the explanation for a class of tasks: first the obstacles that are independent of any
-//! agent, then, if some agents have capacity, whatever else blocks the class.
+//! Builds the explanation for a class of tasks. It first checks the obstacles that do not depend on
+//! any agent. Then, if some agents have enough capacity, it looks for what else blocks the class.
 
 use manifests::explain::{Cause, Explanation, Refused};
 use manifests::kinds::Preemption;
@@ -101,8 +101,8 @@ pub(super) fn precheck(
     check_pools(cache, allocator, cached, unit)
 }
 
-/// Picks the first pool whose limits admit the unit and returns the agent scan to run, or explains
-/// why no pool does.
+/// Picks the first pool whose limits admit the scheduling unit, and returns the agent scan to run.
+/// If no pool admits the unit, returns an explanation instead.
 fn check_pools(
     cache: &ObjectCache,
     allocator: &Allocator,
@@ -208,7 +208,8 @@ pub(super) fn explain_scan(
     explanation
 }
 
-/// Explains that reservations which the unit cannot use take up the rest of its pool's limit.
+/// Returns an explanation if the rest of the pool's limit is taken up by reservations that the
+/// scheduling unit cannot use.
 fn explain_reserved_limit(allocator: &Allocator, request: &ScanRequest) -> Option<Explanation> {
     let Allocator { shares, ledger, .. } = allocator;
     let within = shares.within_limits_with_reserved(ledger, &request.pool, None, &request.total);
@@ -255,7 +256,7 @@ fn preemption_note(cache: &ObjectCache, pool: &ObjectName) -> &'static str {
     }
 }
 
-/// Explains why the unit is pending although some agents have enough capacity.
+/// Explains why the scheduling unit is pending although some agents have enough capacity.
 fn explain_despite_fit(
     cache: &ObjectCache,
     allocator: &Allocator,

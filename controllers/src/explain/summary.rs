@@ -24,7 +24,7 @@ pub(super) fn summarise(found: Vec<Refused>, wanted: &str) -> Explanation {
         let detail = "there is no agent".to_owned();
         return single_cause(Cause::NoAgents, detail, Some("an agent to join".to_owned()));
     };
-    // Lead with a cause that the user can change.
+    // Prefer a reservation or a guarantee as the main cause, because the user can change those.
     let lead = found
         .iter()
         .find(|r| matches!(r.cause, Cause::Reserved | Cause::Guaranteed))

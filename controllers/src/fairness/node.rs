@@ -29,12 +29,13 @@ pub(super) struct PoolNode {
     pub(super) guarantee: ExactSum,
     /// The unmet part of the guarantee.
     pub(super) missing: ExactSum,
-    /// Whether the pool is below its guarantee and so is served first, as last propagated to the
-    /// parent.
+    /// Whether the pool is below its guarantee and is therefore served first. This is the value
+    /// last propagated to the parent node.
     pub(super) under_guarantee: bool,
-    /// Capacity to withhold from other pools, as last propagated to the parent.
+    /// Capacity to withhold from other pools. This is the value last propagated to the parent node.
     pub(super) withheld: ExactSum,
-    /// The allocation that is covered by guarantees, as last propagated to the parent.
+    /// The part of the allocation that is covered by guarantees. This is the value last propagated
+    /// to the parent node.
     pub(super) covered: ExactSum,
     pub(super) child_totals: ChildTotals,
 }
@@ -94,10 +95,10 @@ impl PoolNode {
         empty && self.pool.is_none() && self.children == 0 && self.frameworks.is_empty()
     }
 
-    /// Whether the pool is below its guarantee in every guaranteed resource and in dominant share.
-    /// Without the first condition, a pool that has all its guaranteed CPUs but unused memory would
-    /// stay first forever. Without the second, a pool with an unused guarantee of two GPUs would
-    /// stay first until it had every CPU.
+    /// Whether the pool is below its guarantee (1) in every guaranteed resource and (2) in dominant
+    /// share. Without (1), a pool that uses all its guaranteed CPUs but not all its guaranteed
+    /// memory would be served first forever. Without (2), a pool with an unused guarantee of two
+    /// GPUs would be served first until it had every CPU.
     pub(super) fn is_under_guarantee(&self, basis: &ShareBasis) -> bool {
         let mut promised = self.guarantee.iter();
         let within = |(resource, max): (&ObjectName, u128)| self.subtree.get(resource) < max;
@@ -150,8 +151,8 @@ impl PoolNode {
         self.subtree.saturating_sub(&self.covered)
     }
 
-    /// Whether the pool withholds the resource for its own guarantee, and not only for its
-    /// descendants'.
+    /// Whether the pool withholds the resource for its own guarantee, and not only for the
+    /// guarantees of its descendants.
     pub(super) fn withholds_for_itself(&self, resource: &str) -> bool {
         !self.lends() && self.missing.get(resource) > 0
     }

@@ -1,12 +1,16 @@
-//! `DrfOrder`: finds the client with demand that has the smallest weighted dominant share.
+//! `DrfOrder`: among the clients (frameworks or pools) with demand, finds the one with the smallest
+//! weighted dominant share.
 //!
 //! Every agent that joins changes the cluster total and so every dominant share. Re-sorting
 //! thousands of frameworks each time would dominate the cost. Instead, each client is kept in the
-//! bucket of one resource, sorted by its absolute allocation of that resource, an order that does
-//! not depend on the total. A client's share of its bucket's resource is a lower bound on its
-//! dominant share. So the lookup takes the smallest bucket head: if the bound equals its dominant
-//! share, it is the minimum. Otherwise its dominant resource has changed, and it moves to that
-//! bucket. A client moves at most once per change of the total, and only when it is at the front.
+//! bucket of one resource. A bucket is sorted by absolute allocation of that resource, so its order
+//! does not depend on the total.
+//!
+//! A client's share of its bucket's resource is a lower bound on its dominant share. A lookup
+//! therefore compares the first client of each bucket and takes the one with the smallest bound. If
+//! that bound equals the client's dominant share, the client is the result. Otherwise the client's
+//! dominant resource has changed: it moves to that resource's bucket, and the lookup repeats. A
+//! client moves at most once per change of the total, and only when it is first in its bucket.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,7 +126,8 @@ pub(super) struct DrfRank<K> {
     pub(super) client: K,
 }
 
-/// The resource that a bucket is sorted by. `None` holds clients with no allocation that counts.
+/// The resource that a bucket is sorted by. The `None` bucket holds the clients whose dominant
+/// share is zero.
 type ResourceBucket = Option<ObjectName>;
 
 /// The clients (frameworks or pools) that have demand, in DRF order.

@@ -55,8 +55,8 @@ impl Shares {
         position
     }
 
-    /// Whether `own` would be served before `other` if only these two had demand. Each is a
-    /// framework and one of its pools.
+    /// Whether `own` would be served before `other` if only these two had demand. Both arguments
+    /// are (framework, pool) pairs.
     #[must_use]
     pub(crate) fn is_served_before(
         &self,

@@ -1,4 +1,5 @@
-//! Quota: limits cap a pool's subtree; guarantees are served first and withheld from other pools.
+//! Quota. A limit caps the allocation of a pool's subtree. A pool below its guarantee is served
+//! first, and the unmet part is withheld from other pools.
 
 use manifests::resources::{Milli, Resources};
 
@@ -27,17 +28,19 @@ impl Shares {
     /// Checks whether the pool may allocate `more`.
     ///
     /// # Errors
-    /// Returns the first limit that would be exceeded, from the pool upwards.
+    /// Returns the first limit that would be exceeded, checking the pool first and then its
+    /// ancestors.
     pub(crate) fn within_limits(&self, pool: &str, more: &Resources) -> Result<(), LimitExceeded> {
         self.check_limits(pool, more, |_, _| 0)
     }
 
     /// Like `within_limits`, but also counts unused reserved resources. `reserved_for` is the pool
-    /// for which `more` is already reserved; the limits of that pool and its ancestors have already
-    /// counted it.
+    /// for which `more` is already reserved. The limits of that pool and its ancestors have already
+    /// counted the reservation.
     ///
     /// # Errors
-    /// Returns the first limit that would be exceeded, from the pool upwards.
+    /// Returns the first limit that would be exceeded, checking the pool first and then its
+    /// ancestors.
     pub(crate) fn within_limits_with_reserved(
         &self,
         ledger: &Ledger,
@@ -115,8 +118,8 @@ impl Shares {
         to_milli(remaining.fold(spare, u128::min))
     }
 
-    /// Whether the pool or an ancestor is below its guarantee in every guaranteed resource and in
-    /// dominant share, and so is served first.
+    /// Whether the pool is served first because it or an ancestor is below its guarantee, both in
+    /// every guaranteed resource and in dominant share.
     #[must_use]
     pub(crate) fn is_under_guarantee(&self, pool: &str) -> bool {
         self.self_and_ancestors(pool)
@@ -156,8 +159,8 @@ impl Shares {
         spare
     }
 
-    /// Returns the pool whose guarantee prevents `pool` from taking `amount` from `free`: the
-    /// highest in the tree, then the first by name.
+    /// Returns the pool whose guarantee prevents `pool` from taking `amount` from `free`. If there
+    /// are several, returns the one highest in the pool tree, with ties broken by name.
     #[must_use]
     pub(crate) fn withholder(
         &self,
@@ -186,8 +189,8 @@ impl Shares {
         Some(withholder.clone())
     }
 
-    /// Returns the pool's allocation beyond the guarantees of itself, its ancestors and its
-    /// descendants. This part is borrowed and can be reclaimed.
+    /// Returns the part of the pool's allocation that is not covered by a guarantee of the pool,
+    /// its ancestors or its descendants. This part is borrowed and can be reclaimed.
     #[must_use]
     pub(crate) fn borrowed(&self, pool: &str) -> Resources {
         if !self.pools.contains_key(pool) {
@@ -223,8 +226,8 @@ impl Shares {
     }
 }
 
-/// Returns the unused reserved amount that counts against the limit of `pool`, or zero if the
-/// request itself draws on it.
+/// Returns the unused reserved amount that counts against the limit of `pool`. Returns zero if the
+/// request itself uses a reservation of `pool` or a descendant (`reserved_for`).
 fn unused_reserved(
     ledger: &Ledger,
     pool: &str,

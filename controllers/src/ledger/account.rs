@@ -32,7 +32,8 @@ pub struct AgentAccount {
     unreserved: Resources,
     /// Scalars charged from each reservation.
     charged_by_reservation: BTreeMap<ObjectKey, Resources>,
-    /// Charged ports, sorted by owner. They are sets and so cannot be tracked as sums.
+    /// Charged ports, sorted by owner. Ports are sets of numbers, so they cannot be tracked as sums
+    /// like scalars.
     ports: Vec<(ChargeOwner, ResourceSource, Ranges)>,
     /// The resources that each reservation holds on this agent.
     holds: BTreeMap<ObjectKey, ReservationHold>,
@@ -98,7 +99,8 @@ impl AgentAccount {
         self.total = total;
     }
 
-    /// Charges a task or offer. An owner with ports may have only one charge at a time.
+    /// Charges the resources of a task or offer. If the charge includes ports, it must be the
+    /// owner's only charge.
     pub(super) fn charge(
         &mut self,
         owner: &ChargeOwner,
@@ -253,7 +255,8 @@ impl AgentAccount {
         }))
     }
 
-    /// Returns an upper bound on the free scalars of any single source.
+    /// Returns an upper bound on the free scalars in any one source (a reservation, or the
+    /// unreserved resources).
     pub(super) fn free_upper_bound(&self) -> Cow<'_, Resources> {
         if self.holds.is_empty() {
             Cow::Borrowed(&self.free)
@@ -303,7 +306,7 @@ impl AgentAccount {
             let open = self.available_for(source, port_request);
             let open = open.ports().difference(amount.ports());
             let ports = port_request.pick(&open.difference(avoid));
-            // The caller has checked that enough ports are free, though possibly only by using
+            // The caller has checked that enough ports are free, but some of them may be in
             // `avoid`.
             let ports = ports.or_else(|| port_request.pick(&open));
             let ports = ports.unwrap_or_else(|| port_request.fixed.clone());
@@ -328,8 +331,8 @@ impl AgentAccount {
         self.total.saturating_sub(&self.total_charged())
     }
 
-    /// Returns the most that a reservation could hold here: everything that is not used or reserved
-    /// by others.
+    /// Returns the most that the reservation could hold on this agent: everything except what is
+    /// used outside the reservation or held by other reservations.
     #[must_use]
     pub(crate) fn reservable(&self, reservation: &ObjectKey) -> Resources {
         let others = self.unused_holds(Some(reservation));

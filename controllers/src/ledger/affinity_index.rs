@@ -1,7 +1,7 @@
 //! `AffinityIndex`: which tasks are on which agents, for inter-task affinity and topology spread.
 //!
-//! Only tasks with labels or anti-affinity are indexed, grouped by profile. A shape's counts are
-//! computed on first use and then updated incrementally.
+//! Only tasks with labels or anti-affinity are indexed, grouped by `AffinityProfile`. The
+//! `TopologyCounts` of a task shape are computed on first use and then updated incrementally.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,11 +12,12 @@ use crate::model::{CachedAgent, CachedTask, ObjectName, TaskShape};
 use crate::object_cache::ObjectCache;
 use crate::select::{TaskLabels, domain, required_node_terms, shape_allows};
 
-/// Counts with more queued changes than this are rebuilt on their next use.
+/// Maximum number of changes queued for one shape's cached topology counts. Beyond this limit, the
+/// counts are rebuilt on their next use.
 const CHANGES_MAX: usize = 8_192;
 
-/// Maximum domain entries across all cached counts, about 50 MB. The least recently used counts are
-/// evicted first.
+/// Maximum number of domain entries in the cached topology counts of all shapes (about 50 MB). The
+/// least recently used shape is evicted first.
 const DOMAINS_MAX: usize = 500_000;
 
 /// Maximum number of shapes with cached counts.
@@ -32,14 +33,14 @@ pub(crate) struct AffinityIndex(Mutex<AffinityIndexState>);
 
 #[derive(Debug, Default)]
 struct AffinityIndexState {
-    /// By uid.
+    /// The profile and agent of each indexed task, by task uid.
     tasks: BTreeMap<String, (ProfileKey, ObjectName)>,
     profiles: BTreeMap<ProfileKey, ProfileEntry>,
-    /// By shape.
+    /// Cached topology counts, by shape id.
     counts_by_shape: BTreeMap<u64, CachedCounts>,
     /// Incremented when a shape's counts are added or evicted.
     generation: u64,
-    /// The domains of each topology key, and the topology version at which they were collected.
+    /// The domains of each topology key, as of `topology_version`.
     domains: BTreeMap<String, BTreeSet<String>>,
     topology_version: u64,
     /// Number of lookups, used as the LRU clock.
@@ -51,7 +52,8 @@ struct AffinityIndexState {
 struct ProfileEntry {
     profile: Arc<AffinityProfile>,
     by_agent: BTreeMap<ObjectName, i32>,
-    /// The shapes whose counts include these tasks, valid for `generation`.
+    /// The shapes whose topology counts include these tasks. The list is valid only while
+    /// `generation` matches the index's generation.
     affected_shapes: Vec<u64>,
     generation: u64,
 }
@@ -151,7 +153,8 @@ impl AffinityIndexState {
         affects_counts
     }
 
-    /// Queues the change for all counts that include this profile. Returns whether there are any.
+    /// Queues the change for every shape whose cached counts include this profile. Returns whether
+    /// there is such a shape.
     fn queue_change(&mut self, profile_key: &ProfileKey, agent: &ObjectName, by: i32) -> bool {
         let Some(entry) = self.profiles.get_mut(profile_key) else {
             return false;
@@ -234,7 +237,8 @@ impl AffinityIndexState {
         Some(counts)
     }
 
-    /// Evicts the least recently used counts until within the limits, keeping at least one.
+    /// Evicts the cached counts of the least recently used shapes until the size limits are met.
+    /// Always keeps at least one shape.
     fn evict_lru(&mut self) {
         let sizes = self
             .counts_by_shape
@@ -258,7 +262,8 @@ impl AffinityIndexState {
     }
 }
 
-/// Returns the domains of a topology key that have a schedulable agent accepted by `is_eligible`.
+/// Returns the domains of a topology key that contain at least one schedulable agent for which
+/// `is_eligible` returns true.
 fn eligible_domains(
     cache: &ObjectCache,
     key: &str,

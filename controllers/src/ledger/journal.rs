@@ -5,8 +5,8 @@ use std::ops::Bound;
 
 use crate::model::ObjectName;
 
-/// Maximum number of entries. A reader that falls further behind scans all agents, which costs
-/// little more.
+/// Maximum number of journal entries. A reader that falls further behind scans all agents instead;
+/// that costs little more than reading this many entries.
 const ENTRIES_MAX: usize = 4_096;
 
 /// The agents that may have gained free capacity. Only the latest entry per agent is kept.
@@ -24,8 +24,8 @@ impl CapacityJournal {
         self.stamp
     }
 
-    /// Records that the agent may have gained capacity. `last` is its previous stamp, or 0. Returns
-    /// its new stamp.
+    /// Records that the agent may have gained capacity. `last` is the stamp of the agent's previous
+    /// entry, or 0 if it has none. Returns the stamp of the new entry.
     pub(super) fn record(&mut self, agent: &ObjectName, last: u64) -> u64 {
         self.entries.remove(&last);
         self.stamp += 1;

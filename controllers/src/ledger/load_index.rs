@@ -13,14 +13,15 @@ use crate::model::ObjectName;
 pub(super) struct AgentLoad {
     /// The exact fraction.
     pub(super) share: Ratio,
-    /// The same in whole percent, rounded down.
+    /// `share` as a whole percentage, rounded down.
     pub(super) percent: usize,
 }
 
 /// An agent's sort key in the load index.
 pub(super) type LoadRank = (Ratio, ObjectName);
 
-/// A bucket's ceiling is recomputed once its removals exceed twice its size plus this slack.
+/// A bucket's `ceiling` is recomputed when the number of removals exceeds twice the number of
+/// agents in the bucket plus this constant.
 const CEILING_SLACK: usize = 16;
 
 /// The open agents whose load rounds down to the same percentage.
@@ -36,7 +37,7 @@ pub(crate) struct LoadBucket {
 /// The open agents by load.
 #[derive(Debug, Default)]
 pub(super) struct LoadIndex {
-    /// By percent.
+    /// The buckets, keyed by load in whole percent.
     buckets: BTreeMap<usize, LoadBucket>,
     /// Agents with unused reservations, by the reservation's pool.
     reserved_agents: BTreeMap<ObjectName, BTreeSet<LoadRank>>,
@@ -120,8 +121,9 @@ fn raise_ceiling(ceiling: &mut Resources, free_bound: &Resources) {
 }
 
 impl LoadIndex {
-    /// Inserts an agent that opened or changed. `free_bound` is its uncharged resources, reserved
-    /// or not. `pools` have unused reservations on it.
+    /// Inserts an agent that has opened or changed. `free_bound` is the agent's uncharged
+    /// resources, reserved or not. `pools` lists the pools that have unused reservations on the
+    /// agent.
     pub(super) fn insert(
         &mut self,
         agent: &ObjectName,
@@ -138,8 +140,8 @@ impl LoadIndex {
         }
     }
 
-    /// Removes an agent that closes or is about to change. Returns its bucket if the ceiling must
-    /// be recomputed.
+    /// Removes an agent that is closing or about to change. Returns the key of the agent's bucket
+    /// if that bucket's ceiling must be recomputed.
     #[must_use = "the bucket's ceiling must be recomputed"]
     pub(super) fn remove(
         &mut self,
@@ -188,8 +190,8 @@ impl LoadIndex {
         self.buckets.values()
     }
 
-    /// Returns the agents with unused reservations for exactly this pool, least or most loaded
-    /// first.
+    /// Returns the agents with unused reservations for exactly this pool. The least loaded agent
+    /// comes first if `min_first` is set, otherwise the most loaded.
     pub(super) fn reserved_agents(
         &self,
         pool: &str,

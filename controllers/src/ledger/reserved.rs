@@ -58,8 +58,9 @@ impl AgentAccount {
         })
     }
 
-    /// Returns the pool for which the source counts as reserved. An exclusive Reservation also
-    /// covers the agent's unreserved resources.
+    /// Returns the pool for which the resources of `source` are reserved. If the agent has an
+    /// exclusive Reservation, its unreserved resources also count as reserved for that
+    /// Reservation's pool.
     #[must_use]
     pub(crate) fn reserved_for(&self, source: &ResourceSource) -> Option<&ObjectName> {
         let Some(key) = source else {

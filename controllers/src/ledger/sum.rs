@@ -7,8 +7,8 @@ use manifests::resources::{Milli, Resources};
 /// The sum of scalar resources over many agents.
 #[derive(Debug, Default)]
 pub(super) struct ClusterTotal {
-    /// Wider than `Milli`: a large cluster's total in bytes would saturate it, and later
-    /// subtractions would be wrong.
+    /// The exact sum per resource. It uses a wider type than `Milli`, because a large cluster's
+    /// total in bytes would saturate `Milli` and make later subtractions wrong.
     exact: BTreeMap<String, i128>,
     saturated: Resources,
 }

@@ -30,9 +30,9 @@ pub(crate) enum AffinityViolation {
     MissingKey(String),
     /// No task in this domain matches the required affinity.
     AffinityUnmet(String, String),
-    /// A task in this domain matches the task's anti-affinity.
+    /// The anti-affinity of the task being placed matches a task in this domain.
     AntiAffinity(String, String),
-    /// A task in this domain has an anti-affinity that matches the task.
+    /// The anti-affinity of a task in this domain matches the task being placed.
     ExistingAntiAffinity(String, String),
     /// Placing the task in this domain would exceed `maxSkew`.
     MaxSkewExceeded {
@@ -59,7 +59,7 @@ enum TopologyRule {
     /// A preference. A positive weight is a bonus if the domain has any matching task; a negative
     /// one is a penalty per matching task.
     Preferred(i64),
-    /// Hard spread: at most `skew` more tasks than in the emptiest domain.
+    /// Hard spread: a domain may have at most `skew` more matching tasks than the emptiest domain.
     HardSpread { skew: u32, domains: usize },
     /// Soft spread: prefer domains with fewer matching tasks.
     SoftSpread,
@@ -73,7 +73,7 @@ struct DomainCounts {
     selector: TaskSelector,
     /// Count by domain. For a spread constraint, it includes every eligible domain.
     counts: BTreeMap<String, u32>,
-    /// For a spread constraint, the number of domains that have each count.
+    /// For a spread constraint: maps a task count to the number of domains with that count.
     histogram: BTreeMap<u32, usize>,
     total: u32,
     /// Whether the task matches its own selector.
@@ -84,7 +84,7 @@ struct DomainCounts {
 #[derive(Debug)]
 pub(crate) struct TopologyCounts {
     rules: Vec<DomainCounts>,
-    /// Counts of tasks whose anti-affinity matches this shape, by topology key and domain.
+    /// Number of tasks whose anti-affinity matches this shape, by topology key and domain.
     anti_affinity_counts: BTreeMap<String, BTreeMap<String, u32>>,
     namespace: ObjectName,
     labels: TaskLabels,
@@ -228,8 +228,8 @@ impl TopologyCounts {
                     .any(|(_, selector)| selector.matches(&self.namespace, &self.labels))
     }
 
-    /// Adjusts the counts for `by` tasks with this profile added to the agent, or removed if
-    /// negative.
+    /// Updates the counts after `by` tasks with this profile were added to the agent. A negative
+    /// `by` means that tasks were removed.
     pub(super) fn adjust(&mut self, profile: &AffinityProfile, agent: &CachedAgent, by: i32) {
         for counts in &mut self.rules {
             if counts.selector.matches(&profile.namespace, &profile.labels)
@@ -238,8 +238,8 @@ impl TopologyCounts {
                 counts.adjust(domain_name, by);
             }
         }
-        // Anti-affinity of running tasks applies only within their namespace. Otherwise one tenant
-        // could exclude all others from its agents.
+        // The anti-affinity of a running task applies only within its namespace. Otherwise one
+        // tenant could keep all other tenants off the agents that it uses.
         if profile.namespace != self.namespace {
             return;
         }
@@ -340,7 +340,8 @@ impl DomainCounts {
         match self.rule {
             TopologyRule::Affinity => {
                 let domain_name = domain_name.ok_or_else(nowhere)?;
-                // The first task of a set with affinity to itself may go anywhere.
+                // If the task matches its own affinity selector and no matching task exists yet, it
+                // may be placed in any domain.
                 if self.count(domain_name) > 0 || self.total == 0 && self.matches_self {
                     return Ok(());
                 }

@@ -29,10 +29,11 @@ pub struct CachedFramework {
     pub policy: Option<QueuePolicy>,
     /// Offer timeout. `None` means the cluster default.
     pub offer_timeout_ms: Option<u64>,
-    /// Whether it uses the Mesos API. If so, it receives offers only while its scheduler is
-    /// connected.
+    /// Whether the framework uses the Mesos API. If so, it receives offers only while its scheduler
+    /// is connected.
     pub is_mesos: bool,
-    /// Mesos failover timeout: how long its tasks survive after the scheduler disconnects.
+    /// Mesos failover timeout: how long the framework's tasks survive after its scheduler
+    /// disconnects.
     pub failover_ms: u64,
     /// The offers that an external framework wants.
     pub demand: OfferDemand,
@@ -75,15 +76,15 @@ impl CachedFramework {
         std::iter::once(&self.pool).chain(&self.pools)
     }
 
-    /// Returns the pools for which it currently wants offers.
+    /// Returns the pools for which the framework currently wants offers.
     pub(crate) fn unsuppressed_pools(&self) -> impl Iterator<Item = &ObjectName> {
         let listens = self.can_receive_offers() && !self.demand.suppressed;
         let pools = self.all_pools().filter(move |_| listens);
         pools.filter(|pool| !self.demand.suppressed_pools.contains(*pool))
     }
 
-    /// Whether it can receive offers: it has not terminated and, if it uses the Mesos API, is
-    /// connected.
+    /// Whether the framework can receive offers: it has not terminated and, if it uses the Mesos
+    /// API, is connected.
     #[must_use]
     pub(crate) fn can_receive_offers(&self) -> bool {
         let connected = |connection: &Connection| connection.connected;
@@ -91,20 +92,20 @@ impl CachedFramework {
             && (!self.is_mesos || self.status.connection.as_ref().is_some_and(connected))
     }
 
-    /// Whether it has terminated permanently.
+    /// Whether the framework has terminated permanently.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.status.ended_at.is_some()
     }
 
-    /// Returns the id of the stream on which it receives offers.
+    /// Returns the id of the stream on which the framework receives offers.
     #[must_use]
     pub fn stream_id(&self) -> Option<&str> {
         let connection = self.status.connection.as_ref();
         connection.map(|connection| &*connection.stream)
     }
 
-    /// Whether it accepts offers from this agent for this pool.
+    /// Whether the framework accepts offers from this agent for this pool.
     #[must_use]
     pub(crate) fn accepts_agent(&self, agent: &CachedAgent, pool: &ObjectName) -> bool {
         let terms = &self.demand.requirements;

@@ -121,8 +121,8 @@ impl Cacheable for CachedPool {
     }
 }
 
-/// Extracts a task's placement rules; most tasks have none. Labels are added later, once it is
-/// known which ones matter.
+/// Extracts a task's placement rules; most tasks have none. The task's labels are added to the
+/// rules later, once it is known which labels affect placement.
 fn placement_rules(spec: &mut kinds::TaskSpec) -> Option<Box<PlacementRules>> {
     let affinity = spec.affinity.take().map(|affinity| *affinity);
     let spread = std::mem::take(&mut spec.topology_spread_constraints);
@@ -221,8 +221,8 @@ impl Cacheable for CachedTask {
             || shapes.intern(&self.shape),
             |known| Arc::clone(&known.shape),
         );
-        // A task that terminated long ago and is edited now keeps no resources: other tasks may
-        // have taken them.
+        // A task that terminated long ago and is retried only because it was just edited does not
+        // keep its resources: other tasks may have taken them.
         self.retries_now &= known.is_some_and(|known| {
             known.meta.uid == self.meta.uid && (known.is_active() || known.retries_now)
         });

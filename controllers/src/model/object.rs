@@ -57,7 +57,8 @@ pub struct CachedPool {
     pub priority: i32,
     /// Queue ordering policy.
     pub policy: QueuePolicy,
-    /// The waiting time that makes up for one step of queue rank. `None` disables ageing.
+    /// A pending task moves up one step of queue rank each time it has waited this long. `None`
+    /// disables ageing.
     pub ageing_ms: Option<u64>,
     /// Minimum bid, if the pool orders tasks by bid.
     pub reserve_price: f64,
@@ -86,9 +87,9 @@ pub struct CachedTask {
     pub key: ObjectKey,
     /// Object metadata.
     pub meta: CachedMeta,
-    /// Its framework.
+    /// The framework that the task belongs to.
     pub framework: ObjectKey,
-    /// The inputs to placement. The cache interns them across tasks.
+    /// The task's inputs to placement. The cache shares one instance among tasks with equal inputs.
     pub shape: Arc<TaskShape>,
     /// The resources charged for the current or last run, if the spec has changed since.
     pub bound_resources: Option<Resources>,
@@ -100,7 +101,8 @@ pub struct CachedTask {
     pub expected_ms: Option<u64>,
     /// Labels, matched by disruption budgets and inter-task affinity.
     pub labels: Arc<BTreeMap<String, String>>,
-    /// Whether the task restarts after a termination that was not its own failure.
+    /// Whether the task restarts when its run is stopped for a reason other than its own failure,
+    /// such as an eviction.
     pub restarts: bool,
     /// Whether the status records the spec digest and charged resources of the current or last run.
     pub has_process_status: bool,
@@ -108,22 +110,23 @@ pub struct CachedTask {
     pub ready: bool,
     /// The current or last eviction.
     pub eviction: Option<Eviction>,
-    /// The task group that it starts with.
+    /// The task group that the task starts together with, if any.
     pub group: Option<ObjectKey>,
-    /// The agent that it is bound to.
+    /// The agent that the task is bound to, if any.
     pub agent: Option<ObjectName>,
-    /// The reservation it uses.
+    /// The reservation that the task uses, if any.
     pub reservation: Option<ObjectKey>,
-    /// The pool that is charged. `None` means the framework's default pool, and occurs while
-    /// pending or if a release up to cc235a3 bound the task.
+    /// The pool that is charged. `None` means the framework's default pool. It is `None` while the
+    /// task is pending, or if a Stoa release up to cc235a3 bound the task to its agent.
     pub pool: Option<ObjectName>,
     /// Lifecycle state.
     pub state: TaskState,
     /// Number of earlier attempts.
     pub attempt: u32,
-    /// Earliest time at which it may be placed.
+    /// Earliest time at which the task may be placed.
     pub not_before_ms: u64,
-    /// Set if the current backoff is longer than the spec allows: the time at which it should end.
+    /// The time at which the current retry backoff should end. Set only if that backoff is longer
+    /// than the spec allows.
     pub capped_backoff_end_ms: Option<u64>,
     /// Whether the last run was started from an older spec.
     pub outdated: bool,
@@ -133,24 +136,26 @@ pub struct CachedTask {
     pub retry_at_ms: Option<u64>,
     /// How long the task tolerates an unreachable agent.
     pub unreachable_timeout: UnreachableTimeout,
-    /// Set if the last run was lost with its agent: the attempt from which `retry` starts counting.
+    /// The attempt number from which the `retry` policy starts counting. Set only if the last run
+    /// was lost together with its agent.
     pub retry_base_attempt: Option<u32>,
-    /// The run just ended and is retried immediately. Its resources stay charged until the task is
-    /// pending again.
+    /// Whether the run just ended and is retried immediately. If so, the task's resources stay
+    /// charged until it is pending again.
     pub retries_now: bool,
     /// Hash of the explanation in `status.waiting`.
     pub explanation_hash: Option<u64>,
-    /// The error, if its resource request is invalid.
+    /// The error message, if the task's resource request is invalid.
     pub request_error: Option<String>,
     /// The status message of the current or last run, or else its reason.
     pub status_text: Option<String>,
     /// Exit code of the last run.
     pub exit_code: Option<i32>,
-    /// Set for a task of a Mesos framework: the state that determines when it can be removed.
+    /// The acknowledgement state, which determines when the task can be removed. Set only for a
+    /// task of a Mesos framework.
     pub mesos: Option<MesosAckState>,
 }
 
-/// The status update acknowledgement state of a Mesos task.
+/// Whether a Mesos framework has acknowledged a task's status updates, and when the task finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MesosAckState {
     /// Whether the framework has acknowledged every status update.
@@ -230,15 +235,15 @@ pub struct CachedReservation {
     pub key: ObjectKey,
     /// Object metadata.
     pub meta: CachedMeta,
-    /// The pool that may use it.
+    /// The pool that may use the reserved resources.
     pub pool: ObjectName,
-    /// Number of agents to reserve on.
+    /// Number of agents on which to reserve resources.
     pub count: usize,
-    /// Whether other pools are excluded from these agents.
+    /// Whether tasks of other pools are kept off the reservation's agents.
     pub exclusive: bool,
-    /// Whether tasks already on these agents are evicted.
+    /// Whether tasks that already run on the reservation's agents are evicted.
     pub drain: bool,
-    /// The parent reservation that this one refines.
+    /// The parent reservation, if this reservation is nested in another.
     pub parent: Option<ObjectKey>,
     /// Expiry time in Unix milliseconds.
     pub expires_ms: Option<u64>,
@@ -265,7 +270,7 @@ pub struct ReservationHold {
     pub pool: ObjectName,
     /// The reserved resources.
     pub resources: Resources,
-    /// Whether other pools are also excluded from the rest of the agent.
+    /// Whether tasks of other pools are also kept off the agent's unreserved resources.
     pub exclusive: bool,
 }
 
@@ -278,9 +283,9 @@ pub struct CachedOffer {
     pub meta: CachedMeta,
     /// The framework that the offer was made to.
     pub framework: ObjectKey,
-    /// Other frameworks that may accept it.
+    /// Other frameworks that may accept the offer.
     pub shared_with: Vec<ObjectKey>,
-    /// The framework from `shared_with` that accepted it, if any.
+    /// The framework from `shared_with` that accepted the offer, if any.
     pub accepted_by: Option<ObjectKey>,
     /// The pool that is charged.
     pub pool: ObjectName,
@@ -294,9 +299,10 @@ pub struct CachedOffer {
     pub expires_ms: Option<u64>,
     /// Lifecycle phase.
     pub phase: OfferPhase,
-    /// Tasks launched with it.
+    /// Tasks launched with the offer.
     pub launched: Vec<Launched>,
-    /// The main offer, if this one was accepted together with others.
+    /// If the offer was accepted together with others, the main offer, which lists the launched
+    /// tasks.
     pub accepted_with: Option<ObjectKey>,
     /// Duration of the decline filter, in ms.
     pub refuse_ms: u64,
@@ -311,8 +317,8 @@ pub struct CachedAgent {
     pub meta: CachedMeta,
     /// Liveness phase.
     pub phase: AgentPhase,
-    /// When the phase last changed, in Unix milliseconds. Capped at the time it was observed, in
-    /// case the writer's clock was ahead.
+    /// When the phase last changed, in Unix milliseconds. It is never later than the time at which
+    /// the controllers observed the change, in case the writer's clock was ahead.
     pub since_ms: u64,
     /// Identifies the agent process that registered last.
     pub boot_id: Option<String>,

@@ -14,11 +14,11 @@ use super::ObjectName;
 /// Labels of a task.
 type ShapeLabels = BTreeMap<String, String>;
 
-/// Unused shapes are dropped once this many are interned.
+/// Once this many shapes are interned, the shapes that no task uses are dropped.
 const INTERNED_MAX: usize = 4_096;
 
-/// Maximum number of anti-affinity label keys to track, so that tasks with ever new keys cannot
-/// exhaust memory.
+/// Maximum number of anti-affinity label keys to track, so that tasks that keep introducing new
+/// keys cannot exhaust memory.
 const ANTI_AFFINITY_KEYS_MAX: usize = 1_024;
 
 /// The parts of a task that placement depends on. Equivalent tasks share one instance.
@@ -41,9 +41,10 @@ pub struct TaskShape {
 /// A task's placement rules beyond resources and attribute constraints.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PlacementRules {
-    /// The task's namespace, in which affinity terms match. Empty if no rule depends on it.
+    /// The task's namespace, in which affinity terms look for matching tasks. Empty if no rule
+    /// depends on the namespace.
     pub namespace: ObjectName,
-    /// The task's labels, limited to those that some placement rule selects on.
+    /// The task's labels, limited to those that the selector of some placement rule uses.
     pub labels: BTreeMap<String, String>,
     /// Affinity and anti-affinity to agents and tasks.
     pub affinity: Option<Affinity>,
@@ -51,7 +52,8 @@ pub struct PlacementRules {
     pub spread: Vec<TopologySpreadConstraint>,
     /// Tolerated taints.
     pub tolerations: Vec<Toleration>,
-    /// Whether the task uses revocable resources, which other tasks leave unused.
+    /// Whether the task uses revocable resources: those that are allocated to other tasks but
+    /// unused.
     pub revocable: bool,
 }
 
@@ -128,14 +130,14 @@ impl TaskShape {
 pub struct ShapeInterner {
     interned: BTreeMap<String, Arc<TaskShape>>,
     last_id: u64,
-    /// Label keys that some task's anti-affinity selects on.
+    /// Label keys that appear in the anti-affinity selector of some task.
     anti_affinity_keys: BTreeSet<String>,
 }
 
 impl ShapeInterner {
-    /// Records the task's anti-affinity keys, and copies into its shape only the labels that some
-    /// rule selects on. Tasks that differ only in other labels thus share a shape. A task that
-    /// neither has nor matches a rule keeps no labels.
+    /// Records the task's anti-affinity label keys, and copies into its shape only the labels that
+    /// some rule's selector uses. Tasks that differ only in other labels thus share a shape. If the
+    /// task has no rules and no other task's rule uses its labels, its shape has no labels.
     pub(super) fn attach_labels(
         &mut self,
         shape: &mut TaskShape,

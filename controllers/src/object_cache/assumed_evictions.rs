@@ -6,11 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::ObjectCache;
 use crate::model::{CachedTask, ObjectKey};
 
-/// Tasks whose eviction is decided but not yet visible, each with its resourceVersion at the time.
+/// Tasks whose eviction is decided but not yet visible in the cache. Each task is stored with its
+/// resourceVersion at the time of the decision.
 ///
-/// Several reconcilers evict tasks based on the same cache, so without this two could spend the
-/// same disruption budget. An eviction is conditional on the resourceVersion, so any later version
-/// resolves the entry. All clones share one map, which the object cache owns.
+/// Several reconcilers evict tasks based on the same cache. Without this record, two of them could
+/// spend the same disruption budget. An eviction is conditional on the resourceVersion, so the
+/// record is obsolete once the cache has a later version of the task. All clones share one map,
+/// owned by the object cache.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AssumedEvictions(Arc<Mutex<BTreeMap<ObjectKey, u64>>>);
 
@@ -25,7 +27,7 @@ impl AssumedEvictions {
         self.lock().insert(task.key.clone(), task.meta.version);
     }
 
-    /// Drops the entry after the eviction was rejected.
+    /// Forgets the task's eviction after the server rejected it.
     pub(crate) fn remove(&self, task: &ObjectKey) {
         self.lock().remove(task);
     }
@@ -36,7 +38,7 @@ impl AssumedEvictions {
         self.lock().get(&task.key) == Some(&task.meta.version)
     }
 
-    /// Drops the entries whose task has changed or been deleted.
+    /// Forgets the evictions of tasks that have since changed or been deleted.
     pub(crate) fn prune(&self, cache: &ObjectCache) {
         self.lock().retain(|key, version| {
             let task = cache.tasks.get(key);

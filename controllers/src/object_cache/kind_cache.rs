@@ -13,7 +13,8 @@ use crate::model::{Cacheable, HasMeta, ShapeInterner};
 /// One event of a list-and-watch stream. The stream restarts with a new list if the watch is lost.
 #[derive(Clone, Debug)]
 pub enum ListWatchEvent<K> {
-    /// A new list starts. Objects that it does not include are deleted.
+    /// A new list starts. Cached objects that the list does not include are removed when it
+    /// completes.
     Reset,
     /// The object was listed, added or modified.
     Item(Box<K>),

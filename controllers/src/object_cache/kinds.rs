@@ -76,7 +76,8 @@ macro_rules! make {
         }
 
         impl ObjectCache {
-            /// Whether every kind has been listed. Until then, a missing object may still exist.
+            /// Whether every kind has been listed. Until then, an object that is missing from the
+            /// cache may still exist on the server.
             #[must_use]
             pub fn is_complete(&self) -> bool {
                 true $(&& self.$field.synced())*

@@ -6,7 +6,7 @@ use super::ObjectCache;
 use crate::model::{CachedReservation, ReservationHold};
 
 impl ObjectCache {
-    /// Returns the reservations nested in this one on the agent.
+    /// Returns the reservations on `agent` that are nested in `outer`.
     pub(crate) fn nested_in<'a>(
         &'a self,
         outer: &'a CachedReservation,

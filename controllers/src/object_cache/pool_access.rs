@@ -1,8 +1,8 @@
-//! Which namespaces may use which pools, by the pools' `spec.namespaces` and the annotation that
-//! confines a namespace.
+//! Decides which namespaces may use which pools. The inputs are each pool's `spec.namespaces` and
+//! the namespace annotation that confines a namespace to certain pools.
 //!
-//! The API server enforces the same rule on writes. Here it also covers objects that predate the
-//! restriction.
+//! The API server enforces the same rule on writes. The check here also covers objects that were
+//! created before the restriction.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -63,7 +63,8 @@ fn annotation(namespace: Option<&RawObject<Namespace>>) -> Option<&String> {
 }
 
 impl ObjectCache {
-    /// Returns the namespace list of the pool or its nearest ancestor that has one.
+    /// Returns the pool's `spec.namespaces` or, if that is empty, the list of the nearest ancestor
+    /// that has one.
     #[must_use]
     pub(crate) fn namespaces_of(&self, pool: &str) -> Option<&[String]> {
         let pools = self_and_ancestors(pool).filter_map(|name| self.pools.get(name));
@@ -94,8 +95,8 @@ impl ObjectCache {
         self.pools.get(pool).filter(|_| denied.is_none())
     }
 
-    /// Returns the pool in which a built-in framework is scheduled: the first that it may use. Also
-    /// `None` while its `spec.pool` does not exist.
+    /// Returns the pool in which a built-in framework is scheduled: the first of its pools that it
+    /// may use. Returns `None` if it may use none, or if its `spec.pool` does not exist.
     #[must_use]
     pub(crate) fn scheduling_pool(&self, framework: &CachedFramework) -> Option<&Arc<CachedPool>> {
         self.pools.get(&framework.pool)?;
@@ -103,8 +104,8 @@ impl ObjectCache {
         pools.find_map(|pool| self.usable_pool(framework, pool))
     }
 
-    /// Returns the pool's name if messages in this namespace may reveal it. A tenant's pool is
-    /// named after its namespace.
+    /// Returns the pool's name if messages shown in `namespace` may reveal it. Other names are
+    /// hidden because a tenant's pool is named after the tenant's namespace.
     #[must_use]
     pub(crate) fn visible_pool<'p>(&self, namespace: &str, pool: &'p str) -> Option<&'p str> {
         self.pool_denied(namespace, pool).is_none().then_some(pool)

@@ -11,7 +11,7 @@ use crate::model::{CachedTask, ObjectName};
 pub(crate) struct VictimRank {
     /// False for a revocable task.
     pub non_revocable: bool,
-    /// Its `spec.priority`.
+    /// The task's `spec.priority`.
     pub priority: i32,
 }
 

@@ -1,4 +1,5 @@
-//! Binds the tasks of built-in frameworks: single tasks, and gangs all-or-nothing.
+//! Binds the tasks of built-in frameworks to agents. A gang is bound either completely or not at
+//! all.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,10 +15,11 @@ use crate::ops;
 use crate::placement::{PlacementRequest, choose};
 use crate::queue::{SchedulingQueue, SchedulingUnit};
 
-/// Why a unit could not be placed.
+/// Why a scheduling unit (a task or a gang) could not be placed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BindFailure {
-    /// No agent has enough free capacity. Only agents that free some need to be rechecked.
+    /// No agent has enough free capacity. The next attempt needs to check only the agents that have
+    /// freed capacity since.
     Capacity,
     /// A limit or a guarantee blocks the unit, or its request is invalid.
     Quota,
@@ -32,13 +34,13 @@ struct BindContext<'a> {
 }
 
 impl AllocationRound<'_> {
-    /// Places the framework's next unit that fits. Returns the number of tasks placed.
+    /// Places the framework's next scheduling unit that fits. Returns the number of tasks placed.
     pub(super) fn place_next(&mut self, framework: &CachedFramework) -> usize {
         while let Some(unit) = self.queue.next_unit(self.cache, &framework.key) {
             let tried = self.queue.failed_at_stamp(&framework.key, &unit.class);
             let ledger = &self.allocator.ledger;
-            // A gang that spans agents must recheck all of them, since one agent's freed capacity
-            // may complete it.
+            // For a gang that spans agents, recheck all agents: capacity freed on one agent may let
+            // the whole gang fit, using other agents too.
             let tried = tried.filter(|_| unit.tasks.len() == 1 || unit.colocated);
             let among = tried.and_then(|tried| ledger.freed_since(tried));
             let among = among.map(|agents| agents.cloned().collect());
@@ -66,7 +68,8 @@ impl AllocationRound<'_> {
         self.place_unit(framework, unit, Some(agents)).is_ok()
     }
 
-    /// Places the whole unit, charged to the first of the framework's pools that admits it.
+    /// Places all tasks of the scheduling unit, and charges them to the first of the framework's
+    /// pools that admits the unit.
     fn place_unit(
         &mut self,
         framework: &CachedFramework,
@@ -170,7 +173,8 @@ impl AllocationRound<'_> {
         Ok(())
     }
 
-    /// Returns the best agent and source, subject to limits and other pools' guarantees.
+    /// Returns the best agent for the request, and the reservation to use, if any. Respects pool
+    /// limits and other pools' guarantees.
     fn find_target(
         &self,
         context: &BindContext<'_>,
@@ -217,7 +221,8 @@ impl AllocationRound<'_> {
         within.is_ok()
     }
 
-    /// Looks for an exclusively reserved agent, which already counts against the limits.
+    /// Looks for an agent that is exclusively reserved for the request's pool or an ancestor. Such
+    /// an agent already counts against the pool's limits.
     fn find_exclusive(
         &self,
         request: &PlacementRequest<'_>,

@@ -93,7 +93,7 @@ impl Allocator {
             "kind": "Offer",
             "metadata": { "namespace": &*key.namespace, "name": &*key.name },
         });
-        // Assigned separately because `json!` would clone it.
+        // `spec` is assigned separately because `json!` would clone it.
         body["spec"] = spec;
         Some(QueuedWrite {
             tag: WriteTag::CreateOffer(key.clone()),

@@ -16,14 +16,14 @@ use crate::object_cache::ObjectCache;
 pub enum OfferState {
     /// The create request is in flight.
     Proposed,
-    /// Outstanding.
+    /// The offer is outstanding.
     Open,
     /// Accepted, with the tasks that it launched.
     Accepted(Vec<Launched>),
     /// The delete request is in flight. The offer may still turn out to be accepted.
     Rescinding,
-    /// Can no longer be accepted. The entry is kept until the watch reports the deletion, so that a
-    /// stale event is not mistaken for a new offer.
+    /// The offer can no longer be accepted. It stays tracked until the watch reports its deletion,
+    /// so that a stale watch event is not mistaken for a new offer.
     Closed,
 }
 
@@ -36,11 +36,11 @@ pub struct TrackedOffer {
     pub uid: String,
     /// The object's resourceVersion, once known.
     pub version: u64,
-    /// The framework, agent and reservation that it is charged to.
+    /// The framework, agent and reservation that the offer is charged to.
     pub target: ChargeTarget,
-    /// Other frameworks that may accept it.
+    /// Other frameworks that may accept the offer.
     pub shared_with: Vec<ObjectKey>,
-    /// The framework from `shared_with` that accepted it, if any.
+    /// The framework from `shared_with` that accepted the offer, if any.
     pub accepted_by: Option<ObjectKey>,
     /// The pool that is charged.
     pub pool: ObjectName,
@@ -48,25 +48,26 @@ pub struct TrackedOffer {
     pub resources: Resources,
     /// Lifecycle state.
     pub phase: OfferState,
-    /// Whether it was made in the current leadership term.
+    /// Whether the offer was made in the current leadership term.
     pub is_current_term: bool,
     /// Expiry time.
     pub expires_ms: u64,
-    /// Whether to rescind it as soon as possible.
+    /// Whether to rescind the offer as soon as possible.
     pub must_rescind: bool,
-    /// Whether its deletion has been requested after it settled.
+    /// Whether the offer has settled and its deletion has been requested.
     pub removing: bool,
-    /// Tasks that were observed as bound before the acceptance was, by uid.
+    /// Resources of the tasks that the watch showed as bound to the agent before it showed the
+    /// offer as accepted, by task uid.
     pub early_tasks: BTreeMap<String, Resources>,
-    /// Uids of tasks with the same framework and agent that were deleted while the offer was
-    /// outstanding.
+    /// Uids of the tasks that were deleted while the offer was outstanding. Only tasks with the
+    /// offer's framework and agent are recorded.
     pub deleted_tasks: BTreeSet<String>,
     /// The amount that is currently charged.
     pub charged: Resources,
 }
 
-/// What the cache shows of a launched task: bound, still pending with a known size, or of unknown
-/// size.
+/// What the cache shows of a launched task: bound to its agent, still pending with a known size, or
+/// of unknown size.
 enum LaunchedTaskState {
     Bound(Resources),
     Pending(Resources),
@@ -96,8 +97,8 @@ impl TrackedOffer {
         }
     }
 
-    /// Returns the decline filter key, for the framework that accepted the offer or else the one it
-    /// was made to.
+    /// Returns the key for a decline filter on this offer. The key names the framework that
+    /// accepted the offer or, failing that, the framework that it was made to.
     #[must_use]
     pub(crate) fn filter_key(&self) -> FilterKey {
         let framework = self.accepted_by.as_ref().unwrap_or(&self.target.framework);
@@ -123,8 +124,8 @@ impl TrackedOffer {
         }
     }
 
-    /// Returns the amount to charge given what has been observed, and whether the offer is fully
-    /// settled.
+    /// Returns the amount to charge for the offer, and whether the offer has settled. It has
+    /// settled once it is accepted and all its launched tasks have been observed.
     #[must_use]
     pub fn due_charge(&self, cache: &ObjectCache) -> (Resources, bool) {
         match &self.phase {
@@ -166,19 +167,19 @@ impl TrackedOffer {
     fn launched_state(&self, cache: &ObjectCache, launched: &Launched) -> LaunchedTaskState {
         let task = cache.tasks.get(&self.key.sibling(&launched.name));
         match task.filter(|task| task.meta.uid == launched.uid) {
-            // A later attempt may have a different size, and the size of this one is no longer
-            // known.
+            // The task is already on a later attempt. That attempt may have a different size, so
+            // the size of the launched attempt is no longer known.
             Some(task) if task.attempt > launched.attempt => {
                 LaunchedTaskState::Bound(Resources::default())
             }
             Some(task) if task.attempt == launched.attempt && task.state != TaskState::Pending => {
                 LaunchedTaskState::Bound(task.charged_resources().clone())
             }
-            // Its ports are unknown until it is observed as bound.
+            // The task's ports are unknown until the watch shows it as bound to its agent.
             Some(task) if !task.shape.ports.is_empty() => LaunchedTaskState::Unknown,
             Some(task) => LaunchedTaskState::Pending(task.shape.resources.clone()),
-            // The task was deleted: either that was observed, or a list at least as recent as the
-            // acceptance lacks it.
+            // The task was deleted. Either the watch reported the deletion, or the task is missing
+            // from a list that is at least as recent as the acceptance.
             None if self.deleted_tasks.contains(&launched.uid) => {
                 LaunchedTaskState::Bound(Resources::default())
             }

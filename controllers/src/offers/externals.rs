@@ -1,5 +1,6 @@
-//! Tracks which external frameworks to consider for offers, and on which agents. A framework that
-//! found nothing rechecks only agents that have since freed capacity, unless it revives offers.
+//! Tracks which external frameworks to consider for offers, and on which agents. If no agent had
+//! anything to offer a framework, later rounds check only the agents that have freed capacity
+//! since. Reviving offers makes all agents eligible again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -9,8 +10,9 @@ use crate::ledger::Ledger;
 use crate::model::{ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
 
-/// After a round that made no offers, external frameworks are skipped for 1 ms per this many
-/// frameworks. There may be thousands, and every finished task triggers a round.
+/// After a round that made no offers, external frameworks are skipped for a backoff period: 1 ms
+/// per this many frameworks. The backoff is needed because there may be thousands of frameworks,
+/// and every finished task triggers a round.
 const FRAMEWORKS_PER_MS: usize = 40;
 
 /// Which agents each external framework has already been checked against.
@@ -20,10 +22,11 @@ pub(super) struct ExternalOfferState {
     pub(super) offerable: BTreeSet<ObjectName>,
     /// The ledger stamp up to which `offerable` is current.
     stamp: Option<u64>,
-    /// By framework and pool, the ledger stamp at which nothing was found.
+    /// For each (framework, pool) pair, the ledger stamp at which the last search found nothing to
+    /// offer.
     exhausted_at: BTreeMap<(ObjectKey, ObjectName), u64>,
-    /// Frameworks that were capped by a limit, a guarantee or their own demand. They may become
-    /// eligible without any capacity being freed.
+    /// The (framework, pool) pairs whose offers were capped by a limit, a guarantee or the
+    /// framework's own demand. They may become eligible without any capacity being freed.
     pub(super) withheld: BTreeSet<(ObjectKey, ObjectName)>,
     /// External frameworks are skipped until this time.
     backoff_until_ms: Option<u64>,
@@ -74,14 +77,14 @@ impl ExternalOfferState {
         }
     }
 
-    /// Returns true once when the backoff has expired.
+    /// Clears the backoff and returns true if the backoff has expired.
     pub(super) fn take_expired_backoff(&mut self, now_ms: u64) -> bool {
         self.backoff_until_ms
             .take_if(|until_ms| *until_ms <= now_ms)
             .is_some()
     }
 
-    /// Returns when the backoff expires.
+    /// Returns the time at which the backoff expires.
     pub(super) fn next_ms(&self) -> Option<u64> {
         self.backoff_until_ms
     }
@@ -143,7 +146,8 @@ impl AllocationRound<'_> {
                 .next()
                 .cloned();
         };
-        // Most frameworks were last checked in the same round, so they share one cached set.
+        // Most frameworks were last checked in the same round and have the same stamp, so cache the
+        // set of freed agents per stamp.
         let ledger = &self.allocator.ledger;
         let freed = self.freed_by_stamp.entry(stamp).or_insert_with(|| {
             let agents = ledger.freed_since(stamp)?;
@@ -156,7 +160,7 @@ impl AllocationRound<'_> {
             .cloned()
     }
 
-    /// Records that nothing was found for the framework.
+    /// Records that no agent currently has anything to offer the framework in this pool.
     pub(super) fn mark_exhausted(&mut self, to: &OfferRecipient) {
         let stamp = self.allocator.ledger.stamp();
         self.allocator

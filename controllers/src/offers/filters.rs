@@ -1,5 +1,6 @@
-//! `DeclineFilters`: Mesos decline filters, which suppress offers like a declined one for some
-//! time. They are kept in memory only, so after a leader change everything may be offered again.
+//! `DeclineFilters`: Mesos decline filters. After a framework declines an offer, a filter blocks
+//! similar offers for some time. Filters are kept in memory only, so after a leader change
+//! everything may be offered again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,16 +17,16 @@ pub struct DeclineFilters {
     entries: BTreeMap<FilterKey, Vec<(u64, Resources)>>,
     /// Number of consecutive declines, by framework and pool.
     decline_counts: BTreeMap<(ObjectKey, ObjectName), u32>,
-    /// Filters by expiry time. Indexed because every step checks it, and there may be one per agent
-    /// and framework.
+    /// Filters ordered by expiry time. This index exists because every step checks for expired
+    /// filters, and there may be one filter per agent and framework.
     expiries: BTreeSet<(u64, FilterKey)>,
 }
 
 /// After this many consecutive declines, the filter duration doubles with each further decline.
 const DECLINES_BEFORE_BACKOFF: u32 = 16;
 
-/// Cap on the doubled duration, because the framework may get work without reviving offers. A
-/// longer duration that it requests itself still applies.
+/// Cap on the doubled filter duration, because the framework may get new work without reviving
+/// offers. If the framework itself requests a longer duration, that duration applies.
 const BACKOFF_MS_MAX: u64 = 30_000;
 
 impl DeclineFilters {
@@ -135,7 +136,7 @@ impl DeclineFilters {
         expired
     }
 
-    /// Returns when the next filter expires.
+    /// Returns the time at which the next filter expires.
     pub(super) fn next_ms(&self) -> Option<u64> {
         self.expiries.first().map(|(at, _)| *at)
     }

@@ -1,5 +1,6 @@
-//! Sizes offers to external frameworks: whole agents, or slices while built-in frameworks compete,
-//! so that one slow scheduler cannot hold the whole cluster for 30 s.
+//! Decides the size of offers to external frameworks. An offer normally covers a whole agent. While
+//! built-in frameworks also have pending tasks, offers grow in slices of an agent, so that one slow
+//! scheduler cannot hold the whole cluster for 30 s.
 
 use std::ops::Bound;
 
@@ -10,19 +11,21 @@ use super::round::{AllocationRound, OfferRecipient};
 use crate::ledger::{ChargeTarget, ResourceSource, is_within, self_and_ancestors};
 use crate::model::{CachedAgent, CachedFramework, ObjectName, OfferRequirements, saturating_add};
 
-/// Under competition, an offer grows by one of this many slices of an agent at a time.
+/// Number of slices per agent. While built-in frameworks compete for resources, an offer grows by
+/// one slice at a time.
 const SLICES_PER_AGENT: u32 = 8;
 
 /// Minimum number of ports in a slice: what one Flink worker needs.
 const PORTS_MIN: u32 = 2;
 
-/// Mesos's minimum allocatable resources, `cpus:0.01|mem:32`. Either is enough.
+/// Mesos's minimum allocatable resources, `cpus:0.01|mem:32`. Resources may be offered if they
+/// reach either minimum.
 const CPUS_MIN_MILLI: i64 = 10;
 const MEM_MIN_BYTES: i64 = 32 << 20;
 
 impl Allocator {
-    /// Whether quota leaves the framework nothing usable in this pool on any agent. This check
-    /// saves a scan of all agents.
+    /// Whether limits and guarantees leave the framework no usable resources in this pool, on any
+    /// agent. This check avoids a scan of all agents.
     pub(super) fn is_out_of_quota(&self, framework: &CachedFramework, pool: &str) -> bool {
         let (free, minimum) = (self.ledger.free(), &framework.demand.requirements.minimum);
         let is_short = |(name, all): (&str, Milli)| {
@@ -113,8 +116,8 @@ impl AllocationRound<'_> {
         Some(total.saturating_sub(&outstanding).without_ports())
     }
 
-    /// Returns the sources that the pool may use on the agent: its reservations, then unreserved
-    /// resources. Drops a full agent from `offerable`.
+    /// Returns the resource sources that the pool may use on the agent: the pool's reservations,
+    /// then unreserved resources. If the agent is full, removes it from `offerable`.
     fn sources(&mut self, agent: &ObjectName, pool: &ObjectName) -> Vec<ResourceSource> {
         let account = self.allocator.ledger.account(agent);
         let mut sources = Vec::new();
@@ -153,7 +156,8 @@ impl AllocationRound<'_> {
         let mut amount = shares.clamp_to_limits(ledger, &to.pool, reserved_for, &free);
         if target.source.is_none() && shares.has_unmet_guarantees() {
             let spare = shares.clamp_to_guarantees(&to.pool, ledger.free(), &amount);
-            // CPU without memory, or the reverse, is unusable, and would strand the withheld part.
+            // CPU without memory, or memory without CPU, is unusable. Offering one would also make
+            // the withheld amount of the other unusable.
             let kept = |name| spare.get(name).is_zero() && !amount.get(name).is_zero();
             if kept("cpus") || kept("mem") {
                 self.allocator
@@ -210,8 +214,9 @@ fn cap_to_demand(demand: &Resources, wanted: &Resources, amount: &Resources) -> 
     cap
 }
 
-/// Returns one slice of an agent's free resources, but at least the framework's minimum. Only CPU
-/// is split fractionally, and a resource that is too small to split is included whole.
+/// Returns one slice of an agent's free resources, but at least the framework's minimum. CPU may be
+/// split into fractions; other resources are split into whole units. A resource that is too small
+/// to split is included whole.
 fn agent_slice(total: &Resources, free: &Resources, minimum: &Resources) -> Resources {
     let part = |(name, amount): (&str, Milli)| {
         let unit = if name == "cpus" { 1 } else { 1_000 };

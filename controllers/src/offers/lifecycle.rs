@@ -12,8 +12,9 @@ use crate::model::{CachedOffer, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 use crate::ops;
 
-/// Minimum filter duration for an unused offer, so that other frameworks get a turn and one that
-/// declines everything cannot cause a busy loop. Mesos's filters also last at least one second.
+/// Minimum duration of the decline filter for an unused offer. It gives other frameworks a turn,
+/// and keeps a framework that declines everything from causing a busy loop. Mesos's filters also
+/// last at least one second.
 pub(super) const MIN_FILTER_MS: u64 = 1_000;
 
 impl Allocator {
@@ -68,7 +69,8 @@ impl Allocator {
                 }
             },
             (OfferPhase::Declined, true) => self.on_declined(offer, now_ms),
-            // The offer is already accepted or closed, so the event is stale or repeats a response.
+            // The offer is already accepted or closed, so this watch event is stale or repeats what
+            // a write response already reported.
             (OfferPhase::Open | OfferPhase::Accepted | OfferPhase::Declined, false) => Vec::new(),
         };
         writes.extend(self.recharge(cache, &offer.key));
@@ -76,8 +78,8 @@ impl Allocator {
         writes
     }
 
-    /// Adopts an offer from an earlier term. It is charged in full, and rescinded before its agent
-    /// is used.
+    /// Starts tracking an offer from an earlier leadership term. The offer is charged in full, and
+    /// is rescinded before its agent is used again.
     fn adopt(&mut self, offer: &CachedOffer) {
         let target = ChargeTarget {
             framework: offer.framework.clone(),
@@ -141,8 +143,8 @@ impl Allocator {
             .collect()
     }
 
-    /// Open or Rescinding → Closed. The offer was accepted together with `main`, which is charged
-    /// for both until its tasks are observed.
+    /// Open or Rescinding → Closed. The offer was accepted together with the offer `main`. `main`
+    /// carries the charge for both offers until its launched tasks are observed.
     fn on_merged(
         &mut self,
         cache: &ObjectCache,
@@ -181,7 +183,8 @@ impl Allocator {
         }
     }
 
-    /// Returns the write that deletes a settled offer, unless it was already requested.
+    /// Returns the write that deletes a settled offer, or `None` if the deletion was already
+    /// requested.
     pub(super) fn delete_settled(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
         let entry = self.offers.get_mut(key).filter(|entry| !entry.removing)?;
         entry.removing = true;
@@ -205,7 +208,8 @@ impl Allocator {
         let unsettled =
             matches!(entry.phase, OfferState::Accepted(_)) && !entry.due_charge(cache).1;
         if unsettled {
-            // Another client deleted it. It stays charged until its tasks are observed.
+            // Another client deleted the offer. The offer stays charged until its launched tasks
+            // are observed.
             entry.uid = String::new();
             return Vec::new();
         }
@@ -247,8 +251,8 @@ impl Allocator {
         ))
     }
 
-    /// Rescinds expired and inherited offers, expires filters and backoffs, and retries failed
-    /// deletions.
+    /// Rescinds expired offers and offers from earlier leadership terms. Also expires decline
+    /// filters and backoffs, and retries failed deletions.
     pub(crate) fn expire(&mut self, now_ms: u64) -> Vec<QueuedWrite> {
         let mut over = Vec::new();
         for key in self.offers.pop_expired(now_ms) {
@@ -269,7 +273,8 @@ impl Allocator {
                 OfferState::Accepted(_) | OfferState::Rescinding | OfferState::Closed => {}
             }
         }
-        // Mark only this agent as changed, so that the others need not be rechecked.
+        // Mark only the expired filter's agent as changed, so that other agents need not be
+        // rechecked.
         for (_, _, agent) in self.filters.expire(now_ms) {
             self.ledger.mark_changed(&agent);
             self.dirty = true;
@@ -288,7 +293,8 @@ impl Allocator {
         writes
     }
 
-    /// After a full list of offers, drops the closed entries whose objects no longer exist.
+    /// After the Offers have been listed, stops tracking closed offers whose objects no longer
+    /// exist.
     pub(crate) fn on_offers_listed(&mut self, cache: &ObjectCache) {
         let out =
             |e: &&TrackedOffer| e.phase == OfferState::Closed && cache.offers.get(&e.key).is_none();

@@ -15,7 +15,7 @@ use crate::model::{
 };
 use crate::object_cache::{ObjectCache, ObjectDelta};
 
-/// Returns the charge target of a bound task.
+/// Returns the charge target of a task, or `None` if the task is not bound to an agent.
 fn charge_target(task: &CachedTask) -> Option<ChargeTarget> {
     Some(ChargeTarget {
         framework: task.framework.clone(),
@@ -73,9 +73,9 @@ impl Allocator {
         write.into_iter().collect()
     }
 
-    /// Recomputes the charges of accepted offers whose tasks changed since the last step. Batched,
-    /// because one offer may have launched thousands of tasks. Until then, the offer is charged in
-    /// addition to its tasks.
+    /// Recomputes the charges of accepted offers whose tasks changed since the last step. This is
+    /// done once per step, because one offer may have launched thousands of tasks. Until it runs,
+    /// both the offer and its tasks are charged.
     pub(crate) fn recharge_changed(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
         let changed = std::mem::take(&mut self.changed_offers);
         let writes = changed.iter().filter_map(|key| self.recharge(cache, key));
@@ -311,7 +311,8 @@ impl Allocator {
         }
         let unwanted = self.offers.iter().filter(|entry| {
             let own = is_within(&entry.pool, &pool.name);
-            // Offers to other pools may block a raised guarantee. A new weight changes every share.
+            // If the guarantee was raised, offers to other pools may hold the resources that it
+            // needs. If the weight changed, every pool's share is affected.
             entry.phase == OfferState::Open
                 && (limited && own || guarantee_raised && !own || weight_changed)
         });

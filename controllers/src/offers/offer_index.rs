@@ -2,8 +2,9 @@
 //!
 //! Offers and tasks arrive on separate watches, so an acceptance and the binding of its tasks may
 //! be observed in either order. An offer therefore stays charged for each task it launched until
-//! that attempt appears on the task watch. A task that is observed as bound before the acceptance
-//! (an *early* task) is subtracted from the offer's charge, so that nothing is counted twice.
+//! that task's attempt appears on the task watch. An *early* task is one whose binding is observed
+//! before the acceptance. Its resources are subtracted from the offer's charge, so that nothing is
+//! counted twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -155,8 +156,9 @@ impl OfferIndex {
         touched
     }
 
-    /// Merges `part` into `main` after both were accepted together. Only `main` lists the tasks, so
-    /// it takes over the resources of `part`, unless its own acceptance was already observed.
+    /// Merges the offer `part` into the offer `main` after both were accepted together. Only `main`
+    /// lists the launched tasks, so `main` takes over the resources of `part`. Nothing is
+    /// transferred if the acceptance of `main` was already observed.
     pub fn merge(&mut self, part: &ObjectKey, main: &ObjectKey) {
         let Some(entry) = self.entries.get_mut(part) else {
             return;
@@ -182,8 +184,9 @@ impl OfferIndex {
         entry.early_tasks.extend(early);
     }
 
-    /// Attributes a bound task that no known acceptance launched to an outstanding offer with the
-    /// same framework, pool, agent and source. Returns that offer.
+    /// Handles a task that is bound to an agent although no observed acceptance launched it.
+    /// Attributes the task to an outstanding offer with the same framework, pool, agent and source,
+    /// and returns that offer.
     pub(crate) fn attribute_early_task(
         &mut self,
         target: &ChargeTarget,
@@ -206,8 +209,9 @@ impl OfferIndex {
         Some(offer)
     }
 
-    /// Records a task's deletion, since an acceptance that has not been observed yet may list it.
-    /// `target` is where it was bound, if it was. Otherwise only the offer it was attributed to is
+    /// Records a task's deletion on the offers that may have launched it, because an acceptance
+    /// that has not been observed yet may list the task. `target` is the task's charge target if it
+    /// was bound to an agent. Without a target, only the offer that the task was attributed to is
     /// updated.
     pub(crate) fn record_deleted_task(&mut self, target: Option<&ChargeTarget>, uid: &str) {
         let mut outstanding =
@@ -224,8 +228,8 @@ impl OfferIndex {
         }
     }
 
-    /// Returns the offers with this framework, agent and source, in any pool: a task bound by a
-    /// release up to cc235a3 may have no pool.
+    /// Returns the offers with the target's framework, agent and source. The pool is ignored,
+    /// because a task that a Stoa release up to cc235a3 bound to its agent may have no pool.
     fn matching_offers(&self, target: &ChargeTarget) -> BTreeSet<ObjectKey> {
         let same = |entry: &&TrackedOffer| {
             entry.is_for(&target.framework) && entry.target.source == target.source
@@ -234,7 +238,7 @@ impl OfferIndex {
         beside.map(|entry| entry.key.clone()).collect()
     }
 
-    /// Returns when the next offer expires.
+    /// Returns the time at which the next offer expires.
     #[must_use]
     pub fn next_ms(&self) -> Option<u64> {
         self.expiries.first().map(|(at, _)| *at)

@@ -2,7 +2,8 @@
 //! like kube-scheduler's assumed pods. No Offer object is created for them.
 //!
 //! A task is charged from the moment of the decision. The charge passes to the task object once the
-//! watch shows it as bound. The write's response and the watch event may arrive in either order.
+//! watch shows the task as bound to its agent. The write's response and the watch event may arrive
+//! in either order.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ pub struct PendingBinding {
     uid: String,
     /// The attempt that is being bound.
     attempt: u32,
-    /// The resourceVersion of the bound task, once the server has responded.
+    /// The task's resourceVersion after the binding, once the server has responded.
     version: Option<u64>,
 }
 
@@ -101,8 +102,9 @@ impl Allocator {
         Some(pending_binding)
     }
 
-    /// Removes the pending binding if the cached task resolves it; the task itself is charged from
-    /// then on. Requeues a task whose run started and ended without being observed.
+    /// Removes the pending binding if the cached task shows that it took effect or never will. From
+    /// then on, the task itself is charged. If the task is pending again because its run started
+    /// and ended unobserved, requeues it.
     pub(super) fn resolve_binding(&mut self, key: &ObjectKey, task: Option<&CachedTask>) {
         let over = self
             .pending_bindings

@@ -1,6 +1,7 @@
-//! Rescinds offers for starved built-in frameworks. If an outstanding offer to a framework with a
-//! larger share blocks a pending task, the offer is rescinded instead of left to expire. The
-//! built-in framework is then served first, so every rescind places a task and cannot loop.
+//! Rescinds offers on behalf of starved built-in frameworks. A pending task may be blocked by an
+//! outstanding offer to a framework with a larger share. That offer is rescinded instead of being
+//! left to expire. The built-in framework is then served first, so every rescinded offer leads to a
+//! placed task and the process cannot loop.
 
 use manifests::resources::Resources;
 
@@ -20,7 +21,8 @@ const CLASSES_MAX: usize = 16;
 const CANDIDATES_MAX: usize = 8;
 
 impl Allocator {
-    /// Rescinds one external offer for each built-in framework whose pending task it blocks.
+    /// For each built-in framework with a blocked task, rescinds one external offer that blocks the
+    /// task.
     pub(crate) fn rescind_for_starved(
         &mut self,
         cache: &ObjectCache,
@@ -61,8 +63,8 @@ impl Allocator {
         writes
     }
 
-    /// Finds an open external offer that blocks the task and whose framework comes later in DRF
-    /// order.
+    /// Finds an open external offer that blocks the task. The offer's framework must come after the
+    /// task's framework in DRF order.
     fn blocking_offer(
         &mut self,
         cache: &ObjectCache,
@@ -101,8 +103,9 @@ impl Allocator {
         fitting.find(|offer| self.is_allowed_without(offer, &request))
     }
 
-    /// Whether limits and guarantees would let the task use the offer's resources. If they are
-    /// guaranteed to the offer's own pool, the same offer would just be made again.
+    /// Whether limits and guarantees would let the task use the offer's resources. If the resources
+    /// are guaranteed to the offer's own pool, rescinding is pointless: the same offer would be
+    /// made again.
     fn is_allowed_without(&mut self, offer: &ObjectKey, request: &PlacementRequest<'_>) -> bool {
         let Some(offer) = self.offers.get(offer) else {
             return false;

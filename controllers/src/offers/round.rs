@@ -1,9 +1,10 @@
-//! `AllocationRound`: progressive filling. The framework with the smallest weighted share gets one
-//! unit (a task, a gang or a slice of an agent), repeatedly, until nothing more can be allocated.
+//! `AllocationRound`: allocation by progressive filling. The framework with the smallest weighted
+//! share gets one unit (a task, a gang or a slice of an agent). This repeats until nothing more can
+//! be allocated.
 //!
-//! The cost of a round depends on what it allocates, not on the cluster size. Frameworks and task
-//! classes that found nothing are skipped until capacity is freed, and then recheck only those
-//! agents.
+//! The cost of a round depends on what it allocates, not on the cluster size. A framework or task
+//! class for which nothing was found is skipped until capacity is freed. It is then checked only
+//! against the agents that freed capacity.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use crate::object_cache::ObjectCache;
 use crate::preempt::ReadyNomination;
 use crate::queue::{SchedulingQueue, SchedulingUnit};
 
-/// Maximum tasks placed per round: enough to fill a transaction, but few enough that the first is
-/// not delayed by the last.
+/// Maximum number of tasks placed per round. It is enough to fill a transaction, but small enough
+/// that the first task's binding does not wait long for the round to finish.
 const TASKS_MAX: usize = 512;
 
 /// Maximum pending bindings. Beyond this the Raft log is the bottleneck, and rounds place no tasks.
@@ -37,10 +38,10 @@ pub(super) struct AllocationRound<'a> {
     pub(super) drafts: BTreeMap<ChargeTarget, ObjectKey>,
     /// All offers of the round, in creation order.
     pub(super) created_offers: Vec<ObjectKey>,
-    /// Bindings of built-in frameworks.
+    /// The writes that bind the tasks of built-in frameworks to agents.
     pub(super) writes: Vec<QueuedWrite>,
-    /// The last agent granted to each external framework and pool. Earlier agents can be skipped,
-    /// because free capacity only shrinks within a round.
+    /// For each (external framework, pool) pair, the agent whose resources were last added to an
+    /// offer. Earlier agents can be skipped, because free capacity only shrinks within a round.
     pub(super) last_granted: BTreeMap<(ObjectKey, ObjectName), ObjectName>,
     /// Whether any external framework takes part in the round.
     pub(super) has_externals: bool,
@@ -155,13 +156,13 @@ impl AllocationRound<'_> {
             let framework =
                 framework.filter(|of| of.unsuppressed_pools().any(|open| *open == pool));
             let framework = framework.filter(|of| self.cache.usable_pool(of, &pool).is_some());
-            // It may also still be active from an earlier round, but now be in backoff or
-            // terminating.
+            // The framework may also still be active from an earlier round, although it is now in
+            // backoff or terminating.
             let framework = framework.filter(|of| self.is_eligible(of));
             let framework = framework.cloned();
             let given = match framework {
-                // The task budget is used up. Stop the round, or later frameworks would take what
-                // this one needs.
+                // The round's task budget is used up. Stop the round, or later frameworks would
+                // take the resources that this framework needs.
                 Some(framework)
                     if framework.scheduler == Scheduler::Builtin && self.budget == 0 =>
                 {
@@ -232,8 +233,8 @@ impl AllocationRound<'_> {
         placed > 0
     }
 
-    /// Places a unit whose preemption victims have terminated, before anything else can take the
-    /// capacity.
+    /// Places a scheduling unit whose preemption victims have terminated, before other tasks can
+    /// take the freed capacity.
     fn place_nominated(&mut self, nomination: &ReadyNomination) {
         let Some((framework, _)) = self.builtin_framework(&nomination.framework) else {
             return;

@@ -32,8 +32,8 @@ impl Allocator {
                 && offer.resources.contains(&other.demand.requirements.minimum)
                 && !self.filters.blocks(&filter_key, &offer.resources, now_ms)
         };
-        // Start after the owner's name and wrap around, so that every framework is near the front
-        // for some owner.
+        // Start after the name of the framework that the offer is made to, and wrap around. The
+        // list is capped, so this gives every framework a chance to be included.
         let is_neighbour = |other: &&ObjectKey| other.namespace == own.namespace;
         let later = self.sharers.range(own..).skip(1).take_while(is_neighbour);
         let earlier = self.sharers.range(&own.sibling("")..own);
@@ -43,7 +43,7 @@ impl Allocator {
         others.take(SHARERS_MAX).cloned().collect()
     }
 
-    /// Returns the offers of other frameworks that are shared with this one.
+    /// Returns the offers that were made to other frameworks and are shared with `framework`.
     pub(super) fn shared_with(&self, framework: &ObjectKey) -> Vec<ObjectKey> {
         let offers = self.offers.iter();
         let shared = offers.filter(|offer| offer.shared_with.contains(framework));

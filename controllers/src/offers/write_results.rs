@@ -71,8 +71,8 @@ impl Allocator {
         }
     }
 
-    /// Handles the result of rescinding an offer. Ignored if the watch has meanwhile shown it
-    /// accepted or declined.
+    /// Handles the result of rescinding an offer. The result is ignored if the watch has meanwhile
+    /// shown the offer as accepted or declined.
     pub(crate) fn on_rescind_result(
         &mut self,
         cache: &ObjectCache,
@@ -98,8 +98,8 @@ impl Allocator {
         self.update_agent_open(cache, &agent);
     }
 
-    /// Handles the result of deleting a finished offer. A rejection, for example by an unavailable
-    /// webhook, is retried, because nothing else deletes the object.
+    /// Handles the result of deleting a finished offer. If the deletion was rejected (for example,
+    /// because a webhook is unavailable), it is retried, because nothing else deletes the object.
     pub fn on_delete_result(
         &mut self,
         cache: &ObjectCache,
@@ -116,7 +116,7 @@ impl Allocator {
         }
     }
 
-    /// Drops the entry of a closed offer if the watch reported its deletion before the response
+    /// Stops tracking a closed offer if the watch reported its deletion before the delete response
     /// arrived.
     fn drop_if_deleted(&mut self, cache: &ObjectCache, key: &ObjectKey) {
         if cache.offers.get(key).is_none() {

@@ -1,5 +1,6 @@
 //! Chooses the best agent for a request. The ledger keeps the open agents ordered by load, so the
-//! first that fits is the best, unless a soft preference favours a later one.
+//! first agent on which the request fits is the best, unless a soft preference favours a later
+//! agent.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -18,9 +19,9 @@ use crate::select::required_node_terms;
 /// large clusters.
 const COMPARED_MAX: usize = 256;
 
-/// Maximum number of agents with the minimum penalty to compare. In a homogeneous cluster the first
-/// is the best. In a mixed one, a task should not take the last CPUs of the agent with the most
-/// memory.
+/// Maximum number of agents to compare among those that have the minimum penalty. If all agents are
+/// alike, the first one is the best. If they differ, comparing several keeps a task from taking the
+/// last CPUs of the agent with the most memory.
 const BEST_SCORED_MAX: usize = 16;
 
 /// An agent on which the request fits, with its score.
@@ -29,7 +30,7 @@ struct ScoredAgent {
     agent: ObjectName,
     source: ResourceSource,
     penalty: i64,
-    /// The load including the request.
+    /// The agent's load after the request is placed on it.
     load: Ratio,
 }
 
@@ -42,7 +43,8 @@ struct AgentSearch<'a> {
     now_ms: u64,
     /// Lower bound on the penalty of any agent.
     min_penalty: i64,
-    /// Accept only placements inside the pool's reservations, which are tried first.
+    /// Whether to accept only placements inside the pool's reservations. The search tries those
+    /// placements first.
     reserved_only: bool,
     compared: usize,
     /// Number of compared agents that have the minimum penalty.
@@ -50,11 +52,12 @@ struct AgentSearch<'a> {
     best: Option<ScoredAgent>,
 }
 
-/// Returns the best agent and source for the request. Order of preference: an unused reservation of
-/// the pool, lowest penalty, lowest resulting load (highest if the pool packs), name.
+/// Returns the best agent and resource source for the request. Agents are compared by these
+/// criteria, in order: an unused reservation of the pool, lowest penalty, lowest resulting load
+/// (highest under the `Pack` strategy), name.
 ///
 /// `among` restricts the search to agents that have freed capacity. It is ignored for tasks with
-/// inter-task affinity, since a task that ends on one agent may make another eligible.
+/// inter-task affinity, because a task that ends on one agent may make another agent eligible.
 #[must_use]
 pub(crate) fn choose(
     cache: &ObjectCache,
@@ -108,7 +111,7 @@ fn agents_by_name(request: &PlacementRequest<'_>) -> Option<BTreeSet<ObjectName>
         .iter()
         .filter_map(|shape| shape.rules.as_deref());
     let terms = rules.filter_map(required_node_terms).next()?;
-    // DaemonSets select their node this way.
+    // DaemonSets select their node by name, with a `matchFields` term on `metadata.name`.
     let mut names = BTreeSet::new();
     for term in terms {
         let mut fields = term.match_fields.iter().flatten();
@@ -148,7 +151,7 @@ impl AgentSearch<'_> {
         }
     }
 
-    /// Whether no agent whose current load is `load` or more can beat the best so far.
+    /// Whether the best agent found so far beats every agent whose current load is at least `load`.
     fn cannot_improve(&self, load: Ratio) -> bool {
         let best = self.best.as_ref();
         best.is_some_and(|best| best.penalty <= self.min_penalty && best.load < load)

@@ -12,7 +12,7 @@ use crate::select::{matches_agent, tolerates};
 /// The taint effect that only lowers an agent's score.
 pub(super) const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
 
-/// Penalty for such a taint, equal to the maximum affinity weight.
+/// Penalty for each untolerated `PreferNoSchedule` taint. It equals the maximum affinity weight.
 const TAINT_WEIGHT: i64 = 100;
 
 /// Returns the shape's preferred node affinity terms.

@@ -1,4 +1,5 @@
-//! `PreemptionCandidate`: a minimal set of victims on one agent whose eviction lets a unit fit.
+//! `PreemptionCandidate`: a minimal set of victims on one agent. Evicting them lets a pending
+//! scheduling unit fit.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,8 +17,9 @@ use crate::placement::{PlacementRequest, check_fit};
 /// Maximum victim groups considered per agent, cheapest first.
 const GROUPS_MAX: usize = 64;
 
-/// The cost of evicting a set of tasks, compared lexicographically: number of non-revocable tasks,
-/// total number, highest priority, number that do not restart, and age of the oldest.
+/// The cost of evicting a set of tasks. Costs are compared field by field: number of non-revocable
+/// tasks, number of all tasks, highest priority, number of tasks that do not restart, and age of
+/// the oldest task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct EvictionCost {
     non_revocable: usize,
@@ -56,7 +58,7 @@ struct VictimGroup<'a> {
     size: Ratio,
 }
 
-/// A minimal set of victims on one agent whose eviction lets a unit fit.
+/// A minimal set of victims on one agent. Evicting them lets a pending scheduling unit fit.
 #[derive(Debug)]
 pub(super) struct PreemptionCandidate<'a> {
     pub(super) victims: Vec<(&'a Arc<CachedTask>, EvictionCause)>,
@@ -167,8 +169,8 @@ impl<'a> VictimSelector<'_, 'a> {
         groups
     }
 
-    /// Adds victims in order until the unit fits, then reprieves any that are not needed, most
-    /// expensive first.
+    /// Adds victims in the given order until the request fits. Then drops the victims that are not
+    /// needed after all, starting with the most expensive.
     fn choose(&self, order: Vec<&VictimGroup<'a>>) -> Option<PreemptionCandidate<'a>> {
         let mut chosen: Vec<&VictimGroup<'a>> = Vec::new();
         let mut enough = false;

@@ -6,7 +6,7 @@ use crate::evict::EvictionCause;
 use crate::model::CachedTask;
 use crate::queue::SchedulingUnit;
 
-/// Maximum victims named in an Event. The rest are counted.
+/// Maximum number of victims named in an Event. For the rest, the Event gives only their number.
 const NAMED_MAX: usize = 5;
 
 /// Returns a victim's `status.eviction.message`.

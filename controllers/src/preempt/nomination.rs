@@ -1,4 +1,5 @@
-//! `Nomination`: capacity held for a unit while its victims terminate.
+//! `Nomination`: capacity held for a pending scheduling unit while the victims of its preemption
+//! terminate.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +12,12 @@ use crate::model::{ObjectKey, ObjectName, ReservationHold, saturating_add};
 use crate::object_cache::ObjectCache;
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
 
-/// Maximum wait for the victims. A victim may use its full grace period, but beyond this its agent
-/// is probably broken and another should be tried.
+/// Maximum time to wait for the victims to terminate. A victim may use its full grace period, but
+/// after this long its agent is probably broken, and another agent should be tried.
 const VICTIM_TIMEOUT_MS: u64 = 600_000;
 
-/// Maximum wait for the ledger to show the freed capacity after the victims are gone. After that,
-/// other tasks have taken it.
+/// Maximum time to wait for the ledger to show the freed capacity once the victims are gone. After
+/// this long, other tasks are assumed to have taken the capacity.
 const CAPACITY_TIMEOUT_MS: u64 = 5_000;
 
 /// The state of a nomination.
@@ -35,7 +36,8 @@ pub(super) enum NominationState {
 pub(super) struct Nomination {
     framework: ObjectKey,
     class: TaskClass,
-    /// The unit that gets the capacity, even if others of its class are ahead of it by then.
+    /// The scheduling unit that gets the capacity, even if other units of its class are ahead of it
+    /// in the queue by then.
     unit: SchedulingUnit,
     /// The pool that will be charged.
     pub(super) pool: ObjectName,
@@ -107,8 +109,8 @@ impl Nomination {
             .is_some()
     }
 
-    /// Adds the holds to the ledger. They name no pool, so that no pool can use them as its own
-    /// reservation.
+    /// Adds the nomination's holds to the ledger. The holds have an empty pool name, so that no
+    /// pool can use them as its own reservation.
     pub(super) fn add_holds(&self, hold: &ObjectKey, ledger: &mut Ledger) {
         for (agent, resources) in &self.needed {
             let held = ReservationHold {

@@ -32,8 +32,8 @@ pub(super) struct VictimPolicy<'a> {
     priority: i32,
     /// Whether the pool allows preemption by priority.
     by_priority: bool,
-    /// If set, priorities are compared only within this namespace, because the pool is open to all
-    /// namespaces.
+    /// If set, only tasks in this namespace may be preempted by priority. Set when the pool is open
+    /// to all namespaces.
     confined_to: Option<ObjectName>,
     /// Whether the pool is below its guarantee.
     under_guarantee: bool,
@@ -44,7 +44,8 @@ pub(super) struct VictimPolicy<'a> {
 pub(super) type NominatedByPool = BTreeMap<ObjectName, Resources>;
 
 impl<'a> VictimPolicy<'a> {
-    /// Returns `None` if the unit may not preempt, because it has a revocable task.
+    /// Creates the policy for a scheduling unit. Returns `None` if the unit contains a revocable
+    /// task, because such a unit may not preempt.
     pub(super) fn new(
         cache: &'a ObjectCache,
         shares: &'a Shares,
@@ -74,7 +75,8 @@ impl<'a> VictimPolicy<'a> {
         self.shares.within_limits(&self.pool.name, &all).is_ok()
     }
 
-    /// Like `within_limits` for an unreserved amount, also counting unused reservations.
+    /// Like `within_limits`, but also counts unused reservations against the limits. `amount` must
+    /// consist of unreserved resources.
     pub(super) fn within_limits_with_reserved(&self, ledger: &Ledger, amount: &Resources) -> bool {
         let (pool, all) = (&self.pool.name, self.with_nominated(amount));
         let within = self
@@ -141,7 +143,8 @@ impl<'a> VictimPolicy<'a> {
         })
     }
 
-    /// Whether this pool, and its ancestors below the unit's pool, keep their guarantees.
+    /// Whether `pool` keeps its guarantee after the resources in `lost` are taken away. Also checks
+    /// each ancestor of `pool` up to, but excluding, the preempting pool.
     fn keeps_guarantees(&self, pool: &str, lost: &BTreeMap<&ObjectName, Resources>) -> bool {
         let mut below = self_and_ancestors(pool).take_while(|above| **above != *self.pool.name);
         below.all(|above| {

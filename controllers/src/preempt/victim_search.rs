@@ -20,14 +20,15 @@ use crate::queue::SchedulingUnit;
 /// Tasks to evict, each with its cause.
 type Victims<'a> = Vec<(&'a Arc<CachedTask>, EvictionCause)>;
 
-/// Maximum agents visited per search. They are ordered by their lowest task priority, so the best
-/// come first.
+/// Maximum number of agents visited per search. Agents are ordered by the lowest priority among
+/// their tasks, so the most promising agents come first.
 const AGENTS_MAX: usize = 256;
 
 /// Maximum number of candidates to compare.
 const CANDIDATES_MAX: usize = 16;
 
-/// Number of least-loaded agents that each task of a gang tries before any victim is chosen for it.
+/// Number of least-loaded agents on which each task of a gang is tried before victims are chosen
+/// for that task.
 const LEAST_LOADED_MAX: usize = 64;
 
 /// The victims to evict, and the capacity to nominate.
@@ -234,8 +235,8 @@ impl<'a> VictimSearch<'a> {
         })
     }
 
-    /// Returns the agent with the cheapest victims. The list is empty if terminating tasks will
-    /// free enough.
+    /// Returns the agent with the cheapest victims, and those victims. The victim list is empty if
+    /// tasks that are already terminating will free enough capacity.
     fn cheapest_victims(
         &self,
         request: &PlacementRequest<'_>,
@@ -299,8 +300,8 @@ impl<'a> VictimSearch<'a> {
         here.filter(move |task| self.is_terminating(task))
     }
 
-    /// Whether the task is already terminating. This search's own victims are excluded, since the
-    /// what-if accounts cover them.
+    /// Whether the task is already terminating. Returns false for this search's own victims,
+    /// because they were already removed from the what-if accounts.
     pub(super) fn is_terminating(&self, task: &CachedTask) -> bool {
         let ours = self
             .victims

@@ -1,4 +1,5 @@
-//! Blocks and unblocks classes, and finds each framework's next unit among those not blocked.
+//! Blocks and unblocks task classes, and finds each framework's next scheduling unit among the
+//! classes that are not blocked.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use crate::model::{CachedTask, ObjectKey};
 use crate::object_cache::ObjectCache;
 
 impl SchedulingQueue {
-    /// Returns the frameworks that have a class worth trying.
+    /// Returns the frameworks that have at least one class that is not blocked.
     pub(crate) fn active_frameworks(&self) -> impl Iterator<Item = &ObjectKey> {
         self.active.iter()
     }
@@ -60,7 +61,8 @@ impl SchedulingQueue {
         self.frameworks.get(framework)?.failed_at_stamp(class)
     }
 
-    /// Unblocks all classes, or with `capacity_only` just those that were blocked by capacity.
+    /// Unblocks all classes. If `capacity_only` is set, unblocks only the classes that lacked free
+    /// capacity.
     pub(crate) fn unblock(&mut self, capacity_only: bool) {
         for (framework, queue) in &mut self.frameworks {
             queue.unblock(capacity_only);
@@ -70,8 +72,8 @@ impl SchedulingQueue {
         }
     }
 
-    /// Unblocks the task's colocated group members, after its pending binding was confirmed or
-    /// failed.
+    /// Unblocks the members of the task's group that must share its agent. Called after the task's
+    /// pending binding was confirmed or failed.
     pub(super) fn unblock_colocated(&mut self, task: &CachedTask) {
         let Some(group) = &task.group else { return };
         if let Some(queue) = self.frameworks.get_mut(&task.framework) {
@@ -81,7 +83,8 @@ impl SchedulingQueue {
     }
 }
 
-/// Whether a colocated member must wait because another member's binding is pending.
+/// Whether a group member that must share an agent with the others has to wait, because another
+/// member's binding is still pending.
 fn awaits_member_binding(
     cache: &ObjectCache,
     entries: &BTreeMap<ObjectKey, QueuedTask>,

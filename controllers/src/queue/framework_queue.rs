@@ -17,12 +17,12 @@ use crate::object_cache::ObjectCache;
 pub(super) struct FrameworkQueue {
     order: QueueOrder,
     class_queues: BTreeMap<TaskClass, ClassQueue>,
-    /// The tasks of all classes, keyed by class number and rank. One tree per class would use more
-    /// memory than its tasks.
+    /// The tasks of all classes, keyed by class number and rank. All classes share this map,
+    /// because a separate map per class would use more memory than the tasks in it.
     tasks: BTreeMap<(u64, TaskRank), ObjectKey>,
     /// Classes that may be tried, ordered by their first task.
     active: BTreeMap<ClassRank, Arc<FrameworkClass>>,
-    /// Blocked classes, in the same order.
+    /// Blocked classes, also ordered by their first task.
     blocked: BTreeMap<ClassRank, Arc<FrameworkClass>>,
     /// The most recently assigned class number.
     last_number: u64,
@@ -40,14 +40,15 @@ pub(super) struct FrameworkClass {
 struct ClassQueue {
     number: u64,
     key: Arc<FrameworkClass>,
-    /// The shape of its tasks. For a gang, that of the largest task.
+    /// The shape of the class's tasks. For a gang, the shape of its largest task.
     shape: Arc<TaskShape>,
     share: Ratio,
     /// The class's key in `active` or `blocked`. `None` while it is being modified.
     rank_key: Option<ClassRank>,
     is_blocked: bool,
-    /// The ledger stamp at which no agent had enough capacity. Kept after unblocking, so that only
-    /// agents that freed capacity since are checked.
+    /// The ledger stamp at which no agent had enough capacity for the class. It is kept when the
+    /// class is unblocked, so that the next attempt checks only the agents that have freed capacity
+    /// since then.
     failed_at_stamp: Option<u64>,
     /// When the class was created, or a task last left it.
     since_ms: u64,
@@ -135,7 +136,8 @@ impl FrameworkQueue {
             if share > class_queue.share {
                 (class_queue.share, class_queue.shape) = (share, Arc::clone(&task.shape));
             }
-            // Otherwise a blocked class stays blocked: the new task would not fit either.
+            // If `should_unblock` is false, a blocked class stays blocked: the new task would not
+            // fit either.
             if should_unblock {
                 class_queue.unblock();
             }
@@ -181,14 +183,15 @@ impl FrameworkQueue {
         Some(Arc::clone(class_key))
     }
 
-    /// Blocks the class. `failed_at_stamp` is the ledger stamp if it lacked only capacity.
+    /// Blocks the class. `failed_at_stamp` is the current ledger stamp if the class only lacked
+    /// free capacity, and `None` otherwise.
     pub(super) fn block(&mut self, class: &TaskClass, failed_at_stamp: Option<u64>) {
         self.update_class(class, |class_queue| {
             (class_queue.is_blocked, class_queue.failed_at_stamp) = (true, failed_at_stamp)
         });
     }
 
-    /// Unblocks the class for all agents.
+    /// Unblocks the class, so that its next attempt checks all agents.
     pub(super) fn unblock_class(&mut self, class: &TaskClass) {
         self.update_class(class, ClassQueue::unblock);
     }
@@ -348,7 +351,7 @@ impl FrameworkQueue {
                 let mut colocated = cache.members_of(group).filter(|member| member.is_active());
                 match colocated.find_map(|member| member.agent.clone()) {
                     Some(agent) => unit(one(), false, Some(agent)),
-                    // No member is running, so place them together.
+                    // No member of the group is running, so place all queued members together.
                     None => unit(
                         self.colocated(group).filter_map(found).collect(),
                         true,

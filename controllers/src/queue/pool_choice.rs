@@ -13,10 +13,13 @@ use crate::model::{CachedFramework, ObjectName};
 use crate::object_cache::ObjectCache;
 
 impl SchedulingQueue {
-    /// Returns the pools that may be charged for the unit, best first. The best has the most
-    /// headroom C − ΣR in the unit's dominant resource, where C is the pool's limit (or the cluster
-    /// total) and ΣR its allocation. Ties keep the framework's order. Pools whose reserve price
-    /// exceeds the bid are excluded; a gang bids the minimum of its tasks' bids.
+    /// Returns the pools that may be charged for the scheduling unit, best first. The best pool has
+    /// the most headroom in the unit's dominant resource. Headroom is C − ΣR, where C is the pool's
+    /// limit (or the cluster total) and ΣR is its allocation. Pools with equal headroom stay in the
+    /// order in which the framework lists them.
+    ///
+    /// A pool is excluded if its reserve price exceeds the unit's bid. A gang's bid is the lowest
+    /// bid among its tasks.
     #[must_use]
     pub(crate) fn candidate_pools(
         cache: &ObjectCache,
@@ -47,8 +50,8 @@ impl SchedulingQueue {
     }
 }
 
-/// Returns the pool's headroom in one resource: first under all applicable limits, then, as a
-/// tie-breaker, under its own.
+/// Returns two measures of the pool's headroom in one resource. The first applies the limits of the
+/// pool and its ancestors. The second, used as a tie-breaker, applies only the pool's own limit.
 fn headroom(
     cache: &ObjectCache,
     shares: &Shares,

@@ -10,7 +10,7 @@ use crate::object_cache::ObjectCache;
 pub enum QueuePosition<'a> {
     /// Queued in a class.
     Queued {
-        /// The framework whose queue it is in.
+        /// The framework whose queue holds the task.
         framework: &'a ObjectKey,
         /// The class.
         class: &'a TaskClass,
@@ -20,7 +20,8 @@ pub enum QueuePosition<'a> {
 }
 
 impl SchedulingQueue {
-    /// Returns the task's position, or `None` if it is not pending or is being bound.
+    /// Returns the task's position, or `None` if the task is not pending or is being bound to an
+    /// agent.
     #[must_use]
     pub fn position(&self, task: &ObjectKey) -> Option<QueuePosition<'_>> {
         match &self.entries.get(task)?.state {
@@ -71,8 +72,8 @@ impl SchedulingQueue {
         })
     }
 
-    /// Returns the number of the framework's tasks ahead of the class, capped at `max`, and its
-    /// total number of queued tasks.
+    /// Returns two counts of the framework's tasks: those ahead of the class (capped at `max`), and
+    /// all that are queued.
     #[must_use]
     pub fn tasks_ahead(
         &self,

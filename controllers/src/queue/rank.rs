@@ -48,7 +48,7 @@ pub(super) struct TaskRank {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClassRank {
     is_zero_bid: bool,
-    /// R/B, or zero if the policy has no bids.
+    /// The first task's dominant share divided by its bid, or zero if the policy has no bids.
     price: Ratio,
     rank: TaskRank,
 }
@@ -64,8 +64,8 @@ impl TaskRank {
 }
 
 impl QueueOrder {
-    /// Returns the framework's own policy, or else that of its default pool. Ageing comes from the
-    /// pool; zero disables it.
+    /// Returns the queue order of a framework. The policy is the framework's own, or else that of
+    /// its default pool. The ageing period comes from the pool; a period of zero disables ageing.
     pub(super) fn for_framework(cache: &ObjectCache, framework: &ObjectKey) -> Self {
         let framework = cache.frameworks.get(framework);
         let pool = framework.and_then(|framework| cache.pools.get(&framework.pool));
@@ -88,8 +88,8 @@ impl QueueOrder {
         self.ageing_ms
     }
 
-    /// Returns the task's rank within its class. Arithmetic saturates, and the later fields then
-    /// break the tie.
+    /// Returns the task's rank within its class. The arithmetic saturates; if that makes two ranks
+    /// tie, the later fields of `TaskRank` decide.
     pub(super) fn rank(self, task: &CachedTask, arrival: u64) -> TaskRank {
         let created = signed(task.meta.created_ms);
         let priority = i64::from(task.priority);
@@ -116,7 +116,8 @@ impl QueueOrder {
         }
     }
 
-    /// Returns R, the dominant share of this shape, if tasks bid. Otherwise zero.
+    /// Returns the shape's dominant share of the cluster if tasks are ordered by bid, and zero
+    /// otherwise.
     pub(super) fn share(self, shape: &TaskShape, total: &Resources) -> Ratio {
         let dominant = self
             .is_priced()
@@ -137,8 +138,8 @@ impl QueueOrder {
         let price = if bid == 0 {
             Ratio::ZERO
         } else {
-            // Divide by the bid as if it were a weight. The different unit scales all prices
-            // equally.
+            // Compute share / bid by treating the bid as a weight. Bids and weights use different
+            // units, but that scales all prices equally.
             share.per_weight(bid)
         };
         ClassRank {
@@ -149,8 +150,9 @@ impl QueueOrder {
     }
 }
 
-/// Converts a price to whole millionths, which are totally ordered. NaN becomes zero, large values
-/// saturate, and any positive bid rounds up to at least 1.
+/// Converts a price to an integer number of millionths, because integers are totally ordered and
+/// floats are not. NaN becomes zero, large values saturate, and any positive bid rounds up to at
+/// least 1.
 pub(super) fn to_millionths(price: f64) -> i64 {
     #[expect(
         clippy::cast_possible_truncation,

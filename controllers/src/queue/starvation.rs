@@ -14,12 +14,12 @@ use crate::object_cache::ObjectCache;
 /// ageing period can shorten it.
 const STARVATION_MS: u64 = 600_000;
 
-/// A class for whose first unit capacity should be held.
+/// A starved task class. Capacity should be held for its first scheduling unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StarvedClass {
-    /// The default pool of its framework.
+    /// The default pool of the class's framework.
     pub pool: ObjectName,
-    /// Its framework.
+    /// The framework that the class belongs to.
     pub framework: ObjectKey,
     /// The class. [`SchedulingQueue::peek_unit`] returns its unit.
     pub class: TaskClass,
@@ -27,17 +27,19 @@ pub(crate) struct StarvedClass {
     pub since_ms: u64,
 }
 
-/// Maximum classes examined per framework. The first ones may be larger than the cluster.
+/// Maximum number of classes examined per framework. More than one is examined, because the first
+/// classes may request more than the whole cluster has.
 const CLASSES_MAX: usize = 8;
 
 impl SchedulingQueue {
-    /// Returns at most one starved class per pool: the first in a framework's queue that has been
-    /// blocked by capacity for the pool's ageing period, or at most ten minutes. Among frameworks,
-    /// the longest wait wins. Units larger than the whole cluster are skipped; the size of
-    /// individual agents is not checked.
+    /// Returns at most one starved class per pool. A class is starved once it has lacked free
+    /// capacity for the pool's ageing period or for ten minutes, whichever is shorter. Each
+    /// framework contributes the first starved class in its queue; among a pool's frameworks, the
+    /// class that has waited longest is chosen. Units larger than the whole cluster are skipped;
+    /// the size of individual agents is not checked.
     ///
-    /// Call it after a round, when every class that did not fit is blocked. It visits each
-    /// framework with pending tasks.
+    /// Call this after an allocation round, when every class that did not fit is blocked. It visits
+    /// each framework with pending tasks.
     #[must_use]
     pub(crate) fn starved_classes(&self, cache: &ObjectCache, now_ms: u64) -> Vec<StarvedClass> {
         let mut chosen: BTreeMap<&ObjectName, StarvedClass> = BTreeMap::new();

@@ -11,15 +11,15 @@ use crate::model::{CachedTask, ObjectKey, ObjectRef, RawObject};
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::ops;
 
-/// Minimum interval between recounts. The status is informational: evictions compute the budgets
-/// themselves.
+/// Minimum interval between recounts of the budgets. A delay is safe because the status is
+/// informational: the eviction code computes the budgets itself.
 const RECOUNT_INTERVAL_MS: u64 = 500;
 
 /// Reconciles the status of disruption budgets.
 #[derive(Debug, Default)]
 pub(super) struct BudgetReconciler {
     work_queue: WorkQueue<ObjectKey>,
-    /// Whether any budget is marked.
+    /// Whether any budget is marked for a recount.
     dirty: bool,
     next_ms: u64,
 }
@@ -30,7 +30,7 @@ impl BudgetReconciler {
         self.dirty = true;
     }
 
-    /// Marks the budgets that select the task.
+    /// Marks every budget whose selector matches the task, so that it is recounted.
     fn mark_selecting(&mut self, task: &CachedTask, cache: &ObjectCache) {
         let first = task.key.sibling("");
         let budgets = cache.budgets.iter_from(&first);

@@ -1,6 +1,7 @@
-//! Maintains the task counts and conditions in the status of pools and frameworks. They track every
-//! task change, and are written at most once a second, only if they differ. A change touches only
-//! the task's framework and its pool's ancestors.
+//! Maintains the task counts and conditions in the status of pools and frameworks. The counts
+//! follow every task change. They are written at most once a second, and only if they differ from
+//! the stored status. A task change affects only the task's framework, its pool and that pool's
+//! ancestors.
 
 mod offer_checks;
 mod task_counts;
@@ -24,7 +25,8 @@ use crate::ops;
 /// Minimum interval between status writes. The counts are informational.
 const WRITE_INTERVAL_MS: u64 = 1_000;
 
-/// Maximum objects per pass. A new agent changes the share of every pool.
+/// Maximum number of statuses updated per pass. The limit is needed because one new agent changes
+/// the share of every pool.
 const OBJECTS_MAX: usize = 1_000;
 
 /// Pool condition that is False while the pool has pending tasks and is below its guarantee.
@@ -45,9 +47,9 @@ pub(super) struct CountsReconciler {
     work_queue: WorkQueue<StatusTarget>,
     /// Whether the cluster's total resources changed.
     resized: bool,
-    /// Whether the pools that namespaces may use changed.
+    /// Whether there was a change to which pools a namespace may use.
     access_changed: bool,
-    /// Whether anything is marked.
+    /// Whether any pool or framework is marked for a status update.
     dirty: bool,
     next_ms: u64,
 }
@@ -143,7 +145,8 @@ impl Reconciler for CountsReconciler {
                 result.writes.push(write);
             }
         }
-        // Frameworks with a status write in flight are checked later.
+        // The remaining frameworks were not checked, for example because a status write is in
+        // flight. Mark them for a later pass.
         for framework in &to_check {
             self.offers.mark(framework);
         }
@@ -172,7 +175,7 @@ impl CountsReconciler {
         self.dirty = true;
     }
 
-    /// Marks the pool and its ancestors.
+    /// Marks the pool and its ancestors for a status update.
     fn mark_with_ancestors(&mut self, pool: Option<&str>) {
         for name in pool.into_iter().flat_map(self_and_ancestors) {
             self.mark(StatusTarget::Pool(name.into()));
@@ -338,8 +341,9 @@ fn guaranteed_condition(
         return None;
     }
     let missing = pool.guarantees.saturating_sub(has);
-    // A pool that has all of one guaranteed resource, such as CPU, is waiting for more than its
-    // guarantee, however much memory is left.
+    // The guarantee counts as met once the pool has the full amount of any one guaranteed resource.
+    // For example, a pool that has all its guaranteed CPU is waiting for more than its guarantee,
+    // even if guaranteed memory is unused.
     let mut promised = pool.guarantees.scalars();
     let shortages_all = promised.all(|(name, _)| !missing.get(name).is_zero());
     let is_short = waiting > 0 && !missing.is_zero() && shortages_all;

@@ -20,22 +20,23 @@ use crate::object_cache::{CacheChange, ObjectCache};
 /// Interval between searches, long enough for a new task to be placed if it fits anywhere.
 const SEARCH_INTERVAL_MS: u64 = 10_000;
 
-/// The hold is released after this, even if moved tasks are still running there.
+/// Timeout of a defragmentation plan. After it, the capacity held on the agent is released, even if
+/// the tasks to be moved are still running on that agent.
 const PLAN_TIMEOUT_MS: u64 = 120_000;
 
-/// Cooldown before another plan for a task that is still pending after one.
+/// Minimum time between two defragmentation plans for the same pending task.
 const COOLDOWN_MS: u64 = 600_000;
 
 /// Executes defragmentation plans.
 #[derive(Debug, Default)]
 pub(super) struct DefragReconciler {
     evictions: PendingEvictions,
-    /// Whether anything changed since the last search.
+    /// Whether any task, agent, pool or budget changed since the last search for a plan.
     dirty: bool,
-    /// Earliest time of the next search. `None` before the first.
+    /// Earliest time of the next search for a plan. `None` until the first search is scheduled.
     next_ms: Option<u64>,
     active_plan: Option<ActiveDefragPlan>,
-    /// The end of the cooldown for each task that had a plan.
+    /// For each task that had a defragmentation plan, the time until which it gets no new plan.
     cooldowns: BTreeMap<ObjectKey, u64>,
     sequence: u64,
 }
@@ -45,7 +46,7 @@ pub(super) struct DefragReconciler {
 struct ActiveDefragPlan {
     hold: ObjectKey,
     agent: ObjectName,
-    /// The tasks being moved, each with the evicted attempt.
+    /// The tasks being moved, each with the number of the attempt that was evicted.
     moved: Vec<(ObjectKey, u32)>,
     until_ms: u64,
 }
@@ -113,7 +114,7 @@ impl Reconciler for DefragReconciler {
         result
     }
 
-    /// A rejected eviction aborts the plan.
+    /// Aborts the active plan if an eviction was rejected.
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, _now_ms: u64) {
         if outcome.is_err() {
             self.evictions.forget(&about.key);
@@ -134,7 +135,8 @@ impl DefragReconciler {
     ) {
         self.sequence += 1;
         let waiting = &plan.pending;
-        // Use a nomination's prefix, so that explanations report the capacity as held for a task.
+        // Name the hold with the same prefix as a preemption nomination, so that explanations
+        // report the capacity as held for a task.
         let hold = ObjectKey::new("", &format!("promise-move-{}", self.sequence));
         let held = ReservationHold {
             pool: "".into(),
@@ -167,7 +169,8 @@ impl DefragReconciler {
     }
 }
 
-/// Returns the resources to hold. Static ports are included; dynamic ports are assigned later.
+/// Returns the resources to hold on the agent for the pending task. Static ports are included;
+/// dynamic ports are assigned later.
 fn resources_to_hold(task: &CachedTask) -> Resources {
     let mut capacity = task.shape.resources.clone();
     capacity.set_ports(capacity.ports().union(&task.shape.ports.fixed));

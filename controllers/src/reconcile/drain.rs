@@ -110,8 +110,8 @@ impl Reconciler for DrainReconciler {
 }
 
 impl DrainReconciler {
-    /// Evicts the tasks that must leave the agent and updates its `Drained` condition. Returns when
-    /// to reconcile again.
+    /// Evicts the tasks that must leave the agent and updates the agent's `Drained` condition.
+    /// Returns the time of the next reconcile.
     fn evict_tasks(
         &mut self,
         cache: &ObjectCache,

@@ -30,7 +30,8 @@ use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, ObjectRef
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
 use crate::ops;
 
-/// A timer that fires later than this means that the leader's process or host was suspended.
+/// If a timer fires more than this long after it was due, the leader's process or host is assumed
+/// to have been suspended.
 const SUSPEND_THRESHOLD_MS: u64 = 2_000;
 
 /// Terminates frameworks and cleans up their tasks.
@@ -44,9 +45,9 @@ pub(super) struct FrameworkReconciler {
     /// Tasks to kill or delete.
     tasks: WorkQueue<ObjectKey>,
     history: CompletedHistory,
-    /// Terminated or deleted frameworks whose tasks have yet to be found.
+    /// Terminated or deleted frameworks whose tasks still have to be looked up and cleaned up.
     ended: BTreeSet<ObjectKey>,
-    /// Terminated frameworks that have dropped out of the history.
+    /// Terminated frameworks that exceed the history limit and must be deleted.
     displaced: BTreeSet<ObjectKey>,
     records: Vec<EventRecord>,
 }
@@ -163,7 +164,7 @@ impl FrameworkReconciler {
         let (old, new) = (delta.old.as_ref(), delta.new.as_ref());
         if let Some(old) = old {
             self.history.remove(old);
-            // The name may already belong to another task.
+            // The task was deleted, or replaced by another task with the same name.
             if new.is_none_or(|new| new.meta.uid != old.meta.uid) {
                 self.history.on_deleted(&old.key);
             }
@@ -173,7 +174,8 @@ impl FrameworkReconciler {
         }
     }
 
-    /// Marks the task if it must be killed, and any older task that it displaces from the history.
+    /// Marks the task for cleanup if it must be killed or deleted. If adding it to the history of
+    /// terminated tasks displaces an older task, marks that one too.
     fn mark_task(&mut self, cache: &ObjectCache, task: &CachedTask) {
         let is_over = framework_has_ended(cache, task);
         if let Some(oldest) = self.history.insert(task, is_over) {
@@ -184,8 +186,8 @@ impl FrameworkReconciler {
         }
     }
 
-    /// Marks the tasks of newly terminated frameworks, and the frameworks that they displace from
-    /// the history.
+    /// Marks the tasks of newly terminated frameworks for cleanup. Also marks the older frameworks
+    /// that now exceed the history limit, so that they are deleted.
     fn sweep_terminated(&mut self, cache: &ObjectCache) {
         let ended = std::mem::take(&mut self.ended);
         if ended.is_empty() {
@@ -252,14 +254,15 @@ fn framework_has_ended(cache: &ObjectCache, task: &CachedTask) -> bool {
     framework.is_some_and(|framework| framework.has_ended())
 }
 
-/// Whether the task was launched just after its Mesos framework was deleted, and so has no owner to
-/// be collected with.
+/// Whether the task was launched just after its Mesos framework was deleted. Such a task has no
+/// owner reference, so garbage collection does not delete it.
 fn is_orphaned(cache: &ObjectCache, task: &CachedTask) -> bool {
     let is_free = task.mesos.is_some() && task.meta.owners.is_empty();
     is_free && cache.frameworks.get(&task.framework).is_none()
 }
 
-/// Returns the Event that says why a framework terminated, or `None` if it has not.
+/// Returns the Event that says why a framework terminated, or `None` if the framework has no
+/// `Ended` condition.
 fn ended_event(framework: &CachedFramework) -> Option<EventRecord> {
     let mut conditions = framework.status.conditions.iter();
     let ended = conditions.find(|condition| condition.kind == ENDED)?;

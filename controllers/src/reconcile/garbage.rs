@@ -1,10 +1,12 @@
 //! Garbage collection by owner reference. Dependents of a deleted owner are deleted too. A
-//! foreground deletion waits for them, and an orphaning deletion removes their references. Whatever
-//! blocks such a deletion is reported as an Event.
+//! foreground deletion waits until the dependents are deleted, and an orphaning deletion removes
+//! their owner references. Whatever blocks such a deletion is reported as an Event.
 //!
-//! Cached kinds are known in full. For all others only metadata is watched, and only objects with
-//! owners or pending finalizers are kept. An owner is never assumed deleted because it is missing
-//! from the cache: either its deletion was observed, or the server was queried for its uid.
+//! For kinds in the object cache, the collector sees every object. For all other kinds it watches
+//! only metadata, and keeps only objects with owners or pending finalizers.
+//!
+//! An owner that is missing from the cache is not assumed to be deleted. It counts as deleted only
+//! if its deletion was observed, or a lookup on the server did not find its uid.
 
 mod release;
 #[cfg(test)]
@@ -38,13 +40,14 @@ pub(super) struct GarbageCollector {
     work_queue: WorkQueue<ObjectRef>,
     /// Dependents by owner uid.
     dependents: BTreeMap<String, BTreeSet<ObjectRef>>,
-    /// The resource types from API discovery. Empty until the first result.
+    /// The resource types from API discovery. Empty until the first discovery result arrives.
     resource_types: Vec<Arc<ResourceType>>,
     partial_objects: BTreeMap<Arc<ResourceType>, KindCache<PartialObject>>,
     /// Uids of owners that are known to be deleted. Uids are never reused.
     deleted_owners: BTreeSet<String>,
-    /// By uid, the references under which the server did not find the owner. This proves nothing
-    /// about other references: any object may cite a uid from another namespace.
+    /// For each owner uid, the kinds and names under which a lookup did not find that owner. The
+    /// owner may still exist under another reference, because any object may cite a uid from
+    /// another namespace.
     not_found: BTreeMap<String, BTreeSet<ObjectRef>>,
     /// Uids of uncached owners that a lookup confirmed to exist.
     live_owners: BTreeMap<String, Arc<ResourceType>>,
@@ -59,15 +62,16 @@ pub(super) struct GarbageCollector {
 /// What is known about an owner.
 enum OwnerState {
     Gone,
-    /// It exists, or is of an unknown kind and so is assumed to.
+    /// The owner exists. An owner of an unknown kind is assumed to exist.
     Alive,
-    /// It is in foreground deletion, waiting for its dependents.
+    /// The owner is in foreground deletion, and waits for its dependents to be deleted.
     DeletingDependents,
     Unknown(OwnerRef),
 }
 
 impl Reconciler for GarbageCollector {
-    /// Marks the object, its owners and its dependents.
+    /// Updates the ownership graph, and marks the affected object, owners and dependents for a
+    /// reconcile.
     fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
         let (old, new) = change.metas();
         self.update_graph(|| change.object_ref(), old, new);
@@ -150,7 +154,8 @@ impl GarbageCollector {
         if held || (!same && !new.owners.is_empty()) {
             self.work_queue.mark(this());
         }
-        // Its owners' deletion may depend on it, and the reverse.
+        // The deletion of this object and the deletion of its owners may each wait for the other,
+        // so recheck the owners.
         if held {
             let owners = new.owners.iter();
             let owners: Vec<_> = owners.filter_map(|o| self.resolve(o, &this())).collect();
@@ -266,15 +271,17 @@ impl GarbageCollector {
                 .into_iter()
                 .collect();
         }
-        // An owner in foreground deletion deletes all its dependents in one batch.
+        // Mark the owners instead: reconciling an owner in foreground deletion deletes all its
+        // dependents in one batch.
         waiting
             .into_iter()
             .for_each(|owner| self.work_queue.mark(owner));
         Vec::new()
     }
 
-    /// Deletes the object if no live owner remains. An owner in foreground deletion counts as
-    /// deleted; if another owner is alive, only the reference is removed.
+    /// Returns the operation that deletes the object, if it has no live owner left. An owner in
+    /// foreground deletion counts as deleted. If another owner is alive, the operation only removes
+    /// the references to the owners in foreground deletion.
     fn check_owners(
         &mut self,
         cache: &ObjectCache,
@@ -353,8 +360,8 @@ fn is_foreground_deleting(meta: &CachedMeta) -> bool {
     meta.deleting && meta.finalizers.iter().any(|f| f == FOREGROUND_FINALIZER)
 }
 
-/// `about` is the object to retry after a rejection. It may be the owner of the object that is
-/// written.
+/// Wraps one operation in a write. `about` is the object to reconcile again if the write is
+/// rejected. It may be the owner of the object that is written.
 fn reconcile_write(about: &ObjectRef, operation: TransactionOperation) -> ReconcileWrite {
     ReconcileWrite {
         object: about.clone(),

@@ -1,9 +1,9 @@
-//! Task groups: creates the member tasks, keeps each in sync with its entry in the spec, and
-//! maintains the group's status.
+//! Task groups: creates the member tasks, keeps each task in sync with its entry in `spec.tasks`,
+//! and maintains the group's status.
 //!
-//! A group modifies and counts only the tasks that it created. `status.members` records which entry
-//! each was created from, so a member that a user deleted or edited stays that way until its entry
-//! changes.
+//! A group modifies and counts only the tasks that it created. `status.members` records the version
+//! of the entry that each task was created from. If a user deletes or edits a member task, the
+//! group therefore leaves it that way until its entry changes.
 
 mod expectations;
 mod members;

@@ -32,8 +32,8 @@ const FAST_POLL_INTERVAL_MS: u64 = 50;
 /// How long to poll at the faster rate for a new agent.
 const FAST_POLL_DURATION_MS: u64 = 10_000;
 
-/// A stopping agent may send one more heartbeat within this time. A later heartbeat is from a new
-/// process.
+/// After reporting its shutdown, an agent may send one more heartbeat within this time. A later
+/// heartbeat comes from a new agent process.
 const FINAL_HEARTBEAT_MS: u64 = 2_000;
 
 /// Reconciles agent phases from heartbeats.
@@ -44,7 +44,7 @@ pub(super) struct AgentLivenessReconciler {
     transitions: ReconcileResult,
     /// Agents with a phase write in flight.
     in_flight: BTreeSet<ObjectName>,
-    /// Agents that are not Ready yet, and since when.
+    /// Agents that are not Ready yet, each with the time at which it started to register.
     registering: BTreeMap<ObjectName, u64>,
     /// The boot id of each agent process that reported its shutdown.
     stopped: BTreeMap<ObjectName, String>,
@@ -108,9 +108,12 @@ impl AgentLivenessReconciler {
         }
     }
 
-    /// Whether this heartbeat is from a different process than the one that shut down. A new leader
-    /// does not know that boot id, and decides by time. Current agents clear the `Stopped`
-    /// condition on startup, but those of release 59ace76 do not.
+    /// Whether this heartbeat comes from a new agent process, and not from the one that shut down.
+    /// A new leader does not know the old process's boot id, so it decides by the time of the
+    /// heartbeat.
+    ///
+    /// Current agents clear the `Stopped` condition on startup, but agents of release 59ace76 do
+    /// not.
     fn has_returned(&self, agent: &CachedAgent, heartbeat: &HeartbeatAge, now_ms: u64) -> bool {
         let last = self.stopped.get(&agent.name);
         let heartbeat_ms = now_ms.saturating_sub(heartbeat.age_ms);
@@ -129,8 +132,9 @@ impl AgentLivenessReconciler {
         }
     }
 
-    /// Returns the polling interval and when it expires. Polling is faster while an agent
-    /// registers, so that it becomes Ready promptly.
+    /// Returns the heartbeat polling interval, and the time at which fast polling ends if it is
+    /// active. Polling is faster while an agent registers, so that the agent becomes Ready
+    /// promptly.
     fn poll_interval(&self, cache: &ObjectCache, now_ms: u64) -> (u64, Option<u64>) {
         let ends = self.registering.values();
         let ends = ends.map(|since_ms| since_ms.saturating_add(FAST_POLL_DURATION_MS));
@@ -208,8 +212,9 @@ fn transition(
     match phase {
         // Registering → Ready: first heartbeat.
         AgentPhase::Registering if has_heartbeat && !silent => Some(AgentPhase::Ready),
-        // Registering → Unreachable: the object replaced an earlier one whose tasks now have no
-        // agent. Without tasks, an agent that never sends a heartbeat stays Registering.
+        // Registering → Unreachable: this Agent object replaced an earlier one, and no agent
+        // process reports on the earlier one's tasks. If it has no tasks, an agent that never sends
+        // a heartbeat stays Registering.
         AgentPhase::Registering => (silent && used).then_some(AgentPhase::Unreachable),
         // Ready → Unreachable: heartbeat timeout.
         AgentPhase::Ready => silent.then_some(AgentPhase::Unreachable),
@@ -222,7 +227,7 @@ fn transition(
 /// process sent a heartbeat.
 fn transition_after_stop(phase: AgentPhase, returned: bool) -> Option<AgentPhase> {
     match phase {
-        // Registering, Ready → Unreachable: it accepts no more tasks.
+        // Registering, Ready → Unreachable: the agent has shut down and accepts no more tasks.
         AgentPhase::Registering | AgentPhase::Ready => Some(AgentPhase::Unreachable),
         // Unreachable → Ready: a new process sent a heartbeat.
         AgentPhase::Unreachable => returned.then_some(AgentPhase::Ready),
@@ -244,7 +249,7 @@ fn phase_write(agent: &CachedAgent, phase: AgentPhase, now_ms: u64) -> Reconcile
         message: None,
         last_transition_time: serde_json::from_value(Value::String(ops::format_time(now_ms))).ok(),
     };
-    // Keep the agent's own `Stopped` condition until it is back.
+    // Keep the `Stopped` condition that the agent wrote, until the agent is Ready again.
     if phase == AgentPhase::Ready || !agent.is_stopped() {
         condition::set(&mut conditions, ready);
     }

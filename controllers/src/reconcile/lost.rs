@@ -40,7 +40,8 @@ use crate::model::{CachedAgent, CachedTask, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::ops;
 
-/// Several heartbeat intervals of 5 s each. An agent with no heartbeat in this window is not back.
+/// An agent counts as reachable again only if it sent a heartbeat within this window. The window
+/// spans several heartbeat intervals of 5 s each.
 const HEARTBEAT_WINDOW_MS: u64 = 20_000;
 
 /// Retry delay after a write, or when no decision was possible yet.
@@ -49,18 +50,18 @@ const RETRY_DELAY_MS: u64 = 1_000;
 /// Marks runs as lost when their agent has been unreachable for too long.
 #[derive(Debug)]
 pub(super) struct LostTaskReconciler {
-    /// When to check each unreachable agent.
+    /// The time of the next check of each unreachable agent.
     timers: LostAgentTimers,
     rate_limiter: ReplacementRateLimiter,
-    /// For each rate-limited agent, when its tasks may be replaced.
+    /// For each rate-limited agent, the earliest time at which its tasks may be replaced.
     slots: BTreeMap<ObjectName, u64>,
     /// When this leader's term started. `None` until the first heartbeat report.
     leader_since_ms: Option<u64>,
     window_ms: u64,
-    /// Agents with a recent heartbeat whose phase is still Unreachable.
+    /// Agents that sent a recent heartbeat, but are still in phase Unreachable.
     returning: BTreeSet<ObjectName>,
-    /// Agents with no recent heartbeat whose phase is still Ready. In a partition, agents time out
-    /// one after another.
+    /// Agents that sent no recent heartbeat, but are still in phase Ready. Partition detection
+    /// counts them, because partitioned agents time out one after another.
     missing_heartbeats: BTreeSet<ObjectName>,
     /// In-flight writes, each with the agent it concerns.
     in_flight: BTreeMap<ObjectRef, ObjectName>,
@@ -80,7 +81,8 @@ impl LostTaskReconciler {
         }
     }
 
-    /// Marks the due tasks of an unreachable agent as lost, or reports why that is deferred.
+    /// Marks an unreachable agent's tasks as lost once they are due for replacement, or reports why
+    /// their replacement is deferred.
     fn reconcile_agent(
         &mut self,
         cache: &ObjectCache,
@@ -116,7 +118,8 @@ impl LostTaskReconciler {
         writes
     }
 
-    /// Returns why the replacement of this many due tasks is deferred, if it is.
+    /// Returns the reason to defer replacing the agent's tasks, or `None` if they may be replaced
+    /// now. `tasks` is the number that are due.
     fn replacement_delay(
         &mut self,
         cache: &ObjectCache,
@@ -158,7 +161,8 @@ impl Reconciler for LostTaskReconciler {
                 self.slots.remove(name);
             }
         } else if let CacheChange::Task(delta) = change {
-            // A deleted task may have been holding back the rest of its group.
+            // A task that was just deleted may have been delaying the replacement of the rest of
+            // its group, so recheck its agent.
             let task = delta.latest();
             if task.state == TaskState::Unreachable
                 && let Some(agent) = &task.agent
@@ -207,8 +211,8 @@ impl Reconciler for LostTaskReconciler {
         result
     }
 
-    /// Rechecks the agent after any result, since a condition may have become outdated during the
-    /// write. The delay lets the cache catch up.
+    /// Schedules another check of the agent after any write result, since the agent's condition may
+    /// have become outdated during the write. The check is delayed so that the cache can catch up.
     fn on_write_result(&mut self, about: &ObjectRef, _outcome: &WriteOutcome, now_ms: u64) {
         if let Some(agent) = self.in_flight.remove(about) {
             self.timers.schedule(&agent, now_ms + RETRY_DELAY_MS);
@@ -216,8 +220,8 @@ impl Reconciler for LostTaskReconciler {
     }
 }
 
-/// Marks all tasks of a unit as lost atomically. The write fails if any of them changed, since the
-/// agent may be back.
+/// Returns the write that atomically marks all tasks of a replacement unit as lost. It fails if any
+/// of the tasks changed, since a change may mean that the agent is reachable again.
 fn mark_lost(agent: &CachedAgent, unit: &ReplacementUnit<'_>, now_ms: u64) -> ReconcileWrite {
     let operations = unit.tasks.iter().map(|task| {
         let body = json!({ "metadata": ops::task_preconditions(task), "status": lost_status(agent, task, now_ms) });

@@ -1,4 +1,5 @@
-//! `PendingEvictions`: evictions that a reconciler has requested but the watch has not shown yet.
+//! `PendingEvictions`: evictions that a reconciler has requested, but that the watch has not
+//! reported yet.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::{ObjectDelta, object_ref};
 use crate::reconcile::ReconcileWrite;
 
-/// Maximum pending evictions. More are issued as these are observed.
+/// Maximum number of pending evictions. Further evictions are issued as the watch reports the
+/// pending ones.
 const PENDING_MAX: usize = 256;
 
 /// Tasks whose eviction is written but not yet observed, with their agents.
@@ -16,7 +18,8 @@ const PENDING_MAX: usize = 256;
 pub(super) struct PendingEvictions(BTreeMap<ObjectKey, ObjectName>);
 
 impl PendingEvictions {
-    /// Handles a task change, dropping the entry once the eviction is visible.
+    /// Handles a task change. Once the task shows that it was evicted, its eviction is no longer
+    /// tracked as pending.
     pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedTask>) {
         let key = &delta.latest().key;
         let Some(agent) = self.0.get(key) else { return };

@@ -1,10 +1,10 @@
-//! Binds each reservation to the requested number of agents with enough capacity, or reports why it
-//! cannot.
+//! Binds each reservation to the requested number of agents with enough capacity, or reports why
+//! that is not possible.
 //!
-//! An exclusive reservation with `drain` may take an agent that runs other pools' tasks. No new
-//! ones start there, and the existing ones are evicted within their disruption budgets. A nested
-//! reservation (`spec.from`) takes its resources from its parent. An expired reservation is
-//! deleted.
+//! An exclusive reservation with `drain` may take an agent that runs tasks of pools outside the
+//! reservation's pool. No new tasks of those pools start on that agent, and the running ones are
+//! evicted within their disruption budgets. A nested reservation (`spec.from`) takes its resources
+//! from its parent. An expired reservation is deleted.
 //!
 //! `choice.rs` chooses the agents, `agent_fit.rs` checks one agent, `nested.rs` handles nested
 //! reservations, and `headroom.rs` checks pool limits.
@@ -36,21 +36,25 @@ const PASSES_MAX: usize = 20;
 /// Maximum agent checks per second. Large clusters get fewer passes, to bound the leader's load.
 const AGENT_CHECKS_MAX: usize = 100_000;
 
-/// Retry interval for evictions from a reserved agent that a disruption budget blocks.
+/// Interval between attempts to evict a task from a reserved agent while a disruption budget blocks
+/// the eviction.
 const RETRY_MS: u64 = 2_000;
 
-/// Reconciles all reservations together, because they compete for the same agents. No pass runs
-/// while a write is in flight, since the ledger learns of a choice only from the watch.
+/// Reconciles all reservations together, because they compete for the same agents. No reconcile
+/// pass runs while a write is in flight, since the ledger learns which agents were chosen only when
+/// the watch reports the write.
 #[derive(Debug, Default)]
 pub(super) struct ReservationReconciler {
     work_queue: WorkQueue<()>,
-    /// The current second, and the number of passes in it.
+    /// The current time in whole seconds, and the number of reconcile passes in that second.
     passes: (u64, usize),
-    /// The ledger stamp at the last pass. While it is unchanged, no capacity has been freed.
+    /// The ledger's stamp at the last reconcile pass. While the stamp is unchanged, no capacity has
+    /// been freed.
     stamp: Option<u64>,
     /// Evictions from exclusively reserved agents.
     evictions: PendingEvictions,
-    /// When a reservation expires or a blocked eviction is retried.
+    /// The next time at which a reservation's expiry needs handling or a blocked eviction is
+    /// retried.
     next_ms: Option<u64>,
 }
 
@@ -84,7 +88,8 @@ impl Reconciler for ReservationReconciler {
             .work_queue
             .next_ms()
             .or_else(|| self.throttled_until_ms(waiting, cache.agents.len(), now_ms));
-        // The next pass sets the timer again, but may first have to wait for a response.
+        // Clear an expired timer. The next pass sets it again, but that pass may first have to wait
+        // for the response to a write.
         let due = self.next_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
         if due || waiting && resume_ms.is_none() {
             self.work_queue.mark(());
@@ -124,7 +129,8 @@ impl Reconciler for ReservationReconciler {
 }
 
 impl ReservationReconciler {
-    /// Returns when the next pass is allowed, if this second's passes are used up.
+    /// Returns the earliest time of the next reconcile pass if this second's limit on passes is
+    /// reached, and `None` otherwise.
     fn throttled_until_ms(&mut self, waiting: bool, agents: usize, now_ms: u64) -> Option<u64> {
         let second = now_ms / 1_000;
         if self.passes.0 != second {
@@ -135,7 +141,8 @@ impl ReservationReconciler {
         (self.passes.1 > max).then_some((second + 1) * 1_000)
     }
 
-    /// Evicts other pools' tasks from exclusively reserved agents.
+    /// Evicts the tasks that run on an exclusively reserved agent but are outside the reservation's
+    /// pool.
     fn evict_foreign_tasks(
         &mut self,
         cache: &ObjectCache,
@@ -186,8 +193,8 @@ impl ReservationReconciler {
 /// Writes outdated reservation statuses, and deletes expired reservations.
 fn reconcile_all(cluster: &ReconcileContext<'_>, result: &mut ReconcileResult, now_ms: u64) {
     let cache = cluster.cache;
-    // Among reservations that exceed a limit, shrink the one that changed last, not others that
-    // share the limit. This includes terminating ones, which a finalizer may keep around.
+    // If several reservations together exceed a limit, shrink only the one that changed last.
+    // Terminating reservations are candidates too, because a finalizer may delay their removal.
     let excessive = cache
         .reservations
         .iter()
@@ -212,8 +219,8 @@ fn reconcile_all(cluster: &ReconcileContext<'_>, result: &mut ReconcileResult, n
         }
         result.records.extend(report::events(reservation, &status));
         result.writes.push(report::write(reservation, &status));
-        // The ledger does not have this choice yet, so the next reservation must wait for a later
-        // pass.
+        // The ledger does not know the newly chosen agents yet, so the next reservation must wait
+        // for a later pass.
         if status.agents != reservation.status.agents {
             break;
         }

@@ -1,6 +1,6 @@
 //! `RestoreGate`: suspends placement after a restore from backup. The restored state is older than
-//! the agents', so a task that is pending here may already be running there. Nothing is placed
-//! until every ready agent has reported its runs, or `--agent-timeout` expires.
+//! the agents' state, so a task that is pending in the backup may already be running on an agent.
+//! No task is placed until every ready agent has reported its runs, or `--agent-timeout` expires.
 
 use manifests::explain::{Cause, Explanation, Refused};
 use manifests::kinds::AgentPhase;
@@ -13,13 +13,16 @@ use crate::ops;
 /// Maximum agents named in an explanation.
 const EXAMPLES_MAX: usize = 3;
 
-/// Tracks the agents that have not reported their runs to this cluster.
+/// Suspends placement after a restore, and tracks the agents that have not reported their runs to
+/// the restored cluster.
 #[derive(Debug)]
 pub(crate) struct RestoreGate {
     timeout_ms: u64,
-    /// This cluster's id. `None` until the server reports it, and empty if the server has none.
+    /// The id of the cluster that these controllers manage. `None` until the server reports it, and
+    /// empty if the server has no id.
     cluster: Option<String>,
-    /// When placement resumes regardless. `None` before the first update.
+    /// The time at which placement resumes even if some agents have not reported. `None` before the
+    /// first call of `update`.
     until_ms: Option<u64>,
     /// The agents that placement waits for.
     awaited: Vec<ObjectName>,
@@ -46,7 +49,8 @@ impl RestoreGate {
             .get_or_insert_with(|| heartbeats.cluster.clone());
     }
 
-    /// Updates the set of awaited agents. Every kind must have been listed.
+    /// Updates the set of agents that placement waits for. The cache must already have listed every
+    /// kind.
     pub(crate) fn update(&mut self, cache: &ObjectCache, now_ms: u64) {
         if self.has_resumed {
             return;
@@ -58,8 +62,9 @@ impl RestoreGate {
         self.has_resumed = self.awaited.is_empty() || now_ms >= until_ms;
     }
 
-    /// Whether the agent last reported its runs to a different cluster. Assumed so while this
-    /// cluster's id is unknown.
+    /// Whether placement must wait for the agent, because the agent last reported its runs under a
+    /// different cluster id. While the current cluster id is unknown, the ids are assumed to
+    /// differ.
     fn awaits(&self, agent: &CachedAgent) -> bool {
         let (Some(reported_to), AgentPhase::Ready) = (&agent.cluster, agent.phase) else {
             return false;
@@ -70,7 +75,7 @@ impl RestoreGate {
         }
     }
 
-    /// Returns the deadline while placement is suspended.
+    /// Returns the latest time at which placement resumes, or `None` if placement is not suspended.
     #[must_use]
     pub(crate) fn until_ms(&self) -> Option<u64> {
         self.until_ms.filter(|_| !self.has_resumed)

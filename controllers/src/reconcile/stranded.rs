@@ -28,15 +28,16 @@ use crate::model::{AGENT_FINALIZER, CachedAgent, CachedTask, ObjectKey, ObjectRe
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::ops;
 
-/// A returning agent may report its tasks before its heartbeat is observed. The report is kept
-/// unless the agent is still unreachable after this delay of several heartbeats.
+/// Grace period for a task status that an agent reports while it is marked Unreachable. A returning
+/// agent may report its tasks before its heartbeat is observed. The reported status is kept unless
+/// the agent is still unreachable after this period, which spans several heartbeats.
 const RETURN_GRACE_MS: u64 = 20_000;
 
 /// Reconciles tasks whose agent is unreachable or deleted.
 #[derive(Debug)]
 pub(super) struct StrandedTaskReconciler {
     work_queue: WorkQueue<ObjectKey>,
-    /// Tasks that an agent reported while it was marked Unreachable.
+    /// Tasks whose status an agent reported while that agent was marked Unreachable.
     reported: WorkQueue<ObjectKey>,
 }
 
@@ -80,7 +81,8 @@ impl Reconciler for StrandedTaskReconciler {
                 TaskAgentState::Unreachable(_) if delta.old.as_ref().is_some_and(was_there) => {
                     self.reported.postpone(task.key.clone(), now_ms);
                 }
-                // The agent may just not be listed yet; `reconcile` looks it up again.
+                // The agent may only be missing because the cache has not listed it yet.
+                // `reconcile` looks it up again.
                 TaskAgentState::Unreachable(_) | TaskAgentState::Gone => {
                     self.work_queue.mark(task.key.clone())
                 }
@@ -197,8 +199,8 @@ fn gone_status(agent: &str, now_ms: u64) -> Value {
     })
 }
 
-/// Returns warnings that a deleted task may still be running: one on the task, and one on its
-/// agent, which outlives it.
+/// Returns two warning Events that say that a deleted task may still be running. One is on the
+/// task. The other is on its agent, because the Agent object outlives the task.
 fn deletion_warnings(cache: &ObjectCache, task: &CachedTask) -> Vec<EventRecord> {
     let agent = task.agent.as_ref().and_then(|name| cache.agents.get(name));
     let lost = |agent: &&Arc<CachedAgent>| agent.phase == AgentPhase::Unreachable;

@@ -1,6 +1,6 @@
-//! Task lifecycle steps that no agent performs: removing the finalizer of a terminated task,
-//! terminating a task that was killed while pending, requeueing for a retry, and shortening an
-//! overlong backoff.
+//! Performs the steps of the task lifecycle that no agent performs. It removes the finalizer of a
+//! terminated task, terminates a task that was killed while pending, requeues a task for a retry,
+//! and shortens an overlong backoff.
 
 mod backoff;
 mod evicted;

@@ -7,9 +7,10 @@ const RETRY_DELAY_MS: u64 = 1_000;
 
 /// The objects that a reconciler still has to process.
 ///
-/// An object is held back while a write for it is in flight, since reconciling it would only repeat
-/// that write. If it was marked in the meantime, it is released when the response arrives. After
-/// any rejection it is retried with a delay, against the then current state.
+/// An object is not processed while a write for it is in flight, since reconciling it would only
+/// repeat that write. An object that is marked during the write becomes due when the response
+/// arrives. If the write is rejected, the object is reconciled again after a delay, using the state
+/// at that time.
 #[derive(Debug)]
 pub(crate) struct WorkQueue<T> {
     marked: BTreeSet<T>,
@@ -82,7 +83,7 @@ impl<T: Ord + Clone> WorkQueue<T> {
         }
     }
 
-    /// Returns when the next delayed object is due.
+    /// Returns the time at which the next delayed object is due.
     #[must_use]
     pub(crate) fn next_ms(&self) -> Option<u64> {
         self.delayed.first().map(|(at, _)| *at)

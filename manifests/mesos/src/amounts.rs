@@ -99,14 +99,15 @@ fn parse_port_ranges(resource: &Value) -> Result<Ranges, String> {
     Ok(Ranges::new(found))
 }
 
-/// Converts resources to a list of `Resource`, using the deprecated `role` field that all clients
-/// understand. If `reserved` is set they are reserved for `role`; otherwise their role is `*`.
+/// Converts resources to a list of Mesos `Resource` messages. It uses the deprecated `role` field,
+/// because all clients understand that field. If `reserved` is set, the resources are reserved for
+/// `role`. Otherwise their role is `*`.
 #[must_use]
 pub fn to_mesos(list: &ResourceList, role: &str, reserved: bool) -> Vec<Value> {
     let exact = list.exact().unwrap_or_default();
     let role = if reserved { role } else { "*" };
     let mut resources = Vec::new();
-    // Use the conventional order.
+    // List the resources in the conventional Mesos order: cpus, mem, disk, gpus, then all others.
     let rank = |name: &str| {
         [CPUS, MEM, DISK, GPUS]
             .iter()
@@ -144,7 +145,7 @@ pub fn to_mesos(list: &ResourceList, role: &str, reserved: bool) -> Vec<Value> {
 /// Converts an amount to a Mesos scalar.
 #[must_use]
 pub fn to_scalar(name: &str, amount: Milli) -> f64 {
-    // Mesos has three decimals. Any remainder is not offered.
+    // Mesos scalars have three decimal places, so the amount is rounded down to that precision.
     let thousandths = if is_in_megabytes(name) {
         amount.get() / MEGABYTE
     } else {

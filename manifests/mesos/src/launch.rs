@@ -55,8 +55,8 @@ pub fn task_id(info: &Value) -> &str {
         .unwrap_or_default()
 }
 
-/// Converts a `TaskInfo` for an offer from `agent`. `executor` is the Task name of its custom
-/// executor, if any.
+/// Converts a `TaskInfo` to a Task spec. `agent` is the agent of the accepted offer. `executor` is
+/// the Task name of the task's custom executor, if any.
 ///
 /// # Errors
 /// The task is invalid or uses an unsupported field.
@@ -218,7 +218,8 @@ pub fn kill_policy(from: &Value) -> Option<KillPolicy> {
     })
 }
 
-/// Converts `limits`, which must not be below the requests. `Infinity` means no limit.
+/// Converts a task's resource `limits`. No limit may be lower than the requested amount of that
+/// resource. `Infinity` means no limit.
 fn limits(from: &Value, requested: &ResourceList) -> Result<ResourceList, TaskInfoError> {
     let mut list = Vec::new();
     for (name, amount) in from.as_object().into_iter().flatten() {

@@ -11,7 +11,7 @@ const NAME_MAX: usize = 253;
 /// Maximum length of an id, as in Mesos (`NAME_MAX` of most file systems).
 const ID_MAX: usize = 255;
 
-/// Maximum length of the readable part of a name that has a hash suffix.
+/// Maximum length of the readable part of a generated name, before its hash suffix.
 const SLUG_MAX: usize = 40;
 
 /// Returns the Task name for a framework's task id.
@@ -20,8 +20,8 @@ pub fn task(framework: &str, task_id: &str) -> String {
     qualified_name(framework, task_id)
 }
 
-/// Returns the Task name for an executor on an agent. `run` starts at 0 and distinguishes it from
-/// earlier executors with the same id on that agent.
+/// Returns the Task name for an executor on an agent. `run` is a counter that starts at 0. It
+/// distinguishes this executor from earlier ones with the same id on that agent.
 #[must_use]
 pub fn executor(framework: &str, agent: &str, executor_id: &str, run: u32) -> String {
     let id = format!("{executor_id}.on-{agent}");
@@ -56,8 +56,8 @@ pub fn is_object_name(name: &str) -> bool {
     name.len() <= NAME_MAX && name.split('.').all(part)
 }
 
-/// Returns `framework.id`. An id that is not a valid name is sanitized and gets a hash suffix, so
-/// that two ids never share a name.
+/// Returns the object name `FRAMEWORK.ID`. If that is not a valid object name, the id is sanitized
+/// and a hash of it is appended, so that two ids never share a name.
 fn qualified_name(framework: &str, id: &str) -> String {
     let plain = format!("{framework}.{id}");
     if is_object_name(&plain) {
@@ -70,8 +70,8 @@ fn qualified_name(framework: &str, id: &str) -> String {
     }
 }
 
-/// Returns the label value of a task group: a hash of its first task id, which may be reused, and
-/// its launch time.
+/// Returns the label value that identifies a task group: a hash of the group's first task id and
+/// its launch time. The time is included because task ids can be reused.
 #[must_use]
 pub fn group(first_task_id: &str, launched_s: f64) -> String {
     digest(&format!("{launched_s} {first_task_id}"))
@@ -86,8 +86,8 @@ fn digest(text: &str) -> String {
         .collect()
 }
 
-/// Returns the text in lower case, with each run of non-alphanumeric characters replaced by one
-/// dash.
+/// Returns the text in lower case, with each sequence of non-alphanumeric characters replaced by
+/// one dash.
 fn slug(text: &str, length_max: usize) -> String {
     let mut words = String::new();
     for c in text.chars() {

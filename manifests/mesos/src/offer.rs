@@ -79,8 +79,8 @@ pub fn unavailability(window: &Maintenance) -> Value {
     message
 }
 
-/// Splits an agent's address into host and port. Defaults to the agent's name and Mesos's agent
-/// port, 5051.
+/// Splits an agent's address into host and port. A missing host defaults to the agent's name. A
+/// missing port defaults to 5051, the port of Mesos agents.
 #[must_use]
 pub fn split_address<'a>(address: &'a str, agent: &'a str) -> (&'a str, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));

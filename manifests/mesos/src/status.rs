@@ -5,7 +5,7 @@ use manifests::kinds::{Task, TaskStatus};
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
-/// The reason in a response to RECONCILE.
+/// The `reason` of status updates that are sent in response to RECONCILE.
 pub(crate) const RECONCILIATION: &str = "REASON_RECONCILIATION";
 
 /// The capabilities declared in a `FrameworkInfo`.
@@ -15,7 +15,7 @@ pub(crate) const RECONCILIATION: &str = "REASON_RECONCILIATION";
     reason = "each is an independent Mesos capability"
 )]
 pub struct FrameworkCapabilities {
-    /// `PARTITION_AWARE`: the framework distinguishes unreachable tasks from gone ones.
+    /// `PARTITION_AWARE`: the framework can distinguish `TASK_UNREACHABLE` from `TASK_GONE`.
     pub partition_aware: bool,
     /// `TASK_KILLING_STATE`.
     pub killing_state: bool,
@@ -107,7 +107,8 @@ pub fn from_task(task: &Task, id: &str) -> Value {
     from_status(task.status.as_ref().unwrap_or(&none), id, uid, info)
 }
 
-/// Like [`from_task`], given the status, the object's uid and its `TaskInfo`, if any.
+/// Like [`from_task`], but takes the parts of a Task separately: its status, its uid and its
+/// `TaskInfo`, if any.
 #[must_use]
 pub fn from_status(from: &TaskStatus, id: &str, uid: &str, info: Option<&Value>) -> Value {
     let mut status = json!({"task_id": {"value": id}, "state": state(from.state)});
@@ -136,7 +137,7 @@ pub fn from_status(from: &TaskStatus, id: &str, uid: &str, info: Option<&Value>)
     if let Some(at) = last_change_time(from) {
         status["timestamp"] = unix_seconds(at).into();
     }
-    // Additional fields from the executor's last update.
+    // Copy additional fields from the last status update that the executor sent.
     if let Some(report) = &from.report {
         for field in [
             "data",
@@ -214,8 +215,8 @@ pub fn unix_seconds(at: &MicroTime) -> f64 {
     micros / 1.0e6
 }
 
-/// Adapts a status to a framework's capabilities. Returns `None` if it must not be sent; the caller
-/// then acknowledges it on the framework's behalf.
+/// Adapts a status to a framework's capabilities. Returns `None` if the status must not be sent to
+/// this framework. The caller then acknowledges the update on the framework's behalf.
 #[must_use]
 pub fn for_framework(status: &Value, capabilities: FrameworkCapabilities) -> Option<Value> {
     let state = status["state"].as_str().unwrap_or_default();

@@ -53,7 +53,7 @@ impl MesosWireFormat {
             .find(|format| accepts(accept, format.media_type()))
     }
 
-    /// Returns its media type.
+    /// Returns the media type of this format.
     #[must_use]
     pub const fn media_type(self) -> &'static str {
         match self {
@@ -63,14 +63,14 @@ impl MesosWireFormat {
     }
 }
 
-/// Splits a media type or range from its parameters.
+/// Splits a media type or media range into its name and its parameters.
 fn split_parameters(media: &str) -> (&str, &str) {
     let (media, parameters) = media.split_once(';').unwrap_or((media, ""));
     (media.trim(), parameters)
 }
 
-/// Returns true if an `Accept` header allows a media type. The most specific matching range
-/// decides.
+/// Returns true if an `Accept` header allows a media type. If several media ranges in the header
+/// match, the most specific one decides.
 fn accepts(accept: &str, media: &str) -> bool {
     let covering = accept.split(',').filter_map(|range| {
         let (range, parameters) = split_parameters(range);
@@ -85,7 +85,8 @@ fn accepts(accept: &str, media: &str) -> bool {
     covering.max().is_some_and(|(_narrowness, allowed)| allowed)
 }
 
-/// Returns true if a range's parameters contain `q=0`, which excludes it.
+/// Returns true if the parameters of a media range contain `q=0`, which means that the range is not
+/// acceptable.
 fn has_zero_quality(parameters: &str) -> bool {
     parameters
         .split(';')
@@ -120,7 +121,7 @@ pub enum MesosMessageType {
 }
 
 impl MesosMessageType {
-    /// Returns its name in `messages.txt`.
+    /// Returns the name of this message type in `messages.txt`.
     const fn name(self) -> &'static str {
         match self {
             Self::SchedulerCall => "scheduler.Call",
@@ -136,8 +137,9 @@ impl MesosMessageType {
         }
     }
 
-    /// Returns the maximum number of values in one message. Calls are untrusted and limited;
-    /// responses and events grow with the cluster.
+    /// Returns the maximum number of values in one message of this type. Calls come from untrusted
+    /// clients, so they have a limit. Responses and events have none, because they grow with the
+    /// cluster.
     const fn values_max(self) -> usize {
         match self {
             Self::SchedulerCall
@@ -158,8 +160,8 @@ impl MesosMessageType {
 /// a 700-byte object, so a body size limit does not bound memory.
 const VALUES_MAX: usize = 1 << 19;
 
-/// Maximum nesting depth. Only container ids nest without bound, and a message stored as JSON must
-/// stay within the parser's limit of 127 levels.
+/// Maximum nesting depth of a message. Only container ids can nest arbitrarily deep. The limit
+/// ensures that a message stored as JSON stays within the JSON parser's limit of 127 levels.
 const DEPTH_MAX: usize = 64;
 
 /// A decoding error: what is wrong, and where.
@@ -188,8 +190,8 @@ pub fn decode(
     Ok(Value::Object(read.object))
 }
 
-/// Encodes a message. In protobuf, unknown fields are omitted and missing required fields are
-/// written empty, because clients reject a message without them.
+/// Encodes a message. In protobuf, unknown fields are omitted. A missing required field is written
+/// with an empty value, because clients reject a message that lacks it.
 #[must_use]
 pub fn encode(message: MesosMessageType, format: MesosWireFormat, value: &Value) -> Vec<u8> {
     match format {
@@ -205,8 +207,9 @@ pub fn encode(message: MesosMessageType, format: MesosWireFormat, value: &Value)
 #[derive(Debug)]
 struct DecodedMessage {
     object: serde_json::Map<String, Value>,
-    /// False if a required field was missing at the end of its message. A later fragment may have
-    /// supplied it, so `required.rs` checks again.
+    /// False if a required field was still missing when the decoder reached the end of a message. A
+    /// later fragment of the same message may have supplied the field, so `required.rs` then checks
+    /// again.
     is_complete: bool,
 }
 

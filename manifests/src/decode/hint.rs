@@ -153,7 +153,7 @@ fn help(kind: &ErrorKind) -> &'static str {
         kind,
         E::UnknownQuotedScalarEscape | E::InvalidQuotedScalarHexEscape
     ) {
-        "; between double quotes write \\\\ for \\, or use single quotes"
+        "; inside double quotes, write \\\\ for \\, or use single quotes"
     } else if matches!(kind, E::ExpectedBlockMappingKey | E::InvalidIndentation) {
         "; all fields of an object must start in the same column"
     } else {

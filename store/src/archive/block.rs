@@ -55,7 +55,7 @@ pub(super) fn new_block(payload_bytes: usize) -> Vec<u8> {
 pub(super) fn seal(block: &mut [u8], ordinal: u64, kind: ArchiveBlockKind, count: u32) {
     let (header, payload) = block.split_at_mut(HEADER_BYTES);
     // An item arrives in one log entry, and those are smaller by orders of magnitude.
-    let len = u32::try_from(payload.len()).expect("a block holds no item of 4 GiB");
+    let len = u32::try_from(payload.len()).expect("a block is smaller than 4 GiB");
     header[4..8].copy_from_slice(&len.to_le_bytes());
     header[8..12].copy_from_slice(&count.to_le_bytes());
     header[12] = kind as u8;

@@ -95,7 +95,8 @@ impl<'a> Blocks<'a> {
     }
 
     fn requests_block(&mut self, requests: &[DedupeRecord]) -> Vec<u8> {
-        let count = u32::try_from(requests.len()).expect("a block holds few thousand requests");
+        let count =
+            u32::try_from(requests.len()).expect("a block holds at most a few thousand requests");
         self.totals.requests += u64::from(count);
         let block = block_with_value(requests);
         self.sealed(block, ArchiveBlockKind::Requests, count)

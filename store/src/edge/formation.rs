@@ -191,7 +191,8 @@ pub(crate) async fn ensure_identity(
     }
     if identity::is_restoring(dir) {
         return Err(StartError::Invalid(format!(
-            "{} contains an unfinished restore: restore again, or empty it to start without the backup",
+            "{} contains an unfinished restore: restore again, or empty the directory to start \
+             without the backup",
             dir.display()
         )));
     }

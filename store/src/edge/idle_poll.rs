@@ -74,7 +74,8 @@ impl IdlePoll {
             let spawned = thread::Builder::new()
                 .name("stoa-idle-poll".into())
                 .spawn(move || state.run(&metrics));
-            let refused = |error: &_| tracing::debug!(%error, "no thread for idle polling");
+            let refused =
+                |error: &_| tracing::debug!(%error, "cannot start a thread for idle polling");
             spawned.inspect_err(refused).ok()
         };
         let handles = (0..cpus).filter_map(spawn);
@@ -124,7 +125,10 @@ impl IdlePollState {
         let idle = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
         let set = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, idle);
         if let Err(error) = set {
-            tracing::debug!(?error, "no idle scheduling class; lone writes are slower");
+            tracing::debug!(
+                ?error,
+                "cannot use the idle scheduling class; unbatched writes will be slower"
+            );
             return;
         }
         while !self.stopped.load(Ordering::SeqCst) {

@@ -215,7 +215,10 @@ pub(crate) async fn connect(target: &LinkTarget) -> io::Result<TlsStream<TcpStre
 /// Connects to the first of the peer's addresses that accepts. The timeout excludes DNS resolution,
 /// which may be slower.
 async fn dial(addr: &str) -> io::Result<TcpStream> {
-    let mut refused = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut refused = io::Error::new(
+        io::ErrorKind::NotFound,
+        "the host name does not resolve to an address",
+    );
     for found in tokio::net::lookup_host(addr).await? {
         match tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(found)).await {
             Ok(Ok(tcp)) => return Ok(tcp),

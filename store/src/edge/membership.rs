@@ -251,7 +251,7 @@ pub(crate) async fn run_controller(core: Arc<ReplicaCore>, stop: CancellationTok
                 name,
                 old,
                 new,
-                "a replaced member votes again under its new id"
+                "a replaced member is a voter again under its new id"
             ),
             Err(refusal) => {
                 if throttle.observe(new, Instant::now().into_std()).is_some() {
@@ -260,7 +260,7 @@ pub(crate) async fn run_controller(core: Arc<ReplicaCore>, stop: CancellationTok
                         old,
                         new,
                         ?refusal,
-                        "a replacement is not promoted yet; trying again"
+                        "cannot promote the replacement member to voter yet; retrying"
                     );
                 }
             }

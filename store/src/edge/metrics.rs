@@ -323,7 +323,7 @@ impl Metrics {
         to.register("checkpoint_log_bytes", help, checkpoint_bytes.clone());
         let help = "Snapshots sent to followers, by outcome";
         to.register("snapshots_sent", help, snapshots_sent.clone());
-        let help = "Snapshots of a leader installed, by outcome";
+        let help = "Snapshots received from a leader for installation, by outcome";
         to.register("snapshots_installed", help, snapshots_installed.clone());
         let help = "Rounds in which replicas were seen to hold different states";
         to.register("divergence_alarms", help, alarms.clone());

@@ -180,7 +180,7 @@ async fn handshake(
     }
     if hello.to.is_some() && hello.to != me {
         return Err(io::Error::other(format!(
-            "it looks for {:?}, this is {me:?}",
+            "the peer expected replica {:?}, but this replica is {me:?}",
             hello.to
         )));
     }
@@ -193,7 +193,8 @@ fn ensure_replica(stream: &TlsStream<TcpStream>) -> io::Result<()> {
     let certificate = connection
         .peer_certificates()
         .and_then(|chain| chain.first());
-    let certificate = certificate.ok_or_else(|| io::Error::other("it shows no certificate"))?;
+    let certificate =
+        certificate.ok_or_else(|| io::Error::other("the peer presented no certificate"))?;
     let parsed =
         rustls::server::ParsedCertificate::try_from(certificate).map_err(io::Error::other)?;
     let name = ServerName::try_from(PEER_SERVER_NAME).map_err(io::Error::other)?;
@@ -347,7 +348,7 @@ impl PeerConnection {
     fn add_snapshot_piece(&mut self, piece: SnapshotPiece) -> Result<PeerResponse, String> {
         self.assembler
             .as_mut()
-            .ok_or("no snapshot was begun")?
+            .ok_or("no snapshot transfer is in progress")?
             .add(piece);
         Ok(PeerResponse::Taken)
     }
@@ -356,7 +357,7 @@ impl PeerConnection {
         let image = self
             .assembler
             .take()
-            .ok_or("no snapshot was begun")?
+            .ok_or("no snapshot transfer is in progress")?
             .finish()?;
         let meta = SnapshotMeta {
             last_log_id: image.applied,

@@ -174,7 +174,8 @@ fn validate(options: &Options) -> Result<(), StartError> {
     } = options.limits;
     if !SEGMENT_BYTES.contains(&segment_bytes) || segment_bytes % 4096 != 0 {
         return Err(StartError::Invalid(format!(
-            "a log segment cannot have {segment_bytes} bytes: whole pages of 4096 bytes, from {} to {} bytes",
+            "a log segment cannot have {segment_bytes} bytes: the size must be a multiple of \
+             4096, from {} to {} bytes",
             SEGMENT_BYTES.start(),
             SEGMENT_BYTES.end()
         )));

@@ -22,7 +22,7 @@ const BUFFER_KEEP: usize = 4 << 20;
 pub(crate) enum AppendError {
     #[error("an entry of {bytes} bytes does not fit the log, whose segments take at most {max}")]
     TooLarge { bytes: usize, max: u64 },
-    #[error("the log does not take {0}")]
+    #[error("the log rejects {0}")]
     Illegal(#[from] IllegalLogChange),
 }
 
@@ -127,7 +127,7 @@ impl WalWriter {
             let location = WalLocation {
                 seq,
                 offset: u32::try_from(offset).expect("segments are shorter than 4 GiB"),
-                len: u32::try_from(payload.len()).expect("and so are entries"),
+                len: u32::try_from(payload.len()).expect("entries are shorter than 4 GiB"),
             };
             self.index.append(*at, location)?;
             self.cache.push(self.batch.number, payload.clone());

@@ -2,14 +2,15 @@
 
 use crate::frames::ProtoBuilder;
 
-/// How often a call is retried when the master does not recognise its stream ID.
+/// Maximum number of retries of a call when the master does not recognise the call's stream ID.
 const STALE_RETRIES_MAX: u32 = 3;
 
-/// How often a call is retried after a server error. The backoffs add up to more than ten seconds,
-/// enough for a leader election.
+/// Maximum number of retries of a call after a server error. The backoffs add up to more than ten
+/// seconds, enough for a leader election.
 const FAILURE_RETRIES_MAX: u32 = 10;
 
-/// A task launched by an ACCEPT. It is reconciled if the outcome of the call is unknown.
+/// A task launched by an ACCEPT call. If the outcome of the call is unknown, the driver reconciles
+/// the task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LaunchedTask {
     /// The `TaskID`.
@@ -21,11 +22,11 @@ pub(crate) struct LaunchedTask {
 /// The type of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CallType {
-    /// Its name in `Call.Type`.
+    /// The name of the call type in the protobuf enum `Call.Type`.
     pub(super) name: &'static str,
-    /// Its number in `Call.Type`.
+    /// The number of the call type in the protobuf enum `Call.Type`.
     pub(super) number: u64,
-    /// The field of `Call` that holds its body.
+    /// Number of the protobuf field of `Call` that holds the call's body.
     pub(super) field: u32,
 }
 
@@ -40,20 +41,20 @@ impl CallType {
     }
 }
 
-/// A call to the master or the agent. The caller's IDs are added when it is sent.
+/// A call to the master or the agent. The framework or executor ID is added when the call is sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DriverCall {
     /// The call's type.
     pub(crate) kind: CallType,
     /// The encoded body. TEARDOWN has none.
     pub(crate) body: Option<Vec<u8>>,
-    /// Whether it is safe to send twice.
+    /// Whether the call is safe to send twice.
     pub(crate) is_idempotent: bool,
-    /// The tasks that it launches.
+    /// The tasks that the call launches.
     pub(crate) launches: Vec<LaunchedTask>,
-    /// How often a master did not recognise the stream ID.
+    /// Number of times that a master did not recognise the stream ID of this call.
     stale_count: u32,
-    /// How often a master returned a server error.
+    /// Number of times that a master responded to this call with a server error.
     failure_count: u32,
 }
 
@@ -92,13 +93,14 @@ impl DriverCall {
         Self { launches, ..self }.non_idempotent()
     }
 
-    /// Counts a stale-stream response. Returns whether the call may be retried.
+    /// Records that the server did not recognise the stream ID. Returns whether the call may be
+    /// retried.
     pub(super) fn retry_after_stale(&mut self) -> bool {
         self.stale_count += 1;
         self.stale_count <= STALE_RETRIES_MAX
     }
 
-    /// Counts a server error. Returns whether the call is idempotent and has retries left.
+    /// Records a server error. Returns whether the call is idempotent and has retries left.
     pub(super) fn retry_after_failure(&mut self) -> bool {
         self.failure_count += 1;
         self.is_idempotent && self.failure_count <= FAILURE_RETRIES_MAX

@@ -7,7 +7,7 @@ use super::DriverCall;
 pub(crate) enum CallbackArgument {
     /// A message of `org.apache.mesos.Protos`: its class and its bytes.
     Message(&'static str, Vec<u8>),
-    /// A `java.util.List` of such messages.
+    /// A `java.util.List` of protobuf messages: their class and the bytes of each message.
     Messages(&'static str, Vec<Vec<u8>>),
     /// A `byte[]`.
     Bytes(Vec<u8>),
@@ -33,7 +33,7 @@ impl CallbackArgument {
 pub(crate) struct Callback {
     /// Name of the method.
     pub(crate) method: &'static str,
-    /// Its arguments.
+    /// The arguments of the method.
     pub(crate) arguments: Vec<CallbackArgument>,
     /// An acknowledgement to send after the method returns, if the driver is still running.
     pub(crate) acknowledgement: Option<DriverCall>,

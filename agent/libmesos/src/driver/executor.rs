@@ -35,7 +35,8 @@ pub(crate) struct ExecutorEnvironment {
 }
 
 impl ExecutorEnvironment {
-    /// Reads the environment variables. The error names the missing or invalid one.
+    /// Reads the executor's environment variables. On failure, the error names the variable that is
+    /// missing or invalid.
     pub(crate) fn from_variables(
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, String> {
@@ -51,7 +52,7 @@ impl ExecutorEnvironment {
             }),
             None => Ok(default),
         };
-        // Older agents name only their libprocess address, `slave(1)@host:port`.
+        // Older agents pass only their libprocess address, `slave(1)@host:port`.
         let address = variable("MESOS_SLAVE_PID");
         let address = address.and_then(|pid| Some(pid.split_once('@')?.1.to_owned()));
         let checkpoint = variable("MESOS_CHECKPOINT");
@@ -96,7 +97,7 @@ fn parse_duration_ms(text: &str) -> Option<u64> {
 #[derive(Debug)]
 struct UnacknowledgedUpdate {
     uuid: Vec<u8>,
-    /// `Call.Update`.
+    /// The encoded `Call.Update` message.
     body: Vec<u8>,
 }
 
@@ -104,11 +105,11 @@ struct UnacknowledgedUpdate {
 #[derive(Debug)]
 pub(crate) struct ExecutorProtocol {
     environment: ExecutorEnvironment,
-    /// `TaskInfo`s of tasks without an acknowledged update.
+    /// The encoded `TaskInfo` of each task for which no status update has been acknowledged yet.
     tasks: Vec<Vec<u8>>,
     updates: Vec<UnacknowledgedUpdate>,
     has_registered: bool,
-    /// Whether `shutdown` has been queued for the application.
+    /// Whether the `shutdown` callback has been queued for the application.
     is_shutting_down: bool,
 }
 
@@ -276,7 +277,7 @@ impl DriverProtocol for ExecutorProtocol {
 }
 
 impl MesosDriver<ExecutorProtocol> {
-    /// Sends a task status update with the given new 16-byte UUID.
+    /// Sends a task status update. `uuid` is a newly generated 16-byte UUID for the update.
     pub(crate) fn send_update(
         &mut self,
         status: &[u8],

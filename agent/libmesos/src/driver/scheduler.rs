@@ -55,8 +55,9 @@ pub(crate) struct SchedulerProtocol {
 }
 
 impl SchedulerProtocol {
-    /// `info` is the application's `FrameworkInfo`. With `implicit_acks`, the driver acknowledges
-    /// each status update after its callback returns.
+    /// Creates the state of a scheduler from the application's `FrameworkInfo`. With
+    /// `implicit_acks`, the driver acknowledges each status update after the update's callback
+    /// returns.
     pub(crate) fn new(info: Vec<u8>, suppressed: Vec<String>, implicit_acks: bool) -> Self {
         Self {
             id: frames::bytes(&info, 3).map(<[u8]>::to_vec),
@@ -86,7 +87,8 @@ impl SchedulerProtocol {
         frames::repeated(&self.info, 10).any(|c| frames::number(c, 1) == Some(capability))
     }
 
-    /// The roles of the framework: `roles`, else `role`, else `*`.
+    /// Returns the framework's roles: the `roles` field if set, otherwise the `role` field,
+    /// otherwise `*`.
     fn roles(&self) -> Vec<String> {
         let several = frames::repeated(&self.info, 12);
         let several: Vec<String> = several
@@ -121,8 +123,8 @@ impl SchedulerProtocol {
         }
     }
 
-    /// Generates local status updates for tasks that no master will report. `reason` is a
-    /// `TaskStatus.Reason`.
+    /// Generates a status update for each task that `call` would have launched, because no master
+    /// will report these tasks. `reason` is a `TaskStatus.Reason`.
     fn report_unlaunched(
         &self,
         shared: &mut DriverState,
@@ -341,8 +343,8 @@ impl DriverProtocol for SchedulerProtocol {
                 shared.log(format!("the master refused {}: {reason}", call.kind.name));
                 self.report_unlaunched(shared, &call, &reason, TASK_ERROR, TASK_INVALID, now);
             }
-            // The tasks may be running, so reconcile them. The result is a status update, which
-            // only a running driver delivers.
+            // The call's tasks may have been launched, so reconcile them. Skip this if the driver
+            // is not running, because it would not deliver the resulting status updates.
             None if !call.launches.is_empty() && shared.status == DriverStatus::Running => {
                 let tasks = call.launches.iter().map(|launch| {
                     let task = ProtoBuilder::new().bytes(1, &launch.task);
@@ -404,7 +406,7 @@ impl MesosDriver<SchedulerProtocol> {
     }
 }
 
-/// The tasks of a LAUNCH or a LAUNCH_GROUP.
+/// Returns the tasks that a LAUNCH or LAUNCH_GROUP operation launches.
 fn launched_tasks(operation: &[u8]) -> Vec<LaunchedTask> {
     let single = frames::repeated(operation, 2).flat_map(|launch| frames::repeated(launch, 1));
     let groups = frames::repeated(operation, 7).flat_map(|launch| frames::repeated(launch, 2));

@@ -152,7 +152,7 @@ impl MasterConnection {
 
 /// Shuts down a connection, so that a thread blocked on it sees EOF.
 pub(super) fn hang_up(socket: &TcpStream) {
-    // Fails if the peer has already closed it.
+    // The shutdown fails if the peer has already closed the connection, so ignore the error.
     _ = socket.shutdown(Shutdown::Both);
 }
 
@@ -192,7 +192,7 @@ impl SubscriptionStream {
         &self.connection.address
     }
 
-    /// Returns the socket, for `hang_up`.
+    /// Returns the socket, so that the caller can close the stream with `hang_up`.
     pub(super) fn socket(&self) -> Arc<TcpStream> {
         Arc::clone(&self.connection.socket)
     }

@@ -48,7 +48,7 @@ fn query_zookeeper(host: &str, path: &str) -> io::Result<Vec<String>> {
     for name in names {
         let path = format!("{}/{name}", path.trim_end_matches('/'));
         let response = round_trip(&mut connection, &zookeeper::data_request(&path))?;
-        // A znode that has disappeared belonged to a master that has gone.
+        // If the znode has disappeared since the listing, its master is gone, so skip it.
         let content = zookeeper::parse_data(&response).unwrap_or_default();
         found.extend(masters::znode_address(&content));
     }

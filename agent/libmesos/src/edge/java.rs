@@ -1,5 +1,5 @@
-//! JNI helpers. Protobuf messages cross as bytes and Java encodes and parses them itself, so a
-//! framework may use any protobuf library.
+//! JNI helpers. Protobuf messages cross the JNI boundary as bytes. The Java side encodes and parses
+//! them, so a framework may use any protobuf library.
 
 use std::collections::HashMap;
 use std::ffi::c_void;
@@ -59,7 +59,7 @@ pub(super) fn read_string(env: &mut Env<'_>, string: JObject<'_>) -> Result<Stri
     Ok(string.try_to_string(env)?)
 }
 
-/// Maps `read` over a `java.util.Collection`. `null` counts as empty.
+/// Applies `read` to each element of a `java.util.Collection`. `null` counts as empty.
 pub(super) fn map_collection<T>(
     env: &mut Env<'_>,
     collection: &JObject<'_>,
@@ -131,7 +131,8 @@ pub(super) fn status<'local>(
 /// Calls the methods of the application's `Scheduler` or `Executor`.
 #[derive(Debug)]
 pub(super) struct JavaApplication {
-    /// The Java driver object. A weak reference, so that the JVM can collect an unused driver.
+    /// The Java driver object. The reference is weak, so that the JVM can garbage-collect an unused
+    /// driver.
     driver: Weak<JObject<'static>>,
     role: DriverRole,
     /// The application's class loader. A native thread would otherwise find only the system
@@ -150,8 +151,8 @@ pub(super) enum DriverRole {
 }
 
 impl DriverRole {
-    /// Returns the driver field that holds the application, the application's interface and the
-    /// driver's interface.
+    /// Returns three Java names: the driver's field that holds the application, the application's
+    /// interface, and the driver's interface.
     fn java_names(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Scheduler => (
@@ -181,7 +182,8 @@ impl JavaApplication {
         })
     }
 
-    /// Calls a method. If it throws, prints the exception and returns false.
+    /// Calls the application's method for `callback`. If the method throws, prints the exception
+    /// and returns false.
     fn call(&mut self, env: &mut Env<'_>, callback: &Callback) -> Result<bool> {
         let Some(driver) = self.driver.upgrade_local(env)? else {
             return Ok(true);
@@ -263,7 +265,7 @@ impl JavaApplication {
         Ok(parsed?.l()?)
     }
 
-    /// A `java.util.List` of messages.
+    /// Parses protobuf messages into a `java.util.List`.
     fn parse_list<'local>(
         &mut self,
         env: &mut Env<'local>,
@@ -316,8 +318,10 @@ impl CallbackInvoker {
         }
     }
 
-    /// Invokes a callback. Returns false if it threw or could not be invoked, for example because a
-    /// message does not parse. Both abort the driver, which must not acknowledge an update that the
+    /// Invokes a callback. Returns false if the callback threw or could not be invoked, for example
+    /// because a message does not parse.
+    ///
+    /// Either failure aborts the driver, so that it cannot acknowledge an update that the
     /// application never saw.
     pub(super) fn call(&mut self, callback: &Callback) -> bool {
         let Self {
@@ -335,7 +339,7 @@ impl CallbackInvoker {
     }
 }
 
-/// The calling thread's attachment to the JVM. It is detached on drop.
+/// The calling thread's attachment to the JVM. Dropping this value detaches the thread.
 #[derive(Debug)]
 struct JvmAttachment(*mut sys::JNIEnv);
 
@@ -350,8 +354,8 @@ impl JvmAttachment {
             group: ptr::null_mut(),
         };
         #[expect(unsafe_code, reason = "the `jni` crate cannot attach daemon threads")]
-        // SAFETY: the pointer is that of the virtual machine that loaded this library, and Java only reads the
-        // arguments, during the call.
+        // SAFETY: `vm` points to the JVM that loaded this library. The JVM only reads `arguments`,
+        // and only during the call.
         let result = unsafe {
             ((**vm).v1_4.AttachCurrentThreadAsDaemon)(vm, &raw mut env, (&raw mut arguments).cast())
         };
@@ -362,8 +366,8 @@ impl JvmAttachment {
         Some(Self(env.cast()))
     }
 
-    /// Runs `run` with a JNI environment, then clears its local references and any pending
-    /// exception.
+    /// Calls `run` with a JNI environment, then clears the local references that `run` created and
+    /// any pending exception.
     fn with_env<T>(&self, run: impl FnOnce(&mut Env<'_>) -> Result<T>) -> Result<T> {
         #[expect(unsafe_code, reason = "only we know that this thread is attached")]
         // SAFETY: the pointer belongs to this thread, since `JvmAttachment` is not `Send`, and the
@@ -393,7 +397,7 @@ impl Drop for JvmAttachment {
                 unsafe_code,
                 reason = "the crate `jni` detaches only what it has attached"
             )]
-            // SAFETY: the pointer is that of the virtual machine, and nothing on this thread uses Java any more.
+            // SAFETY: `vm` points to the JVM, and nothing on this thread uses Java any more.
             let _ = unsafe { ((**vm).v1_1.DetachCurrentThread)(vm) };
         }
     }

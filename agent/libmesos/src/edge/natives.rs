@@ -1,6 +1,7 @@
 //! The JNI entry points: the native methods of `org.apache.mesos`.
 //!
-//! Names that include a signature work with both old and new jars, since the JVM tries them last.
+//! The JVM looks up a method's short symbol name first, then the name that includes its signature.
+//! Symbols with a signature therefore work with both old and new Mesos jars.
 #![allow(
     unsafe_code,
     reason = "JNI looks up functions by names that Rust does not check"
@@ -84,7 +85,8 @@ impl<P: DriverProtocol + Send + 'static> Drivers<P> {
         }))
     }
 
-    /// Removes a driver that Java has finalised. Its framework survives until the failover timeout.
+    /// Removes a driver that Java has finalised. The master keeps the driver's framework until the
+    /// failover timeout expires.
     fn remove(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<()> {
         let number = Self::driver_id(env, this)?;
         let mut drivers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -117,8 +119,8 @@ fn status<'local>(
     outcome.resolve::<ThrowRuntimeExAndDefault>()
 }
 
-/// Defines native methods that return the driver's status, each from its JNI symbol name and its
-/// body.
+/// Defines native methods that return the driver's status. Each method is given as a JNI symbol
+/// name and a body.
 macro_rules! natives {
     ($($name:literal => $function:ident($env:ident, $this:ident $(, $argument:ident: $type:ty)*) $body:block)*) => {
         $(
@@ -139,8 +141,8 @@ use natives;
 extern "system" fn on_load(vm: *mut sys::JavaVM, _: *mut c_void) -> sys::jint {
     // SAFETY: the JVM passes a valid pointer to itself.
     let vm = unsafe { JavaVM::from_raw(vm) };
-    // Without this flag the Java classes assume that the library is missing. Other applications may
-    // load the library without having this class.
+    // Set `MesosNativeLibrary.loaded`, or the Java classes assume that this library is missing. A
+    // failure is only logged, because some applications load the library without having that class.
     let marked = vm.attach_current_thread(|env| {
         let class = env.find_class(jni_str!("org/apache/mesos/MesosNativeLibrary"))?;
         let mark = JValue::Bool(true);

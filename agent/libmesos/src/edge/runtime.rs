@@ -21,21 +21,22 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long `join` waits for the `error` callback of an aborted driver to return.
 const ERROR_CALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout for the SUBSCRIBED event, which a server sends immediately. The heartbeat interval is
-/// not known before it.
+/// How long to wait for the SUBSCRIBED event, which a server sends immediately. The timeout is
+/// fixed because the heartbeat interval is only known from that event.
 const FIRST_EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A subscription that lasts this long counts as successful.
 const STABLE_SUBSCRIPTION_MIN: Duration = Duration::from_secs(1);
 
-/// Header in which a Stoa server lists all servers that can serve a framework: `host:port,
-/// host:port`.
+/// The response header in which a Stoa server lists all servers that can serve a framework. Its
+/// format is `host:port, host:port`.
 const MASTERS_HEADER: &str = "stoa-masters";
 
 /// The server that a driver connects to.
 #[derive(Debug)]
 pub(super) struct DriverTarget {
-    /// The location of the masters or the agent. An error aborts the driver when it is started.
+    /// The location of the masters or the agent. If this is an error, the driver aborts as soon as
+    /// it is started.
     pub(super) location: Result<MasterLocation, String>,
     /// The value of the header `Authorization`.
     pub(super) authorization: Option<String>,
@@ -84,8 +85,8 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         })
     }
 
-    /// Starts the threads. `open` runs on the callback thread and returns the function that invokes
-    /// callbacks, which returns true unless the callback failed.
+    /// Starts the driver's threads. `open` runs on the callback thread and returns a function that
+    /// invokes one callback. That function returns false if the callback failed.
     pub(super) fn start<E: FnMut(&Callback) -> bool>(
         self: &Arc<Self>,
         open: impl FnOnce() -> E + Send + 'static,
@@ -136,7 +137,8 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         result
     }
 
-    /// Stops the driver. First sends the queued calls and `last`, if a server is reachable.
+    /// Stops the driver. If a server is reachable, first sends the queued calls, followed by the
+    /// call that `last` returns.
     pub(super) fn stop(&self, last: impl FnOnce(&P) -> Option<DriverCall>) -> DriverStatus {
         let status = self.with_driver(|driver| {
             let last = last(&driver.protocol);
@@ -215,7 +217,8 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
 
     fn run_subscription(&self) {
         let mut search = MasterSearch::new(self.target.failover_ms);
-        // The masters configured by the application, and those advertised by the last master.
+        // `configured` holds the master addresses from the application. `advertised` holds those
+        // listed by the most recent master.
         let (mut configured, mut advertised) = (self.resolve_masters(), Vec::new());
         search.start_round(configured.clone());
         let mut lost = Instant::now();
@@ -236,8 +239,8 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
                     let started = Instant::now();
                     self.read_events(stream);
                     lost = Instant::now();
-                    // A stream that breaks immediately counts as a failure. Otherwise this would
-                    // loop without backoff.
+                    // A stream that breaks immediately counts as a failed attempt. Otherwise the
+                    // driver would resubscribe in a loop without backoff.
                     if lost - started > STABLE_SUBSCRIPTION_MIN {
                         search.on_disconnect(&address, merge_addresses(&advertised, &configured));
                     }
@@ -291,7 +294,8 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
             .and_then(masters::redirect_address);
         match (response.head.status, redirect) {
             (307, Some(redirect)) => search.on_redirect(redirect),
-            // Servers that are starting return these codes, as do proxies in front of them.
+            // A server that is still starting returns these status codes, and so does a proxy in
+            // front of such a server.
             (307 | 404 | 500..=599, _) => search.on_busy(),
             (status, _) => {
                 let reason = format!(
@@ -313,7 +317,8 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
             socket: stream.socket(),
         };
         self.lock().session = Some(session);
-        // If the application stopped the driver while it was subscribing, this closes the stream.
+        // The application may have stopped the driver during the subscription. In that case, this
+        // otherwise empty call closes the stream.
         self.with_driver(|_| ());
         let mut idle_timeout = Some(FIRST_EVENT_TIMEOUT);
         let end = loop {
@@ -360,7 +365,7 @@ fn merge_addresses(first: &[String], second: &[String]) -> Vec<String> {
     first.iter().chain(new).cloned().collect()
 }
 
-/// Returns the failover servers that a Stoa server advertises.
+/// Returns the addresses that a Stoa server advertises for failover.
 fn advertised_masters(stream: &SubscriptionStream) -> Vec<String> {
     let list = stream
         .head
@@ -387,7 +392,7 @@ fn call_outcome(response: CallResponse) -> CallOutcome {
             CallOutcome::Stale(response.text)
         }
         429 | 503 => CallOutcome::Busy,
-        // Stoa returns 504 if the leader died before the outcome of a write was known.
+        // Stoa returns 504 if the leading server died before the outcome of a write was known.
         status @ (409 | 500 | 502 | 504) => {
             CallOutcome::Failed(format!("{status} {}", response.text))
         }

@@ -43,8 +43,8 @@ pub(super) fn log(text: &str) {
     _ = writeln!(std::io::stderr(), "libmesos: {text}");
 }
 
-/// Kills this process group after the grace period, as agents expect of an executor that is
-/// shutting down.
+/// Kills this process's group after the grace period. Agents expect this behaviour from an executor
+/// that is shutting down.
 pub(super) fn kill_group_after(grace: Duration) {
     let end = move || {
         std::thread::sleep(grace);

@@ -27,7 +27,7 @@ use crate::executor::{
 };
 use crate::task::{MesosEnvironment, RunId};
 
-/// Maximum size of a call. A larger status would not fit in an API object.
+/// Maximum size of an executor call, in bytes. A larger task status would not fit in an API object.
 const CALL_BYTES_MAX: usize = 8 << 20;
 
 /// Delay before a 503 response, because some clients retry immediately.
@@ -50,7 +50,8 @@ pub(super) struct ExecutorApiState {
 pub(super) fn options() -> Options {
     Options {
         body_max: CALL_BYTES_MAX,
-        // Executors are identified by their run instead, which is cheaper.
+        // Skip the listener's lookup of each connection's origin. It is cheaper to identify an
+        // executor by its run.
         find_origins: false,
         ..Options::default()
     }
@@ -177,8 +178,8 @@ impl ExecutorApiState {
         Some(body)
     }
 
-    /// Authenticates the caller, which must present the run's token or be one of the run's
-    /// processes. Returns the matching entry of `found`.
+    /// Authenticates the caller as one of the runs in `found`, and returns that run with its task
+    /// key. The caller must present the run's token or be one of the run's processes.
     async fn authenticate(
         &self,
         request: &MesosRequest,
@@ -260,8 +261,8 @@ async fn reject_with_delay(rejection: CallRejection) -> MesosResponse {
     rejection_response(rejection)
 }
 
-/// Returns the bearer token in an `Authorization` header. Clients without a token may use another
-/// scheme.
+/// Returns the bearer token in an `Authorization` header, or `None` for any other scheme. Clients
+/// that have no token may send another scheme.
 fn bearer_token(header: &str) -> Option<&str> {
     let (scheme, token) = header.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())

@@ -62,7 +62,7 @@ pub(super) async fn handle(
     }
 }
 
-/// Returns what the client may read, or `None` if it has no access.
+/// Returns the sandboxes that the client may read, or `None` if it has no access.
 async fn client_scope(state: &ExecutorApiState, request: &MesosRequest) -> Option<SandboxScope> {
     if peers::is_host_tool(request).await {
         return Some(SandboxScope::All(state.data_dir.sandboxes()));

@@ -219,8 +219,8 @@ struct FileRange {
     size: u64,
 }
 
-/// Reads from `offset`. If it is absent or -1, returns only the file size, which tools use to start
-/// tailing.
+/// Reads a byte range of a file, starting at `offset`. If `offset` is absent or -1, returns only
+/// the file size, so that a tool can start tailing the file.
 fn read_range(
     scope: &SandboxScope,
     path: &str,

@@ -20,9 +20,9 @@ pub(super) struct ExecutorJournal {
     file: File,
     /// Total size of the complete records, in bytes.
     length: u64,
-    /// Size after the last compaction.
+    /// Size of the journal after the last compaction, in bytes.
     compacted_length: u64,
-    /// The last write failed, so its records are missing from the file.
+    /// True if the last write failed, so that its records are missing from the file.
     is_behind: bool,
 }
 
@@ -46,7 +46,8 @@ impl ExecutorJournal {
             }
         }
         let file = open_for_append(path)?;
-        // Fsync the directory, or a power loss could drop a new file with all its records.
+        // Fsync the directory. Otherwise a power loss could drop a newly created journal with all
+        // its records.
         path.parent().map_or(Ok(()), sync_dir)?;
         let journal = Self {
             path: path.to_path_buf(),
@@ -58,7 +59,7 @@ impl ExecutorJournal {
         Ok((journal, records))
     }
 
-    /// Returns true if a failed write left records missing.
+    /// Returns true if records are missing from the file because a write failed.
     pub(super) const fn is_behind(&self) -> bool {
         self.is_behind
     }
@@ -83,7 +84,7 @@ impl ExecutorJournal {
         if written.is_ok() {
             self.length += text.len() as u64;
         } else {
-            // Truncate, because a partial record would corrupt the next one.
+            // Truncate the failed write, because a partial record would corrupt the next record.
             self.is_behind = true;
             self.file.set_len(self.length)?;
         }
@@ -92,7 +93,7 @@ impl ExecutorJournal {
 
     /// Atomically replaces the journal's contents.
     pub(super) fn rewrite(&mut self, records: &[ExecutorRecord]) -> io::Result<()> {
-        // Prevents appends to the old file until a rewrite succeeds.
+        // Setting `is_behind` prevents appends to the old file until a rewrite succeeds.
         self.is_behind = true;
         let text = to_json_lines(records)?;
         write_atomic(&self.path, &text)?;

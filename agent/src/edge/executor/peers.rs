@@ -14,8 +14,8 @@ use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::process::{cgroup, follow};
 use crate::task::RunId;
 
-/// Maximum number of cached connections. A full cache is cleared, since a lookup takes only a
-/// millisecond.
+/// Maximum number of cached connections. A full cache is simply cleared, since identifying a
+/// connection again takes only a millisecond.
 const CACHE_MAX: usize = 4_096;
 
 /// Identifies the clients of the executor port.
@@ -72,8 +72,8 @@ pub(super) async fn is_host_tool(request: &MesosRequest) -> bool {
     origin.is_ok_and(|origin| origin == ConnectionOrigin::Host)
 }
 
-/// Finds the run by cgroup and process ancestry only. Environment variables are not trusted,
-/// because a process can set them.
+/// Finds the run that owns a socket, using only cgroups and process ancestry. Environment variables
+/// are not trusted, because a process can set them.
 fn find_run(data_dir: &AgentDataDir, owner: &SocketOwner, likely: Vec<RunId>) -> Option<RunId> {
     let is_in_cgroup = |run: &RunId| {
         let cgroups = follow::spec_or_default(&data_dir.run(run)).map(|spec| spec.cgroups);

@@ -14,12 +14,12 @@ use rustix::io::Errno;
 pub(super) enum SandboxScope {
     /// For a tool on the host: every sandbox in this directory.
     All(PathBuf),
-    /// For a task's process: only this sandbox.
+    /// For a task's process: only that task's sandbox.
     Own(PathBuf),
 }
 
-/// An `O_PATH` descriptor of a file or directory in a scope. It keeps referring to the same inode
-/// if a task renames the file or replaces it with a symlink.
+/// An `O_PATH` descriptor of a file or directory within a [`SandboxScope`]. The descriptor refers
+/// to the same inode even if a task renames the file or replaces it with a symlink.
 #[derive(Debug)]
 pub(super) struct PinnedFile(File);
 
@@ -46,8 +46,8 @@ impl SandboxScope {
                 let location = "not in a sandbox; sandboxes are under";
                 (fs::canonicalize(root)?, fs::canonicalize(path)?, location)
             }
-            // Not canonicalized, because the error would reveal which files exist outside the
-            // sandbox.
+            // Do not canonicalize the path: the resulting error would reveal which files exist
+            // outside the sandbox.
             Self::Own(sandbox) => {
                 let location = "outside this task's sandbox";
                 (sandbox.clone(), PathBuf::from(path), location)

@@ -65,8 +65,8 @@ impl ExecutorStreams {
         }
     }
 
-    /// Sends SHUTDOWN to an executor, as Mesos does. Returns false if it has no stream. The
-    /// executor is killed when its grace period expires.
+    /// Sends SHUTDOWN to a run's executor, as Mesos does. Returns false if the executor has no open
+    /// event stream. The executor is killed when its grace period expires.
     pub(crate) fn shut_down(&self, run: &RunId) -> bool {
         let streams = lock(&self.0);
         let mut own = streams

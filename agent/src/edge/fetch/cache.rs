@@ -25,8 +25,8 @@ use crate::fetch::fetch_cache::{CachedFile, FetchCacheRecord, key, to_evict};
 /// Cache size limit in bytes, the same as Mesos's default.
 pub(crate) const CACHE_BYTES_MAX: u64 = 2 << 30;
 
-/// Per-file lock that guards the result of the last fetch. The holder downloads or revalidates the
-/// file.
+/// Per-file lock that guards the result of the file's last fetch. The lock holder downloads or
+/// revalidates the file.
 type CacheEntryLock = Turn<Option<LastFetch>>;
 
 /// The result of the last download or revalidation of a file.
@@ -69,7 +69,8 @@ impl FetchCache {
         let key = cache_key(address, digest);
         let lock = self.entry_lock(&key);
         let mut last_fetch = lock.lock().await;
-        // Reuse the result of a fetch that finished while this one waited for the lock.
+        // Reuse the result of another fetch of this file, if that fetch finished while this call
+        // waited for the lock.
         let last = last_fetch.as_ref().filter(|last| last.at >= requested);
         if let Some(reason) = last.and_then(|last| last.error.clone()) {
             return Err(FetchError::Invalid(reason));
@@ -105,8 +106,8 @@ impl FetchCache {
         file
     }
 
-    /// Downloads the file, or returns the cached copy if it is unmodified or the server is
-    /// temporarily unavailable.
+    /// Downloads the file. Returns the cached copy instead if the file is unmodified or the server
+    /// is temporarily unavailable.
     async fn revalidate(
         &self,
         downloader: &Downloader,
@@ -161,7 +162,7 @@ impl FetchCache {
             .ok()
     }
 
-    /// Adds a downloaded file to the cache. Returns it open, even if it is too large to stay
+    /// Adds a downloaded file to the cache. Returns the open file, even if it is too large to stay
     /// cached.
     async fn insert(
         &self,
@@ -181,8 +182,8 @@ impl FetchCache {
     }
 }
 
-/// Returns the cache key. It includes the credentials, so that a protected file is only shared
-/// between tasks that have them.
+/// Returns the cache key of a file. The key depends on the URL's credentials, so that a protected
+/// file is shared only between tasks with the same credentials.
 fn cache_key(address: &FetchUrl, digest: Option<&str>) -> String {
     let credentials = address.credentials().unwrap_or_default();
     let identity = format!("{credentials}\n{}{}", address.origin(), address.path());
@@ -207,7 +208,8 @@ fn store(
     Ok(file)
 }
 
-/// Returns the path of a cached file's metadata record. The record's mtime is the time of last use.
+/// Returns the path of a cached file's metadata record. The record's mtime is the time when the
+/// cached file was last used.
 fn record_path(path: &Path) -> PathBuf {
     path.with_extension("json")
 }
@@ -244,7 +246,7 @@ fn evict(dir: &Path, max: u64) -> io::Result<()> {
     }
     for key in to_evict(files, max) {
         let path = dir.join(key);
-        // Remove the record first, which invalidates the entry.
+        // Remove the metadata record first: without it, the cached file is no longer valid.
         let _gone = fs::remove_file(record_path(&path));
         fs::remove_file(path)?;
     }

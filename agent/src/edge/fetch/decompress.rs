@@ -12,7 +12,7 @@ use xz4rust::{XzDecoder, XzNextBlockResult};
 
 use crate::fetch::format::StreamCompression;
 
-/// Maximum decompression window: twice what `xz -9` uses.
+/// Maximum size of the decompression window, in bytes. It is twice the window of `xz -9`.
 const WINDOW_MAX: u32 = 128 << 20;
 
 /// Read buffer size, in bytes.
@@ -33,14 +33,16 @@ pub(crate) fn decompressed<'a>(
     }
 }
 
-/// Maximum size of the headers between two archive entries. They contain names and attributes and
-/// are held in memory.
+/// Maximum size of the headers between two archive entries. The headers contain file names and
+/// attributes and are held in memory.
 pub(crate) const HEADER_BYTES_MAX: u64 = 1 << 20;
 
-/// An archive reader that limits the bytes read between two entries' contents.
+/// An archive reader that limits how many header bytes may be read between the content of one entry
+/// and the next.
 pub(crate) struct HeaderLimitReader<R> {
     pub(crate) inner: R,
-    /// Remaining header bytes. `None` while an entry's content is being read.
+    /// Number of header bytes that may still be read. `None` while an entry's content is being
+    /// read.
     pub(crate) remaining: Rc<Cell<Option<u64>>>,
 }
 

@@ -19,10 +19,12 @@ pub(crate) struct DiskBudget {
     min_free: DiskThreshold,
 }
 
-/// Bytes written between two free space checks. A check takes about a microsecond.
+/// Number of bytes written between two checks of free disk space. A check takes about a
+/// microsecond.
 const CHECK_EVERY_BYTES: u64 = 16 << 20;
 
-/// Files created between two free space checks, since even small files can exhaust the inodes.
+/// Number of files created between two checks of free disk space. Files are counted because even
+/// small ones can exhaust the inodes.
 const CHECK_EVERY_FILES: u64 = 1_024;
 
 impl DiskBudget {
@@ -31,14 +33,14 @@ impl DiskBudget {
         Self {
             limit,
             used: AtomicU64::new(0),
-            // Forces a check on the first write.
+            // Start at the threshold, so that the first write triggers a check of free disk space.
             unchecked: AtomicU64::new(CHECK_EVERY_BYTES),
             dir,
             min_free,
         }
     }
 
-    /// Charges bytes that are about to be written.
+    /// Charges the budget for bytes that are about to be written.
     ///
     /// # Errors
     /// The budget is exceeded or the disk is full.
@@ -48,7 +50,7 @@ impl DiskBudget {
         self.record_write(bytes)
     }
 
-    /// Charges one new file, regardless of its size.
+    /// Counts one new file, regardless of its size, towards the next check of free disk space.
     ///
     /// # Errors
     /// The disk is full.
@@ -56,17 +58,17 @@ impl DiskBudget {
         self.record_write(CHECK_EVERY_BYTES / CHECK_EVERY_FILES)
     }
 
-    /// Checks that `bytes` more would fit, without charging them.
+    /// Checks that an additional `bytes` bytes would fit, without charging the budget.
     ///
     /// # Errors
-    /// They would exceed the budget or fill the disk.
+    /// The bytes would exceed the budget or fill the disk.
     pub(crate) fn check_fits(&self, bytes: u64) -> Result<(), FetchError> {
         let taken = self.used.load(Ordering::Relaxed);
         self.check_limit(taken.saturating_add(bytes))?;
         self.check_free_space(bytes)
     }
 
-    /// Refunds bytes that were discarded.
+    /// Gives discarded bytes back to the budget.
     pub(crate) fn refund(&self, bytes: u64) {
         self.used.fetch_sub(bytes, Ordering::Relaxed);
     }

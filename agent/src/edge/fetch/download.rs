@@ -43,8 +43,8 @@ impl Default for DownloadTimeouts {
 /// Maximum number of redirects, as in Go's HTTP client.
 pub(crate) const REDIRECTS_MAX: usize = 10;
 
-/// An attempt that received this many bytes resets the retry count, since large downloads are
-/// interrupted more often.
+/// The retry count is reset when a download attempt receives at least this many bytes, since large
+/// downloads are interrupted more often.
 const RETRY_RESET_BYTES: u64 = 16 << 20;
 
 /// A request to download one file.
@@ -54,7 +54,8 @@ pub(crate) struct DownloadRequest<'a> {
     pub(crate) address: &'a FetchUrl,
     /// The version of the cached copy, for a conditional request.
     pub(crate) cached: Option<&'a HttpValidators>,
-    /// True if the file will be verified against a digest, so that its origin does not matter.
+    /// True if the file will be verified against a digest. It then does not matter where the
+    /// content comes from.
     pub(crate) has_digest: bool,
 }
 
@@ -100,7 +101,7 @@ impl Downloader {
             if sink.received().saturating_sub(before) >= RETRY_RESET_BYTES {
                 failures = 0;
             }
-            // With a cached copy to fall back on, do not retry an unresponsive server.
+            // Do not retry an unresponsive server if a cached copy can be used instead.
             let has_copy = request.cached.is_some() && sink.received() == 0;
             let delay = self.timeouts.retry_delays.get(failures);
             let Some(delay) = delay.filter(|_| error.is_transient() && !has_copy) else {
@@ -188,8 +189,8 @@ impl Downloader {
         request: request::Builder,
     ) -> Result<Response<Body>, FetchError> {
         let agent = concat!("stoa/", env!("CARGO_PKG_VERSION"));
-        // The task chooses the URL, which may point or redirect to a port that trusts local
-        // clients.
+        // Mark the request as coming from the agent. The task chooses the URL, and the URL may
+        // point or redirect to a port that trusts local clients.
         let request = request.header(VIA, mesos_listener::owner::AGENT_VIA);
         let mut request = request.header(USER_AGENT, agent);
         if let Some(value) = address.authorization() {
@@ -306,7 +307,7 @@ pub(crate) fn follow_redirect(
 fn connect_error(error: &kube::Error) -> FetchError {
     let reason = error_chain(error);
     if reason.contains("certificate") {
-        // Not transient: a retry would see the same certificate.
+        // This error is not transient: a retry would see the same certificate.
         return FetchError::Invalid(format!(
             "the server's certificate is not trusted on this host: {reason}"
         ));

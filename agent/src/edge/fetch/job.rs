@@ -46,7 +46,8 @@ pub(super) struct FetchJob {
 /// A completely downloaded file.
 struct DownloadedFile {
     file: std::fs::File,
-    /// Its staging path. `None` for an archive that is extracted directly from the cache.
+    /// The file's path in the staging directory. `None` for an archive that is extracted directly
+    /// from the cache.
     staging_path: Option<PathBuf>,
 }
 
@@ -59,7 +60,7 @@ impl FetchJob {
         let downloads = stream::iter(items.into_iter().map(Arc::new).enumerate());
         let downloads = downloads.map(|(index, item)| {
             let (job, wanted) = (Arc::clone(self), Arc::clone(&item));
-            // Spawned, so that the download continues while another file is extracted.
+            // Spawn the download, so that it continues while another file is being extracted.
             let download = tokio::spawn(async move { job.obtain(index, &wanted).await });
             let download = AbortOnDropHandle::new(download);
             async move { (index, item, download.await) }

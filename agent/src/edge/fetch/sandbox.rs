@@ -30,7 +30,8 @@ pub(crate) struct Sandbox {
 /// Flags for opening a directory only to resolve paths in it.
 pub(crate) const DIR_FLAGS: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// Attempts at `openat2`, which fails with EAGAIN if any rename happens while it resolves `..`.
+/// Maximum number of `openat2` attempts. The call fails with EAGAIN if any rename happens while it
+/// resolves `..`.
 const OPENAT2_TRIES: u32 = 64;
 
 impl Sandbox {
@@ -66,7 +67,8 @@ impl Sandbox {
         Ok(file.into())
     }
 
-    /// Creates a symlink. Any target is allowed, because writes never follow it out of the sandbox.
+    /// Creates a symlink. Any target is allowed, because writes never follow a symlink out of the
+    /// sandbox.
     pub(crate) fn symlink(&self, target: &Path, dest: &SandboxPath) -> io::Result<()> {
         let (dir, name) = self.open_parent(dest)?;
         unlink_if_exists(&dir, name)?;
@@ -120,7 +122,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Returns a file's parent directory, created if missing, and its file name.
+    /// Returns a file's open parent directory and the file's name. Creates the directory if it is
+    /// missing.
     fn open_parent<'a>(&self, dest: &'a SandboxPath) -> io::Result<(OwnedFd, &'a OsStr)> {
         let path = dest.path();
         let name = path.file_name().ok_or(ErrorKind::IsADirectory)?;
@@ -133,7 +136,7 @@ impl Sandbox {
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             found => return found,
         }
-        // Iterative, because an archive may nest 2,000 directories.
+        // Use a loop instead of recursion, because an archive may nest directories 2,000 deep.
         let (mut path, mut here) = (PathBuf::new(), self.open_beneath(Path::new(""), DIR_FLAGS)?);
         for part in dir.components() {
             path.push(part);
@@ -154,7 +157,7 @@ impl Sandbox {
         path: &Path,
     ) -> io::Result<OwnedFd> {
         match mkdirat(parent, name.as_os_str(), Mode::from_raw_mode(0o755)) {
-            // EEXIST: another file of this run created it first.
+            // EEXIST: the directory was just created for another file of this run.
             Ok(()) | Err(Errno::EXIST) => self.open_beneath(path, DIR_FLAGS),
             Err(e) => Err(e.into()),
         }
@@ -179,7 +182,7 @@ impl Sandbox {
         self.open_by_components(path, flags)
     }
 
-    /// Fallback for `open_beneath` without `openat2`. Follows no symlinks at all.
+    /// Fallback for `open_beneath` when `openat2` is unavailable. Follows no symlinks at all.
     fn open_by_components(&self, dir: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         let flags = flags | OFlags::NOFOLLOW;
         let mut here = openat(&self.root, ".", flags, Mode::empty())?;

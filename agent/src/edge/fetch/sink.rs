@@ -1,4 +1,5 @@
-//! Writes a download to disk while counting, hashing and charging its bytes to the disk budget.
+//! Writes a download to disk. Its bytes are counted, hashed and charged to the disk budget as they
+//! arrive.
 
 use std::fs::File;
 use std::path::Path;
@@ -12,7 +13,7 @@ use super::disk_budget::DiskBudget;
 use crate::fetch::error::FetchError;
 use crate::fetch::progress::{FetchProgress, FetchStage};
 
-/// Updates the progress of one file of a run.
+/// Handle for reporting the fetch progress of one of a run's files.
 #[derive(Clone, Debug)]
 pub(crate) struct FetchMeter {
     pub(crate) progress: Arc<Mutex<FetchProgress>>,
@@ -113,13 +114,13 @@ impl DownloadSink {
         }
     }
 
-    /// Returns the number of bytes still missing from the announced length.
+    /// Returns how many bytes of the length announced by the server have not been received yet.
     pub(crate) fn missing_bytes(&self) -> u64 {
         self.total
             .map_or(0, |total| total.saturating_sub(self.received))
     }
 
-    /// Flushes and returns the file, after verifying `digest` if there is one.
+    /// Flushes the file, verifies it against `digest` if one is given, and returns it.
     pub(crate) async fn finish(mut self, digest: Option<&str>) -> Result<File, FetchError> {
         let flushed = self.file.flush().await;
         flushed.map_err(FetchError::disk("write it"))?;

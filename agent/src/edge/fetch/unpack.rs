@@ -27,15 +27,16 @@ pub(crate) struct Extractor<'a> {
     dir: &'a SandboxPath,
     budget: &'a DiskBudget,
     stop: &'a CancellationToken,
-    /// Directories that their owner cannot write to. Their modes are applied last, once they are
-    /// populated.
+    /// Directory modes that would prevent the owner from writing. They are applied last, after the
+    /// directories are populated.
     deferred_modes: RefCell<Vec<(SandboxPath, u32)>>,
 }
 
 /// Write buffer size, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Maximum number of deferred directory modes. Bounds memory; no legitimate archive has this many.
+/// Maximum number of directory modes that are deferred until the end of an extraction. The limit
+/// bounds memory use; no legitimate archive reaches it.
 const DEFERRED_MODES_MAX: usize = 100_000;
 
 impl<'a> Extractor<'a> {
@@ -129,7 +130,7 @@ impl<'a> Extractor<'a> {
             written.map_err(|error| write_error(dest, error))?;
         }
         if let Some(modified) = modified {
-            // It is harmless if the file system cannot store this mtime.
+            // Ignore errors: it is harmless if the file system cannot store this mtime.
             let _unknown = file.set_modified(modified);
         }
         Ok(())

@@ -13,11 +13,12 @@ use super::tree;
 use super::user_ids::UserIds;
 use crate::task::{LogRotation, RunId};
 
-/// Retries for removing a run's directory, long enough for an exiting process to write its last
-/// file.
+/// Number of attempts to remove a run's directory. The attempts last long enough for an exiting
+/// process to write its last file.
 const REMOVE_ATTEMPTS: u32 = 50;
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The agent's data directory:
 /// `<data-dir>/{pki,tasks,sandboxes,copies,images,executors,networks,users,lock}`.
 #[derive(Debug)]
 pub(crate) struct AgentDataDir {
@@ -93,7 +94,7 @@ impl AgentDataDir {
         self.root.join("volumes")
     }
 
-    /// Directory of volumes that contain Secrets. A tmpfs, if the host allows mounting one.
+    /// Directory of volumes that contain Secrets. It is a tmpfs if the host allows mounting one.
     pub(crate) fn secret_volumes(&self) -> PathBuf {
         self.root.join("memory")
     }

@@ -39,9 +39,11 @@ enum ReclaimKind {
     Segment(LogSegments, u32),
 }
 
-/// Deletes files until `enough` returns true: first the fetch cache, then the sandbox files of
-/// finished tasks, then rotated log segments, oldest first in each group. Files of deleted tasks
-/// are not covered, because the task manager removes those earlier.
+/// Deletes files to free disk space until `enough` returns true. Deletes the fetch cache first,
+/// then the sandbox files of finished tasks, then rotated log segments. Within each group, the
+/// oldest files go first.
+///
+/// The files of deleted tasks are not handled here, because the task manager removes them earlier.
 pub(crate) fn reclaim(data_dir: &AgentDataDir, enough: impl Fn() -> bool) {
     for path in cached_files(data_dir) {
         if enough() {
@@ -82,7 +84,8 @@ pub(crate) fn reclaim(data_dir: &AgentDataDir, enough: impl Fn() -> bool) {
     }
 }
 
-/// Lists the fetch cache, oldest first. Its files can be downloaded again.
+/// Lists the files in the fetch cache, oldest first. They are safe to delete because they can be
+/// downloaded again.
 fn cached_files(data_dir: &AgentDataDir) -> Vec<PathBuf> {
     let entries = fs::read_dir(data_dir.fetch_cache())
         .into_iter()
@@ -108,7 +111,8 @@ fn list_runs(data_dir: &AgentDataDir) -> io::Result<Vec<RunId>> {
 
 fn sandbox_candidates(data_dir: &AgentDataDir, id: &RunId) -> Vec<ReclaimCandidate> {
     let records = data_dir.run(id);
-    // Skip a run whose exit has not been reported yet, because the servers may still query it.
+    // Skip a run whose exit has not been reported yet, because the servers may still query that
+    // run.
     let is_over = records.is_reported().unwrap_or(false);
     let ended = fs::metadata(records.path().join("exit")).and_then(|end| end.modified());
     let is_empty = non_log_entries(&data_dir.sandbox(id)).next().is_none();
@@ -140,7 +144,7 @@ fn segment_candidates(data_dir: &AgentDataDir, id: &RunId) -> Vec<ReclaimCandida
     found
 }
 
-/// Returns the names of a run's logs, found through their time indexes.
+/// Returns the names of a run's logs, derived from the names of the time index files in `records`.
 fn log_names(records: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(records).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| {

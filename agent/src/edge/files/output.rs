@@ -19,11 +19,12 @@ use super::segments::LogSegments;
 use super::time_index::LogTimeIndex;
 use crate::task::LogRotation;
 
-/// A segment takes at most its file system's size divided by this. The stdout and stderr of a run
-/// have ten segments in total.
+/// The size limit of a log segment is at most the size of its file system divided by this number. A
+/// run's stdout and stderr have ten segments in total.
 const SEGMENT_SIZE_DIVISOR: u64 = 64;
 
-/// Lower bound of that segment size limit, in bytes.
+/// The smallest segment size limit, in bytes, that `SEGMENT_SIZE_DIVISOR` may impose on a small
+/// file system.
 const SEGMENT_BYTES_MIN: u64 = 4_096;
 
 /// The rotating writer of one output stream.
@@ -82,7 +83,8 @@ impl LogWriter {
         }
     }
 
-    /// Writes a marker about dropped output to the log, if there is now space for it.
+    /// If output was dropped, writes a marker line with the number of lost bytes to the log,
+    /// provided that there is now disk space for it.
     pub(crate) fn report_dropped(&mut self, now_s: u32) {
         let Some(DroppedOutput { bytes, error }) = self.dropped.take() else {
             return;
@@ -136,8 +138,8 @@ impl LogWriter {
         full.any(|number| self.segments.remove(number).unwrap_or(false))
     }
 
-    /// Starts a new segment. If that fails, truncates the active one, so that the size limit still
-    /// holds.
+    /// Starts a new segment. If that fails, truncates the active segment instead, so that the log
+    /// stays within its size limit.
     fn rotate(&mut self) {
         match self.start_next_segment() {
             Ok(file) => self.file = file,
@@ -150,8 +152,8 @@ impl LogWriter {
         let active = self.segments.active();
         let staging = active.with_extension("next");
         let file = open_for_append(&staging)?;
-        // Hard-link the rotated name before replacing the active one, so that readers always find
-        // the segment.
+        // Hard-link the active segment to its rotated name before replacing it, so that readers can
+        // always find the segment under one of the two names.
         match fs::hard_link(&active, self.segments.rotated(self.number)) {
             // The command deleted its own log file.
             Err(e) if e.kind() == ErrorKind::NotFound => {}
@@ -170,8 +172,8 @@ impl LogWriter {
     }
 }
 
-/// Returns how many bytes to write to a segment with `remaining` bytes left: all of them, or only
-/// whole lines. A line longer than a segment is split.
+/// Returns how many of `bytes` to write to a segment that has `remaining` bytes of space left. If
+/// not all bytes fit, only whole lines are written. A line longer than a whole segment is split.
 fn split_point(bytes: &[u8], remaining: u64, is_fresh: bool) -> usize {
     let remaining = usize::try_from(remaining).unwrap_or(usize::MAX);
     if bytes.len() <= remaining {

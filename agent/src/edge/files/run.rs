@@ -9,15 +9,15 @@
 //! - `paused`: the freezer cgroup
 //!
 //! A run that is more than a plain command also has `plans.json` (how to start each process) and
-//! `members/NAME.json` (the status of each). Its `pid` is the supervisor, which stops the processes
-//! in order.
+//! `members/NAME.json` (the status of each process). For such a run, `pid` names the supervisor,
+//! which stops the processes in order.
 //!
 //! Only the directory's creation (before anything starts) and the exit status are fsynced. The
-//! other records only need to outlive processes, which do not survive a power loss either. A
-//! directory from an earlier boot without an exit status is a run that may have started.
+//! other records are only needed while the run's processes exist, and those do not survive a power
+//! loss either. If a directory from an earlier boot has no exit status, its run may have started.
 //!
 //! Space for the later records is preallocated before the run starts, so that a full disk cannot
-//! prevent stopping, finishing or deleting it.
+//! prevent stopping, finishing or deleting the run.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -34,14 +34,14 @@ use crate::probe::run_prober::SavedProbeState;
 use crate::task::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
 use crate::task::{ExitCause, Kill, RunExit, RunSpec, Started, StopReason};
 
-/// Records which process decided a run's start: a supervisor that starts it, or the agent that
-/// forbids it.
+/// Records which process decided whether a run starts: either a supervisor that starts the run, or
+/// the agent that forbids the start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RunClaim {
     /// PID of the claiming process.
     pub(crate) pid: i32,
-    /// Start time of that process, in clock ticks since boot.
+    /// Start time of the claiming process, in clock ticks since boot.
     pub(crate) ticks: u64,
     /// True if the claim prevents the run from starting.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -102,8 +102,8 @@ impl RunDir {
             .try_for_each(|name| preallocate(&self.0.join(name)))
     }
 
-    /// Creates the directory and checkpoints the spec. The directory entry is durable on return.
-    /// Concurrently created runs share one fsync of the parent.
+    /// Creates the run's directory and checkpoints the spec. The directory entry is durable on
+    /// return. Runs that are created concurrently share one fsync of the parent directory.
     pub(crate) fn create(&self, spec: &RunSpec) -> io::Result<()> {
         match fs::create_dir(&self.0) {
             Err(e) if e.kind() == ErrorKind::AlreadyExists && self.spec()?.is_none() => {}
@@ -120,8 +120,8 @@ impl RunDir {
     /// Claims the run. Returns false if it is already claimed. At most one claim succeeds, because
     /// `link` never overwrites.
     pub(crate) fn claim(&self, claim: &RunClaim) -> io::Result<bool> {
-        // The agent's forbidding claim uses a preallocated file. Supervisors use one file each,
-        // since several may race.
+        // When the agent forbids a start, it stages its claim in a preallocated file. Each
+        // supervisor uses its own staging file, because several supervisors may race.
         let staging = self.0.join(if claim.forbids {
             "forbid.draft".to_owned()
         } else {
@@ -149,8 +149,8 @@ impl RunDir {
         self.read("pid")
     }
 
-    /// Writes the launch plans, before the supervisor starts. Their environment variables may
-    /// contain secrets.
+    /// Writes the launch plans. Call it before the supervisor starts. The plans' environment
+    /// variables may contain secrets.
     pub(crate) fn write_plans(&self, plans: &[ProcessPlan]) -> io::Result<()> {
         self.write_record(PLANS_FILE, &plans)
     }
@@ -206,9 +206,9 @@ impl RunDir {
         self.0.join(PROCESS_DIR).join(format!("{process}.stdin"))
     }
 
-    /// Returns the path of the marker file that the agent creates when it kills a process for a
-    /// failure. That exit then counts as failed, whatever its code. The supervisor removes the
-    /// file.
+    /// Returns the path of a process's failure marker. The agent creates this file when it kills
+    /// the process because of a failure. The exit then counts as failed, whatever the exit code.
+    /// The supervisor removes the file.
     pub(crate) fn failure_marker(&self, process: &str) -> PathBuf {
         self.0.join(PROCESS_DIR).join(format!("{process}.fault"))
     }
@@ -286,7 +286,7 @@ impl RunDir {
     }
 
     /// Permanently forbids the run's start and writes its exit record. Returns false if a
-    /// supervisor claimed it first.
+    /// supervisor claimed the run first.
     pub(crate) fn abort_before_start(
         &self,
         spec: &RunSpec,
@@ -325,8 +325,8 @@ const PAUSED_FILE: &str = "paused";
 
 const PROCESS_DIR: &str = "members";
 
-/// Returns the relative path of a process's record. Validates the name, which comes from the
-/// servers and must not escape the directory.
+/// Returns the relative path of a process's record. Validates the process name, because it comes
+/// from the servers and must not lead outside the run's directory.
 fn process_record_path(process: &str) -> io::Result<String> {
     if process.is_empty() || process.starts_with('.') || process.contains(['/', '\0']) {
         let message = format!("{process:?} is not a valid process name");

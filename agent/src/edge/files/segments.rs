@@ -1,12 +1,14 @@
 //! The files (segments) of one rotated log of a run.
 //!
 //! `stdout` is the active segment. Rotated segments are `stdout.1`, `stdout.2` and so on. The
-//! newest has the highest number, and a rotated segment is never renamed. Every segment, including
-//! the active one, has a time index such as `stdout.3.times` in the run's record directory.
-//! Segments are listed from those indexes, because a sandbox may contain millions of task files.
+//! newest has the highest number, and a rotated segment is never renamed.
+//!
+//! Every segment, including the active one, has a time index file such as `stdout.3.times` in the
+//! run's record directory. Segments are found by listing those index files, because the sandbox may
+//! contain millions of the task's own files.
 //!
 //! In a run with several processes, log names are prefixed with the process name (`web.stdout`),
-//! except for `main`.
+//! except for the process named `main`.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
@@ -21,8 +23,8 @@ pub(crate) const STREAM_NAMES: [&str; 2] = ["stdout", "stderr"];
 /// The process name used for a task with a single command.
 pub(crate) const MAIN_PROCESS: &str = "main";
 
-/// Returns the log that `file` is a segment of, such as `web.stdout` for `web.stdout.3`, or `None`
-/// for any other file.
+/// Returns the name of the log to which the segment `file` belongs: `web.stdout.3` yields
+/// `web.stdout`. Returns `None` if `file` is not a log segment.
 pub(crate) fn log_name_of(file: &str) -> Option<&str> {
     let output = match file.rsplit_once('.') {
         Some((output, number)) if number.parse::<u32>().is_ok() => output,
@@ -89,8 +91,8 @@ impl LogSegments {
             found.extend(number);
         }
         found.sort_unstable();
-        // A segment that was just started has no time index yet. Runs started by release 59ace76
-        // never have one.
+        // A segment that was just started has no time index yet. Runs started by Stoa release
+        // 59ace76 have no time indexes at all.
         match found.last() {
             Some(&last) if self.rotated(last).exists() => found.push(last + 1),
             Some(_) => {}
@@ -107,12 +109,13 @@ impl LogSegments {
         let Some(active) = open(&self.active())? else {
             return Ok(None);
         };
-        // During rotation to this segment, the previous one has both the active and the rotated
-        // name.
+        // While the log is rotating to the requested segment, the active name still refers to the
+        // previous segment, which also has its rotated name already.
         if is_same_file(&active.metadata()?, &self.rotated(number.saturating_sub(1)))? {
             return Ok(None);
         }
-        // This segment may have been rotated between the two opens.
+        // The requested segment may have been rotated between the two opens above, so try its
+        // rotated name again.
         Ok(open(&self.rotated(number))?.or(Some(active)))
     }
 

@@ -32,7 +32,7 @@ impl LogTimeIndex {
         })
     }
 
-    /// Returns true if this second has no entry yet.
+    /// Returns true if the index has no entry for the second `now_s` yet.
     pub(crate) fn is_due(&self, now_s: u32) -> bool {
         self.last_s != Some(now_s)
     }
@@ -43,7 +43,8 @@ impl LogTimeIndex {
         let mut entry = [0; ENTRY_BYTES];
         entry[..4].copy_from_slice(&now_s.to_le_bytes());
         entry[4..].copy_from_slice(&offset.to_le_bytes());
-        // On a full disk the entry is lost, and the output that follows appears older than it is.
+        // On a full disk the index entry is lost, and the output that follows appears older than it
+        // is.
         match self.file.write_all(&entry) {
             Ok(()) => {
                 self.last_s = Some(now_s);
@@ -88,8 +89,8 @@ pub(crate) fn position_since(segments: &LogSegments, from_s: i64) -> io::Result<
     Ok(start.unwrap_or_default())
 }
 
-/// Uses the mtime for a segment without an index, which belongs to a run started by the first
-/// release.
+/// Returns true if the segment's mtime is at or after `from_s`. This is the fallback for segments
+/// without a time index, which belong to runs started by the first Stoa release.
 fn is_modified_since(segment: &File, from_s: u32) -> io::Result<bool> {
     Ok(segment.metadata()?.mtime() >= i64::from(from_s))
 }

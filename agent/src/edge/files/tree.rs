@@ -1,5 +1,5 @@
-//! Recursive directory removal at any depth. It is iterative, because a task could nest directories
-//! deeply enough to overflow the agent's stack.
+//! Removes directory trees of any depth. The removal does not use recursion, because a task could
+//! nest directories deeply enough to overflow the agent's stack.
 
 use std::fs;
 use std::io;
@@ -17,7 +17,8 @@ const DIR_FLAGS: OFlags = OFlags::RDONLY
 /// Removes a directory tree, including read-only directories. Does not follow symlinks.
 ///
 /// # Errors
-/// `NotFound` if it does not exist, `DirectoryNotEmpty` if files are still being created in it.
+/// `NotFound` if `path` does not exist, `DirectoryNotEmpty` if files are still being created in the
+/// tree.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     let top = open(path, DIR_FLAGS, Mode::empty())?;
     fchmod(&top, Mode::RWXU)?;
@@ -57,7 +58,8 @@ fn flatten_into(dir: &OwnedFd, top: &OwnedFd, lifted: &mut u64) -> io::Result<()
         loop {
             *lifted += 1;
             match renameat(dir, name, top, format!(".removed-{lifted}")) {
-                // The task already created an entry with this name.
+                // The task already created a file or directory with this name, so try the next
+                // number.
                 Err(Errno::NOTEMPTY | Errno::EXIST | Errno::NOTDIR) => {}
                 done => break done?,
             }
@@ -66,7 +68,7 @@ fn flatten_into(dir: &OwnedFd, top: &OwnedFd, lifted: &mut u64) -> io::Result<()
     Ok(())
 }
 
-/// Unlinks a file. Returns false if it is a directory.
+/// Unlinks the file `name` in `dir`. Returns false if `name` is a directory.
 fn unlink(dir: &OwnedFd, name: &std::ffi::CStr) -> io::Result<bool> {
     match unlinkat(dir, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(true),

@@ -1,7 +1,8 @@
-//! Allocates the uid, which is also the gid, of each namespace's unprivileged user.
+//! Allocates a UID for each namespace's unprivileged user. The same number is the user's GID.
 //!
-//! `<data-dir>/users/NAMESPACE` is a symlink whose target is the id: the durable record. Several agents may share a
-//! host, so each id in use is also claimed by a symlink `/run/stoa-users/ID` whose target is the namespace.
+//! The durable record is the symlink `<data-dir>/users/NAMESPACE`, whose target is the ID. Several
+//! agents may share a host, so an agent also claims each ID that it uses. The claim is the symlink
+//! `/run/stoa-users/ID`, whose target is the namespace.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -56,8 +57,8 @@ impl UserIds {
             if self.claim(id, namespace)? {
                 return Ok(id);
             }
-            // Another agent claimed the UID since the host booted, so no process of this agent runs
-            // as it.
+            // Another agent has claimed the recorded UID since the host booted. No process of this
+            // agent runs as that UID, so it is safe to allocate a new one.
             fs::remove_file(&record)?;
         }
         create_private_dir(&self.records)?;
@@ -88,8 +89,8 @@ impl UserIds {
         let is_free = |id: &u32| {
             !recorded.contains(id) && !accounts.iter().any(|ids| ids.contains(&u64::from(*id)))
         };
-        // Claims are lost on reboot. A random starting point makes collisions between agents
-        // unlikely afterwards.
+        // The UID claims in `/run` are lost on reboot. Starting the search at a random ID makes it
+        // unlikely that two agents' UIDs collide after a reboot.
         let Range { start, end } = self.range;
         let offset = RandomState::new().hash_one(namespace) % u64::from(end - start);
         let first = start + u32::try_from(offset).unwrap_or(0);
@@ -104,7 +105,8 @@ impl UserIds {
         )))
     }
 
-    /// Claims a UID on this host. Returns false if another namespace has it.
+    /// Claims a UID for `namespace` on this host. Returns false if another namespace has already
+    /// claimed the UID.
     fn claim(&self, id: u32, namespace: &str) -> io::Result<bool> {
         let path = self.claims.join(id.to_string());
         match create_private_dir(&self.claims).and_then(|()| symlink(namespace, &path)) {

@@ -6,8 +6,8 @@ use crate::edge::files::run::RunDir;
 use crate::edge::files::segments::MAIN_PROCESS;
 use crate::task::container_spec::{ContainerRole, RunContainer};
 
-/// Returns the named container, or the first main one if none is named. Also works before the run
-/// has started.
+/// Returns the name of the requested container, or of the first main container if the request names
+/// none. Also works before the run has started.
 ///
 /// # Errors
 /// The run has no such container, or its records cannot be read.

@@ -1,4 +1,4 @@
-//! Streams a run's log, with tail, since and follow.
+//! Streams a run's log, with support for the `tail`, `since` and `follow` options.
 
 mod reader;
 mod timestamps;
@@ -23,7 +23,7 @@ pub(crate) enum LogStreamSelector {
     Stdout,
     /// Only standard error.
     Stderr,
-    /// Both: sequentially, or interleaved when following.
+    /// Both streams: one after the other, or interleaved when following the log.
     #[default]
     All,
 }
@@ -36,9 +36,9 @@ pub(crate) struct LogReadOptions {
     pub(crate) follow: bool,
     /// Only the last N lines of each output stream.
     pub(crate) tail_lines: Option<u64>,
-    /// Only output written at or after this Unix time, in seconds.
+    /// Send only the output written at or after this Unix time, in seconds.
     pub(crate) since_s: Option<i64>,
-    /// Maximum number of bytes.
+    /// Maximum number of bytes to send.
     pub(crate) limit_bytes: Option<u64>,
     /// Prefix each line with its timestamp.
     pub(crate) timestamps: bool,
@@ -53,10 +53,10 @@ pub(crate) struct LogStream {
     outputs: VecDeque<SegmentReader>,
     bytes_left: u64,
     timestamps: bool,
-    /// When following: the file watcher, and the run's record directory, which shows when it has
-    /// exited.
+    /// Set only when following the log: the file watcher and the run's record directory. That
+    /// directory shows whether the run has exited.
     watcher: Option<(FileWatcher, PathBuf)>,
-    /// This stream's permit under the agent's concurrency limit.
+    /// The permit that counts this stream against the agent's limit on concurrent log streams.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -111,12 +111,14 @@ impl LogStream {
 
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
         loop {
-            // Checked before reading, so that the last read comes after the run's last write.
+            // Check whether the run has exited before reading, so that the last read comes after
+            // the run's last write.
             let is_over = self.watcher.as_ref().is_none_or(|(_, run)| has_exited(run));
             if let Some(chunk) = self.read().await? {
                 return Ok(Some(chunk));
             }
-            // A newly watched segment may have grown since it was last read.
+            // After adding a watch, read again: the log segment may have grown between the last
+            // read and the start of the watch.
             let has_new_watch = self.watch()?;
             match &self.watcher {
                 Some(_) if has_new_watch => {}
@@ -126,7 +128,8 @@ impl LogStream {
         }
     }
 
-    /// Watches the active segments. Returns true if any watch is new.
+    /// Watches the active segment of each output stream for changes. Returns true if a watch was
+    /// added.
     fn watch(&mut self) -> io::Result<bool> {
         let Some((changes, _)) = &self.watcher else {
             return Ok(false);
@@ -185,8 +188,8 @@ impl LogStream {
     }
 }
 
-/// Returns true if the run has exited. Its records may be deleted before a slow client has read the
-/// whole log.
+/// Returns true if the run has exited. A missing run directory counts as exited, because it may be
+/// deleted before a slow client has read the whole log.
 fn has_exited(run_dir: &Path) -> bool {
     run_dir.join("exit").exists() || !run_dir.exists()
 }

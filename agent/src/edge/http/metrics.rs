@@ -23,7 +23,7 @@ use crate::edge::sync::inventory::RunListQuery;
 /// Content type of the text format that all Prometheus versions support.
 const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Timeout for the main loop to list the runs.
+/// Maximum time to wait for the agent's main loop to return the list of runs.
 const LIST_RUNS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sources of the agent's metrics.

@@ -30,18 +30,20 @@ use crate::image::manifest::{ParsedImageConfig, Platform};
 use crate::task::RunId;
 use crate::task::container_spec::UnpackedImage;
 
-/// The store's subdirectories. Only the agent may access them, because images can contain setuid
-/// root programs.
+/// The image store's subdirectories. Only the agent may access them, because images can contain
+/// setuid root programs.
 const SUBDIRS: [&str; 5] = ["configs", "layers", "names", "runs", "drafts"];
 
 /// The on-disk store of this host's images.
 #[derive(Debug)]
 pub(super) struct ImageStore {
     dir: PathBuf,
-    /// Used to check which runs have finished. Its lock also excludes other agents.
+    /// Used to check which runs have finished. The lock on the data directory also keeps other
+    /// agents out of the image store.
     data_dir: Arc<AgentDataDir>,
     platform: Platform,
-    /// Serializes updates of image references with garbage collection.
+    /// Prevents garbage collection from running while a run's references to images are being
+    /// updated.
     refs_lock: Mutex<()>,
     next_staging_id: AtomicU64,
 }
@@ -70,7 +72,8 @@ impl Drop for StagingPath {
 }
 
 impl ImageStore {
-    /// Opens the store. Removes incomplete entries and the references of finished runs.
+    /// Opens the image store. Removes incomplete entries and the references that finished runs
+    /// still hold to images.
     pub(super) fn open(data_dir: Arc<AgentDataDir>, platform: Platform) -> io::Result<Self> {
         let dir = data_dir.images();
         remove_tree(&dir.join("drafts"))?;
@@ -145,7 +148,8 @@ impl ImageStore {
         }))
     }
 
-    /// Stores an image's config and marks it as used by the run, before its layers are fetched.
+    /// Stores an image's config and marks the image as used by the run. Called before the image's
+    /// layers are fetched.
     pub(super) fn reserve(&self, id: &Digest, config: &[u8], run: &RunId) -> io::Result<()> {
         let _guard = self.lock_refs();
         self.write(&self.configs_dir().join(id.hex()), config)?;
@@ -188,7 +192,8 @@ impl ImageStore {
         for staging in &detached {
             info!("removing unused image layer {}", staging.path().display());
         }
-        // Dropping deletes the layers. That is slow, so it happens without the lock.
+        // Dropping the staging paths deletes the layers. Deletion is slow, so it happens without
+        // holding `refs_lock`.
         drop(detached);
         Ok(())
     }
@@ -196,7 +201,8 @@ impl ImageStore {
     /// Removes unused images and moves their unreferenced layers to staging paths.
     fn detach_unused(&self, pressure: ImageGcPressure) -> io::Result<Vec<StagingPath>> {
         let _guard = self.lock_refs();
-        // A run that was cancelled during a pull may have added a reference after its release.
+        // A run that was cancelled during a pull may have added a reference to an image after its
+        // references were released.
         release_finished_runs(&self.data_dir, &self.dir)?;
         let mut used = BTreeSet::new();
         for run in self.list_dir("runs")? {
@@ -220,7 +226,8 @@ impl ImageStore {
         for image in &kept {
             match self.config(&image.id) {
                 Some(config) => needed.extend(chain_ids(&config.diff_ids)),
-                // Its layers are unknown and a run may be using them, so delete no layer.
+                // The image's config is unreadable, so its layers are unknown. A run may be using
+                // them, so do not delete any layer.
                 None if used.contains(&image.id) => {
                     let id = &image.id;
                     return Err(io::Error::other(format!(
@@ -274,8 +281,8 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Updates an image's time of last use. If that fails, the image is only collected a little
-    /// earlier.
+    /// Updates an image's time of last use. A failure is harmless: garbage collection merely
+    /// deletes the image a little earlier.
     fn touch(&self, id: &str) {
         let config = File::options()
             .append(true)
@@ -308,7 +315,7 @@ impl ImageStore {
     }
 }
 
-/// Removes the image references of finished runs.
+/// Removes the references that finished runs still hold to images.
 fn release_finished_runs(data_dir: &AgentDataDir, dir: &Path) -> io::Result<()> {
     let runs = dir.join("runs");
     for run in list_dir(&runs)? {

@@ -1,7 +1,7 @@
 //! Fetches the layers of one image. Layers are downloaded and unpacked concurrently, then committed
 //! from the base layer up.
 //!
-//! A pull that needs a layer which another pull is fetching waits for it. Committing in order
+//! If another pull is already fetching a layer, this pull waits for that layer. Committing in order
 //! prevents a deadlock between pulls that share layers.
 
 use std::collections::BTreeSet;
@@ -46,7 +46,7 @@ pub(super) struct LayerPullJob {
 
 /// A layer that is unpacked but not yet committed.
 struct StagedLayer {
-    /// `None` once the commit has started.
+    /// The directory that holds the unpacked layer. `None` once the layer's commit has started.
     staging: Option<StagingPath>,
     implied: BTreeSet<PathBuf>,
     _lock: OwnedMutexGuard<()>,
@@ -69,7 +69,7 @@ impl LayerPullJob {
         let pending = stream::iter(chains.clone().into_iter().enumerate());
         let pending = pending.map(|(index, chain)| {
             let job = Arc::clone(self);
-            // Spawned, so that the fetch continues while another layer is committed.
+            // Spawn the fetch, so that it continues while another layer is being committed.
             let staged = tokio::spawn(async move { job.stage_layer(index, &chain).await });
             AbortOnDropHandle::new(staged)
         });
@@ -178,8 +178,8 @@ impl LayerPullJob {
             .map(|one| self.store.layer_path(one))
             .collect();
         let committed = with_store(&self.store, move |store| {
-            // Move the whole struct into the closure, so that the lock is held until this thread
-            // finishes, even if the pull is cancelled.
+            // Move the whole `StagedLayer` into the closure. Its layer lock is then held until this
+            // thread finishes, even if the pull is cancelled.
             let mut unpacked = unpacked;
             let staging = unpacked.staging.take();
             staging.map_or(Ok(()), |staging| {

@@ -20,8 +20,8 @@ use crate::fetch::format::StreamCompression;
 use crate::image::digest::Digest;
 use crate::image::layer_entry::{LayerEntry, normalize_path};
 
-/// Maximum size of a layer, including holes in sparse files. Holes take no disk space, but they
-/// take time.
+/// Maximum size of a layer, including holes in sparse files. Holes use no disk space, but unpacking
+/// them takes time.
 const BYTES_MAX: u64 = 1 << 40;
 
 /// The disk budget and cancellation token for unpacking a layer.
@@ -160,15 +160,16 @@ impl LayerUnpacker<'_> {
             .root
             .create_node(path, kind, entry.device, &entry.attributes)
         {
-            // Containers get their own `/dev`, so it is harmless if the agent may not create device
-            // nodes there.
+            // Ignore a permission error for a device node under `/dev`, because containers get
+            // their own `/dev`.
             Err(e) if e.kind() == ErrorKind::PermissionDenied && path.starts_with("dev") => Ok(()),
             created => created,
         }
     }
 }
 
-/// Returns true if all bytes are zero: the first one is, and each equals its predecessor.
+/// Returns true if all bytes are zero. It checks that the first byte is zero and that every other
+/// byte equals its predecessor.
 fn is_hole(chunk: &[u8]) -> bool {
     match chunk {
         [] => true,
@@ -194,7 +195,7 @@ fn write_error(path: &Path, error: io::Error) -> FetchError {
     }
 }
 
-/// A reader that computes the digest of what it reads and fails on cancellation.
+/// A reader that computes the digest of the data it reads. Reads fail once the pull is cancelled.
 struct HashingReader<'a, R> {
     inner: R,
     hash: Context,

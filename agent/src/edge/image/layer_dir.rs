@@ -31,8 +31,8 @@ const METADATA_FLAGS: OFlags = OFlags::RDONLY
 /// Mode of a directory that has no entry in the archive.
 const DEFAULT_DIR_MODE: Mode = Mode::from_raw_mode(0o755);
 
-/// Memory limit for tracked directory paths. Enough for a million typical paths, though a single
-/// path may be 4,096 bytes long.
+/// Memory limit for the directory paths that are tracked while a layer is unpacked. It is enough
+/// for a million typical paths, though a single path may be 4,096 bytes long.
 const PATH_MEMORY_MAX: usize = 128 << 20;
 
 /// Memory overhead per tracked directory, in bytes.
@@ -60,8 +60,8 @@ impl FileAttributes {
         fchmod(file, Mode::from_raw_mode(self.mode))?;
         for (name, value) in &self.xattrs {
             match fsetxattr(file, name.as_str(), value, XattrFlags::empty()) {
-                // Ignore `user.*` xattrs on a file system that lacks them. Others, such as file
-                // capabilities, must not be dropped silently.
+                // Ignore `user.*` xattrs if the file system does not support them. Other xattrs,
+                // such as file capabilities, must not be dropped silently.
                 Err(Errno::OPNOTSUPP) if name.starts_with("user.") => {}
                 given => given?,
             }
@@ -89,7 +89,8 @@ pub(super) struct LayerDir {
     root: Sandbox,
     /// Parent directories that were created without an archive entry of their own.
     implied: BTreeSet<PathBuf>,
-    /// Directory mtimes. They are applied last, because creating files changes them.
+    /// Directory mtimes. They are applied last, because creating a file changes its directory's
+    /// mtime.
     times: Vec<(PathBuf, (i64, i64))>,
     /// Remaining memory budget for `implied` and `times`.
     memory_left: usize,
@@ -125,7 +126,7 @@ impl LayerDir {
         let dir = self.root.open_beneath(path, METADATA_FLAGS)?;
         attributes.apply(dir.as_fd())?;
         self.implied.remove(path);
-        // Losing a directory's mtime is harmless.
+        // Skip the directory's mtime if the memory budget is exhausted. Losing it is harmless.
         if self.charge_path(path) {
             self.times.push((path.to_path_buf(), attributes.modified));
         }
@@ -146,13 +147,15 @@ impl LayerDir {
         remove_if_exists(&parent, name)?;
         mkdirat(&parent, name, DEFAULT_DIR_MODE)?;
         if kind == FileType::CharacterDevice && found.st_rdev == 0 {
-            // This directory replaces a whiteout, so it must hide the lower directory's contents.
+            // This directory replaces a whiteout, so it must hide the contents of the same
+            // directory in lower layers.
             self.make_opaque(path)?;
         }
         Ok(())
     }
 
-    /// Creates a symlink. Any target is allowed, because writes never follow it out of the layer.
+    /// Creates a symlink. Any target is allowed, because writes never follow a symlink out of the
+    /// layer.
     pub(super) fn symlink(
         &mut self,
         path: &Path,
@@ -204,7 +207,8 @@ impl LayerDir {
             Err(Errno::EXIST) => {}
             created => return Ok(created?),
         }
-        // This layer has its own entry at the path, which already hides a lower file.
+        // No whiteout is needed: this layer has its own entry at the path, and that entry already
+        // hides any file in a lower layer.
         let found = statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
         if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
             self.make_opaque(path)?;
@@ -225,7 +229,7 @@ impl LayerDir {
         for (path, modified) in &self.times {
             match self.root.open_beneath(path, METADATA_FLAGS) {
                 Ok(dir) => futimens(&dir, &timestamps(*modified))?,
-                // A later entry replaced the directory.
+                // A later archive entry replaced the directory.
                 Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
                 Err(e) => return Err(e),
             }
@@ -233,7 +237,8 @@ impl LayerDir {
         Ok(self.implied)
     }
 
-    /// Returns a file's parent directory, created if missing, and its file name.
+    /// Returns a file's open parent directory and the file's name. Creates the directory if it is
+    /// missing.
     fn open_parent<'a>(&mut self, path: &'a Path) -> io::Result<(OwnedFd, &'a OsStr)> {
         let name = path.file_name().ok_or(ErrorKind::IsADirectory)?;
         Ok((
@@ -261,7 +266,7 @@ impl LayerDir {
                         return Err(io::Error::new(ErrorKind::InvalidData, reason));
                     }
                     mkdirat(&here, part, DEFAULT_DIR_MODE)?;
-                    // The agent's umask may have cleared bits.
+                    // Set the mode again, because the agent's umask may have cleared bits.
                     chmodat(&here, part, DEFAULT_DIR_MODE, AtFlags::empty())?;
                     self.implied.insert(path.clone());
                     self.root.open_beneath(&path, DIR_FLAGS)?
@@ -282,9 +287,9 @@ impl LayerDir {
     }
 }
 
-/// Copies owner, mode and mtime from the lower layers (`below`, topmost first) to directories
-/// without an archive entry. Otherwise a layer that only contains `tmp/file` would change the mode
-/// of `/tmp`.
+/// Sets the owner, mode and mtime of each directory that has no archive entry, by copying them from
+/// the lower layers. Otherwise a layer that only contains `tmp/file` would change the mode of
+/// `/tmp`. `below` lists the lower layers, topmost first.
 pub(super) fn inherit_dir_attributes(
     layer: &Path,
     implied: &BTreeSet<PathBuf>,
@@ -293,7 +298,7 @@ pub(super) fn inherit_dir_attributes(
     let own = Sandbox::open_root(layer)?;
     for path in implied {
         let dir = match own.open_beneath(path, METADATA_FLAGS) {
-            // A later entry replaced the directory.
+            // A later archive entry replaced the directory.
             Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                 continue;
             }
@@ -326,7 +331,8 @@ fn apply_at(dir: &OwnedFd, name: &OsStr, attributes: &FileAttributes) -> io::Res
     Ok(utimensat(dir, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
-/// Removes any existing entry, even a directory, because the later of two archive entries wins.
+/// Removes whatever exists at `name`, even a directory. If two archive entries have the same path,
+/// the later one wins.
 fn remove_if_exists(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match unlinkat(dir, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),

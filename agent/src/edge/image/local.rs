@@ -28,7 +28,7 @@ use crate::image::name::{LocalImage, LocalImageFormat};
 /// Maximum number of entries in an image archive.
 const ENTRIES_MAX: usize = 100_000;
 
-/// Maximum length of a chain of links.
+/// Maximum length of a chain of symlinks or hard links in an image archive.
 const LINKS_MAX: usize = 8;
 
 /// Maximum nesting depth of image indexes.
@@ -55,7 +55,7 @@ enum ImageArchiveEntry {
     Link(PathBuf),
 }
 
-/// A reader of a byte range in a file. Uses `pread`, so that several can share the file.
+/// A reader of a byte range in a file. Uses `pread`, so that several readers can share the file.
 #[derive(Debug)]
 pub(super) struct FileRangeReader {
     file: Arc<File>,

@@ -20,7 +20,7 @@ pub(super) struct ResolvedImage {
     pub(super) config_json: Vec<u8>,
     /// The digests of the uncompressed layers (diff IDs), base layer first.
     pub(super) diff_ids: Vec<Digest>,
-    /// The digest that the reference resolved to, for an image from a registry.
+    /// The digest that the image reference resolved to. Set only for an image from a registry.
     pub(super) resolved_digest: Option<Digest>,
     /// The source of the layers.
     pub(super) origin: LayerOrigin,
@@ -29,9 +29,9 @@ pub(super) struct ResolvedImage {
 /// The source of an image's layers.
 #[derive(Debug)]
 pub(super) enum LayerOrigin {
-    /// In a registry.
+    /// The layers are in a registry.
     Registry(Box<RegistryClient>, Vec<OciDescriptor>),
-    /// In local files, with these names and sizes.
+    /// The layers are in local files with these names and sizes.
     Local(Arc<LocalImageSource>, Vec<(String, u64)>),
 }
 
@@ -86,7 +86,7 @@ pub(super) async fn resolve_local(
     found.map_err(|panic| ImageErrorKind::Host(format!("the agent cannot read it: {panic}")))?
 }
 
-/// Verifies that `bytes` has the digest it was requested by.
+/// Verifies that the digest of `bytes` equals `wanted`.
 pub(super) fn verify_digest(
     what: &str,
     bytes: &[u8],

@@ -37,7 +37,7 @@ const TOKEN_BYTES_MAX: usize = 1 << 20;
 pub(super) struct RegistryClient {
     downloader: Downloader,
     image: RegistryReference,
-    /// `user:password`.
+    /// The registry credentials, as `user:password`.
     credentials: Option<String>,
     /// True if plain HTTP is allowed for this registry.
     allows_http: bool,
@@ -81,7 +81,8 @@ impl RegistryClient {
         }
     }
 
-    /// Detects whether a registry for which plain HTTP is allowed actually uses it.
+    /// Detects whether the registry uses HTTP or HTTPS. Does nothing unless plain HTTP is allowed
+    /// for this registry.
     pub(super) async fn detect_scheme(&self) {
         if !self.allows_http {
             return;
@@ -98,8 +99,8 @@ impl RegistryClient {
         self.session().is_secure = is_secure;
     }
 
-    /// Returns the digest that the reference currently resolves to, if the registry reports it.
-    /// Uses HEAD, which counts less against rate limits than a pull.
+    /// Returns the digest that the image reference currently resolves to, if the registry reports
+    /// it. Sends a HEAD request, which uses less of the registry's rate limit than a pull.
     pub(super) async fn current_digest(&self) -> Option<Digest> {
         let path = format!("manifests/{}", self.image.digest_or_tag());
         let response = self.request_object(&path, true).await.ok()?;
@@ -155,8 +156,8 @@ impl RegistryClient {
         if !matches!(first, Err(FetchError::HttpStatus(StatusCode::UNAUTHORIZED))) {
             return first;
         }
-        // Tokens expire within minutes. An unauthenticated request returns the challenge needed to
-        // get a new one.
+        // The bearer token may have expired, as tokens last only minutes. An unauthenticated
+        // request returns the challenge needed to get a new token.
         self.request_object(&path, true).await?;
         self.attempt(&path, sink).await
     }
@@ -245,7 +246,8 @@ impl RegistryClient {
         Err(FetchError::Invalid(reason.to_owned()))
     }
 
-    /// Obtains the credentials or bearer token that a challenge requires.
+    /// Obtains the credentials or bearer token that the registry's `WWW-Authenticate` challenge
+    /// requires.
     async fn authenticate(&self, challenge: Challenge) -> Result<(), FetchError> {
         let (realm, service) = match challenge {
             Challenge::Basic => {

@@ -1,7 +1,7 @@
 //! Streaming tar reader for image layers, with support for PAX headers and sparse files.
 //!
-//! It accepts archives without final padding or an end marker, which some tools omit. The layer's
-//! digest detects truncation.
+//! Some tools omit an archive's final padding or end marker, so the reader does not require them. A
+//! truncated archive is detected by the layer's digest instead.
 
 use std::borrow::Cow;
 use std::ffi::OsString;
@@ -63,8 +63,8 @@ impl<R: Read> TarReader<R> {
 
     /// Returns the next entry, skipping any unread content of the previous one.
     pub(super) fn next(&mut self) -> io::Result<Option<TarEntry>> {
-        // The limit covers all extension headers of an entry together, since all are held in
-        // memory.
+        // One size limit applies to the sum of an entry's extension headers, since they are all
+        // held in memory.
         let (mut extra, mut budget) = (PaxRecords::default(), METADATA_BYTES_MAX);
         loop {
             self.skip_rest()?;
@@ -77,7 +77,8 @@ impl<R: Read> TarReader<R> {
             let kind = header.entry_type();
             self.start_entry(numeric_field(&header.as_old().size, header.entry_size())?);
             if kind.is_pax_global_extensions() {
-                // Metadata about the whole archive, such as the commit it was created from.
+                // Skip this header. It holds metadata about the whole archive, such as the commit
+                // that the archive was created from.
             } else if kind.is_pax_local_extensions() {
                 let text = self.read_extension(&mut budget)?;
                 extra.read(&text).ok_or_else(|| invalid("PAX records"))?;
@@ -91,13 +92,15 @@ impl<R: Read> TarReader<R> {
         }
     }
 
-    /// Passes the current entry's content to `to` in chunks, each with its file offset.
+    /// Calls `to` with each chunk of the current entry's content and the chunk's offset in the
+    /// file.
     pub(super) fn read_content(
         &mut self,
         entry: &TarEntry,
         mut to: impl FnMut(u64, &[u8]) -> Result<(), FetchError>,
     ) -> Result<(), FetchError> {
-        // No extent is longer than the file, and most files are small.
+        // Limit the buffer to the file's size: no data extent is longer than the file, and most
+        // files are small.
         let longest = usize::try_from(entry.size)
             .unwrap_or(CHUNK_BYTES)
             .min(CHUNK_BYTES);
@@ -116,7 +119,8 @@ impl<R: Read> TarReader<R> {
         Ok(())
     }
 
-    /// Reads to EOF, because data after the last entry is part of the digest.
+    /// Reads the archive to EOF, because the layer's digest also covers the data after the last
+    /// entry.
     pub(super) fn finish(mut self) -> io::Result<R> {
         io::copy(&mut self.inner, &mut io::sink())?;
         Ok(self.inner)
@@ -237,8 +241,8 @@ impl<R: Read> TarReader<R> {
         Ok((sparse.size, extents.collect()))
     }
 
-    /// Reads the sparse map at the start of an entry's content: the extent count, then each
-    /// extent's offset and length, one number per line, padded to whole blocks.
+    /// Reads the sparse map at the start of an entry's content. The map has one number per line:
+    /// the extent count, then each extent's offset and length. It is padded to whole blocks.
     fn read_sparse_numbers(&mut self) -> io::Result<Vec<u64>> {
         let wrong = || invalid("sparse file map");
         let (mut numbers, mut next, mut block) = (Vec::new(), 0_u64, [0; BLOCK_BYTES]);
@@ -266,7 +270,7 @@ impl<R: Read> TarReader<R> {
         Ok(numbers)
     }
 
-    /// Reads an old GNU sparse map from the header and its extension blocks.
+    /// Reads a sparse map in the old GNU format from the header and its extension blocks.
     fn gnu_sparse_map(&mut self, header: &Header) -> io::Result<(u64, Vec<(u64, u64)>)> {
         let header = header
             .as_gnu()
@@ -333,8 +337,8 @@ fn numeric_field<T: Default>(field: &[u8], read: io::Result<T>) -> io::Result<T>
     if is_blank { Ok(T::default()) } else { read }
 }
 
-/// Verifies a header's checksum. The checksum field itself counts as spaces. Old tools summed
-/// signed bytes.
+/// Verifies a header's checksum. The bytes of the checksum field itself are summed as spaces. A sum
+/// of signed bytes is also accepted, because old tools computed it that way.
 fn verify_checksum(header: &Header) -> io::Result<()> {
     let sum = |value: fn(u8) -> i64| -> i64 {
         let bytes = header.as_bytes().iter().enumerate();

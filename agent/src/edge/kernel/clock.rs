@@ -14,9 +14,11 @@ pub(crate) fn now_us() -> i64 {
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// Returns the milliseconds since boot (CLOCK_MONOTONIC), which is the `now` of the state machines.
-/// Wall clock changes do not affect it, so kill deadlines fire on time, and a stored deadline stays
-/// valid across agent restarts.
+/// Returns the milliseconds since boot (CLOCK_MONOTONIC). The agent's state machines use this value
+/// as `now`.
+///
+/// Wall clock changes do not affect this clock, so kill deadlines fire on time. A stored deadline
+/// also stays valid across agent restarts.
 pub(crate) fn now_ms() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     let unsigned = |part| u64::try_from(part).unwrap_or(0);

@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 
 use tokio::net::{TcpSocket, TcpStream};
 
-/// Connects from the agent's network namespace. The task chooses the port, so the socket is marked
-/// to keep the Mesos and executor ports from treating it as a trusted local client.
+/// Connects to `address` from the agent's network namespace, on behalf of a task.
+///
+/// The task chooses the port, so a loopback socket is marked as belonging to a task. The mark keeps
+/// the Mesos and executor listeners from trusting the connection as a local client.
 pub(crate) async fn connect_for_task(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4(),

@@ -9,8 +9,8 @@ use super::signals;
 
 /// Executes `file` with all signals unblocked and at their default action. Only returns on failure.
 ///
-/// `std` uses `execvp`, which passes anything the kernel rejects to `/bin/sh`, including a binary
-/// for another CPU architecture.
+/// This avoids `std`, which uses `execvp`. That function passes any file that the kernel rejects to
+/// `/bin/sh`, even a binary for another CPU architecture.
 pub(crate) fn exec(file: &CStr, args: &[CString], environment: &[CString]) -> io::Error {
     if let Err(error) = signals::reset(&[]) {
         return error;

@@ -23,7 +23,7 @@ impl SingleThreaded {
     /// Checks that this process has exactly one thread.
     ///
     /// # Errors
-    /// It has several, or `/proc` cannot be read.
+    /// The process has several threads, or `/proc` cannot be read.
     pub(crate) fn check() -> io::Result<Self> {
         match fs::read_dir("/proc/self/task")?.count() {
             1 => Ok(Self(())),
@@ -59,8 +59,8 @@ impl SingleThreaded {
         if matches!(forked, Ok(None)) {
             return forked;
         }
-        // Switch back, because the kernel only allows the next `unshare` if children would be
-        // created in this process's own PID namespace.
+        // Restore the original PID namespace for future children. The kernel only allows the next
+        // `unshare` if children would be created in this process's own PID namespace.
         let back = move_into_link_name_space(mine.as_fd(), Some(LinkNameSpaceType::ProcessID));
         if let (Err(error), Ok(Some(child))) = (back, &forked) {
             kill_process(*child, Signal::KILL)?;
@@ -70,8 +70,8 @@ impl SingleThreaded {
     }
 }
 
-/// A handle on the parent process, which a forked child must not outlive. Create it before the fork
-/// and use it in the child.
+/// A handle on the parent process, which lets a forked child ensure that it dies with the parent.
+/// Create the handle before the fork and use it in the child.
 #[derive(Debug)]
 pub(crate) struct ParentProcess {
     pid: u32,
@@ -87,8 +87,8 @@ impl ParentProcess {
         })
     }
 
-    /// Sets PR_SET_PDEATHSIG, so that this process is killed when its parent exits. Call it again
-    /// after changing the UID, which clears the setting.
+    /// Sets PR_SET_PDEATHSIG, so that this process is killed when its parent exits. Changing the
+    /// UID clears the setting, so call this again after such a change.
     ///
     /// # Errors
     /// The parent has already exited.

@@ -27,7 +27,7 @@ pub(crate) fn measure(data_dir: &Path) -> DetectedResources {
 }
 
 /// Raises this process's soft file descriptor limit to the hard limit, since every run uses a
-/// descriptor. Returns the previous limit, which applies to commands.
+/// descriptor. Returns the original soft limit, which is the limit that the runs' commands get.
 pub(crate) fn raise_nofile_limit() -> Option<u64> {
     static ORIGINAL: OnceLock<Option<u64>> = OnceLock::new();
     *ORIGINAL.get_or_init(|| {
@@ -61,14 +61,14 @@ pub(crate) fn features() -> HostFeatures {
     }
 }
 
-/// The UID range for per-namespace users: the last block below 2^31, which systemd leaves unused.
-/// `useradd`, SSSD and `hostUsers: false` allocate lower IDs.
+/// The UID range for per-namespace users. It is the last block of IDs below 2^31, and systemd
+/// leaves that block unused. `useradd`, SSSD and `hostUsers: false` allocate lower IDs.
 pub(crate) const NAMESPACE_USER_IDS: Range<u32> = 0x7fff_0000..0x7fff_ffff;
 
-/// Returns true if this user namespace maps all of `NAMESPACE_USER_IDS`. A rootless container maps
-/// only a few IDs.
+/// Returns true if the agent's user namespace maps all IDs in `NAMESPACE_USER_IDS`. An agent in a
+/// rootless container has only a few IDs mapped.
 fn maps_namespace_users(file: &str) -> bool {
-    // A kernel without user namespaces has no such file, and all IDs are usable.
+    // A kernel without user namespaces has no ID map file, and all IDs are usable.
     let Ok(map) = fs::read_to_string(Path::new("/proc/self").join(file)) else {
         return true;
     };
@@ -88,8 +88,8 @@ fn has_user_namespaces() -> bool {
     max.is_ok_and(|max| max.trim() != "0") && version.ge([5, 19])
 }
 
-/// Tests the new mount API by creating and modifying a detached tmpfs mount, which is gone on
-/// return.
+/// Tests whether the new mount API works, by creating and modifying a detached tmpfs mount. The
+/// mount is gone on return.
 fn try_to_mount() -> io::Result<()> {
     let memory = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_create(&memory)?;
@@ -102,7 +102,7 @@ fn try_to_mount() -> io::Result<()> {
     raw::mount_setattr(&mount, change)
 }
 
-/// The kernel's default for `fs.nr_open`, the per-process maximum.
+/// The kernel's default for `fs.nr_open`, the maximum number of open files per process.
 const NR_OPEN_DEFAULT: u64 = 1 << 20;
 
 /// Returns the hostname, used for the agent's advertised address.

@@ -1,7 +1,8 @@
 //! Waits for file changes with inotify.
 //!
-//! Most hosts allow 128 inotify instances per user, shared with other programs. All watchers
-//! therefore share one instance. If none is available, they poll several times a second.
+//! Most hosts allow only 128 inotify instances per user, and other programs use some of them. All
+//! watchers therefore share one instance. If no instance is available, the watchers poll several
+//! times a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -31,8 +32,8 @@ pub(crate) struct FileWatcher {
     must_poll: AtomicBool,
 }
 
-/// The process-wide inotify instance and the waiters on each watch. A dedicated thread reads it,
-/// because it outlives any Tokio runtime.
+/// The process-wide inotify instance, with the waiters on each watch. A dedicated thread reads its
+/// events, because the instance outlives any Tokio runtime.
 #[derive(Debug)]
 struct InotifyInstance {
     descriptor: OwnedFd,
@@ -91,7 +92,7 @@ impl FileWatcher {
         }
     }
 
-    /// Returns when something may have changed since the previous call.
+    /// Waits until a watched path may have changed since the previous call.
     pub(crate) async fn wait(&self) {
         if self.must_poll.load(Ordering::Relaxed) {
             let _notified = timeout(POLL_INTERVAL, self.notify.notified()).await;

@@ -18,9 +18,11 @@ pub(crate) struct ProcStat {
     pub(crate) is_zombie: bool,
 }
 
-/// Parses `/proc/PID/stat`. The second field is the command name in parentheses. It may contain
-/// spaces and parentheses, so parsing resumes after the last `)`. It is truncated to 15 bytes and
-/// may not be valid UTF-8.
+/// Parses the content of `/proc/PID/stat`.
+///
+/// The second field is the command name in parentheses. The name may itself contain spaces and
+/// parentheses, so parsing resumes after the last `)`. The kernel truncates the name to 15 bytes,
+/// so it may not be valid UTF-8.
 fn parse(line: &[u8]) -> Option<ProcStat> {
     let opens = line.iter().position(|byte| *byte == b'(')?;
     let closes = line.iter().rposition(|byte| *byte == b')')?;
@@ -36,15 +38,16 @@ fn parse(line: &[u8]) -> Option<ProcStat> {
     })
 }
 
-/// Reads the stat of a process or thread. `/proc` accepts thread IDs, although it only lists
-/// processes.
+/// Reads `/proc/PID/stat` of a process or thread. `/proc` accepts thread IDs, although it only
+/// lists processes.
 pub(crate) fn stat(pid: i32) -> io::Result<ProcStat> {
     let line = fs::read(format!("/proc/{pid}/stat"))?;
     parse(&line).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "/proc/PID/stat"))
 }
 
-/// Returns the process with this PID, if it exists and is visible to the agent. A failed lookup
-/// (such as EMFILE) is an error, because treating it as an exit would terminate live runs.
+/// Returns the process with this PID, if it exists and is visible to the agent. A lookup that
+/// fails, for example with EMFILE, returns an error rather than `None`. Mistaking such a failure
+/// for an exit would terminate live runs.
 pub(crate) fn find(pid: i32) -> io::Result<Option<ProcStat>> {
     match stat(pid).and_then(|stat| Ok((stat, thread_group(pid)?))) {
         Ok((stat, group)) => Ok((group == pid).then_some(stat)),
@@ -62,8 +65,8 @@ fn thread_group(pid: i32) -> io::Result<i32> {
     number.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "/proc/PID/status"))
 }
 
-/// Returns true if the PID is unused or belongs to another user's hidden process. Neither can be a
-/// run's supervisor.
+/// Returns true if `error` means that the PID is unused or belongs to another user's hidden
+/// process. In both cases, the PID is not a run's supervisor.
 fn is_absent_or_hidden(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -87,7 +90,8 @@ pub(crate) fn list() -> io::Result<Vec<ProcStat>> {
         };
         match stat(pid) {
             Ok(stat) => found.push(stat),
-            // An unreadable entry of an unrelated process must not prevent stopping a run.
+            // An unreadable `/proc` entry of an unrelated process must not keep the agent from
+            // stopping a run.
             Err(e) if is_absent_or_hidden(&e) || e.kind() == ErrorKind::InvalidData => {}
             Err(e) => return Err(e),
         }

@@ -20,8 +20,8 @@ pub(crate) fn unshare_namespaces(flags: UnshareFlags) -> io::Result<()> {
         | UnshareFlags::NEWCGROUP
         | UnshareFlags::NEWUSER
         | UnshareFlags::NEWNET;
-    // SAFETY: the masked flags do not affect the file descriptor table. Unsharing that table
-    // between threads is what makes this call unsafe.
+    // SAFETY: this call is only unsafe if it unshares the file descriptor table between threads.
+    // None of the flags in `namespaces` affects that table.
     unsafe { rustix::thread::unshare_unsafe(flags & namespaces) }?;
     Ok(())
 }
@@ -42,7 +42,8 @@ pub(crate) struct MountChange<'a> {
     pub(crate) idmap_userns: Option<BorrowedFd<'a>>,
 }
 
-/// Calls `mount_setattr` on the mount rooted at this file descriptor, whether attached or detached.
+/// Calls `mount_setattr` on the mount whose root is the file descriptor `mount`. The mount may be
+/// attached or detached.
 pub(crate) fn mount_setattr(mount: impl AsFd, change: MountChange<'_>) -> io::Result<()> {
     /// `struct mount_attr`.
     #[repr(C)]
@@ -74,7 +75,7 @@ pub(crate) fn mount_setattr(mount: impl AsFd, change: MountChange<'_>) -> io::Re
     check_result(result)
 }
 
-/// Missing from the headers of some C libraries.
+/// Defined here because the headers of some C libraries lack these constants.
 const AT_RECURSIVE: libc::c_int = 0x8000;
 const MOUNT_ATTR_IDMAP: u64 = 0x10_0000;
 
@@ -117,10 +118,12 @@ pub(crate) fn set_cloexec_on_all() -> io::Result<()> {
     check_result(result)
 }
 
-/// Restores the default action of a signal. The C library refuses that for the real-time signals that it reserves,
-/// although its own `posix_spawn` leaves them ignored.
+/// Restores the default action of a signal with a raw syscall. The C library refuses to do this for
+/// the real-time signals that it reserves, although its own `posix_spawn` leaves those signals
+/// ignored.
 pub(crate) fn restore_default_action(signal: libc::c_int) -> io::Result<()> {
-    // The kernel's `struct sigaction`: `SIG_DFL`, no flags and an empty mask are all zero.
+    // An all-zero `struct sigaction` in the kernel's layout means `SIG_DFL`, no flags and an empty
+    // mask.
     let action = [0_u64; 4];
     // SAFETY: the structure outlives the call, and installs no handler.
     let result = unsafe {

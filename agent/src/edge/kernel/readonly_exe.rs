@@ -1,9 +1,9 @@
 //! Runs Stoa's executable from a read-only mount, so that containers cannot overwrite it.
 //!
-//! A process in a container can be a fork of Stoa, either briefly or for as long as its command
-//! runs. Any sufficiently privileged process can open that executable through `/proc/PID/exe`, and
-//! root on the host would later run whatever was written to it. The executable is therefore started
-//! from a detached read-only bind mount, which cannot be remounted.
+//! A process in a container can be a fork of Stoa, either briefly or for as long as the container's
+//! command runs. Any sufficiently privileged process can then open Stoa's executable through
+//! `/proc/PID/exe` and overwrite it. Root on the host would later run the overwritten file. The
+//! executable is therefore started from a detached read-only bind mount, which cannot be remounted.
 
 use std::env;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -25,8 +25,9 @@ pub(crate) struct ReadOnlyExe {
 }
 
 impl ReadOnlyExe {
-    /// Falls back to the plain path without permission to mount, in which case no containers can
-    /// run either. A bare name is left for `PATH` lookup.
+    /// Puts `program` on a detached read-only mount. If this process may not mount, uses the plain
+    /// path instead; such a process cannot run containers either. A bare program name is left
+    /// unchanged for `PATH` lookup.
     pub(crate) fn new(program: &Path) -> Self {
         let mount = program
             .is_absolute()
@@ -48,8 +49,8 @@ impl ReadOnlyExe {
 /// Environment variable that marks a process as re-executed by [`ensure_read_only`].
 const REEXEC_ENV: &str = "STOA_STARTED_AGAIN";
 
-/// Re-executes this program with the same arguments from a read-only mount. Returns if it already
-/// runs from one, or if that is not possible.
+/// Re-executes this program with the same arguments from a read-only mount. Does nothing if the
+/// program already runs from such a mount, or if re-executing is not possible.
 ///
 /// Call this before entering a container. An image can name `/proc/self/exe` as a script
 /// interpreter and thereby open the executable.

@@ -7,8 +7,8 @@ use tokio::net::unix::pipe::Receiver;
 
 /// A file descriptor registered with the Tokio reactor.
 ///
-/// Creating a general `AsyncFd` is unsafe. Tokio's pipe type accepts any owned descriptor and also
-/// works for a pidfd, since epoll handles both.
+/// This wraps Tokio's pipe type, because creating a general `AsyncFd` is unsafe. The pipe type
+/// accepts any owned descriptor, and it works for a pidfd because epoll handles pidfds like pipes.
 #[derive(Debug)]
 pub(crate) struct PollableFd(Receiver);
 
@@ -17,7 +17,7 @@ impl PollableFd {
         Receiver::from_owned_fd_unchecked(descriptor).map(Self)
     }
 
-    /// Returns when the descriptor is readable.
+    /// Waits until the descriptor is readable.
     pub(crate) async fn readable(&self) -> io::Result<()> {
         self.0.readable().await
     }

@@ -26,8 +26,8 @@ pub(crate) fn reset(kept: &[Signal]) -> io::Result<()> {
     Ok(SigSet::empty().thread_set_mask()?)
 }
 
-/// Unblocks all signals and resets SIGCHLD, whatever this process inherited. SIGHUP stays ignored
-/// under `nohup`. Call it before starting any thread.
+/// Unblocks all signals and restores the default action of SIGCHLD, regardless of what this process
+/// inherited. SIGHUP stays ignored under `nohup`. Call this before starting any thread.
 pub fn unblock_signals() {
     // Neither call can fail with these arguments.
     set_sigchld_action(SigHandler::SigDfl).ok();
@@ -48,8 +48,9 @@ pub(crate) enum SupervisorSignal {
 pub(crate) struct SupervisorSignals(SignalFd);
 
 impl SupervisorSignals {
-    /// Blocks these signals, so that they can be read from the signalfd. New threads and programs
-    /// inherit the mask, so it must be reset before exec (`kernel/exec.rs`).
+    /// Blocks SIGTERM, SIGINT and SIGCHLD, so that they can be read from the signalfd. New threads
+    /// and programs inherit the signal mask, so the mask must be reset before exec
+    /// (`kernel/exec.rs`).
     pub(crate) fn block() -> io::Result<Self> {
         // The kernel does not report child exits while SIGCHLD is ignored.
         set_sigchld_action(SigHandler::SigDfl)?;

@@ -1,5 +1,5 @@
 //! The agent's Linux bridge. It is created for the first run that needs it and removed after the
-//! last.
+//! last such run has finished.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -45,8 +45,8 @@ struct BridgeDevice {
 pub(super) struct BridgeEndpoint {
     pub(super) address: Ipv4Addr,
     pub(super) ports: Vec<PublishedPort>,
-    /// Sockets bound to its host ports, so that no other program binds a port whose traffic it
-    /// would never receive.
+    /// Sockets that reserve the run's host ports. Otherwise another program could bind one of these
+    /// ports and never receive its traffic.
     pub(super) reserved_ports: Vec<OwnedFd>,
 }
 
@@ -205,8 +205,8 @@ impl BridgeManager {
         let (Some(device), Some(endpoint)) = (&self.device, self.endpoints.get(id)) else {
             return Ok(());
         };
-        // The agent's own port is already forwarded. Adding it again detects a deleted nftables
-        // table.
+        // The forward to the agent's executor port already exists. Add it again anyway, because the
+        // request fails if the nftables table was deleted.
         let forwards: Vec<_> = forwards(endpoint)
             .chain(self.executor_forward(device))
             .collect();
@@ -230,8 +230,8 @@ impl BridgeManager {
         Ok(())
     }
 
-    /// Unpublishes a finished run's ports and frees its address. Removes the bridge after the last
-    /// run.
+    /// Unpublishes a finished run's ports and frees its address. Removes the bridge if no other run
+    /// is connected to it.
     pub(super) fn release(&mut self, id: &RunId) -> io::Result<()> {
         let (Some(endpoint), Some(device)) = (self.endpoints.remove(id), self.device.as_mut())
         else {
@@ -249,8 +249,8 @@ impl BridgeManager {
             .request(&nftables::unpublish_ports(&device.name, &forwards))
         {
             Ok(_) => Ok(()),
-            // A port was not published: the run's setup never completed, or the table was modified
-            // externally.
+            // One of the ports was not published, so rewrite all rules. Either the run's setup
+            // never completed, or the nftables table was modified externally.
             Err(_) => self.write_rules(),
         }
     }
@@ -286,7 +286,7 @@ impl BridgeManager {
         })
     }
 
-    /// Returns the port forward to the agent's executor API.
+    /// Returns the DNAT entry that forwards connections to the agent's executor API.
     fn executor_forward(&self, device: &BridgeDevice) -> Option<DnatEntry> {
         let port = self.options.executor_port?;
         Some(DnatEntry::to_loopback(device.subnet.gateway(), port))
@@ -301,8 +301,8 @@ fn forwards(endpoint: &BridgeEndpoint) -> impl Iterator<Item = DnatEntry> {
         .map(move |port| DnatEntry::to_run(port, address))
 }
 
-/// Enables an IPv4 sysctl unless it is already on. In a container the file is often read-only but
-/// may have the right value.
+/// Enables an IPv4 sysctl unless it is already on. Inside a container, the sysctl is often
+/// read-only but may already have the right value.
 fn enable_sysctl(name: &str) -> io::Result<()> {
     let path = format!("/proc/sys/net/ipv4/{name}");
     if fs::read_to_string(&path).is_ok_and(|text| text.trim() == "1") {
@@ -340,13 +340,14 @@ pub(super) fn connect(handles: &NamespaceHandles, lease: &IpLease) -> io::Result
     Ok(())
 }
 
-/// Deletes a run's veth pair. An exiting process may still keep the other end's namespace alive.
+/// Deletes a run's veth pair explicitly, because an exiting process may still keep the run's
+/// network namespace alive.
 pub(super) fn disconnect(veth: &str) -> io::Result<()> {
     NetlinkSocket::route()?.remove_link(veth)
 }
 
-/// Removes a bridge and its nftables table. The bridge goes last, so that an agent that crashes in
-/// between finds it and finishes the cleanup.
+/// Removes a bridge and its nftables table. The bridge is removed last: if the agent crashes
+/// between the two steps, it finds the bridge after restarting and finishes the cleanup.
 fn remove(bridge: &str) -> io::Result<()> {
     NetlinkSocket::netfilter()?.request(&nftables::delete_table(bridge))?;
     NetlinkSocket::route()?.remove_link(bridge)

@@ -29,6 +29,7 @@ pub(super) fn bridge_mac(dir: &Path) -> io::Result<Mac> {
 fn mac_from_key(key: &str) -> Option<Mac> {
     let number = u32::from_str_radix(key.get(..8)?, 16).ok()?;
     let [a, b, c, d] = number.to_be_bytes();
-    // 0x02 marks a locally administered address. Runs have 0 as the second byte.
+    // 0x02 marks a locally administered MAC address. The second byte distinguishes the bridge from
+    // runs, whose MAC addresses have 0 there.
     Some([0x02, 0x53, a, b, c, d])
 }

@@ -16,13 +16,14 @@ use crate::network::link::{LOOPBACK, set_up};
 /// The calling thread's network namespace.
 const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
 
-/// As in Docker, unprivileged users may bind any port in their own namespace and use ping.
+/// Sysctls that let unprivileged users bind any port and use ping in a run's network namespace, as
+/// in Docker.
 const UNPRIVILEGED_SYSCTLS: [(&str, &str); 2] = [
     ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"),
     ("/proc/sys/net/ipv4/ping_group_range", "0 2147483647"),
 ];
 
-/// Handles on both sides of a new network namespace.
+/// Handles for configuring a new network namespace, from the host and from inside the namespace.
 #[derive(Debug)]
 pub(super) struct NamespaceHandles {
     /// Netlink socket in the host's namespace.
@@ -44,7 +45,8 @@ pub(super) fn create(
         let outer = NetlinkSocket::route()?;
         unshare(CloneFlags::CLONE_NEWNET)?;
         for (path, value) in UNPRIVILEGED_SYSCTLS {
-            // If the sysctl is read-only, programs need capabilities instead.
+            // Ignore a read-only sysctl. Programs in the namespace then need capabilities to bind
+            // low ports or use ping.
             let _read_only = fs::write(path, value);
         }
         let handles = NamespaceHandles {
@@ -63,7 +65,8 @@ pub(super) fn create(
     })
 }
 
-/// Unpins a namespace. The kernel destroys it when its last process exits.
+/// Removes the bind mount that pins a network namespace. The kernel destroys the namespace when its
+/// last process exits.
 pub(super) fn release(path: &Path) -> io::Result<()> {
     if !path.exists() {
         return Ok(());

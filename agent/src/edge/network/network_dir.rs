@@ -27,8 +27,9 @@ impl NetworkDir {
         self.0.join("record.json")
     }
 
-    /// Records what is about to be created. CNI records are fsynced, because the plugins' own files
-    /// survive a power loss. All other network state is lost on reboot anyway.
+    /// Records the network that is about to be created. CNI records are fsynced, because the
+    /// plugins' own files survive a power loss. Other records are not, because those networks are
+    /// lost on reboot anyway.
     pub(super) fn write(&self, record: &NetworkRecord) -> io::Result<()> {
         DirBuilder::new()
             .recursive(true)
@@ -59,8 +60,8 @@ impl NetworkDir {
         Ok(record.ok())
     }
 
-    /// Writes files to mount into the run. Each is named by its path in the container, such as
-    /// `/etc/hosts`.
+    /// Writes the files that are mounted into the run. `files` pairs each path in the container,
+    /// such as `/etc/hosts`, with the file's content.
     pub(super) fn write_files(
         &self,
         files: &[(&str, String)],
@@ -71,7 +72,7 @@ impl NetworkDir {
                 .0
                 .join(container_path.rsplit('/').next().unwrap_or(container_path));
             fs::write(&path, text)?;
-            // Must be readable by any user that the run may have.
+            // The file must be readable whichever user the run's processes run as.
             fs::set_permissions(&path, Permissions::from_mode(0o644))?;
             written.insert((*container_path).to_owned(), path);
         }

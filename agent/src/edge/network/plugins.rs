@@ -24,7 +24,8 @@ const PLUGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns the CNI configuration with this name.
 ///
 /// # Errors
-/// There is none. The message lists the available ones and any unreadable files.
+/// No configuration has this name. The message lists the available configurations and any
+/// unreadable files.
 pub(super) fn find(options: &NetworkOptions, name: &str) -> Result<CniConfigList, String> {
     let dir = &options.cni_configs;
     let (mut others, mut errors) = (Vec::new(), Vec::new());
@@ -164,7 +165,8 @@ impl CniAttachment<'_> {
     ) -> io::Result<std::process::Output> {
         let path = std::env::join_paths(&self.options.cni_plugins).map_err(io::Error::other)?;
         let namespace = self.dir.namespace();
-        // After a reboot the namespace is gone, and the plugin only removes its own files.
+        // After a reboot the network namespace is gone. Pass an empty path, so that the plugin only
+        // removes its own files.
         let namespace = if namespace.exists() {
             namespace
         } else {
@@ -183,7 +185,7 @@ impl CniAttachment<'_> {
             .spawn()?;
         if let Some(mut input) = child.stdin.take() {
             match input.write_all(request.to_string().as_bytes()).await {
-                // The plugin exited without reading stdin. Its output has the reason.
+                // The plugin exited without reading stdin. Its output explains why.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
                 written => written?,
             }

@@ -1,5 +1,5 @@
-//! Reserves published host ports, so that no other program binds a port whose traffic goes to a
-//! run.
+//! Reserves published host ports, so that no other program can bind a port whose traffic is
+//! forwarded to a run.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -11,15 +11,15 @@ use tokio::time::sleep;
 
 use crate::network::port::{PortProtocol, PublishedPort};
 
-/// Bind attempts and their interval, since the task's previous run may be about to release its
-/// ports.
+/// Maximum number of attempts to bind a host port, and the interval between them. Retrying helps
+/// because the task's previous run may be about to release its ports.
 const BIND_TRIES: u32 = 30;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Binds these ports. They stay reserved until the returned sockets are dropped.
 ///
 /// # Errors
-/// Names the port that is in use.
+/// A port cannot be bound, usually because it is in use. The message names the port.
 pub(super) async fn reserve(ports: &[PublishedPort]) -> Result<Vec<OwnedFd>, String> {
     let mut tries = 0;
     loop {
@@ -64,8 +64,8 @@ pub(super) fn bind(port: &PublishedPort) -> io::Result<OwnedFd> {
     })
 }
 
-/// Closes connections that arrived before the port was forwarded. Their clients would otherwise
-/// wait forever; now they can reconnect.
+/// Closes the connections that reached the reserving socket before the port was forwarded to the
+/// run. Their clients can then reconnect instead of waiting forever.
 pub(super) fn close_pending(held: &OwnedFd) {
     while accept_with(held, SocketFlags::CLOEXEC).is_ok() {}
 }

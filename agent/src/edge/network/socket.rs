@@ -20,7 +20,8 @@ use crate::network::message::{NetlinkResponse, parse_responses};
 /// Receive timeout. The kernel normally replies immediately, so this only prevents hanging forever.
 const RECV_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Larger than any netlink datagram that the kernel sends.
+/// Size of the receive buffer, in bytes. It is larger than any netlink datagram that the kernel
+/// sends.
 const DATAGRAM_BYTES_MAX: usize = 64 * 1_024;
 
 /// Messages up to this size fit in the default socket buffer.
@@ -51,7 +52,8 @@ impl NetlinkSocket {
     /// Sends a request and waits for its completion. Returns the bodies of the replies.
     pub(super) fn request(&self, message: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         if message.len() > DEFAULT_BUFFER_BYTES {
-            // Doubled, because the kernel counts its own overhead against the buffer size.
+            // Request twice the message size, because the kernel counts its own overhead against
+            // the socket buffer.
             set_socket_send_buffer_size_force(&self.0, message.len() * 2)?;
             set_socket_recv_buffer_size_force(&self.0, message.len() * 2)?;
         }

@@ -50,8 +50,8 @@ impl RunPreparer {
         self.pull_all(id, named.collect(), stop).await
     }
 
-    /// Pulls the images of these containers. If one pull fails, cancels the others and waits for
-    /// them, so that none is still running during [`Self::release`].
+    /// Pulls the images of these containers. If one pull fails, cancels the other pulls and waits
+    /// for them, so that no pull is still running during [`Self::release`].
     async fn pull_all(
         &self,
         id: &RunId,
@@ -117,7 +117,8 @@ impl RunPreparer {
             let message = format!("{error}; retrying in {} s", backoff.as_secs());
             self.send_note(id, RunNote::Blocked(StartBlocker::ImageBackOff, message))
                 .await;
-            // After a cancellation, the next pull returns immediately.
+            // Cancellation ends this wait early, and the next pull attempt then returns
+            // immediately.
             let _stopped = timeout(backoff, stop.cancelled()).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }

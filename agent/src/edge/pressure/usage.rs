@@ -1,5 +1,5 @@
-//! Measures each run's usage of the resources under pressure: memory and CPU from its cgroups, disk
-//! from its files.
+//! Measures each run's usage of the resources that are under pressure. Memory and CPU usage come
+//! from the run's cgroups, and disk usage from its files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,10 +13,11 @@ use crate::edge::process::usage::cgroup_usage;
 use crate::pressure::{PressureResource, RunPressureUsage, UsageAndRequest};
 use crate::task::{RunId, RunRequests};
 
-/// Maximum number of files counted per run. A run with more is far over its request anyway.
+/// Maximum number of files counted when measuring a run's disk usage. A run with more files is far
+/// over its disk request anyway.
 const FILES_MAX: usize = 200_000;
 
-/// Measures runs, and caches their specs and previous CPU readings.
+/// Measures the resource usage of runs. Caches each run's spec and its previous CPU reading.
 #[derive(Debug, Default)]
 pub(super) struct RunUsageMeter {
     runs: BTreeMap<RunId, MeteredRun>,
@@ -31,8 +32,8 @@ struct MeteredRun {
 }
 
 impl RunUsageMeter {
-    /// Returns each run's usage of the resources in `under_pressure`. Skips runs of releases before
-    /// 224d170, which did not record their requests.
+    /// Returns each run's usage of the resources in `under_pressure`. Skips runs started by
+    /// releases before 224d170, because those releases did not record a run's resource requests.
     ///
     /// # Errors
     /// The directory of runs cannot be read.
@@ -62,8 +63,9 @@ impl RunUsageMeter {
         }
         let highest = self.runs.values().map(|run| run.requested.priority).max();
         let runs = self.runs.iter_mut().map(|(id, run)| {
-            // Runs with the highest priority are never paused for CPU. If all priorities are equal,
-            // this skips measuring CPU for what may be thousands of runs.
+            // Runs with the highest priority are never frozen under CPU pressure, so their CPU
+            // usage is not needed. If all priorities are equal, this can save thousands of
+            // measurements.
             let may_pause = Some(run.requested.priority) < highest;
             let matters = |of: PressureResource| {
                 under_pressure.contains(&of) && (of != PressureResource::Cpu || may_pause)
@@ -134,8 +136,8 @@ impl MeteredRun {
     }
 }
 
-/// Returns the disk usage of these directories, in bytes. Does not follow symlinks or cross into
-/// other mounts, which have their own size limit.
+/// Returns the disk usage of these directories, in bytes. Does not follow symlinks. Skips other
+/// mounted file systems, because they have their own size limits.
 fn disk_usage(mut dirs: Vec<PathBuf>) -> u64 {
     let top = dirs.first().map(fs::symlink_metadata);
     let device = top.and_then(Result::ok).map(|top| top.dev());

@@ -30,11 +30,13 @@ use crate::probe::grpc;
 use crate::probe::spec::{ProbeAction, ProbeSpec};
 use crate::task::container_spec::RunNetwork;
 
-/// The address and network namespace at which a run's network probes connect.
+/// The address to which a run's network probes connect, and the network namespace from which they
+/// connect.
 #[derive(Clone, Debug)]
 pub(super) struct ProbeEndpoint {
     address: IpAddr,
-    /// Set for a network namespace that is only reachable from inside.
+    /// The network namespace to connect from. Set only if the run cannot be reached from outside
+    /// that namespace.
     namespace: Option<PathBuf>,
 }
 
@@ -76,13 +78,14 @@ const OUTPUT_BYTES_MAX: usize = 1_024;
 /// How long to wait for remaining output after the command exits.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Maximum characters of that output included in a message.
+/// Maximum number of characters of an exec probe's output that are included in a failure message.
 const MESSAGE_CHARS_MAX: usize = 200;
 
-/// Maximum size of a gRPC health response. A normal one has two bytes.
+/// Maximum size of a gRPC health response, in bytes. A normal response has two bytes.
 const GRPC_RESPONSE_MAX: usize = 64 * 1_024;
 
-/// The User-Agent. It starts with `kube-probe`, which servers use to keep probes out of their logs.
+/// The User-Agent header of probes. It starts with `kube-probe`, because probed applications look
+/// for that prefix to keep probes out of their logs.
 const PROBE_USER_AGENT: &str = concat!("kube-probe/stoa-", env!("CARGO_PKG_VERSION"));
 
 impl ProbeTarget {
@@ -141,7 +144,8 @@ impl ProbeTarget {
         }
     }
 
-    /// Runs a command in the process's container. Dropping the future terminates it.
+    /// Runs a command in the container of the probed process. Dropping the future terminates the
+    /// command.
     pub(super) async fn exec(&self, command: &[String]) -> io::Result<Result<(), String>> {
         let (out, writer) = io::pipe()?;
         let mut child = ExecProbeChild(self.command(command, writer)?.spawn()?);
@@ -159,8 +163,8 @@ impl ProbeTarget {
         if status.success() {
             return Ok(Ok(()));
         }
-        // Output may still arrive after the exit, and background processes may hold the pipe open
-        // forever.
+        // Read the remaining output with a timeout. Output may still arrive after the command
+        // exits, but background processes may hold the pipe open forever.
         while is_open
             && output.len() < OUTPUT_BYTES_MAX
             && let Ok(Ok(count @ 1..)) = timeout(OUTPUT_DRAIN_TIMEOUT, out.read(&mut part)).await
@@ -198,8 +202,9 @@ impl ProbeTarget {
 struct ExecProbeChild(Child);
 
 impl Drop for ExecProbeChild {
-    /// Sends SIGTERM, which makes the `--enter` helper kill the command and its descendants.
-    /// SIGKILL would only kill the command, and its children would accumulate with every probe.
+    /// Sends SIGTERM to the `--enter` helper, which then kills the command and its descendants.
+    /// SIGKILL would kill only the command, and every probe would leave more child processes
+    /// behind.
     fn drop(&mut self) {
         let running = self.0.id().and_then(|id| i32::try_from(id).ok());
         if let Some(entered) = running.and_then(Pid::from_raw) {

@@ -12,8 +12,9 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
-/// Connects from a throwaway thread, because a thread stays in a namespace that it has joined. The
-/// socket remains in the namespace in which it was created.
+/// Connects to `address` from inside a network namespace. Uses a throwaway thread, because a thread
+/// stays in a namespace that it has joined. The socket remains in the namespace in which it was
+/// created.
 pub(crate) async fn connect(
     namespace: PathBuf,
     address: SocketAddr,

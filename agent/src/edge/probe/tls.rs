@@ -1,5 +1,5 @@
-//! TLS for HTTPS probes. Any certificate is accepted, because it says nothing about the process's
-//! health.
+//! TLS for HTTPS probes. Any certificate is accepted, because a certificate says nothing about the
+//! health of the probed process.
 
 use std::io;
 use std::net::IpAddr;

@@ -78,8 +78,8 @@ impl Cgroups {
                 .and_then(|mount| Ok((mount.hierarchy, create_parent(mount, name)?)));
             match parent {
                 Ok((hierarchy, parent)) => cgroups.parents.push((controller, hierarchy, parent)),
-                // Not reported: few runs use the devices controller, and those have no other device
-                // nodes anyway.
+                // A missing devices controller is not reported. Few runs use the controller, and
+                // those runs only have the allowed device nodes anyway.
                 Err(_) if controller == CgroupController::Devices => {}
                 Err(e) => cgroups
                     .not_enforced
@@ -128,7 +128,7 @@ impl Cgroups {
         }
     }
 
-    /// Returns the leftover cgroups of runs for which `is_known` is false.
+    /// Returns leftover cgroups: those whose run is unknown according to `is_known`.
     pub(crate) fn orphans(&self, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf> {
         let mut found = Vec::new();
         for (_, _, parent) in &self.parents {
@@ -160,7 +160,8 @@ fn describe_unenforced(controller: CgroupController, error: &io::Error) -> Strin
 fn create_parent(mount: &CgroupMount, name: &str) -> io::Result<PathBuf> {
     let parent = mount.path.join("stoa").join(name);
     if mount.controller == CgroupController::Devices {
-        // Created on demand, for the first run that needs it.
+        // The parent cgroup of the devices controller is created later, for the first run that
+        // needs it.
         return Ok(parent);
     }
     fs::create_dir_all(&parent)?;
@@ -204,8 +205,9 @@ fn ensure_dir(path: &Path) -> io::Result<()> {
 
 /// Moves this single-threaded process into a cgroup.
 ///
-/// Cgroup v1 can move just the calling thread, which is faster. Moving a whole process blocks every
-/// fork and exit on the host while the kernel waits milliseconds for all CPUs.
+/// On cgroup v1, this moves only the calling thread, because that is faster. To move a whole
+/// process, the kernel waits milliseconds for all CPUs and blocks every fork and exit on the host
+/// in the meantime.
 pub(crate) fn join(cgroup: &Path) -> io::Result<()> {
     match File::options().write(true).open(cgroup.join("tasks")) {
         Err(e) if e.kind() == ErrorKind::NotFound => fs::write(cgroup.join("cgroup.procs"), "0"),
@@ -219,12 +221,14 @@ pub(crate) fn pids(cgroup: &Path) -> Vec<i32> {
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// Returns the cause, if the OOM killer killed a process in the cgroup.
+/// Returns the scope of the memory shortage if the OOM killer killed a process in the cgroup, or
+/// `None` otherwise.
 pub(crate) fn oom_cause(cgroup: &Path) -> Option<OomScope> {
     let text = |file: &str| fs::read_to_string(cgroup.join(file)).unwrap_or_default();
     let number = |file: &str| text(file).trim().parse::<u64>().unwrap_or(0);
-    // With swap accounting, v1 hits the combined memory and swap limit first. Some kernels then
-    // increment neither failcnt, but the peak usage shows that the limit was reached.
+    // With swap accounting, a v1 cgroup hits the combined memory and swap limit first. Some kernels
+    // then increment neither of the two `failcnt` counters, but the peak usage still shows that the
+    // limit was reached.
     let limit = number("memory.limit_in_bytes");
     let is_reached = limit > 0 && number("memory.max_usage_in_bytes") + CHARGE_BATCH_BYTES >= limit;
     let hits = number("memory.failcnt") + number("memory.memsw.failcnt") + u64::from(is_reached);
@@ -242,17 +246,17 @@ pub(crate) fn oom_kills(cgroup: &Path) -> u64 {
     count.unwrap_or(0)
 }
 
-/// The kernel charges memory in batches of 64 pages, so the peak usage of a cgroup that hit its
-/// limit can be this much lower.
+/// The size of the batches in which the kernel charges memory (64 pages). The peak usage of a
+/// cgroup that hit its limit can be this far below the limit.
 const CHARGE_BATCH_BYTES: u64 = 64 * 4_096;
 
-/// Attempts and interval for removing a busy cgroup. A killed process leaves its cgroup shortly
-/// after it is reaped.
+/// Number of attempts to remove a busy cgroup, and the interval between attempts. A killed process
+/// leaves its cgroup shortly after it is reaped.
 const REMOVE_TRIES: u32 = 50;
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Kills the remaining processes in these cgroups and removes them. A cgroup that stays busy is
-/// left until the agent restarts.
+/// Kills the remaining processes in these cgroups and removes the cgroups. A cgroup that stays busy
+/// is left until the agent restarts.
 pub(crate) fn destroy(cgroups: &[PathBuf]) {
     for cgroup in cgroups {
         for attempt in 0..REMOVE_TRIES {
@@ -268,7 +272,8 @@ pub(crate) fn destroy(cgroups: &[PathBuf]) {
     }
 }
 
-/// Makes one attempt to kill and remove the child cgroups that the run created, deepest first.
+/// Makes one attempt to remove the child cgroups that the run created, deepest first. Kills their
+/// processes before each removal.
 fn destroy_children(cgroup: &Path) {
     let mut all = vec![cgroup.to_path_buf()];
     let mut next = 0;

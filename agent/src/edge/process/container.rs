@@ -29,15 +29,16 @@ pub(super) struct ContainerProcess {
     pub(super) pid: Pid,
     /// Time of the fork, in Unix microseconds.
     pub(super) started_us: i64,
-    /// Open until the process has executed the command or reported a launch error.
+    /// The pipe for launch errors. It stays open until the process has executed the command or
+    /// reported an error.
     pub(super) error_pipe: Option<PipeReader>,
-    /// The error message read from that pipe.
+    /// The error message read from `error_pipe`.
     pub(super) message: Vec<u8>,
     /// The pipe on which the init process reports the command's exit status.
     pub(super) status_pipe: Option<PipeReader>,
     /// The lifecycle hook that is currently running, if any.
     pub(super) hook: Option<(Pid, HookKind)>,
-    /// The reason why the start counts as failed, although the process exists.
+    /// The reason why the container's start counts as failed, even though its process was created.
     pub(super) start_error: Option<String>,
 }
 
@@ -100,8 +101,8 @@ impl SupervisedContainer {
         let Some(command) = self.record.running else {
             return self.kill();
         };
-        // In its own PID namespace, the command is responsible for its children, as in other
-        // container runtimes. Otherwise the whole process group is signalled.
+        // If the command has its own PID namespace, signal only the command and let it stop its
+        // children, as other container runtimes do. Otherwise signal the whole process group.
         let group = Pid::from_raw(command.0).filter(|_| !self.plan.own_pids);
         if group.is_none_or(|group| kill_process_group(group, signal).is_err()) {
             let _has_ended = kill::signal_process(command, signal);
@@ -117,8 +118,8 @@ impl SupervisedContainer {
 }
 
 impl ContainerProcess {
-    /// Reads the launch error pipe. Returns true at EOF, when the process has either executed the
-    /// command or reported an error.
+    /// Reads the launch error pipe. Returns true at EOF, which means that the process has either
+    /// executed the command or reported an error.
     pub(super) fn poll_launch(&mut self) -> bool {
         let Some(failure) = &mut self.error_pipe else {
             return false;
@@ -185,7 +186,8 @@ impl ContainerTermination {
         }
     }
 
-    /// Returns the cause for a run that finished with this container.
+    /// Converts this termination to the exit cause of the run, for the case that this container
+    /// ended the run.
     pub(super) fn cause(&self, out_of_memory: bool) -> ExitCause {
         match self {
             Self::SpawnFailed(message) => ExitCause::NotPrepared {
@@ -206,7 +208,8 @@ impl ContainerTermination {
         }
     }
 
-    /// Turns exit code 127 into a start error if the script file shows the actual cause.
+    /// Turns exit code 127 (command not found) into a start error, if inspecting the command's
+    /// script file reveals the actual cause.
     pub(super) fn diagnosed(self, plan: &ProcessPlan) -> Self {
         if self != Self::Terminated(ProcessExit::Exited(NOT_FOUND.into())) {
             return self;

@@ -23,7 +23,8 @@ const CLEAN_SHUTDOWN: &str = "left";
 /// Returns what happened since an agent last used this data directory.
 pub(crate) fn detect(root: &Path) -> io::Result<DowntimeCause> {
     let marker = |name: &str| fs::read_to_string(root.join(name)).ok();
-    // A missing marker means that no agent ran before or that its disk was full.
+    // A missing marker file means that no agent ran here before, or that the disk was full when the
+    // previous agent wrote it.
     let differs = |name: &str, now: &str| marker(name).is_some_and(|then| then != now);
     Ok(if differs(BOOT_ID, &clock::boot_id()?) {
         DowntimeCause::Rebooted
@@ -36,7 +37,8 @@ pub(crate) fn detect(root: &Path) -> io::Result<DowntimeCause> {
     })
 }
 
-/// Writes the markers of this agent process. Call it after recovering the runs.
+/// Writes the marker files that record the start of this agent process. Call this after recovering
+/// the runs.
 pub(crate) fn record_start(root: &Path) -> io::Result<()> {
     write_marker(&root.join(BOOT_ID), &clock::boot_id()?)?;
     if let Some(first) = init_start_time() {
@@ -52,8 +54,8 @@ pub(crate) fn record_shutdown(root: &Path) {
     }
 }
 
-/// Writes a marker, or removes it if the disk is full. A stale marker would make the next agent
-/// process assume a reboot and abandon live runs.
+/// Writes a marker file. If the write fails, for example on a full disk, removes the old marker
+/// instead. A stale marker would make the next agent process assume a reboot and abandon live runs.
 fn write_marker(path: &Path, content: &str) -> io::Result<()> {
     if fs::read_to_string(path).is_ok_and(|present| present == content) {
         return Ok(());
@@ -71,7 +73,7 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns the start time of PID 1, or `None` if it is hidden.
+/// Returns the start time of PID 1, or `None` if that process is hidden from the agent.
 fn init_start_time() -> Option<String> {
     procs::stat(1)
         .ok()

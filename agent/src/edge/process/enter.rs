@@ -114,7 +114,8 @@ impl ContainerExec {
             .filter(|(name, _)| !has_users || *name != "user");
         let namespaces = namespaces.filter(|(name, _)| has_other_namespace(pid, name));
         let namespaces = namespaces.fold(ThreadNameSpaceType::empty(), |all, one| all | one.1);
-        // A process that is exiting has no namespaces any more. The command must not run in the host's instead.
+        // If the target process is exiting, it no longer has namespaces. Fail in that case, so that
+        // the command does not run in the host's namespaces.
         let has_root = self
             .plan
             .steps
@@ -181,16 +182,16 @@ impl ContainerExec {
     }
 }
 
-/// Returns true if the process is in a different namespace of this kind. Joining the current
-/// namespace is an error.
+/// Returns true if process `pid` and this process are in different namespaces of the kind `space`.
+/// Callers check this because joining one's own namespace is an error.
 fn has_other_namespace(pid: i32, space: &str) -> bool {
     let link = |process: &str| fs::read_link(format!("/proc/{process}/ns/{space}")).ok();
     let theirs = link(&pid.to_string());
     theirs.is_some() && theirs != link("self")
 }
 
-/// Waits for the command. On SIGTERM or SIGINT, kills its whole process group, since nothing else
-/// would.
+/// Waits for the command to exit. On SIGTERM or SIGINT, kills the command's whole process group,
+/// because no other process would kill it.
 fn wait_for_command(command: Pid, signals: &SupervisorSignals) -> io::Result<ExitCode> {
     loop {
         if let Some(status) = init::reap(command)? {

@@ -36,7 +36,8 @@ impl ProcessExit {
         u8::try_from(self.code()).unwrap_or(NOT_EXECUTABLE)
     }
 
-    /// Encodes the status for the pipe from a container's init process to its supervisor.
+    /// Encodes the status, so that a container's init process can send it through a pipe to the
+    /// supervisor.
     pub(super) fn to_bytes(self) -> [u8; 2] {
         let byte = |number| u8::try_from(number).unwrap_or(u8::MAX);
         match self {

@@ -1,5 +1,5 @@
-//! Spawns a run's supervisor, or finds it again after an agent restart, and tracks it until the run
-//! finishes.
+//! Spawns a run's supervisor, or finds the supervisor again after an agent restart. Tracks the
+//! supervisor until the run finishes.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -25,7 +25,8 @@ use crate::task::{DowntimeCause, ExitCause, RunExit, RunSpec, Started, StopReaso
 /// A supervisor started by this agent process.
 #[derive(Debug)]
 pub(crate) struct Supervisor {
-    /// The supervisor's stdout, which it closes once the command is running.
+    /// The read end of the supervisor's stdout. The supervisor closes its stdout once the command
+    /// is running.
     started_pipe: Option<OwnedFd>,
     origin: SupervisorOrigin,
 }
@@ -83,7 +84,8 @@ async fn wait_until_closed(pipe: OwnedFd) -> io::Result<()> {
 /// Spawns a supervisor by executing it, without the fork server.
 pub(crate) fn spawn(supervisor: &[String], dir: &RunDir) -> io::Result<Supervisor> {
     let (program, leading) = split_program(supervisor)?;
-    // The init process of every container is a fork of this executable.
+    // Use a read-only mount, because the init process of every container is a fork of this
+    // executable.
     let exe = ReadOnlyExe::new(Path::new(program));
     let mut command = Command::new(exe.path());
     command
@@ -155,9 +157,11 @@ pub(crate) async fn wait_until_started(
     }
 }
 
-/// Opens a pidfd for the supervisor that claimed the run, if it is alive. The first liveness check
-/// skips PIDs that now belong to a thread or another user, for which `pidfd_open` fails. The second
-/// guards against PID reuse.
+/// Opens a pidfd for the supervisor that claimed the run, if that supervisor is alive.
+///
+/// Liveness is tested twice. The first test skips a PID that now belongs to a thread or to another
+/// user, because `pidfd_open` would fail for it. The second test, after the open, guards against
+/// PID reuse.
 fn claimant_pidfd(claim: &RunClaim) -> io::Result<Option<OwnedFd>> {
     let Some(pid) = Pid::from_raw(claim.pid).filter(|_| !claim.forbids) else {
         return Ok(None);
@@ -194,10 +198,10 @@ async fn wait_until_readable(descriptor: OwnedFd) -> io::Result<()> {
 }
 
 /// Returns a run's exit record, or `None` while its supervisor is alive. If the supervisor died
-/// without writing one, infers it from `downtime`.
+/// without writing the record, infers the record from `downtime`.
 ///
-/// An inferred record is written to disk. If the disk is full it is only kept in memory, and a
-/// restarted agent infers the same result.
+/// An inferred record is written to disk. If the disk is full, the record is only kept in memory,
+/// and a restarted agent infers the same result.
 pub(crate) fn resolve_exit(dir: &RunDir, downtime: DowntimeCause) -> io::Result<Option<RunExit>> {
     let claim = dir.read_claim()?;
     if claim.as_ref().map_or(Ok(false), is_supervised)? {
@@ -220,8 +224,9 @@ pub(crate) fn resolve_exit(dir: &RunDir, downtime: DowntimeCause) -> io::Result<
                 "the supervisor exited before starting the task (see supervisor.log)".to_owned();
             RunExit::without_start(ExitCause::NotPrepared { message }, now_us)
         }
-        // The agent died between writing the claim and the exit record. If a user had requested the
-        // kill, the servers would know.
+        // The agent died after forbidding the start but before writing the exit record. Report an
+        // agent stop as the reason: if a user had requested the kill, the servers would already
+        // know.
         Some(claim) if claim.forbids => {
             let stop = StopReason::AgentStopped;
             RunExit::without_start(ExitCause::KilledBeforeStart { stop }, now_us)
@@ -239,8 +244,8 @@ pub(crate) fn resolve_exit(dir: &RunDir, downtime: DowntimeCause) -> io::Result<
     Ok(Some(end))
 }
 
-/// Prevents a run from starting without writing to disk, by deleting the checkpoint that a
-/// supervisor needs. Returns false if a supervisor has already claimed it.
+/// Prevents a run from starting, by deleting the checkpointed spec that a supervisor needs. This
+/// needs no free disk space. Returns false if a supervisor has already claimed the run.
 pub(crate) fn forbid_start(dir: &RunDir) -> io::Result<bool> {
     if dir.read_claim()?.is_some_and(|claim| !claim.forbids) {
         return Ok(false);
@@ -278,7 +283,8 @@ pub(crate) fn unless_disk_full<T>(written: io::Result<T>, otherwise: T) -> io::R
     }
 }
 
-/// Returns true if the disk is full or read-only, as it is after file system errors.
+/// Returns true if `error` means that the disk is full or read-only. A disk can become read-only
+/// after file system errors.
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -1,12 +1,12 @@
 //! The fork server: a small helper process of the agent that creates supervisors by forking itself.
 //!
-//! Without it, each supervisor is executed separately. That maps a multi-megabyte binary and
-//! applies tens of thousands of relocations per run, and supervisors cannot share the relocated
-//! memory. Forked supervisors share all of it.
+//! Without the fork server, each supervisor is executed separately. Every such exec maps a
+//! multi-megabyte binary and applies tens of thousands of relocations, and supervisors cannot share
+//! the relocated memory. Forked supervisors share all of that memory.
 //!
-//! Supervisors outlive the fork server, which exits with its agent. Requests that it has not
-//! handled by then are retried by the agent or after its restart. The run's claim ensures that it
-//! starts only once.
+//! The fork server exits with its agent, but the supervisors keep running. The agent retries any
+//! request that the fork server has not handled, if necessary after an agent restart. The run's
+//! claim file ensures that a run starts only once.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -43,8 +43,8 @@ const PASSED_FDS: usize = 3;
 /// The kernel's maximum path length.
 const PATH_MAX: usize = 4_096;
 
-/// Backoff after the fork server exits by itself. The supervisor executable may not support that
-/// mode.
+/// Backoff before restarting a fork server that exited by itself. The supervisor executable may not
+/// support running as a fork server.
 const RESTART_BACKOFF_MS: u64 = 60_000;
 
 /// The agent's handle on its fork server, which is started on first use.
@@ -52,8 +52,8 @@ const RESTART_BACKOFF_MS: u64 = 60_000;
 pub(crate) struct ForkServer {
     /// The supervisor executable and its leading arguments.
     program: Arc<[String]>,
-    /// The agent's data directory. Passed as an argument to distinguish the fork servers of several
-    /// agents.
+    /// The agent's data directory. It is passed to the fork server as an argument, to distinguish
+    /// the fork servers of several agents.
     root: PathBuf,
     state: Mutex<ForkServerState>,
 }
@@ -117,7 +117,8 @@ impl ForkServer {
 
     fn start(&self) -> io::Result<ForkServerProcess> {
         let (program, leading) = follow::split_program(&self.program)?;
-        // Every supervisor and every container's init process is a fork of this executable.
+        // Use a read-only mount, because every supervisor and every container's init process is a
+        // fork of this executable.
         let exe = ReadOnlyExe::new(Path::new(program));
         let (kind, flags) = (SocketType::SEQPACKET, SocketFlags::CLOEXEC);
         let (socket, theirs) = socketpair(AddressFamily::UNIX, kind, flags, None)?;
@@ -134,8 +135,8 @@ impl ForkServer {
 }
 
 impl ForkServerProcess {
-    /// Kills and reaps the fork server. Returns true if it had already exited by itself, which it
-    /// only does if it cannot work.
+    /// Kills and reaps the fork server. Returns true if the fork server had already exited by
+    /// itself, which means that it cannot work.
     fn kill_and_check_exited(&mut self) -> bool {
         let _has_ended = self.child.kill();
         let status = self.child.wait();
@@ -144,7 +145,8 @@ impl ForkServerProcess {
 }
 
 impl Drop for ForkServerProcess {
-    /// Running supervisors are unaffected. Requesters of unhandled requests see their pipes close.
+    /// Kills the fork server. Running supervisors are unaffected. A caller whose request has not
+    /// been handled sees its pipes close.
     fn drop(&mut self) {
         let _nothing_to_learn = self.kill_and_check_exited();
     }
@@ -171,10 +173,11 @@ struct ForkRequest {
     fds: [OwnedFd; PASSED_FDS],
 }
 
-/// The fork server's main function. Forks supervisors until the agent closes the socket. Also
-/// returns in each supervisor, when that finishes.
+/// The fork server's main function. Forks supervisors until the agent closes the socket. In each
+/// forked child, this function runs the supervisor and returns its exit code.
 pub(super) fn serve(single_threaded: SingleThreaded) -> io::Result<ExitCode> {
-    // The process was executed through `/proc/self/fd/N`, so its name would be that number.
+    // Set the process name. The process was executed through `/proc/self/fd/N`, so its name would
+    // otherwise be the number N.
     set_name(c"stoa")?;
     match fork_loop(single_threaded)? {
         None => Ok(ExitCode::SUCCESS),
@@ -191,8 +194,8 @@ pub(super) fn serve(single_threaded: SingleThreaded) -> io::Result<ExitCode> {
     }
 }
 
-/// Returns the request in each forked child. Returns `None` in the fork server when the socket
-/// closes.
+/// Forks once for each request. In the forked child, returns that request. In the fork server,
+/// returns `None` once the socket closes.
 fn fork_loop(single_threaded: SingleThreaded) -> io::Result<Option<ForkRequest>> {
     // Start a new session, so that signals from the agent's terminal do not reach supervisors.
     let _already_leads = setsid();

@@ -1,11 +1,11 @@
-//! Pauses and resumes the processes of a run with the cgroup freezer.
+//! Freezes and thaws the processes of a run with the cgroup freezer.
 //!
-//! Cgroup v2 can freeze any cgroup. v1 needs the freezer controller, in which runs normally have no
-//! cgroup because that would slow down every start. Their processes are moved there to be frozen,
-//! and moved back afterwards.
+//! Cgroup v2 can freeze any cgroup, but v1 needs the freezer controller. Runs normally have no
+//! cgroup under that controller, because creating one would slow down every start. A run's
+//! processes are therefore moved into a freezer cgroup to be frozen, and moved back afterwards.
 //!
-//! A record is written before freezing. On v1, a frozen process does not even act on SIGKILL, so
-//! the agent calls [`resume`] when it stops a run and when it starts up.
+//! A freeze record is written to disk before freezing. On v1, a frozen process does not even act on
+//! SIGKILL, so the agent calls [`resume`] when it stops a run and when it starts up.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,22 +21,24 @@ use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::files::run::{FreezeRecord, RunDir};
 use crate::task::{RunId, RunSpec};
 
-/// Maximum passes to catch processes that were forked while others were being moved. Frozen
-/// processes cannot fork.
+/// Maximum number of passes when moving a run's processes between cgroups. Later passes catch
+/// processes that were forked during an earlier one. Frozen processes cannot fork.
 const PASSES_MAX: u32 = 100;
 
-/// Retry interval for removing the cgroup. A killed process leaves it shortly after being thawed.
+/// Retry interval for removing the freezer cgroup. A killed process leaves the cgroup shortly after
+/// being thawed.
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Freezes a run's processes. Its supervisor keeps running.
+/// Freezes a run's processes. The run's supervisor keeps running.
 ///
 /// # Errors
-/// The host cannot freeze the run, which then keeps running.
+/// The host cannot freeze the run. The run then keeps running.
 pub(crate) fn pause(dir: &RunDir, spec: &RunSpec) -> io::Result<()> {
     let paused = choose_cgroup(spec)?;
     dir.write_paused(&paused)?;
     let done = freeze(&paused, spec);
-    // A concurrent kill writes its record before it thaws, so one of the two always thaws the run.
+    // A concurrent kill writes its kill record before it thaws the run. Either that kill or this
+    // function therefore always thaws the run.
     if done.is_err() || dir.kill_record()?.is_some() || dir.is_finished()? {
         resume(dir)?;
     }
@@ -48,14 +50,14 @@ pub(crate) fn resume(dir: &RunDir) -> io::Result<()> {
     if !dir.is_paused() {
         return Ok(());
     }
-    // A partial record means that nothing was frozen yet.
+    // A partially written freeze record means that nothing was frozen yet.
     if let Some(paused) = super::follow::unless_corrupt(dir.paused())?.flatten() {
         thaw(&paused)?;
     }
     dir.clear_paused()
 }
 
-/// Thaws all frozen runs, since nothing else would while the agent is down.
+/// Thaws all frozen runs, because no other process would thaw them while the agent is down.
 pub(crate) fn resume_all(data_dir: &AgentDataDir) {
     let entries = fs::read_dir(data_dir.root().join("tasks"));
     for entry in entries.into_iter().flatten().flatten() {
@@ -133,8 +135,8 @@ struct FreezerPath {
     group: PathBuf,
 }
 
-/// Maps `group`, a cgroup under another controller, to the v1 freezer hierarchy. `mounts` is the
-/// content of `/proc/self/mounts`.
+/// Returns the cgroup in the v1 freezer hierarchy that has the same relative path as `group`, a
+/// cgroup under another controller. `mounts` is the content of `/proc/self/mounts`.
 fn freezer_path(mounts: &str, group: &Path) -> Option<FreezerPath> {
     let lines = mounts
         .lines()
@@ -194,7 +196,8 @@ fn thaw(paused: &FreezeRecord) -> io::Result<()> {
     for _ in 0..PASSES_MAX {
         move_to(origin, &cgroup::pids(&paused.group));
         match fs::remove_dir(&paused.group) {
-            // A process was forked there in the meantime or is still exiting.
+            // The cgroup is not empty yet: a process was forked in it in the meantime, or is still
+            // exiting.
             Err(e) if e.kind() == ErrorKind::ResourceBusy => thread::sleep(REMOVE_RETRY_INTERVAL),
             removed => return ignore_not_found(removed),
         }

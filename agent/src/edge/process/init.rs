@@ -1,8 +1,8 @@
-//! A minimal init (PID 1) for a container's PID namespace: forwards signals to the command, reaps
-//! orphans, and exits with the command.
+//! A minimal init (PID 1) for a container's PID namespace. It forwards signals to the command,
+//! reaps orphans, and exits when the command exits.
 //!
-//! Otherwise the command would be PID 1, for which the kernel ignores signals that have no handler.
-//! SIGTERM would then not stop a shell.
+//! Without it, the command would be PID 1. The kernel ignores signals to PID 1 that have no
+//! handler, so SIGTERM would not stop a shell.
 
 use std::io::{self, PipeWriter, Write};
 use std::process::ExitCode;
@@ -14,7 +14,7 @@ use super::exit_status::ProcessExit;
 use crate::edge::kernel::signals::SignalRelay;
 
 /// Waits for the command and writes its exit status to `status_pipe`. When this process exits, the
-/// kernel kills the rest of the namespace.
+/// kernel kills all other processes in the PID namespace.
 pub(super) fn run_init(command: Pid, status_pipe: Option<PipeWriter>) -> ExitCode {
     let Ok(status) = forward_signals_until_exit(command) else {
         return ExitCode::FAILURE;
@@ -37,7 +37,7 @@ fn forward_signals_until_exit(command: Pid) -> io::Result<ProcessExit> {
     }
 }
 
-/// Reaps all exited children. Returns the command's exit status if it is one of them.
+/// Reaps all exited children. Returns the command's exit status if the command is among them.
 pub(super) fn reap(command: Pid) -> io::Result<Option<ProcessExit>> {
     loop {
         match wait(WaitOptions::NOHANG) {

@@ -16,8 +16,8 @@ pub(crate) fn kill_all(pids: &[i32]) {
     }
 }
 
-/// Stops a run gracefully with SIGTERM. If it is more than a plain command, the signal goes to its
-/// supervisor, which stops the containers in order.
+/// Stops a run gracefully with SIGTERM. If the run has launch plans (it is not a plain command),
+/// the signal goes to its supervisor, which stops the containers in order.
 pub(crate) fn request_stop(dir: &RunDir, started: &Started) -> io::Result<()> {
     if dir.has_plans() {
         let _has_ended = signal_leader(started, Signal::TERM);
@@ -27,8 +27,8 @@ pub(crate) fn request_stop(dir: &RunDir, started: &Started) -> io::Result<()> {
     freezer::resume(dir)
 }
 
-/// Kills a run with SIGKILL. If the run's `pid` is its supervisor, that process is spared so that
-/// it can record the exit.
+/// Kills a run with SIGKILL. If the run's `pid` file names the supervisor, the supervisor is spared
+/// so that it can record the exit.
 pub(crate) fn force_kill(dir: &RunDir, started: &Started) -> io::Result<()> {
     let spec = follow::spec_or_default(dir)?;
     if dir.has_plans() {
@@ -42,13 +42,13 @@ pub(crate) fn force_kill(dir: &RunDir, started: &Started) -> io::Result<()> {
     freezer::resume(dir)
 }
 
-/// Sends SIGTERM to every process of a run whose command is alive.
+/// Sends SIGTERM to every process of a run. The run's command is expected to be alive.
 pub(crate) fn terminate(started: &Started, spec: &RunSpec) {
     signal_run(started, spec, Signal::TERM);
 }
 
-/// Sends SIGKILL to every process of a run. The supervisor kills any that are forked in the
-/// meantime.
+/// Sends SIGKILL to every process of a run. The supervisor kills any processes that are forked in
+/// the meantime.
 fn kill_run(started: &Started, spec: &RunSpec) {
     signal_run(started, spec, Signal::KILL);
 }
@@ -63,8 +63,8 @@ fn signal_run(started: &Started, spec: &RunSpec, signal: Signal) {
     }
 }
 
-/// Returns the PIDs of a run. `leader` is its command, if alive, which identifies the processes of
-/// a run without cgroups.
+/// Returns the PIDs of a run's processes. `leader` is the run's command, if that is still alive. It
+/// is used to find the processes when the run has no cgroups.
 pub(crate) fn pids(spec: &RunSpec, leader: Option<&Started>) -> Vec<i32> {
     let mut pids: Vec<i32> = spec
         .cgroups
@@ -86,7 +86,7 @@ pub(crate) fn pids(spec: &RunSpec, leader: Option<&Started>) -> Vec<i32> {
     pids
 }
 
-/// Signals only the command. Returns true if it was alive.
+/// Signals only the run's command. Returns true if the command was alive.
 fn signal_leader(started: &Started, signal: Signal) -> bool {
     signal_process((started.pid, started.ticks), signal)
 }
@@ -104,7 +104,8 @@ pub(crate) fn signal_process((raw_pid, ticks): (i32, u64), signal: Signal) -> bo
     is_alive.unwrap_or(false) && pidfd_send_signal(&descriptor, signal).is_ok()
 }
 
-/// The environment variables that identify a run's processes in any session.
+/// The environment variables that identify a run's processes, even those that started their own
+/// session.
 struct RunEnvMarkers(Vec<String>);
 
 impl RunEnvMarkers {
@@ -115,18 +116,21 @@ impl RunEnvMarkers {
         Self(Self::NAMES.into_iter().filter_map(mark).collect())
     }
 
-    /// Returns false if the run's variables are unknown, so that no unrelated process is killed.
+    /// Returns true if the process has the run's environment variables. If their values are
+    /// unknown, returns false, so that no unrelated process is killed.
     fn matches_process(&self, pid: i32) -> bool {
         self.0.len() == Self::NAMES.len() && procs::has_env_vars(pid, &self.0)
     }
 }
 
-/// Maximum scans of `/proc`. Several are needed, because processes fork during a scan. Any that
-/// remain afterwards are stuck in the kernel or fork faster than the agent can kill them.
+/// Maximum number of scans of `/proc` when killing orphans. Several scans are needed, because
+/// processes fork during a scan. Processes that survive all scans are stuck in the kernel or fork
+/// faster than the agent can kill them.
 const SCANS_MAX: u32 = 100;
 
-/// Sends SIGKILL to the orphans of a dead supervisor: the command and every process with the run's
-/// variables. Once the command has exited, its session ID is not used, because PIDs are reused.
+/// Sends SIGKILL to the orphans of a dead supervisor: the command and every process that has the
+/// run's environment variables. Once the command has exited, processes are no longer matched by its
+/// session ID, because that PID may have been reused.
 pub(crate) fn kill_orphans(started: Option<&Started>, spec: &RunSpec) -> io::Result<()> {
     if let Some(started) = started {
         kill_run(started, spec);
@@ -145,8 +149,8 @@ pub(crate) fn kill_orphans(started: Option<&Started>, spec: &RunSpec) -> io::Res
     Ok(())
 }
 
-/// Kills a process through a pidfd and rechecks its identity after opening that, which guards
-/// against PID reuse.
+/// Kills a process through a pidfd. Verifies the process's identity after opening the pidfd, to
+/// guard against PID reuse.
 fn kill_if_matching(process: &procs::ProcStat, markers: &RunEnvMarkers) {
     let Some(descriptor) =
         Pid::from_raw(process.pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())

@@ -32,15 +32,17 @@ pub(super) struct LaunchStage {
     pub(super) stdin_fifo: PathBuf,
     /// The write ends of stdout and stderr.
     pub(super) outputs: [OwnedFd; 2],
-    /// Receives the error message if the launch fails. A successful exec closes it.
+    /// The pipe to which the error message is written if the launch fails. A successful exec closes
+    /// the pipe.
     pub(super) error_pipe: PipeWriter,
-    /// Receives the command's exit status from the init process, if there is a PID namespace.
+    /// The pipe to which the init process writes the command's exit status. `None` if the container
+    /// has no PID namespace.
     pub(super) status_pipe: Option<PipeWriter>,
 }
 
 impl LaunchStage {
-    /// Execs the command. Returns if that fails, after reporting the reason. In the init process of
-    /// a PID namespace, returns when the command exits.
+    /// Execs the command. If the exec fails, reports the reason and returns. In the init process of
+    /// a PID namespace, this function returns once the command has exited.
     pub(super) fn run(mut self) -> ExitCode {
         let (code, message) = match self.prepare() {
             Ok(None) => program::exec_plan(&self.plan),
@@ -58,15 +60,15 @@ impl LaunchStage {
         ExitCode::from(code)
     }
 
-    /// Applies the plan's steps. With a PID namespace, this process applies the shared steps,
-    /// forks, and returns the child's PID. The child applies the remaining steps and returns
-    /// `None`.
+    /// Applies the plan's isolation steps. If the plan has a PID namespace, this process applies
+    /// the steps that init and the command share, forks, and returns the child's PID. The child
+    /// applies the remaining steps and returns `None`.
     fn prepare(&self) -> io::Result<Option<Pid>> {
         // The command dies with the supervisor, so that nothing runs unsupervised.
         self.parent.die_with_parent()?;
         self.connect_stdio()?;
-        // The agent disabled transparent huge pages for itself, which the command would inherit.
-        // The call fails harmlessly on kernels without them.
+        // Re-enable transparent huge pages. The agent disabled them for itself, and the command
+        // would inherit that setting. The call fails harmlessly on kernels without this feature.
         disable_transparent_huge_pages(false).ok();
         if self.plan.own_pids {
             let users = self.users.as_deref();
@@ -83,8 +85,8 @@ impl LaunchStage {
                 }
                 return Ok(Some(command));
             }
-            // Wait until init has dropped its capabilities and closed the pipe, so that a command
-            // with ptrace access finds no more privileged process in its namespace.
+            // Wait until the init process has dropped its capabilities and closed the pipe.
+            // Otherwise a command with ptrace access could take over that more privileged process.
             drop(gate_writer);
             io::copy(&mut gate, &mut io::sink())?;
             apply_steps(&self.plan, users, IsolationStep::is_per_process)?;
@@ -95,10 +97,12 @@ impl LaunchStage {
         Ok(None)
     }
 
-    /// Applies all steps in this process. It changes to the working directory before switching
-    /// user, because the path may cross directories that the user cannot enter, such as a home
-    /// directory. This does not apply to a namespace's user: its plan has no
-    /// [`IsolationStep::Identity`], so it has dropped its privileges by then.
+    /// Applies all isolation steps in this process, without forking.
+    ///
+    /// Changes to the working directory before switching user, because the path may cross
+    /// directories that the user cannot enter, such as a home directory. A run that uses its
+    /// namespace's unprivileged user is the exception: its plan has no [`IsolationStep::Identity`],
+    /// so it drops its privileges before changing directory.
     fn apply_steps_in_place(&self) -> io::Result<()> {
         let steps = &self.plan.steps;
         let is_identity = |step: &IsolationStep| matches!(step, IsolationStep::Identity(_));
@@ -114,7 +118,8 @@ impl LaunchStage {
         }
     }
 
-    /// Sets up stdin, stdout and stderr. This comes first, because their paths are on the host.
+    /// Sets up stdin, stdout and stderr. This must precede the isolation steps, because the paths
+    /// that it opens are host paths.
     fn connect_stdio(&self) -> io::Result<()> {
         // A FIFO opened read-write never reaches EOF, and opening it does not block.
         let input = match File::options()
@@ -137,9 +142,10 @@ fn is_confined(plan: &ProcessPlan) -> bool {
     steps.any(|step| matches!(step, IsolationStep::Identity(who) if who.capabilities.is_some()))
 }
 
-/// Makes this process non-dumpable, so that only a fully privileged root can inspect it. It is a
-/// fork of the supervisor, visible in the container, with other containers' secrets in its memory.
-/// Exec makes the command dumpable again.
+/// Makes this process non-dumpable, so that only a fully privileged root can inspect it.
+///
+/// This process is visible inside the container. As a fork of the supervisor, it has other
+/// containers' secrets in its memory. Exec makes the command dumpable again.
 pub(super) fn set_non_dumpable() -> io::Result<()> {
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }

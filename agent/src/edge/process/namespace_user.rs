@@ -1,5 +1,5 @@
-//! Prepares a run for its namespace's unprivileged user: UID, sandbox ownership, and passwd and
-//! group files.
+//! Prepares a run to execute as its namespace's unprivileged user: allocates the UID, chowns the
+//! sandbox, and writes passwd and group files.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -10,8 +10,9 @@ use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::kernel::host;
 use crate::task::{NamespaceUser, RunId, RunSpec};
 
-/// Allocates the UID for a run that uses its namespace's user. If the agent cannot switch to such
-/// users, nothing is allocated and the run fails later, when its steps are planned.
+/// Allocates the UID for a run that executes as its namespace's unprivileged user. If the agent
+/// cannot switch to such users, no UID is allocated. The run then fails later, when its isolation
+/// steps are planned.
 pub(super) fn allocate(data_dir: &AgentDataDir, run: &RunId, spec: &mut RunSpec) -> io::Result<()> {
     if spec.namespace_user.is_none() || !host::features().has_namespace_users() {
         return Ok(());
@@ -34,9 +35,11 @@ pub(super) fn allocate(data_dir: &AgentDataDir, run: &RunId, spec: &mut RunSpec)
     Ok(())
 }
 
-/// Returns the outermost ancestor of the data directory that other users cannot enter, or else the
-/// data directory itself. Masking it hides nothing they could access, and makes the sandbox's path
-/// traversable.
+/// Returns the outermost ancestor of the data directory that other users cannot enter, or the data
+/// directory itself if there is none.
+///
+/// The run's mounts mask this directory. That makes the path to the sandbox traversable, and hides
+/// no file that other users could access.
 fn outermost_private_dir(data_dir: &Path) -> &Path {
     let is_private = |path: &&Path| {
         fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o001 == 0)
@@ -45,8 +48,8 @@ fn outermost_private_dir(data_dir: &Path) -> &Path {
     ancestors.filter(is_private).last().unwrap_or(data_dir)
 }
 
-/// Chowns the new sandbox to the user and writes passwd and group files that include it. No process
-/// of the run exists yet.
+/// Chowns the new sandbox to the namespace's user, and writes passwd and group files that list this
+/// user. Call it before any process of the run exists.
 pub(super) fn provision(spec: &RunSpec) -> io::Result<()> {
     let Some(NamespaceUser {
         id: Some(id),
@@ -62,8 +65,8 @@ pub(super) fn provision(spec: &RunSpec) -> io::Result<()> {
     }
     let mut containers = spec.container_spec.iter().flat_map(|pod| &pod.containers);
     if containers.any(|container| container.spec.image.is_some()) {
-        // Containers with an image run as other users. The parent directories keep all other users
-        // out.
+        // Containers with an image run as different users, so make the sandbox world-writable. Its
+        // parent directories keep out users from outside the run.
         fs::set_permissions(sandbox, Permissions::from_mode(0o1777))?;
     }
     let (name, home_dir) = (NamespaceUser::name(&spec.namespace), sandbox.display());

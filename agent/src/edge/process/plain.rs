@@ -11,8 +11,8 @@ use crate::task::isolate::command_steps;
 /// Returns the plan of a run that has no `plans.json`.
 ///
 /// # Errors
-/// The checkpoint is from release 59ace76, which stored no steps, and this host cannot apply the
-/// required ones.
+/// The checkpoint has no isolation steps because Stoa release 59ace76 wrote it, and this host
+/// cannot apply the steps that the run requires.
 pub(super) fn plan(spec: &RunSpec) -> io::Result<ProcessPlan> {
     let steps = if spec.steps.is_empty() {
         command_steps(spec, &host::features()).map_err(io::Error::other)?

@@ -1,5 +1,5 @@
-//! Runs the containers of one run inside the supervisor, from the first start to the last exit. The
-//! decisions come from a state machine in `crate::task`.
+//! Runs the containers of one run inside the supervisor, from the first start to the last exit. A
+//! state machine in `crate::task` decides when to start and stop each container.
 
 mod exits;
 mod hooks;
@@ -30,8 +30,8 @@ use crate::edge::kernel::procs::{self, ProcStat};
 use crate::edge::kernel::signals::{SupervisorSignal, SupervisorSignals};
 use crate::task::{IsolationStep, ProcessAction, ProcessSet, RunSpec, Started};
 
-/// On a host or service shutdown, every process gets SIGTERM, normally including the command. After
-/// this delay the supervisor signals the command itself.
+/// Delay before the supervisor itself signals the command during a host or service shutdown. In
+/// such a shutdown every process normally gets SIGTERM anyway, including the command.
 const SHUTDOWN_SIGNAL_DELAY_MS: u64 = 1_000;
 
 /// The processes of one run, as managed by its supervisor.
@@ -46,14 +46,15 @@ pub(super) struct SupervisedRun<'a> {
     pub(super) pump: LogPump,
     pub(super) lifecycle: ProcessSet,
     pub(super) containers: Vec<SupervisedContainer>,
-    /// False for a plain command, which has no per-process records and is signalled directly by the
-    /// agent.
+    /// Whether the run has launch plans. False for a plain command, which has no per-process
+    /// records and is signalled directly by the agent.
     pub(super) has_plans: bool,
     /// The content of the run's `pid` file, once written.
     pub(super) started: Option<Started>,
     /// Whether the host or the agent's service is shutting down.
     pub(super) is_shutting_down: bool,
-    /// When to send the stop signal to the processes after a shutdown began.
+    /// The time at which to send the stop signal to the run's processes. Set when a shutdown
+    /// starts.
     stop_at_ms: Option<u64>,
     /// Hooks that are due to run.
     hooks: Vec<(usize, HookKind)>,
@@ -106,8 +107,8 @@ impl<'a> SupervisedRun<'a> {
             let outputs = LogSegments::for_process(&spec.sandbox, dir.path(), &plan.name);
             pump.open(outputs, spec.log_rotation)?;
         }
-        // Do this before leaving the host's network namespace, where runs reserve their ID ranges
-        // with abstract sockets.
+        // Create the user namespace before leaving the host's network namespace, because runs
+        // reserve their ID ranges with abstract sockets in that network namespace.
         let has_users = plans
             .iter()
             .any(|plan| plan.steps.contains(&IsolationStep::Users));
@@ -138,8 +139,8 @@ impl<'a> SupervisedRun<'a> {
         })
     }
 
-    /// Runs until the run has finished. In a forked child it returns the child's role immediately,
-    /// so that unwinding closes the supervisor's file descriptors there.
+    /// Supervises the run until it has finished. In a forked child, returns the child's role
+    /// immediately, so that the child drops the supervisor's state and closes its file descriptors.
     pub(super) fn run(&mut self) -> io::Result<Option<ForkedChild>> {
         loop {
             let actions = self.lifecycle.take_actions(clock::now_ms());
@@ -177,7 +178,8 @@ impl<'a> SupervisedRun<'a> {
         None
     }
 
-    /// Forks a container's process. In the child, nothing may fail before this function returns.
+    /// Forks a container's process. In the child, no operation between the fork and the return may
+    /// fail.
     fn start(&mut self, index: usize) -> io::Result<Option<LaunchStage>> {
         let container = &mut self.containers[index];
         let (failure, failure_writer) = io::pipe()?;
@@ -259,7 +261,8 @@ impl<'a> SupervisedRun<'a> {
         }
         if process.message.is_empty() {
             if let Err(e) = self.on_started(index) {
-                // Without a record, the agent could not find the command to stop it.
+                // Kill the container: without a record of its start, the agent could not find the
+                // command to stop it.
                 let container = &mut self.containers[index];
                 container.kill();
                 if let Some(process) = &mut container.process {
@@ -283,8 +286,8 @@ impl<'a> SupervisedRun<'a> {
         } else {
             None
         };
-        // A command that has already exited may be gone. Its init process is still visible, because
-        // it has not been reaped.
+        // A command that has already exited may be missing from `/proc`. Fall back to its init
+        // process, which is still visible because it has not been reaped.
         let command = child.and_then(|pid| procs::stat(pid).ok());
         let command = command.map_or_else(|| procs::stat(child_pid), Ok)?;
         container.record.running = Some((command.pid, command.start_ticks));
@@ -314,7 +317,8 @@ impl<'a> SupervisedRun<'a> {
         Ok(())
     }
 
-    /// Records the supervisor as the process to signal in order to stop the run.
+    /// Writes the supervisor's own PID to the run's `pid` file, so that the agent signals the
+    /// supervisor to stop the run.
     fn record_supervisor_pid(&mut self, at_us: i64) -> io::Result<()> {
         if self.started.is_some() {
             return Ok(());
@@ -343,8 +347,8 @@ impl<'a> SupervisedRun<'a> {
         Ok(has_ended)
     }
 
-    /// Handles a stop signal. The agent writes a kill record before it signals, so a signal without
-    /// one means a shutdown.
+    /// Handles a stop signal. The agent writes a kill record before it sends the signal. A signal
+    /// without a kill record therefore means that the host or service is shutting down.
     fn on_stop_signal(&mut self) {
         if self.has_plans
             && let Ok(Some(kill)) = self.dir.kill_record()
@@ -370,7 +374,7 @@ impl<'a> SupervisedRun<'a> {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some((pid, status))) => self.on_child_exit(pid, status.into()),
                 Err(Errno::INTR) => {}
-                // There may be no child between two restarts.
+                // The supervisor may have no children while a container is waiting to restart.
                 Ok(None) | Err(Errno::CHILD) => return Ok(()),
                 Err(e) => return Err(e.into()),
             }

@@ -27,7 +27,8 @@ pub(super) fn exec_plan(plan: &ProcessPlan) -> (u8, String) {
         .iter()
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
-    // The image's `/etc/passwd` is only readable at this point.
+    // Look up HOME now, because the image's `/etc/passwd` was not accessible before the container's
+    // root was entered.
     if plan.own_pids && !plan.env.contains_key("HOME") {
         let home_dir = steps::home_dir().unwrap_or_else(|| "/".to_owned());
         variables.push(format!("HOME={home_dir}"));
@@ -53,12 +54,12 @@ pub(super) fn exec_plan(plan: &ProcessPlan) -> (u8, String) {
     )
 }
 
-/// Explains exit code 127 if the script has Windows line endings, which make `env` in its shebang
-/// line fail.
+/// Returns an explanation for exit code 127 if the command is a script with Windows line endings.
+/// Such line endings make `env` in the shebang line fail.
 pub(super) fn diagnose_not_found(plan: &ProcessPlan) -> Option<String> {
     if plan.own_pids || plan.runs_as_namespace_user() {
-        // The command sees other files than the host, or the supervisor could read files that the
-        // command may not.
+        // Do not inspect the script: either the command sees different files than the host does, or
+        // the supervisor could read files that the command has no permission to read.
         return None;
     }
     let mut files = candidates(plan).into_iter();

@@ -26,8 +26,8 @@ pub(crate) struct RecoveredRun {
     pub(crate) disk_state: RunDiskState,
 }
 
-/// Recovers every run on disk, and determines the exit of those whose supervisor is dead. Call it
-/// before starting any run.
+/// Recovers every run on disk. For each run whose supervisor is dead, determines how the run
+/// exited. Call this before starting any run.
 pub(crate) fn recover_runs(data_dir: &AgentDataDir) -> io::Result<Vec<RecoveredRun>> {
     let downtime = downtime::detect(data_dir.root())?;
     info!(?downtime, "recovering runs from disk");
@@ -43,14 +43,14 @@ pub(crate) fn recover_runs(data_dir: &AgentDataDir) -> io::Result<Vec<RecoveredR
     Ok(found)
 }
 
-/// Recovers one run. Returns `None` if the agent died before writing its checkpoint, in which case
-/// nothing was started.
+/// Recovers one run. Returns `None` if the agent died before checkpointing the run, which means
+/// that no process was started.
 fn recover_run(
     id: RunId,
     dir: &RunDir,
     downtime: DowntimeCause,
 ) -> io::Result<Option<RecoveredRun>> {
-    // Thaw the run. If the pressure persists, it will be paused again.
+    // Thaw the run. If the host is still under resource pressure, the run will be frozen again.
     if let Err(error) = freezer::resume(dir) {
         warn!(run = %id, %error, "cannot resume a paused run");
     }
@@ -90,8 +90,8 @@ fn recover_run(
     }))
 }
 
-/// Removes corrupt records. Returns true if the claim was one of them, since it is then unknown
-/// whether the run has a supervisor.
+/// Removes a run's corrupt records. Returns true if the claim record was corrupt; it is then
+/// unknown whether the run has a supervisor.
 fn remove_corrupt_records(dir: &RunDir) -> io::Result<bool> {
     let is_claim_lost = unless_corrupt(dir.read_claim())?.is_none();
     for (name, is_damaged) in [
@@ -110,7 +110,8 @@ fn remove_corrupt_records(dir: &RunDir) -> io::Result<bool> {
 }
 
 /// Removes the leftovers of unknown or finished runs. Every host resource of a run is named after
-/// it, so nothing else is touched. The resources, and what removes them:
+/// the run, so unrelated resources are not touched. This list shows each resource and the function
+/// that removes it:
 ///
 /// - `tasks/RUN` and `sandboxes/RUN` in the data directory: this function if there is no
 ///   checkpoint, otherwise [`AgentDataDir::remove`];
@@ -120,11 +121,12 @@ fn remove_corrupt_records(dir: &RunDir) -> io::Result<bool> {
 /// - `images/runs/RUN`, which pins images: `ImageManager::open`;
 /// - `gpus/RUN`: `GpuAllocator::open`.
 ///
-/// The namespaces and mounts of a run's processes disappear with them.
+/// Namespaces and mounts that belong to a run's processes disappear when those processes exit.
 pub(crate) fn remove_leftovers(parent: &AgentDataDir, cgroups: &Cgroups) -> io::Result<()> {
     let tasks = parent.root().join("tasks");
     let is_known = |name: &str| tasks.join(name).exists();
-    // A finished run needs no cgroup, but its supervisor may have been killed before removing it.
+    // A finished run needs no cgroups, but its supervisor may have been killed before it could
+    // remove them.
     let may_run = |name: &str| is_known(name) && !tasks.join(name).join("exit").exists();
     cgroup::destroy(&cgroups.orphans(may_run));
     if let Some(parent) = cgroups.parent() {
@@ -146,8 +148,8 @@ fn discard(path: &Path) {
     }
 }
 
-/// Marks a run as lost if its supervisor is dead or cannot be identified. It may already have
-/// started, so it is not started again.
+/// Marks a run as lost because its supervisor is dead or cannot be identified. The run may already
+/// have started, so it is not started again.
 fn mark_lost(dir: &RunDir, spec: &RunSpec, downtime: DowntimeCause) -> io::Result<RunExit> {
     let started = dir.started()?;
     if downtime != DowntimeCause::Rebooted {
@@ -160,8 +162,8 @@ fn mark_lost(dir: &RunDir, spec: &RunSpec, downtime: DowntimeCause) -> io::Resul
     Ok(end)
 }
 
-/// Reinterprets a supervisor's exit record given what happened while the agent was down. Persists
-/// the result, because that information is gone after the next restart.
+/// Reinterprets a supervisor's exit record in light of `downtime`, the reason why the agent was
+/// down. Writes the result to disk, because that reason is no longer known after the next restart.
 fn revise_exit(dir: &RunDir, end: &RunExit, downtime: DowntimeCause) -> io::Result<RunExit> {
     let revised = reinterpret_exit(end.clone(), downtime);
     if revised != *end {

@@ -73,8 +73,9 @@ fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()
     Ok(())
 }
 
-/// Applies the steps that all containers of a run share to this process, from which they are
-/// forked, and removes those steps from their plans.
+/// Applies the isolation steps that all containers of a run have in common, and removes those steps
+/// from the plans. The steps are applied to this process, so the containers inherit them when they
+/// are forked.
 pub(super) fn apply_shared(plans: &mut [ProcessPlan]) -> io::Result<()> {
     let Some((first, others)) = plans.split_first() else {
         return Ok(());

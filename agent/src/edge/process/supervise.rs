@@ -1,9 +1,11 @@
-//! The supervisor: one small process per run, which outlives the agent.
+//! The supervisor: one small process per run. It keeps running when the agent exits.
 //!
-//! It claims the run, starts its processes, waits for them, copies their output to log files, kills
-//! leftover processes, and writes the exit record. Since every task has one, it is single-threaded
-//! and has no async runtime. It starts processes by forking (`process/launch.rs`), and is itself
-//! normally forked by `process/fork_server.rs`.
+//! The supervisor claims the run, starts the run's processes and waits for them. It also copies
+//! their output to log files, kills leftover processes, and writes the exit record.
+//!
+//! Every task has a supervisor, so it is kept small: it is single-threaded and has no async
+//! runtime. It starts processes by forking (`process/launch.rs`), and is itself normally forked by
+//! `process/fork_server.rs`.
 
 use std::ffi::OsString;
 use std::io;
@@ -38,7 +40,8 @@ const EXIT_ALREADY_CLAIMED: u8 = 75;
 /// Call it first in `main`, before any thread is started.
 pub fn supervise(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
-    // Keep SIGPIPE ignored, as Rust sets it, so that writing to a closed pipe is an ordinary error.
+    // Rust ignores SIGPIPE at startup. Keep it ignored, so that writing to a closed pipe is an
+    // ordinary error.
     let reset = signals::reset(&[Signal::SIGPIPE]);
     let done = reset
         .and_then(|()| SingleThreaded::check())
@@ -82,8 +85,8 @@ fn dispatch(args: &[OsString], single_threaded: SingleThreaded) -> io::Result<Ex
     }
 }
 
-/// Supervises a run. `exit_pipe` is held open until this process exits, so that the agent sees EOF
-/// then.
+/// Supervises a run. `exit_pipe` is held open until this process exits, so that EOF on the pipe
+/// notifies the agent of the exit.
 pub(super) fn run(
     dir: &RunDir,
     exit_pipe: Option<OwnedFd>,
@@ -100,7 +103,7 @@ pub(super) fn run(
     }
 }
 
-/// Why supervision returned in this process.
+/// The reason why `supervise_run` returned in this process.
 enum SuperviseOutcome {
     /// The run has finished and its exit record is written.
     Finished,
@@ -121,7 +124,8 @@ fn supervise_run(
     exit_pipe: Option<OwnedFd>,
     single_threaded: SingleThreaded,
 ) -> io::Result<SuperviseOutcome> {
-    // `setsid` fails for a process group leader, which here already has its own session.
+    // `setsid` fails if this process is a process group leader. Ignore that: such a supervisor
+    // already has its own session.
     let _already_leads = setsid();
     set_child_subreaper(Some(getpid()))?;
     let signals = SupervisorSignals::block()?;
@@ -144,15 +148,16 @@ fn supervise_run(
         }
     };
     write_exit_record(dir, &end)?;
-    // The agent reads the exit record when this pipe closes, but only trusts it once this process
-    // is gone. So leave it to the kernel to close the pipe at exit.
+    // The agent reads the exit record when `exit_pipe` closes, but only trusts the record once this
+    // process is gone. Leak the pipe, so that the kernel closes it at process exit.
     mem::forget(exit_pipe);
     Ok(SuperviseOutcome::Finished)
 }
 
 /// Kills all leftover processes and returns the run's exit record.
 fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<RunExit> {
-    // The cgroups of individual containers are nested in the run's.
+    // The cgroups of individual containers are nested in the run's cgroups, so they must be removed
+    // first.
     let own = process_set
         .containers
         .iter()
@@ -162,7 +167,8 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
     kill_descendants(&all);
     let oom = groups.iter().find_map(|group| cgroup::oom_cause(group));
     cgroup::destroy(&all);
-    // A shutdown's SIGTERM may reach the supervisor slightly later than the command.
+    // Handle pending signals once more. During a host shutdown, SIGTERM may reach the supervisor
+    // slightly later than it reaches the command.
     let _all_have = process_set.handle_signals()?;
     let last = process_set
         .lifecycle
@@ -188,8 +194,10 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
     Ok(end)
 }
 
-/// Kills processes until no descendant is left. This process is a subreaper and inherits all
-/// orphans, so having no children means having no descendants in any session or process group.
+/// Kills processes until this process has no descendants left.
+///
+/// This process is a subreaper, so it inherits all orphans. Once it has no children, it therefore
+/// has no descendants in any session or process group.
 fn kill_descendants(cgroups: &[PathBuf]) {
     let me = getpid().as_raw_nonzero().get();
     loop {
@@ -199,8 +207,8 @@ fn kill_descendants(cgroups: &[PathBuf]) {
             Err(_no_child) => return,
         }
         let Ok(all) = procs::list() else {
-            // `/proc` cannot be scanned right now. A blocking wait without killing could hang
-            // forever.
+            // `/proc` cannot be scanned right now, so sleep and retry. Waiting for children without
+            // killing them first could hang forever.
             thread::sleep(RETRY_INTERVAL);
             continue;
         };
@@ -218,8 +226,8 @@ fn kill_descendants(cgroups: &[PathBuf]) {
 /// Retry interval after a resource shortage on the host.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum attempts at writing the exit record. On a full disk, the agent frees space in the
-/// meantime.
+/// Maximum number of attempts to write the exit record. If the disk is full, the agent frees space
+/// between attempts.
 const WRITE_TRIES: u32 = 100;
 
 fn write_exit_record(dir: &RunDir, end: &RunExit) -> io::Result<()> {

@@ -1,5 +1,5 @@
-//! Resource usage of runs and of the host. It is read from cgroups, or summed over a cgroup's
-//! processes if a controller is missing.
+//! Resource usage of runs and of the host. A run's usage is read from its cgroups. If a controller
+//! is missing, the usage is summed over the cgroup's processes instead.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -47,7 +47,8 @@ fn parse_cgroup_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     let cpu_us = field(&read("cpu.stat"), "usage_usec");
     let memory = number("memory.current").max(number("memory.usage_in_bytes"));
     let stat = read("memory.stat");
-    // In v1, the hierarchical total has a different name.
+    // Cgroup v1 calls the value that includes child cgroups `total_inactive_file`. Cgroup v2 calls
+    // it `inactive_file`.
     let files = field(&stat, "total_inactive_file").or_else(|| field(&stat, "inactive_file"));
     let io = read("io.stat");
     let sum = |name: &str| -> u64 {
@@ -63,11 +64,11 @@ fn parse_cgroup_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     }
 }
 
-/// Parses a process's usage from its `/proc` files. It includes the children that the process has
-/// reaped.
+/// Parses a process's resource usage from its `/proc` files. The result includes the usage of
+/// children that the process has reaped.
 fn parse_process_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     let stat = read("stat");
-    // The preceding command name may contain any character.
+    // Split at the last `)`, because the command name before it may contain any character.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let times = fields.split_whitespace().skip(11).take(4);
     let ticks: u64 = times.filter_map(|time| time.parse::<u64>().ok()).sum();
@@ -89,8 +90,8 @@ fn parse_host_usage(read: &impl Fn(&Path) -> String) -> ResourceUsageSample {
     let stat = read(Path::new("/proc/stat"));
     let times = stat.lines().next().unwrap_or_default();
     let times = times.split_whitespace().skip(1);
-    // user, nice, system, idle, iowait, irq, softirq, steal. The later fields are already included
-    // in these.
+    // The first eight fields are user, nice, system, idle, iowait, irq, softirq and steal. The
+    // times in the later fields are already included in these eight.
     let busy = times
         .take(8)
         .enumerate()

@@ -40,8 +40,9 @@ pub(crate) struct EffectRunner {
 /// Delay before retrying a run after a host error such as EMFILE.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// How long reporting a run's exit waits for its resources to be released. Ports and addresses take
-/// less; a hung CNI plugin or a million files to delete must not delay the report.
+/// How long to wait for a run's resources to be released before reporting the run's exit. Releasing
+/// ports and addresses takes less than this. A hung CNI plugin or the deletion of a million files
+/// must not hold up the report.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl EffectRunner {
@@ -69,13 +70,14 @@ impl EffectRunner {
         }
     }
 
-    /// Starts an effect and returns immediately. Its events arrive on the channel.
+    /// Starts an effect and returns immediately. The resulting events arrive on the `events`
+    /// channel.
     pub(crate) fn perform(&self, effect: Effect) {
         debug!(?effect, "effect");
         let this = self.clone();
         let stop = CancellationToken::new();
-        // Done synchronously, because the next effect may have to cancel the fetch that this one
-        // starts.
+        // Register or cancel the fetch before spawning the async task, because the next effect may
+        // have to cancel a fetch that this effect starts.
         if let Effect::Fetch(id) = &effect {
             self.preparer.fetcher.register(id, &stop);
         } else if let Effect::Abort(id, ..) = &effect {
@@ -129,8 +131,8 @@ impl EffectRunner {
     }
 
     async fn checkpoint(&self, id: RunId, mut spec: RunSpec) {
-        // After a downgrade, supervisors of releases before d7390e7 need these arguments to start
-        // their launch stage.
+        // Store the supervisor's arguments in case of a downgrade. Supervisors of Stoa releases
+        // before d7390e7 need them to start their launch stage.
         spec.supervisor = self.supervisor.iter().skip(1).cloned().collect();
         spec.open_files = host::raise_nofile_limit();
         let (run, cgroups) = (id.clone(), self.cgroups.clone());
@@ -160,7 +162,8 @@ impl EffectRunner {
     }
 
     async fn spawn(&self, id: RunId) {
-        // If the fork server dies with the request pending, spawn the supervisor directly.
+        // If the fork server dies before handling the request, the second attempt spawns the
+        // supervisor directly.
         for is_last in [false, true] {
             match self.supervise(&id, is_last).await {
                 Ok(used_fork_server) => {
@@ -179,8 +182,8 @@ impl EffectRunner {
         self.track(id).await;
     }
 
-    /// Starts a supervisor and waits for it to exit. Returns whether it was requested from the fork
-    /// server.
+    /// Starts a supervisor and waits for it to exit. Returns true if the supervisor was requested
+    /// from the fork server.
     async fn supervise(&self, id: &RunId, skip_fork_server: bool) -> io::Result<bool> {
         let (run, fork_server, program) = (
             id.clone(),
@@ -192,7 +195,8 @@ impl EffectRunner {
             let dir = data_dir.run(&run);
             let spec = dir.spec()?.unwrap_or_default();
             if spec.cgroups.iter().any(|group| !group.exists()) {
-                // The host rebooted between the checkpoint and the start.
+                // The cgroups are missing because the host rebooted between the checkpoint and the
+                // start. Create them again.
                 cgroups.prepare(&run.to_string(), &spec.limits);
             }
             if skip_fork_server {
@@ -215,7 +219,8 @@ impl EffectRunner {
         Ok(used_fork_server)
     }
 
-    /// Tracks a claimed run from any state until it finishes, retrying on host errors.
+    /// Tracks a run that has been claimed until it finishes, whatever its current state. Retries
+    /// after host errors.
     async fn track(&self, id: RunId) {
         let mut has_error = false;
         loop {
@@ -312,7 +317,8 @@ impl EffectRunner {
             {
                 return Ok(false);
             }
-            // The kill proceeds on a full disk. It would only be forgotten by an agent restart.
+            // Continue with the kill even if the disk is full. Without the kill record, the kill is
+            // only lost if the agent restarts.
             if let Err(error) = dir.write_kill(&kill) {
                 warn!(%run, %error, "cannot write the run's kill record");
             }

@@ -30,8 +30,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum jitter of renewals after a CA rotation, so that agents do not all renew at once.
 const RENEWAL_JITTER_MS: u64 = 55_000;
 
-/// Minimum delay of those renewals. The first stage of a rotation takes a few seconds and issues no
-/// new certificates.
+/// Minimum delay before a renewal after a CA rotation. The first stage of a rotation takes a few
+/// seconds and issues no new certificates.
 const RENEWAL_DELAY_MS: u64 = 5_000;
 
 /// The settings needed to obtain a certificate.
@@ -45,8 +45,9 @@ pub(super) struct Enrolment {
 }
 
 impl Enrolment {
-    /// Loads the identity from disk, or joins the cluster on the first start. A certificate that is
-    /// about to expire is renewed later, in the background.
+    /// Loads the agent's key and certificates from disk. On the first start, obtains them by
+    /// joining the cluster. A certificate that is about to expire is renewed later, in the
+    /// background.
     pub(super) async fn ensure_identity(&self) -> Result<AgentIdentity, AgentRunError> {
         let present = self.load()?;
         let now_s = clock::now_us() / 1_000_000;
@@ -60,8 +61,8 @@ impl Enrolment {
             (Some(identity), _) if error.is_none() => return Ok(identity),
             (Some(identity), None) => return Ok(identity),
             (None, None) => return Err(AgentRunError::NoToken),
-            // No server accepts a certificate that is not currently valid, so nothing is lost by
-            // blocking on a new one.
+            // No server accepts a certificate outside its validity period, so the agent loses
+            // nothing by waiting here for a new certificate.
             (Some(identity), Some(token)) => match self.join(token).await {
                 Ok(()) => {}
                 Err(error) if identity.expires_s > now_s => {
@@ -75,9 +76,9 @@ impl Enrolment {
         self.load_stored()
     }
 
-    /// Runs forever: renews the certificate in the last third of its lifetime and after a CA
-    /// rotation. A new certificate applies from the next connection. `ca_version` carries the
-    /// servers' current CA fingerprint.
+    /// Runs forever, renewing the certificate in the last third of its lifetime and after a CA
+    /// rotation. Only connections opened after a renewal use the new certificate. `ca_version`
+    /// carries the servers' current CA fingerprint.
     pub(super) async fn run_renewal(
         self,
         mut identity: AgentIdentity,
@@ -101,8 +102,9 @@ impl Enrolment {
                 match self.renew(&client, &tls_configs).await {
                     Ok(renewed) => {
                         identity = renewed;
-                        // The servers count the agent as renewed from its first request with the
-                        // new certificate. A heartbeat would also do.
+                        // Send a request now, because the servers only consider the renewal
+                        // complete once they see a request with the new certificate. The next
+                        // heartbeat would have the same effect.
                         is_accepted(&client).await;
                         log_throttle.clear(Instant::now());
                         let days = (identity.expires_s - now_s) / 86_400;
@@ -122,7 +124,8 @@ impl Enrolment {
                 }
             }
             let jitter = Duration::from_millis(RENEWAL_DELAY_MS + random_u64() % RENEWAL_JITTER_MS);
-            // A rotation waits for this agent, so a failed renewal is retried soon.
+            // A CA rotation cannot finish until this agent has renewed, so retry soon if the
+            // certificate is still outdated.
             let interval = match identity.is_outdated(&ca_version.borrow()) {
                 true => jitter,
                 false => identity.check_interval(),
@@ -134,9 +137,12 @@ impl Enrolment {
         }
     }
 
-    /// Rejoins with the same key and name if the servers reject the certificate and the token names
-    /// a different CA than its issuer. Returns `None` if that is unnecessary or there is no such
-    /// token. Waits for a server.
+    /// Joins the cluster again with the same key and name, after the cluster's CA was replaced.
+    /// This happens only if the join token names a CA other than the certificate's issuer, and the
+    /// servers reject the certificate.
+    ///
+    /// Returns `None` if rejoining is unnecessary or there is no such token. Otherwise waits until
+    /// a server responds.
     async fn rejoin(
         &self,
         identity: &AgentIdentity,
@@ -151,8 +157,8 @@ impl Enrolment {
             return Ok(None);
         };
         let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
-        // Try the certificate first, since it may be the token that is outdated, left over in a
-        // unit file.
+        // Try the certificate first. The token, rather than the certificate, may be outdated, for
+        // example if it was left in a systemd unit file.
         while !is_accepted(client).await {
             match self.join_once(token).await {
                 Ok(()) => {
@@ -164,7 +170,8 @@ impl Enrolment {
                     return Ok(Some(renewed));
                 }
                 Err(AgentRunError::Join(error)) if error.is_transient() => backoff.sleep().await,
-                // The server had only just started, and now accepts the certificate.
+                // The join failed, but the server now accepts the certificate. It had only just
+                // started when the certificate was first tried.
                 Err(_) if is_accepted(client).await => break,
                 Err(error) => return Err(error),
             }
@@ -172,8 +179,8 @@ impl Enrolment {
         Ok(None)
     }
 
-    /// Renews by authenticating with the current certificate. Falls back to the join token, which
-    /// servers of releases before bc575d0 require.
+    /// Renews the certificate, authenticating with the current one. If that fails, uses the join
+    /// token, because servers of Stoa releases before bc575d0 require the token.
     async fn renew(
         &self,
         client: &kube::Client,
@@ -194,7 +201,8 @@ impl Enrolment {
         Ok(renewed)
     }
 
-    /// Joins as soon as a server responds, since an agent may start before its cluster.
+    /// Joins the cluster, retrying until a server responds. An agent may start before the cluster's
+    /// servers do.
     async fn join(&self, token: &str) -> Result<(), AgentRunError> {
         let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         let mut log_throttle = LogThrottle::new();

@@ -11,15 +11,15 @@ use crate::edge::kernel::clock;
 use crate::edge::sync::inventory::RunListQuery;
 use crate::task::{Event, StatusReport, TaskManager};
 
-/// Maximum number of events handled before reports are collected, so that a burst shares one
-/// transaction.
+/// Maximum number of events to handle before collecting status reports. Handling events in bursts
+/// lets their reports share one transaction.
 const BURST_MAX: usize = 256;
 
 /// How long a stopping agent waits for its tasks beyond their grace period.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs until shutdown and, if `kill` is set, until the tasks have exited. Returns true if they all
-/// have and the servers were notified.
+/// Runs the main loop until shutdown. If `kill` is set, it then continues until the tasks have
+/// exited. Returns true if all tasks have exited and the servers were notified of the exits.
 pub(super) async fn run_main_loop(
     mut core: TaskManager,
     mut inbox: mpsc::Receiver<Event>,
@@ -55,7 +55,8 @@ pub(super) async fn run_main_loop(
             }
         }
         if let Some(batch) = core.take_reports(clock::now_ms()) {
-            // The channel has capacity, because only one batch is in flight at a time.
+            // This send does not wait: only one batch is in flight at a time, so the channel always
+            // has capacity.
             let _stopping = batches.send(batch).await;
         }
         if stopping.is_some() && !core.is_busy() {

@@ -42,8 +42,8 @@ impl Service {
         // Mount paths are not necessarily valid UTF-8.
         let mounts = std::fs::read("/proc/self/mounts").unwrap_or_default();
         let mounts = String::from_utf8_lossy(&mounts);
-        // Include a hash of the data directory, because agents of different clusters may share a
-        // host and a name.
+        // The cgroup name includes a hash of the data directory's path, because agents of different
+        // clusters may run on one host under the same name.
         let root = self.data_dir.root().as_os_str().as_encoded_bytes();
         let name = format!(
             "{}.{}",

@@ -1,5 +1,5 @@
-//! Concurrency limits for blocking disk and process jobs. Each kind of job has its own, so that a
-//! kill never waits for launches or deletions.
+//! Concurrency limits for blocking disk and process jobs. Each kind of job has its own limit, so
+//! that a kill never waits for launches or deletions.
 
 use std::io;
 
@@ -64,15 +64,15 @@ impl BlockingJobSlots {
 }
 
 impl BlockingJobKind {
-    /// Returns the concurrency limit of this kind. The total is far below the size of the runtime's
-    /// blocking pool.
+    /// Returns the concurrency limit for this kind of job. The sum of all limits is far below the
+    /// size of Tokio's blocking thread pool.
     pub(super) const fn max_concurrent(self) -> usize {
         match self {
-            // Enough for fsyncs to share a journal commit.
+            // Enough concurrent jobs that their fsyncs can share a journal commit.
             Self::Kill | Self::Forbid | Self::Exit => 8,
             // Matches the task manager's launch limit, so that no admitted launch waits here.
             Self::Launch => LAUNCHES_MAX,
-            // Deletions share one disk.
+            // All deletions use the same disk, so more concurrency would not help.
             Self::Delete => 2,
         }
     }

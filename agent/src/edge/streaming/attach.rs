@@ -1,5 +1,5 @@
-//! Attach: streams the new output of a run's process to the client, and the client's input to its
-//! stdin.
+//! Attach: streams the new output of a run's process to the client, and the client's input to the
+//! process's stdin.
 //!
 //! The process keeps running when the client disconnects. Output is read from the log, so any
 //! number of clients can attach.
@@ -69,7 +69,8 @@ async fn open(
     } else {
         None
     };
-    // If neither output is requested, follow stdout anyway, because it ends when the run exits.
+    // If the client requests neither stdout nor stderr, follow stdout anyway: the end of that log
+    // shows that the run has exited.
     let wanted = [
         (STDOUT, LogStreamSelector::Stdout),
         (STDERR, LogStreamSelector::Stderr),

@@ -22,11 +22,12 @@ use super::{StreamingClient, StreamingSession};
 /// Read buffer size, in bytes.
 pub(super) const CHUNK_BYTES: usize = 16 << 10;
 
-/// After the command exits, its output is read until it has been silent this long. Background
-/// processes may hold the pipes open forever.
+/// After the command exits, reading stops once no output has arrived for this long. Waiting for EOF
+/// is not enough, because background processes may hold the pipes open forever.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Added to the signal number to form an exit code, as in shells.
+/// A command killed by a signal gets this value plus the signal number as its exit code, as in
+/// shells.
 const SIGNAL_BASE: i32 = 128;
 
 /// Ctrl-D.
@@ -77,7 +78,7 @@ pub(super) async fn run(
     let work = async { tokio::join!(wait, futures::future::join_all(outputs)).0 };
     let status = tokio::select! {
         status = work => status,
-        // Dropping `child` kills it, which also kills the command.
+        // Dropping `child` kills the `--enter` helper, and that also kills the command.
         () = forward_input(ws_reader, conn, input, terminal.as_ref()) => return None,
     };
     Some(match status {
@@ -181,13 +182,13 @@ async fn copy_output(
     }
 }
 
-/// Returns `DRAIN_TIMEOUT` after the command has exited.
+/// Waits until the command has exited, then sleeps for `DRAIN_TIMEOUT`.
 async fn drain_deadline(is_over: &CancellationToken) {
     is_over.cancelled().await;
     tokio::time::sleep(DRAIN_TIMEOUT).await;
 }
 
-/// Forwards the client's stdin and terminal resizes until it disconnects.
+/// Forwards the client's stdin and terminal resize events until the client disconnects.
 pub(super) async fn forward_input(
     ws_reader: &mut WebSocketReader,
     conn: &StreamingClient,
@@ -218,7 +219,7 @@ pub(super) async fn forward_input(
             }
             ChannelFrame::Data(RESIZE, data) => {
                 if let (Some(terminal), Some(size)) = (terminal, channel::parse_resize(&data)) {
-                    // Fails harmlessly if the command has exited.
+                    // The resize fails harmlessly if the command has exited.
                     let _ended = terminal.resize(size);
                 }
             }

@@ -1,6 +1,6 @@
 //! Port-forward over WebSocket channels. Each port has a data channel and an error channel.
 //!
-//! The first message on both contains the port number, as in the kubelet's protocol.
+//! The first message on each channel contains the port number, as in the kubelet's protocol.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,7 +23,8 @@ use super::{StreamingClient, StreamingSession};
 use crate::edge::kernel::{dial, procs};
 use crate::edge::probe::namespace;
 
-/// Connect timeout. The connection is local to the host.
+/// Timeout for connecting to a task's port. It is short, because the connection is local to the
+/// host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Forwards these ports until all connections close or the client disconnects.
@@ -64,7 +65,7 @@ pub(super) async fn run(
     None
 }
 
-/// Copies data from a connection to the client.
+/// Copies data from a forwarded TCP connection to the client.
 async fn copy_output(channel: u8, mut output: OwnedReadHalf, conn: &StreamingClient) -> Option<()> {
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
@@ -78,7 +79,7 @@ async fn copy_output(channel: u8, mut output: OwnedReadHalf, conn: &StreamingCli
     }
 }
 
-/// Copies data from the client to the connections until the client disconnects.
+/// Copies data from the client to the forwarded TCP connections until the client disconnects.
 async fn forward_input(
     ws_reader: &mut WebSocketReader,
     conn: &StreamingClient,
@@ -108,12 +109,14 @@ pub(super) async fn connect(session: &StreamingSession, port: u16) -> io::Result
     let gone = || io::Error::other("its process is not running");
     let (pid, ticks) = session.process(&process)?.ok_or_else(gone)?;
     let network = File::open(format!("/proc/{pid}/ns/net"))?;
-    // The PID may have been reused by another task's process.
+    // Check the process after opening its namespace, because another task's process may have reused
+    // the PID.
     if !procs::is_alive(pid, ticks)? {
         return Err(gone());
     }
     let theirs = PathBuf::from(format!("/proc/self/fd/{}", network.as_raw_fd()));
-    // `setns` requires root, even for the current network namespace.
+    // Skip `setns` if the run shares the agent's network namespace, because the call requires root
+    // even then.
     let is_own = fs::read_link(&theirs)? == fs::read_link("/proc/self/ns/net")?;
     let dial = |host: IpAddr| {
         let (at, theirs) = (SocketAddr::new(host, port), theirs.clone());
@@ -124,7 +127,8 @@ pub(super) async fn connect(session: &StreamingSession, port: u16) -> io::Result
             namespace::connect(theirs, at, CONNECT_TIMEOUT).await
         }
     };
-    // The server may listen on IPv4 or IPv6. If both fail, the IPv4 error is the more useful one.
+    // The task may listen on IPv4 or IPv6, so try both. If both fail, return the IPv4 error, which
+    // is more useful.
     let stream = match dial(Ipv4Addr::LOCALHOST.into()).await {
         Ok(stream) => stream,
         Err(error) => dial(Ipv6Addr::LOCALHOST.into())

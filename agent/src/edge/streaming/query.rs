@@ -25,7 +25,8 @@ pub(super) struct StdioOptions {
     pub(super) tty: bool,
 }
 
-/// Maximum ports per request. Each uses two of the 255 channels.
+/// Maximum number of ports per port-forward request. Each port uses two of the 255 WebSocket
+/// channels.
 const PORTS_MAX: usize = 64;
 
 impl StreamRequest {
@@ -80,7 +81,7 @@ impl StdioOptions {
     }
 }
 
-/// Parses the values of `ports=80,81&ports=82`.
+/// Parses the values of the `ports` query parameter, as in `ports=80,81&ports=82`.
 fn parse_ports(words: &[String]) -> Result<Vec<u16>, String> {
     let words = words.iter().flat_map(|word| word.split(','));
     let ports = words.map(|word| match word.parse::<u16>() {

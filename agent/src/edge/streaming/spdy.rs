@@ -20,7 +20,7 @@ const HEADERS: u32 = 8;
 /// Size of a frame header. Its second word holds the flags and the payload length.
 const HEADER_BYTES: usize = 8;
 
-/// Mask of the payload length in that word.
+/// Mask of the payload length in the second word of a frame header.
 const LENGTH_MASK: u32 = 0x00ff_ffff;
 
 /// Flag that marks the last frame of a stream.
@@ -47,7 +47,8 @@ const EMPTY_HEADER_BLOCK: [u8; 14] = [0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 
 /// The zlib header (no dictionary) that precedes the first header block.
 const ZLIB_HEADER: [u8; 2] = [0x78, 0x01];
 
-/// The length-prefixed words of the SPDY/3 compression dictionary.
+/// The words at the start of the SPDY/3 compression dictionary. In the dictionary, each word is
+/// prefixed with its length.
 const DICTIONARY_WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
     accept-ranges age allow authorization cache-control connection content-base content-encoding content-language \
     content-length content-location content-md5 content-range content-type date etag expect expires from host \
@@ -55,7 +56,8 @@ const DICTIONARY_WORDS: &str = "options head post put delete trace accept accept
     pragma proxy-authenticate proxy-authorization range referer retry-after server te trailer transfer-encoding \
     upgrade user-agent vary via warning www-authenticate method get status";
 
-/// Further length-prefixed words, listed separately because one contains a space.
+/// More words of the compression dictionary. They are listed separately because one of them
+/// contains a space.
 const DICTIONARY_MORE_WORDS: [&str; 8] = [
     "200 OK",
     "version",
@@ -67,7 +69,7 @@ const DICTIONARY_MORE_WORDS: [&str; 8] = [
     "origin",
 ];
 
-/// The rest of the dictionary.
+/// The end of the compression dictionary, which has no length prefixes.
 const DICTIONARY_TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
     203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized\
     403 Forbidden404 Not Found500 Internal Server Error501 Not Implemented503 Service Unavailable\
@@ -110,7 +112,8 @@ impl Default for SpdyDecoder {
 }
 
 impl SpdyDecoder {
-    /// Buffers received bytes. Read all complete frames before pushing more.
+    /// Appends received bytes to the buffer. The caller must read all complete frames before
+    /// pushing more bytes.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
@@ -138,8 +141,8 @@ impl SpdyDecoder {
                 PING => SpdyFrame::Ping(frame),
                 GOAWAY => SpdyFrame::GoAway,
                 HEADERS => {
-                    // The headers are unused, but later blocks depend on the zlib state that they
-                    // leave.
+                    // These headers are not used, but they must be decompressed: later header
+                    // blocks depend on the resulting zlib state.
                     read_u32(&mut body)?;
                     self.decode_headers(&body)?;
                     continue;

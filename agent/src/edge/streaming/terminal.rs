@@ -21,18 +21,19 @@ const PTMX_DEVICE: (u32, u32) = (5, 2);
 pub(super) struct Terminal(OwnedFd);
 
 impl Terminal {
-    /// Allocates a PTY and also returns its slave side. Prefers the devpts instance of `process`,
-    /// so that `tty` can resolve its name in the container.
+    /// Allocates a PTY and returns its master and slave sides. Prefers the devpts instance of
+    /// `process`, so that the `tty` command can resolve the terminal's name in the container.
     pub(super) fn open(process: Option<i32>) -> io::Result<(Self, OwnedFd)> {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let own = process.and_then(|pid| open_container_ptmx(pid).ok());
         let master = own.map_or_else(|| openpt(flags), Ok)?;
         unlockpt(&master)?;
-        // Use TIOCGPTPEER instead of the path, which differs if the container has its own devpts.
+        // Open the slave side with TIOCGPTPEER instead of by path, because the path differs if the
+        // container has its own devpts.
         let slave = ioctl_tiocgptpeer(&master, flags)?;
         if let Some(owner) = process.and_then(process_uid) {
-            // Programs reopen their terminal by name, and they run as a different user than the
-            // agent.
+            // Give the terminal to the container's user. Programs reopen their terminal by name,
+            // and they may run as a different user than the agent.
             let _already_is = fchown(&slave, Some(owner), None);
         }
         Ok((Self(master), slave))
@@ -68,9 +69,9 @@ fn process_uid(pid: i32) -> Option<Uid> {
     Some(Uid::from_raw(process.uid()))
 }
 
-/// Opens `/dev/pts/ptmx` in a process's root. The process may have replaced it, so symlinks are not
-/// followed and the device number is verified before the real open, since opening another device
-/// can have side effects.
+/// Opens `/dev/pts/ptmx` in a process's root directory. The process may have replaced that file,
+/// and opening another device can have side effects. Symlinks are therefore not followed, and the
+/// device number is verified before the device is opened.
 fn open_container_ptmx(pid: i32) -> io::Result<OwnedFd> {
     let root = File::open(format!("/proc/{pid}/root"))?;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_SYMLINKS;

@@ -23,11 +23,11 @@ pub(super) const PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 /// Maximum concurrent connections per client.
 const CONNECTIONS_MAX: usize = 128;
 
-/// Chunks buffered for a port that reads slowly. When the queue is full, all of the client's
-/// connections wait.
+/// Number of chunks buffered for a port that the task reads slowly. When this queue is full, all of
+/// the client's connections wait.
 const QUEUE_MAX: usize = 1;
 
-/// Forwards the client's connections to the run's ports until it disconnects.
+/// Forwards the client's connections to the run's ports until the client disconnects.
 ///
 /// # Errors
 /// The client sent an invalid frame.
@@ -63,7 +63,7 @@ struct TunnelStreams<'a> {
 
 /// The client-facing handle of a forwarded connection.
 struct ForwardHandle {
-    /// `None` after the client has sent FIN.
+    /// Sends the client's data to the forwarded connection. `None` after the client has sent FIN.
     sender: Option<mpsc::Sender<Bytes>>,
     cancelled: CancellationToken,
 }
@@ -127,15 +127,15 @@ impl TunnelStreams<'_> {
             let header = headers.iter().find(|(own, _)| own == name);
             header.map_or("", |(_, value)| value.as_str())
         };
-        // The client sends no frame for a connection that both sides have closed, so prune those
-        // here.
+        // Remove finished connections here, because the client sends no further frame for a
+        // connection that both sides have closed.
         self.connections
             .retain(|_, handle| !handle.cancelled.is_cancelled());
         let request = find("requestid").to_owned();
         let port = find("port").parse::<u16>().ok().filter(|port| *port > 0);
         let has_capacity = self.connections.len().max(self.errors.len()) < CONNECTIONS_MAX;
         let Some(port) = port.filter(|_| has_capacity) else {
-            // The matching error stream will never get its data stream.
+            // Drop this request's error stream, because its data stream will never be opened.
             self.errors.remove(&request);
             return self.conn.send(refuse_stream(stream)).await;
         };
@@ -187,7 +187,8 @@ async fn forward_all(
     let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
-            // Connections that the client has reset still count until they finish.
+            // A connection that the client has reset still counts towards `CONNECTIONS_MAX` until
+            // it finishes.
             Some(connection) = pending.recv(), if connections.len() < CONNECTIONS_MAX => connections.push(connection.forward(session, conn)),
             Some(_over) = connections.next() => {}
             else => return,
@@ -205,7 +206,8 @@ impl ForwardConnection {
             incoming,
             cancelled,
         } = self;
-        // Lets `TunnelStreams` prune this connection when it finishes.
+        // The guard cancels the token when this connection finishes, so that `TunnelStreams` can
+        // remove the connection.
         let _over = cancelled.clone().drop_guard();
         let mut message = String::new();
         let connected = tokio::select! {
@@ -247,8 +249,8 @@ async fn copy_output(stream: u32, mut output: OwnedReadHalf, conn: &StreamingCli
     }
 }
 
-/// Copies data from the client to a connection, then half-closes it. Never returns, because the
-/// task may keep sending.
+/// Copies data from the client to a forwarded connection, then half-closes the connection. Never
+/// returns, because the task may keep sending.
 async fn forward_input(mut incoming: mpsc::Receiver<Bytes>, mut input: OwnedWriteHalf) {
     while let Some(bytes) = incoming.recv().await {
         if input.write_all(&bytes).await.is_err() {

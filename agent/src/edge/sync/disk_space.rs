@@ -1,5 +1,5 @@
-//! Monitors the agent's free disk space. When it is low, deletes expendable files and sets the
-//! Agent's `DiskPressure` condition, so that no new tasks are placed here.
+//! Monitors the agent's free disk space. When space is low, deletes expendable files and sets the
+//! Agent's `DiskPressure` condition, so that no new tasks are placed on this agent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +22,12 @@ use crate::edge::files::disk_space::{measure, reclaim};
 use crate::edge::pressure::PressureMonitor;
 use crate::task::Event;
 
-/// Interval between checks, which take about a microsecond each. A fast task can write a gigabyte
-/// in that time.
+/// Interval between measurements of the free disk space. A measurement takes about a microsecond,
+/// and a fast task can write a gigabyte in one interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval at which the condition is written again under disk pressure, in case the Agent object
-/// was deleted and recreated without it.
+/// Interval at which the `DiskPressure` condition is rewritten while disk space is low. The Agent
+/// object may have been deleted and recreated without the condition.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maximum backoff between attempts to write the condition.
@@ -81,8 +81,8 @@ impl DiskMonitor {
         }
     }
 
-    /// Publishes the condition only when its reason changes, since the free space changes
-    /// constantly.
+    /// Updates the `DiskPressure` condition, but only when its reason changes. The amount of free
+    /// space changes too often to publish every change.
     fn update_condition(
         &self,
         disk_shortage: Option<DiskShortage>,
@@ -143,8 +143,8 @@ async fn report_conditions(
             };
             match write_condition(client, agent, |_agent| current_condition).await {
                 Ok(()) => break,
-                // The agent is still registering, or the write conflicted. Unreachable servers are
-                // logged by the heartbeat loop.
+                // Either the agent is still registering, or the write conflicted with another
+                // update. If the servers are unreachable, the heartbeat loop logs that.
                 Err(error) => {
                     debug!(error = %error_chain(&error), "cannot update the DiskPressure condition yet")
                 }
@@ -154,8 +154,8 @@ async fn report_conditions(
     }
 }
 
-/// Sets a condition on the Agent. The servers also write conditions and a merge patch replaces the
-/// whole list, so the patch is conditional on the resourceVersion.
+/// Sets a condition on the Agent object. The patch is conditional on the resourceVersion, because a
+/// merge patch replaces the whole list of conditions and the servers also write to that list.
 pub(super) async fn write_condition(
     client: &kube::Client,
     name: &str,

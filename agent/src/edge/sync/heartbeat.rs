@@ -1,4 +1,5 @@
-//! Heartbeats. Their results determine which server the agent uses and whether any is reachable.
+//! Sends the agent's heartbeats. Their results determine which server the agent uses and whether
+//! any server is reachable.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,16 +21,17 @@ use crate::failback::FailbackTimer;
 /// Maximum backoff between registration attempts.
 const BACKOFF_MAX_MS: u64 = 5_000;
 
-/// Initial heartbeat timeout. A heartbeat needs the leader, and a server without quorum reports
-/// that within this time. One that takes longer is hung or unreachable.
+/// Initial heartbeat timeout. A heartbeat needs the leader, and a server without quorum responds
+/// with an error within this time. A server that takes longer is hung or unreachable.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum heartbeat timeout. The timeout doubles after each failed heartbeat, since all servers
 /// may be overloaded by thousands of agents connecting at once.
 pub(super) const HEARTBEAT_TIMEOUT_MAX: Duration = Duration::from_secs(15);
 
-/// TLS error texts which show that one side does not trust the other's CA. HTTP/2 preserves only
-/// the text of such errors. They only select a log message.
+/// TLS error messages that show that the agent and the server do not trust each other's CA. They
+/// are matched as text because HTTP/2 preserves only the text of such errors. A match only changes
+/// which message is logged.
 const CA_MISMATCHES: [&str; 4] = [
     "fatal alert: UnknownCA",
     "fatal alert: DecryptError",
@@ -47,11 +49,11 @@ struct HeartbeatLoop {
     inventory_upload: JoinSet<()>,
     /// The servers' fingerprint of the cluster's current CAs.
     ca_version: watch::Sender<String>,
-    /// Throttles the log about failing heartbeats. Keyed by whether the servers reject the agent
-    /// and whether it is locked out.
+    /// Throttles log messages about failing heartbeats. The key is a pair: whether the servers
+    /// rejected the request, and the value of `is_locked_out`.
     outage_log: LogThrottle<(bool, bool)>,
-    /// Whether a CA mismatch has occurred since the last successful heartbeat. Not every attempt
-    /// reports it.
+    /// Whether a CA mismatch has occurred since the last successful heartbeat. It is remembered
+    /// because not every failed attempt reports the mismatch.
     is_locked_out: bool,
     failback: FailbackTimer,
     /// Timeout of the next heartbeat.
@@ -122,8 +124,9 @@ impl HeartbeatLoop {
         }
     }
 
-    /// Uploads the run inventory in the background, unless this cluster already has it. After a
-    /// restore thousands of agents do this at once, and heartbeats must not wait for it.
+    /// Uploads the run inventory in the background, unless the cluster identified by `cluster`
+    /// already has it. After a cluster is restored from a backup, thousands of agents upload at
+    /// once, and heartbeats must not wait for the upload.
     fn upload_inventory(&mut self, cluster: String) {
         while self.inventory_upload.try_join_next().is_some() {}
         if self.inventory_upload.is_empty() {
@@ -165,8 +168,8 @@ impl HeartbeatLoop {
         self.served_by = server;
     }
 
-    /// Logs a failure, throttled. This is the only part of the agent that logs that no server is
-    /// reachable.
+    /// Logs a failed heartbeat or registration, with throttling. No other part of the agent logs
+    /// that no server is reachable.
     fn on_failure(&mut self, error: &kube::Error) {
         let is_refused = matches!(error, kube::Error::Api(status) if status.code < 500);
         let error = error_chain(error);
@@ -200,7 +203,7 @@ impl HeartbeatLoop {
         }
     }
 
-    /// Fails back to the agent's preferred server once that is ready.
+    /// Switches back to the agent's preferred server once that server is ready.
     async fn fail_back(&mut self) {
         let preferred = self.servers.failback_target();
         let is_due = self

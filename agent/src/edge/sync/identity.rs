@@ -22,8 +22,8 @@ pub(crate) struct AgentIdentity {
     pub(crate) ca: Vec<CertificateDer<'static>>,
     /// Hash of the issuing CA, in the form used by join tokens. Empty if unknown.
     pub(crate) issuer: String,
-    /// The servers' fingerprint of the cluster's CAs when the certificate was issued. Empty if they
-    /// sent none.
+    /// The fingerprint of the cluster's CAs that the servers sent with this certificate. Empty if
+    /// they sent no fingerprint.
     pub(crate) ca_version: String,
     /// Start of the certificate's validity, in Unix seconds.
     pub(crate) not_before_s: i64,
@@ -32,8 +32,8 @@ pub(crate) struct AgentIdentity {
 }
 
 impl AgentIdentity {
-    /// Returns true if less than a third of the certificate's lifetime remains, which leaves an
-    /// operator time to act for any lifetime.
+    /// Returns true if less than a third of the certificate's lifetime remains. This margin gives
+    /// an operator time to act, however long the lifetime is.
     pub(crate) const fn needs_renewal(&self, now_s: i64) -> bool {
         self.expires_s - now_s < (self.expires_s - self.not_before_s) / 3
     }
@@ -51,8 +51,8 @@ impl AgentIdentity {
         Duration::from_secs(hundredth_s.clamp(1, 3_600).unsigned_abs())
     }
 
-    /// Returns a message if the certificate is not valid at `now_s`, which may also mean that the
-    /// clock is wrong.
+    /// Returns an error message if the certificate is not valid at `now_s`. The cause may also be a
+    /// wrong clock.
     pub(crate) fn validity_error(&self, now_s: i64) -> Option<String> {
         let validity = Validity {
             not_before_s: self.not_before_s,
@@ -64,7 +64,8 @@ impl AgentIdentity {
 
 /// Loads the identity. Returns `None` before the first join.
 pub(crate) fn load(pki: &Path) -> io::Result<Option<AgentIdentity>> {
-    // The certificate is written after the key and the CA, so if it exists they do too.
+    // The certificate file is written after the key and CA files. If the certificate exists, the
+    // other two files exist as well.
     let Some(certificate) = read(&pki.join("agent.crt"))? else {
         return Ok(None);
     };
@@ -120,7 +121,8 @@ pub(crate) fn signing_request(key: &KeyPair) -> io::Result<String> {
 pub(crate) fn store(pki: &Path, issued: &JoinResponse) -> io::Result<()> {
     write_atomic(&pki.join("ca.crt"), issued.ca.as_bytes())?;
     write_atomic(&pki.join("agent.crt"), issued.certificate.as_bytes())?;
-    // Written last, because a current CA fingerprint suppresses renewal.
+    // Write the CA fingerprint last. Once the stored fingerprint is current, the agent no longer
+    // renews for the CA rotation.
     write_atomic(&pki.join("authority"), issued.ca_set_id.as_bytes())
 }
 

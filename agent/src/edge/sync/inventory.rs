@@ -1,5 +1,7 @@
-//! Uploads the agent's runs when the cluster's identity changes. After a restore the servers have
-//! older state, and the agent would otherwise stop every run that they do not list.
+//! Uploads the list of the agent's runs (the inventory) when the cluster's identity changes.
+//!
+//! After a restore from a backup, the servers have older state. Without the upload, the agent would
+//! stop every run that the servers do not list.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -22,8 +24,8 @@ use crate::edge::files::write_atomic;
 /// A request to the main loop for the list of runs.
 #[derive(Debug)]
 pub(crate) struct RunListQuery {
-    /// True if the list is for a new cluster. No status is reported to that cluster until it has
-    /// listed its tasks.
+    /// True if the list is for a cluster with a new identity. The agent then reports no task status
+    /// until it has received that cluster's task list.
     pub(crate) for_new_cluster: bool,
     /// The reply channel.
     pub(crate) reply: oneshot::Sender<Vec<KnownRun>>,
@@ -37,10 +39,10 @@ const BACKOFF_MAX_MS: u64 = 2_000;
 pub(crate) struct InventoryUploader {
     registration: AgentRegistration,
     run_queries: mpsc::Sender<RunListQuery>,
-    /// File with the identity of the last synced cluster, so that a restart does not repeat the
-    /// upload.
+    /// The file that stores the identity of the last cluster that received the inventory, so that a
+    /// restarted agent does not repeat the upload.
     file: PathBuf,
-    /// The identity of the last synced cluster, or empty.
+    /// The identity of the last cluster that received the inventory, or an empty string.
     synced: watch::Sender<String>,
     /// Serializes uploads and throttles the log of their failures.
     upload_lock: Mutex<LogThrottle>,
@@ -69,14 +71,15 @@ impl InventoryUploader {
         }
     }
 
-    /// Subscribes to the identity of the last synced cluster. A change invalidates earlier task
-    /// lists.
+    /// Subscribes to the identity of the last cluster that received the inventory. When that
+    /// identity changes, task lists received earlier are invalid.
     pub(crate) fn subscribe_synced(&self) -> watch::Receiver<String> {
         self.synced.subscribe()
     }
 
-    /// Compares the synced cluster recorded in the Agent object with the local one. A mismatch
-    /// means that the object was recreated, so the inventory is uploaded again to update it.
+    /// Compares `recorded`, the cluster identity in the Agent object, with the identity that this
+    /// agent last synced with. A mismatch means that the Agent object was recreated. The inventory
+    /// is then uploaded again, which updates the object.
     pub(crate) fn reconcile_synced(&self, recorded: &str) {
         self.synced.send_if_modified(|synced| {
             let is_wrong = !synced.is_empty() && *synced != recorded;
@@ -87,11 +90,12 @@ impl InventoryUploader {
         });
     }
 
-    /// Uploads all runs to the cluster with this identity, unless that was already done. Does
-    /// nothing for servers of release 59ace76, which send no identity.
+    /// Uploads all runs to the cluster whose identity is `cluster`, unless that cluster already has
+    /// them. Does nothing for servers of Stoa release 59ace76, which send no identity.
     ///
     /// # Errors
-    /// 404 if the cluster does not know the agent, or any request error. The next call starts over.
+    /// 404 if the cluster does not know the agent, or any request error. The next call repeats the
+    /// whole upload.
     pub(crate) async fn upload(&self, client: &kube::Client, cluster: &str) -> kube::Result<()> {
         let mut log_throttle = self.upload_lock.lock().await;
         if cluster.is_empty() || self.synced.borrow().as_str() == cluster {
@@ -135,8 +139,8 @@ impl InventoryUploader {
         };
         while let Some(part) = parts.pop_front() {
             match self.send(client, cluster, part, parts.is_empty()).await {
-                // The tasks that the cluster readopts may be too large for one transaction, so
-                // split the batch.
+                // The cluster recreates the tasks of uploaded runs, and those tasks may be too
+                // large for one transaction. Split the batch and retry.
                 Err(kube::Error::Api(status)) if status.code == 413 && part.len() > 1 => {
                     let (first, second) = part.split_at(part.len() / 2);
                     parts.push_front(second);
@@ -151,8 +155,8 @@ impl InventoryUploader {
         Ok(())
     }
 
-    /// Returns once the current cluster has the inventory. Runs that are missing from a task list
-    /// are stopped, so call this before acting on any list.
+    /// Waits until the current cluster has the agent's run inventory. Call this before acting on a
+    /// task list, because the agent stops runs that are missing from the list.
     pub(crate) async fn ensure_uploaded(&self, client: &kube::Client) {
         let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         loop {
@@ -162,7 +166,7 @@ impl InventoryUploader {
                     Err(error) => Err(error),
                 };
             let Err(error) = result else { return };
-            // Already logged by the heartbeat loop or by `upload`.
+            // The heartbeat loop or `upload` has already logged this error.
             debug!(error = %error_chain(&error), "cannot upload the run inventory; retrying");
             backoff.sleep().await;
         }
@@ -194,7 +198,7 @@ impl InventoryUploader {
     async fn persist(&self, cluster: &str) {
         let (file, text) = (self.file.clone(), cluster.to_owned());
         let written = spawn_blocking(move || write_atomic(&file, text.as_bytes())).await;
-        // Harmless: after a restart the agent only repeats the upload.
+        // A failed write is harmless: the agent only repeats the upload after its next restart.
         if let Ok(Err(error)) = written {
             warn!(path = %self.file.display(), %error, "cannot record the last synced cluster identity");
         }

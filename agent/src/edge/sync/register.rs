@@ -23,8 +23,10 @@ pub(crate) struct AgentRegistration {
 }
 
 /// Creates the Agent object if it is missing, and updates its attributes, reserved resources and
-/// status. Returns `status.cluster`, the identity of the cluster that has this agent's run
-/// inventory, or an empty string.
+/// status.
+///
+/// Returns `status.cluster`: the identity of the cluster that has received this agent's run
+/// inventory. Returns an empty string if that field is not set.
 pub(crate) async fn ensure_registered(
     client: &kube::Client,
     registration: &AgentRegistration,
@@ -102,7 +104,8 @@ fn resources_patch(before: &ResourceList, wanted: &ResourceList) -> Value {
     replace_map_patch(names.iter(), wanted.collect())
 }
 
-/// Builds a merge patch that replaces a map with the keys `before` by exactly `wanted`.
+/// Builds a merge patch that replaces a map's whole content with `wanted`. `before` lists the keys
+/// that the map currently has.
 fn replace_map_patch<'a>(
     before: impl Iterator<Item = &'a String>,
     wanted: Map<String, Value>,

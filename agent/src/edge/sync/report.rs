@@ -12,11 +12,13 @@ use tracing::{debug, info};
 
 use crate::task::{Event, ReportResponse, RunId, StatusReport};
 
-/// Maximum backoff while no server responds. Tasks that finish in the meantime join the next batch.
+/// Maximum backoff while no server responds. The statuses of tasks that finish in the meantime are
+/// sent in the next batch.
 const BACKOFF_MAX_MS: u64 = 2_000;
 
-/// Maximum attempts for a batch while the servers respond that they are busy. If that outlasts an
-/// election, a single status may be the cause, and it must not block the others.
+/// Maximum number of attempts to send a batch while the servers respond that they are busy. If they
+/// stay busy for longer than a leader election takes, a single status may be the cause. That status
+/// must not block the rest of the batch.
 const BUSY_TRIES: u32 = 5;
 
 /// Sends batches until the channel closes, and returns each report's result as an event. The task
@@ -45,8 +47,8 @@ pub(crate) trait StatusUpdate {
     fn operation(&self) -> TransactionOperation;
 }
 
-/// Sends a batch as one transaction. If that is rejected, bisects the batch, which isolates one bad
-/// status among hundreds in a few steps.
+/// Sends a batch of statuses as one transaction. If the servers reject the transaction, splits the
+/// batch in half and retries each half. This isolates one bad status among hundreds in a few steps.
 pub(crate) async fn submit_batch<S: StatusUpdate>(
     client: &kube::Client,
     batch: Vec<S>,
@@ -74,8 +76,8 @@ pub(crate) async fn submit_batch<S: StatusUpdate>(
     responses
 }
 
-/// Retries one transaction until the servers apply or reject it, or have been busy `busy_max`
-/// times. Returns the new resourceVersion of each object.
+/// Retries one transaction until the servers apply it, reject it, or have responded `busy_max`
+/// times that they are busy. Returns the new resourceVersion of each object.
 async fn send<S: StatusUpdate>(
     client: &kube::Client,
     batch: &[S],
@@ -85,7 +87,7 @@ async fn send<S: StatusUpdate>(
     let transaction = Transaction::new(Vec::new(), operations);
     let backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
     let should_retry = |unresolved: &UnresolvedTransaction| {
-        // Unreachable servers are logged by the heartbeat loop.
+        // Log only at debug level, because the heartbeat loop already logs unreachable servers.
         debug!(error = %error_chain(&unresolved.last_error), "cannot report task statuses; retrying");
         unresolved.responses < busy_max
     };
@@ -119,8 +121,8 @@ fn resource_versions(
             .ok()
     };
     let versions: Option<Vec<u64>> = result.results.iter().map(version).collect();
-    // A response without versions still means that the write succeeded. The watch delivers the new
-    // versions.
+    // The write succeeded even if the response has no resourceVersions. The task watch then
+    // delivers the new versions.
     versions
         .filter(|versions| versions.len() == wanted)
         .ok_or(ReportResponse::Stale)
@@ -138,8 +140,8 @@ impl StatusUpdate for StatusReport {
     }
 }
 
-/// Builds a merge patch of a task's status. The UID and resourceVersion are preconditions, so that
-/// one run's status is never written to another.
+/// Builds a merge patch of a task's status. The task's UID and resourceVersion are preconditions,
+/// so that the status of one run is never written to a task that now has another run.
 pub(crate) fn status_patch(
     namespace: &str,
     name: &str,

@@ -1,4 +1,4 @@
-//! Notifies the servers that an agent has stopped along with its tasks, so that they need not wait
+//! Notifies the servers that an agent and its tasks have stopped, so that the servers need not wait
 //! for a heartbeat timeout.
 
 use std::time::Duration;
@@ -38,15 +38,19 @@ pub(crate) async fn send(client: &kube::Client, agent: &str) {
     }
 }
 
-/// Returns true if the Agent has a shutdown notice, which must be cleared after a restart.
+/// Returns true if the Agent object has a shutdown notice. A restarted agent must clear that
+/// notice.
 pub(crate) fn is_present(agent: &Agent) -> bool {
     let status = agent.status.as_ref();
     let mut conditions = status.into_iter().flat_map(|status| &status.conditions);
     conditions.any(|one| one.kind == "Ready" && one.reason.as_deref() == Some(STOPPED))
 }
 
-/// Clears the shutdown notice. The servers only write the condition on a phase change, and an agent
-/// that restarted before they noticed is still in phase `Ready`.
+/// Clears the shutdown notice from the `Ready` condition.
+///
+/// The agent must do this itself, because the servers only write that condition when the agent's
+/// phase changes. If the agent restarted before the servers saw the notice, its phase is still
+/// `Ready`.
 pub(crate) async fn clear(client: &kube::Client, agent: &str) -> kube::Result<()> {
     let started = |agent: &Agent| {
         let phase = agent.status.as_ref().map(|status| status.phase);

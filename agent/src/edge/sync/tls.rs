@@ -1,4 +1,5 @@
-//! The agent's TLS configurations, as a client of the servers and for its own endpoint.
+//! The agent's two TLS configurations: one for connecting to the servers, and one for its own HTTPS
+//! endpoint.
 
 use std::sync::Arc;
 
@@ -10,8 +11,8 @@ use tokio::sync::watch;
 
 use super::identity::AgentIdentity;
 
-/// The current TLS configurations. They are read for every connection, so a renewed certificate
-/// applies from the next one.
+/// The agent's current TLS configurations. Every new connection reads them, so it uses the most
+/// recently renewed certificate.
 #[derive(Debug)]
 pub(crate) struct AgentTlsConfigs {
     client_config: watch::Sender<Arc<ClientConfig>>,

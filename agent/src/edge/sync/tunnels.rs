@@ -1,8 +1,9 @@
 //! Reverse tunnels: connections from the agent to the servers, over which the servers send requests
 //! to the agent.
 //!
-//! The agent opens them, so it can be behind NAT. It keeps one idle tunnel to every server. A
-//! tunnel carries a single request, after which the agent opens the next one (decision 028).
+//! Because the agent opens the tunnels, it can run behind NAT. The agent keeps one idle tunnel open
+//! to every server. A tunnel carries a single request. When that request arrives, the agent opens
+//! the next tunnel (decision 028).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,14 +37,16 @@ const SERVER_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for opening a tunnel.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum backoff between attempts. A tunnel that stayed open for longer resets the backoff.
+/// Maximum backoff between attempts to open a tunnel. The backoff is reset if a tunnel stayed open
+/// for longer than this.
 const BACKOFF_MAX_MS: u64 = 5_000;
 
 /// Retry delay after a permanent (4xx) rejection. The server's release may not support tunnels.
 const REJECTED_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// Interval and count of TCP keepalive probes, which also keep NAT mappings alive. The tunnel
-/// closes after that many lost probes, or when data stays unacknowledged for as long.
+/// Interval and number of TCP keepalive probes. The probes also keep NAT mappings alive. A tunnel
+/// closes after `KEEPALIVE_PROBES` lost probes, or when data stays unacknowledged for the time that
+/// those probes would take.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 3;
 
@@ -124,7 +127,8 @@ impl TunnelDialer {
                 Ok(TunnelDialOutcome::Refused(status)) => {
                     debug!(server, %status, "the server rejected the tunnel");
                     drop(permit);
-                    // A server that is overloaded or has no leader yet will accept one soon.
+                    // Wait longer only after a permanent rejection. A server that is overloaded or
+                    // has no leader yet will accept a tunnel soon.
                     if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS {
                         sleep(REJECTED_RETRY_DELAY).await;
                     }
@@ -164,7 +168,7 @@ impl TunnelDialer {
     }
 }
 
-/// Serves the single request of a tunnel. Signals `on_request` when it arrives.
+/// Serves the single request of a tunnel. Signals `on_request` when the request arrives.
 async fn serve_tunnel(
     tunnel: Upgraded,
     router: Router,

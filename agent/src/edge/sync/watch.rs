@@ -12,18 +12,19 @@ use super::inventory::InventoryUploader;
 use crate::executor::{self, MesosTaskVersion};
 use crate::task::{Event, ObservedTask};
 
-/// Maximum backoff between attempts. A new leader is elected within two seconds.
+/// Maximum backoff between attempts to list or watch tasks. A new leader is elected within two
+/// seconds.
 const BACKOFF_MAX_MS: u64 = 2_000;
 
-/// The receivers of task events. Tasks with their own process go to the task manager, and tasks of
-/// Mesos frameworks also go to the executor API.
+/// The receivers of task events. Events for tasks that run in their own process go to the task
+/// manager. Events for tasks of Mesos frameworks also go to the executor API.
 #[derive(Debug)]
 pub(crate) struct TaskSubscribers {
     pub(crate) runs: mpsc::Sender<Event>,
     pub(crate) executors: mpsc::Sender<executor::Event>,
 }
 
-/// One version of a task, converted for each subscriber that needs it.
+/// One version of a Task object, converted to the form that each interested subscriber needs.
 struct MeasuredTask {
     run: Option<ObservedTask>,
     object: Option<MesosTaskVersion>,
@@ -86,8 +87,10 @@ impl TaskSubscribers {
     }
 }
 
-/// Delivers every version of every task of this agent, forever. A list is only delivered once its
-/// cluster has the run inventory, because a restored cluster does not list all runs.
+/// Delivers every version of every task of this agent to the subscribers, forever.
+///
+/// A full task list is only delivered once the cluster that sent it has the agent's run inventory.
+/// Before that, a cluster restored from a backup may not list all of the agent's runs.
 pub(crate) async fn run(
     client: kube::Client,
     agent: String,
@@ -101,7 +104,8 @@ pub(crate) async fn run(
     };
     let mut synced_cluster = inventory.subscribe_synced();
     let mut watcher = new_watcher();
-    // The items of the list in progress. `None` once the list is complete.
+    // The tasks received so far while a list request is in progress. `None` once the list is
+    // complete.
     let mut listed = Some(Vec::new());
     loop {
         let next = tokio::select! {
@@ -135,7 +139,8 @@ pub(crate) async fn run(
                 info!(tasks = all.len(), version, "synchronised");
                 subscribers.notify_synced(all).await
             }
-            // Unreachable servers are logged by the heartbeat loop.
+            // Warn only about permanent list errors. The heartbeat loop already logs unreachable
+            // servers.
             Err(error) if listed.is_some() && !error.is_transient() => {
                 warn!(error = %error_chain(&error), "cannot list tasks; retrying");
                 true

@@ -28,7 +28,7 @@ use crate::volume::{VolumeFile, VolumeFiles};
 /// The symlink to the current files.
 const DATA_LINK: &str = "..data";
 
-/// The temporary name of the new symlink, before it is renamed.
+/// The temporary name of the new symlink, before it is renamed to `..data`.
 const TEMP_LINK: &str = "..data_tmp";
 
 const DIR_FLAGS: OFlags = OFlags::RDONLY
@@ -72,8 +72,8 @@ pub(super) fn write_files(dir: &Path, files: &VolumeFiles, group: Option<u32>) -
     fs::write(checksum_file, sum)
 }
 
-/// Returns the path of a volume's checksum file, which is next to the volume so that tasks cannot
-/// see it.
+/// Returns the path of a volume's checksum file. The file is next to the volume's directory, not
+/// inside it, so that tasks cannot see it.
 fn checksum_path(dir: &Path) -> PathBuf {
     dir.with_extension("sum")
 }

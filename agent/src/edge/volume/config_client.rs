@@ -18,17 +18,18 @@ use crate::volume::{DownwardIdentity, VolumeConfigError};
 /// Maximum tasks per request. The servers accept twice as many.
 pub(super) const TASKS_MAX: usize = 256;
 
-/// Request timeout. Other runs are queued behind the request.
+/// Timeout of a request for ConfigMaps and Secrets. Other runs have to wait while the request is in
+/// flight.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A task's labels, annotations, ConfigMaps and Secrets, as returned by the servers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TaskConfigSnapshot {
-    /// The version to send with the next poll.
+    /// The version of this configuration, to be sent with the next poll for changes.
     pub(super) version: String,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) annotations: BTreeMap<String, String>,
-    /// Shared by all tasks in one response.
+    /// The ConfigMaps and Secrets, shared by all tasks in one response.
     pub(super) objects: Arc<BTreeMap<String, ConfigData>>,
 }
 
@@ -72,7 +73,8 @@ impl ConfigClient {
             match receiver.try_recv() {
                 Ok(receiver) => return receiver,
                 Err(TryRecvError::Empty) => self.send_batch().await,
-                // The run that was sending this request was cancelled.
+                // Another run was sending the batch that contained this request, and that run was
+                // cancelled.
                 Err(TryRecvError::Closed) => {
                     return Err(unavailable("the request was interrupted"));
                 }
@@ -80,7 +82,7 @@ impl ConfigClient {
         }
     }
 
-    /// Sends one request for as many waiting runs as fit.
+    /// Sends one request for the configuration of up to `TASKS_MAX` waiting runs.
     async fn send_batch(&self) {
         let batch: Vec<PendingConfigRequest> = {
             let mut waiting = self.waiting();
@@ -141,7 +143,8 @@ impl ConfigClient {
     }
 }
 
-/// Builds the request entry for a task, of which the agent has version `seen`.
+/// Builds a task's entry in a configuration request. `seen` is the version of the task's
+/// configuration that the agent already has.
 pub(super) fn request_entry(task_ref: &DownwardIdentity, seen: &str) -> ConfigTask {
     ConfigTask {
         namespace: task_ref.namespace.clone(),

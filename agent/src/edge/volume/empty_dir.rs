@@ -1,7 +1,8 @@
 //! `emptyDir` volumes, on disk or in memory, with an optional size limit.
 //!
-//! The kernel enforces the limit of a tmpfs or of a loop-mounted file system. Where neither is
-//! possible, the agent measures the directory periodically and evicts a run that exceeds the limit.
+//! The kernel enforces the limit if the volume is a tmpfs or a loop-mounted file system. If neither
+//! can be used, the agent measures the directory periodically and evicts a run that exceeds the
+//! limit.
 
 use std::ffi::CString;
 use std::fs::{self, File, Permissions};
@@ -32,10 +33,12 @@ const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 /// Memory limit for the paths of directories that are queued for measuring.
 const PATH_MEMORY_MAX: usize = 64 << 20;
 
-/// Minimum number of bytes charged per file, even an empty one.
+/// Minimum number of bytes that a file counts for in the measured disk usage, even if the file is
+/// empty.
 const FILE_BYTES_MIN: u64 = 512;
 
-/// World-writable, as in the kubelet, so that it works for any user in the task.
+/// Mode of an emptyDir. It is world-writable, as in the kubelet, so that any user in the task can
+/// write to it.
 const ALL_WRITE: u32 = 0o777;
 
 /// The setgid bit: new files inherit the directory's group.
@@ -64,8 +67,8 @@ pub(super) struct EmptyDirOwner {
 }
 
 impl EmptyDirProvisioner {
-    /// Creates an emptyDir, or reuses one from before an agent restart. Returns its size limit if
-    /// the agent must enforce that by measuring.
+    /// Creates an emptyDir, or reuses one from before an agent restart. Returns the volume's size
+    /// limit if the agent must enforce the limit by measuring disk usage.
     ///
     /// # Errors
     /// Returns a message if the volume cannot be created.
@@ -105,8 +108,8 @@ impl EmptyDirProvisioner {
         if bytes < LOOP_FS_BYTES_MIN || self.loop_mount_failed.load(Ordering::Relaxed) {
             return false;
         }
-        // If the disk fills up, a sparse loop file silently loses writes, whereas a plain directory
-        // rejects them.
+        // Use a loop mount only if the whole volume fits in the free disk space. On a full disk, a
+        // sparse loop file silently loses writes, whereas a plain directory rejects them.
         let fits = |metrics: FilesystemStats| bytes <= metrics.free_bytes;
         if !measure(path).is_ok_and(fits) {
             return false;
@@ -130,7 +133,8 @@ impl EmptyDirProvisioner {
     }
 }
 
-/// Returns the size limit of an existing emptyDir, if the agent must enforce it by measuring.
+/// Returns the size limit of an existing emptyDir, if the agent must enforce the limit by measuring
+/// disk usage.
 pub(super) fn measured_limit(path: &Path, source: &EmptyDirVolumeSource) -> Option<u64> {
     let is_on_disk = source.medium.as_deref().unwrap_or_default().is_empty();
     let is_free = is_on_disk && path.is_dir() && is_mounted(path).is_ok_and(|mounted| !mounted);
@@ -158,7 +162,7 @@ pub(super) fn disk_usage(root: &Path, limit: u64) -> u64 {
         let dir = match open_beneath(&root, &path) {
             Ok(dir) => dir,
             Err(Errno::NAMETOOLONG) => return u64::MAX,
-            // It was deleted or replaced by a symlink in the meantime.
+            // The directory was deleted or replaced by a symlink in the meantime.
             Err(_) => continue,
         };
         let Ok(entries) = fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd())) else {
@@ -168,7 +172,8 @@ pub(super) fn disk_usage(root: &Path, limit: u64) -> u64 {
             let Ok(found) = entry.metadata() else {
                 continue;
             };
-            // Count a file with several hard links only once in total.
+            // Divide a file's size among its hard links, so that the file is counted only once in
+            // total.
             let links = if found.is_dir() {
                 1
             } else {
@@ -192,8 +197,8 @@ pub(super) fn disk_usage(root: &Path, limit: u64) -> u64 {
     bytes
 }
 
-/// Opens a directory beneath `root` without following symlinks, which the task could point at any
-/// host path at any time.
+/// Opens a directory beneath `root`. Does not follow symlinks, because the task could point a
+/// symlink at any host path at any time.
 fn open_beneath(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
     match openat2(root, path, DIR_FLAGS, Mode::empty(), resolve) {
@@ -230,7 +235,7 @@ fn create_fs_image(image: &Path, bytes: u64) -> Result<(), String> {
 fn loop_mount(image: &Path, path: &Path) -> Result<(), String> {
     let words = ["-t", "ext4", "-o", "loop,nosuid,nodev"];
     run(Command::new("mount").args(words).arg(image).arg(path))?;
-    // The volume must be empty, and only fsck uses this directory.
+    // Remove `lost+found`: the volume must start empty, and only fsck uses that directory.
     let _not_there = fs::remove_dir(path.join("lost+found"));
     Ok(())
 }

@@ -10,7 +10,8 @@ use k8s_openapi::api::core::v1::HostPathVolumeSource;
 /// A predicate for the expected file type.
 type FileTypePredicate = fn(&FileType) -> bool;
 
-/// Returns the host path, creating it for the `OrCreate` types.
+/// Returns the volume's path on the host. Creates it first if the type is `DirectoryOrCreate` or
+/// `FileOrCreate`.
 ///
 /// # Errors
 /// Returns a message if the path is invalid, missing or of another type.

@@ -31,8 +31,8 @@ pub(super) struct MeasuredVolume {
 pub(super) struct VolumeProvisioner {
     pub(super) dirs: VolumeDirs,
     empty_dirs: EmptyDirProvisioner,
-    /// Held while a volume's files are updated. A concurrent update would delete the new files as
-    /// stale.
+    /// Held while a volume's files are updated. Without this lock, a concurrent update would treat
+    /// the new files as stale and delete them.
     write_lock: Mutex<()>,
 }
 
@@ -183,7 +183,8 @@ fn volume_gid(pod: &RunContainers) -> Option<u32> {
         .or(pod.volume_group)
 }
 
-/// Checks that a name is a single path component that cannot collide with the agent's own files.
+/// Checks that a volume name is a single path component and cannot collide with the agent's own
+/// files.
 fn validate_name(name: &str) -> Result<&str, String> {
     let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
     if !name.is_empty() && name.bytes().all(is_plain) {

@@ -1,5 +1,5 @@
-//! The directories that hold the volumes of runs, and their removal without touching mounted host
-//! files.
+//! Creates and removes the directories that hold the volumes of runs. Removal never deletes host
+//! files that are mounted inside them.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind};
@@ -18,8 +18,8 @@ use crate::volume::mounts_below;
 /// `TMPFS_MAGIC` of statfs(2).
 const TMPFS_MAGIC: u32 = 0x0102_1994;
 
-/// Maximum number of unmounts when removing a run's volumes. A task that may mount could otherwise
-/// keep this going forever.
+/// Maximum number of unmounts when removing a run's volumes. Without a limit, a task with
+/// permission to mount could keep the removal running forever.
 const MOUNTS_MAX: u32 = 1_024;
 
 /// The volume directories of all runs.
@@ -50,8 +50,8 @@ impl VolumeDirs {
         create_dir(&own, 0o700).map(|_new| own)
     }
 
-    /// Creates the directory of a run's tmpfs volumes. If mounting is not permitted, it is on disk
-    /// and only accessible to the agent.
+    /// Creates the directory of a run's tmpfs volumes. If the agent cannot mount a tmpfs, the
+    /// directory is on disk instead, and only the agent can access it.
     pub(super) fn ensure_tmpfs_dir(&self, id: &RunId) -> io::Result<PathBuf> {
         let _guard = self
             .tmpfs_lock
@@ -81,7 +81,8 @@ impl VolumeDirs {
         unmount_and_remove(&root.join(id.to_string()))?;
         let is_empty = fs::read_dir(&root).is_ok_and(|mut all| all.next().is_none());
         if is_empty {
-            // Fails harmlessly if it is not mounted. The next run mounts it again.
+            // The unmount fails harmlessly if the shared tmpfs is not mounted. The next run that
+            // needs the tmpfs mounts it again.
             let _not_mounted = unmount(&root, UnmountFlags::NOFOLLOW);
         }
         Ok(())
@@ -100,7 +101,8 @@ impl VolumeDirs {
     }
 }
 
-/// Describes the guarantee that is lost if the agent may not mount.
+/// Returns a warning that Secrets are stored on disk, if the agent lacks permission to mount a
+/// tmpfs.
 pub(crate) fn not_enforced() -> Option<String> {
     let refused = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC);
     matches!(refused, Err(Errno::PERM | Errno::ACCESS)).then(|| {

@@ -9,7 +9,8 @@ use crate::executor::call::string_at;
 use crate::executor::context::EventTime;
 use crate::executor::status::{self, InferredTransition, exited};
 
-/// A task and its executor are bound in one write, but may arrive this far apart.
+/// How long a task waits for its executor's Task object. Both are bound to the agent in one write,
+/// but their watch events may arrive this far apart.
 const EXECUTOR_ARRIVAL_TIMEOUT_MS: u64 = 10_000;
 
 impl ExecutorTask {
@@ -28,7 +29,8 @@ impl ExecutorTask {
             return WriteDue::Later(at_ms);
         }
         if let Some(next) = self.pending.front() {
-            // If there is no space, wait for acknowledgements, which arrive as a new version.
+            // If the Task object has no space for the update, wait for the framework's
+            // acknowledgements. They arrive as a new version of the object.
             let is_ending = !matches!(
                 liveness,
                 ExecutorLiveness::Alive | ExecutorLiveness::Unknown
@@ -99,7 +101,8 @@ impl ExecutorTask {
         ))
     }
 
-    /// Returns the terminal state of a task that its executor does not know and will not be sent.
+    /// Returns the terminal transition for a task that is unknown to its executor and will not be
+    /// sent to that executor.
     fn transition_if_unknown(&self, is_stopped: bool) -> Option<InferredTransition> {
         let killed = exited(None, true);
         if is_stopped && !self.is_launched {

@@ -16,8 +16,8 @@ const BATCH_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 impl ExecutorManager {
-    /// Returns the next batch of status writes, unless there is none or one is in flight. The batch
-    /// is in flight until [`super::Event::WriteResponses`].
+    /// Returns the next batch of status writes, or `None` if no write is due or a batch is already
+    /// in flight. A batch stays in flight until [`super::Event::WriteResponses`] arrives.
     pub(crate) fn take_writes(&mut self, now: EventTime) -> Option<Vec<ExecutorStatusWrite>> {
         if self.in_flight || !self.is_synced {
             return None;

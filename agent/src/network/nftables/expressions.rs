@@ -1,15 +1,15 @@
 //! nftables expressions (`linux/netfilter/nf_tables.h`). Each function returns one match or
 //! statement of a rule, as expressions that the kernel evaluates in order.
 //!
-//! Expressions read and write registers. Only the lookups with a concatenated key use more than the
-//! first.
+//! Expressions read and write registers. Only lookups with a concatenated key use more than the
+//! first register.
 
 use crate::network::message::{attribute, nest, string, u32_be};
 use crate::network::subnet::Subnet;
 
 /// `NFT_REG_1`, the first 16-byte register.
 const REG_1: u32 = 1;
-/// Its second and third 32-bit words.
+/// The second and third 32-bit words of `REG_1`.
 const REG32_01: u32 = 9;
 const REG32_02: u32 = 10;
 
@@ -31,7 +31,7 @@ pub(super) fn value(kind: u16, value: &[u8]) -> Vec<u8> {
     nest(kind, &[attribute(1, value)])
 }
 
-/// `cmp`: matches if the first register equals this value, or with `is_equal` false, if it differs.
+/// `cmp`: matches if the first register equals `to`. If `is_equal` is false, the match is inverted.
 fn compare(is_equal: bool, to: &[u8]) -> Vec<u8> {
     let operator = u32::from(!is_equal);
     expression(
@@ -79,12 +79,14 @@ fn interface(key: u32, name: &str, is_equal: bool) -> Expressions {
     vec![meta(key, REG_1), compare(is_equal, &padded)]
 }
 
-/// `iifname`: matches the input interface, or with `is_equal` false, any other.
+/// `iifname`: matches if the input interface has this name. If `is_equal` is false, the match is
+/// inverted.
 pub(super) fn iifname(name: &str, is_equal: bool) -> Expressions {
     interface(6, name, is_equal)
 }
 
-/// `oifname`: matches the output interface, or with `is_equal` false, any other.
+/// `oifname`: matches if the output interface has this name. If `is_equal` is false, the match is
+/// inverted.
 pub(super) fn oifname(name: &str, is_equal: bool) -> Expressions {
     interface(7, name, is_equal)
 }
@@ -96,7 +98,7 @@ pub(super) fn daddr_loopback() -> Expressions {
 
 /// `ct state ! established,related`.
 pub(super) fn ct_not_established() -> Expressions {
-    /// `established` and `related`.
+    /// The conntrack state bits for `established` and `related`.
     const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
     vec![
         ct(0),
@@ -116,7 +118,7 @@ pub(super) fn ct_not_dnat() -> Expressions {
 }
 
 fn ct_status_dnat(is_negated: bool) -> Expressions {
-    /// `dnat`.
+    /// The conntrack status bit for `dnat`.
     const DST_NAT: u32 = 1 << 5;
     vec![
         ct(2),
@@ -130,7 +132,7 @@ pub(super) fn saddr_loopback() -> Expressions {
     vec![payload(NETWORK, 12, 1, REG_1), compare(true, &[127])]
 }
 
-/// `ip saddr` in this subnet.
+/// `ip saddr`: matches if the source address is in this subnet.
 pub(super) fn saddr_in(subnet: Subnet) -> Expressions {
     vec![
         payload(NETWORK, 12, 4, REG_1),
@@ -152,7 +154,8 @@ pub(super) fn daddr_local() -> Expressions {
     vec![lookup, compare(true, &LOCAL.to_ne_bytes())]
 }
 
-/// Applies DNAT to the target that the map has for the protocol and destination port, if any.
+/// Looks up the packet's protocol and destination port in `map`, and applies DNAT to the target
+/// found there, if any.
 pub(super) fn dnat_by_port(map: &str) -> Expressions {
     let fields = vec![meta(16, REG_1), payload(TRANSPORT, 2, 2, REG32_01)];
     [fields, lookup_and_dnat(map)].concat()

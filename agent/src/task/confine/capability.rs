@@ -49,9 +49,9 @@ const NAMES: [&str; 41] = [
 pub(crate) const ALL: u64 = (1 << NAMES.len()) - 1;
 
 /// The default capabilities of root in an image: enough to install packages, bind low ports and
-/// change user. This is Docker's set minus three: `MKNOD` gives access to disks if there is no
-/// device cgroup, `NET_RAW` allows spoofing on the bridge, and `AUDIT_WRITE` writes to the host's
-/// audit log.
+/// change user. This is Docker's default set without three capabilities: `MKNOD` gives access to
+/// disks if there is no device cgroup, `NET_RAW` allows spoofing on the bridge, and `AUDIT_WRITE`
+/// writes to the host's audit log.
 pub(crate) const DEFAULT: u64 = 1 << 0 // CHOWN
     | 1 << 1 // DAC_OVERRIDE
     | 1 << 3 // FOWNER
@@ -72,8 +72,8 @@ pub(crate) fn bit(name: &str) -> Option<u64> {
     Some(1 << index)
 }
 
-/// Applies `add` and `drop` to a set. `ALL` is applied first, so individual names still take
-/// effect.
+/// Applies `add` and `drop` to a capability set. The name `ALL` is applied first, so individual
+/// names still take effect.
 ///
 /// # Errors
 /// A capability name is unknown.

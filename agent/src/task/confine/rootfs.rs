@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct MountTree {
     /// The base file system.
     pub base: RootfsBase,
-    /// The mounts on top of it, in order.
+    /// The mounts on top of the base, in order.
     #[serde(default)]
     pub mounts: Vec<RootfsMount>,
     /// Directories to create if they are missing.
@@ -36,7 +36,7 @@ pub enum RootfsBase {
     Layers {
         /// The layer directories, the topmost first.
         layers: Vec<PathBuf>,
-        /// The directory for the writable layer. It is emptied at every start.
+        /// The directory for the writable layer. It is emptied every time the container starts.
         changes: PathBuf,
     },
 }
@@ -45,7 +45,7 @@ pub enum RootfsBase {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RootfsMount {
-    /// The mount point. Symlinks in it are resolved inside the root.
+    /// The mount point. Symlinks in this path are resolved inside the process's root file system.
     pub at: PathBuf,
     /// What is mounted.
     pub source: MountSource,
@@ -60,14 +60,15 @@ pub enum MountSource {
     /// `/proc`.
     #[serde(rename = "processes")]
     Proc,
-    /// `/proc` without other users' processes, whose command lines may contain secrets.
+    /// A `/proc` that hides other users' processes, because their command lines may contain
+    /// secrets.
     #[serde(rename = "ownProcesses")]
     ProcHidePid,
     /// `/sys`.
     #[serde(rename_all = "camelCase")]
     #[serde(rename = "kernel")]
     Sysfs {
-        /// False for privileged processes.
+        /// Whether `/sys` is mounted read-only. It is writable only for privileged processes.
         read_only: bool,
     },
     /// `/dev`, with the standard devices and `extra`.
@@ -80,13 +81,13 @@ pub enum MountSource {
     /// `/sys/fs/cgroup`: the run's own cgroups, read-only.
     #[serde(rename = "groups")]
     Cgroups {
-        /// Their directories.
+        /// The directories of the run's cgroups.
         groups: Vec<PathBuf>,
     },
     /// An empty tmpfs.
     #[serde(rename = "memory")]
     Tmpfs {
-        /// Its size limit in bytes.
+        /// The size limit of the tmpfs, in bytes.
         bytes: u64,
     },
     /// Masks the path, if it exists.
@@ -103,15 +104,15 @@ pub enum MountSource {
 pub struct BindMount {
     /// The host path.
     pub path: PathBuf,
-    /// A subpath within it. Symlinks cannot lead outside `path`.
+    /// A subpath within `path`. Symlinks cannot lead outside `path`.
     pub inner: PathBuf,
     /// Whether the mount is read-only.
     pub read_only: bool,
-    /// Whether later host mounts propagate into it (`HostToContainer`).
+    /// Whether mounts made later on the host propagate into this mount (`HostToContainer`).
     pub follows: bool,
     /// Whether to skip the mount if the host path does not exist.
     pub optional: bool,
-    /// Whether device files in it are usable.
+    /// Whether device files in this mount are usable.
     pub devices: bool,
 }
 
@@ -127,7 +128,7 @@ impl BindMount {
 }
 
 impl MountTree {
-    /// Creates the root of an image, without mounts.
+    /// Creates a root file system from an image's layers, without any mounts.
     #[must_use]
     pub(crate) fn from_layers(layers: Vec<PathBuf>, changes: PathBuf) -> Self {
         Self {

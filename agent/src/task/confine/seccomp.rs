@@ -1,7 +1,7 @@
 //! Seccomp filters, and their compilation to the BPF program that the kernel runs on every syscall.
 //!
-//! The program does a binary search on the syscall number, so any of about 350 syscalls costs at
-//! most nine comparisons. It is classic BPF: see seccomp(2) and the kernel's
+//! The program does a binary search on the syscall number, so finding any of about 350 syscalls
+//! takes at most nine comparisons. The program is classic BPF: see seccomp(2) and the kernel's
 //! `Documentation/networking/filter.rst`.
 
 use std::fmt;
@@ -27,7 +27,7 @@ pub enum SeccompPolicy {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SeccompFilter {
-    /// The action for a syscall that is not listed or matches no case.
+    /// The action for a syscall that is not in `calls`, or that matches none of its cases.
     pub otherwise: SeccompAction,
     /// The listed syscalls, each at most once.
     pub calls: Vec<SyscallRule>,
@@ -37,7 +37,7 @@ pub struct SeccompFilter {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SyscallRule {
-    /// Its number on this architecture.
+    /// The syscall's number on this architecture.
     pub number: u32,
     /// The first matching case wins.
     pub cases: Vec<SyscallCase>,
@@ -50,7 +50,7 @@ pub struct SyscallCase {
     /// All conditions must hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<SyscallArgCondition>,
-    /// The action if they do.
+    /// The action to take if all conditions hold.
     pub verdict: SeccompAction,
 }
 
@@ -64,7 +64,7 @@ pub struct SyscallArgCondition {
     pub mask: u64,
     /// The value to compare with.
     pub value: u64,
-    /// False negates the condition.
+    /// If false, the condition is negated.
     pub is_equal: bool,
 }
 
@@ -136,7 +136,7 @@ pub struct BpfInstruction {
     pub code: u16,
     /// `jt`: how many instructions to skip if the comparison is true.
     pub jump_true: u8,
-    /// `jf`: how many to skip if it is false.
+    /// `jf`: how many instructions to skip if the comparison is false.
     pub jump_false: u8,
     /// `k`: the operand.
     pub value: u32,
@@ -155,8 +155,8 @@ const NUMBER: u32 = 0;
 const ARCH: u32 = 4;
 const ARGUMENTS: u32 = 16;
 
-/// The `AUDIT_ARCH_*` value whose syscall numbers this release knows. A program for another
-/// architecture, such as a 32-bit one, is killed at its first syscall.
+/// The `AUDIT_ARCH_*` value of the architecture whose syscall numbers this release knows. A program
+/// built for another architecture, such as a 32-bit one, is killed at its first syscall.
 const NATIVE_ARCH: u32 = if cfg!(target_arch = "x86_64") {
     0xc000_003e
 } else if cfg!(target_arch = "aarch64") {
@@ -165,7 +165,7 @@ const NATIVE_ARCH: u32 = if cfg!(target_arch = "x86_64") {
     0xc000_00f3
 };
 
-/// On x86-64, numbers with this bit set are the same syscalls in the x32 ABI.
+/// On x86-64, this bit in a syscall number selects the x32 ABI's version of the syscall.
 const X32_SYSCALL_BIT: u32 = 0x4000_0000;
 
 /// The errno for an unimplemented syscall.
@@ -187,7 +187,7 @@ impl SeccompPolicy {
     }
 }
 
-/// The code for a range of syscall numbers that starts at `from`.
+/// The BPF code for a range of syscall numbers that starts at `from`.
 struct SyscallRange {
     from: u32,
     body: Vec<BpfInstruction>,
@@ -209,7 +209,8 @@ fn compile_filter(filter: &SeccompFilter) -> Vec<BpfInstruction> {
             otherwise.clone(),
         );
     }
-    // Block x32, or a denylist profile could be bypassed with a syscall's x32 number.
+    // Block the x32 ABI. Otherwise, a process could bypass a denylist profile by using a syscall's
+    // x32 number.
     if cfg!(target_arch = "x86_64") {
         push_range(
             &mut ranges,
@@ -227,7 +228,8 @@ fn compile_filter(filter: &SeccompFilter) -> Vec<BpfInstruction> {
     program
 }
 
-/// Appends a range, merging it into the previous one if their code is the same.
+/// Appends a range of syscall numbers, merging it into the previous range if both have the same BPF
+/// code.
 fn push_range(ranges: &mut Vec<SyscallRange>, from: u32, body: Vec<BpfInstruction>) {
     while ranges.last().is_some_and(|range| range.from >= from) {
         ranges.pop();
@@ -237,7 +239,8 @@ fn push_range(ranges: &mut Vec<SyscallRange>, from: u32, body: Vec<BpfInstructio
     }
 }
 
-/// Emits a binary search for the range of the loaded syscall number. Every body returns.
+/// Emits a binary search for the range that contains the loaded syscall number. The code of every
+/// range ends in a return instruction.
 fn emit_search(ranges: &[SyscallRange]) -> Vec<BpfInstruction> {
     let (low, high) = ranges.split_at(ranges.len() / 2);
     let Some(middle) = high.first() else {

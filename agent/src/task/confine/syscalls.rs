@@ -1,7 +1,8 @@
 //! The syscalls that this release knows, and the default seccomp profile for processes in an image.
 //!
-//! The profile follows Docker's and Podman's defaults, so that images that run there also run here.
-//! Syscalls that need a capability are allowed if the process keeps it.
+//! The profile follows Docker's and Podman's defaults, so that images that run under those tools
+//! also run under Stoa. A syscall that needs a capability is allowed if the process keeps that
+//! capability.
 
 use nix::libc;
 
@@ -15,7 +16,7 @@ macro_rules! numbers {
     };
 }
 
-/// Syscalls of all architectures.
+/// Syscalls that exist on all architectures.
 #[rustfmt::skip]
 const COMMON: &[(&str, libc::c_long)] = numbers![
     SYS_accept SYS_accept4 SYS_acct SYS_add_key SYS_adjtimex SYS_bind SYS_bpf SYS_brk SYS_capget
@@ -88,8 +89,8 @@ const LEGACY: &[(&str, libc::c_long)] = numbers![
 #[cfg(not(target_arch = "x86_64"))]
 const OLDER: &[(&str, libc::c_long)] = &[];
 
-/// Syscalls that modify or inspect the host, each group with the capabilities of which any one
-/// allows it.
+/// Syscalls that modify or inspect the host. Each entry pairs a list of capabilities with a group
+/// of syscalls. Holding any one of the capabilities allows the whole group.
 const CAPABILITY_GATED: &[(&[&str], &[&str])] = &[
     (&["DAC_READ_SEARCH"], &["open_by_handle_at"]),
     (&["SYS_ADMIN", "BPF"], &["bpf"]),
@@ -172,7 +173,8 @@ const DENIED: &[&str] = &[
 /// The `CLONE_NEW*` flags.
 const NEW_NAMESPACES: u64 = 0x7e02_0000;
 
-/// Sockets to the hypervisor. They are not confined by network namespaces.
+/// The address family of sockets to the hypervisor. Network namespaces do not confine these
+/// sockets.
 const AF_VSOCK: u64 = 40;
 
 /// The allowed `personality` arguments: the query value, and the Linux personality in its 32-bit
@@ -192,8 +194,8 @@ fn all() -> impl Iterator<Item = (&'static str, u32)> {
     })
 }
 
-/// Builds the default filter for a process in an image that keeps these capabilities. Unknown
-/// syscalls fail with ENOSYS, so that programs fall back to older ones.
+/// Builds the default filter for a containerised process with these capabilities. Unknown syscalls
+/// fail with ENOSYS, so that programs fall back to older syscalls.
 pub(super) fn default_filter(capabilities: u64) -> SeccompFilter {
     let calls = all().map(|(name, number)| SyscallRule {
         number,

@@ -77,7 +77,8 @@ fn is_plain(spec: &TaskSpec) -> bool {
         || spec.lifecycle.is_some();
     let has_network = spec.network.is_some() || !spec.ports.is_empty();
     let has_deadline = spec.max_run_time.is_some();
-    // Mesos executors manage their devices themselves.
+    // GPUs do not count as a container setting for Mesos executors, because executors manage their
+    // own devices.
     let mesos = spec.mesos.as_ref();
     let is_executor = mesos.is_some_and(|mesos| mesos.executor.is_some());
     let has_gpus = spec.resources.get(GPUS).is_some() && !is_executor;

@@ -7,15 +7,15 @@ pub(crate) struct ResolvedUser {
     pub(crate) gid: u32,
     /// The supplementary groups that list the user.
     pub(crate) groups: Vec<u32>,
-    /// The home directory. `None` for a uid without an entry.
+    /// The home directory. `None` for a uid that has no entry in `/etc/passwd`.
     pub(crate) home: Option<String>,
 }
 
-/// Resolves `user` or `user:group`, by name or number, as Docker does. A number needs no entry, and
-/// an explicit group disables supplementary groups.
+/// Resolves `user` or `user:group`, by name or number, as Docker does. A numeric ID needs no entry
+/// in `/etc/passwd` or `/etc/group`. An explicit group disables supplementary groups.
 ///
 /// # Errors
-/// A name has no entry.
+/// A user or group name has no entry in those files.
 pub(crate) fn find(wanted: &str, passwd: &str, group: &str) -> Result<ResolvedUser, String> {
     let (user, wanted_group) = match wanted.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),

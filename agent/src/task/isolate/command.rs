@@ -22,8 +22,8 @@ const ARGS_BYTES_MAX: usize = 6 << 20;
 /// The default `PATH` for an image that sets none.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Returns a variable per named port, such as `PORT_WEB` for `web`. Its value is the port at which
-/// others reach the task.
+/// Returns one environment variable per named port, such as `PORT_WEB` for `web`. Each value is the
+/// port number at which clients reach the task.
 pub(crate) fn port_variables(ports: &[ContainerPort]) -> impl Iterator<Item = (String, String)> {
     ports.iter().filter_map(|port| {
         let name = port.name.as_ref()?.to_ascii_uppercase().replace('-', "_");
@@ -60,7 +60,8 @@ impl PlanContext<'_> {
             let word = word.filter(|word| word.len() <= ARG_BYTES_MAX);
             bytes += word.as_ref().map_or(0, String::len);
             let Some(word) = word.filter(|_| bytes <= ARGS_BYTES_MAX) else {
-                let reason = "the kernel takes 128 KiB for one argument, and 6 MiB for all";
+                let reason =
+                    "the kernel allows 128 KiB for one argument, and 6 MiB for all arguments";
                 return Err(format!(
                     "its command is too long after variable expansion: {reason}"
                 ));
@@ -113,7 +114,8 @@ impl PlanContext<'_> {
         env
     }
 
-    /// Returns the container's literal variables. Used if no environment was prepared.
+    /// Returns the container's environment variables that have a literal value. They are used if no
+    /// environment was prepared for the container.
     fn literal_env(&self) -> BTreeMap<String, String> {
         let named = self.container.spec.env.iter().flatten();
         let plain = named.filter_map(|variable| {
@@ -172,7 +174,7 @@ const SIGNALS: [(&str, i32); 15] = [
     ("RTMAX", 64),
 ];
 
-/// Parses a signal such as `TERM`, `TERM`, `15` or `SIGRTMIN+3`.
+/// Parses a signal such as `TERM`, `SIGTERM`, `15` or `SIGRTMIN+3`.
 fn parse_signal(name: &str) -> Option<i32> {
     if let Ok(number) = name.parse::<i32>() {
         return (1..=64).contains(&number).then_some(number);

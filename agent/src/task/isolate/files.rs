@@ -13,7 +13,8 @@ use crate::task::confine::rootfs::{BindMount, MountSource, MountTree, RootfsBase
 /// The sandbox's path inside an image, also given in `STOA_SANDBOX`.
 pub(crate) const SANDBOX: &str = "/mnt/stoa/sandbox";
 
-/// Masked paths, which expose or modify the host. Docker, containerd and Podman mask the same ones.
+/// Paths that are masked because they expose information about the host or allow changes to it.
+/// Docker, containerd and Podman mask the same paths.
 const MASKED_PATHS: [&str; 11] = [
     "/proc/acpi",
     "/proc/asound",
@@ -37,7 +38,7 @@ const READ_ONLY_PATHS: [&str; 5] = [
     "/proc/sysrq-trigger",
 ];
 
-/// Host files that are mounted into images that use the host network.
+/// Host files that are mounted into a container that has an image and uses the host network.
 const NETWORK_FILES: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
 
 /// Size of the tmpfs that hides the agent's data directory. It only holds the sandbox's parent
@@ -45,7 +46,8 @@ const NETWORK_FILES: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.co
 const MASK_TMPFS_BYTES: u64 = 64 << 10;
 
 impl PlanContext<'_> {
-    /// Returns the root file system, or `None` if the process uses the host's unchanged.
+    /// Returns the process's root file system, or `None` if the process uses the host's file system
+    /// unchanged.
     pub(super) fn mount_tree(
         &self,
         privileges: &ContainerPrivileges,
@@ -87,8 +89,9 @@ impl PlanContext<'_> {
         }))
     }
 
-    /// Hides the rest of the agent's data directory, such as its keys and other tasks' files. This
-    /// also makes the path to the sandbox traversable for every user.
+    /// Hides everything in the agent's data directory except the run's sandbox, such as the agent's
+    /// keys and other tasks' files. This also makes the path to the sandbox traversable for every
+    /// user.
     fn mask_data_dir(&self) -> Vec<RootfsMount> {
         let sandbox = &self.spec.sandbox;
         if let Some(user) = self.namespace_user() {
@@ -210,8 +213,8 @@ impl PlanContext<'_> {
     }
 }
 
-/// Whether the agent maintains the volume's files. As in Kubernetes such volumes are read-only, or
-/// a planted symlink could make the agent write to a host file.
+/// Whether the agent maintains the volume's files. As in Kubernetes, such volumes are mounted
+/// read-only. Otherwise, a task could plant a symlink that makes the agent write to a host file.
 fn is_agent_managed(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
@@ -219,7 +222,7 @@ fn is_agent_managed(volume: &Volume) -> bool {
         || volume.projected.is_some()
 }
 
-/// Hides everything in `hidden` but the sandbox.
+/// Returns the mounts that hide everything in the directory `hidden` except the sandbox.
 pub(super) fn mask_except_sandbox(hidden: Option<&Path>, sandbox: &Path) -> Vec<RootfsMount> {
     let cover = hidden.map(|hidden| {
         mount(

@@ -1,4 +1,4 @@
-//! Confines a command without an image to the unprivileged user of its namespace.
+//! Runs a command that has no image as the unprivileged user of the task's Kubernetes namespace.
 
 use std::path::Path;
 
@@ -7,10 +7,10 @@ use crate::task::confine::rootfs::{BindMount, MountSource, MountTree, RootfsMoun
 use crate::task::confine::{self, HostFeatures, IsolationStep};
 use crate::task::spec::{NamespaceUser, RunSpec};
 
-/// Returns the steps of a plain command.
+/// Returns the isolation steps for a plain command.
 ///
 /// # Errors
-/// The host does not support them.
+/// The host does not support one of the steps.
 pub(crate) fn command_steps(
     spec: &RunSpec,
     features: &HostFeatures,
@@ -42,7 +42,8 @@ pub(super) fn step(user: &NamespaceUser) -> Result<IsolationStep, String> {
     Ok(IsolationStep::NamespaceUser { id })
 }
 
-/// Returns the mounts that make the user's view of the host differ from the agent's.
+/// Returns the mounts that restrict this user's view of the host. They hide the agent's files and
+/// other users' processes, and replace the account files in `/etc`.
 pub(super) fn mounts(user: &NamespaceUser, sandbox: &Path) -> Vec<RootfsMount> {
     let accounts = NamespaceUser::ACCOUNT_FILES.map(|name| {
         let copy = BindMount {

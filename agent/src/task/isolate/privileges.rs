@@ -14,7 +14,8 @@ pub(super) struct ContainerPrivileges {
     pub(super) read_only: bool,
     /// `None` keeps the agent's user and all its capabilities.
     pub(super) identity: Option<ProcessIdentity>,
-    /// Replaces `identity` for a command that runs as the user of its namespace.
+    /// The step that replaces `identity` if the command runs as the unprivileged user of its
+    /// Kubernetes namespace.
     namespace_user: Option<IsolationStep>,
     filter: Option<SeccompPolicy>,
     /// Whether exec may grant more privileges (`allowPrivilegeEscalation`).
@@ -145,8 +146,9 @@ impl PlanContext<'_> {
         if identity == ProcessIdentity::default() {
             return Ok(None);
         }
-        // Skip the sandbox if a volume covers it, at `/mnt` for example: the volume has its own
-        // owner, and may have a symlink at the sandbox's path.
+        // Do not make the sandbox writable for the user if a volume is mounted over it, at `/mnt`
+        // for example. The volume has its own owner, and may contain a symlink at the sandbox's
+        // path.
         let sandbox = (!self.is_sandbox_covered()).then(|| self.sandbox().to_path_buf());
         Ok(Some(ProcessIdentity {
             sandbox,

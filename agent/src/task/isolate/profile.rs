@@ -24,7 +24,7 @@ struct SeccompFile {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct SeccompFileRule {
-    /// The legacy single-name form.
+    /// The name of a single syscall: the legacy form of `names`.
     #[serde(default)]
     name: Option<String>,
     #[serde(default)]
@@ -69,7 +69,7 @@ pub(super) fn parse(text: &str, capabilities: u64) -> Result<SeccompFilter, Stri
             continue;
         }
         let case = rule.to_case()?;
-        // Skip unknown names, which belong to another architecture or a newer kernel.
+        // Skip unknown syscall names. They belong to another architecture or a newer kernel.
         for number in rule
             .names
             .iter()

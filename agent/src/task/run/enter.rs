@@ -8,7 +8,7 @@ use crate::task::stop::{Kill, KillStage, StopReason};
 /// unresponsive file system.
 pub(in crate::task) const LAUNCH_TIMEOUT_MS: u64 = 5_000;
 
-/// Interval between SIGKILLs. A process that survives one is stuck in the kernel, so retrying
+/// Interval between SIGKILLs. A process that survives a SIGKILL is stuck in the kernel, so retrying
 /// sooner is pointless.
 const KILL_RETRY_MS: u64 = 1_000;
 

@@ -1,4 +1,5 @@
-//! The transitions into and out of `Reported`. The servers may lose a terminal status in a restore.
+//! The transitions into and out of `Reported`. A run leaves that state if the servers lose its
+//! terminal status in a restore from a snapshot.
 
 use super::{RunAction, RunState};
 use crate::task::exit::ExitCause;
@@ -34,7 +35,7 @@ impl RunState {
                 end: Some(end),
                 killed,
             } => (Self::Ended { end, killed }, vec![]),
-            // Reported → Aborting: an exit must be on disk before it is reported.
+            // Reported → Aborting: an exit record must be on disk before it can be reported.
             Self::Reported { end: None, killed } => {
                 let stop = killed.unwrap_or_default();
                 let abort = RunAction::Abort(ExitCause::Forgotten);

@@ -5,8 +5,8 @@ use crate::task::id::RunId;
 use crate::task::run::RunState;
 
 impl TaskManager {
-    /// Schedules removal of a run whose task is gone. Its files are retained for a while, so that
-    /// its logs can still be read.
+    /// Schedules removal of a run whose task is gone. The run's files are retained for a while, so
+    /// that its logs can still be read.
     pub(super) fn schedule_gc(&mut self, id: &RunId, now_ms: u64) {
         let at_ms = now_ms.saturating_add(self.settings.retention_ms);
         if let Some(entry) = self.runs.get_mut(id)
@@ -17,7 +17,8 @@ impl TaskManager {
         }
     }
 
-    /// Records when a run ended, so that recent logs survive disk pressure.
+    /// Starts the retention period of a run that has just ended, so that recent logs are kept even
+    /// under disk pressure.
     pub(super) fn start_retention(&mut self, id: &RunId, was_over: bool, now_ms: u64) {
         let keep_ms = now_ms.saturating_add(self.settings.retention_ms);
         if let Some(entry) = self.runs.get_mut(id)

@@ -65,7 +65,8 @@ impl TaskManager {
             return;
         };
         if observed.state.is_terminal() {
-            // A stored terminal state is final, since another run may have started elsewhere.
+            // A stored terminal state is final, since another run of the task may already have
+            // started on another agent.
             if entry.run.is_over() {
                 self.apply(id, RunEvent::Acknowledged, now_ms, effects);
             } else {
@@ -75,7 +76,8 @@ impl TaskManager {
         }
         (entry.is_abandoned, entry.gc_at_ms) = (false, None);
         if matches!(entry.run, RunState::Reported { .. }) {
-            // The servers stored its terminal status and have lost it in a restore from a snapshot.
+            // The servers had stored the run's terminal status, but lost it in a restore from a
+            // snapshot.
             self.apply(id, RunEvent::Reopened, now_ms, effects);
             return;
         }
@@ -97,7 +99,8 @@ impl TaskManager {
     fn on_new_task(&mut self, observed: &ObservedTask, effects: &mut Vec<Effect>) {
         match observed.state {
             TaskState::Staging => self.accept(observed, effects),
-            // It was bound while this agent was unreachable, and never started.
+            // The task was bound to this agent while the agent was unreachable, and has never
+            // started.
             TaskState::Unreachable if !observed.has_started => self.accept(observed, effects),
             TaskState::Starting
             | TaskState::Running
@@ -142,7 +145,8 @@ impl TaskManager {
         }
     }
 
-    /// Registers a run that will never start. That is written to disk before it is reported.
+    /// Registers a run that will never start. The refusal is written to disk before it is reported
+    /// to the servers.
     fn refuse(&mut self, observed: &ObservedTask, cause: ExitCause, effects: &mut Vec<Effect>) {
         let spec = RunSpec::empty(&observed.task);
         let stop = observed.stop.unwrap_or_default();

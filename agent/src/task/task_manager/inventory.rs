@@ -1,4 +1,5 @@
-//! The run inventory sent to a restored cluster, whose state is older than this agent's.
+//! The inventory of runs that the agent sends to a restored cluster. Such a cluster's state is
+//! older than the agent's.
 
 use manifests::wire::KnownRun;
 
@@ -36,8 +37,8 @@ impl TaskManager {
         known
     }
 
-    /// Whether the run was reported to a different cluster, and the current one has not listed its
-    /// task yet.
+    /// Whether the run was reported to a previous cluster, and the agent's current cluster has not
+    /// listed the run's task yet.
     pub(super) fn is_foreign(&self, id: &RunId) -> bool {
         self.runs.get(id).is_some_and(|entry| entry.is_foreign)
     }

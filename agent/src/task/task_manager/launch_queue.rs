@@ -1,7 +1,7 @@
 //! The launch queue: FIFO, with at most [`LAUNCHES_MAX`] launches at a time.
 //!
 //! A waiting run has not started anything, so a kill ends it at once. A later attempt of a task
-//! joins the queue when the earlier ones have ended.
+//! joins the queue only when all earlier attempts have ended.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,12 +9,12 @@ use super::{Effect, TaskManager};
 use crate::task::id::RunId;
 use crate::task::run::{LAUNCH_TIMEOUT_MS, RunEvent, RunState};
 
-/// Maximum concurrent launches, counted from the checkpoint to the command's start. Launches are
-/// CPU-bound, so more would only make each one slower.
+/// Maximum number of concurrent launches. A launch lasts from writing the checkpoint until the
+/// command starts. Launches are CPU-bound, so a higher limit would only make each launch slower.
 pub(crate) const LAUNCHES_MAX: usize = 16;
 
-/// The waiting runs, and the launching ones with their start times. A launch that hangs loses its
-/// slot, so that it does not block the others.
+/// The runs that wait for a launch slot, and the runs that are launching, with their launch start
+/// times. A launch that hangs loses its slot, so that it does not block other launches.
 #[derive(Debug, Default)]
 pub(super) struct LaunchQueue {
     waiting: VecDeque<RunId>,
@@ -22,8 +22,8 @@ pub(super) struct LaunchQueue {
 }
 
 impl TaskManager {
-    /// Queues a run, unless an earlier attempt is still active. That one may be in its grace period
-    /// and still using the task's resources and ports.
+    /// Queues a run, unless an earlier attempt of its task is still active. The earlier attempt may
+    /// be in its grace period and still using the task's resources and ports.
     pub(super) fn enqueue(&mut self, id: &RunId) {
         let is_active = |other: &RunId| {
             other.attempt() < id.attempt() && self.run(other).is_some_and(|run| !run.is_over())
@@ -33,8 +33,8 @@ impl TaskManager {
         }
     }
 
-    /// Updates the queue after a state change: queues this run, frees its slot, or queues later
-    /// attempts.
+    /// Updates the launch queue after a run's state change. Depending on the new state, it queues
+    /// the run, frees the run's launch slot, or queues later attempts of the same task.
     pub(super) fn update_launch_queue(&mut self, id: &RunId, was_over: bool) {
         let Some(run) = self.run(id) else { return };
         let is_over = run.is_over();

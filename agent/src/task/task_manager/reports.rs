@@ -5,13 +5,13 @@ use crate::task::id::RunId;
 use crate::task::run::RunEvent;
 use crate::task::run_entry::{ReportDue, ReportResponse, StatusReport};
 
-/// Maximum reports per transaction: well below the server's limit, and enough for thousands of
-/// reports per second.
+/// Maximum number of reports per transaction. It is well below the server's limit, and enough for
+/// thousands of reports per second.
 const BATCH_MAX: usize = 256;
 
 impl TaskManager {
-    /// Returns the next batch of reports, unless there is none or one is in flight. The batch is in
-    /// flight until [`super::Event::ReportResponses`].
+    /// Returns the next batch of reports, or `None` if no report is due or a batch is already in
+    /// flight. A batch stays in flight until [`super::Event::ReportResponses`] arrives.
     pub(crate) fn take_reports(&mut self, now_ms: u64) -> Option<Vec<StatusReport>> {
         if self.in_flight {
             return None;

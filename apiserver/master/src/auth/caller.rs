@@ -67,7 +67,7 @@ impl MesosCaller {
     }
 
     /// Returns true if the caller may use `verb` on an object, given as namespace and name. An
-    /// empty namespace or name means all.
+    /// empty namespace means all namespaces, and an empty name means all objects.
     pub(crate) fn may(&self, verb: &str, plural: &str, object: (&str, &str)) -> bool {
         // Local programs are confined to their namespace, even if stored role bindings grant more.
         let reads_cluster =
@@ -117,7 +117,8 @@ impl MesosCaller {
     }
 
     /// Completes when the caller's credentials become invalid or `is_permitted` returns false.
-    /// Credentials that cannot be verified, as during a leader election, stay valid.
+    /// While credentials cannot be verified, for example during a leader election, they count as
+    /// valid.
     pub(crate) async fn access_ended(&self, is_permitted: impl Fn() -> bool) {
         let permission_lost = async {
             while is_permitted() {

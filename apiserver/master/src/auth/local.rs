@@ -1,8 +1,8 @@
 //! Trust in local programs: they need no credentials if they run as the server's user.
 //!
 //! A web page in that user's browser is not trusted, although its requests also come from this
-//! host. Its headers identify it: `Origin` names the page's site, and so does `Host` in a DNS
-//! rebinding attack.
+//! host. Such a request is recognized by its headers: `Origin` names the page's site, and in a DNS
+//! rebinding attack `Host` does too.
 //!
 //! A local proxy that serves other clients is not trusted either. Proxies identify themselves in
 //! forwarding headers.
@@ -102,8 +102,8 @@ impl LocalTrustPolicy {
         is_subresource && matches!(header("sec-fetch-site"), Some("cross-site" | "same-site"))
     }
 
-    /// Returns true if `host` or `host:port` can only refer to this host or its local network.
-    /// Public site names contain a dot.
+    /// Returns true if `host` or `host:port` can only refer to this host or its local network. A
+    /// name without a dot counts as local, because every public site name contains one.
     fn is_local_host(&self, host_port: &str) -> bool {
         let host = match host_port.rsplit_once(':') {
             Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,

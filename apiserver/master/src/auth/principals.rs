@@ -18,10 +18,10 @@ pub(super) const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 /// The annotation in which the server records the uid of the account.
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
-/// The annotation in which the server records when the password was written.
+/// The annotation in which the server records the time at which the password was written.
 const ISSUED_AT: &str = "stoa.dev/login-issued-at";
 
-/// Maximum number of former logins that are remembered.
+/// Maximum number of changed or deleted logins that are remembered.
 const FORMER_MAX: usize = 4_096;
 
 /// The account that a password authenticates.
@@ -44,7 +44,8 @@ pub(super) struct PrincipalAccount {
 #[derive(Default)]
 pub(super) struct Principals {
     by_secret: BTreeMap<(String, String), Principal>,
-    /// During a relist, the keys seen so far.
+    /// The keys of the Secrets that the current relist has returned so far. `None` outside a
+    /// relist.
     listing: Option<BTreeSet<(String, String)>>,
     is_synced: bool,
     /// Hashes of the names and passwords of changed or deleted logins, newest first.
@@ -106,8 +107,8 @@ impl Principals {
     }
 
     /// Returns the logins with this name and password, oldest first. Principals in different
-    /// namespaces may share a name and are distinguished by password. If the password is also the
-    /// same, only the namespace that had it first counts.
+    /// namespaces may share a name and are distinguished by password. If they also share the
+    /// password, only the logins in the namespace of the oldest login are returned.
     pub(super) fn find(&self, name: &str, secret: &str) -> Vec<PrincipalLogin> {
         let named = self
             .by_secret
@@ -145,7 +146,7 @@ fn parse_principal(secret: Secret) -> Option<Principal> {
             .remove(ACCOUNT_NAME)
             .filter(|name| !name.is_empty())?,
     };
-    // Logins stored by releases up to cc235a3 lack the annotation.
+    // Logins stored by releases up to commit cc235a3 lack the `ISSUED_AT` annotation.
     let issued_at = annotations
         .get(ISSUED_AT)
         .and_then(|time| time.parse().ok());

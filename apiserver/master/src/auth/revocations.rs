@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 use manifests::kinds::Revocation;
 
-/// Maps a Revocation's name to its user and the Unix second up to which that user's credentials are
-/// revoked.
+/// Maps a Revocation's name to a user and a time in Unix seconds. The user's credentials issued up
+/// to that time are revoked.
 type RevokedUsers = BTreeMap<String, (String, i64)>;
 
 /// All Revocations that name a user.
@@ -16,7 +16,7 @@ type RevokedUsers = BTreeMap<String, (String, i64)>;
 pub(super) struct Revocations {
     /// `None` until the initial list is complete.
     synced: Option<RevokedUsers>,
-    /// The list in progress.
+    /// The Revocations received so far while a list is in progress.
     listing: Option<RevokedUsers>,
 }
 
@@ -26,7 +26,7 @@ impl Revocations {
         self.synced.is_some()
     }
 
-    /// Applies a change.
+    /// Applies a change to a Revocation.
     pub(super) fn apply(&mut self, change: ListWatchUpdate<Revocation>) {
         let entries = self.listing.as_mut().or(self.synced.as_mut());
         match change {
@@ -53,8 +53,8 @@ impl Revocations {
         }
     }
 
-    /// Returns true if a credential is revoked. As with tokens, this includes one issued in the
-    /// same second as the Revocation.
+    /// Returns true if the credential issued to `user` at `issued_at` is revoked. As with tokens, a
+    /// credential issued in the same second as the Revocation counts as revoked.
     pub(super) fn is_revoked(&self, user: &str, issued_at: Timestamp) -> bool {
         let mut entries = self.synced.iter().flat_map(RevokedUsers::values);
         entries.any(|(revoked, until_s)| revoked == user && issued_at.as_second() <= *until_s)

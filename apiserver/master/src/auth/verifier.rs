@@ -24,7 +24,7 @@ const CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long a request waits for the initial lists of Secrets and Revocations.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum backoff between attempts to watch them.
+/// Maximum backoff between attempts to watch Secrets and Revocations.
 const BACKOFF_MAX_MS: u64 = 1_000;
 
 /// Credentials cannot be verified because the API is unavailable.
@@ -59,8 +59,10 @@ impl Verifier {
         }
     }
 
-    /// Returns true if invalid credentials are a token, name a principal, or may be meant for a
-    /// tenant namespace. These must not fall back to the local identity: a framework whose login
+    /// Returns true if credentials that failed verification may still be meant seriously: they are
+    /// a token, name a principal, or may be meant for a tenant namespace.
+    ///
+    /// Such a request must not fall back to the local identity. Otherwise a framework whose login
     /// was revoked would end up in another namespace, find none of its tasks there and launch them
     /// again.
     pub(super) async fn may_be_real_credentials(&self, credentials: Option<&Credentials>) -> bool {
@@ -77,8 +79,8 @@ impl Verifier {
         is_principal || credentials.token().is_some() || self.has_tenants().await
     }
 
-    /// Returns true if a namespace other than `default` and `kube-*` exists, and false if that is
-    /// unknown.
+    /// Returns true if a namespace other than `default` and `kube-*` exists. Returns false if the
+    /// namespaces cannot be listed.
     async fn has_tenants(&self) -> bool {
         let namespaces: Api<Namespace> = Api::all(self.client.clone());
         let listed = namespaces
@@ -150,7 +152,8 @@ impl Verifier {
 /// Returns true if the login's account exists and has not been recreated under the same name.
 async fn account_exists(client: &Client, login: &PrincipalLogin) -> Result<bool, Unavailable> {
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), &login.account.namespace);
-    // A local read is recent enough, and also works without a leader.
+    // Read from this server's copy of the store. It is recent enough, and the read works without a
+    // leader.
     let params = GetParams::any();
     match accounts
         .get_metadata_with(&login.account.name, &params)
@@ -200,7 +203,7 @@ async fn wait_until_synced<T>(
     }
 }
 
-/// Returns a cache of these objects, which is updated until it is dropped.
+/// Returns a cache of `objects`. A background task updates the cache until it is dropped.
 fn spawn_cache<K, T>(
     objects: ObjectSource<K>,
     apply: fn(&mut T, ListWatchUpdate<K>),

@@ -28,8 +28,8 @@ const MESSAGES_MAX: usize = 256;
 /// Maximum concurrent API requests per call.
 pub(super) const CONCURRENCY: usize = 32;
 
-/// Maximum attempts to append to an inbox. Conflicts occur because the agent removes messages
-/// concurrently.
+/// Maximum attempts to append a message to an executor's inbox. Conflicts occur because the agent
+/// removes messages concurrently.
 const ATTEMPTS_MAX: u32 = 64;
 
 /// The context of one scheduler call.
@@ -53,7 +53,8 @@ pub(super) async fn perform(
         stream: framework_stream,
     };
     let body = check::body(call);
-    // These two write a status with the server's own client, so check the permission here.
+    // MESSAGE and TEARDOWN write a status with the server's own client, so the caller's permission
+    // must be checked here.
     let permitted = match check::kind(call) {
         "MESSAGE" => caller.require("patch", "tasks", ""),
         "TEARDOWN" => caller.require("delete", "frameworks", &framework_stream.framework),
@@ -85,7 +86,8 @@ pub(super) async fn perform(
             context.resolve_inverse_offers(body);
             Ok(())
         }
-        // REQUEST and operation calls are accepted and ignored, as by Mesos's own allocator.
+        // REQUEST and the calls about offer operations are accepted and ignored. Mesos's own
+        // allocator ignores them too.
         _ => Ok(()),
     };
     match done {
@@ -172,7 +174,8 @@ impl SchedulerCallContext<'_> {
         }
     }
 
-    /// Handles KILL. For a terminal or unknown task, it responds as for reconciliation.
+    /// Handles KILL. If the task is terminal or unknown, sends the status update that a RECONCILE
+    /// call would produce.
     async fn kill(&self, body: &Value) -> kube::Result<()> {
         let id = check::id_value(&body["task_id"]).unwrap_or_default();
         let known = self
@@ -253,7 +256,7 @@ impl SchedulerCallContext<'_> {
         Ok(())
     }
 
-    /// Looks up the status of a task that the session does not know, which may have just been
+    /// Looks up the status of a task that the session does not know. Such a task may have just been
     /// launched.
     async fn look_up_status(
         &self,
@@ -317,7 +320,8 @@ impl SchedulerCallContext<'_> {
         let frameworks: Api<Framework> =
             Api::namespaced(self.state.context.client.clone(), &self.caller.namespace);
         let now = MicroTime(jiff::Timestamp::now());
-        // No resourceVersion, so that concurrent writes cannot make the teardown fail.
+        // The patch has no resourceVersion, so that concurrent writes cannot make the teardown
+        // fail.
         let patch = json!({"status": {"endedAt": now}});
         let params = PatchParams::default();
         match frameworks

@@ -28,16 +28,16 @@ use crate::scheduler::session::{MaintenanceWindowsByAgent, SchedulerSession, Ses
 /// Maximum concurrent writes per framework.
 const WRITE_CONCURRENCY: usize = 32;
 
-/// Maximum queued writes. A write that does not fit is dropped and happens later, when its event is
-/// resent.
+/// Maximum number of queued API writes. When the queue is full, a write is dropped. It is requested
+/// again when the event that caused it is resent.
 const QUEUED_WRITES_MAX: usize = 8_192;
 
-/// How long the stream stays open after an ERROR event, because clients would reconnect
-/// immediately.
+/// How long the stream stays open after an ERROR event. If it closed at once, clients would
+/// reconnect immediately.
 const ERROR_LINGER: Duration = Duration::from_secs(3);
 
-/// After a resubscription, status updates are held back until the first offer, for at most this
-/// long.
+/// After a framework resubscribes, its status updates are delayed until the first offer is sent,
+/// but for at most this long.
 const FIRST_OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum backoff between watch attempts.
@@ -50,7 +50,7 @@ pub(crate) struct FrameworkStream {
     pub namespace: String,
     /// The framework's id.
     pub framework: String,
-    /// `Mesos-Stream-Id`.
+    /// The value of the `Mesos-Stream-Id` header.
     pub stream: String,
     /// The caller that subscribed.
     pub caller: MesosCaller,
@@ -178,7 +178,7 @@ impl FrameworkStream {
             return self.close();
         }
         let message = wire::encode(MesosMessageType::SchedulerEvent, self.format, event);
-        // `run` detects a closed stream.
+        // A send error can be ignored, because `run` detects that the stream has closed.
         _ = self.sender.send(Bytes::from(wire::record(&message)));
     }
 
@@ -199,8 +199,9 @@ impl FrameworkStream {
         self.sender.close();
     }
 
-    /// Waits for the initial list of the framework's tasks. A resubscribing framework reconciles
-    /// immediately, and would relaunch any task reported as lost.
+    /// Waits for the initial list of the framework's tasks. A framework reconciles as soon as it
+    /// resubscribes. Without the list, its tasks could be reported as lost, and it would launch
+    /// them again.
     pub(crate) async fn wait_for_task_list(&self) {
         tokio::select! {
             () = self.tasks_synced.cancelled() => {}
@@ -373,8 +374,8 @@ impl AgentAddressCache {
         {
             return address.clone();
         }
-        // Read locally. Otherwise each agent would cost a round trip to the leader, which delays
-        // status updates.
+        // Read from this server's copy of the store. Otherwise each agent would cost a round trip
+        // to the leader and delay status updates.
         let found = self.api.get_with(agent, &GetParams::any()).await.ok();
         let address = found
             .and_then(|agent| agent.status)

@@ -1,5 +1,5 @@
-//! The ACCEPT call: launches tasks on offers and sends status updates for those that cannot be
-//! launched.
+//! The ACCEPT call: launches tasks on offers, and sends a status update for each task that cannot
+//! be launched.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +21,12 @@ use crate::scheduler::accept::{self, AcceptPlan, ResolvedExecutor};
 use crate::scheduler::session::{GROUP_LABEL, SchedulerSession};
 use crate::scheduler::{check, events};
 
-/// Maximum attempts to accept. Each one leaves out the tasks that were rejected before.
+/// Maximum attempts to accept an offer. Each attempt leaves out the tasks that earlier attempts
+/// rejected.
 const ATTEMPTS_MAX: usize = 16;
 
-/// How long to retry a launch whose outcome is unknown. Some clients wait no longer for a response.
+/// How long to retry a launch whose outcome is unknown. Some clients time out if the response takes
+/// longer.
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl SchedulerCallContext<'_> {
@@ -68,8 +70,8 @@ impl SchedulerCallContext<'_> {
             self.stream.send_event(event);
         }
         let reserves = operations.iter().any(accept::is_reservation);
-        // Do not filter the resources: the framework expects newly reserved ones to be offered
-        // immediately.
+        // After a reservation, set no refusal filter: the framework expects newly reserved
+        // resources to be offered immediately.
         let refuse_seconds = if reserves {
             Some(0.0)
         } else {
@@ -157,8 +159,11 @@ impl SchedulerCallContext<'_> {
         Ok(executors)
     }
 
-    /// Finds a running executor, or the name for a new one. Terminated executors are garbage
-    /// collected oldest first, so counting from 0 could miss a running one and start a duplicate.
+    /// Returns the running executor with this id, or else the name for a new one.
+    ///
+    /// Executor names contain a run number. The session is checked first, because garbage
+    /// collection deletes the oldest terminated runs. A search from run 0 could stop at a deleted
+    /// run, miss the running executor and start a duplicate.
     async fn resolve_executor(
         &self,
         agent: &str,
@@ -192,8 +197,8 @@ impl SchedulerCallContext<'_> {
         }
     }
 
-    /// Launches the planned tasks. A task replaces a terminal one with the same id. Tasks that the
-    /// server rejects get TASK_ERROR, and the rest are retried.
+    /// Launches the planned tasks. A new task replaces a terminal task with the same id. Tasks that
+    /// the server rejects get TASK_ERROR, and the launch is retried with the other tasks.
     async fn launch(
         &self,
         offers: &[String],
@@ -215,8 +220,8 @@ impl SchedulerCallContext<'_> {
             let failure = match self.submit(first, &acceptance).await {
                 TransactionOutcome::Applied(_) => return Ok(()),
                 TransactionOutcome::Rejected(failure) => failure,
-                // Launched tasks will get status updates. The framework reconciles the rest, as
-                // after a lost call.
+                // Any task that was launched will get status updates. The framework finds out about
+                // the others by reconciliation, as it does when a call is lost.
                 TransactionOutcome::Unknown(unresolved) => {
                     let error = client::error_chain(&unresolved.last_error);
                     tracing::warn!(
@@ -236,7 +241,7 @@ impl SchedulerCallContext<'_> {
                     BTreeMap::from([(name, "Task has duplicate ID".to_owned())])
                 }
                 404 | 409 | 422 => rejected_tasks(&failure, &acceptance.tasks),
-                // Forbidden or too large. As in Mesos, each task gets its own error.
+                // The request is forbidden or too large. As in Mesos, each task gets its own error.
                 _ => {
                     let names = acceptance.tasks.iter().map(task_name);
                     let each = names.map(|name| (name.to_owned(), failure.message.clone()));
@@ -267,8 +272,8 @@ impl SchedulerCallContext<'_> {
         self.decline(offers, refuse_seconds).await
     }
 
-    /// Accepts an offer at most once, retrying with the same request id. A launch whose response
-    /// was lost must not be reported as failed.
+    /// Submits the acceptance of an offer. Retries use the same request id, so the offer is
+    /// accepted at most once. A launch whose response was lost must not be reported as failed.
     async fn submit(&self, offer: &str, acceptance: &Acceptance) -> TransactionOutcome {
         let target = TransactionTarget {
             api_version: API_VERSION.to_owned(),
@@ -295,8 +300,8 @@ impl SchedulerCallContext<'_> {
         .await
     }
 
-    /// Executes RESERVE and UNRESERVE like the operator API calls. The resources are reserved once
-    /// the offers have released them.
+    /// Executes RESERVE and UNRESERVE operations in the same way as the operator API calls. The
+    /// reservation takes effect once no offer holds the resources.
     async fn reserve(&self, agent: &str, operations: &[Value]) {
         for operation in operations.iter().filter(|one| accept::is_reservation(one)) {
             let kind = operation["type"].as_str().unwrap_or_default();
@@ -364,7 +369,8 @@ fn task_name(task: &AcceptedTask) -> &str {
         .unwrap_or_default()
 }
 
-/// Extends `refused` to whole task groups, because a group is launched atomically.
+/// Adds to `refused` every task that shares a task group with a refused task, because a group is
+/// launched atomically.
 fn reject_whole_groups(refused: &mut BTreeMap<String, String>, tasks: &[AcceptedTask]) {
     let broken = tasks.iter().filter_map(|task| {
         let reason = refused.get(task_name(task))?;

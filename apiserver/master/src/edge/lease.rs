@@ -1,5 +1,5 @@
 //! The Lease by which a server announces that it serves frameworks. A crashed server cannot mark
-//! its streams as disconnected, so the controllers detect that from the expired Lease.
+//! its frameworks as disconnected, so the controllers do so when its Lease expires.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -60,9 +60,9 @@ fn is_wildcard(address: &str) -> bool {
     address.is_ok_and(|address| address.ip().is_unspecified())
 }
 
-/// At startup, marks all frameworks recorded as connected to this server as disconnected. A crashed
-/// predecessor had the same name, so once the Lease is renewed its streams would appear connected
-/// forever.
+/// At startup, marks as disconnected every framework that is still recorded as connected to this
+/// server. Such records remain after a crash. The server keeps its name across restarts, so once it
+/// renews its Lease, those frameworks would appear connected forever.
 pub(super) async fn clear_stale_connections(context: &MasterContext) -> kube::Result<()> {
     let frameworks: Api<Framework> = Api::all(context.client.clone());
     let mut done = false;

@@ -35,7 +35,8 @@ impl MaintenanceCache {
 async fn watch_windows(client: Client, known: watch::Sender<Arc<MaintenanceWindowsByAgent>>) {
     let agents = ObjectSource::all(Api::<Agent>::all(client));
     let mut agents = ListWatcher::new(agents, Backoff::exponential(20, 1_000));
-    // The list in progress. Streams keep seeing the last complete one until it is done.
+    // The windows received so far while a list is in progress. Until that list is complete,
+    // framework streams keep seeing the previous one.
     let mut listed: Option<MaintenanceWindowsByAgent> = None;
     loop {
         let (name, windows) = match agents.next().await {

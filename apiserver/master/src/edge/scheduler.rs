@@ -17,7 +17,7 @@ use crate::context::MasterContext;
 use crate::operator::OperatorContext;
 use crate::scheduler::check;
 
-/// Realm of the scheduler API.
+/// The HTTP authentication realm of the scheduler API.
 const REALM: &str = "mesos-master-scheduler";
 
 /// The header that identifies a subscription.
@@ -30,7 +30,7 @@ pub(crate) struct SchedulerApiState {
     pub context: MasterContext,
     /// The operator API, which also performs the reservations of an ACCEPT call.
     pub(super) operator: OperatorContext,
-    /// Ends all streams.
+    /// Cancelling this token ends the event streams of all frameworks.
     pub stop: CancellationToken,
     pub(super) maintenance: MaintenanceCache,
     streams: Mutex<HashMap<(String, String), Arc<FrameworkStream>>>,
@@ -67,7 +67,8 @@ impl SchedulerApiState {
         self.streams().insert(key, framework_stream)
     }
 
-    /// Removes a stream that has ended, unless it was replaced.
+    /// Removes a stream that has ended, unless a newer stream of the same framework has replaced
+    /// it.
     pub(super) fn unregister(&self, framework_stream: &FrameworkStream) {
         let key = (
             framework_stream.namespace.clone(),

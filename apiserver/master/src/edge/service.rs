@@ -55,8 +55,9 @@ impl std::fmt::Debug for Options {
     }
 }
 
-/// Returns all served paths. All except the scheduler API are also served below `/master` and with
-/// a `.json` suffix. `/quota/` is followed by a role name.
+/// Returns all served paths. Every path except that of the scheduler API is also served under the
+/// prefix `/master` and with a `.json` suffix. In requests, the path `/quota/` is followed by a
+/// role name.
 #[must_use]
 pub fn paths() -> Vec<&'static str> {
     let paths: BTreeSet<_> = operator::paths().chain([SCHEDULER_PATH]).collect();
@@ -87,7 +88,8 @@ pub async fn serve(
         started: jiff::Timestamp::now(),
         client: options.client,
     };
-    // Do this before accepting frameworks, or a new connection could be mistaken for a stale one.
+    // Clear stale connections before accepting frameworks. Otherwise a new connection could be
+    // mistaken for a stale one.
     while let Err(error) = lease::clear_stale_connections(&context).await {
         tracing::debug!(%error, "cannot clear stale framework connections yet");
         tokio::select! {
@@ -113,7 +115,7 @@ pub async fn serve(
 }
 
 /// Returns the cluster id, which by common convention is the uid of the `kube-system` namespace.
-/// Returns `None` after `stop`.
+/// Returns `None` if `stop` is cancelled first.
 async fn cluster_id(client: &Client, stop: &CancellationToken) -> Option<String> {
     let namespaces: Api<Namespace> = Api::all(client.clone());
     while !stop.is_cancelled() {

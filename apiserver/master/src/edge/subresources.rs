@@ -39,16 +39,17 @@ impl SubresourceClient {
     /// Declines an offer.
     ///
     /// # Errors
-    /// 404 and 409 if it is gone.
+    /// 404 or 409 if the offer no longer exists.
     pub async fn decline(&self, offer: &str, refusal: &Refusal) -> Result<Offer, Error> {
         self.send("POST", &format!("offers/{offer}/decline"), JSON, refusal)
             .await
     }
 
-    /// Removes the first item of a list in a task's status, if its `field` still has this value.
+    /// Removes the first item of `list` in a task's status, provided that the item's `field` still
+    /// equals `value`.
     ///
     /// # Errors
-    /// 404 if the task is gone, 422 if the first item is a different one.
+    /// 404 if the task no longer exists, 422 if the first item is a different one.
     pub(crate) async fn dequeue(
         &self,
         task: &str,

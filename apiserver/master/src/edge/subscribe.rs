@@ -27,15 +27,15 @@ use crate::context::MasterContext;
 use crate::scheduler::framework::OfferOptions;
 use crate::scheduler::{check, events, framework};
 
-/// Delay before a failed subscription is ended, because clients retry immediately whatever the
-/// response.
+/// Delay before the response to a failed subscription ends. Clients retry immediately after any
+/// response, so the delay limits their rate.
 const FAILURE_DELAY: Duration = Duration::from_secs(2);
 
 /// Interval between API retries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The header that lists all servers, so that a client can fail over. Stoa's own `libmesos.so`
-/// reads it.
+/// The response header that lists all servers, so that a client can fail over. Stoa's own
+/// `libmesos.so` reads this header.
 const MASTERS_HEADER: &str = "Stoa-Masters";
 
 /// Maximum attempts to write a Framework after conflicts.
@@ -112,9 +112,11 @@ pub(super) async fn subscribe(
     }
 }
 
-/// Checks the permissions that a subscription and its calls need. The server then uses its own
-/// client to read the framework's objects and to record its connection and acknowledgements,
-/// because users may not write those statuses.
+/// Checks that the caller has the permissions that a subscription and its calls need.
+///
+/// After this check, the server uses its own client to read the framework's objects and to record
+/// the framework's connection and acknowledgements. Both are stored in statuses that users may not
+/// write.
 pub(super) fn authorize(caller: &MesosCaller, framework: &str) -> Result<(), String> {
     caller.require("update", "frameworks", framework)?;
     caller.require("watch", "frameworks", framework)?;
@@ -201,8 +203,8 @@ fn check_resubscribe(known: &Framework, info: &Value) -> Result<(), SubscribeErr
     Ok(())
 }
 
-/// Creates the pool for a role if the caller is allowed to. Otherwise the framework gets no offers
-/// for that role, and its status says why.
+/// Creates the pool for a role, if the caller may create pools. If the pool stays missing, the
+/// framework gets no offers for that role, and the framework's status says why.
 async fn ensure_pool(
     context: &MasterContext,
     caller: &MesosCaller,
@@ -217,7 +219,8 @@ async fn ensure_pool(
         if pools.get_metadata_opt(level).await?.is_some() {
             continue;
         }
-        // The role `*` always exists in Mesos, and local programs run as the server's own user.
+        // Two cases use the server's client: the role `*`, which always exists in Mesos, and local
+        // programs, which run as the server's own user.
         let creator = if level == names::DEFAULT_POOL || caller.is_local() {
             &context.client
         } else if caller.may("create", "resourcepools", ("", "")) {
@@ -275,9 +278,10 @@ pub(super) async fn record_connection(
         .map(drop)
 }
 
-/// Marks the framework as disconnected, unless another stream has replaced this one. Retries until
-/// the write succeeds: while this server is alive nothing else would notice, and the tasks of a
-/// framework that never returns would run forever.
+/// Marks the framework as disconnected, unless another stream has replaced this one.
+///
+/// Retries until the write succeeds, because nothing else detects the disconnect while this server
+/// is running. Without the write, the tasks of a framework that never reconnects would run forever.
 async fn record_disconnect(
     context: &MasterContext,
     framework_stream: &FrameworkStream,
@@ -294,7 +298,8 @@ async fn record_disconnect(
         let mut known = match frameworks.get_opt(&framework_stream.framework).await {
             Ok(Some(known)) => known,
             Ok(None) => return,
-            // The controllers detect from the Lease that this server has stopped. See `lease.rs`.
+            // It is safe to give up at shutdown: the controllers detect from the expired Lease that
+            // this server has stopped. See `lease.rs`.
             Err(_) if stop.is_cancelled() && tries >= ATTEMPTS_MAX => return,
             Err(_) => continue,
         };

@@ -18,7 +18,7 @@ use crate::zk::ZkSession;
 /// Maximum request size. Master detectors send a few hundred bytes.
 const FRAME_MAX: u64 = 64 * 1024;
 
-/// Maximum concurrent connections. Each client keeps one open for its lifetime.
+/// Maximum concurrent connections. Each client keeps one connection open for as long as it runs.
 const CONNECTIONS_MAX: usize = 4096;
 
 /// Delay after a failed `accept`, which usually means that file descriptors have run out.
@@ -50,7 +50,8 @@ async fn listen(
                 continue;
             }
         };
-        // A client over the limit is dropped, and retries here or at its next address.
+        // If the connection limit is reached, close the new connection. The client then retries
+        // this server or the next one in its list.
         if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
             let (session, stop) = (session(reached), stop.clone());
             tasks.spawn(async move {

@@ -1,8 +1,8 @@
 //! Cross-site request protection for browsers on this host.
 //!
-//! Callers without credentials are identified by their process, and a browser runs as its user
-//! whatever page it shows. Requests from other sites are therefore rejected, or any web page could
-//! read and modify the cluster.
+//! A caller without credentials is identified by its process, and a browser's process belongs to
+//! the local user no matter which page sends the request. Requests from other sites are therefore
+//! rejected. Otherwise any web page could read and modify the cluster.
 
 use std::net::IpAddr;
 
@@ -18,7 +18,8 @@ pub(crate) fn check_cross_site(
 ) -> Option<OperatorError> {
     let site = request.header("sec-fetch-site");
     let origin = request.header("origin");
-    // Only browsers send these headers, and a foreign page has no credentials.
+    // Only browsers send these two headers. A request with credentials is allowed, because a page
+    // from another site has none.
     if principal.is_some() || site.is_none() && origin.is_none() {
         return None;
     }
@@ -30,7 +31,8 @@ pub(crate) fn check_cross_site(
             .is_some_and(|(_, own)| host_name(own) == host_name(host))
     };
     let foreign = site == Some("cross-site") || origin.is_some_and(|origin| !is_own(origin));
-    // With DNS rebinding, a foreign name resolves to this host and counts as the same site.
+    // Also reject host names other than `localhost`. In a DNS rebinding attack, another site's name
+    // resolves to this host, so its pages appear to be same-site.
     (foreign || !is_ip_or_localhost(host_name(host))).then(|| {
         OperatorError::forbidden(
             "Cross-site requests require credentials: open this address directly, or send a \

@@ -20,7 +20,7 @@ use super::writer::ResponseWriter;
 use crate::auth::MesosCaller;
 use crate::operator::OperatorContext;
 
-/// Calls that require a body field of the same name.
+/// Calls that must contain a field named after the call type, in lower case.
 const CALLS_WITH_BODY: [&str; 22] = [
     "GET_METRICS",
     "SET_LOGGING_LEVEL",

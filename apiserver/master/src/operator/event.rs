@@ -15,7 +15,7 @@ pub(crate) fn heartbeat() -> Value {
     json!({"type": "HEARTBEAT"})
 }
 
-/// For kinds whose changes have no Mesos event.
+/// Returns no event. Used for kinds of objects whose changes have no corresponding Mesos event.
 pub(crate) const fn none<T>(_: &SnapshotKey, _: Option<&T>, _: Option<&T>) -> Option<Value> {
     None
 }
@@ -43,8 +43,8 @@ pub(crate) fn task(
     }}))
 }
 
-/// Returns the event for a framework that was added, updated or ended. Changes to an ended
-/// framework produce none.
+/// Returns the event for a framework that was added, was updated or has ended. Later changes to an
+/// ended framework produce no event.
 pub(crate) fn framework(
     key: &SnapshotKey,
     before: Option<&Framework>,

@@ -88,7 +88,8 @@ pub(crate) fn slaves(
     });
 }
 
-/// Writes the agents. `more` adds fields to each ready agent.
+/// Writes the agents to the response. The callback `more` writes additional fields for each ready
+/// agent.
 fn agents(
     view: &OperatorView<'_>,
     query: &Query,
@@ -207,7 +208,7 @@ pub(crate) fn tasks(
         Some(_) | None => |a, b| b.total_cmp(&a),
     };
     all.sort_by(|(_, a), (_, b)| by_time(a.timestamp_s, b.timestamp_s));
-    // -1 means no limit, as in the Mesos CLI.
+    // A value of -1 means no limit. The Mesos CLI uses the same convention.
     let number = |name: &str, default: usize| match query.get(name).map(str::parse::<i64>) {
         Some(Ok(number)) => usize::try_from(number).unwrap_or(usize::MAX),
         Some(Err(_)) | None => default,
@@ -253,7 +254,8 @@ pub(crate) fn roles(
     writer.list("roles", roles);
 }
 
-/// Returns only the scalars that are present, without zero defaults.
+/// Formats the scalar resources that are present in `exact`. Absent resources are omitted instead
+/// of being reported as 0.
 fn amounts(exact: &manifests::resources::Resources) -> Value {
     let scalars = exact.scalars();
     let scalars =

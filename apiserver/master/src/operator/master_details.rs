@@ -12,7 +12,7 @@ pub(crate) struct MasterDetails {
     pub(crate) info: Value,
     /// Name of the server.
     pub(crate) server: String,
-    /// When it started serving.
+    /// The time at which the server started serving.
     pub(crate) started: Timestamp,
     /// The current time.
     pub(crate) now: Timestamp,

@@ -38,7 +38,7 @@ pub(crate) fn unix_seconds(at: Timestamp) -> f64 {
     at.as_duration().as_secs_f64()
 }
 
-/// `Task`.
+/// Builds a Mesos `Task` message.
 pub(crate) fn task(summary: &MesosTaskSummary, role: &str) -> Value {
     let mut task = parse_json(&summary.details);
     task["name"] = summary.name.as_str().into();
@@ -59,7 +59,7 @@ pub(crate) fn executor(summary: &MesosTaskSummary) -> Value {
     json!({"executor_info": parse_json(&summary.details), "agent_id": {"value": summary.agent}})
 }
 
-/// Converts resources that are allocated to a role.
+/// Converts resources to Mesos `Resource` messages that are marked as allocated to `role`.
 fn allocated(resources: &Resources, role: &str) -> Vec<Value> {
     let mut list = amounts::to_mesos(&resources.to_list(), role, false);
     for resource in &mut list {
@@ -68,7 +68,7 @@ fn allocated(resources: &Resources, role: &str) -> Vec<Value> {
     list
 }
 
-/// Converts resources without a role.
+/// Converts resources to Mesos `Resource` messages that belong to no role.
 pub(crate) fn resources_without_role(resources: &Resources) -> Vec<Value> {
     amounts::to_mesos(&resources.to_list(), "*", false)
 }
@@ -106,7 +106,7 @@ pub(crate) fn framework_info(key: &SnapshotKey, framework: &Framework) -> Value 
     info
 }
 
-/// `GetFrameworks.Framework`.
+/// Builds a Mesos `GetFrameworks.Framework` message.
 pub(crate) fn framework(key: &SnapshotKey, framework: &Framework, sum: &UsageTotals<'_>) -> Value {
     let connected = is_connected(framework);
     let mut output = json!({
@@ -143,7 +143,7 @@ pub(crate) fn framework(key: &SnapshotKey, framework: &Framework, sum: &UsageTot
     output
 }
 
-/// `TimeInfo`.
+/// Builds a Mesos `TimeInfo` message.
 fn time_info(at: Timestamp) -> Value {
     json!({"nanoseconds": i64::try_from(at.as_nanosecond()).unwrap_or_default()})
 }
@@ -175,7 +175,7 @@ pub(crate) fn host_and_port<'a>(name: &'a str, agent: &'a Agent) -> (&'a str, u1
     offer::split_address(address.unwrap_or_default(), name)
 }
 
-/// `AgentInfo`.
+/// Builds a Mesos `AgentInfo` message.
 pub(crate) fn agent_info(name: &str, agent: &Agent) -> Value {
     let (hostname, port) = host_and_port(name, agent);
     let attributes = agent.spec.attributes.iter();
@@ -198,7 +198,8 @@ pub(crate) fn domain(agent: &Agent) -> Option<Value> {
     Some(json!({"fault_domain": {"region": {"name": region}, "zone": {"name": zone}}}))
 }
 
-/// Returns the agent's total resources, split into unreserved and reserved by role.
+/// Returns the agent's total resources: first the unreserved resources, then those reserved for
+/// each role.
 pub(crate) fn total_resources(agent: &Agent, sum: &UsageTotals<'_>) -> Vec<Value> {
     let mut list = resources_without_role(&unreserved(agent, sum));
     for (pool, held) in &sum.reserved {
@@ -213,7 +214,7 @@ pub(crate) fn unreserved(agent: &Agent, sum: &UsageTotals<'_>) -> Resources {
     held.fold(allocatable(agent), |left, held| left.saturating_sub(held))
 }
 
-/// `GetAgents.Agent`.
+/// Builds a Mesos `GetAgents.Agent` message.
 pub(crate) fn agent(name: &str, agent: &Agent, sum: &UsageTotals<'_>) -> Value {
     let capabilities = AGENT_CAPABILITIES.map(|capability| json!({"type": capability}));
     let deactivated = agent.spec.unschedulable;
@@ -250,8 +251,8 @@ pub(crate) fn pid(name: &str, agent: &Agent) -> String {
     }
 }
 
-/// Returns `DrainInfo`. An agent is drained once it runs no tasks. `stoa uncordon` also ends a
-/// drain.
+/// Returns the agent's `DrainInfo`. The state is `DRAINED` once the agent runs no tasks. Returns
+/// `None` if the agent is not cordoned, because `stoa uncordon` also ends a drain.
 pub(crate) fn drain_info(agent: &Agent, sum: &UsageTotals<'_>) -> Option<Value> {
     if !agent.spec.unschedulable {
         return None;
@@ -263,7 +264,7 @@ pub(crate) fn drain_info(agent: &Agent, sum: &UsageTotals<'_>) -> Option<Value> 
     Some(json!({"state": state, "config": config}))
 }
 
-/// `Role`.
+/// Builds a Mesos `Role` message.
 pub(crate) fn role(name: &str, pool: Option<&ResourcePool>, sum: &UsageTotals<'_>) -> Value {
     let mut taken = sum.used.clone();
     super::totals::add(&mut taken, &sum.offered);

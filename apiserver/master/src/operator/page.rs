@@ -86,15 +86,16 @@ const SMALL_ENDPOINTS: [(&str, SmallEndpoint); 12] = [
     ("/files/download", SmallEndpoint::File),
 ];
 
-/// Where a legacy request carries the arguments of its call.
+/// The part of a legacy request that holds the arguments of the equivalent v1 call.
 #[derive(Clone, Copy)]
 enum LegacyCallArguments {
     Empty,
     FrameworkId,
-    /// Form parameters: an agent id, and a list under this name.
+    /// The arguments are form parameters: an agent id, and a list of resources in the parameter
+    /// with this name.
     Resources(&'static str),
     Json,
-    /// JSON that becomes this field of the call.
+    /// The body is JSON, and becomes the field with this name in the v1 call.
     JsonField(&'static str),
     /// The rest of the path is a role.
     RoleInPath,
@@ -190,7 +191,8 @@ pub(crate) fn paths() -> impl Iterator<Item = &'static str> {
         .chain(LEGACY_CALLS.map(|(_, path, ..)| path))
 }
 
-/// Returns true if `path`, without outer slashes, matches the path of a table row.
+/// Returns true if the request path `path` matches `row`, a path from one of the endpoint tables.
+/// `path` must have no leading or trailing slash.
 pub(crate) fn matches_path(row: &str, path: &str) -> bool {
     row.strip_prefix('/') == Some(path)
 }

@@ -15,9 +15,9 @@ use super::totals::{SnapshotTotals, add};
 pub(crate) struct RoleQuotaRequest {
     /// The role as the caller wrote it.
     pub(crate) role: String,
-    /// Its pool.
+    /// The pool that corresponds to the role.
     pub(crate) pool: String,
-    /// Guarantees and limits. Both are empty to remove the quota.
+    /// The guarantees and limits. If both are empty, the quota is removed.
     pub(crate) quota: Quota,
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn parse_update(body: &Value) -> Result<Vec<RoleQuotaRequest>, String
         .map_err(|reason| format!("Invalid QuotaConfig: {reason}"))
 }
 
-/// Parses `SET_QUOTA`, whose guarantee is also the limit.
+/// Parses `SET_QUOTA`. The guarantee in this call also becomes the limit.
 ///
 /// # Errors
 /// The call is invalid.
@@ -210,8 +210,8 @@ pub(crate) fn capacity(snapshot: &OperatorSnapshot) -> Resources {
     })
 }
 
-/// Returns the total guarantees after the change. A pool's guarantees include those of its
-/// descendants.
+/// Returns the sum of all pools' guarantees after the `wanted` quotas are applied. A pool's
+/// guarantees include those of its descendants, so these are not counted twice.
 fn total_guarantees(snapshot: &OperatorSnapshot, wanted: &[RoleQuotaRequest]) -> Resources {
     let mut all: BTreeMap<&str, &ResourceList> = BTreeMap::new();
     for ((_, name), pool) in snapshot.pools.iter() {

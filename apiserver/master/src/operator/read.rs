@@ -37,7 +37,7 @@ impl<'a> OperatorView<'a> {
             .map(|(key, summary)| (key, &**summary))
     }
 
-    /// Returns the tasks in one list.
+    /// Returns the tasks that Mesos would show in the list `stage`: live, unreachable or completed.
     pub(crate) fn tasks(
         &self,
         stage: MesosTaskList,
@@ -62,7 +62,7 @@ impl<'a> OperatorView<'a> {
     }
 }
 
-/// `GET_STATE`, also sent at the start of an event stream.
+/// Writes the response to `GET_STATE`. The same state is sent at the start of an event stream.
 pub(crate) fn state(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
     writer.enter("get_state");
     tasks(view, writer);
@@ -153,7 +153,7 @@ pub(crate) fn pool_names<'a>(view: &OperatorView<'a>) -> std::collections::BTree
     made.chain(view.totals.pools.keys().copied()).collect()
 }
 
-/// `WeightInfo` of every pool.
+/// Returns a Mesos `WeightInfo` message for every pool.
 pub(crate) fn weights(snapshot: &OperatorSnapshot) -> Vec<Value> {
     let pools = snapshot.pools.iter();
     let weights = pools
@@ -161,7 +161,7 @@ pub(crate) fn weights(snapshot: &OperatorSnapshot) -> Vec<Value> {
     weights.collect()
 }
 
-/// `QuotaStatus`: pools that have a quota.
+/// Returns a Mesos `QuotaStatus` message, which lists the pools that have a quota.
 pub(crate) fn quotas(snapshot: &OperatorSnapshot) -> Value {
     let pools = snapshot.pools.iter();
     let set = pools.filter_map(|((_, name), pool)| {
@@ -194,7 +194,8 @@ pub(crate) fn get_quota(view: &OperatorView<'_>, writer: &mut ResponseWriter) {
     writer.leave();
 }
 
-/// `GET_OPERATIONS`: always empty, because each operation is a single write.
+/// Writes the response to `GET_OPERATIONS`. The list is always empty: Stoa applies each operation
+/// as a single write, so none is ever pending.
 pub(crate) fn operations(writer: &mut ResponseWriter) {
     writer.enter("get_operations");
     writer.list("operations", std::iter::empty());

@@ -19,13 +19,13 @@ use super::task_summary::MesosTaskSummary;
 /// Namespace and name. Cluster-scoped objects have an empty namespace.
 pub(crate) type SnapshotKey = (String, String);
 
-/// The cached entries of one kind.
+/// The cached objects of one kind, by namespace and name.
 pub(crate) type SnapshotIndex<T> = BTreeMap<SnapshotKey, Arc<T>>;
 
 /// The last seen state of every object.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OperatorSnapshot {
-    /// Mesos frameworks and native ones.
+    /// All frameworks, whether or not they use the Mesos API.
     pub(crate) frameworks: Arc<SnapshotIndex<Framework>>,
     /// Tasks and executors that are or were bound to an agent.
     pub(crate) tasks: Arc<SnapshotIndex<MesosTaskSummary>>,
@@ -37,12 +37,12 @@ pub(crate) struct OperatorSnapshot {
     pub(crate) offers: Arc<SnapshotIndex<Offer>>,
     /// Reservations.
     pub(crate) reservations: Arc<SnapshotIndex<Reservation>>,
-    /// In a filtered snapshot, the agents that run any tasks, so that they are not shown as
-    /// drained.
+    /// The agents that have active tasks. Set only in a filtered snapshot that may hide those
+    /// tasks, so that the agents are not shown as drained.
     pub(crate) busy_agents: Arc<BTreeSet<String>>,
 }
 
-/// A kind that the snapshot contains.
+/// A kind of object that the snapshot contains.
 pub(crate) trait SnapshotKind:
     kube::Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static
 {
@@ -78,8 +78,8 @@ pub(crate) const KINDS: [&str; 6] = [
 ];
 
 impl OperatorSnapshot {
-    /// Inserts, updates or removes an entry. Returns the event for the change if `has_subscribers`
-    /// is set.
+    /// Stores the cached form of an object under `key`, or removes the object if `entry` is `None`.
+    /// Returns the event for the change if `has_subscribers` is set.
     pub(crate) fn put<K: SnapshotKind>(
         &mut self,
         key: &SnapshotKey,
@@ -92,7 +92,8 @@ impl OperatorSnapshot {
         if before == after {
             return None;
         }
-        // Copy on write: clones the index if a reader holds it. The entries stay shared.
+        // Copy on write: the index is cloned if a reader still holds it. Both copies share the
+        // cached objects.
         let index = Arc::make_mut(index);
         match &after {
             Some(entry) => drop(index.insert(key.clone(), Arc::clone(entry))),
@@ -135,7 +136,8 @@ pub(crate) fn key(meta: &ObjectMeta) -> SnapshotKey {
     (text(&meta.namespace), text(&meta.name))
 }
 
-/// Implements `SnapshotKind` for a kind that is cached whole, without its managed fields.
+/// Implements `SnapshotKind` for a kind whose objects are cached in full, except for their managed
+/// fields.
 macro_rules! whole {
     ($kind:ident, $plural:literal, $field:ident, $event:expr) => {
         impl SnapshotKind for $kind {

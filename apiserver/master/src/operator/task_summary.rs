@@ -28,11 +28,11 @@ pub(crate) enum MesosTaskRole {
 /// The list in which Mesos would show a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MesosTaskList {
-    /// Running, or terminal but not yet acknowledged by its framework.
+    /// The task is running, or is terminal but not yet acknowledged by its framework.
     Live,
-    /// Its agent is unreachable.
+    /// The task's agent is unreachable.
     Unreachable,
-    /// Terminal and acknowledged.
+    /// The task is terminal, and its framework has acknowledged that.
     Completed,
 }
 
@@ -41,9 +41,9 @@ pub(crate) enum MesosTaskList {
 pub(crate) struct MesosTaskSummary {
     /// Task or executor.
     pub(crate) role: MesosTaskRole,
-    /// The id that its framework gave it.
+    /// The id that the framework gave this task or executor.
     pub(crate) id: String,
-    /// The name that its framework gave it.
+    /// The name that the framework gave this task or executor.
     pub(crate) name: String,
     /// Name of the Framework, in the same namespace.
     pub(crate) framework: String,
@@ -51,26 +51,28 @@ pub(crate) struct MesosTaskSummary {
     pub(crate) framework_id: String,
     /// The agent of the current or last run.
     pub(crate) agent: String,
-    /// The pool that is charged, if it is not the framework's default pool.
+    /// The pool that the task is charged to. `None` means the framework's default pool.
     pub(crate) pool: Option<String>,
-    /// The id of its custom executor, if any.
+    /// The id of the task's custom executor, if any.
     pub(crate) executor: Option<String>,
-    /// Its state.
+    /// The task's state.
     pub(crate) state: TaskState,
-    /// The resources that it is charged for.
+    /// The resources that the task is charged for.
     pub(crate) resources: Resources,
-    /// Unix time of its last status. Lists are sorted by this.
+    /// Time of the task's last status, in Unix seconds. Task lists are sorted by this time.
     pub(crate) timestamp_s: f64,
-    /// True once its framework has acknowledged all status updates.
+    /// True once the framework has acknowledged all status updates of the task.
     pub(crate) acknowledged: bool,
-    /// Its `TaskStatus` as JSON text, which takes a fraction of the memory of a `Value`.
+    /// The task's `TaskStatus` as JSON text. Text takes a fraction of the memory of a `Value`.
     pub(crate) status: Box<str>,
-    /// JSON: further fields of Mesos's `Task`, or the `ExecutorInfo` of an executor.
+    /// JSON text. For a task, it holds the remaining fields of Mesos's `Task` message. For an
+    /// executor, it holds the `ExecutorInfo`.
     pub(crate) details: Box<str>,
 }
 
 impl MesosTaskSummary {
-    /// Summarizes a task. Returns `None` for an unbound task, because Mesos has no pending tasks.
+    /// Summarizes a task. Returns `None` for a task that is not bound to an agent, because Mesos
+    /// has no pending tasks.
     pub(crate) fn from_task(task: &Task) -> Option<Self> {
         let status = task.status.as_ref()?;
         if status.state == TaskState::Pending {
@@ -124,8 +126,8 @@ impl MesosTaskSummary {
         self.role == MesosTaskRole::Task
     }
 
-    /// Returns the list in which Mesos would show it. `framework_ended` means that no
-    /// acknowledgement will come.
+    /// Returns the list in which Mesos would show this task. If `framework_ended` is set, a
+    /// terminal task counts as completed without an acknowledgement, because none will come.
     pub(crate) fn task_list(&self, framework_ended: bool) -> MesosTaskList {
         if self.state == TaskState::Unreachable {
             MesosTaskList::Unreachable
@@ -137,8 +139,8 @@ impl MesosTaskSummary {
     }
 }
 
-/// Returns the Mesos id of a framework. Mesos frameworks have unique names. Other frameworks are
-/// prefixed with their namespace, unless it is `default`.
+/// Returns the Mesos id of a framework. A Mesos framework's name is unique and serves as its id.
+/// Any other framework gets the id `NAMESPACE:NAME`, or only its name in the namespace `default`.
 pub(crate) fn framework_id(namespace: &str, name: &str, speaks_mesos: bool) -> String {
     if speaks_mesos || namespace == "default" {
         name.to_owned()

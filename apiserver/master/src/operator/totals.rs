@@ -21,13 +21,14 @@ pub(crate) struct UsageTotals<'a> {
     pub(crate) reserved: BTreeMap<&'a str, Resources>,
     /// Number of tasks in each state.
     pub(crate) states: BTreeMap<TaskState, u64>,
-    /// For a framework, its agents. For an agent, the ids of its frameworks.
+    /// In a framework's totals, the agents that have its tasks. In an agent's totals, the ids of
+    /// the frameworks that have tasks there.
     pub(crate) peers: BTreeSet<&'a str>,
     /// For a pool, the ids of the frameworks that use it.
     pub(crate) framework_ids: Vec<String>,
     /// The outstanding offers.
     pub(crate) offers: Vec<(&'a str, &'a Offer)>,
-    /// True for an agent that runs tasks which a filtered snapshot may omit.
+    /// True if the agent is known to run tasks, even though the filtered snapshot may hide them.
     is_known_busy: bool,
 }
 
@@ -55,13 +56,13 @@ impl UsageTotals<'_> {
 /// All totals of a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotTotals<'a> {
-    /// By namespace and name.
+    /// The totals of each framework, by namespace and name.
     pub(crate) frameworks: BTreeMap<(&'a str, &'a str), UsageTotals<'a>>,
-    /// By name.
+    /// The totals of each agent, by name.
     pub(crate) agents: BTreeMap<&'a str, UsageTotals<'a>>,
-    /// By name. A pool's totals include those of its descendants.
+    /// The totals of each pool, by name. A pool's totals include those of its descendants.
     pub(crate) pools: BTreeMap<&'a str, UsageTotals<'a>>,
-    /// For the whole cluster.
+    /// The totals of the whole cluster.
     pub(crate) all: UsageTotals<'a>,
     /// The default pool of each framework.
     default_pools: BTreeMap<(&'a str, &'a str), &'a str>,

@@ -1,5 +1,6 @@
 //! RBAC filtering for the operator API. Every response and event stream is built from a snapshot
-//! filtered here, with the permissions that Stoa's API requires for the same objects.
+//! that this module has filtered. To see an object, a caller needs the same permissions as in
+//! Stoa's own API.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,12 +8,14 @@ use std::sync::Arc;
 use super::snapshot::{KINDS, OperatorSnapshot, SnapshotIndex, SnapshotKind};
 use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task};
 
-/// The pairs of kind and namespace that a caller may read. An empty namespace means all.
+/// What a caller may read, as a set of (kind, namespace) pairs. An empty namespace means all
+/// namespaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CallerVisibility(BTreeSet<(&'static str, String)>);
 
 impl CallerVisibility {
-    /// Computes what the caller may read of a snapshot. `may` takes a plural and a namespace.
+    /// Computes which parts of a snapshot the caller may read. `may` takes a plural resource name
+    /// and a namespace, and returns true if the caller may read those objects.
     pub(crate) fn compute(snapshot: &OperatorSnapshot, may: impl Fn(&str, &str) -> bool) -> Self {
         let mut namespaces = BTreeSet::new();
         namespaces.extend(namespaces_of(&snapshot.frameworks));
@@ -44,7 +47,7 @@ impl CallerVisibility {
         has("") || has(namespace)
     }
 
-    /// Adds a kind in a namespace.
+    /// Makes objects of this kind in this namespace visible.
     pub(crate) fn extend(&mut self, plural: &'static str, namespace: &str) {
         self.0.insert((plural, namespace.to_owned()));
     }

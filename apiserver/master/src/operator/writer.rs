@@ -4,8 +4,8 @@
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use serde_json::{Map, Value};
 
-/// List items encoded per protobuf fragment. Larger batches use more memory; smaller ones repeat
-/// the enclosing fields more often.
+/// Number of list items that are encoded in one protobuf fragment. Larger batches use more memory.
+/// Smaller batches repeat the enclosing fields more often.
 const BATCH_SIZE: usize = 100;
 
 /// A v1 message or legacy JSON response that is being written.
@@ -14,9 +14,9 @@ pub(crate) struct ResponseWriter {
     message: MesosMessageType,
     format: MesosWireFormat,
     out: Vec<u8>,
-    /// The currently open fields.
+    /// The names of the nested message fields that are currently open, outermost first.
     path: Vec<&'static str>,
-    /// JSON: whether the next value needs a comma before it.
+    /// True if the next JSON value needs a comma before it.
     needs_comma: bool,
 }
 
@@ -92,7 +92,8 @@ impl ResponseWriter {
         }
     }
 
-    /// Writes a list of objects, each field by field. For legacy endpoints only.
+    /// Writes a list of objects. `write` is called for each item and writes its fields. For legacy
+    /// endpoints only.
     pub(crate) fn object_list<T>(
         &mut self,
         name: &'static str,
@@ -125,8 +126,9 @@ impl ResponseWriter {
         self.out
     }
 
-    /// Appends a protobuf fragment. Concatenated messages are merged on decoding, and their
-    /// repeated fields are appended.
+    /// Appends a protobuf fragment: a message that contains only this field, nested in the open
+    /// fields. A protobuf decoder merges concatenated messages into one and joins their repeated
+    /// fields.
     fn write_fragment(&mut self, name: &'static str, value: Value) {
         let outer = std::iter::once(&name).chain(self.path.iter().rev());
         let message = outer.fold(value, |value, name| {

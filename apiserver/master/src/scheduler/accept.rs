@@ -15,16 +15,16 @@ use super::{check, events};
 /// The executor that a task refers to.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum ResolvedExecutor {
-    /// It is already running.
+    /// The executor is already running.
     Running {
-        /// Name of its Task.
+        /// Name of the executor's Task object.
         name: String,
-        /// Its `ExecutorInfo`.
+        /// The executor's `ExecutorInfo`.
         info: Value,
     },
-    /// It must be started.
+    /// The executor must be started.
     New {
-        /// Name for its Task.
+        /// Name of the Task object to create for the executor.
         name: String,
     },
 }
@@ -32,9 +32,10 @@ pub(crate) enum ResolvedExecutor {
 /// The framework whose tasks are launched.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LaunchingFramework<'a> {
-    /// Its id.
+    /// The framework's id.
     pub id: &'a str,
-    /// Its `FrameworkInfo`. Executors need it, and agents may not read Frameworks.
+    /// The framework's `FrameworkInfo`. It is copied to each executor's Task, because executors
+    /// need it and agents may not read Framework objects.
     pub info: &'a Value,
 }
 
@@ -46,7 +47,8 @@ pub(crate) const FRAMEWORK_INFO_ANNOTATION: &str = "mesos.stoa.dev/framework";
 pub(crate) struct AcceptPlan {
     /// The Tasks to create, executors before their tasks.
     pub tasks: Vec<AcceptedTask>,
-    /// The tasks' `TaskInfo`, for status updates in case the launch fails.
+    /// The `TaskInfo` of each planned task. It is needed to build a status update if the launch
+    /// fails.
     pub infos: Vec<Value>,
     /// Events for rejected tasks and operations.
     pub rejections: Vec<Value>,
@@ -159,7 +161,7 @@ impl AcceptPlanner<'_> {
         }
     }
 
-    /// Adds a task, and its executor if that must be started.
+    /// Adds a task to the plan. Also adds the task's executor if it is not running yet.
     fn add(&mut self, info: &Value) -> Result<(), String> {
         let mut info = info.clone();
         let mut started = None;
@@ -211,7 +213,8 @@ impl AcceptPlanner<'_> {
         Ok(())
     }
 
-    /// Rejects reserved resources unless the offers are reserved for the same role.
+    /// Rejects a task that uses reserved resources, unless the offers are reserved for the same
+    /// role.
     fn check_roles(&self, info: &Value) -> Result<(), String> {
         let own = list(&info["resources"]).iter();
         for resource in own.chain(list(&info["executor"]["resources"])) {
@@ -255,7 +258,8 @@ impl AcceptPlanner<'_> {
             .map_err(|reason| reason.to_string())
     }
 
-    /// Adds all tasks of a group, or none. The agent acts as their executor.
+    /// Adds all tasks of a task group to the plan, or none if one is invalid. The agent acts as
+    /// their executor.
     fn launch_group(&mut self, group: &Value) {
         let infos = list(&group["task_group"]["tasks"]);
         let before = (
@@ -337,8 +341,8 @@ fn accepted_task(name: String, spec: TaskSpec) -> AcceptedTask {
     }
 }
 
-/// Returns true if two `ExecutorInfo`s describe the same executor. Resources are ignored, because
-/// they are charged only once.
+/// Returns true if two `ExecutorInfo`s describe the same executor. Their resources are not
+/// compared, because an executor's resources are charged only once, when it starts.
 fn is_same_executor(one: &Value, other: &Value) -> bool {
     [
         "command",

@@ -4,7 +4,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// The Mesos call types, and whether each requires a body field of the same name.
+/// The Mesos call types. The flag is true if the call must contain a field named after its type, in
+/// lower case.
 const CALLS: [(&str, bool); 17] = [
     ("SUBSCRIBE", true),
     ("TEARDOWN", false),
@@ -56,8 +57,8 @@ pub(crate) fn non_empty_id(id: &Value) -> Option<&str> {
     id_value(id).filter(|id| !id.is_empty())
 }
 
-/// Returns true if two field values differ. As in Mesos, unset equals false or empty, because some
-/// clients always send all fields.
+/// Returns true if two field values differ. As in Mesos, an unset field counts as equal to `false`
+/// or an empty string, because some clients always send all fields.
 #[must_use]
 pub(crate) fn differs(one: &Value, other: &Value) -> bool {
     let is_unset = |value: &Value| value.is_null() || value == false || value == "";

@@ -32,7 +32,8 @@ pub(crate) fn update(status: &Value) -> Value {
     json!({"type": "UPDATE", "update": {"status": status}})
 }
 
-/// `OFFERS` with a single offer, because some clients cannot read large records.
+/// Builds an `OFFERS` event. It carries a single offer, because some clients cannot read large
+/// records.
 #[must_use]
 pub(crate) fn offer(offer: &Value) -> Value {
     json!({"type": "OFFERS", "offers": {"offers": [offer]}})
@@ -44,7 +45,8 @@ pub(crate) fn rescind(offer: &str) -> Value {
     json!({"type": "RESCIND", "rescind": {"offer_id": {"value": offer}}})
 }
 
-/// `INVERSE_OFFERS` with a single inverse offer, which announces the agent's maintenance window.
+/// Builds an `INVERSE_OFFERS` event with a single inverse offer. The inverse offer announces the
+/// agent's maintenance window.
 #[must_use]
 pub(crate) fn inverse_offer(
     id: &str,
@@ -72,7 +74,8 @@ pub(crate) fn message(agent: &str, executor: &str, data: &str) -> Value {
     }})
 }
 
-/// `FAILURE` of an executor. `status` is in `waitpid` format.
+/// Builds the `FAILURE` event for a terminated executor. `status` is its exit status in `waitpid`
+/// format.
 #[must_use]
 pub(crate) fn executor_lost(agent: &str, executor: &str, status: i32) -> Value {
     json!({"type": "FAILURE", "failure": {
@@ -99,7 +102,8 @@ pub(crate) fn operation_failed(id: &Value, message: &str) -> Value {
 /// Returns a server's `MasterInfo`. `ip` is its IPv4 address.
 #[must_use]
 pub(crate) fn master_info(id: &str, hostname: &str, ip: std::net::Ipv4Addr, port: u16) -> Value {
-    // The packed address is in network byte order on any host.
+    // The `ip` field packs the address into an integer. Its bytes are in network order, whatever
+    // the host's byte order.
     let packed = u32::from_ne_bytes(ip.octets());
     json!({
         "id": id, "ip": packed, "port": port, "hostname": hostname, "pid": format!("master@{ip}:{port}"),

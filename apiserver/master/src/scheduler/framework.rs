@@ -107,8 +107,8 @@ fn parse_constraint(from: &Value) -> Result<Constraint, String> {
     })
 }
 
-/// Returns the spec for a `FrameworkInfo`, based on the previous spec if there is one. `revived`
-/// must increase between subscriptions.
+/// Returns the Framework spec for a `FrameworkInfo`, based on the previous spec `before` if there
+/// is one. The value of `revived` must be higher for each new subscription.
 #[must_use]
 pub(crate) fn spec(
     info: &Value,
@@ -117,8 +117,8 @@ pub(crate) fn spec(
     revived: i64,
 ) -> FrameworkSpec {
     let wanted = pools(&check::roles(info));
-    // A framework's default pool is immutable. If the framework has dropped that role, offers for
-    // it are suppressed.
+    // A framework's default pool is immutable. If the framework no longer has the role of that
+    // pool, offers for the pool are suppressed instead.
     let default_pool = match before {
         Some(before) => before.pool.clone(),
         None => wanted
@@ -168,8 +168,9 @@ pub(crate) fn spec(
     }
 }
 
-/// Returns the minimum offer size from `offer_filters`. Stoa has one minimum per framework, so it
-/// is set only for a framework with one role and one set of quantities.
+/// Returns the minimum offer size from `offer_filters`. Stoa supports only one minimum per
+/// framework. The result is therefore empty unless the framework has exactly one role with exactly
+/// one set of quantities.
 fn minimum_offer(info: &Value) -> ResourceList {
     let roles = check::roles(info);
     let [role] = roles.as_slice() else {

@@ -1,8 +1,8 @@
-//! `SchedulerSession`: the state machine behind one framework's event stream. It takes object
-//! changes and returns Mesos events.
+//! `SchedulerSession`: the state machine behind one framework's event stream. It takes changes to
+//! the framework's objects and returns Mesos events.
 //!
-//! All durable state is in the objects. A session only remembers what it has sent on its own
-//! stream, and the next stream starts again from the objects.
+//! All durable state is in those objects. A session only remembers what it has sent on its own
+//! stream. When the framework resubscribes, a new session rebuilds its state from the objects.
 
 mod inverse;
 mod reconcile;
@@ -32,8 +32,8 @@ const RESEND_MAX_MS: u64 = 600_000;
 pub(crate) enum SessionEffect {
     /// Send this event on the stream.
     Send(Value),
-    /// Acknowledge the update on the framework's behalf, because the framework does not support its
-    /// state.
+    /// Acknowledge a status update on the framework's behalf, because the framework does not
+    /// support the task state in that update.
     Acknowledge {
         /// Name of the Task.
         task: String,
@@ -49,9 +49,9 @@ pub(crate) enum SessionEffect {
     },
     /// Kill the task, because another task in its group failed.
     Kill(String),
-    /// The framework is marked as disconnected at this resourceVersion, because its server's Lease
-    /// lapsed. Mark it as connected again, or it would get no offers and its tasks would eventually
-    /// be killed.
+    /// Mark the framework as connected again. At this resourceVersion it is wrongly marked as
+    /// disconnected, because the server's Lease expired. A disconnected framework gets no offers,
+    /// and its tasks are eventually killed.
     MarkConnected(String),
     /// End the stream with this event.
     End(Value),
@@ -64,34 +64,37 @@ pub(crate) struct SchedulerSession {
     /// The framework's `FrameworkInfo`.
     info: Value,
     capabilities: FrameworkCapabilities,
-    /// Each role as the framework spells it, with its pool.
+    /// Pairs of role name and pool name. Each role is spelled as the framework sent it.
     roles: Vec<(String, String)>,
     tasks: BTreeMap<String, SessionTask>,
     /// Task names by Mesos task id.
     names_by_id: BTreeMap<String, String>,
     /// Executor Task names by agent.
     executors_by_agent: BTreeMap<String, BTreeSet<String>>,
-    /// The failed tasks of each group that has any.
+    /// The names of the failed tasks, by task group. Groups without a failed task have no entry.
     failed_by_group: BTreeMap<String, BTreeSet<String>>,
     /// Offers that were sent and not yet accepted or declined.
     offers: BTreeSet<String>,
-    /// Offers that were accepted or declined. Their removal needs no RESCIND.
+    /// Offers that the framework has accepted or declined. No RESCIND event is sent when these
+    /// offers are removed.
     resolved_offers: BTreeSet<String>,
     inverse_offers: inverse::InverseOffers,
-    /// The Framework's resourceVersion, if it is wrongly marked as disconnected.
+    /// The Framework's resourceVersion. Set only while the Framework is wrongly marked as
+    /// disconnected.
     disconnected_version: Option<String>,
-    /// True while updates are held back. See [`SchedulerSession::release_updates`].
+    /// True while status updates are delayed so that an offer can be sent first. See
+    /// [`SchedulerSession::release_updates`].
     holds_updates: bool,
 }
 
 /// A task of the framework.
 #[derive(Debug, Default)]
 struct SessionTask {
-    /// Its Mesos task id. Empty for an executor.
+    /// The Mesos task id. Empty for an executor.
     id: String,
     agent: Option<String>,
     state: TaskState,
-    /// Its current status.
+    /// The task's current Mesos `TaskStatus`.
     status: Value,
     /// Unacknowledged status updates.
     updates: Vec<Value>,
@@ -99,15 +102,15 @@ struct SessionTask {
     group: Option<String>,
     /// True if a kill was requested.
     killed: bool,
-    /// Its executor id, if it is an executor.
+    /// The executor id, if this task is an executor.
     executor: Option<String>,
-    /// Ids of the messages that were sent.
+    /// Ids of this executor's outbox messages that were already sent to the framework.
     sent_messages: BTreeSet<String>,
-    /// True if the list in progress has not included it yet.
+    /// True while a relist of tasks is in progress and has not returned this task yet.
     stale: bool,
 }
 
-/// The last update sent, and when to resend it.
+/// The status update that was sent last, and the time at which to resend it.
 #[derive(Debug)]
 struct SentUpdate {
     uuid: String,
@@ -159,7 +162,7 @@ impl SchedulerSession {
             .map(SessionEffect::MarkConnected)
     }
 
-    /// Handles a new or changed offer. `address` is that of its agent.
+    /// Handles a new or changed offer. `address` is the address of the offer's agent.
     pub(crate) fn on_offer(&mut self, offer: &Offer, address: &str) -> Option<SessionEffect> {
         let name = offer.metadata.name.clone().unwrap_or_default();
         let phase = offer
@@ -214,7 +217,8 @@ impl SchedulerSession {
         }
     }
 
-    /// Handles a complete list of offers. Those not in it are rescinded.
+    /// Handles a complete list of offers. Offers that were sent to the framework but are missing
+    /// from the list are rescinded.
     pub(crate) fn on_offers_listed(&mut self, names: &BTreeSet<String>) -> Vec<SessionEffect> {
         self.resolved_offers.retain(|name| names.contains(name));
         let gone: Vec<String> = self.offers.difference(names).cloned().collect();
@@ -223,8 +227,9 @@ impl SchedulerSession {
             .collect()
     }
 
-    /// Periodic work: resends unacknowledged updates, and kills tasks of failed groups that were
-    /// unknown or could not be killed earlier.
+    /// Does the periodic work: resends unacknowledged status updates, and kills the remaining tasks
+    /// of failed groups. Such a task may not have been known when its group failed, or the first
+    /// kill may have failed.
     pub(crate) fn tick(&mut self, now_ms: u64) -> Vec<SessionEffect> {
         let due = self.tasks.iter().filter(|(_, task)| {
             let sent = task.last_sent.as_ref();

@@ -18,7 +18,7 @@ impl<'a> JuteReader<'a> {
         self.array().map(i64::from_be_bytes)
     }
 
-    /// Reads length-prefixed bytes. Some clients encode empty as length -1.
+    /// Reads length-prefixed bytes. Some clients encode an empty value with the length -1.
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], MalformedZkRequest> {
         let length = usize::try_from(self.int()?.max(0)).map_err(|_negative| MalformedZkRequest)?;
         let (bytes, rest) = self.0.split_at_checked(length).ok_or(MalformedZkRequest)?;

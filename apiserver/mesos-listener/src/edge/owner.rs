@@ -1,5 +1,5 @@
-//! Identifies the peer of a loopback connection: the kernel reports the uid and socket inode, and
-//! `/proc` the process.
+//! Identifies the peer of a loopback connection. The kernel reports the uid and inode of the peer's
+//! socket, and `/proc` shows which process holds it.
 //!
 //! One `sock_diag` netlink request finds the socket. Where netlink is unavailable, as in some
 //! sandboxes, `/proc/net/tcp` is read instead. `origin.rs` decides whether the socket belongs to a
@@ -49,8 +49,8 @@ impl SocketOwner {
     #[must_use]
     pub fn find_origin(&self, peer: SocketAddr, local: SocketAddr) -> ConnectionOrigin {
         let origin = origin::classify(self);
-        // A task that has exited in the meantime looks like the host, but its socket is then
-        // closed.
+        // If a task exits during the check, its socket can be misclassified as `Host`. The socket
+        // is closed in that case, so confirm that it is still open.
         let is_open = || matches!(of_peer(peer, local), Ok(Some(now)) if now.inode == self.inode);
         if origin == ConnectionOrigin::Host && !is_open() {
             return ConnectionOrigin::Unknown;
@@ -71,11 +71,13 @@ pub fn of_peer(peer: SocketAddr, local: SocketAddr) -> io::Result<Option<SocketO
     };
     let known = match diag::find(peer, local) {
         Ok(Some(owner)) => Some(owner),
-        // `sock_diag` may be a stub that knows no sockets. Trust it if it finds the local end.
+        // `sock_diag` may be a stub that never finds a socket. Trust its "not found" result only if
+        // it does find this server's end of the connection.
         Ok(None) if matches!(diag::find(local, peer), Ok(Some(_))) => None,
         Ok(None) | Err(_) => table::find(peer, local)?,
     };
-    // An orphaned socket has inode 0 and uid 0.
+    // A socket that no process holds any more is reported with inode 0 and uid 0. Do not mistake it
+    // for one of root's.
     Ok(known.filter(|owner| owner.inode != 0))
 }
 
@@ -101,7 +103,8 @@ fn fd_path(pid: i32, inode: u64) -> io::Result<Option<PathBuf>> {
             Err(error) if is_process_gone(&error) => return Ok(None),
             Err(error) => return Err(error),
         };
-        // A descriptor that was closed in the meantime does not match.
+        // If the descriptor was closed in the meantime, `read_link` fails and the descriptor is
+        // skipped.
         if fs::read_link(file.path()).is_ok_and(|name| name.as_os_str() == wanted.as_str()) {
             return Ok(Some(file.path()));
         }

@@ -15,7 +15,7 @@ use super::socket::transfer_timeout;
 /// Bodies up to this size do not count against the memory budget. Almost all calls are smaller.
 const SMALL_BODY_BYTES: usize = 64 << 10;
 
-/// How long the remainder of a rejected body is drained.
+/// Maximum time spent reading and discarding the remainder of a rejected request body.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads request bodies.

@@ -17,15 +17,16 @@ use crate::body::MesosBody;
 /// memory than the limit allows.
 const RECORD_OVERHEAD: usize = 64;
 
-/// The backlog may reach `BURST_FACTOR` times the byte limit for `1 / BURST_FACTOR` of the timeout.
-/// A resubscribing framework is sent the status of all its tasks at once, before it can read any.
+/// During a burst, the backlog may grow to `BURST_FACTOR` times the byte limit, for at most the
+/// timeout divided by `BURST_FACTOR`. A burst occurs when a framework resubscribes: the statuses of
+/// all its tasks are queued before it can read any.
 const BURST_FACTOR: u32 = 8;
 
 /// Backlog limits beyond which a reader is disconnected.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordStreamLimits {
-    /// Maximum bytes queued behind the record being sent. A burst may be eight times as large if
-    /// the reader catches up within an eighth of `timeout`.
+    /// Maximum bytes queued behind the record that is being sent. The queue may briefly grow to
+    /// eight times this size, provided that the reader catches up within an eighth of `timeout`.
     pub bytes: usize,
     /// How long the reader may make no progress while records are queued.
     pub timeout: Duration,
@@ -46,7 +47,8 @@ impl Default for RecordStreamLimits {
 #[error("the stream is closed")]
 pub struct RecordStreamClosed;
 
-/// The sending end of a stream. Clones share it, and the stream ends when the last one is dropped.
+/// The sending end of a stream. All clones send to the same stream, which ends when the last clone
+/// is dropped.
 #[derive(Clone, Debug)]
 pub struct RecordSender(Arc<RecordSenderGuard>);
 
@@ -75,7 +77,7 @@ struct RecordQueue {
     records: VecDeque<Bytes>,
     /// Total size of the queued records, including overhead.
     queued_bytes: usize,
-    /// When the reader fell behind.
+    /// The time since which the backlog has exceeded the byte limit.
     behind_since: Option<Instant>,
     state: RecordStreamState,
     reader: Option<Waker>,
@@ -137,7 +139,7 @@ impl RecordSender {
         Ok(())
     }
 
-    /// Ends the stream after the queued records, even if other clones exist.
+    /// Ends the stream after the queued records, even if other clones of this sender exist.
     pub fn close(&self) {
         self.0.0.end();
     }
@@ -224,8 +226,8 @@ impl RecordPipe {
 impl RecordQueue {
     /// Returns true if the reader is too far behind, or has been behind for too long.
     fn is_reader_too_slow(&mut self, limits: &RecordStreamLimits, now: Instant) -> bool {
-        // Exclude the first record and the new one: a single large record does not mean that the
-        // reader is slow.
+        // The backlog excludes the record at the front of the queue and the record being added. A
+        // single large record does not mean that the reader is slow.
         let first = self.records.front().map_or(0, accounted_size);
         let backlog = self.queued_bytes - first;
         if backlog <= limits.bytes {
@@ -256,7 +258,8 @@ impl RecordReceiver {
                     Poll::Pending
                 }
                 RecordStreamState::Ended => Poll::Ready(None),
-                // Abort the connection, or the client would see a normal end of stream.
+                // Return an error to abort the connection. Otherwise the client would see a normal
+                // end of stream.
                 RecordStreamState::Closed => Poll::Ready(Some(Err(RecordStreamClosed))),
             };
         };

@@ -36,7 +36,8 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long responses in progress may take after `stop`.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a rejected client may take to read the 503, and how many may do so at once.
+/// Limits for connections that are rejected with a 503: the time that a client has to read the
+/// response, and the number of rejections in progress at once.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const REJECTIONS_MAX: usize = 64;
 
@@ -47,7 +48,7 @@ const TOO_MANY_CONNECTIONS: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-
 
 /// Handles requests.
 pub trait Service: Send + Sync + 'static {
-    /// Handles a request. It runs to completion even if the client disconnects.
+    /// Handles a request. The returned future runs to completion even if the client disconnects.
     fn handle(self: Arc<Self>, request: MesosRequest) -> BoxFuture<'static, MesosResponse>;
 }
 
@@ -69,7 +70,7 @@ pub struct Options {
     /// time out.
     pub timeout: Duration,
     /// Whether to determine [`SocketOwner::origin`] for every loopback connection. A service that
-    /// rarely needs it calls [`SocketOwner::find_origin`] itself.
+    /// rarely needs the origin can turn this off and call [`SocketOwner::find_origin`] itself.
     pub find_origins: bool,
 }
 
@@ -80,8 +81,8 @@ impl Default for Options {
             body_max: 32 << 20,
             bodies_max: 256 << 20,
             connections_max: 8192,
-            // Half of the total, because hundreds of frameworks may run on one host or behind one
-            // address.
+            // One address may use half of all connections, because hundreds of frameworks may run
+            // on one host or behind one address.
             connections_per_address_max: 4096,
             timeout: Duration::from_secs(30),
             find_origins: true,
@@ -195,7 +196,8 @@ impl MesosListener {
         let Ok(local) = tcp.local_addr() else {
             return;
         };
-        // Do this first: the kernel drops the peer socket's owner as soon as it is closed.
+        // Look up the owner first, because the kernel stops reporting it as soon as the peer closes
+        // its socket.
         let owner = owner::lookup(peer, local, self.find_origins).await;
         let Some(stream) = self.accept_tls(tcp).await else {
             return;
@@ -242,7 +244,7 @@ impl MesosListener {
         let service = service_fn(move |request: Request<Incoming>| {
             let guard = connection_state.start_request();
             // Spawn the handler so that hyper cannot cancel it. Some clients disconnect right after
-            // sending a call, which must still take effect.
+            // sending a call, and the call must still take effect.
             let response = Arc::clone(&listener).handle_request(request, Arc::clone(&client));
             let response = listener.tasks.spawn(response);
             async move {
@@ -257,7 +259,7 @@ impl MesosListener {
         });
         let mut builder = http1::Builder::new();
         builder
-            // hyper's timeout would also close idle connections.
+            // Disable hyper's header timeout, because it would also close idle connections.
             .header_read_timeout(None)
             // Match Mesos's header case. Some clients are case-sensitive.
             .title_case_headers(true)
@@ -290,8 +292,9 @@ impl MesosListener {
         let (body, _budget) = match self.body_reader.read(&mut body).await {
             Ok(buffered) => buffered.into_parts(),
             Err(BodyRejection(status, message)) => {
-                // Most clients do not read the response until they have sent the whole body. A
-                // client with `Expect: 100-continue` sends no body.
+                // Drain the rejected body, because most clients do not read the response until they
+                // have sent the whole body. A client that sent `Expect: 100-continue` sends no
+                // body, so there is nothing to drain.
                 let is_sending = status != StatusCode::REQUEST_TIMEOUT;
                 if is_sending && !head.headers.contains_key(EXPECT) {
                     self.tasks.spawn(async move {
@@ -328,8 +331,8 @@ impl MesosListener {
         Arc::clone(&self.service).handle(request).await
     }
 
-    /// Sends a 503 for a connection over the limit. If too many rejections are in progress, closes
-    /// it without a response.
+    /// Sends a 503 on a connection that exceeds the connection limit. If too many rejections are
+    /// already in progress, the connection is closed without a response.
     fn reject_connection(&self, tcp: TcpStream, peer: SocketAddr) {
         tracing::debug!(%peer, "refused: too many connections");
         let rejection = Arc::clone(&self.rejections).try_acquire_owned();

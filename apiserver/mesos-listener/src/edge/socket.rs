@@ -25,8 +25,8 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(20);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// `TCP_USER_TIMEOUT`. Detects a dead host while data is unacknowledged, when keepalive does not
-/// apply.
+/// The value of `TCP_USER_TIMEOUT`. It detects a dead host while sent data is unacknowledged,
+/// because TCP keepalive does not run in that state.
 const USER_TIMEOUT_MS: u32 = 50_000;
 
 /// Sets `TCP_NODELAY`, keepalive and the user timeout on a connection.
@@ -40,7 +40,7 @@ pub(crate) fn set_options(tcp: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the time allowed for a transfer that has moved this many bytes.
+/// Returns the total time allowed for a transfer, given the number of bytes transferred so far.
 pub(crate) fn transfer_timeout(timeout: Duration, bytes: u64) -> Duration {
     let times = u32::try_from(bytes / PROGRESS_BYTES_MIN).unwrap_or(u32::MAX);
     timeout.saturating_mul(times.saturating_add(1))
@@ -90,7 +90,7 @@ impl StallTimer {
         }
     }
 
-    /// Ready once the transfer takes too long.
+    /// Returns `Ready` once the transfer has exceeded its deadline.
     fn poll(&mut self, cx: &mut Context<'_>, timeout: Duration) -> Poll<()> {
         let due = self.since + transfer_timeout(timeout, self.bytes);
         let alarm = self
@@ -128,7 +128,8 @@ impl StallDetectingSocket {
         }
     }
 
-    /// Called when a read is pending. Times out only if headers are partly received.
+    /// Called when a read would block. The connection times out only if part of a request's headers
+    /// has been received.
     fn poll_header_timeout(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let sequence = self.state.idle_sequence();
         let Some((_, timer)) = self
@@ -252,8 +253,8 @@ impl AsyncWrite for StallDetectingSocket {
 }
 
 impl Drop for StallDetectingSocket {
-    /// Resets an aborted connection. Otherwise the kernel would keep the unsent data and continue
-    /// trying to deliver it.
+    /// Sends a TCP RST if the connection was aborted. Otherwise the kernel would keep the unsent
+    /// data and continue trying to deliver it.
     fn drop(&mut self) {
         if self.state.abort_token().is_cancelled() {
             let _best_effort = self.stream.tcp().set_zero_linger();

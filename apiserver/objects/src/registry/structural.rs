@@ -42,7 +42,7 @@ fn check_node(
     causes: &mut Vec<StatusCause>,
 ) {
     if depth > DEPTH_MAX {
-        let text = format!("Invalid value: deeper than {DEPTH_MAX} levels");
+        let text = format!("Invalid value: nested more than {DEPTH_MAX} levels deep");
         causes.push(StatusCause::new(field, text));
         return;
     }

@@ -119,7 +119,10 @@ impl CertRotator {
             Ok(()) => {
                 if let Some(lasted) = self.failure_log.clear(now) {
                     let lasted_s = lasted.as_secs();
-                    tracing::info!(lasted_s, "renewing this server's credentials works again");
+                    tracing::info!(
+                        lasted_s,
+                        "renewal of this server's credentials succeeded after earlier failures"
+                    );
                 }
             }
             Err(error) => {

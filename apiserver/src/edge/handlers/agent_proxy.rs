@@ -304,9 +304,9 @@ pub(crate) async fn get(
 ) -> Result<Value, StatusError> {
     match read(context, info, RequestVerb::Get, (plural, name)).await? {
         EngineReply::Object { object, .. } => Ok(object.to_value()),
-        EngineReply::List(_) | EngineReply::Status { .. } | EngineReply::Encoded { .. } => {
-            Err(StatusError::internal("a get did not return an object"))
-        }
+        EngineReply::List(_) | EngineReply::Status { .. } | EngineReply::Encoded { .. } => Err(
+            StatusError::internal("a get request did not return an object"),
+        ),
     }
 }
 
@@ -324,7 +324,9 @@ pub(crate) async fn list(
                 .collect())
         }
         EngineReply::Object { .. } | EngineReply::Status { .. } | EngineReply::Encoded { .. } => {
-            Err(StatusError::internal("a list did not return objects"))
+            Err(StatusError::internal(
+                "a list request did not return objects",
+            ))
         }
     }
 }

@@ -161,7 +161,7 @@ async fn readiness_checks(context: &ApiContext) -> Vec<HealthzCheck> {
     checks.push(HealthzCheck::new(
         "system-objects",
         made,
-        "the first leader has not created them yet",
+        "the first leader has not created the system objects yet",
     ));
     let stays = !context.shutdown.is_cancelled();
     checks.push(HealthzCheck::new(

@@ -28,7 +28,7 @@ pub(crate) async fn handle(
     let cluster = context.store().cluster_id().to_string();
     if reported.cluster != cluster {
         let text = format!(
-            "this is cluster {cluster}, but the inventory is for cluster {}",
+            "this server belongs to cluster {cluster}, but the inventory is for cluster {}",
             reported.cluster
         );
         return Err(StatusError::conflict_text(text));

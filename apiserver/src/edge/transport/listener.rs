@@ -105,7 +105,7 @@ async fn accept(
                     if let Some(lasted) = failure_log.clear(Instant::now().into_std()) {
                         tracing::info!(
                             lasted_s = lasted.as_secs(),
-                            "accepting connections works again"
+                            "the server is accepting connections again"
                         );
                     }
                     return Some((stream, peer, permit));

@@ -14,7 +14,7 @@ use serde_json::json;
 use store::StoreView;
 
 /// The alternative that an error offers to a user who requests too much.
-const RECREATE_HINT: &str = "or delete and recreate it to let it wait as Pending";
+const RECREATE_HINT: &str = "or delete and recreate the object to let it wait as Pending";
 
 /// The updated resource request of a running task or group member.
 #[derive(Debug)]
@@ -140,7 +140,7 @@ fn over_limits(view: &StoreView, namespace: &str, request: &UpdatedRequest) -> V
             if request.resources.get(resource) > max.get(resource) {
                 let limit = manifests::resources::amount_text(resource, max.get(resource));
                 let text = format!(
-                    "pool {name} may have {limit} {resource}: request less, {RECREATE_HINT}"
+                    "pool {name} is limited to {limit} {resource}: request less, {RECREATE_HINT}"
                 );
                 causes.push(request.cause(resource, &text));
             }

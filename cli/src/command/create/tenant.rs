@@ -92,7 +92,7 @@ fn parse_resources(text: &str) -> Result<ResourceList, String> {
 pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     if let Some(problem) = names::dns_label(&args.name) {
         return Err(CliError::usage(format!(
-            "{:?} cannot name a tenant: {problem}",
+            "{:?} is not a valid tenant name: {problem}",
             args.name
         )));
     }

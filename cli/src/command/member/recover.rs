@@ -82,7 +82,7 @@ async fn ensure_quorum_lost(survivor: &SurvivingMember) -> CliResult {
     }
     if let Some(reachable) = survivor.reachable_majority().await {
         let reachable = reachable.join(", ");
-        let what = format!("the cluster of {name} is not lost: {reachable} can be reached");
+        let what = format!("the cluster of {name} still has a quorum: {reachable} can be reached");
         let hint = "start this server normally. If other programs are listening on those addresses, add \
              --force";
         return Err(CliError::new(what).hint(hint));

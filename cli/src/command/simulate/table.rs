@@ -41,7 +41,7 @@ pub(super) fn render(report: &ReplayReport) -> String {
     if left != [0, 0] {
         let [pools, classes] = left;
         parts.push(format!(
-            "{pools} more pools and {classes} more classes: -o json shows all"
+            "{pools} more pools and {classes} more classes are not shown; use -o json to see them all"
         ));
     }
     parts.push(format!(

@@ -34,7 +34,8 @@ pub(crate) fn pending_bindings(core: &ControllerCore) -> BTreeSet<ObjectKey> {
     in_flight.cloned().collect()
 }
 
-/// Checks the fairness of the bindings made since `before`. Returns the violations.
+/// Checks the fairness of the new bindings and returns the violations. `before` lists the tasks
+/// whose binding was already pending before the round.
 pub(crate) fn fairness_violations(
     core: &ControllerCore,
     before: &BTreeSet<ObjectKey>,
@@ -93,7 +94,8 @@ fn only_shares_decide(core: &ControllerCore) -> bool {
         })
 }
 
-/// Returns the request of each task, if all tasks are identical and have no other requirements.
+/// Returns the resource request that all tasks have in common. Returns `None` if the tasks differ
+/// or have other requirements.
 fn uniform_request(core: &ControllerCore) -> Option<&Resources> {
     let tasks = core.cache.tasks.iter();
     let mut tasks = tasks.filter(|task| !task.state.is_terminal() || task.retries_now);
@@ -116,7 +118,8 @@ fn uniform_request(core: &ControllerCore) -> Option<&Resources> {
     (size.ports().is_empty() && all.all(|task| alike(task))).then_some(size)
 }
 
-/// A framework, a pool, or a pool's own frameworks as one. All amounts are numbers of tasks.
+/// One competitor for a fair share: a framework, a pool, or all frameworks directly in a pool taken
+/// together. All amounts are numbers of tasks.
 #[derive(Clone, Debug, Default)]
 struct FairShareParticipant {
     name: String,
@@ -124,9 +127,10 @@ struct FairShareParticipant {
     /// Allocation before the round.
     before: f64,
     after: f64,
-    /// Allocation with unlimited capacity: the demand, capped by limits.
+    /// Number of tasks that the participant would get with unlimited capacity: its demand, capped
+    /// by limits.
     demand: f64,
-    /// The guarantee, which counts only up to the demand.
+    /// The guaranteed number of tasks. Any part that exceeds the demand is ignored.
     guaranteed: f64,
 }
 
@@ -178,7 +182,8 @@ impl FairnessChecker<'_> {
         participant.demand += f64::from(u8::from(holds || waits));
     }
 
-    /// Checks the subtree of this pool, and returns it as one participant.
+    /// Checks fairness within the subtree of pool `name`. Returns the subtree's totals as one
+    /// participant.
     fn check_subtree(&mut self, name: &str) -> FairShareParticipant {
         let cache = &self.core.cache;
         let homes = self.participants.iter().filter(|(key, _)| {
@@ -207,7 +212,8 @@ impl FairnessChecker<'_> {
         all
     }
 
-    /// Returns the names of the direct children, even those without a pool object.
+    /// Returns the names of the direct children of pool `above`, including children that have no
+    /// pool object.
     fn children(&self, above: &str) -> BTreeSet<String> {
         let pools = self.core.cache.pools.iter();
         let below = pools.filter_map(|pool| {
@@ -251,7 +257,8 @@ impl FairnessChecker<'_> {
         parts.fold(0.0, f64::max)
     }
 
-    /// Redistributes the siblings' total by water-filling, and reports any excess.
+    /// Redistributes the siblings' total allocation by water-filling. Reports each sibling that was
+    /// given more than one task above its resulting share.
     fn check_siblings(&mut self, level: &[FairShareParticipant]) {
         let total: f64 = level.iter().map(|participant| participant.after).sum();
         let guarantees: f64 = level.iter().map(FairShareParticipant::baseline).sum();

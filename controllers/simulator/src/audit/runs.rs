@@ -1,4 +1,5 @@
-//! Audit rule 4: a task has one attempt at a time, and none is replaced early.
+//! Audit rule 4: a task has one attempt at a time, and no attempt is replaced before its agent has
+//! been unreachable for long enough.
 
 use manifests::duration::Span;
 use manifests::lifecycle::{AGENT_LOST, TaskState};
@@ -9,7 +10,8 @@ use crate::server::state;
 /// Default timeout for an unreachable agent.
 const DEFAULT_UNREACHABLE_TIMEOUT_MS: u64 = 300_000;
 
-/// Returns the violation in a task change, if any. `agent` is the agent of the previous run.
+/// Returns a message if the change of a task from `before` to `after` violates the rule. `agent` is
+/// the agent of the task's previous run.
 pub(crate) fn attempt_violation(
     before: &Value,
     after: &Value,

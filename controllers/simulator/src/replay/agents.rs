@@ -1,5 +1,5 @@
-//! `ReplayAgents`: models what agents do with their tasks. They start them instantly, run them for
-//! their duration, and stop them instantly on request.
+//! `ReplayAgents`: models what agents do with their tasks. A task starts instantly, runs for its
+//! planned duration, and stops instantly on request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ struct SimulatedTask {
     amount: Resources,
 }
 
-/// The plan's class and duration for a task or group.
+/// The reporting class and run duration that the plan assigns to a task or group.
 #[derive(Clone, Debug)]
 struct TaskProfile {
     class: ObjectName,
@@ -36,7 +36,7 @@ pub(super) struct ReplayAgents {
     pub(super) meter: ReplayMeter,
     profiles: BTreeMap<ObjectKey, TaskProfile>,
     tracked: BTreeMap<ObjectKey, SimulatedTask>,
-    /// When each run ends, with its attempt.
+    /// The end time, task key and attempt number of each run, earliest first.
     run_ends: BTreeSet<(u64, ObjectKey, u32)>,
 }
 
@@ -50,12 +50,13 @@ impl ReplayAgents {
         self.profiles.insert(job.key.clone(), profile);
     }
 
-    /// Returns when the next run ends.
+    /// Returns the time at which the next run ends.
     pub(super) fn next_end_ms(&self) -> Option<u64> {
         self.run_ends.first().map(|(at_ms, ..)| *at_ms)
     }
 
-    /// Handles a task change. Returns the status patch that its agent reports, if any.
+    /// Handles a change to a task. Returns the status patch that the task's agent reports in
+    /// response, if any.
     pub(super) fn on_task_change(
         &mut self,
         cache: &ObjectCache,
@@ -135,7 +136,7 @@ impl ReplayAgents {
             let Some(task) = cache.tasks.get(&key) else {
                 continue;
             };
-            // It may have been evicted and restarted since.
+            // The task may have been evicted and restarted since this end time was recorded.
             if !task.is_active() || task.attempt != attempt || is_stopping(task) {
                 continue;
             }
@@ -165,7 +166,7 @@ impl ReplayAgents {
         self.meter
     }
 
-    /// Records the task's new state in the meter. `None` means that it has terminated.
+    /// Records the task's new state in the meter. `now` is `None` if the task has terminated.
     fn record_state(
         &mut self,
         cache: &ObjectCache,

@@ -29,7 +29,8 @@ const TIMER_RESOLUTION_MS: u64 = 1_000;
 /// After the last planned event, how long the controllers may keep placing pending tasks.
 const IDLE_TIMEOUT_MS: u64 = 60_000;
 
-/// Steps at one instant after which the controllers are considered not to converge.
+/// Maximum number of steps at one instant. Beyond it, the replay fails because the controllers do
+/// not converge.
 const ROUNDS_MAX: usize = 100_000;
 
 /// Replays the plan and returns the report.
@@ -196,7 +197,7 @@ impl ReplayDriver {
                 self.core.handle(response, self.now_ms);
             }
             let step = self.core.step(self.now_ms);
-            // A wake-up time in the past means the next millisecond.
+            // Treat a wake-up time in the past as the next millisecond.
             self.wake_ms = step.wake_ms.map(|at_ms| at_ms.max(self.now_ms + 1));
             for effect in step.effects {
                 busy = true;
@@ -260,7 +261,8 @@ impl ReplayDriver {
         self.responses.push(response);
     }
 
-    /// Applies a transaction. Events are acknowledged but not stored, since nothing reads them.
+    /// Applies a transaction. Kubernetes Event objects are acknowledged but not stored, since
+    /// nothing reads them.
     fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
         if operations.iter().all(|one| one.target.resource == "events") {
             let bodies = operations.iter().map(|one| one.body.clone());

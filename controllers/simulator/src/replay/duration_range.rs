@@ -17,7 +17,8 @@ pub(super) struct DurationRange {
 /// low-discrepancy sequence.
 const GOLDEN_RATIO_FRACTION: u32 = 2_654_435_769;
 
-/// The same for the square root of 2, which gives an independent second sequence.
+/// The fractional part of the square root of 2, scaled to 2^32. Its multiples form a second evenly
+/// spread sequence, independent of the golden ratio's.
 const SQRT_2_FRACTION: u32 = 1_779_033_703;
 
 impl TryFrom<Value> for DurationRange {
@@ -49,7 +50,7 @@ impl DurationRange {
         self.pick(number, SQRT_2_FRACTION)
     }
 
-    /// Returns the interval between task `number` and the previous one.
+    /// Returns the time between the arrivals of task `number` and the previous task.
     pub(super) fn interval_ms(self, number: u32) -> u64 {
         self.pick(number, GOLDEN_RATIO_FRACTION)
     }

@@ -1,7 +1,8 @@
-//! The ideal fair share of each pool: the resources in use, divided by weight among the pools with
-//! demand, level by level (weighted max-min fairness).
+//! Computes the ideal fair share of each pool (weighted max-min fairness). At each level of the
+//! pool tree, the resources in use are divided by weight among the pools that have demand.
 //!
-//! It ignores guarantees, priorities and agent sizes, so that the report shows what those cost.
+//! The ideal ignores guarantees, priorities and agent sizes, so that the report shows how much
+//! fairness they cost.
 
 use std::collections::BTreeMap;
 
@@ -40,8 +41,8 @@ struct FairShareNode {
     fair: f64,
 }
 
-/// Returns each pool's actual and fair share, and a fairness index: 1 if all pools have their fair
-/// share, 0 if none has any of it.
+/// Returns each pool's actual and fair share, and a fairness index. The index is 1 if all pools
+/// have their fair share, and 0 if no pool has any part of its fair share.
 pub(super) fn fair_shares(
     usages: &BTreeMap<ObjectName, PoolUsage>,
     settings: impl Fn(&str) -> PoolShareSettings,

@@ -123,7 +123,8 @@ impl TaskTrace {
         });
     }
 
-    /// Adds the tasks to a plan, with their pools and frameworks unless the plan already has them.
+    /// Adds the trace's tasks to a plan. Also adds their pools and frameworks, unless the plan
+    /// already has those.
     pub fn add_to(self, plan: &mut ReplayPlan) {
         if self.skipped > 0 {
             let (count, max) = (self.skipped, self.tasks_max);

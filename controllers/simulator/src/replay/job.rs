@@ -7,14 +7,15 @@ use manifests::duration::Span;
 use manifests::kinds::API_VERSION;
 use serde_json::{Value, json};
 
-/// A planned task or group. There may be a million, so identical ones share a template.
+/// A planned task or task group. A plan may have a million jobs, so identical jobs share a
+/// template.
 #[derive(Clone, Debug)]
 pub(super) struct ReplayJob {
     /// Arrival time, relative to the start of the simulation.
     pub(super) at_ms: u64,
     /// Namespace and name.
     pub(super) key: ObjectKey,
-    /// Duration of a run. `None` means until the simulation ends.
+    /// Duration of a run. `None` means that the run lasts until the simulation ends.
     pub(super) duration_ms: Option<u64>,
     pub(super) template: Arc<JobTemplate>,
 }
@@ -22,20 +23,20 @@ pub(super) struct ReplayJob {
 /// The fields that identical jobs share.
 #[derive(Clone, Debug, Default)]
 pub(super) struct JobTemplate {
-    /// The name under which the report aggregates them.
+    /// The name under which the report aggregates these jobs.
     pub(super) class: ObjectName,
     /// Labels and annotations.
     pub(super) metadata: Value,
     /// The task spec, as in a manifest.
     pub(super) spec: Value,
-    /// Whether to give the scheduler the duration, as `expectedDuration`.
+    /// Whether to declare the job's duration to the scheduler, in `expectedDuration`.
     pub(super) declares_duration: bool,
     /// Gang size, or 0 for single tasks.
     pub(super) gang_size: u32,
 }
 
 impl ReplayJob {
-    /// Returns the resource name and the object to apply.
+    /// Returns the API resource name, such as `tasks`, and the object to create for this job.
     pub(super) fn object(&self) -> (&'static str, Value) {
         let mut spec = self.template.spec.clone();
         if self.template.declares_duration

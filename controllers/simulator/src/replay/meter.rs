@@ -192,8 +192,8 @@ fn weight(cache: &ObjectCache, pool: &str) -> f64 {
     to_f64(milli.max(1)) / 1_000.0
 }
 
-/// Returns a pool's weight and limit. The pool's dominant resource may change, so the highest limit
-/// is used.
+/// Returns a pool's weight and limit. The pool's dominant resource may change, so the limit is the
+/// highest of its per-resource limits, as a share of the cluster.
 fn share_settings(cache: &ObjectCache, pool: &str, total: &Resources) -> PoolShareSettings {
     let limits = cache.pools.get(pool).map(|pool| &pool.limits);
     let limits = limits.into_iter().flatten();

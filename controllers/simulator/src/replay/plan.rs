@@ -1,7 +1,9 @@
-//! `ReplayPlan`: the hosts, pools and frameworks of a simulation, and which tasks arrive when.
+//! `ReplayPlan`: the hosts, pools and frameworks of a simulation, and the arrival times of its
+//! tasks.
 //!
-//! It is read from manifests, as `kubectl apply` accepts and `kubectl get -o yaml` prints them, and
-//! from `Simulation` documents, a kind that only the simulator knows:
+//! A plan is read from ordinary manifests, in the form that `kubectl apply` accepts and `kubectl
+//! get -o yaml` prints. It is also read from `Simulation` documents, a kind that only the simulator
+//! knows:
 //!
 //! ```yaml
 //! apiVersion: stoa.dev/v1
@@ -42,13 +44,14 @@ const AGENTS_MAX: usize = 100_000;
 /// The complete input of a simulation.
 #[derive(Clone, Debug, Default)]
 pub struct ReplayPlan {
-    /// The initial objects, each with its resource name.
+    /// The initial objects, each with its API resource name, such as `agents`.
     pub(super) objects: Vec<(&'static str, Value)>,
-    /// Hosts that are added, changed or removed over time. `None` means removed.
+    /// Additions, changes and removals of hosts, as (time, key, Agent object). The object is `None`
+    /// for a removal.
     pub(super) host_events: Vec<(u64, ObjectKey, Option<Value>)>,
     /// The jobs, sorted by arrival once the plan is complete.
     pub(super) jobs: Vec<ReplayJob>,
-    /// When to stop. `None` means after the last event.
+    /// The time at which the simulation stops. With `None`, it stops after the last event.
     pub(super) until_ms: Option<u64>,
     /// Messages about input that was ignored.
     pub notes: Vec<String>,
@@ -83,7 +86,7 @@ impl ReplayPlan {
         Ok(())
     }
 
-    /// Sets the end time, overriding the documents.
+    /// Sets the end time of the simulation, overriding any `until` in the documents.
     pub fn stop_at(&mut self, until: Span) {
         self.until_ms = Some(until.ms());
     }
@@ -229,7 +232,7 @@ impl ReplayPlan {
     }
 }
 
-/// Builds a generated object.
+/// Builds a manifest from a kind, a key and a spec.
 pub(super) fn object(kind: &str, key: &ObjectKey, spec: &Value) -> Value {
     let mut object = json!({
         "apiVersion": API_VERSION, "kind": kind, "metadata": { "name": &*key.name }, "spec": spec,

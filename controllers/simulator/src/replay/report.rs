@@ -61,7 +61,8 @@ pub struct ResourceUtilisation {
     pub peak: f64,
 }
 
-/// The fairness index: 1 if all pools had their fair share, 0 if none had any of it.
+/// The fairness index. It is 1 if all pools had their fair share, and 0 if no pool had any part of
+/// its fair share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FairnessIndex {
@@ -71,8 +72,8 @@ pub struct FairnessIndex {
     pub lowest: f64,
 }
 
-/// Wait times, from when a task became runnable to its start. Tasks that are still pending count
-/// with their wait so far.
+/// Statistics of the time from when a task became runnable until it started. A task that is still
+/// pending contributes its wait so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WaitStats {
@@ -92,13 +93,14 @@ pub struct WaitStats {
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PoolReport {
-    /// Its name.
+    /// The pool's name.
     pub name: String,
-    /// Its weight.
+    /// The pool's weight.
     pub weight: f64,
     /// Mean dominant share.
     pub share: f64,
-    /// Mean fair share: its weighted part of the resources in use, capped by its demand.
+    /// Mean fair share: the pool's weighted part of the resources in use, capped by the pool's
+    /// demand.
     pub due: f64,
     /// Wait times of the pool's own tasks.
     pub waits: WaitStats,
@@ -108,7 +110,8 @@ pub struct PoolReport {
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TaskClassReport {
-    /// The name of the plan entry, the framework, or the priority in a trace.
+    /// The class name: the name of the plan entry or framework that the tasks belong to, or their
+    /// priority in a trace.
     pub name: String,
     /// Wait times.
     pub waits: WaitStats,

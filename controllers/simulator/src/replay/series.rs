@@ -14,7 +14,8 @@ const BUCKETS_MAX: usize = 480;
 /// Initial bucket length.
 const BUCKET_MS: u64 = 1_000;
 
-/// One time bucket: each value multiplied by the milliseconds for which it held.
+/// One time bucket. It sums the samples, each multiplied by the number of milliseconds that it
+/// lasted.
 #[derive(Clone, Debug, Default)]
 struct SeriesBucket {
     ms: u64,
@@ -38,7 +39,7 @@ impl Default for TimeSeries {
 }
 
 impl TimeSeries {
-    /// Appends a sample that held for `ms`.
+    /// Appends a sample that lasted for `ms` milliseconds.
     pub(super) fn add(&mut self, sample: &ReportSample, mut ms: u64) {
         while ms > 0 {
             let bucket_ms = self.bucket_ms;

@@ -1,4 +1,4 @@
-//! Task wait times, by charged pool and by class.
+//! Records how long tasks waited to start, grouped by the pool that is charged and by task class.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::report::WaitStats;
 pub(super) struct WaitTimes(BTreeMap<(ObjectName, ObjectName), Vec<u64>>);
 
 impl WaitTimes {
-    /// Records a wait of a task of this pool and class.
+    /// Records the wait time of one task with this pool and class.
     pub(super) fn record(&mut self, pool: &ObjectName, class: &ObjectName, ms: u64) {
         let kind = (pool.clone(), class.clone());
         self.0.entry(kind).or_default().push(ms);

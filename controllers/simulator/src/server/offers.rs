@@ -133,8 +133,8 @@ impl ServerModel {
         }
     }
 
-    /// Returns the task to launch: an existing one with a matching resourceVersion, or a new one
-    /// that is never visible as Pending.
+    /// Returns the task to launch. It is either an existing task with a matching resourceVersion,
+    /// or a new task, which clients never see as Pending.
     fn task_to_launch(
         &self,
         offer_key: &ObjectKey,
@@ -175,8 +175,8 @@ impl ServerModel {
     }
 }
 
-/// Returns the offer as if made to the accepting framework. `acceptor` is null for the offer's own
-/// framework.
+/// Returns a copy of the offer that names `acceptor` as its framework. `acceptor` is null if the
+/// offer's own framework accepts it.
 fn offer_for(offer: &Value, acceptor: &Value) -> Result<Value, WriteRejection> {
     let mut offer = offer.clone();
     let mut others = offer["spec"]["sharedWith"].as_array().into_iter().flatten();
@@ -188,7 +188,7 @@ fn offer_for(offer: &Value, acceptor: &Value) -> Result<Value, WriteRejection> {
     Ok(offer)
 }
 
-/// Returns the resources that a task takes when bound with these ports.
+/// Returns the resources that a task takes on its agent, given the ports in `binding`.
 pub(crate) fn binding_allocation(
     spec: &TaskSpec,
     binding: &Value,
@@ -204,7 +204,7 @@ pub(crate) fn binding_allocation(
     taken.map_err(|shortfalls| rejection(422, &format!("{shortfalls:?}")))
 }
 
-/// Returns the `status.process` for a task that is being bound.
+/// Returns the `status.process` for a task that is being bound to an agent.
 fn bound_process(task: &Value, spec: &TaskSpec) -> Result<Process, WriteRejection> {
     let status =
         Option::<TaskStatus>::deserialize(&task["status"]).map_err(|e| invalid_object(&e))?;

@@ -39,7 +39,8 @@ impl ControllerSimulation {
                         controllers::ops::format_micro_time(self.now_ms).into();
                 }
                 if *state == TaskState::Killed {
-                    // Report the reason as an agent would: a requested kill, or an outdated run.
+                    // Report the reason as an agent would: either the kill was requested, or the
+                    // run no longer matches the task's spec.
                     let known = self.server.get("tasks", task);
                     let killed = known.is_some_and(|task| task["spec"]["killed"] == true);
                     status["status"]["reason"] =
@@ -107,7 +108,8 @@ impl ControllerSimulation {
         self.reply(&offer, response.verb, body)
     }
 
-    /// Returns the first open offer that the reply selects, and all that can be accepted with it.
+    /// Returns the first open offer that the reply selects, followed by the other offers that can
+    /// be accepted together with it.
     fn open_offers(&self, response: &OfferReply) -> Vec<ObjectKey> {
         let open = |offer: &&Value| {
             let spec = &offer["spec"];
@@ -127,7 +129,8 @@ impl ControllerSimulation {
             .collect()
     }
 
-    /// Delivers a heartbeat report: `age_ms` for these agents, and zero for all other Ready agents.
+    /// Delivers a report of heartbeat ages to the core. The age is `age_ms` for the named agents,
+    /// and zero for all other Ready agents.
     fn deliver_heartbeats(&mut self, agents: &[String], age_ms: u64) {
         let item = |agent: &str, age_ms| HeartbeatAge {
             agent: agent.to_owned(),

@@ -11,17 +11,18 @@ use crate::model::{CachedTask, ObjectKey};
 use crate::ops;
 use crate::queue::QueuePosition;
 
-/// Maximum explanations written per pass, which is 200 per second.
+/// Maximum number of explanations written per pass. This amounts to 200 writes per second.
 const WRITES_MAX: usize = 50;
 
-/// Maximum explanation writes in flight. If the server is slower, the rest wait.
+/// Maximum number of explanation writes in flight. If the server cannot keep up, further writes
+/// wait.
 const IN_FLIGHT_MAX: usize = 500;
 
 /// Delay before a written explanation is verified, since the write may have been rejected.
 const VERIFY_DELAY_MS: u64 = 10_000;
 
 impl Explainer {
-    /// Writes the end of the backoff to the status of tasks in retry backoff.
+    /// For each task in retry backoff, writes to its status when the backoff ends.
     pub(super) fn write_backoffs(
         &mut self,
         view: ExplainContext<'_>,
@@ -67,8 +68,8 @@ impl Explainer {
                 return;
             };
             self.steps += 1;
-            // A write would change the task's resourceVersion and make the imminent binding
-            // conflict.
+            // The class is about to be scheduled. Writing an explanation now would change the
+            // task's resourceVersion, so its binding would fail with a conflict.
             if self.suspended.is_none()
                 && reasons::is_about_to_be_tried(view.cache, view.queue, &class_key)
             {

@@ -9,7 +9,7 @@ use manifests::kinds::Scheduler;
 use crate::model::{CachedFramework, ObjectKey, ObjectName};
 use crate::object_cache::ObjectDelta;
 
-/// Worst-case number of agents scanned per pass, a few tens of milliseconds of work.
+/// Maximum number of agents scanned per pass. Scanning this many takes a few tens of milliseconds.
 const AGENTS_MAX: usize = 200_000;
 
 /// Minimum and maximum number of frameworks checked per pass.
@@ -75,8 +75,8 @@ impl OfferCheckQueue {
         }
     }
 
-    /// Starts a sweep over all external frameworks, since other frameworks may have taken the
-    /// resources that they had not declined.
+    /// Starts a sweep that rechecks every external framework. The resources that one framework had
+    /// not declined may since have been taken by another.
     pub(super) fn mark_all(&mut self) {
         self.sweep_remaining = self.externals.len();
     }

@@ -40,12 +40,13 @@ impl TaskCounts {
 /// The task counts of all frameworks and pools.
 #[derive(Debug, Default)]
 pub(super) struct TaskCountIndex {
-    /// By framework and charged pool. `None` stands for the framework's default pool.
+    /// Task counts for each framework and the pool that is charged. A pool of `None` stands for the
+    /// framework's default pool.
     frameworks: BTreeMap<ObjectKey, BTreeMap<Option<ObjectName>, TaskCounts>>,
-    /// The default pool of each existing framework. Tasks of a deleted framework count only for a
-    /// pool that they name.
+    /// The default pool of each existing framework. Once a framework is deleted, its tasks count
+    /// towards a pool only if they name that pool explicitly.
     default_pools: BTreeMap<ObjectKey, ObjectName>,
-    /// By pool, including descendants.
+    /// Task counts for each pool, including its descendants.
     pools: BTreeMap<ObjectName, TaskCounts>,
     /// The resources held by each framework's active tasks.
     used: BTreeMap<ObjectKey, Resources>,
@@ -79,8 +80,8 @@ impl TaskCountIndex {
         changed
     }
 
-    /// Sets the framework's default pool, or `None` if the framework was deleted. Returns the pools
-    /// whose counts changed.
+    /// Sets the framework's default pool. `default_pool` is `None` if the framework was deleted.
+    /// Returns the pools whose counts changed.
     pub(super) fn set_default_pool(
         &mut self,
         framework: &ObjectKey,
@@ -89,7 +90,8 @@ impl TaskCountIndex {
         if self.default_pools.get(framework) == default_pool {
             return Vec::new();
         }
-        // Tasks that name their pool stay charged to it.
+        // Only the tasks without an explicit pool move. A task that names its pool stays charged to
+        // that pool.
         let parts = self.frameworks.get(framework);
         let unnamed = parts.and_then(|parts| parts.get(&None)).copied();
         let mut changed = Vec::from_iter(self.charge(framework, unnamed, -1));
@@ -127,7 +129,8 @@ impl TaskCountIndex {
         self.used.get(key).cloned().unwrap_or_default()
     }
 
-    /// Returns when the framework's longest-pending task started to wait, in Unix milliseconds.
+    /// Returns the time at which the framework's longest-pending task started to wait, in Unix
+    /// milliseconds.
     pub(super) fn pending_since_ms(&self, key: &ObjectKey) -> Option<u64> {
         let first = self.pending.get(key)?.first();
         first.map(|(since_ms, _)| *since_ms)
@@ -184,7 +187,8 @@ impl TaskCountIndex {
         }
     }
 
-    /// Adds the counts to the framework's default pool, or subtracts them. Returns that pool.
+    /// Adds `counts` to the framework's default pool if `by` is 1, or subtracts them if it is -1.
+    /// Returns that pool.
     fn charge(
         &mut self,
         framework: &ObjectKey,
@@ -211,7 +215,7 @@ fn add<K: Ord + Clone>(task_counts: &mut BTreeMap<K, TaskCounts>, at: &K, by: Ta
     }
 }
 
-/// Returns when the task started to wait: at creation, or at the end of its backoff.
+/// Returns the time at which the task started to wait: its creation, or the end of its backoff.
 fn wait_start_ms(task: &CachedTask) -> u64 {
     task.not_before_ms.max(task.meta.created_ms)
 }

@@ -14,11 +14,11 @@ const SLOW_EVICTION_MS: u64 = 30_000;
 /// The drain decision for one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DrainDecision {
-    /// Evict it now, with this message.
+    /// Evict the task now, with this message.
     Evict(String),
-    /// It must leave, but has not yet, for this reason.
+    /// The task must leave the agent, but has not left yet for this reason.
     Blocked(DrainBlocker),
-    /// It may stay, until the given time if any.
+    /// The task may stay on the agent. If a time is given, it may stay only until then.
     Keep(Option<u64>),
 }
 
@@ -55,7 +55,7 @@ impl DrainBlocker {
         }
     }
 
-    /// Returns when to check again if no event arrives earlier.
+    /// Returns the time of the next check of the task, unless an event arrives earlier.
     pub(super) fn next_ms(&self, now_ms: u64, retry_ms: u64) -> Option<u64> {
         match self {
             Self::Budget(_) | Self::Throttled => Some(now_ms.saturating_add(retry_ms)),
@@ -109,7 +109,8 @@ pub(super) fn decide(
     DrainDecision::Evict(format!("agent {} is drained{reason}", agent.name))
 }
 
-/// Returns when the controllers evicted the current run, if they did.
+/// Returns the time at which the controllers evicted the task's current run, or `None` if they did
+/// not evict it.
 fn evicted_at_ms(task: &CachedTask) -> Option<u64> {
     let eviction = task.eviction.as_ref();
     let present = eviction.filter(|eviction| eviction.attempt == task.attempt);

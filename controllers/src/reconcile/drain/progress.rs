@@ -9,10 +9,11 @@ use crate::effect::EventRecord;
 use crate::model::{CachedAgent, ObjectKey};
 use crate::ops;
 
-/// Maximum tasks named in the message. The rest are counted.
+/// Maximum number of tasks named in the condition's message. The rest appear only as a count.
 const EXAMPLES_MAX: usize = 3;
 
-/// Returns the agent's new conditions if they changed. `left` lists the tasks that are still on it.
+/// Returns the agent's new conditions if they changed. `left` lists the tasks that are still on the
+/// agent.
 pub(super) fn updated_conditions(
     agent: &CachedAgent,
     left: Vec<(DrainBlocker, &ObjectKey)>,

@@ -1,5 +1,5 @@
-//! `NoExecute` taints, as in Kubernetes: a task without a toleration is evicted immediately, and
-//! one with `tolerationSeconds` after that time.
+//! Handles `NoExecute` taints as Kubernetes does. A task without a toleration is evicted
+//! immediately. A task whose toleration has `tolerationSeconds` is evicted after that many seconds.
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 
@@ -13,8 +13,8 @@ pub(super) fn evicts(taint: &Taint) -> bool {
     taint.effect == NO_EXECUTE
 }
 
-/// Returns the taint that evicts the task first, and when. `None` if the task tolerates all of
-/// them.
+/// Returns the earliest time at which a taint evicts the task, and that taint. Returns `None` if
+/// the task tolerates all the taints indefinitely.
 pub(super) fn first_eviction<'a>(
     task: &CachedTask,
     taints: &'a [Taint],

@@ -1,10 +1,10 @@
-//! `DrainTimers`: when to reconcile each agent again.
+//! `DrainTimers`: the time of each agent's next reconcile.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::ObjectName;
 
-/// At most one timer per agent.
+/// The drain reconciler's timers, at most one per agent.
 #[derive(Debug, Default)]
 pub(super) struct DrainTimers {
     times: BTreeMap<ObjectName, u64>,

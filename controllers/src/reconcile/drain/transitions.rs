@@ -23,7 +23,8 @@ pub(super) enum DrainTransition {
     Cancel,
     /// The maintenance window has ended.
     EndMaintenance(Afterwards),
-    /// Set `timeAdded` on new `NoExecute` taints. `tolerationSeconds` counts from then.
+    /// Set `timeAdded` on new `NoExecute` taints. A toleration's `tolerationSeconds` is measured
+    /// from that time.
     TimestampTaints,
 }
 
@@ -71,7 +72,8 @@ pub(super) fn is_past_deadline(drain: &Drain, now_ms: u64) -> bool {
     deadline_ms(drain).is_some_and(|at_ms| at_ms <= now_ms)
 }
 
-/// Returns the next window start, window end or drain deadline.
+/// Returns the next time at which a maintenance window starts or ends, or the drain's deadline
+/// passes.
 pub(super) fn next_ms(agent: &CachedAgent, now_ms: u64) -> Option<u64> {
     let windows = agent.maintenance.iter();
     let edges = windows.flat_map(|window| [&window.from, &window.until]);
@@ -89,8 +91,8 @@ fn unix_ms(time: &Time) -> u64 {
     u64::try_from(time.0.as_millisecond()).unwrap_or(0)
 }
 
-/// Whether the window is current. A missing start means already started; a missing end means until
-/// removed.
+/// Whether the maintenance window is in effect. A window without a start has already started, and
+/// one without an end lasts until it is removed.
 fn is_current(window: &Maintenance, now_ms: u64) -> bool {
     has_started(window, now_ms) && !has_ended(window, now_ms)
 }
@@ -120,7 +122,8 @@ fn drain_reason(window: &Maintenance) -> String {
 }
 
 impl DrainTransition {
-    /// Returns the write, conditional on the agent's resourceVersion.
+    /// Returns the write that applies this transition, with a precondition on the agent's
+    /// resourceVersion.
     pub(super) fn write(&self, agent: &CachedAgent, now_ms: u64) -> ReconcileWrite {
         let spec = match self {
             Self::Start(drain) => json!({ "unschedulable": true, "drain": drain }),

@@ -13,20 +13,21 @@ use crate::reconcile::ReconcileWrite;
 /// The condition type that says why a framework terminated.
 pub(super) const ENDED: &str = "Ended";
 
-/// Minimum time for a scheduler to reconnect after its server died or restarted. Mesos's driver
-/// waits up to 2 s between attempts, and pymesos 2 s, then 4 s.
+/// Minimum time allowed for a scheduler to reconnect after its server died or restarted. Mesos's
+/// driver waits up to 2 s between attempts; pymesos waits 2 s and then 4 s.
 const RECONNECT_GRACE_MS: u64 = 10_000;
 
 /// The action to take for a framework.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FailoverAction {
-    /// Do nothing, and check again at this time if given.
+    /// Do nothing now. If a time is given, check the framework again then.
     Wait(Option<u64>),
-    /// Mark it disconnected as of now: its server is gone, or the disconnect time is missing.
+    /// Mark the framework as disconnected from now on, because its server is gone or its disconnect
+    /// time is missing.
     Disconnect,
-    /// Terminate it: the failover timeout has expired.
+    /// Terminate the framework, because its failover timeout has expired.
     Terminate,
-    /// It was torn down by a client. Add the missing `Ended` condition.
+    /// A client tore the framework down. Add the missing `Ended` condition.
     RecordTeardown,
 }
 
@@ -35,16 +36,16 @@ pub(super) enum FailoverAction {
 pub(super) struct ConnectionObservation {
     /// Time of the first observation.
     pub(super) at_ms: u64,
-    /// True if the state changed at that time. Otherwise it is older, and only the status says
-    /// since when.
+    /// True if the connection state changed at `at_ms`. If false, the change happened earlier, and
+    /// only the framework's status records when.
     pub(super) changed: bool,
 }
 
-/// Decides the action for a framework.
+/// Decides the failover action for a framework.
 ///
-/// The timestamp in the status comes from another server, whose clock may be wrong. To avoid
-/// terminating a framework that has only just disconnected, it is used only for disconnects that
-/// precede this leader.
+/// The disconnect time in the status was written by another server, whose clock may be wrong.
+/// Trusting it could terminate a framework that has only just disconnected. It is therefore used
+/// only if the disconnect happened before this leader took over.
 pub(super) fn decide(
     framework: &CachedFramework,
     servers: &ServerLeases,
@@ -100,7 +101,8 @@ fn disconnected_since(
     was_before.then_some(if seen.changed { seen.at_ms } else { since_ms })
 }
 
-/// Returns the status write for the action. It is conditional, so a concurrent reconnect wins.
+/// Returns the status write for the action. The write has a resourceVersion precondition, so it
+/// fails if the scheduler reconnects in the meantime.
 pub(super) fn status_write(
     framework: &CachedFramework,
     action: FailoverAction,

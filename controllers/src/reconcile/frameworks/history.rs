@@ -24,9 +24,11 @@ pub(super) struct CompletedHistory {
 }
 
 impl CompletedHistory {
-    /// Adds a terminated task, and returns an older one that it displaces. A task is added only
-    /// once its updates are acknowledged, or if `framework_ended`, since a terminated framework
-    /// acknowledges nothing.
+    /// Adds a terminated task to the history. If that exceeds the limit, removes and returns the
+    /// framework's oldest task.
+    ///
+    /// A task is added only once its framework has acknowledged all its status updates.
+    /// `framework_ended` lifts that condition, since a terminated framework acknowledges nothing.
     pub(super) fn insert(&mut self, task: &CachedTask, framework_ended: bool) -> Option<ObjectKey> {
         let acks = task
             .mesos
@@ -44,7 +46,7 @@ impl CompletedHistory {
         Some(oldest)
     }
 
-    /// Removes the entry for an old version of a task.
+    /// Removes a task from the history. `task` must be the version that was inserted.
     pub(super) fn remove(&mut self, task: &CachedTask) {
         let Some(acks) = task.mesos else { return };
         if let Some(kept) = self.by_framework.get_mut(&task.framework) {
@@ -66,7 +68,7 @@ impl CompletedHistory {
     }
 }
 
-/// Returns the namespace's terminated Mesos frameworks that exceed the history limit. Other
+/// Returns the namespace's terminated Mesos frameworks that exceed the history limit. Non-Mesos
 /// frameworks stay until their creator deletes them.
 pub(super) fn displaced_frameworks(cache: &ObjectCache, namespace: &str) -> Vec<ObjectKey> {
     let ended = |f: &&Arc<CachedFramework>| *f.key.namespace == *namespace && f.is_mesos;

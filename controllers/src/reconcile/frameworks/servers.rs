@@ -1,8 +1,8 @@
 //! `ServerLeases`: the liveness of the servers that hold Mesos scheduler streams.
 //!
 //! A crashed server cannot report that its streams closed, so each server renews a Lease. The
-//! leader measures from when it observed the renewal, so the clocks of two hosts are never
-//! compared.
+//! leader measures the Lease's duration from the moment that it observed the renewal, so the clocks
+//! of two hosts are never compared.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::object_cache::ObjectDelta;
 /// Namespace of the Leases.
 const NAMESPACE: &str = "kube-system";
 
-/// Prefix of the Lease names, followed by the server's name.
+/// Prefix of the Lease names. The server's name follows the prefix.
 const PREFIX: &str = "stoa-mesos-";
 
 /// Default Lease duration. Servers renew every 2 s.
@@ -37,7 +37,7 @@ impl ServerLeases {
         };
         let version = |lease: &Arc<RawObject<Lease>>| lease.meta.version;
         if delta.old.as_ref().map(version) == Some(version(lease)) {
-            // A relist, not a renewal.
+            // The version is unchanged, so this event comes from a relist and is not a renewal.
             return;
         }
         let spec = lease.object.spec.as_ref();
@@ -51,8 +51,12 @@ impl ServerLeases {
             .insert(server.to_owned(), now_ms.saturating_add(duration_ms));
     }
 
-    /// Returns until when a stream first observed at `seen_ms` counts as open without a further
-    /// renewal. A recovered server may accept a stream before its renewal is observed.
+    /// Returns the time until which a scheduler stream counts as open, unless its server renews the
+    /// Lease again.
+    ///
+    /// The stream gets at least one default Lease duration from `seen_ms`, when it was first
+    /// observed. The reason is that a recovered server may accept a stream before the leader
+    /// observes its renewal.
     pub(super) fn stream_expiry_ms(&self, server: &str, seen_ms: u64) -> u64 {
         let known = self.expiries.get(server).copied();
         known

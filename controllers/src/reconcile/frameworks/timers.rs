@@ -1,10 +1,10 @@
-//! `FrameworkTimers`: when to reconcile each framework again.
+//! `FrameworkTimers`: the time of each framework's next reconcile.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::ObjectKey;
 
-/// At most one timer per framework.
+/// The framework reconciler's timers, at most one per framework.
 #[derive(Debug, Default)]
 pub(super) struct FrameworkTimers {
     times: BTreeMap<ObjectKey, u64>,

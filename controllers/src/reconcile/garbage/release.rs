@@ -12,14 +12,14 @@ use crate::model::{
 use crate::object_cache::ObjectCache;
 use crate::reconcile::{ReconcileWrite, WorkQueue};
 
-/// A new leader lists every kind within moments. A kind that takes longer than this is reported as
-/// blocking.
+/// How long a deletion waits for a kind to be listed before that kind is reported as blocking it. A
+/// new leader normally lists every kind much sooner.
 const LIST_TIMEOUT_MS: u64 = 30_000;
 
 /// Tracks the Events about blocked deletions.
 #[derive(Debug)]
 pub(super) struct BlockedDeletionReports {
-    /// Messages to record.
+    /// For each object, the message that has yet to be recorded as an Event.
     pending: BTreeMap<ObjectRef, String>,
     /// The last message for each object, by uid.
     last: BTreeMap<String, String>,
@@ -110,7 +110,8 @@ impl GarbageCollector {
                 writes.extend(operation.map(|operation| reconcile_write(object, operation)));
             } else if let Some(finalizer) = foreign_finalizer(&dependent) {
                 let (kind, name) = (&one.resource_type.kind, &one.key.name);
-                // Events about a cluster-scoped owner go to the `default` namespace.
+                // Events about a cluster-scoped owner go to the `default` namespace, so they must
+                // not name dependents in other namespaces.
                 let same_namespace = object.resource_type.namespaced
                     || ["", "default"].contains(&&*one.key.namespace);
                 let text = if same_namespace {
@@ -154,8 +155,8 @@ impl GarbageCollector {
             .collect()
     }
 
-    /// Returns the dependents that block the deletion. One that itself waits for this object is
-    /// excluded, or an ownership cycle would deadlock.
+    /// Returns the dependents that block the deletion of `object`. A dependent that is itself
+    /// waiting for `object` is excluded, because an ownership cycle would otherwise deadlock.
     fn blocking_dependents(
         &self,
         cache: &ObjectCache,
@@ -179,8 +180,8 @@ impl GarbageCollector {
             .collect()
     }
 
-    /// Whether `object` has this uid, or waits for the deletion of the object that has, directly or
-    /// transitively.
+    /// Whether `object` is the object with `uid`, or waits directly or transitively for that
+    /// object's deletion.
     fn waits_for(&self, cache: &ObjectCache, object: &ObjectRef, uid: &str) -> bool {
         let (mut open, mut known) = (vec![object], BTreeSet::new());
         while let Some(object) = open.pop() {

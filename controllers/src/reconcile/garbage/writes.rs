@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 use crate::model::{CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectKey, ObjectRef};
 use crate::ops;
 
-/// Deletes a dependent, in the foreground if `foreground` is set. The object's own orphan or
-/// foreground finalizer is honoured.
+/// Returns the operation that deletes a dependent, in the foreground if `foreground` is set. An
+/// orphan or foreground finalizer on the dependent takes precedence in choosing the propagation
+/// policy.
 pub(super) fn delete(
     object: &ObjectRef,
     meta: &CachedMeta,
@@ -59,7 +60,8 @@ fn patch_metadata(
     ops::patch_object(object, json!({ "metadata": metadata }))
 }
 
-/// Builds an Event about an object of any kind. A newer message overwrites it.
+/// Builds the write of an Event about an object of any kind. Each object has one such Event, so a
+/// newer message overwrites the previous one.
 pub(super) fn event(
     object: &ObjectRef,
     uid: &str,
@@ -68,7 +70,7 @@ pub(super) fn event(
 ) -> TransactionOperation {
     let name = format!("{}.{uid}", object.resource_type.plural);
     let namespace = match &*object.key.namespace {
-        // As in Kubernetes.
+        // As in Kubernetes, Events about cluster-scoped objects go to the `default` namespace.
         "" => "default",
         namespace => namespace,
     };

@@ -1,5 +1,6 @@
 //! `GroupExpectations`: per-group state that the cache does not show, such as writes that have not
-//! been observed yet. A new leader starts without it, since its lists include all earlier writes.
+//! been observed yet. A new leader does not need the previous leader's state, because its initial
+//! lists already reflect all earlier writes.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +15,14 @@ use crate::object_cache::{ObjectCache, ObjectDelta};
 /// Per-group state that the cache does not show.
 #[derive(Debug, Default)]
 pub(super) struct GroupExpectations {
-    /// Members that were written, and the minimum resourceVersion at which each must be observed.
+    /// For each member task that was written, the resourceVersion that the cache must reach to
+    /// reflect that write.
     awaited: BTreeMap<ObjectKey, u64>,
     /// The group's resourceVersion after the last write.
     written_version: u64,
     /// The final states of members that have since been deleted.
     final_states: BTreeMap<ObjectKey, TaskState>,
-    /// The server's message if it rejected the members.
+    /// The server's error message, if it rejected the write of the member tasks.
     pub(super) rejection: Option<String>,
     /// Whether a delayed retry is scheduled.
     pub(super) retry_scheduled: bool,
@@ -44,7 +46,8 @@ impl GroupExpectations {
             }
             Err(rejection) => {
                 self.awaited.clear();
-                // Other rejections are conflicts with changes that have not been observed yet.
+                // Only these codes are permanent. Any other rejection is a conflict with a change
+                // that has not been observed yet.
                 let permanent = matches!(rejection.code, 400 | 403 | 413 | 422);
                 let is_new = permanent && self.rejection.as_ref() != Some(&rejection.message);
                 if is_new {
@@ -55,8 +58,8 @@ impl GroupExpectations {
         }
     }
 
-    /// Records the resulting resourceVersion of the group or a member. A no-op write causes no
-    /// watch event, so wait for the version instead of an event.
+    /// Records the resourceVersion that the group or a member has after a write. The reconciler
+    /// waits for this version instead of a watch event, because a no-op write causes no event.
     fn record_version(&mut self, result: &Value) {
         let text = |field: &str| result["metadata"][field].as_str().unwrap_or_default();
         let Ok(version) = text("resourceVersion").parse::<u64>() else {
@@ -93,8 +96,8 @@ impl GroupExpectations {
         }
     }
 
-    /// Whether the cache reflects the last write. Until then, a missing member may be about to
-    /// appear.
+    /// Whether the cache reflects the last write for the group. Until it does, a member that is
+    /// missing from the cache may already have been created.
     pub(super) fn is_satisfied(&mut self, cache: &ObjectCache, group: &CachedGroup) -> bool {
         if self.written_version > 0 && cache.tasks.list_version() >= self.written_version {
             self.awaited.clear();

@@ -14,11 +14,12 @@ use crate::object_cache::ObjectCache;
 #[derive(Debug)]
 pub(super) struct MemberDiff<'a> {
     pub(super) entry: &'a GroupMember,
-    /// Name of its task.
+    /// Namespace and name of the member's task.
     pub(super) key: ObjectKey,
-    /// Digest of the current entry.
+    /// Digest of the member's current entry in the group's `spec.tasks`.
     pub(super) digest: String,
-    /// The status record from when the task was last created or updated. `None` if it never was.
+    /// The member's record in `status.members`, written when its task was last created or updated.
+    /// `None` if the task was never created.
     pub(super) record: Option<&'a MemberStatus>,
     pub(super) phase: MemberPhase,
     pub(super) action: MemberAction,
@@ -27,7 +28,7 @@ pub(super) struct MemberDiff<'a> {
 /// The lifecycle phase of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemberPhase {
-    /// No task exists for the current entry, and none has run for it.
+    /// The member has no task, and no task has run for its current entry in the group's spec.
     Absent,
     /// Waiting for placement or for its next run.
     Pending,
@@ -37,13 +38,14 @@ pub(super) enum MemberPhase {
     Ended(TaskState),
 }
 
-/// The action that brings a member's task in line with its entry.
+/// The action that makes a member's task match its entry in the group's spec.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum MemberAction {
     Nothing,
     /// Create the task.
     Create,
-    /// Wait for the name. This task has it, and is either not the group's or being deleted.
+    /// Wait until the member's task name is free. The given task has that name, and either does not
+    /// belong to the group or is being deleted.
     AwaitName(Arc<CachedTask>),
     /// Update this task.
     Update(Arc<CachedTask>),
@@ -87,7 +89,8 @@ fn diff_member<'a>(
     if let Some(own) = own {
         member.phase = member_phase(own);
         let own = Arc::clone(own);
-        // An entry that is re-added while its previous task is terminating needs a new task.
+        // If a member is added back to the spec while its previous task is still terminating, it
+        // needs a new task.
         let returns = member.record.is_none() && !group.status.members.is_empty();
         let changed = changed || returns && own.meta.deleting;
         member.action = match (changed, own.meta.deleting) {
@@ -108,8 +111,9 @@ fn diff_member<'a>(
     member
 }
 
-/// Whether the members already match the current spec generation. If so, the digests need not be
-/// recomputed, which is most of the work for a large group.
+/// Whether the member tasks already match the current generation of the group's spec. If so, the
+/// digests of the spec entries need not be recomputed. Computing them is most of the work for a
+/// large group.
 fn is_up_to_date(group: &CachedGroup) -> bool {
     let status = &group.status;
     let mut conditions = status.conditions.iter();

@@ -147,7 +147,8 @@ fn format_list(texts: Vec<String>) -> String {
 
 /// The value of the `Created` condition.
 struct CreatedCondition {
-    /// `Unknown` while the problem will resolve without user action.
+    /// The condition's status. It is `Unknown` if there is a problem that will resolve without user
+    /// action.
     status: &'static str,
     reason: &'static str,
     message: Option<String>,
@@ -224,7 +225,8 @@ fn is_being_removed(group: &CachedGroup, task: &CachedTask) -> bool {
     task.meta.deleting || task.meta.owners.iter().any(earlier)
 }
 
-/// Returns a warning Event if the members cannot be created, and the reason is new.
+/// Returns a warning Event if the member tasks cannot be created, unless the group's status already
+/// gives the same reason.
 pub(super) fn failure_event(group: &CachedGroup, status: &TaskGroupStatus) -> Option<EventRecord> {
     let of = |status: &TaskGroupStatus| {
         let mut conditions = status.conditions.iter();

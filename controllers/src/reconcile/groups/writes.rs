@@ -9,8 +9,8 @@ use crate::model::{CachedGroup, CachedTask, ObjectKey};
 use crate::object_cache::ObjectCache;
 use crate::ops;
 
-/// Map-valued fields of a task spec. A merge patch keeps omitted keys, so these are cleared before
-/// the entry's values are written.
+/// Map-valued fields of a task spec. A merge patch keeps omitted keys, so an update clears these
+/// fields first and then writes the values from the group's spec.
 pub(super) const MAP_FIELDS: [&str; 12] = [
     "affinity",
     "env",
@@ -26,7 +26,7 @@ pub(super) const MAP_FIELDS: [&str; 12] = [
     "lifecycle",
 ];
 
-/// Optional fields that are replaced as a whole.
+/// Optional fields of a task spec that an update replaces as a whole.
 pub(super) const OPTIONAL_FIELDS: [&str; 24] = [
     "bid",
     "expectedDuration",
@@ -58,12 +58,14 @@ pub(super) const OPTIONAL_FIELDS: [&str; 24] = [
 #[derive(Debug, Default)]
 pub(super) struct GroupWritePlan {
     pub(super) operations: Vec<TransactionOperation>,
-    /// The tasks that it writes, and the minimum resourceVersion at which each will be observed.
+    /// The tasks that the transaction writes, each with the lowest resourceVersion that it can have
+    /// afterwards.
     pub(super) awaited: Vec<(ObjectKey, u64)>,
 }
 
-/// Builds the plan, which is empty if there is nothing to do. No member is created while any name
-/// is taken, because a group starts as a whole.
+/// Builds the transaction that makes the group's tasks match its spec. It is empty if there is
+/// nothing to do. No member is created while another task occupies any member's name, because a
+/// group starts as a whole.
 pub(super) fn plan(
     cache: &ObjectCache,
     group: &CachedGroup,
@@ -97,7 +99,8 @@ pub(super) fn plan(
 }
 
 impl GroupWritePlan {
-    /// Adds writes to an existing task, which increase its resourceVersion.
+    /// Adds operations that write an existing task, and records that the task's resourceVersion
+    /// will increase.
     fn add(
         &mut self,
         task: &CachedTask,
@@ -108,8 +111,8 @@ impl GroupWritePlan {
     }
 }
 
-/// Records the members' entries in the status, in the same transaction and on condition that the
-/// group is unchanged.
+/// Returns the patch that records in `status.members` which spec entry each task comes from. The
+/// patch is part of the transaction that writes the tasks, and fails if the group has changed.
 fn record_members(
     group: &CachedGroup,
     members: &[MemberDiff<'_>],
@@ -140,8 +143,9 @@ pub(super) fn record(member: &MemberDiff<'_>) -> Option<MemberStatus> {
         MemberPhase::Ended(state) => Some(state),
         MemberPhase::Absent | MemberPhase::Pending | MemberPhase::Running => None,
     };
-    // A task without a record was created by a release before c43fded from the current entry,
-    // unless it merely occupies the name.
+    // Releases before c43fded kept no member records. Assume that a task without a record was
+    // created from the member's current spec entry, unless the task merely occupies the member's
+    // name.
     let is_own =
         member.phase != MemberPhase::Absent && !matches!(member.action, MemberAction::AwaitName(_));
     let unrecorded = is_own.then(|| new_record(member));
@@ -175,21 +179,22 @@ fn create_task(group: &CachedGroup, member: &MemberDiff<'_>) -> TransactionOpera
     ops::create("tasks", key, body)
 }
 
-/// Returns the patches that update a task to its current entry.
+/// Returns the patches that make a member's task match its current entry in the group's spec.
 fn update_task(task: &CachedTask, member: &MemberDiff<'_>) -> [TransactionOperation; 2] {
     let emptied: Value = MAP_FIELDS.iter().map(|name| (*name, Value::Null)).collect();
     let mut spec = member.entry.fields();
     for field in OPTIONAL_FIELDS {
         spec.entry(field).or_insert(Value::Null);
     }
-    // `network` is not cleared first, because that would change the meaning of the task's ports in
-    // between.
+    // Unlike the other maps, `network` is not cleared by the first patch. That would change the
+    // meaning of the task's ports between the two patches.
     if let Some(Value::Object(network)) = spec.get_mut("network") {
         for field in ["mode", "hostname"] {
             network.entry(field).or_insert(Value::Null);
         }
     }
-    // Keep a user's kill, unless the entry's own `killed` field changed.
+    // If a user killed the task, leave it killed, unless the `killed` field of the member's entry
+    // in the group's spec changed.
     let (now, before) = (member.entry.spec.killed, member.record);
     if before.is_some_and(|before| before.killed == now) {
         spec.remove("killed");

@@ -1,5 +1,5 @@
-//! Computes when the tasks of an unreachable agent are replaced, and the status message that says
-//! so.
+//! Computes the time at which the tasks of an unreachable agent are replaced, and builds the status
+//! message that announces that time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ pub(super) struct ReplacementUnit<'a> {
 }
 
 impl ReplacementUnit<'_> {
-    /// Returns the object that identifies the unit's write.
+    /// Returns a reference to the unit's first task. It identifies the write that marks the unit as
+    /// lost.
     pub(super) fn object_ref(&self) -> ObjectRef {
         object_ref(&**self.first)
     }
@@ -71,7 +72,8 @@ fn colocated_tasks<'a>(
     }
 }
 
-/// Returns when all these tasks may be replaced, or `None` if any waits for the agent indefinitely.
+/// Returns the time at which all these tasks may be replaced, or `None` if any of them waits for
+/// the agent indefinitely.
 fn replacement_ms(
     cache: &ObjectCache,
     agent: &CachedAgent,
@@ -88,8 +90,8 @@ fn replacement_ms(
     Some(agent.since_ms.saturating_add(longest.ms()))
 }
 
-/// Returns the status message of an unreachable task: since when, what happens next, and how to end
-/// the wait.
+/// Returns the status message of an unreachable task. It says since when the agent has been
+/// unreachable, what happens to the task next, and how to end the wait.
 pub(in crate::reconcile) fn unreachable_message(
     cache: &ObjectCache,
     agent: &CachedAgent,

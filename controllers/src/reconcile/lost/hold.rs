@@ -1,5 +1,5 @@
-//! Why the replacement of an unreachable agent's tasks is deferred. Reported in its `TasksReplaced`
-//! condition.
+//! The reasons for deferring the replacement of an unreachable agent's tasks. They are reported in
+//! the agent's `TasksReplaced` condition.
 
 use manifests::condition::{self, Condition};
 use manifests::kinds::agent::TASKS_REPLACED;
@@ -15,7 +15,7 @@ const PARTITION_RECHECK_MS: u64 = 10_000;
 /// Why the replacement of tasks is deferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReplacementDelay {
-    /// The agent may be back. The next heartbeats will show.
+    /// The agent may be reachable again. The next heartbeat reports will show whether it is.
     AwaitingHeartbeats,
     /// Most agents became unreachable together.
     Partition,
@@ -24,7 +24,7 @@ pub(super) enum ReplacementDelay {
 }
 
 impl ReplacementDelay {
-    /// Returns when to check again.
+    /// Returns the time of the next check of the agent.
     pub(super) fn until_ms(self, now_ms: u64) -> u64 {
         match self {
             Self::AwaitingHeartbeats => now_ms + super::RETRY_DELAY_MS,

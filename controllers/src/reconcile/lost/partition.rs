@@ -8,21 +8,22 @@ use manifests::kinds::AgentPhase;
 use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;
 
-/// Agents that became unreachable within this window count as one incident. Agents lost long ago
-/// and never deleted are ignored.
+/// Agents that became unreachable within this window count as one incident. This excludes agents
+/// that were lost long ago and never deleted.
 const INCIDENT_WINDOW_MS: u64 = 600_000;
 
-/// The number of ready agents, and since when the others have been unreachable.
+/// Data for detecting a partition: the number of ready agents, and the times at which the other
+/// agents became unreachable.
 #[derive(Debug)]
 pub(super) struct PartitionDetector {
     ready: usize,
-    /// Ascending.
+    /// The times at which agents became unreachable, in ascending order.
     unreachable_since_ms: Vec<u64>,
 }
 
 impl PartitionDetector {
-    /// Counts the agents. Those that reported their shutdown are ignored. Those in
-    /// `missing_heartbeats` count as unreachable, although their phase is still Ready.
+    /// Counts the ready and unreachable agents, ignoring agents that reported their shutdown.
+    /// Agents in `missing_heartbeats` count as unreachable, although their phase is still Ready.
     pub(super) fn new(cache: &ObjectCache, missing_heartbeats: &BTreeSet<ObjectName>) -> Self {
         let (mut ready, mut unreachable_since_ms) = (0, Vec::new());
         for agent in cache.agents.iter().filter(|agent| !agent.is_stopped()) {
@@ -42,8 +43,8 @@ impl PartitionDetector {
         }
     }
 
-    /// Whether more than half of the agents became unreachable around the same time as this one,
-    /// which suggests a partition instead of host failures.
+    /// Whether more than half of the agents became unreachable around the same time as `agent`.
+    /// That suggests a network partition instead of host failures.
     pub(super) fn is_partitioned(&self, agent: &CachedAgent) -> bool {
         let from_ms = agent.since_ms.saturating_sub(INCIDENT_WINDOW_MS);
         let before = self

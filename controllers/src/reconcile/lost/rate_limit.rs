@@ -1,22 +1,26 @@
 //! `ReplacementRateLimiter`: limits how fast the tasks of lost hosts are replaced.
 
-/// Burst size: the tasks of one large host, since losing a single host is the usual case.
+/// Number of tasks that may be replaced at once, without delay. It covers the tasks of one large
+/// host, since losing a single host is the usual case.
 const BURST: u64 = 200;
 
-/// Beyond the burst, 600 tasks per minute. A rack is replaced within minutes without saturating the
-/// other hosts with image pulls and starts, and agents that return meanwhile keep most of their
-/// tasks. Deleting the agents bypasses the limit.
+/// Interval between task replacements once the burst is used up, which gives 600 tasks per minute.
+///
+/// At this rate the tasks of a rack are replaced within minutes, without saturating the other hosts
+/// with image pulls and starts. Agents that return meanwhile keep most of their tasks. Deleting the
+/// agents bypasses the limit.
 const MS_PER_TASK: u64 = 100;
 
 /// A first-come, first-served rate limiter for task replacement.
 #[derive(Debug, Default)]
 pub(super) struct ReplacementRateLimiter {
-    /// When the last reserved slot would start, ignoring the burst.
+    /// The time at which all reserved replacements would be complete if no burst were allowed.
     reserved_until_ms: u64,
 }
 
 impl ReplacementRateLimiter {
-    /// Reserves slots for this many tasks. Returns when they may start.
+    /// Reserves slots for replacing this many tasks. Returns the time at which their replacement
+    /// may start.
     pub(super) fn reserve(&mut self, tasks: usize, now_ms: u64) -> u64 {
         let from_ms = self.reserved_until_ms.max(now_ms);
         let tasks = u64::try_from(tasks).unwrap_or(u64::MAX);

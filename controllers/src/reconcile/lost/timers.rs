@@ -1,4 +1,4 @@
-//! `LostAgentTimers`: when to check each unreachable agent next.
+//! `LostAgentTimers`: the time of the next check of each unreachable agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
 //! The conditions of a terminating namespace, with the same types and reasons as in Kubernetes.
-//! They also name an example object that the user can act on.
+//! Unlike there, the message about finalizers also names one remaining object that the user can act
+//! on.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +15,15 @@ use crate::object_cache::ObjectCache;
 use crate::ops;
 use crate::reconcile::ReconcileWrite;
 
-/// The controllers' own finalizer. In Kubernetes it is in `spec.finalizers`.
+/// The namespace finalizer that these controllers remove themselves. Kubernetes keeps it in
+/// `spec.finalizers`.
 const KUBERNETES_FINALIZER: &str = "kubernetes";
 
 /// The reason and message of a condition that is True.
 type DeletionProblem = Option<(&'static str, String)>;
 
-/// Returns the status write for what remains, if the conditions changed.
+/// Returns the status write that reports what remains in the namespace, or `None` if the conditions
+/// are unchanged.
 pub(super) fn write(
     cache: &ObjectCache,
     namespace: &RawObject<Namespace>,
@@ -67,7 +70,8 @@ fn foreign_finalizers(namespace: &RawObject<Namespace>) -> Vec<&str> {
         .collect()
 }
 
-/// Returns each condition type with its healthy reason and message, and its problem if any.
+/// Returns one tuple per condition: its type, the reason and message to use when there is no
+/// problem, and the current problem if any.
 fn evaluate(
     cache: &ObjectCache,
     contents: &NamespaceContents,
@@ -161,7 +165,8 @@ fn remaining_finalizers(
     let counts: Vec<String> = counts
         .map(|(finalizer, count)| format!("{finalizer} in {count} resource instances"))
         .collect();
-    // Prefer an example with a foreign finalizer, since the agent's finalizer resolves by itself.
+    // As the example, prefer an object with another controller's finalizer. The agent's finalizer
+    // is removed without user action.
     let mut others = held.iter().filter(|(.., f)| *f != AGENT_FINALIZER);
     let (resource, object, finalizer) = others.next().or(held.first())?;
     let text = format!(

@@ -1,4 +1,4 @@
-//! Checks whether one agent can hold a reservation, and why not.
+//! Checks whether one agent can hold a reservation, and gives the reason if it cannot.
 
 use std::sync::Arc;
 
@@ -29,11 +29,11 @@ pub(super) enum ReservationObstacle {
     Attribute(String, String),
     /// Another reservation holds the agent exclusively.
     HeldExclusively(ObjectKey),
-    /// The reservation is exclusive, but another one is on the agent.
+    /// The reservation is exclusive, but another reservation is already on the agent.
     Shared(ObjectKey),
     /// The agent has outstanding offers.
     Offered,
-    /// A task of another pool runs on the agent.
+    /// A task from outside the reservation's pool runs on the agent.
     ForeignTask(ObjectKey),
     /// The agent's total capacity is too small.
     TooSmall(ResourceShortfall),
@@ -41,14 +41,14 @@ pub(super) enum ReservationObstacle {
     Insufficient(ResourceShortfall),
     /// The parent reservation is not on the agent.
     ParentAbsent(ObjectKey),
-    /// The parent reservation has too little left on the agent.
+    /// The parent reservation has too few resources left on the agent.
     ParentExhausted(ObjectKey, ResourceShortfall),
     /// A pool's limit would be exceeded.
     Limit(LimitExceeded),
 }
 
 impl ReservationObstacle {
-    /// Returns the plural phrase, for a count of agents.
+    /// Returns the phrase that follows a number of agents, such as "are cordoned".
     pub(super) fn describe_plural(&self) -> &'static str {
         match self {
             Self::Unreachable => "are unreachable",
@@ -68,7 +68,8 @@ impl ReservationObstacle {
         }
     }
 
-    /// Returns the phrase that follows the agent's name, for readers in `namespace`.
+    /// Returns the phrase that follows the agent's name, such as "is cordoned". `namespace` is the
+    /// namespace whose users read the message.
     pub(super) fn describe(&self, namespace: &str) -> String {
         let reservation = |key: &ObjectKey| key.describe("reservation", namespace);
         match self {
@@ -78,7 +79,8 @@ impl ReservationObstacle {
             Self::DiskPressure => "has a disk that is nearly full".to_owned(),
             Self::Attribute(name, value) => format!("lacks the attribute {name}={value}"),
             Self::HeldExclusively(other) | Self::Shared(other) if other.namespace.is_empty() => {
-                // Not a Reservation object: a static reservation or a preemption nomination.
+                // The other holder is not a Reservation object. It is a static reservation or a
+                // preemption nomination.
                 "holds resources for a pool".to_owned()
             }
             Self::HeldExclusively(other) => format!("is held by {}", reservation(other)),
@@ -109,11 +111,11 @@ impl ReservationObstacle {
 
 /// Why a chosen agent does not satisfy the reservation's current spec.
 pub(super) enum ReservationShortfall {
-    /// It never will.
+    /// Waiting will not make the agent satisfy the spec.
     Permanent(ReservationObstacle),
     /// The agent is unreachable. Its tasks may still use the reservation.
     Unreachable,
-    /// Other tasks are in the way, but will end.
+    /// Other tasks on the agent block the reservation until they end.
     Temporary(ReservationObstacle),
 }
 
@@ -127,7 +129,7 @@ pub(super) fn check_chosen(
 ) -> Result<(), ReservationShortfall> {
     match agent.phase {
         AgentPhase::Ready => {}
-        // Its capacity may not be known yet.
+        // A registering agent may not have reported its capacity yet.
         AgentPhase::Registering => return Ok(()),
         AgentPhase::Unreachable => return Err(ReservationShortfall::Unreachable),
     }
@@ -157,7 +159,7 @@ pub(super) fn check_chosen(
     Ok(())
 }
 
-/// Checks whether a new agent can hold the reservation.
+/// Checks whether an agent that has not been chosen yet can hold the reservation.
 pub(super) fn check_candidate(
     cache: &ObjectCache,
     ledger: &Ledger,
@@ -244,7 +246,8 @@ pub(super) fn foreign_tasks<'a>(
     })
 }
 
-/// Checks that the agent has no tasks of other pools and no other reservations.
+/// Checks that the agent has no tasks from outside the reservation's pool, and no other
+/// reservations.
 fn check_exclusive(
     cache: &ObjectCache,
     account: &AgentAccount,
@@ -271,8 +274,8 @@ fn check_no_other_reservation(
     }
 }
 
-/// Returns how many tasks must be evicted for exclusive use of the agent. `None` if some cannot be
-/// moved, or the capacity would still be too small.
+/// Returns the number of tasks that must be evicted for exclusive use of the agent. Returns `None`
+/// if any of them cannot restart elsewhere, or if the freed capacity would still be too small.
 pub(super) fn evictions_needed(
     cache: &ObjectCache,
     ledger: &Ledger,

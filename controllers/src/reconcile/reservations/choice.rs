@@ -11,23 +11,24 @@ use crate::model::{CachedReservation, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileContext;
 
-/// The agents chosen for a reservation, and the obstacles on the others.
+/// The agents chosen for a reservation, and the reasons why the other agents were not chosen.
 #[derive(Debug, Default)]
 pub(super) struct ReservationChoice {
     /// The chosen agents.
     pub(super) agents: Vec<String>,
     /// Number of previously chosen agents that no longer exist.
     pub(super) lost: usize,
-    /// Chosen agents that cannot provide the full amount, and why.
+    /// Chosen agents that cannot provide all the reserved resources, each with the reason.
     pub(super) lacking: Vec<(ObjectName, ReservationObstacle)>,
     /// Agents that were not chosen, and why.
     pub(super) rejected: Vec<(ObjectName, ReservationObstacle)>,
-    /// An error that applies to all agents.
+    /// An error that prevents the reservation from holding any agent.
     pub(super) error: Option<String>,
 }
 
-/// Computes the reservation's status. Chosen agents are kept while they satisfy the current spec.
-/// One that lacks capacity is replaced, unless the reservation is in use there.
+/// Computes the reservation's status. Previously chosen agents are kept while they satisfy the
+/// current spec. An agent that lacks capacity is replaced, unless the reservation is in use on that
+/// agent.
 pub(super) fn compute_status(
     cluster: &ReconcileContext<'_>,
     reservation: &CachedReservation,
@@ -80,7 +81,8 @@ pub(super) fn compute_status(
     build_status(reservation, &choice, now_ms)
 }
 
-/// Whether the reservation holds agents for a pool that it may not use, or beyond a limit.
+/// Whether the reservation holds agents although it may not use its pool, or holds more than a
+/// pool's limit allows.
 pub(super) fn holds_too_much(
     cluster: &ReconcileContext<'_>,
     reservation: &CachedReservation,
@@ -94,8 +96,8 @@ pub(super) fn holds_too_much(
         || agents.any(|agent| headroom.admit(agent).is_err())
 }
 
-/// Splits the previously chosen agents into those to keep and fallbacks to use if no better agent
-/// exists.
+/// Splits the previously chosen agents into two sets: agents to keep, and fallback agents that are
+/// used only if no better agent exists.
 fn split_chosen(
     cache: &ObjectCache,
     ledger: &Ledger,
@@ -116,8 +118,8 @@ fn split_chosen(
             Err(ReservationShortfall::Unreachable) => {
                 choice.add_lacking(&agent.name, ReservationObstacle::Unreachable)
             }
-            // Keep the agent if the reservation is in use there, or its other tasks are being
-            // evicted.
+            // Keep the agent if the reservation is in use on it, or if `drain` evicts the tasks
+            // that block the reservation.
             Err(ReservationShortfall::Temporary(obstacle))
                 if is_used(ledger, reservation, &agent.name) || reservation.drain =>
             {
@@ -132,13 +134,13 @@ fn split_chosen(
 }
 
 impl ReservationChoice {
-    /// Chooses an agent that cannot provide the full amount yet.
+    /// Chooses an agent that cannot provide all the reserved resources yet.
     fn add_lacking(&mut self, agent: &ObjectName, obstacle: ReservationObstacle) {
         self.agents.push(agent.to_string());
         self.lacking.push((agent.clone(), obstacle));
     }
 
-    /// Like `add_lacking`, if the limits allow it.
+    /// Like `add_lacking`, but rejects the agent if choosing it would exceed a pool's limit.
     fn add_within_limits(
         &mut self,
         headroom: &mut ReservationHeadroom<'_>,
@@ -151,7 +153,7 @@ impl ReservationChoice {
         }
     }
 
-    /// Releases the agents that the limits do not allow.
+    /// Releases the chosen agents that would make a pool exceed its limit.
     fn enforce_limits(&mut self, headroom: &mut ReservationHeadroom<'_>) {
         for agent in std::mem::take(&mut self.agents) {
             match headroom.admit(&agent) {
@@ -164,7 +166,8 @@ impl ReservationChoice {
         }
     }
 
-    /// Releases the agents beyond `count`, unused ones first.
+    /// Releases chosen agents until at most `count` remain. Agents on which the reservation is
+    /// unused are released first.
     fn shrink(&mut self, count: usize, is_used: impl Fn(&ObjectName) -> bool) {
         if self.agents.len() > count {
             let idle = |agent: &String| !is_used(&agent.as_str().into());
@@ -176,7 +179,8 @@ impl ReservationChoice {
         }
     }
 
-    /// Chooses agents whose foreign tasks can be evicted, fewest tasks first.
+    /// Chooses agents that can be freed by evicting the tasks from outside the reservation's pool.
+    /// Agents that need the fewest evictions are chosen first.
     fn choose_by_eviction(
         &mut self,
         cache: &ObjectCache,

@@ -13,8 +13,8 @@ use crate::reconcile::ReconcileContext;
 pub(super) struct ReservationHeadroom<'a> {
     cluster: &'a ReconcileContext<'a>,
     reservation: &'a CachedReservation,
-    /// Each pool with limits, and its used plus reserved resources. For this reservation, only
-    /// admitted agents count.
+    /// Each enclosing pool that has limits, with the sum of its used and reserved resources. The
+    /// reservation being checked contributes only its resources on the agents admitted so far.
     levels: Vec<(&'a CachedPool, Resources)>,
 }
 
@@ -51,7 +51,8 @@ impl<'a> ReservationHeadroom<'a> {
         }
     }
 
-    /// Counts the reservation's resources on the agent, or the whole agent if it is exclusive.
+    /// Counts the reservation's resources on the agent against the pool limits. For an exclusive
+    /// reservation, the whole agent is counted.
     ///
     /// # Errors
     /// Returns the limit that would be exceeded. Nothing is counted in that case.
@@ -67,7 +68,8 @@ impl<'a> ReservationHeadroom<'a> {
             parent.saturating_sub(&reservation.resources)
         });
         let after = after.with_hold(&reservation.key, Some(held));
-        // Resources of other pools' tasks pass to the reservation when those tasks end.
+        // An exclusive reservation also takes over the resources of tasks from outside its pool,
+        // once those tasks end.
         let leaving = foreign_tasks(cache, reservation, agent).filter(|_| reservation.exclusive);
         let leaving = leaving.fold(Resources::default(), |sum, task| {
             saturating_add(&sum, &task.charged_resources().without_ports())
@@ -108,7 +110,8 @@ fn account_without(
     }
 }
 
-/// Returns the account with the parent reservation's hold resized, if it has one on this agent.
+/// Returns a copy of the agent's account in which `resize` is applied to the resources that the
+/// parent reservation holds. The copy is unchanged if the parent holds nothing on this agent.
 fn resize_parent(
     account: &AgentAccount,
     reservation: &CachedReservation,

@@ -1,8 +1,9 @@
 //! Nested reservations (`spec.from`), like Mesos's reservation refinement: a pool passes part of
-//! its reservation to a descendant.
+//! its reservation to a descendant pool.
 //!
-//! The children never exceed their parent. If the parent shrinks, the oldest children keep their
-//! share. If it is deleted, they release their agents and wait for a new parent of the same name.
+//! Child reservations together never exceed their parent. If the parent shrinks, the oldest
+//! children keep their share. If the parent is deleted, the children release their agents and wait
+//! for a new parent of the same name.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ impl<'a> ReservationOrigin<'a> {
     /// Resolves and validates the reservation's origin.
     ///
     /// # Errors
-    /// Returns a message that says why it cannot hold any resources.
+    /// Returns a message that says why the reservation cannot hold any resources.
     pub(super) fn resolve(
         cache: &'a ObjectCache,
         reservation: &CachedReservation,
@@ -96,7 +97,8 @@ impl<'a> ReservationOrigin<'a> {
         }
         let is_there = reservation.is_on(agent);
         let age = |one: &CachedReservation| (one.meta.created_ms, one.key.clone());
-        // A child that is already on the agent yields only to older children.
+        // If this reservation is already on the agent, only older children of the same parent take
+        // precedence over it.
         let before = cache.nested_in(parent, agent).filter(|part| {
             part.key != reservation.key && (!is_there || age(part) < age(reservation))
         });

@@ -14,7 +14,8 @@ use crate::model::{CachedReservation, ObjectName};
 use crate::ops;
 use crate::reconcile::ReconcileWrite;
 
-/// Maximum agents listed individually. More are grouped by reason.
+/// Maximum number of agents that a status message lists individually. If there are more, they are
+/// grouped by reason.
 const NAMED_MAX: usize = 3;
 
 /// Builds the status for a choice of agents.

@@ -1,5 +1,5 @@
-//! Shortens a retry backoff that is longer than the spec allows, because the writer's clock was
-//! ahead or the spec has changed.
+//! Shortens a retry backoff that is longer than the task's spec allows. That happens if the backoff
+//! was set on a host whose clock was ahead, or if the spec has changed since.
 
 use manifests::bundle::TransactionOperation;
 use manifests::lifecycle::{self, TaskState};

@@ -14,10 +14,11 @@ pub(super) fn report_eviction(task: &CachedTask) -> Option<Vec<TransactionOperat
     let last = task.state == TaskState::Killed
         && eviction.attempt == task.attempt
         && task.retry_at_ms.is_none();
-    // The resulting status text: the message, or else the reason.
+    // The task's status text once the eviction has been reported: the eviction's message, or else
+    // its reason.
     let expected_text = eviction.message.as_ref().unwrap_or(&eviction.reason);
-    // Keep the agent's status if the task was killed or deleted. That includes Mesos tasks, whose
-    // framework already has the terminal update.
+    // Keep the status that the agent wrote if the task was killed or deleted. Evicted Mesos tasks
+    // are in this case too, and their framework has already received the terminal update.
     if !last
         || task.killed
         || task.meta.deleting

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::model::{AGENT_FINALIZER, CachedTask};
 use crate::ops;
 
-/// Returns the operations that the task needs, if any.
+/// Returns the operations that finalise a deleted or killed task, or `None` if it needs none.
 pub(super) fn finalize(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
     let over = task.state.is_terminal() || task.state == TaskState::Pending;
     if task.meta.deleting && over && task.meta.finalizers.iter().any(|f| f == AGENT_FINALIZER) {
@@ -33,7 +33,8 @@ pub(in crate::reconcile) fn remove_agent_finalizer(task: &CachedTask) -> Transac
     ops::patch("tasks", &task.key, json!({ "metadata": metadata }))
 }
 
-/// Writes the terminal status of a task that was never bound, since no agent will.
+/// Returns the write that sets a pending task's state to `Killed`. The task is not bound to an
+/// agent, so no agent will write that status.
 fn kill(task: &CachedTask, now_ms: u64) -> TransactionOperation {
     let (state, reason) = (TaskState::Killed, "KilledBeforeStart");
     let message = "killed before it was placed";

@@ -9,8 +9,8 @@ use crate::ops;
 
 /// Returns the operations that requeue a terminated task, if it is to be retried.
 ///
-/// `lifecycle::should_retry` decided that when the termination was observed. `attempt` is
-/// incremented, so that the agent treats the next run as new.
+/// `lifecycle::should_retry` decided whether to retry when the termination was observed. The
+/// operations increment `attempt`, so that the agent treats the next run as new.
 pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
     let at = task
         .retry_at_ms

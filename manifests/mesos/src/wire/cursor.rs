@@ -27,8 +27,8 @@ impl<'a> ProtoFieldReader<'a> {
         self.rest.is_empty()
     }
 
-    /// Returns the next field's number and value, or `None` at the end. Groups, which Mesos does
-    /// not use, are skipped.
+    /// Returns the next field's number and value, or `None` at the end of the message. Fields with
+    /// protobuf's group wire type are skipped, because Mesos does not use them.
     pub(super) fn next(&mut self) -> Result<Option<(u32, ProtoWireValue<'a>)>, ProtoDecodeError> {
         let mut groups = 0_usize;
         while groups > 0 || !self.is_empty() {
@@ -39,7 +39,8 @@ impl<'a> ProtoFieldReader<'a> {
                 0 => ProtoWireValue::Number(self.varint()?),
                 1 => ProtoWireValue::Double(self.double()?),
                 2 => {
-                    // A length that overflows `usize` also exceeds the body.
+                    // If the length does not fit in `usize`, it also exceeds the body, so `take`
+                    // fails.
                     let length = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
                     ProtoWireValue::Bytes(self.take(length)?)
                 }

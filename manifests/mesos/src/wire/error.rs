@@ -2,13 +2,14 @@
 
 use super::MalformedMesosMessage;
 
-/// Maximum sizes in bytes of the parts of an error message, which may quote untrusted input.
+/// Maximum sizes in bytes for the parts of an error message. They are limited because the message
+/// may quote untrusted input.
 const MESSAGE_MAX: usize = 300;
 const PATH_MAX: usize = 300;
 const NAME_MAX: usize = 60;
 
-/// The path of an error. It is built from the end as the decoders unwind: `.user`, then
-/// `.framework_info.user`.
+/// The path of the field that caused an error. Each enclosing decoder prepends its own field name
+/// as the error propagates: `.user`, then `.framework_info.user`.
 #[derive(Debug, Default)]
 pub(super) struct ProtoErrorPath(String);
 

@@ -1,7 +1,7 @@
-//! Decodes a JSON message. It is as lenient as Mesos (`protobuf.hpp` in stout), and slightly more
-//! so for bytes.
+//! Decodes a JSON message. The decoder is as lenient as Mesos (`protobuf.hpp` in stout), and
+//! slightly more lenient for bytes fields.
 //!
-//! Only known fields are materialized, so an unknown field takes no memory, however large it is.
+//! Unknown fields are skipped without being stored, so they take no memory, however large they are.
 
 use std::fmt;
 
@@ -111,7 +111,8 @@ impl<'de> Visitor<'de> for RootMessageSeed<'_> {
     }
 }
 
-/// Deserializes an object key to its field, if the field is known.
+/// Deserializes a JSON object key and looks up the schema field with that name. Yields `None` for
+/// an unknown field.
 struct FieldNameSeed(&'static ProtoMessageLayout);
 
 impl<'de> DeserializeSeed<'de> for FieldNameSeed {
@@ -143,12 +144,13 @@ struct FieldValueSeed<'s> {
 }
 
 impl FieldValueSeed<'_> {
-    /// Returns true if the value must be a list or a map, as given by `count`.
+    /// Returns true if this seed reads a whole field, not one of its elements, and the field has
+    /// the cardinality `count`.
     fn expects(&self, count: ProtoCardinality) -> bool {
         !self.is_element && self.field.cardinality == count
     }
 
-    /// Returns the seed for one element.
+    /// Returns the seed that deserializes one element of this list or map field.
     fn element_seed(&mut self) -> FieldValueSeed<'_> {
         FieldValueSeed {
             state: self.state,
@@ -157,7 +159,8 @@ impl FieldValueSeed<'_> {
         }
     }
 
-    /// Converts a single value. For a repeated field it becomes a one-element list, as in Mesos.
+    /// Converts a value that is not a list. If the field is repeated, the value becomes a
+    /// one-element list, as in Mesos.
     fn convert_single<E: Error>(
         self,
         value: ConvertedValue,
@@ -271,8 +274,8 @@ impl<'de> Visitor<'de> for FieldValueSeed<'_> {
                 let object = self.state.read_object(table().layout(at), entries)?;
                 ConvertedValue::Valid(Value::Object(object))
             }
-            // Some clients acknowledge an operation with its whole status, in which the uuid is a
-            // message.
+            // When they acknowledge an operation, some clients send its whole status. There the
+            // uuid is a `UUID` message instead of bytes.
             ProtoFieldType::Bytes => {
                 let mut uuid = self
                     .state
@@ -306,7 +309,8 @@ impl From<Option<Value>> for ConvertedValue {
     }
 }
 
-/// Converts a string, which is accepted for every type except messages.
+/// Converts a JSON string to the field's type. A string is accepted for every field type except
+/// messages.
 fn convert_string(field: &ProtoField, text: &str) -> ConvertedValue {
     let value = match field.type_ {
         ProtoFieldType::Text => Some(text.into()),
@@ -315,7 +319,8 @@ fn convert_string(field: &ProtoField, text: &str) -> ConvertedValue {
         ProtoFieldType::Enum(at) if table().enum_values(at).number(text).is_some() => {
             Some(text.into())
         }
-        // A newer client may know more enum values.
+        // Ignore an unknown value of an optional enum field, because a newer client may know more
+        // values.
         ProtoFieldType::Enum(_) if !field.required => return ConvertedValue::Unset,
         ProtoFieldType::Enum(_) | ProtoFieldType::Message(_) => None,
         type_ @ (ProtoFieldType::Int32
@@ -336,7 +341,8 @@ fn convert_string(field: &ProtoField, text: &str) -> ConvertedValue {
     value.into()
 }
 
-/// Converts a number to the field's type, given its integer part and its full value.
+/// Converts a number to the field's type. `integer` is the number's integer part, and `number` is
+/// its value as a float.
 fn convert_number(type_: ProtoFieldType, integer: i128, number: f64) -> Option<Value> {
     match type_ {
         ProtoFieldType::Double => double_to_json(number),

@@ -35,7 +35,8 @@ struct ProtoDecoder {
 }
 
 impl ProtoDecoder {
-    /// Reads a message's fields into `object`, merging with any that an earlier fragment set.
+    /// Reads a message's fields into `object`. If an earlier fragment of the same message has
+    /// already set fields, the new ones are merged with them.
     fn message(
         &mut self,
         layout: &ProtoMessageLayout,
@@ -98,7 +99,7 @@ impl ProtoDecoder {
         Ok(())
     }
 
-    /// Appends to a repeated field. Numbers may be packed.
+    /// Appends values to a repeated field. Numbers may use protobuf's packed encoding.
     fn repeated(
         &mut self,
         type_: ProtoFieldType,
@@ -162,8 +163,8 @@ impl ProtoDecoder {
         Ok(value.map(|value| (key, value)))
     }
 
-    /// Reads one value. Returns `None` for a mismatched wire type or an unknown enum number, which
-    /// protobuf treats as unknown fields.
+    /// Reads one value. Returns `None` if the wire type does not match the field or an enum number
+    /// is unknown. Protobuf treats both cases as an unknown field.
     fn value(
         &mut self,
         type_: ProtoFieldType,

@@ -22,9 +22,9 @@ pub struct RecordIoDecoder {
 enum RecordIoState {
     /// More digits of the length, or the line feed. `None` before the first digit.
     Length(Option<usize>),
-    /// More of a record. Holds the bytes so far and the number still missing.
+    /// The rest of a record. Holds the bytes received so far and the number of bytes still missing.
     Record(Vec<u8>, usize),
-    /// Nothing: the stream is corrupt.
+    /// No further input is accepted, because the stream is corrupt.
     Corrupt,
 }
 
@@ -38,7 +38,8 @@ impl RecordIoDecoder {
         }
     }
 
-    /// Returns true between records, where the stream may end.
+    /// Returns true if the decoder is between two records. The stream may only end at such a
+    /// boundary.
     #[must_use]
     #[cfg(test)]
     pub(crate) const fn is_at_boundary(&self) -> bool {

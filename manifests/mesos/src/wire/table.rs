@@ -128,8 +128,8 @@ impl ProtoSchemaTable {
         &self.enums[at]
     }
 
-    /// Returns the message with this name, which must be a constant in the code. A test looks up
-    /// all such names.
+    /// Returns the layout of the message with this name. Panics on an unknown name, so `name` must
+    /// be a constant in the code. A test looks up all such constants.
     pub(super) fn layout_by_name(&self, name: &str) -> &ProtoMessageLayout {
         let Some(ProtoFieldType::Message(at)) = self.types.get(name) else {
             unreachable!("{name} is not a message in the table");
@@ -145,7 +145,7 @@ pub(super) fn table() -> &'static ProtoSchemaTable {
     &TABLE
 }
 
-/// Parses `messages.txt`. The error is the invalid token.
+/// Parses `messages.txt`. On failure, returns the invalid token as the error.
 fn parse(text: &'static str) -> Result<ProtoSchemaTable, &'static str> {
     let lines = text
         .lines()
@@ -188,7 +188,8 @@ fn parse_enum_values(words: &'static str) -> Result<ProtoEnumValues, &'static st
     words.collect::<Result<_, _>>().map(ProtoEnumValues)
 }
 
-/// Parses `name number type`, including the type's markers.
+/// Parses a field definition of the form `name number type`. The type may carry the markers `[]`,
+/// `{}`, `!` and `|`.
 fn parse_field(
     word: &'static str,
     types: &BTreeMap<&str, ProtoFieldType>,

@@ -1,4 +1,5 @@
-//! Encodes a protobuf message, with fields ordered by number like other encoders.
+//! Encodes a protobuf message. Fields are written in order of their numbers, as other protobuf
+//! encoders do.
 
 use serde_json::{Map, Value};
 
@@ -18,8 +19,8 @@ static MISSING: Value = Value::Null;
 #[derive(Default)]
 struct ProtoEncoder<'v> {
     out: Vec<u8>,
-    /// A stack of the fields of all messages being written, innermost last. Sharing it saves one
-    /// allocation per message.
+    /// A stack with the fields of all messages that are being written, innermost message last.
+    /// Using one stack for all of them saves one allocation per message.
     fields: Vec<(&'static ProtoField, &'v Value)>,
 }
 
@@ -150,7 +151,8 @@ impl<'v> ProtoEncoder<'v> {
     }
 }
 
-/// Converts a value to an integer. Values above `i64::MAX` wrap, which keeps their bits.
+/// Converts a JSON value to an `i64`. Values above `i64::MAX` wrap around, so their bit pattern is
+/// preserved.
 fn integer(value: &Value) -> Option<i64> {
     let number = value.as_i64();
     let number = number.or_else(|| value.as_u64().map(|number| number as i64));

@@ -128,7 +128,7 @@ pub(crate) fn load_file(
     };
     if !trailer.whole {
         return Err(wrong(ArchiveDefect::Misplaced(
-            "it holds only what changed",
+            "it is a delta, but a full image was expected",
         )));
     }
     let header = trailer.header.clone();

@@ -315,7 +315,9 @@ impl Inner {
 
     fn check_not_failed(&self) -> io::Result<()> {
         match &self.failure {
-            Some(fault) => Err(io::Error::other(format!("the log failed before: {fault}"))),
+            Some(fault) => Err(io::Error::other(format!(
+                "the log is unusable after an earlier failure: {fault}"
+            ))),
             None => Ok(()),
         }
     }

@@ -184,7 +184,10 @@ impl SegmentPool {
                 self.update(|_| {});
                 let expected = ready == seq;
                 return expected.then_some(file).ok_or_else(|| {
-                    io::Error::other(format!("{} is ready, not the next", wal::name(ready)))
+                    io::Error::other(format!(
+                        "the prepared segment {} is not the next one in sequence",
+                        wal::name(ready)
+                    ))
                 });
             }
             if state.closed {
@@ -418,8 +421,11 @@ pub(crate) fn create_segment(
 
 /// Turns a panic into an error for the thread that waits for the result.
 fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    catch_unwind(AssertUnwindSafe(work))
-        .unwrap_or_else(|_| Err(io::Error::other("the log's preparer panicked")))
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
+        Err(io::Error::other(
+            "the thread that prepares log segments panicked",
+        ))
+    })
 }
 
 #[cfg(test)]

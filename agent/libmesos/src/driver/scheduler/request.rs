@@ -2,7 +2,8 @@
 
 use crate::frames::ProtoBuilder;
 
-/// A request from the application to its scheduler driver. Protobuf messages are passed encoded.
+/// A request from the application to its scheduler driver. Protobuf messages are passed as encoded
+/// bytes.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum SchedulerRequest {
     /// Apply operations to offers.
@@ -40,7 +41,7 @@ pub(crate) enum SchedulerRequest {
         /// The payload.
         data: Vec<u8>,
     },
-    /// Request resources: encoded Mesos `Request` messages.
+    /// Request resources. Each element is an encoded Mesos `Request` message.
     Resources(Vec<Vec<u8>>),
     /// Update the framework.
     Update {
@@ -54,7 +55,8 @@ pub(crate) enum SchedulerRequest {
 }
 
 impl SchedulerRequest {
-    /// Launches `TaskInfo`s on offers. An empty task list declines the offers.
+    /// Builds a request that launches `tasks` (encoded `TaskInfo`s) on `offers`. If `tasks` is
+    /// empty, the request declines the offers.
     pub(crate) fn launch(offers: Vec<Vec<u8>>, tasks: Vec<Vec<u8>>, filters: Vec<u8>) -> Self {
         if tasks.is_empty() {
             return Self::Decline { offers, filters };

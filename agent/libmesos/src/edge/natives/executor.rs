@@ -16,7 +16,8 @@ static DRIVERS: Drivers<ExecutorProtocol> = Drivers::new();
 #[unsafe(export_name = "Java_org_apache_mesos_MesosExecutorDriver_initialize")]
 extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject<'local>) {
     void_method(&mut env, |env| {
-        // An invalid environment is reported to the application by `start`.
+        // If the environment variables are invalid, `start` reports the error to the application
+        // later.
         let environment = ExecutorEnvironment::from_variables(|name| std::env::var(name).ok());
         let location = environment.as_ref().map_err(Clone::clone);
         let location = location.and_then(|environment| MasterLocation::parse(&environment.agent));

@@ -173,7 +173,7 @@ fn submit(
     Ok(runtime.with_driver(|driver| driver.request(request, system::now())))
 }
 
-/// Serialises the message in a field of the Java driver.
+/// Serialises the protobuf message that is stored in the Java driver's field `name`.
 fn message_field(
     env: &mut Env<'_>,
     this: &JObject<'_>,
@@ -193,7 +193,8 @@ fn boolean_field(env: &mut Env<'_>, this: &JObject<'_>, name: &JNIStr, default: 
     value.unwrap_or(default)
 }
 
-/// Fills in an empty user or hostname in a `FrameworkInfo` with those of this process.
+/// Fills in the user and hostname of a `FrameworkInfo` where they are empty, using the values of
+/// this process.
 fn complete_framework_info(env: &mut Env<'_>, info: Vec<u8>) -> Result<Vec<u8>> {
     let is_empty = |field| frames::bytes(&info, field).is_none_or(<[u8]>::is_empty);
     let (wants_user, wants_hostname) = (is_empty(1), is_empty(7));

@@ -32,10 +32,12 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         }
     }
 
-    /// Reports the outcome of a call to the driver. Returns true if the call is complete.
+    /// Reports the outcome of a call to the driver. Returns true if the server accepted the call or
+    /// refused it permanently.
     ///
-    /// The lock is held from the session check to the end. Otherwise a stream opened in between
-    /// would be marked broken, and no call would be sent on it.
+    /// The lock is held from the session comparison until the outcome is recorded. Otherwise a
+    /// stream opened in between would be marked as broken, and no call would be sent on that
+    /// stream.
     fn complete_call(
         &self,
         session: &SubscriptionSession,
@@ -49,7 +51,8 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
                 | CallOutcome::Failed(_)
                 | CallOutcome::Unknown
                 | CallOutcome::Busy => {}
-                // The response concerns an earlier stream. The current server may accept the call.
+                // The call was sent for an earlier stream, so retry it: the current server may
+                // accept it.
                 CallOutcome::Unreachable | CallOutcome::Stale(_) | CallOutcome::Refused(_)
                     if !is_current =>
                 {

@@ -38,7 +38,8 @@ fn unpack_entry(
 ) -> Result<(), FetchError> {
     let kind = entry.header().entry_type();
     if kind.is_pax_global_extensions() {
-        // Metadata about the whole archive, such as the commit it was created from.
+        // Skip this entry. It holds metadata about the whole archive, such as the commit that the
+        // archive was created from.
         return Ok(());
     }
     let path = entry.path().map_err(corrupt)?.into_owned();

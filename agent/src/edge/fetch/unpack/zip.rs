@@ -26,7 +26,7 @@ pub(super) fn unpack(file: &File, target: &Extractor<'_>) -> Result<(), FetchErr
         let path = Path::new(OsStr::from_bytes(entry.file_path().as_bytes())).to_path_buf();
         let dest = target.entry_path(&path)?;
         let mode = entry.mode();
-        // Archivers without Unix modes store either no mode or a world-writable one.
+        // Zip tools that do not support Unix modes store either no mode or a world-writable mode.
         let permissions = |usual: u32| match mode.permissions() {
             0 => usual,
             some => some & 0o755,

@@ -1,5 +1,5 @@
-//! Copies the output of a run's processes from pipes to log files. Runs whenever the supervisor
-//! waits.
+//! Copies the output of a run's processes from pipes to log files. The copying happens whenever the
+//! supervisor waits for an event.
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::mem::MaybeUninit;
@@ -18,8 +18,9 @@ use crate::task::LogRotation;
 /// Read buffer size: the default pipe capacity.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Maximum reads after the run's last process has exited, enough to drain the largest pipe. Any
-/// further data comes from a process outside the run that was passed the pipe.
+/// Maximum number of reads after the run's last process has exited. This is enough to drain the
+/// largest pipe. Any further data must come from a process outside the run that was given the
+/// pipe's write end.
 const DRAIN_READS_MAX: usize = 64;
 
 /// Delay before polling again after ENOMEM.
@@ -33,7 +34,8 @@ pub(crate) struct LogPump(Vec<LogPipe>);
 #[derive(Debug)]
 struct LogPipe {
     pipe: PipeReader,
-    /// Kept open for restarts of the process, so that the pipe never reaches EOF.
+    /// The write end of the pipe. It stays open across restarts of the process, so that the pipe
+    /// never reaches EOF.
     writer: PipeWriter,
     output: LogWriter,
 }
@@ -72,8 +74,8 @@ impl LogPump {
         Ok([end(2 * index)?, end(2 * index + 1)?])
     }
 
-    /// Blocks until one of `others` is readable, `timeout` elapses, or a process produces output,
-    /// which is then written to its log.
+    /// Blocks until one of the descriptors in `others` is readable, `timeout` elapses, or a process
+    /// produces output. Any output is written to the process's log.
     pub(crate) fn wait(&mut self, others: &[BorrowedFd<'_>], timeout: Option<Duration>) {
         match self.poll_once(others, timeout) {
             Ok(_) | Err(Errno::INTR) => {}

@@ -25,7 +25,7 @@ pub(super) struct SegmentReader {
     at_line_start: bool,
 }
 
-/// Sent in place of segments that were deleted before a slow client read them.
+/// Text sent in place of log segments that were deleted before a slow client read them.
 const GAP_MARKER: &[u8] = b"[stoa: a part of the output was removed before it could be sent]\n";
 
 impl SegmentReader {
@@ -78,7 +78,8 @@ impl SegmentReader {
                     self.offset = 0;
                     continue;
                 }
-                // The segment may have grown between the read and its rotation.
+                // Read once more: the segment may have grown after the previous read and before it
+                // was rotated.
                 count = file.read_at(&mut buffer, self.offset)?;
             }
             if count > 0 {
@@ -91,7 +92,8 @@ impl SegmentReader {
         }
     }
 
-    /// Prefixes each line of the chunk that was just read with its timestamp.
+    /// Prefixes each line of `chunk` with the line's timestamp. `chunk` must be the chunk that was
+    /// just read.
     pub(super) fn with_timestamps(&mut self, chunk: &Bytes) -> io::Result<Bytes> {
         if chunk.is_empty() {
             return Ok(Bytes::new());
@@ -130,8 +132,8 @@ impl SegmentReader {
     }
 }
 
-/// Returns the segment number and offset where the last `lines` lines start. A final line without a
-/// newline counts.
+/// Returns the segment number and offset where the last `lines` lines start. Trailing text without
+/// a newline counts as a line.
 fn tail_position(segments: &LogSegments, lines: u64) -> io::Result<(u32, u64)> {
     let mut begin = (0, 0);
     let (mut left, mut is_last_byte) = (lines, true);
@@ -152,8 +154,8 @@ fn tail_position(segments: &LogSegments, lines: u64) -> io::Result<(u32, u64)> {
     Ok(begin)
 }
 
-/// Counts lines backwards from the end of a segment. Returns the offset at which `left` reaches
-/// zero.
+/// Scans a log segment backwards from its end, decrementing `left` for each line. Returns the
+/// offset at which `left` reaches zero.
 fn count_lines_backwards(
     file: &File,
     length: u64,

@@ -13,7 +13,7 @@ use crate::edge::process::supervise::log_error;
 
 impl SupervisedRun<'_> {
     pub(super) fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
-        // It may have reported a launch error just before exiting.
+        // The process may have reported a launch error just before exiting.
         self.check_launch(index);
         let container = &mut self.containers[index];
         let Some(mut process) = container.process.take() else {
@@ -23,8 +23,8 @@ impl SupervisedRun<'_> {
             kill::kill_all(&[hook.as_raw_nonzero().get()]);
         }
         if self.has_plans && !container.plan.own_pids {
-            // Leftover processes could hold a port that the next instance needs. A PID namespace is
-            // cleaned up by the kernel.
+            // Kill leftover processes, which could hold a port that the restarted container needs.
+            // In a PID namespace, the kernel kills them instead.
             let _nothing_left = kill_process_group(process.pid, Signal::KILL);
         }
         let termination = process.termination(status);
@@ -47,7 +47,8 @@ impl SupervisedRun<'_> {
         container.record.ended = Some((termination.code(), clock::now_us()));
         container.record.refused = termination.start_error().map(str::to_owned);
         if self.has_plans {
-            // The cgroups are shared by the whole run, so only new OOM kills belong to this exit.
+            // The whole run shares the cgroups, so only OOM kills since the previous process exit
+            // count towards this exit.
             let oom_kills = container.oom_kills();
             let has_new_kills = mem::replace(&mut self.oom_kills, oom_kills) < oom_kills;
             let is_oom = has_new_kills && container.is_out_of_memory();
@@ -62,8 +63,8 @@ impl SupervisedRun<'_> {
         self.lifecycle
             .on_exited(index, termination.is_success(), clock::now_ms());
         container.termination = Some(termination);
-        // A run whose process failed to launch and is waiting to retry must be stoppable in the
-        // meantime.
+        // Record the supervisor's PID, so that the agent can stop the run while a process that
+        // failed to launch is waiting for its retry.
         if self.has_plans
             && self.lifecycle.wake_ms().is_some()
             && let Err(error) = self.record_supervisor_pid(clock::now_us())

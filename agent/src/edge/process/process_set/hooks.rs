@@ -60,8 +60,8 @@ impl SupervisedRun<'_> {
         let (Some(command), Some(target)) = (command, container.record.running) else {
             return None;
         };
-        // A hook writes to its container's log, where the same size limits apply and users look
-        // first.
+        // A hook writes to its container's log, because users look there first and the log's size
+        // limits then cover the hook too.
         let outputs = self.pump.write_ends(index);
         let forked = outputs.and_then(|outputs| Ok((self.single_threaded.fork()?, outputs)));
         match forked {

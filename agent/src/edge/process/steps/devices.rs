@@ -66,9 +66,9 @@ pub(super) fn populate(
     Ok(())
 }
 
-/// Replaces the host's `/dev/null` in stdin, stdout and stderr with the container's own. Otherwise
-/// root in the container could `chmod` the host's device through its stdin and lock out all other
-/// users.
+/// Replaces the host's `/dev/null` in stdin, stdout and stderr with the container's `/dev/null`.
+/// Otherwise root in the container could `chmod` the host's device through its stdin, and make the
+/// device unusable for all other users.
 pub(in crate::edge::process) fn reopen_dev_null() -> io::Result<()> {
     if is_dev_null(stdio::stdin())? {
         stdio::dup2_stdin(open_dev_null()?)?;
@@ -83,7 +83,8 @@ pub(in crate::edge::process) fn reopen_dev_null() -> io::Result<()> {
 }
 
 fn open_dev_null() -> io::Result<OwnedFd> {
-    // A volume may have replaced it, for example with a FIFO that would block.
+    // A volume may have replaced `/dev/null`, for example with a FIFO, and opening a FIFO could
+    // block.
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let opened = open("/dev/null", flags, Mode::empty());
     let opened = opened.map_err(|e| io::Error::new(e.kind(), format!("/dev/null: {e}")))?;
@@ -135,8 +136,10 @@ fn add_device(
     )?)
 }
 
-/// Adds a device to the run's cgroup v1 allowlist. Cgroup v2 needs an eBPF program, which Stoa does
-/// not have. There, devices are only protected by the absence of device nodes and of CAP_MKNOD.
+/// Adds a device to the run's cgroup v1 allowlist.
+///
+/// An allowlist on cgroup v2 needs an eBPF program, which Stoa does not have. On v2, the only
+/// protection is that the container lacks the device nodes and CAP_MKNOD.
 fn allow_device(found: &Metadata, kind: FileType, groups: &[PathBuf]) -> io::Result<()> {
     let letter = if kind == FileType::BlockDevice {
         'b'

@@ -17,8 +17,8 @@ use rustix::thread::{
 use crate::task::ProcessIdentity;
 use crate::task::isolate::{ResolvedUser, find_account};
 
-/// Maximum bytes read from `/etc/passwd` or `/etc/group`. Enough for any real file, and within any
-/// process's memory limit.
+/// Maximum number of bytes to read from `/etc/passwd` or `/etc/group`. This is enough for any real
+/// file, and small enough to fit within any process's memory limit.
 const ACCOUNT_FILE_BYTES_MAX: u64 = 4 << 20;
 
 pub(super) fn switch_to(identity: &ProcessIdentity) -> io::Result<()> {
@@ -38,7 +38,7 @@ pub(super) fn switch_to(identity: &ProcessIdentity) -> io::Result<()> {
     kept.map_or(Ok(()), restrict_capabilities)
 }
 
-/// Switches to this UID, with the same ID as the only group, and permanently drops all
+/// Switches to the UID `id`, with the GID `id` as the only group, and permanently drops all
 /// capabilities.
 pub(super) fn become_unprivileged(id: u32) -> io::Result<()> {
     restrict_bounding_set(CapabilitySet::empty())?;
@@ -50,8 +50,8 @@ pub(super) fn become_unprivileged(id: u32) -> io::Result<()> {
         home: None,
     })?;
     restrict_capabilities(CapabilitySet::empty())?;
-    // Changing the user reset this flag to the host's default, and the supervisor's file
-    // descriptors are still open.
+    // Changing the user reset the dumpable flag to the host's default. Clear it again, because the
+    // supervisor's file descriptors are still open in this process.
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
@@ -78,7 +78,7 @@ fn resolve_user(identity: &ProcessIdentity) -> io::Result<ResolvedUser> {
     Ok(account)
 }
 
-/// Reads a passwd or group file. It is treated as empty if the image has none.
+/// Reads a passwd or group file. Returns an empty string if the image does not have the file.
 fn read_account_file(path: &str) -> io::Result<String> {
     // Opening a FIFO would block without O_NONBLOCK.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
@@ -108,8 +108,8 @@ fn chown_for_user(account: &ResolvedUser, sandbox: Option<&Path>) -> io::Result<
     chown_pipes(account.uid, None)?;
     if let Some(sandbox) = sandbox {
         chown(sandbox, Some(Uid::from_raw(account.uid)), None)?;
-        // Other containers of the run may be other users. The parent directories keep all other
-        // users out.
+        // Other containers of the run may run as different users, so make the sandbox
+        // world-writable. Its parent directories keep out users from outside the run.
         chmod(sandbox, Mode::from_raw_mode(0o1777))?;
     }
     Ok(())
@@ -138,7 +138,8 @@ fn is_pipe(file: BorrowedFd<'_>) -> bool {
     fstat(file).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Fifo)
 }
 
-/// Switches groups first, because only root may change them.
+/// Switches to the account's groups and user. The groups come first, because only root may change
+/// them.
 fn become_user(account: &ResolvedUser) -> io::Result<()> {
     let groups: Vec<Gid> = account.groups.iter().copied().map(Gid::from_raw).collect();
     set_thread_groups(&groups)?;
@@ -161,14 +162,15 @@ fn restrict_bounding_set(kept: CapabilitySet) -> io::Result<()> {
     Ok(())
 }
 
-/// Drops all capabilities of a container's init process except CAP_KILL. It lives as long as the
-/// command, which could gain its capabilities through ptrace.
+/// Drops all capabilities of a container's init process except CAP_KILL. The init process lives as
+/// long as the command, so the command could otherwise gain those capabilities through ptrace.
 pub(in crate::edge::process) fn drop_init_capabilities() -> io::Result<()> {
     restrict_bounding_set(CapabilitySet::KILL)?;
     restrict_capabilities(CapabilitySet::KILL)
 }
 
-/// Restricts this process's own capability sets. A non-root user has none left at this point.
+/// Restricts this process's own capability sets to `kept`. A process that has switched to a
+/// non-root user has already lost all capabilities.
 fn restrict_capabilities(kept: CapabilitySet) -> io::Result<()> {
     let held = capabilities(None)?;
     let sets = CapabilitySets {

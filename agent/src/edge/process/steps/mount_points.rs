@@ -30,13 +30,14 @@ const PRIVATE: u64 = 1 << 18;
 /// The mode of new directories.
 const DIR_MODE: Mode = Mode::from_raw_mode(0o755);
 
-/// A container's root directory, and where mount points may be created in it.
+/// A container's root directory, together with the restrictions on where mount points may be
+/// created in it.
 #[derive(Debug)]
 pub(super) struct ContainerRoot {
     pub(super) root: OwnedFd,
-    /// If set, mount points may only be created below these private mounts. They are held open,
-    /// because a running process of the task could replace a symlink on their path with one to a
-    /// host directory.
+    /// If set, mount points may only be created below these private mounts. Each mount is held open
+    /// as a file descriptor, because a running process of the task could redirect the mount's path
+    /// to a host directory with a symlink.
     pub(super) private_mounts: Option<Vec<(PathBuf, OwnedFd)>>,
 }
 
@@ -77,7 +78,8 @@ impl ContainerRoot {
                  an existing path, or a relative path for one in the sandbox",
             ));
         };
-        // Resolved inside that mount, so neither `..` nor a symlink can reach the host's files.
+        // The path is resolved inside the private mount, so neither `..` nor a symlink can reach
+        // the host's files.
         create_path(own, inner, kind, DIR_MODE)
     }
 
@@ -127,8 +129,8 @@ pub(super) fn open_bind(
         top
     } else {
         match open_in_root(&top, &bind.inner) {
-            // Create the subPath with the volume's mode, as Kubernetes does, so that any user who
-            // can write to the volume can write there.
+            // Create the subPath directory with the volume's mode, as Kubernetes does. Any user who
+            // can write to the volume can then write to the subPath too.
             Err(Errno::NOENT) => {
                 let mode = Mode::from_raw_mode(fstat(&top)?.st_mode) | DIR_MODE;
                 create_path(&top, &bind.inner, MountPointKind::Directory, mode)?
@@ -148,8 +150,8 @@ pub(super) fn open_bind(
     };
     let opened = clone_tree(&inner, change)?;
     match users.map_or(Ok(()), |users| idmap(&opened, users)) {
-        // Without ID mapping the files belong to `nobody`, but world-readable ones can still be
-        // read.
+        // Continue without ID mapping. The files then appear to belong to `nobody`, but
+        // world-readable files can still be read.
         Err(e) if e.kind() == ErrorKind::Unsupported && bind.read_only => {}
         idmapped => idmapped?,
     }
@@ -203,11 +205,12 @@ fn open_in_root(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
     openat2(root, path, flags, Mode::empty(), resolve)
 }
 
-/// The kernel's limit on symlinks in one path. More are treated as a loop.
+/// The kernel's limit on the number of symlinks in one path. A path with more symlinks is treated
+/// as a loop.
 const LINKS_MAX: u32 = 40;
 
-/// Creates a missing path, resolving it as the kernel would: for a dangling symlink, the target is
-/// created. New directories get `mode`.
+/// Creates a missing path. Symlinks are resolved as the kernel would resolve them, so a dangling
+/// symlink leads to its target being created. New directories get `mode`.
 fn create_path(root: &OwnedFd, at: &Path, kind: MountPointKind, mode: Mode) -> io::Result<OwnedFd> {
     let mut at = at.to_path_buf();
     for _ in 0..LINKS_MAX {
@@ -227,7 +230,7 @@ fn create_path(root: &OwnedFd, at: &Path, kind: MountPointKind, mode: Mode) -> i
             found => found?,
         };
         match create(&dir, name, kind, mode) {
-            // Another process of the run may have created it first.
+            // Another process of the run may have created the same path first.
             Ok(()) | Err(Errno::EXIST) => {}
             Err(e) => return Err(e.into()),
         }

@@ -69,7 +69,8 @@ fn mount_all(
         apply_mount(&rootfs, mount, opened.as_ref()).map_err(|e| with_path(&mount.at, &e))?;
         let top = match opened {
             Some(opened) => Some(opened.try_clone()?),
-            // The agent chose this path, and the task cannot modify any of its components.
+            // Opening the tmpfs by path is safe: the agent chose this path, and the task cannot
+            // modify any of its components.
             None if matches!(mount.source, MountSource::Tmpfs { .. }) => rootfs.find(&mount.at)?,
             None => None,
         };
@@ -116,8 +117,9 @@ fn open_base(base: &RootfsBase, users: Option<&UserNamespace>) -> io::Result<Con
     let [upper, work, root, empty] = reset_overlay_dirs(changes)?;
     let none = vec![empty];
     let lower = if layers.is_empty() { &none } else { layers };
-    // `/proc/self/fd` paths are short enough for about 200 layers and need no escaping. They also
-    // hide the layers' host paths from the container.
+    // Refer to the layers by `/proc/self/fd` paths. These are short enough for about 200 layers to
+    // fit in the mount options, and they need no escaping. They also hide the layers' host paths
+    // from the container.
     let lower: io::Result<Vec<OwnedFd>> = lower
         .iter()
         .map(|layer| idmap_layer(open(layer), users).map_err(|e| with_path(layer, &e)))
@@ -157,8 +159,9 @@ fn open_base(base: &RootfsBase, users: Option<&UserNamespace>) -> io::Result<Con
     })
 }
 
-/// ID-maps a layer to the run's user namespace, if any. Before Linux 6.15, overlayfs only accepts
-/// attached mounts, so it is mounted over itself.
+/// ID-maps an image layer to the run's user namespace, if the run has one. Before Linux 6.15,
+/// overlayfs only accepts attached mounts, so the ID-mapped mount is attached on top of the
+/// original layer.
 fn idmap_layer(
     layer: rustix::io::Result<OwnedFd>,
     users: Option<&UserNamespace>,
@@ -227,8 +230,8 @@ fn mask_path(rootfs: &ContainerRoot, at: &Path) -> io::Result<()> {
             c"mode=755,size=4k",
         )?);
     }
-    // Read-only, or root in the container could chmod the host's `/dev/null`. Reads and writes on
-    // the device still work.
+    // Mount `/dev/null` read-only, because root in the container could otherwise chmod the host's
+    // device. Reads and writes on the device still work.
     let dev_null = BindMount {
         read_only: true,
         devices: true,
@@ -281,7 +284,7 @@ fn mount_cgroups(rootfs: &ContainerRoot, at: &Path, groups: &[PathBuf]) -> io::R
     Ok(())
 }
 
-/// A file that identifies each cgroup v1 controller.
+/// For each cgroup v1 controller: a file that only its cgroups have, and the controller's name.
 const CONTROLLERS: [(&str, &str); 4] = [
     ("memory.limit_in_bytes", "memory"),
     ("cpu.shares", "cpu"),
@@ -289,8 +292,8 @@ const CONTROLLERS: [(&str, &str); 4] = [
     ("pids.max", "pids"),
 ];
 
-/// Makes this directory the root with `pivot_root(".", ".")`. That briefly stacks the old root on
-/// top, so the image needs no directory for it.
+/// Makes `root` the root directory with `pivot_root(".", ".")`. That call stacks the old root on
+/// top of the new one until it is unmounted, so the image needs no directory to hold the old root.
 fn pivot_into(root: &OwnedFd) -> io::Result<()> {
     fchdir(root)?;
     pivot_root(".", ".")?;

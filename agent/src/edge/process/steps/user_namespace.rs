@@ -1,8 +1,9 @@
 //! The user namespace of a run with `hostUsers: false`.
 //!
-//! Its 65,536 IDs map to a host range that no other run uses. Layers and volumes are ID-mapped
-//! mounts, so nothing on disk depends on that range. The other namespaces remain owned by the host,
-//! so root in the run has no privileges over its mounts or network.
+//! The namespace's 65,536 IDs map to a range of host IDs that no other run uses. Image layers and
+//! volumes are ID-mapped mounts, so file ownership on disk does not depend on that range. The run's
+//! other namespaces remain owned by the host, so root in the run has no privileges over the run's
+//! mounts or network.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -25,7 +26,8 @@ use crate::edge::kernel::raw;
 /// Number of UIDs, and of GIDs, per run.
 const RANGE_SIZE: u32 = 1 << 16;
 
-/// Start of the first range, above the IDs that `useradd` and systemd assign to containers.
+/// The first host ID of the first ID range. It is above the IDs that `useradd` and systemd assign
+/// to containers.
 const FIRST_ID: u32 = 0x7000_0000;
 
 /// Number of ranges between `FIRST_ID` and the IDs that systemd reserves just below 2^31.
@@ -37,14 +39,14 @@ pub(in crate::edge::process) struct UserNamespace {
     namespace: File,
     /// The host ID that root in the namespace maps to.
     root_id: u32,
-    /// An abstract socket that reserves the range. The kernel releases it when the supervisor exits
-    /// for any reason.
+    /// An abstract socket that reserves the namespace's range of host IDs. The kernel releases the
+    /// socket when the supervisor exits for any reason.
     _claim: Option<UnixDatagram>,
 }
 
 impl UserNamespace {
-    /// Creates a user namespace with a free range. A namespace can only be created by a process
-    /// that enters it, so a short-lived child does that.
+    /// Creates a user namespace that maps to a free range of host IDs. A process that creates a
+    /// namespace also enters it, so a short-lived child process creates the namespace.
     pub(in crate::edge::process) fn new(single_threaded: SingleThreaded) -> io::Result<Self> {
         let (root_id, claim) = reserve_range()?;
         let ((mut is_created, created), (mut is_done, done)) = (io::pipe()?, io::pipe()?);
@@ -94,12 +96,12 @@ impl UserNamespace {
         identity::chown_pipes(self.root_id, Some(self.root_id))?;
         move_into_link_name_space(self.namespace(), Some(LinkNameSpaceType::User))?;
         identity::become_root()?;
-        // Changing the user reset this flag to the host's default.
+        // Changing the user reset the dumpable flag to the host's default, so clear it again.
         Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
     }
 
-    /// Runs `work` with the effective IDs of the namespace's root but all host capabilities, so
-    /// that the files it creates belong to that user.
+    /// Runs `work` with the effective UID and GID of the namespace's root user, so that the files
+    /// that `work` creates belong to that user. The process keeps all its host capabilities.
     pub(super) fn as_namespace_root<T>(
         &self,
         work: impl FnOnce() -> io::Result<T>,
@@ -121,8 +123,8 @@ fn set_effective_ids(id: u32) -> io::Result<()> {
     Ok(set_capabilities(None, all)?)
 }
 
-/// Reserves a free ID range by binding an abstract socket named after it. Returns the first ID and
-/// the socket.
+/// Reserves a free ID range by binding an abstract socket that is named after the range. Returns
+/// the range's first ID and the socket.
 fn reserve_range() -> io::Result<(u32, UnixDatagram)> {
     for step in 0..RANGE_COUNT {
         let first = FIRST_ID + (process::id() + step) % RANGE_COUNT * RANGE_SIZE;

@@ -15,7 +15,7 @@ use crate::operator::totals::SnapshotTotals;
 /// Default grace period of a task without a `killPolicy`.
 const DEFAULT_GRACE_PERIOD: Span = Span::from_secs(3);
 
-/// `DEACTIVATE_AGENT`: no new tasks are placed there.
+/// `DEACTIVATE_AGENT`: stops new tasks from being placed on the agent.
 pub(crate) fn deactivate(
     snapshot: &OperatorSnapshot,
     name: &str,
@@ -93,7 +93,8 @@ impl DrainAgentCall {
         })
     }
 
-    /// Returns the first write, which cordons the agent and records the reason.
+    /// Returns the first write of a drain. It cordons the agent and records the reason for the
+    /// drain.
     pub(crate) fn cordon(
         self,
         snapshot: &OperatorSnapshot,
@@ -114,8 +115,9 @@ impl DrainAgentCall {
         Ok(patch(name, body))
     }
 
-    /// Returns the write that kills a task. Returns `None` if it is already stopping, or does not
-    /// belong to a Mesos framework: nothing would restart it elsewhere.
+    /// Returns the write that kills a task. Returns `None` if the task is already stopping. Also
+    /// returns `None` if the task does not belong to a Mesos framework, because nothing would
+    /// restart such a task on another agent.
     pub(crate) fn kill_task(self, task: &Task) -> Option<TransactionOperation> {
         let state = task
             .status

@@ -1,5 +1,5 @@
-//! The Mesos maintenance schedule. Each agent has its own windows (`spec.maintenance`), and the
-//! controllers drain it when one starts.
+//! The Mesos maintenance schedule. Each agent has its own maintenance windows (`spec.maintenance`).
+//! The controllers drain the agent when one of its windows starts.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,7 +30,8 @@ pub(crate) fn schedule(snapshot: &OperatorSnapshot) -> Value {
     non_empty_lists([("windows", windows)])
 }
 
-/// `maintenance::ClusterStatus`: a host is draining until its window starts, and down from then on.
+/// Builds `maintenance::ClusterStatus`. A host with a maintenance window is reported as draining
+/// until the window starts, and as down from then on.
 pub(crate) fn status(snapshot: &OperatorSnapshot, now: Timestamp) -> Value {
     let (mut draining, mut down) = (Vec::new(), Vec::new());
     for ((_, name), agent) in snapshot.agents.iter() {
@@ -80,8 +81,9 @@ pub(crate) fn update_schedule(
     Ok(changes)
 }
 
-/// `START_MAINTENANCE`: starts each host's next window now and keeps it open until
-/// `STOP_MAINTENANCE`. The scheduled duration was only an estimate, and the work may take longer.
+/// `START_MAINTENANCE`: starts each host's next maintenance window now and keeps the window open
+/// until `STOP_MAINTENANCE`. The scheduled duration is dropped, because it is only an estimate and
+/// the work may take longer.
 pub(crate) fn start(
     snapshot: &OperatorSnapshot,
     body: &Value,
@@ -162,7 +164,7 @@ fn non_empty_lists<const N: usize>(lists: [(&str, Vec<Value>); N]) -> Value {
     Value::Object(lists.collect::<Map<String, Value>>())
 }
 
-/// `MachineID`.
+/// Builds the Mesos `MachineID` of an agent.
 fn target_id(name: &str, agent: &Agent) -> Value {
     let (host, _) = host_and_port(name, agent);
     if host.parse::<IpAddr>().is_ok() {
@@ -172,7 +174,7 @@ fn target_id(name: &str, agent: &Agent) -> Value {
     }
 }
 
-/// Indexes agents by the names that a `MachineID` can use: agent name and host.
+/// An index of agents by agent name and by host. A `MachineID` can refer to an agent by either.
 struct MaintenanceTargets<'a>(BTreeMap<String, BTreeMap<&'a str, &'a Agent>>);
 
 impl<'a> MaintenanceTargets<'a> {
@@ -200,7 +202,8 @@ impl<'a> MaintenanceTargets<'a> {
             let wanted = hostname.or(ip).unwrap_or_default();
             let fits = |name: &str, agent: &Agent| {
                 let (host, _) = host_and_port(name, agent);
-                // The IP address of an agent that advertises a host name is unknown.
+                // If the agent advertises a host name, its IP address is unknown and cannot be
+                // compared.
                 let is_unknown = hostname.is_some() && host.parse::<IpAddr>().is_err();
                 is_unknown || ip.is_none_or(|ip| ip == host)
             };
@@ -233,7 +236,7 @@ fn parse_unavailability(unavailability: &Value) -> Result<Maintenance, OperatorE
     let until = match part("duration") {
         None => None,
         Some(length) if length > 0 => {
-            // An end time that overflows means no end.
+            // If the end time overflows, the window has no end.
             let end = from.checked_add(SignedDuration::from_nanos(length)).ok();
             end.map(Time)
         }

@@ -1,4 +1,5 @@
-//! Dynamic reservations through the operator API. Each pair of agent and role has one Reservation.
+//! Dynamic reservations through the operator API. There is one Reservation object for each
+//! combination of agent and role.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +19,8 @@ use crate::operator::totals::{SnapshotTotals, UsageTotals, add};
 /// The attribute by which a Reservation selects its agent.
 const AGENT_ATTRIBUTE: &str = "agent";
 
-/// Returns the name of the Reservation for a pool on an agent. The length suffix keeps the name
-/// unambiguous.
+/// Returns the name of the Reservation for a pool on an agent. The name ends with the length of the
+/// agent's name, so that two different agent-pool pairs never produce the same name.
 pub(crate) fn reservation_name(agent: &str, pool: &str) -> String {
     format!("mesos-{agent}-{pool}-{}", agent.len())
 }

@@ -22,7 +22,8 @@ use crate::operator::error::OperatorError;
 use crate::operator::snapshot::{KINDS, OperatorSnapshot, SnapshotKind, key};
 use crate::operator::visibility::CallerVisibility;
 
-/// Maximum events that a subscriber may lag behind before it is disconnected.
+/// Maximum number of events by which a subscriber may fall behind. A slower subscriber is
+/// disconnected.
 const EVENT_BACKLOG_MAX: usize = 16_384;
 
 /// How long the watches stay open after the last request. Tools typically poll once a minute.
@@ -47,7 +48,8 @@ struct Inner {
     state: Mutex<OperatorCacheState>,
     /// The cached resourceVersion of each kind, or 0 until its initial list is complete.
     versions: watch::Sender<[u64; KINDS.len()]>,
-    /// Created for the first subscriber, because the channel allocates its whole backlog up front.
+    /// The event channel. It is created only when the first subscriber arrives, because it
+    /// allocates its whole backlog up front.
     events: OnceLock<broadcast::Sender<Arc<OperatorEvent>>>,
     responses: RenderedResponseCache,
 }
@@ -112,7 +114,8 @@ impl OperatorCache {
         client: &Client,
     ) -> Result<(OperatorSnapshot, broadcast::Receiver<Arc<OperatorEvent>>), OperatorError> {
         self.wait_until_synced(client).await?;
-        // Subscribe under the lock, so that no event is missed or duplicates the snapshot.
+        // Subscribe while holding the lock, so that each change is either in the snapshot or in an
+        // event, and never in both.
         let state = self.lock();
         let events = self
             .0
@@ -129,8 +132,8 @@ impl OperatorCache {
             .map_or(0, broadcast::Sender::receiver_count)
     }
 
-    /// Renders a response from what the caller may list. Concurrent callers with the same
-    /// permissions share it.
+    /// Renders a response from the objects that the caller may list. Concurrent callers with the
+    /// same permissions share the response.
     ///
     /// # Errors
     /// 503 until the cache has synced, or while the response memory budget is exhausted.
@@ -160,8 +163,8 @@ impl OperatorCache {
         self.0.responses.render_uncached(snapshot, write).await
     }
 
-    /// Waits until the cache has reached a resourceVersion written through this server, so that the
-    /// next request sees the write.
+    /// Waits until the cache has caught up with `version`, the resourceVersion of a write made
+    /// through this server. The next request then sees that write.
     pub(crate) async fn wait_for_version(&self, plural: &str, version: u64) {
         self.0.responses.clear();
         let Some(index) = KINDS.iter().position(|kind| *kind == plural) else {
@@ -195,7 +198,7 @@ impl OperatorCache {
         }
     }
 
-    /// Watches all kinds until the cache is idle.
+    /// Watches all kinds of objects until the cache is idle.
     async fn run(self, client: Client) {
         let follow: [BoxFuture<'_, ()>; KINDS.len()] = [
             self.watch_kind::<Framework>(&client).boxed(),
@@ -233,7 +236,7 @@ impl OperatorCache {
         loop {
             match follow.next().await {
                 Ok(change) => self.apply::<K>(change, &mut stale),
-                // The next call retries after a backoff.
+                // The next call to `follow.next()` retries after a backoff.
                 Err(refused) => {
                     tracing::debug!(
                         kind = K::PLURAL,
@@ -245,8 +248,8 @@ impl OperatorCache {
         }
     }
 
-    /// Applies an update. `stale` holds the keys that were cached before the current list started
-    /// and have not appeared in it yet.
+    /// Applies a list-watch update to the cache. During a relist, `stale` holds the keys of cached
+    /// objects that the new list has not returned yet.
     fn apply<K: SnapshotKind>(
         &self,
         change: ListWatchUpdate<K>,

@@ -26,14 +26,15 @@ use crate::operator::snapshot::{OperatorSnapshot, SnapshotKey, mesos_framework_i
 /// How long to retry a transaction whose outcome is unknown.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Maximum passes over the tasks of a draining agent. One is not enough, because some tasks may
-/// still be launching.
+/// Maximum number of passes over the tasks of a draining agent. A single pass is not enough,
+/// because some tasks may still be launching.
 const DRAIN_PASSES: usize = 8;
 
 /// Maximum attempts to plan a change that conflicts with other writes.
 const ATTEMPTS_MAX: usize = 8;
 
-/// Delay before replanning, so that the cache sees the conflicting write.
+/// Delay before a change is planned again after a conflict. It gives the cache time to receive the
+/// conflicting write.
 const REPLAN_DELAY: Duration = Duration::from_millis(50);
 
 /// The context of one mutating call.
@@ -57,7 +58,8 @@ pub(crate) async fn perform(
     };
     let (snapshot, namespace) = (&call.snapshot, caller.namespace.as_str());
     let agent = id(&body["agent_id"]);
-    // Authorize before planning: plans and their errors reveal the objects that they read.
+    // Authorize before planning the change, because a plan and its errors reveal information about
+    // the objects that were read.
     match kind {
         "TEARDOWN" => {}
         "RESERVE_RESOURCES" => call.require_either(["create", "patch"], "reservations")?,
@@ -128,7 +130,8 @@ impl OperatorCallContext<'_> {
             .map_err(OperatorError::forbidden)
     }
 
-    /// Requires one of two verbs in the caller's namespace.
+    /// Checks that the caller may use at least one of two verbs on `plural` in the caller's
+    /// namespace.
     fn require_either(
         &self,
         [first, second]: [&str; 2],
@@ -139,8 +142,9 @@ impl OperatorCallContext<'_> {
             .or_else(|_denied| self.require(first, plural, own))
     }
 
-    /// Finds the active framework with this id: the one in the caller's namespace, or else the only
-    /// one visible to the caller. `NAMESPACE:ID` disambiguates.
+    /// Finds the active framework with this id. A framework in the caller's namespace is preferred.
+    /// Otherwise exactly one of the frameworks visible to the caller must match. The form
+    /// `NAMESPACE:ID` selects a namespace explicitly.
     fn find_framework(&self, id: &str) -> Result<(&SnapshotKey, &Framework), OperatorError> {
         let known = self.snapshot.frameworks.iter().filter(|(key, framework)| {
             let may = |verb, name| self.caller.may(verb, "frameworks", (&key.0, name));
@@ -175,8 +179,8 @@ impl OperatorCallContext<'_> {
         if operations.is_empty() {
             return Ok(());
         }
-        // The API authorizes again, but its error would name the object, and it does not confine
-        // local programs to their namespace.
+        // Authorize here, although the API does so again. The API's error would reveal the object's
+        // name, and the API does not confine local programs to their namespace.
         for TransactionOperation { target, verb, .. } in &operations {
             let verb = match verb {
                 TransactionVerb::Create => "create",
@@ -211,8 +215,8 @@ impl OperatorCallContext<'_> {
         Ok(())
     }
 
-    /// Changes the reservations on an agent. The new totals are computed from the current ones, so
-    /// a conflict triggers a replan.
+    /// Changes the reservations on an agent. The new amounts are computed from the current ones, so
+    /// the change is planned again after a conflict.
     async fn update_reservations(
         &self,
         plan: impl Fn(&OperatorSnapshot) -> Result<Vec<TransactionOperation>, OperatorError>,
@@ -220,7 +224,8 @@ impl OperatorCallContext<'_> {
         let (mut snapshot, mut tries) = (self.snapshot.clone(), 1);
         loop {
             let operations = plan(&snapshot).map_err(|error| {
-                // The amounts in the message include what other namespaces use.
+                // The amounts in the original message include usage by other namespaces, so hide
+                // them from callers who may not list agents.
                 if error.code == StatusCode::CONFLICT
                     && !self.caller.may("list", "agents", ("", ""))
                 {
@@ -246,7 +251,8 @@ impl OperatorCallContext<'_> {
         }
     }
 
-    /// Returns the writes for these quotas. Fails if a quota check fails and `force` is not set.
+    /// Returns the writes that set these quotas. Fails if the quotas do not pass the usage and
+    /// capacity checks, unless `force` is set.
     fn plan_quotas(
         &self,
         wanted: &[RoleQuotaRequest],
@@ -261,7 +267,7 @@ impl OperatorCallContext<'_> {
         let objection = quota::check(&self.snapshot, wanted).filter(|_| *force != true);
         match objection {
             None => Ok(pools::update_quotas(&self.snapshot, wanted)),
-            // For SET_QUOTA, the limit is only implied by the guarantee.
+            // SET_QUOTA has no explicit limit: its guarantee also serves as the limit.
             Some(QuotaCheckFailure::Overcommitted(reason)) if is_set_quota => {
                 Err(OperatorError::conflict(reason))
             }
@@ -283,7 +289,8 @@ impl OperatorCallContext<'_> {
                  framework {name} -n {namespace}`"
             )));
         }
-        // Users may not write the status, so the delete permission authorizes this write.
+        // Users may not write a framework's status, so use the server's client. The caller's delete
+        // permission, checked above, authorizes the write.
         let frameworks: Api<Framework> =
             Api::namespaced(self.context.master.client.clone(), namespace);
         let patch = json!({"status": {"endedAt": MicroTime(now())}});
@@ -346,7 +353,8 @@ fn written_versions<'a>(
         let own = object
             .pointer("/metadata/resourceVersion")
             .and_then(Value::as_str);
-        // A deleted object carries its last version, which precedes the deletion.
+        // The result of a delete has the object's resourceVersion from before the deletion, so use
+        // the transaction's revision instead.
         let own = own.filter(|_| *verb != TransactionVerb::Delete);
         let version = own.unwrap_or(&result.revision);
         let version: u64 = version.parse().unwrap_or_default();

@@ -12,15 +12,15 @@ use tokio::time::Instant;
 use crate::operator::error::OperatorError;
 use crate::operator::snapshot::OperatorSnapshot;
 
-/// A response is cached for this multiple of its render time. Polling then uses at most a tenth of
-/// a core, and a small cluster's responses are always fresh.
+/// A response stays cached for this many times as long as it took to render. As a result, polling
+/// uses at most a tenth of a core, and the responses of a small cluster are always fresh.
 const TTL_FACTOR: u32 = 10;
 
 /// Maximum time that a response is cached.
 const TTL_MAX: Duration = Duration::from_secs(1);
 
-/// Memory budget in MiB for all responses that are still being sent. Slow readers keep theirs
-/// allocated.
+/// Memory budget in MiB for all responses that are still being sent. A response stays in memory
+/// until even the slowest client has read it.
 const BUDGET_MIB: u32 = 1_024;
 
 /// Maximum number of responses rendered concurrently.
@@ -34,7 +34,8 @@ pub(super) struct RenderedResponseCache {
     render_permits: Arc<Semaphore>,
 }
 
-/// A cache slot. One of the concurrent requests renders it.
+/// The cache slot for one response. If several requests need the response at once, only one of them
+/// renders it.
 type ResponseSlot = OnceCell<RenderedResponse>;
 
 #[derive(Debug)]
@@ -43,7 +44,7 @@ struct RenderedResponse {
     expires_at: Instant,
 }
 
-/// A body that counts against the budget until it is no longer being sent.
+/// A response body that counts against the memory budget until it is dropped.
 struct BudgetedBody {
     body: Vec<u8>,
     _budget: OwnedSemaphorePermit,
@@ -114,8 +115,9 @@ impl RenderedResponseCache {
         let started = Instant::now();
         let snapshot = snapshot();
         let body = spawn_blocking(move || {
-            // Hold the permit until rendering ends, even if the request is cancelled: clients that
-            // time out retry immediately.
+            // Hold the permit until rendering ends, even if the request is cancelled. Clients that
+            // time out retry immediately, and would otherwise exceed the limit on concurrent
+            // renders.
             let _permit = permit;
             write(&snapshot)
         });

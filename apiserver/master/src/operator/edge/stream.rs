@@ -25,7 +25,8 @@ use crate::scheduler::events::HEARTBEAT_INTERVAL_S;
 /// Maximum subscribers per server, the same as in Mesos.
 const SUBSCRIBERS_MAX: usize = 1_000;
 
-/// An event for all subscribers who may watch its object. It is encoded once per format.
+/// An event that is sent to every subscriber who may watch the changed object. The event is encoded
+/// once per wire format.
 #[derive(Debug)]
 pub(crate) struct OperatorEvent {
     plural: &'static str,
@@ -65,8 +66,8 @@ fn encode_record(event: &Value, format: MesosWireFormat) -> Bytes {
 /// The client of one event stream.
 struct Subscriber {
     caller: MesosCaller,
-    /// The kinds and namespaces sent so far. The stream ends if the caller loses permission for any
-    /// of them.
+    /// The kinds and namespaces of the objects sent to this subscriber so far. The stream ends if
+    /// the caller loses permission to watch any of them.
     visibility: Mutex<CallerVisibility>,
 }
 
@@ -74,7 +75,8 @@ struct Subscriber {
 enum Delivery {
     Send,
     Skip,
-    /// End the stream: the subscriber has lost the permission and would silently miss the event.
+    /// End the stream. The subscriber may no longer watch objects of this kind in this namespace,
+    /// and would otherwise miss the event without noticing.
     End,
 }
 
@@ -199,7 +201,7 @@ async fn send_events(
     }
 }
 
-/// `SUBSCRIBED`.
+/// Encodes the `SUBSCRIBED` event, which contains the full cluster state.
 fn subscribed_record(snapshot: &OperatorSnapshot, format: MesosWireFormat) -> Vec<u8> {
     let mut writer = ResponseWriter::new(MesosMessageType::MasterEvent, format);
     writer.field("type", &"SUBSCRIBED".into());

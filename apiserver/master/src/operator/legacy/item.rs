@@ -151,7 +151,7 @@ pub(crate) fn framework_details(
     if let Some(labels) = info.pointer("/labels/labels") {
         details["labels"] = labels.clone();
     }
-    // `roles` for a multi-role framework, otherwise `role`.
+    // A multi-role framework has the field `roles`. Any other framework has `role`.
     match info.get("roles") {
         Some(roles) => details["roles"] = roles.clone(),
         None => details["role"] = info["role"].as_str().unwrap_or("*").into(),

@@ -1,7 +1,8 @@
-//! Inverse offers: notify a framework that an agent running its tasks is scheduled for maintenance.
+//! Inverse offers, which notify a framework that an agent running its tasks is scheduled for
+//! maintenance.
 //!
-//! As in Mesos they are advisory: the agent is drained on time whatever the framework responds.
-//! They are therefore not stored, and are sent again on each new stream.
+//! As in Mesos, inverse offers are advisory: the agent is drained on time regardless of the
+//! framework's response. They are therefore not stored, and are sent again on each new stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,12 +28,13 @@ pub(super) struct InverseOffers {
 struct InverseOffer {
     id: String,
     window: Maintenance,
-    /// Set once the framework has responded: when to send it again.
+    /// The time at which to send the inverse offer again. `None` until the framework has responded.
     resend_at_ms: Option<u64>,
 }
 
 impl SchedulerSession {
-    /// Sends the inverse offers that are due, and rescinds those whose window or tasks are gone.
+    /// Sends the inverse offers that are due. Rescinds an inverse offer if its maintenance window
+    /// has changed or the framework has no active tasks left on that agent.
     pub(crate) fn update_inverse_offers(
         &mut self,
         framework: &Value,

@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::{SchedulerSession, SessionEffect, SessionTask, check, events};
 
 impl SchedulerSession {
-    /// Handles RECONCILE. `requested` lists the tasks; empty means all. `others` has the statuses,
-    /// by id, of tasks that this session does not know. A task deleted in the meantime has already
-    /// had its final update.
+    /// Handles RECONCILE for the tasks in `requested`, or for all tasks if that list is empty.
+    /// `others` maps task ids to statuses for the tasks that this session does not know. A task
+    /// that was deleted in the meantime is skipped, because its final update has already been sent.
     #[must_use]
     pub(crate) fn reconcile(
         &self,

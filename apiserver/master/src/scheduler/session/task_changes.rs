@@ -1,5 +1,5 @@
-//! Turns changes of a framework's tasks into status updates, executor messages and kills of failed
-//! groups.
+//! Handles changes to a framework's tasks: sends status updates and executor messages, and kills
+//! the remaining tasks of failed groups.
 
 use std::collections::BTreeSet;
 
@@ -14,16 +14,18 @@ use super::{
 use crate::scheduler::{check, events};
 
 impl SchedulerSession {
-    /// Handles the start of a task list.
+    /// Handles the start of a relist of the framework's tasks. Marks all known tasks as stale.
     pub(crate) fn start_task_list(&mut self) {
         for task in self.tasks.values_mut() {
             task.stale = true;
         }
     }
 
-    /// Handles the end of a task list. Tasks that it did not include are treated as deleted.
+    /// Handles the end of a relist of the framework's tasks. Known tasks that were missing from the
+    /// list are treated as deleted.
     pub(crate) fn finish_task_list(&mut self) -> Vec<SessionEffect> {
-        // Without pending updates there is nothing to hold back.
+        // If no task has a pending status update, there is no need to delay updates until the first
+        // offer.
         self.holds_updates &= self.tasks.values().any(|task| !task.updates.is_empty());
         let gone = self.tasks.iter().filter(|(_, task)| task.stale);
         let gone: Vec<String> = gone.map(|(name, _)| name.clone()).collect();
@@ -120,8 +122,10 @@ impl SchedulerSession {
             .collect()
     }
 
-    /// Stops holding back updates and sends the pending ones. A resubscribing framework may have
-    /// hundreds and processes them one by one, so its first offer is sent ahead of them.
+    /// Sends the pending status updates and stops delaying new ones.
+    ///
+    /// Updates are delayed at first so that the first offer can be sent ahead of them. A
+    /// resubscribing framework may have hundreds of pending updates and processes them one by one.
     pub(crate) fn release_updates(&mut self, now_ms: u64) -> Vec<SessionEffect> {
         if !std::mem::take(&mut self.holds_updates) {
             return Vec::new();
@@ -133,7 +137,8 @@ impl SchedulerSession {
         sent.collect()
     }
 
-    /// Sends the oldest unacknowledged update, unless it was sent and is not yet due for a resend.
+    /// Sends the task's oldest unacknowledged status update. Does nothing if that update was
+    /// already sent and its resend is not due yet.
     pub(super) fn next_update(&mut self, name: &str, now_ms: u64) -> Option<SessionEffect> {
         if self.holds_updates {
             return None;

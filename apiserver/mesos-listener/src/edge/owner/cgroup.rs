@@ -1,4 +1,4 @@
-//! Looks up the cgroups of processes and sockets, and the runs that they belong to.
+//! Looks up the cgroups of processes and sockets, and the task runs that those cgroups belong to.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -16,7 +16,8 @@ const PATHS_MAX: usize = 1_024;
 /// The hierarchy number of cgroup v2 in `/proc/PID/cgroup`.
 const V2: u32 = 0;
 
-/// Returns the run that a cgroup belongs to. Agents name cgroups `stoa/AGENT/UID.ATTEMPT`.
+/// Returns the name (`UID.ATTEMPT`) of the task run that a cgroup belongs to. Agents name the
+/// cgroup of a run `stoa/AGENT/UID.ATTEMPT`.
 pub(super) fn run_name(path: &str) -> Option<&str> {
     let parts: Vec<&str> = path.split('/').collect();
     parts.windows(3).rev().find_map(|parts| {
@@ -51,8 +52,9 @@ pub(super) fn of_process(pid: i32) -> Option<String> {
     paths.find_map(|(hierarchy, path)| (hierarchy == V2).then_some(path))
 }
 
-/// Returns the path of the v2 cgroup with this id. Returns `None` for the root cgroup, which proves
-/// nothing: before Linux 5.15 all sockets appear there once `net_cls` is in use.
+/// Returns the path of the v2 cgroup with this id. Returns `None` for the root cgroup, because it
+/// says nothing about where a socket was created. Before Linux 5.15, all sockets are reported in
+/// the root cgroup once `net_cls` is in use.
 pub(super) fn path_by_id(id: u64) -> Option<String> {
     let known = || PATHS.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(path) = known().get(&id) {
@@ -69,7 +71,8 @@ pub(super) fn path_by_id(id: u64) -> Option<String> {
     Some(path)
 }
 
-/// The id of a cgroup is the inode number of its directory.
+/// Searches below `mount` for the cgroup with this id and returns its path. The id of a cgroup is
+/// the inode number of its directory.
 fn search(mount: &Path, id: u64) -> Option<String> {
     if fs::metadata(mount).ok()?.ino() == id {
         return None;

@@ -23,7 +23,7 @@ const ATTRIBUTES_OFFSET: usize = 88;
 
 const TCP_LISTEN: u8 = 10;
 
-/// Reported since Linux 5.8.
+/// The netlink attribute that holds the socket's cgroup id. The kernel reports it since Linux 5.8.
 const INET_DIAG_CGROUP_ID: u16 = 21;
 
 /// Finds the socket with local address `own` and peer address `other`.
@@ -92,7 +92,8 @@ fn parse_response(response: &[u8]) -> io::Result<Option<SocketOwner>> {
     let inode = read_u32(response, INODE_OFFSET)
         .ok_or_else(truncated)?
         .into();
-    // Without such a connection, the kernel returns the socket that listens on the address.
+    // If the connection does not exist, the kernel returns the socket that listens on the address
+    // instead.
     if response.get(STATE_OFFSET) == Some(&TCP_LISTEN) {
         return Ok(None);
     }
@@ -103,7 +104,8 @@ fn parse_response(response: &[u8]) -> io::Result<Option<SocketOwner>> {
     }))
 }
 
-/// Each attribute has its length, its type and its value, and is padded to four bytes.
+/// Returns the cgroup id from a list of netlink attributes. Each attribute consists of a length, a
+/// type and a value, and is padded to a multiple of four bytes.
 fn cgroup_id(mut attributes: &[u8]) -> Option<u64> {
     loop {
         let (length, rest) = attributes.split_first_chunk()?;

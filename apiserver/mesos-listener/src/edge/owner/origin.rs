@@ -16,11 +16,12 @@ use rustix::fs::{Mode, Uid, fchmod, fchown};
 use super::process::{self, SocketHolder};
 use super::{SocketOwner, cgroup};
 
-/// The `Via` header of HTTP requests that an agent sends for a task. Unlike [`mark_for_task`], it
-/// survives proxies.
+/// The `Via` header of HTTP requests that an agent sends for a task. Unlike the socket mark set by
+/// [`mark_for_task`], the header is preserved when a request passes through a proxy.
 pub const AGENT_VIA: &str = "1.1 stoa-agent";
 
-/// The owner of sockets that an agent opens for a task. No account has this uid.
+/// The uid that an agent sets as the owner of the sockets it opens for a task. No account has this
+/// uid.
 const AGENT_UID: u32 = u32::MAX - 1;
 
 /// The inode number of the host's pid namespace (`PROC_PID_INIT_INO`).
@@ -35,7 +36,8 @@ pub enum ConnectionOrigin {
     Task,
     /// An agent, on behalf of a task: a fetch, an image pull, a probe, a hook or a port-forward.
     Agent,
-    /// Undetermined, which includes all other users. It may be a task.
+    /// The origin could not be determined, so it may be a task. This is always the case for users
+    /// other than root and this process's user.
     Unknown,
 }
 
@@ -45,8 +47,9 @@ pub enum ConnectionOrigin {
 /// # Errors
 /// `fchmod` fails on the socket.
 pub fn mark_for_task(socket: impl AsFd) -> io::Result<()> {
-    // A server that can read the agent's `/proc/PID/fd` sees the mode. Other servers see the owner,
-    // which only root can change.
+    // Mark the socket in two ways, by its mode and by its owner. A server sees the mode only if it
+    // can read the agent's `/proc/PID/fd`. Every server sees the owner, but only an agent running
+    // as root can change it.
     fchmod(&socket, Mode::empty())?;
     let _not_root = fchown(&socket, Some(Uid::from_raw(AGENT_UID)), None);
     Ok(())
@@ -69,7 +72,8 @@ pub(super) fn classify(owner: &SocketOwner) -> ConnectionOrigin {
     let Some(server) = SocketHolder::read(rustix::process::getpid().as_raw_nonzero().get()) else {
         return ConnectionOrigin::Unknown;
     };
-    // A socket stays in the cgroup v2 in which it was created, whoever holds it later.
+    // A socket stays in the v2 cgroup in which it was created, even if it is later passed to
+    // another process.
     let cgroup = owner.cgroup_id.and_then(cgroup::path_by_id);
     let run = cgroup.as_deref().and_then(cgroup::run_name);
     if run.is_some_and(|run| !server.cgroup_runs.iter().any(|own| own == run)) {
@@ -94,10 +98,12 @@ fn socket_mode(holder: &SocketHolder, inode: u64) -> Option<u32> {
     (socket.ino() == inode).then_some(socket.mode() & 0o777)
 }
 
-/// Rules out tasks for a socket whose holder is not visible, such as a root process seen by an
-/// ordinary user. A task's process is in the v2 cgroup of its run or of its supervisor, and the
-/// supervisor outlives it. So no task owns the socket if all supervisors that can start processes
-/// as `uid` are in other cgroups, or if there are none.
+/// Returns true if the socket cannot belong to a task. Used when the process that holds the socket
+/// is not visible, for example a root process when the server runs as an ordinary user.
+///
+/// A task's process is in the v2 cgroup of its run or of its supervisor, and the supervisor
+/// outlives that process. So the socket cannot belong to a task if its cgroup contains no
+/// supervisor that can start processes as `uid`.
 fn no_task_can_own(uid: u32, socket_cgroup: Option<&str>) -> bool {
     let namespace = fs::metadata("/proc/self/ns/pid").map(|namespace| namespace.ino());
     let sees_all = namespace.is_ok_and(|ino| ino == HOST_PID_NAMESPACE) && !process::is_absent(1);

@@ -7,19 +7,22 @@ use std::sync::{Mutex, PoisonError};
 
 use super::cgroup;
 
-/// Recent socket holders. Most clients connect repeatedly, so these pids are checked first.
+/// The pids of processes that recently held a client socket. Most clients connect repeatedly, so
+/// these pids are checked first.
 static RECENT_HOLDERS: Mutex<VecDeque<i32>> = Mutex::new(VecDeque::new());
 const RECENT_MAX: usize = 16;
 
-/// Maximum attempts to read the ancestors. An attempt fails if one of them exits during it.
+/// Maximum attempts to read the ancestors of a process. An attempt fails if an ancestor exits while
+/// they are being read.
 const ATTEMPTS_MAX: usize = 3;
 
-/// A process. The start time distinguishes it from later ones with the same pid.
+/// The identity of a process. The start time distinguishes it from later processes with the same
+/// pid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessId {
-    /// Its pid.
+    /// The process's pid.
     pub pid: i32,
-    /// Its start time in clock ticks since boot.
+    /// The process's start time in clock ticks since boot.
     pub start_ticks: u64,
 }
 
@@ -28,11 +31,11 @@ pub struct ProcessId {
 pub struct SocketHolder {
     /// The process, its parent, and so on, as far as `/proc` shows them.
     pub ancestry: Vec<ProcessId>,
-    /// The runs that its cgroup names refer to. A user with a delegated cgroup can forge such a
-    /// name.
+    /// The task runs named in the paths of the process's cgroups. A user with a delegated cgroup
+    /// can forge such a name.
     pub cgroup_runs: Vec<String>,
-    /// `STOA_TASK_UID` from its environment. A process can forge it, so it is only ever used to
-    /// deny access.
+    /// The value of `STOA_TASK_UID` in the process's environment. A process can forge this value,
+    /// so it is only ever used to deny access.
     task_uid_env: Option<Vec<u8>>,
 }
 
@@ -46,7 +49,8 @@ impl SocketHolder {
             // The `/proc` files of a non-dumpable process belong to root.
             let is_user = user == uid || (user == 0 && real_uid(pid) == Some(uid));
             let found = (is_user && holds(pid)).then(|| Self::read(pid))??;
-            // Checked again, because the pid may have been reused.
+            // Check again that the process holds the socket, because its pid may have been reused
+            // in the meantime.
             let process = *found.ancestry.first()?;
             (holds(pid) && stat(pid)?.0 == process).then_some((pid, found))
         };
@@ -83,11 +87,11 @@ impl SocketHolder {
         })
     }
 
-    /// Returns true if the process belongs to a task that `server` is not part of. A cluster may
-    /// itself run inside a task.
+    /// Returns true if the process belongs to a task. Tasks that also contain the `server` process
+    /// are ignored, because a whole cluster may itself run inside a task.
     ///
-    /// A supervisor is the subreaper of its run, so every process of the run remains its
-    /// descendant.
+    /// A supervisor is the subreaper of its run, so every process of the run remains a descendant
+    /// of the supervisor.
     pub(super) fn is_task(&self, server: &Self) -> bool {
         let mut runs = self.cgroup_runs.iter();
         let mut ancestors = self.ancestry.iter();
@@ -109,8 +113,8 @@ pub(super) fn pids_newest_first() -> Option<Vec<i32>> {
 }
 
 /// Returns true if the process is `stoa supervise`: a supervisor, its fork server, or the parent of
-/// an exec or a probe. Uses the command line, which is world-readable. Returns `None` if the
-/// process has exited.
+/// an exec or a probe. The check uses the command line, because every user can read it. Returns
+/// `None` if the process has exited.
 pub(super) fn is_supervisor(pid: i32) -> Option<bool> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut words = line.split(|byte| *byte == 0).skip(1);
@@ -118,8 +122,9 @@ pub(super) fn is_supervisor(pid: i32) -> Option<bool> {
     Some(is_subcommand && matches!(words.next(), Some(b"--dir" | b"--nursery" | b"--enter")))
 }
 
-/// An ancestor that has just exited is not a supervisor, because a supervisor outlives its run.
-/// Other errors fail closed.
+/// Returns true if this ancestor process may be a supervisor. An ancestor that has just exited is
+/// not one, because a supervisor outlives its run. After any other error, the process is assumed to
+/// be a supervisor.
 fn may_be_supervisor(pid: i32) -> bool {
     is_supervisor(pid).unwrap_or_else(|| !is_absent(pid))
 }

@@ -22,7 +22,8 @@ pub(super) fn find(own: SocketAddr, other: SocketAddr) -> io::Result<Option<Sock
     }
 }
 
-/// A program may reach an IPv4 address with an IPv6 socket.
+/// Converts an IPv4 address to its IPv4-mapped IPv6 form, because a program may connect to an IPv4
+/// address from an IPv6 socket.
 fn to_ipv6_mapped(end: SocketAddr) -> SocketAddr {
     match end.ip() {
         IpAddr::V4(four) => SocketAddr::new(four.to_ipv6_mapped().into(), end.port()),

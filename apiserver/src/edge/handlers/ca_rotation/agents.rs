@@ -37,7 +37,7 @@ pub(crate) async fn record(context: &ApiContext, certificate: &CertIdentity) {
         (true, true) | (false, false) => return,
     };
     if let Err(error) = Box::pin(context.store().txn(txn(vec![op]))).await {
-        tracing::debug!(agent = name, %error, "cannot record the agent's CA; its next request retries");
+        tracing::debug!(agent = name, %error, "cannot record the agent's CA; will retry on the agent's next request");
     }
 }
 

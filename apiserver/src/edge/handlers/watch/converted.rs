@@ -70,7 +70,9 @@ impl WatchConverter {
             match line {
                 WatchLine::Event(kind, _) => {
                     let item = shown.next();
-                    let item = item.ok_or_else(|| StatusError::internal("an object was lost"))?;
+                    let item = item.ok_or_else(|| {
+                        StatusError::internal("version conversion returned too few objects")
+                    })?;
                     out.put(self.encoder.encode(kind, &item));
                 }
                 WatchLine::Bookmark(metadata) => {

@@ -15,7 +15,8 @@ pub(super) struct TraceResources {
 }
 
 impl TraceResources {
-    /// Converts fractions of the largest host. Missing values are passed as zero.
+    /// Converts CPU and memory, given as fractions of the largest host, to absolute amounts.
+    /// Callers pass zero for a missing value.
     fn from_fractions(cpus: f64, mem: f64) -> Self {
         Self {
             cpus_milli: round_to_u32(cpus * CPUS * 1_000.0),
@@ -188,7 +189,7 @@ fn parse_json(line: &str) -> Result<Value, String> {
     serde_json::from_str(line).map_err(|error| format!("invalid JSON: {error}"))
 }
 
-/// Parses an integer, which BigQuery exports as a string.
+/// Parses an integer from a JSON number or string. BigQuery exports integers as strings.
 fn json_integer(value: &Value, name: &str) -> Result<u64, String> {
     let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
     number.ok_or_else(|| format!("{name} is {value}, which is not a number"))

@@ -88,10 +88,10 @@ pub(super) struct TaskSetSpec {
     /// Arrival time of the first task.
     #[serde(default)]
     at: Option<Span>,
-    /// Interval between arrivals. If absent, all arrive at once.
+    /// Interval between task arrivals. If absent, all tasks arrive at once.
     #[serde(default)]
     every: Option<DurationRange>,
-    /// Duration of each task. If absent, they run until the simulation ends.
+    /// Duration of each task. If absent, the tasks run until the simulation ends.
     #[serde(default)]
     lasts: Option<DurationRange>,
     /// Whether to set `expectedDuration` to the actual duration.
@@ -106,7 +106,8 @@ pub(super) struct TaskSetSpec {
 }
 
 impl TaskSetSpec {
-    /// Parses an entry. Each error is a path within the entry and a message.
+    /// Parses one entry of a Simulation's `spec.tasks`. Each error is a pair of a path within that
+    /// entry and a message.
     pub(super) fn parse(value: &Value) -> Result<Self, Vec<(String, String)>> {
         let batch = Self::deserialize(value);
         let mut batch = batch.map_err(|error| vec![(String::new(), error.to_string())])?;
@@ -174,7 +175,8 @@ pub(super) struct ImportedKind {
 }
 
 impl ImportedKind {
-    /// Returns `None` for a kind that does not affect allocation, and for a terminated task.
+    /// Returns the object's kind, or `None` if the object is not imported: its kind does not affect
+    /// allocation, or it is a terminated task.
     pub(super) fn from_object(object: &Value) -> Option<Self> {
         let plural = plural(object["kind"].as_str()?)?;
         let is_cluster_wide = match plural {
