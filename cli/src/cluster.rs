@@ -364,19 +364,27 @@ pub(crate) fn items<K: DeserializeOwned>(mut list: Value) -> Vec<K> {
         .collect()
 }
 
+/// The bytes that are percent-encoded in a query value: all but RFC 3986's unreserved characters.
+const QUERY_VALUE: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+
+/// Percent-encodes a name for use as one segment of a path. Unencoded, `a?b` would address `a`.
+pub(crate) fn path_segment(name: &str) -> impl std::fmt::Display {
+    const ENCODED: &AsciiSet = &QUERY_VALUE.remove(b':');
+    utf8_percent_encode(name, ENCODED)
+}
+
 /// Appends query parameters to a path, percent-encoding the values.
 pub(crate) fn with_query(path: &str, pairs: &[(&str, &str)]) -> String {
-    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
-        .remove(b'-')
-        .remove(b'.')
-        .remove(b'_')
-        .remove(b'~');
     let mut out = path.to_owned();
     for (key, value) in pairs {
         out.push(if out.contains('?') { '&' } else { '?' });
         out.push_str(key);
         out.push('=');
-        out.extend(utf8_percent_encode(value, ENCODED));
+        out.extend(utf8_percent_encode(value, QUERY_VALUE));
     }
     out
 }

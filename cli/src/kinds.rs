@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use manifests::kinds::definitions;
 use serde_json::Value;
 
-use crate::cluster::{CliRequest, ClusterConnection};
+use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::exit::{CliError, CliResult};
 
 const ACCEPT_AGGREGATED: &str =
@@ -53,7 +53,7 @@ impl DiscoveredKind {
             "/apis"
         };
         let base = format!("{root}/{}", self.api_version());
-        match namespace.filter(|_| self.namespaced) {
+        match namespace.filter(|_| self.namespaced).map(path_segment) {
             Some(namespace) => format!("{base}/namespaces/{namespace}/{}", self.plural),
             None => format!("{base}/{}", self.plural),
         }
@@ -61,7 +61,8 @@ impl DiscoveredKind {
 
     /// Returns the path of one object.
     pub(crate) fn object_path(&self, namespace: &str, name: &str) -> String {
-        format!("{}/{name}", self.collection_path(Some(namespace)))
+        let collection = self.collection_path(Some(namespace));
+        format!("{collection}/{}", path_segment(name))
     }
 
     /// Returns the `task.stoa.dev` in `task.stoa.dev/x`.
@@ -282,6 +283,17 @@ mod tests {
         assert_eq!(path("agent"), "/apis/stoa.dev/v1/agents/x");
         assert_eq!(path("configmap"), "/api/v1/namespaces/n/configmaps/x");
         assert_eq!(path("namespace"), "/api/v1/namespaces/x");
+    }
+
+    #[test]
+    fn a_name_cannot_address_another_object() {
+        let kinds = Kinds::built_in();
+        let kind = kinds.resolve("configmap").unwrap();
+        let path = kind.object_path("n/../m", "system:big?x#y %41");
+        assert_eq!(
+            path,
+            "/api/v1/namespaces/n%2F..%2Fm/configmaps/system:big%3Fx%23y%20%2541"
+        );
     }
 
     #[test]

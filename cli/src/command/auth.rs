@@ -8,7 +8,7 @@ use manifests::duration::Span;
 use manifests::kinds::GROUP;
 use serde_json::{Value, json};
 
-use crate::cluster::{CliRequest, ClusterConnection};
+use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::Kinds;
@@ -208,7 +208,8 @@ async fn create_token(args: AuthTokenArgs, outer: &ConnectionFlags) -> CliResult
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let path = format!(
         "/api/v1/namespaces/{}/serviceaccounts/{}/token",
-        cluster.namespace, args.account
+        path_segment(&cluster.namespace),
+        path_segment(&args.account)
     );
     let mut spec = json!({"audiences": args.audience});
     if let Some(span) = args.duration {

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
 use serde_json::Value;
 
-use crate::cluster::{CliRequest, ClusterConnection, JSON};
+use crate::cluster::{CliRequest, ClusterConnection, JSON, path_segment};
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
 use crate::follow::ChangeFeed;
@@ -61,7 +61,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 }
 
 fn collection_path(namespace: &str) -> String {
-    format!("/api/v1/namespaces/{namespace}/events")
+    format!("/api/v1/namespaces/{}/events", path_segment(namespace))
 }
 
 /// Returns the events about one object, oldest first.

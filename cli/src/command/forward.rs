@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::task_stream::{self, CHUNK_BYTES, TaskStream};
-use crate::cluster::{CliRequest, ClusterConnection};
+use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::output;
@@ -69,7 +69,11 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let task: Arc<str> = task_stream::parse_task_name(&args.task)?.into();
     let namespace = &cluster.namespace;
-    let path = format!("/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{task}");
+    let path = format!(
+        "/apis/stoa.dev/v1/namespaces/{}/tasks/{}",
+        path_segment(namespace),
+        path_segment(&task)
+    );
     // Report a wrong task name now, not on the first connection.
     cluster.fetch(CliRequest::get(path)).await?;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));

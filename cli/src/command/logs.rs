@@ -9,7 +9,7 @@ use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 
 use super::wait::{self, WaitGoal};
-use crate::cluster::{CliRequest, ClusterConnection, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
@@ -138,6 +138,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 }
 
 fn task_path(namespace: &str, name: &str) -> String {
+    let (namespace, name) = (path_segment(namespace), path_segment(name));
     format!("/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{name}")
 }
 

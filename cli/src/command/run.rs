@@ -15,7 +15,7 @@ use self::follow::TaskFollower;
 use self::manifest::TaskFlags;
 use self::terminal::InteractiveFlags;
 use crate::apply::MERGE_PATCH;
-use crate::cluster::{CliRequest, ClusterConnection, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::{explain, output, runtime};
@@ -193,6 +193,7 @@ async fn create_default(
 
 fn collection_path(cluster: &ClusterConnection, plural: &str) -> String {
     let namespace = &cluster.namespace;
+    let namespace = path_segment(namespace);
     format!("/apis/{API_VERSION}/namespaces/{namespace}/{plural}")
 }
 

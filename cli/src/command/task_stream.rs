@@ -12,7 +12,7 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetat
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::cluster::{ClusterConnection, with_query};
+use crate::cluster::{ClusterConnection, path_segment, with_query};
 use crate::exit::{CliError, CliResult};
 
 /// Bytes read at a time.
@@ -47,7 +47,11 @@ pub(super) async fn open(
     pairs: &[(&str, &str)],
 ) -> CliResult<TaskStream> {
     let namespace = &cluster.namespace;
-    let path = format!("/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{task}/{subresource}");
+    let path = format!(
+        "/apis/stoa.dev/v1/namespaces/{}/tasks/{}/{subresource}",
+        path_segment(namespace),
+        path_segment(task)
+    );
     let opened = socket::dial(cluster.client(), &with_query(&path, pairs)).await;
     let (writer, reader) = opened.map_err(|refused| {
         cluster.to_cli_error(refused).hint(format!(

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use manifests::wire::{ResourceUsageSample, UsageList};
 
-use crate::cluster::{CliRequest, ClusterConnection};
+use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, Grid};
@@ -79,7 +79,10 @@ async fn print_usage(args: &Args, cluster: &ClusterConnection, for_agents: bool)
     let path = if for_agents || args.all_namespaces {
         "/apis/stoa.dev/v1/usage".to_owned()
     } else {
-        format!("/apis/stoa.dev/v1/namespaces/{}/usage", cluster.namespace)
+        format!(
+            "/apis/stoa.dev/v1/namespaces/{}/usage",
+            path_segment(&cluster.namespace)
+        )
     };
     let before = sample_usage(cluster, &path).await?;
     tokio::time::sleep(SAMPLE_INTERVAL).await;

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::tracker::{Event, TrackedKey};
-use crate::cluster::{ClusterConnection, JSON};
+use crate::cluster::{ClusterConnection, JSON, path_segment};
 use crate::follow::FailoverCollection;
 
 /// Updates buffered while the display is busy. When the buffer is full, the watch blocks.
@@ -46,7 +46,7 @@ pub(crate) fn start(
     with_groups: bool,
 ) -> Receiver<ProgressUpdate> {
     let (sender, receiver) = channel(BACKLOG);
-    let path = |plural: &str| match namespace {
+    let path = |plural: &str| match namespace.map(path_segment) {
         Some(namespace) => format!("/apis/stoa.dev/v1/namespaces/{namespace}/{plural}"),
         None => format!("/apis/stoa.dev/v1/{plural}"),
     };

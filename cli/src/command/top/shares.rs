@@ -9,7 +9,7 @@ use manifests::resources::{Milli, ResourceList};
 
 use super::TopSortOrder;
 use crate::ambient;
-use crate::cluster::{CliRequest, ClusterConnection, items};
+use crate::cluster::{CliRequest, ClusterConnection, items, path_segment};
 use crate::command::events::format_age;
 use crate::exit::CliResult;
 use crate::explain::pool::{format_resources, name, with_ancestors};
@@ -66,7 +66,7 @@ pub(super) async fn print_frameworks(
     let path = if all_namespaces {
         "/apis/stoa.dev/v1/frameworks".to_owned()
     } else {
-        let namespace = &cluster.namespace;
+        let namespace = path_segment(&cluster.namespace);
         format!("/apis/stoa.dev/v1/namespaces/{namespace}/frameworks")
     };
     let frameworks: Vec<Framework> = items(cluster.fetch(CliRequest::get(path)).await?);
