@@ -7,7 +7,7 @@ mod tests;
 
 use std::future::{Ready, ready};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use kube::config::AuthInfo;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_util::io::InspectReader;
 use tower::{BoxError, Service, ServiceBuilder, ServiceExt, service_fn};
 
 use crate::proxy::{Proxy, ProxyEnv, ProxyProtocol};
@@ -104,6 +105,22 @@ fn authorization(proxy: &Proxy) -> Option<HeaderValue> {
     Some(value)
 }
 
+/// The first bytes that a proxy sent. The library's errors leave out what they say.
+type FirstReply = Arc<OnceLock<Vec<u8>>>;
+
+/// How much of the first reply is kept: enough for an HTTP status line.
+const REPLY_BYTES_MAX: usize = 200;
+
+/// Returns the HTTP status of a refusal, or explains SOCKS's "no acceptable authentication method".
+fn refusal_reason(reply: &[u8]) -> Option<String> {
+    if reply == [5, 0xff] {
+        return Some("it requires other credentials".to_owned());
+    }
+    let text = String::from_utf8_lossy(reply);
+    let (_minor, status) = text.strip_prefix("HTTP/1.")?.split_once(' ')?;
+    status.split(char::is_control).next().map(str::to_owned)
+}
+
 struct ProxyRoute {
     proxy: Proxy,
     tls: Option<TlsConnector>,
@@ -155,12 +172,13 @@ impl ProxyRoute {
                 Ok(ProxiedConnection::forwarding(stream))
             }
             ProxyProtocol::Http | ProxyProtocol::Https => {
-                let mut tunnel = Tunnel::new(Uri::default(), self.connector().await?);
+                let reply = FirstReply::default();
+                let mut tunnel = Tunnel::new(Uri::default(), self.connector(&reply).await?);
                 if let Some(value) = authorization(&self.proxy) {
                     tunnel = tunnel.with_auth(value);
                 }
                 let opened = tunnel.oneshot(server.clone()).await;
-                opened.map_err(|error| self.refused(&error))
+                opened.map_err(|error| self.refused(&error, &reply))
             }
         }
     }
@@ -170,7 +188,8 @@ impl ProxyRoute {
         server: &Uri,
         credentials: Option<&str>,
     ) -> Result<ProxiedConnection, ProxyConnectError> {
-        let mut socks = SocksV5::new(Uri::default(), self.connector().await?);
+        let reply = FirstReply::default();
+        let mut socks = SocksV5::new(Uri::default(), self.connector(&reply).await?);
         if let Some(credentials) = credentials {
             let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
             socks = socks.with_auth(user.to_owned(), password.to_owned());
@@ -179,17 +198,18 @@ impl ProxyRoute {
         let server = match (server.scheme_str(), server.host(), server.port()) {
             (Some("http"), Some(host), None) => format!("http://{host}:80")
                 .parse()
-                .map_err(|error| self.refused(&error))?,
+                .map_err(|error| self.refused(&error, &reply))?,
             _ => server.clone(),
         };
         let opened = socks.oneshot(server).await;
-        opened.map_err(|error| self.refused(&error))
+        opened.map_err(|error| self.refused(&error, &reply))
     }
 
     /// Connects to the proxy, and returns a connector that yields this connection once, whatever
     /// address it is given. Connecting first keeps "unreachable" apart from "refused".
     async fn connector(
         &self,
+        reply: &FirstReply,
     ) -> Result<
         impl Service<
             Uri,
@@ -200,7 +220,11 @@ impl ProxyRoute {
         ProxyConnectError,
     > {
         let stream = self.dial().await.map_err(|error| self.unreachable(error))?;
-        let mut connection = Some(ProxiedConnection::tunnel(stream));
+        let reply = Arc::clone(reply);
+        let stream = InspectReader::new(stream, move |bytes| {
+            reply.get_or_init(|| bytes[..bytes.len().min(REPLY_BYTES_MAX)].to_vec());
+        });
+        let mut connection = Some(ProxiedConnection::tunnel(Box::new(stream)));
         Ok(service_fn(move |_proxy| {
             ready(
                 connection
@@ -210,8 +234,14 @@ impl ProxyRoute {
         }))
     }
 
-    fn refused(&self, error: &(dyn std::error::Error + 'static)) -> ProxyConnectError {
-        ProxyConnectError::Refused(self.proxy.clone(), crate::error_chain(error))
+    fn refused(
+        &self,
+        error: &(dyn std::error::Error + 'static),
+        reply: &FirstReply,
+    ) -> ProxyConnectError {
+        let reason = reply.get().and_then(|reply| refusal_reason(reply));
+        let reason = reason.unwrap_or_else(|| crate::error_chain(error));
+        ProxyConnectError::Refused(self.proxy.clone(), reason)
     }
 
     /// Connects to the proxy itself.

@@ -187,9 +187,7 @@ async fn connect_errors_name_the_proxy() {
     for (url, said) in [
         (
             format!("http://{address}"),
-            format!(
-                "the proxy http://{address} refused: tunnel error: proxy authorization required"
-            ),
+            format!("the proxy http://{address} refused: 407 Who are you"),
         ),
         (
             format!("socks5://u:secret@{nobody}"),
@@ -249,4 +247,19 @@ async fn credentials_are_left_out_for_a_socks_proxy_that_accepts_none() {
     let host = fetch("http", &url, &identity().1).await;
     assert_eq!(host.unwrap(), "cluster.test:7443");
     proxy.abort();
+}
+
+#[test]
+fn a_refusal_is_explained_from_the_first_reply() {
+    for (reply, expected) in [
+        (
+            &b"HTTP/1.1 403 Forbidden\r\nA: b\r\n\r\n"[..],
+            Some("403 Forbidden"),
+        ),
+        (&[5, 0xff], Some("it requires other credentials")),
+        (&[5, 0], None),
+        (b"SSH-2.0-x\r\n", None),
+    ] {
+        assert_eq!(refusal_reason(reply).as_deref(), expected, "{reply:?}");
+    }
 }
