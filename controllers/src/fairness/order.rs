@@ -176,6 +176,7 @@ impl<K: Ord + Clone> DrfOrder<K> {
 
     /// Returns the client to serve next.
     pub(super) fn first(&mut self, basis: &ShareBasis) -> Option<DrfRank<K>> {
+        self.leave_vanished_resources(basis);
         loop {
             let heads = self.buckets.iter().filter_map(|(bucket, ranks)| {
                 let client = &ranks.first()?.client;
@@ -216,6 +217,24 @@ impl<K: Ord + Clone> DrfOrder<K> {
             let places = near.map(move |(client, (claim, _))| claim.dominant_rank(client, basis));
             places.filter(move |place| place < own)
         })
+    }
+
+    /// Moves the clients out of the buckets of resources whose total is zero. All shares of such a
+    /// resource are zero, so the bucket's order by allocation is no longer the order by rank.
+    fn leave_vanished_resources(&mut self, basis: &ShareBasis) {
+        let has_vanished = |name: &ObjectName| basis.total.get(name) == 0;
+        let stale = self
+            .buckets
+            .iter()
+            .filter(|(bucket, _)| bucket.as_ref().is_some_and(has_vanished));
+        let clients = stale
+            .flat_map(|(_, ranks)| ranks)
+            .map(|rank| rank.client.clone());
+        for client in clients.collect::<Vec<_>>() {
+            let claim = self.claims.get(&client).map(|(claim, _)| claim.clone());
+            self.remove(&client);
+            self.set(&client, claim, basis);
+        }
     }
 
     fn insert(&mut self, client: &K, claim: DrfClaim, bucket: ResourceBucket) {

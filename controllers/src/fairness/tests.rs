@@ -25,13 +25,13 @@ fn amounts(max: u32) -> impl Strategy<Value = CpuAndMem> {
 /// A random change, with pool and framework indexes.
 #[derive(Clone, Debug)]
 enum ShareOp {
-    Establish(usize, Option<TestQuota>),
-    Settle(usize, Option<usize>),
+    SetPool(usize, Option<TestQuota>),
+    SetDefaultPool(usize, Option<usize>),
     Charge(usize, Option<usize>, CpuAndMem),
     /// Releases one of the existing charges.
     Release(usize),
     Activate(usize, usize),
-    Unseat(usize, usize),
+    Deactivate(usize, usize),
     Resize(CpuAndMem),
 }
 
@@ -56,12 +56,12 @@ fn share_op() -> impl Strategy<Value = ShareOp> {
     });
     let charge = (framework.clone(), maybe(pool.clone()), amounts(3));
     prop_oneof![
-        4 => (pool.clone(), maybe(quota)).prop_map(|(p, q)| ShareOp::Establish(p, q)),
-        3 => (framework.clone(), maybe(pool.clone())).prop_map(|(f, p)| ShareOp::Settle(f, p)),
+        4 => (pool.clone(), maybe(quota)).prop_map(|(p, q)| ShareOp::SetPool(p, q)),
+        3 => (framework.clone(), maybe(pool.clone())).prop_map(|(f, p)| ShareOp::SetDefaultPool(f, p)),
         8 => charge.prop_map(|(f, p, amount)| ShareOp::Charge(f, p, amount)),
         4 => any::<usize>().prop_map(ShareOp::Release),
         6 => (framework.clone(), pool.clone()).prop_map(|(f, p)| ShareOp::Activate(f, p)),
-        2 => (framework, pool).prop_map(|(f, p)| ShareOp::Unseat(f, p)),
+        2 => (framework, pool).prop_map(|(f, p)| ShareOp::Deactivate(f, p)),
         2 => amounts(40).prop_map(ShareOp::Resize),
     ]
 }
@@ -255,7 +255,7 @@ fn charge_target(framework: &str, pool: Option<&str>) -> ChargeTarget {
 
 fn apply(op: ShareOp, naive: &mut NaiveShares, shares: &mut Shares) {
     match op {
-        ShareOp::Establish(at, quota) => {
+        ShareOp::SetPool(at, quota) => {
             let name = POOLS[at];
             let made = quota.as_ref().map(|quota| pool(name, quota));
             shares.set_pool(&name.into(), made.as_ref());
@@ -264,7 +264,7 @@ fn apply(op: ShareOp, naive: &mut NaiveShares, shares: &mut Shares) {
                 None => _ = naive.pools.remove(name),
             }
         }
-        ShareOp::Settle(at, home) => {
+        ShareOp::SetDefaultPool(at, home) => {
             let (framework, home) = (FRAMEWORKS[at], home.map(|home| POOLS[home]));
             let key = ObjectKey::new("default", framework);
             let existed = naive.homes.contains_key(framework);
@@ -292,7 +292,7 @@ fn apply(op: ShareOp, naive: &mut NaiveShares, shares: &mut Shares) {
             shares.activate(&ObjectKey::new("default", framework), &pool.into());
             naive.active.insert((framework, pool));
         }
-        ShareOp::Unseat(framework, pool) => {
+        ShareOp::Deactivate(framework, pool) => {
             let (framework, pool) = (FRAMEWORKS[framework], POOLS[pool]);
             shares.deactivate(&ObjectKey::new("default", framework), &pool.into());
             naive.active.remove(&(framework, pool));
@@ -367,6 +367,26 @@ fn compare(naive: &NaiveShares, shares: &Shares) {
     assert_eq!(shares.has_unmet_guarantees(), owes);
 }
 
+#[test]
+fn a_resource_that_leaves_the_cluster_no_longer_orders_frameworks() {
+    let (mut naive, mut shares) = (NaiveShares::default(), Shares::default());
+    for op in [
+        ShareOp::Resize([10, 10]),
+        ShareOp::Charge(0, Some(0), [0, 2]),
+        ShareOp::Charge(1, Some(0), [0, 1]),
+        ShareOp::Activate(0, 0),
+        ShareOp::Activate(1, 0),
+        ShareOp::Resize([10, 0]),
+    ] {
+        apply(op, &mut naive, &mut shares);
+    }
+    // Both shares are zero now, so the name decides.
+    assert_eq!(
+        shares.next(),
+        Some((ObjectKey::new("default", "f"), "a".into()))
+    );
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -380,14 +400,14 @@ proptest! {
         compare(&plain, &shares);
         // Removed frameworks and pools leave no state behind.
         for framework in 0..FRAMEWORKS.len() {
-            apply(ShareOp::Settle(framework, Some(0)), &mut plain, &mut shares);
-            apply(ShareOp::Settle(framework, None), &mut plain, &mut shares);
+            apply(ShareOp::SetDefaultPool(framework, Some(0)), &mut plain, &mut shares);
+            apply(ShareOp::SetDefaultPool(framework, None), &mut plain, &mut shares);
         }
         while !plain.charges.is_empty() {
             apply(ShareOp::Release(0), &mut plain, &mut shares);
         }
         for pool in 0..POOLS.len() {
-            apply(ShareOp::Establish(pool, None), &mut plain, &mut shares);
+            apply(ShareOp::SetPool(pool, None), &mut plain, &mut shares);
         }
         prop_assert!(shares.frameworks.is_empty());
         prop_assert!(shares.pools.keys().all(|name| name.is_empty()));
