@@ -157,7 +157,7 @@ async fn a_running_task_cannot_be_made_unschedulable() {
         ),
         (
             json!({"resources": {"cpu": "3500m"}}),
-            "pool p may have 3 cpus",
+            "pool p is limited to 3 cpus",
         ),
     ] {
         let patch = json!({"spec": change});
