@@ -10,4 +10,5 @@ pub(crate) mod procs;
 pub(crate) mod raw;
 pub(crate) mod readonly_exe;
 pub(crate) mod ready;
+pub(crate) mod resolve;
 pub(crate) mod signals;

@@ -6,8 +6,10 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::fs::{OFlags, ResolveFlags};
 use rustix::io::Errno;
+
+use crate::edge::kernel;
 
 /// The sandboxes that a client may read.
 #[derive(Clone, Debug)]
@@ -61,7 +63,7 @@ impl SandboxScope {
         let (top, inner) = (File::open(&root)?, Path::new(".").join(inner));
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-        match openat2(top, inner, flags, Mode::empty(), resolve) {
+        match kernel::resolve::open(top, &inner, flags, resolve) {
             Err(Errno::XDEV) => Err(outside()),
             opened => Ok(PinnedFile(opened?.into())),
         }

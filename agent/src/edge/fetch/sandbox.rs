@@ -13,10 +13,11 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, fchmod, linkat,
-    mkdirat, open, openat, openat2, renameat, statat, symlinkat, unlinkat,
+    mkdirat, open, openat, renameat, statat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 
+use crate::edge::kernel;
 use crate::fetch::sandbox_path::SandboxPath;
 
 /// An open sandbox directory.
@@ -29,10 +30,6 @@ pub(crate) struct Sandbox {
 
 /// Flags for opening a directory only to resolve paths in it.
 pub(crate) const DIR_FLAGS: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
-
-/// Maximum number of `openat2` attempts. The call fails with EAGAIN if any rename happens while it
-/// resolves `..`.
-const OPENAT2_TRIES: u32 = 64;
 
 impl Sandbox {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
@@ -171,15 +168,11 @@ impl Sandbox {
             dir
         };
         let resolve = self.resolve | ResolveFlags::NO_MAGICLINKS;
-        for _ in 0..OPENAT2_TRIES {
-            match openat2(&self.root, path, flags, Mode::empty(), resolve) {
-                Err(Errno::AGAIN) => {}
-                // Kernels before 5.6 lack `openat2`, and some container runtimes block it.
-                Err(Errno::NOSYS | Errno::PERM) => return self.open_by_components(path, flags),
-                found => return Ok(found?),
-            }
+        match kernel::resolve::open(&self.root, path, flags, resolve) {
+            // Kernels before 5.6 lack `openat2`, and some container runtimes block it.
+            Err(Errno::NOSYS | Errno::PERM | Errno::AGAIN) => self.open_by_components(path, flags),
+            found => Ok(found?),
         }
-        self.open_by_components(path, flags)
     }
 
     /// Fallback for `open_beneath` when `openat2` is unavailable. Follows no symlinks at all.

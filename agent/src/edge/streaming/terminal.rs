@@ -5,13 +5,13 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
-use rustix::fs::{
-    FileType, Mode, OFlags, ResolveFlags, fchown, fstat, major, minor, open, openat2,
-};
+use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fchown, fstat, major, minor, open};
 use rustix::process::Uid;
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::net::unix::pipe;
+
+use crate::edge::kernel;
 
 /// Major and minor number of the `ptmx` device.
 const PTMX_DEVICE: (u32, u32) = (5, 2);
@@ -76,7 +76,7 @@ fn open_container_ptmx(pid: i32) -> io::Result<OwnedFd> {
     let root = File::open(format!("/proc/{pid}/root"))?;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_SYMLINKS;
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let found = openat2(root.as_fd(), "dev/pts/ptmx", flags, Mode::empty(), resolve)?;
+    let found = kernel::resolve::open(root.as_fd(), "dev/pts/ptmx".as_ref(), flags, resolve)?;
     let status = fstat(&found)?;
     let device = (major(status.st_rdev), minor(status.st_rdev));
     if FileType::from_raw_mode(status.st_mode) != FileType::CharacterDevice || device != PTMX_DEVICE

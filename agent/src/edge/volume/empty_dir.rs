@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
 use manifests::resources::Milli;
-use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, chown, open, openat, openat2};
+use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, chown, open, openat};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount};
 use tracing::{info, warn};
@@ -23,6 +23,7 @@ use tracing::{info, warn};
 use super::volume_dirs::{create_dir, is_mounted};
 use crate::disk_space::FilesystemStats;
 use crate::edge::files::disk_space::measure;
+use crate::edge::kernel;
 
 /// Minimum size of a loop-mounted file system. A smaller one would be mostly metadata.
 const LOOP_FS_BYTES_MIN: u64 = 4 << 20;
@@ -201,7 +202,7 @@ pub(super) fn disk_usage(root: &Path, limit: u64) -> u64 {
 /// symlink at any host path at any time.
 fn open_beneath(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    match openat2(root, path, DIR_FLAGS, Mode::empty(), resolve) {
+    match kernel::resolve::open(root, path, DIR_FLAGS, resolve) {
         // Kernels before 5.6 lack `openat2`, and some container runtimes block it.
         Err(Errno::NOSYS | Errno::PERM) => openat(root, path, DIR_FLAGS, Mode::empty()),
         found => found,

@@ -9,13 +9,12 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{
-    FileType, Mode, OFlags, ResolveFlags, fstat, mkdirat, openat, openat2, readlinkat,
-};
+use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fstat, mkdirat, openat, readlinkat};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, mount, move_mount, open_tree};
 
 use super::user_namespace::UserNamespace;
+use crate::edge::kernel;
 use crate::edge::kernel::raw::{self, MountChange};
 use crate::task::rootfs::BindMount;
 
@@ -202,7 +201,7 @@ pub(super) fn mount_point_kind(opened: &OwnedFd) -> io::Result<MountPointKind> {
 fn open_in_root(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    openat2(root, path, flags, Mode::empty(), resolve)
+    kernel::resolve::open(root, path, flags, resolve)
 }
 
 /// The kernel's limit on the number of symlinks in one path. A path with more symlinks is treated
