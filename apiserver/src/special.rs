@@ -26,6 +26,8 @@ pub(crate) mod pool;
 
 pub(crate) mod pool_access;
 
+pub(crate) mod queue_time;
+
 pub(crate) mod rbac;
 
 pub(crate) mod secret;

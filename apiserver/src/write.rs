@@ -132,6 +132,8 @@ pub struct WriteContext<'a> {
     pub now: Timestamp,
     /// Generates uids and names.
     pub ids: IdSequence,
+    /// Number of tasks and groups that this request has queued so far.
+    pub queued_count: i64,
     /// The served resources.
     pub registry: &'a ResourceRegistry,
     /// The definition of a kind changed after the request arrived, so each write looks its resource up again.

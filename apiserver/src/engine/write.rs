@@ -144,6 +144,7 @@ impl ApiEngine {
             authorizer: self.authorizer_at(&view),
             now: request.now,
             ids: IdSequence::new(request.seed),
+            queued_count: 0,
             registry: &registry,
             is_redefined: job.replans.contains(&ReplanReason::Redefined),
             field_manager: request.field_manager,

@@ -168,6 +168,7 @@ pub(crate) fn store(
         check_namespace(staged, write, namespace)?;
     }
     check_definition(staged, write)?;
+    special::queue_time::assign(staged, write, context, &mut object);
     let base = metadata::text(&object, "generateName").to_owned();
     // A name given in the request is the one that was authorised and admitted, so it is never
     // replaced.

@@ -130,6 +130,7 @@ pub(crate) fn merge(
     match write.subresource.as_str() {
         "status" => {
             *new = with_status(old, new);
+            special::queue_time::restore(write, new, old);
             if write.resource.special == SpecialKind::Task {
                 special::task::on_status(&write.resource, new, old, context.user)?;
                 special::task::queue_updates(new, old);

@@ -1,5 +1,5 @@
 //! Computes a pending task's position in its framework's queue. Reproduces the scheduler's order
-//! (`controllers/src/queue`) from API objects, so tasks created in the same second may be swapped.
+//! (`controllers/src/queue`) from API objects.
 
 use manifests::duration::Span;
 use manifests::kinds::{Framework, QueuePolicy, ResourcePool, Task};
@@ -64,8 +64,8 @@ impl ExplainedQueueOrder {
     }
 
     fn sort_key(&self, task: &Task) -> QueueSortKey {
-        let created = task.metadata.creation_timestamp.as_ref();
-        let created = created.map_or(0, |time| time.0.as_millisecond());
+        let queued_us = task.queued_us();
+        let created = queued_us / 1_000;
         let priority = i64::from(task.spec.priority);
         let duration = task.spec.expected_duration;
         let duration = duration.map_or(i64::MAX, |duration| saturating_i64(Span::ms(duration)));
@@ -88,7 +88,7 @@ impl ExplainedQueueOrder {
                 (price.map_or(i64::MAX, saturating_i64), -priority)
             }
         };
-        (first, second, created)
+        (first, second, queued_us)
     }
 }
 

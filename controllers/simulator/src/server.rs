@@ -29,6 +29,8 @@ pub struct ServerModel {
     objects: BTreeMap<String, BTreeMap<ObjectKey, Value>>,
     claims: BTreeMap<(String, ObjectKey), ResourceClaim>,
     revision: u64,
+    /// The latest `status.queuedAt`, in Unix microseconds.
+    last_queued_us: u64,
     streams: BTreeMap<String, VecDeque<Event>>,
     /// Watch events of the current transaction.
     pending_events: Vec<(String, Event)>,
@@ -46,6 +48,7 @@ impl Default for ServerModel {
             objects: BTreeMap::new(),
             claims: BTreeMap::new(),
             revision: 0,
+            last_queued_us: 0,
             streams: BTreeMap::new(),
             pending_events: Vec::new(),
             undo_log: Vec::new(),
@@ -298,6 +301,9 @@ impl ServerModel {
         mut object: Value,
     ) -> Result<(), WriteRejection> {
         self.revision += 1;
+        if matches!(resource, "tasks" | "taskgroups") {
+            object["status"]["queuedAt"] = self.queued_at(resource, key, &object);
+        }
         let known = self.get(resource, key).map(|known| &known["metadata"]);
         let metadata = &mut object["metadata"];
         if metadata["uid"].is_null() {
@@ -326,6 +332,24 @@ impl ServerModel {
         self.undo_log
             .push((resource.to_owned(), key.clone(), before));
         Ok(())
+    }
+
+    /// Returns the `status.queuedAt` of a task or group. It never changes, and a member has its
+    /// group's. Virtual time does not advance between writes, so each new object adds a microsecond.
+    fn queued_at(&mut self, resource: &str, key: &ObjectKey, object: &Value) -> Value {
+        let group = || {
+            self.get(
+                "taskgroups",
+                &key.sibling(object["spec"]["group"].as_str()?),
+            )
+        };
+        if let Some(known) = self.get(resource, key).or_else(group) {
+            return known["status"]["queuedAt"].clone();
+        }
+        self.last_queued_us = (self.last_queued_us + 1).max(self.now_ms.saturating_mul(1_000));
+        let second = ops::format_time(self.last_queued_us / 1_000);
+        let fraction = format!(".{:06}Z", self.last_queued_us % 1_000_000);
+        second.replace('Z', &fraction).into()
     }
 
     /// Replaces or removes an object, and updates its resource claim for the audit. Returns the

@@ -143,6 +143,7 @@ impl Cacheable for CachedTask {
     type Kind = kinds::Task;
 
     fn parse(mut kind: kinds::Task, now_ms: u64) -> Self {
+        let queued_us = kind.queued_us();
         let (mut spec, status) = (kind.spec, kind.status.unwrap_or_default());
         let key = key(&kind.metadata);
         let (resources, request_error) = match spec.resources.exact() {
@@ -179,6 +180,7 @@ impl Cacheable for CachedTask {
                 required_abilities,
                 rules,
             }),
+            queued_us,
             priority: spec.priority,
             bid: spec.bid.unwrap_or(0.0),
             expected_ms: spec.expected_duration.map(Span::ms),

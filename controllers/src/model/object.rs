@@ -93,6 +93,8 @@ pub struct CachedTask {
     pub shape: Arc<TaskShape>,
     /// The resources charged for the current or last run, if the spec has changed since.
     pub bound_resources: Option<Resources>,
+    /// When the task was submitted, in Unix microseconds.
+    pub queued_us: i64,
     /// Higher values go first in a `Priority` queue.
     pub priority: i32,
     /// The price that the task bids for its resources.

@@ -11,7 +11,8 @@
 //! | `ShortestJobFirst` with ageing A | creation + min(expected duration, A): a task that has waited A precedes all new ones |
 //! | `LimitedPrice` | R/B, zero bids last; then negated priority; then creation |
 //!
-//! Ties go to the task that was enqueued first.
+//! Creation is the task's `status.queuedAt`, so every leader computes the same order. Ties, as
+//! between the members of a group, go to the task that was enqueued first.
 //!
 //! For `LimitedPrice`, B is the bid and R is the task's dominant share of the cluster, which makes
 //! different resources comparable, as in DRF. Tasks of one class have the same R, so within a class
@@ -39,8 +40,8 @@ pub(super) struct TaskRank {
     /// The policy's primary key. For bidding tasks, the negated bid.
     primary: i64,
     secondary: i64,
-    created_ms: u64,
-    /// Unique tie-breaker, since creation time has a resolution of one second.
+    queued_us: i64,
+    /// Unique tie-breaker.
     arrival: u64,
 }
 
@@ -58,7 +59,7 @@ impl TaskRank {
     pub(super) const MIN: Self = Self {
         primary: i64::MIN,
         secondary: i64::MIN,
-        created_ms: 0,
+        queued_us: i64::MIN,
         arrival: 0,
     };
 }
@@ -91,7 +92,7 @@ impl QueueOrder {
     /// Returns the task's rank within its class. The arithmetic saturates; if that makes two ranks
     /// tie, the later fields of `TaskRank` decide.
     pub(super) fn rank(self, task: &CachedTask, arrival: u64) -> TaskRank {
-        let created = signed(task.meta.created_ms);
+        let created = task.queued_us / 1_000;
         let priority = i64::from(task.priority);
         let duration_ms = task.expected_ms.map_or(i64::MAX, signed);
         let (primary, secondary) = match (self.policy, self.ageing_ms) {
@@ -111,7 +112,7 @@ impl QueueOrder {
         TaskRank {
             primary,
             secondary,
-            created_ms: task.meta.created_ms,
+            queued_us: task.queued_us,
             arrival,
         }
     }
@@ -186,10 +187,9 @@ mod tests {
     /// Ranks are unique for any input, and a larger request never ranks earlier.
     #[test]
     fn extreme_values_rank_consistently() {
-        let age = |created_ms| {
-            let mut task = task();
-            task.meta.created_ms = created_ms;
-            task
+        let age = |queued_us| CachedTask {
+            queued_us,
+            ..task()
         };
         let priority = |priority| CachedTask { priority, ..task() };
         let duration_ms = |expected_ms| CachedTask {
@@ -202,7 +202,7 @@ mod tests {
         let durations = || [Some(0), Some(1), Some(60_000), None].map(duration_ms);
         let bids = [f64::INFINITY, 1e300, 2.0, 1e-9, 0.0, -1.0, f64::NAN].map(bid);
         for (policy, ageing_ms, tasks) in [
-            (QueuePolicy::Fifo, None, [0, 1, u64::MAX].map(age).to_vec()),
+            (QueuePolicy::Fifo, None, [0, 1, i64::MAX].map(age).to_vec()),
             (QueuePolicy::Priority, None, priorities().to_vec()),
             (QueuePolicy::Priority, minute, priorities().to_vec()),
             (QueuePolicy::Priority, ever, priorities().to_vec()),

@@ -228,6 +228,18 @@ pub struct TaskSpec {
     pub killed: bool,
 }
 
+impl Task {
+    /// Returns the time that orders the task in its queue, in Unix microseconds: `status.queuedAt`,
+    /// or the creation time of a task that was stored without it.
+    #[must_use]
+    pub fn queued_us(&self) -> i64 {
+        let status = self.status.as_ref();
+        let queued = status.and_then(|status| Some(status.queued_at.as_ref()?.0));
+        let created = self.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        queued.or(created).map_or(0, |time| time.as_microsecond())
+    }
+}
+
 impl TaskSpec {
     /// Returns true if the task has a command without an image, which sees the host's files and
     /// processes. A task in a custom executor has no command.

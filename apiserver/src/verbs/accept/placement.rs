@@ -53,12 +53,16 @@ impl TaskPlacement<'_> {
         });
         let mut process = lifecycle::process_at_bind(spec, before);
         self.allocation.record_ports(&mut process);
+        let queued_at = task.pointer_mut("/status/queuedAt").map(Value::take);
         task["status"] = json!({
             "state": "Staging", "source": "Scheduler", "agent": self.agent, "attempt": before.attempt,
             "boundAt": now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string(),
             "process": process,
             "conditions": [condition],
         });
+        if let Some(queued_at) = queued_at {
+            task["status"]["queuedAt"] = queued_at;
+        }
         if !self.allocation.ports.is_empty() {
             task["status"]["ports"] = json!(self.allocation.ports);
         }

@@ -172,3 +172,40 @@ fn two_gangs_never_deadlock_on_partial_allocations() {
          g 3",
     );
 }
+
+#[test]
+fn the_order_of_submission_survives_a_change_of_leader() {
+    for policy in ["Fifo", "Priority", "Priority ageing=1m", "ShortestJobFirst"] {
+        check(
+            &format!(
+                "pool p policy={policy}
+                 framework f pool=p
+                 task z framework=f cpus=1
+                 group m framework=f size=1 cpus=1
+                 task b framework=f cpus=1
+                 task a framework=f cpus=1
+                 pass 100
+                 leader 2
+                 agent n1 cpus=1
+                 show tasks
+                 agent n1 cpus=2
+                 show tasks
+                 leader 3
+                 agent n1 cpus=3
+                 show tasks"
+            ),
+            "a Pending -
+             b Pending -
+             m-1 Pending -
+             z Staging n1
+             a Pending -
+             b Pending -
+             m-1 Staging n1
+             z Staging n1
+             a Pending -
+             b Staging n1
+             m-1 Staging n1
+             z Staging n1",
+        );
+    }
+}

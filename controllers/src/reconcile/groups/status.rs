@@ -56,6 +56,7 @@ pub(super) fn compute(
         }),
         observed_generation: group.generation,
         author: group.status.author.clone(),
+        queued_at: group.status.queued_at.clone(),
         members: members.iter().filter_map(record).collect(),
         conditions,
     }

@@ -41,6 +41,10 @@ pub struct TaskStatus {
     /// Signal that ended the last run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<i32>,
+    /// When the task was submitted, which determines its place in the queue. A member of a group
+    /// has the group's time. Only the server sets this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queued_at: Option<MicroTime>,
     /// When the task was bound to its agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bound_at: Option<MicroTime>,
