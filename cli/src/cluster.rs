@@ -349,7 +349,10 @@ fn warnings(response: &Response<Body>) -> Vec<String> {
     texts
         .map(|text| {
             let quoted = text.split_once('"').map_or(text, |(_, rest)| rest);
-            quoted.trim_end_matches('"').replace("\\\"", "\"")
+            quoted
+                .strip_suffix('"')
+                .unwrap_or(quoted)
+                .replace("\\\"", "\"")
         })
         .collect()
 }
