@@ -4,11 +4,12 @@ mod atomic;
 
 mod managed_fields;
 
+mod ordered;
+
 mod single;
 
 mod server;
 
-use futures::StreamExt;
 use manifests::kinds::{STAGE_LAST, StoaKindInfo};
 use serde_json::Value;
 
@@ -20,8 +21,9 @@ use crate::source::{FieldValidationArg, ManifestObject};
 
 pub(crate) use single::MERGE_PATCH;
 
-/// Maximum concurrent requests: enough for the server to batch them in group commits.
-const CONCURRENCY: usize = 16;
+/// Number of objects that are applied together. That many tasks of a few kilobytes fit in one
+/// request.
+const BATCH_MAX: usize = 128;
 
 /// Options for applying manifests.
 #[derive(Clone, Copy, Debug, Default)]
@@ -171,21 +173,17 @@ pub(crate) async fn apply_all(
             // An earlier stage may have defined it.
             kinds = Kinds::discover(cluster).await?;
         }
-        let known = &kinds;
-        let results = futures::stream::iter(stage)
-            .map(async |given: ManifestObject| {
-                let ready = prepare(known, cluster, given, options)?;
-                single::apply(cluster, &ready, options).await
-            })
-            .buffered(CONCURRENCY);
-        let mut results = std::pin::pin!(results);
-        while let Some(result) = results.next().await {
-            match result {
-                Ok(one) => {
-                    on_applied(&one)?;
-                    applied.push(one);
+        for batch in stage.chunks(BATCH_MAX) {
+            let ready = batch.iter().cloned();
+            let ready = ready.map(|given| prepare(&kinds, cluster, given, options));
+            for result in ordered::apply(cluster, ready.collect(), options).await {
+                match result {
+                    Ok(one) => {
+                        on_applied(&one)?;
+                        applied.push(one);
+                    }
+                    Err(failure) => failures.push(failure),
                 }
-                Err(failure) => failures.push(failure),
             }
         }
     }

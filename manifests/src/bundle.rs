@@ -111,4 +111,7 @@ pub struct TransactionResult {
     pub revision: String,
     /// The result of each operation: the object, or a Status for a delete.
     pub results: Vec<Value>,
+    /// The warnings of all operations, as in the response's `Warning` headers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }

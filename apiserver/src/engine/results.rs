@@ -1,5 +1,6 @@
 //! The final results of a write, once the commit has determined each object's revision.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use manifests::kinds::API_VERSION;
@@ -215,9 +216,16 @@ impl CommittedResults {
             }
             render::append(&mut out, &result.resource, &result.object);
         }
-        out.extend_from_slice(b"]}\n");
+        // Similar objects get the same warning, which must not displace the others.
+        let mut seen = BTreeSet::new();
         let warnings = self.results.into_iter().flat_map(|result| result.warnings);
-        let warnings = warnings.take(WARNINGS_MAX).collect();
+        let warnings = warnings.filter(|warning| seen.insert(warning.clone()));
+        let warnings: Vec<String> = warnings.take(WARNINGS_MAX).collect();
+        out.push(b']');
+        if !warnings.is_empty() {
+            out.extend_from_slice(format!(",\"warnings\":{}", json!(warnings)).as_bytes());
+        }
+        out.extend_from_slice(b"}\n");
         EngineReply::Encoded {
             code: 200,
             json: out.into(),

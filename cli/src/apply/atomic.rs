@@ -7,11 +7,12 @@ use client::{ApiRequestError, Backoff, TransactionOutcome, submit};
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
 use serde_json::Value;
 
+use super::single::with_write_params;
 use super::{Applied, ApplyAction, Options, PreparedObject};
 use crate::cluster::{ClusterConnection, with_query};
 use crate::effect::WriteMode;
 use crate::exit::{self, CliError};
-use crate::merge;
+use crate::{merge, output};
 
 /// How long to retry a transaction whose response was lost. Long enough for a leader election.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,12 +40,7 @@ pub(super) async fn apply(
             return finish(plan, Vec::new());
         }
         let path = with_query(PATH, &[("fieldValidation", options.validation.as_str())]);
-        let backoff = Backoff::exponential(100, 1_000);
-        // Fail immediately, unless the transaction may already have been committed.
-        let should_retry = |unresolved: &UnresolvedTransaction| {
-            unresolved.may_be_written && unresolved.elapsed < RETRY_TIMEOUT
-        };
-        match submit(cluster.client(), &path, transaction, backoff, should_retry).await {
+        match send(cluster, &path, transaction).await {
             TransactionOutcome::Applied(result) => return finish(plan, result.results),
             TransactionOutcome::Rejected(denial) => {
                 let denied = ApiRequestError::from(denial);
@@ -79,6 +75,40 @@ pub(super) async fn apply(
         |e| cluster.to_cli_error(e),
     );
     Err(nothing_applied(&last, &[]))
+}
+
+/// Creates all of `new` in one transaction. Returns `None` if that did not succeed.
+pub(super) async fn try_create(
+    cluster: &ClusterConnection,
+    new: &[PreparedObject],
+    options: Options,
+) -> Option<Vec<Applied>> {
+    let plan = new.iter();
+    let plan = plan.map(|one| plan_create(one, merge::with_last_applied(&one.object)));
+    let plan: Vec<_> = plan.collect();
+    let transaction = Transaction::new(Vec::new(), operations(&plan));
+    match send(cluster, &with_write_params(PATH, options), transaction).await {
+        TransactionOutcome::Applied(result) => finish(plan, result.results).ok(),
+        TransactionOutcome::Rejected(_) | TransactionOutcome::Unknown(_) => None,
+    }
+}
+
+/// Sends a transaction and prints its warnings.
+async fn send(
+    cluster: &ClusterConnection,
+    path: &str,
+    transaction: Transaction,
+) -> TransactionOutcome {
+    let backoff = Backoff::exponential(100, 1_000);
+    // Fail immediately, unless the transaction may already have been committed.
+    let should_retry = |unresolved: &UnresolvedTransaction| {
+        unresolved.may_be_written && unresolved.elapsed < RETRY_TIMEOUT
+    };
+    let outcome = submit(cluster.client(), path, transaction, backoff, should_retry).await;
+    if let TransactionOutcome::Applied(result) = &outcome {
+        output::warn(&result.warnings);
+    }
+    outcome
 }
 
 /// Returns the manifest location of each operation in the transaction.
@@ -146,16 +176,20 @@ async fn plan<'a>(
             ));
         }
         steps.push(match live {
-            None => PlannedApply {
-                prepared,
-                action: ApplyAction::Created,
-                live: Value::Null,
-                body: wanted,
-            },
+            None => plan_create(prepared, wanted),
             Some(live) => plan_update(prepared, live, &wanted),
         });
     }
     Ok(steps)
+}
+
+fn plan_create(prepared: &PreparedObject, wanted: Value) -> PlannedApply<'_> {
+    PlannedApply {
+        prepared,
+        action: ApplyAction::Created,
+        live: Value::Null,
+        body: wanted,
+    }
 }
 
 fn plan_update<'a>(prepared: &'a PreparedObject, live: Value, wanted: &Value) -> PlannedApply<'a> {

@@ -14,10 +14,24 @@ const ATTEMPTS_MAX: usize = 5;
 /// Media type of a merge patch.
 pub(crate) const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// Applies `ready`.
+/// Reads the stored object, or returns `None` if there is none.
+pub(super) async fn read_live(
+    cluster: &ClusterConnection,
+    ready: &PreparedObject,
+) -> Result<Option<Value>, ApiRequestError> {
+    let path = ready.kind.object_path(&ready.namespace, &ready.name);
+    match cluster.send(CliRequest::get(&path)).await {
+        Ok(response) => Ok(Some(response.value)),
+        Err(e) if e.is_not_found() => Ok(None),
+        Err(e) => Err(e),
+    }
+}
+
+/// Applies `ready`. `live` is the result of [`read_live`].
 pub(super) async fn apply(
     cluster: &ClusterConnection,
     ready: &PreparedObject,
+    live: Result<Option<Value>, ApiRequestError>,
     options: Options,
 ) -> CliResult<Applied> {
     let with_location = |e| {
@@ -32,28 +46,24 @@ pub(super) async fn apply(
         ))
         .with_code(code)
     };
-    let mut last = None;
-    for _ in 0..ATTEMPTS_MAX {
-        match try_apply(cluster, ready, options).await {
-            Ok(applied) => return Ok(applied),
-            Err(e) if e.is_already_exists() || e.is_not_found() => last = Some(e),
-            Err(e) => return Err(with_location(e)),
+    let mut result = try_apply(cluster, ready, live, options).await;
+    for _ in 1..ATTEMPTS_MAX {
+        if !matches!(&result, Err(e) if e.is_already_exists() || e.is_not_found()) {
+            break;
         }
+        let live = read_live(cluster, ready).await;
+        result = try_apply(cluster, ready, live, options).await;
     }
-    Err(last.map_or_else(|| CliError::new("no request was sent"), with_location))
+    result.map_err(with_location)
 }
 
 async fn try_apply(
     cluster: &ClusterConnection,
     ready: &PreparedObject,
+    live: Result<Option<Value>, ApiRequestError>,
     options: Options,
 ) -> Result<Applied, ApiRequestError> {
-    let path = ready.kind.object_path(&ready.namespace, &ready.name);
-    let live = match cluster.send(CliRequest::get(&path)).await {
-        Ok(response) => Some(response.value),
-        Err(e) if e.is_not_found() => None,
-        Err(e) => return Err(e),
-    };
+    let live = live?;
     if options.server_side {
         return server::apply(cluster, ready, live, options).await;
     }

@@ -1,0 +1,83 @@
+//! Applies a batch of objects so that new tasks and groups enter their queues in the order of the
+//! manifests. They are created in one transaction, which is ordered and needs one round trip. All
+//! other writes are concurrent, because their order has no effect.
+
+use futures::StreamExt;
+use manifests::kinds::API_VERSION;
+
+use super::{Applied, Options, PreparedObject, atomic, single};
+use crate::cluster::ClusterConnection;
+use crate::exit::CliResult;
+
+/// Maximum concurrent requests: enough for the server to batch them in group commits.
+const CONCURRENCY: usize = 16;
+
+/// Applies the objects, and returns the result of each in their order.
+pub(super) async fn apply(
+    cluster: &ClusterConnection,
+    batch: Vec<CliResult<PreparedObject>>,
+    options: Options,
+) -> Vec<CliResult<Applied>> {
+    let steps = futures::stream::iter(batch)
+        .map(|ready| apply_or_defer(cluster, ready, options))
+        .buffered(CONCURRENCY);
+    let (mut results, mut deferred) = (Vec::new(), Vec::new());
+    for step in steps.collect::<Vec<_>>().await {
+        match step {
+            BatchStep::Done(result) => results.push(Some(result)),
+            BatchStep::Deferred(ready) => {
+                results.push(None);
+                deferred.push(ready);
+            }
+        }
+    }
+    let mut created = create(cluster, &deferred, options).await.into_iter();
+    let results = results.into_iter();
+    results
+        .filter_map(|result| result.or_else(|| created.next()))
+        .collect()
+}
+
+/// The state of an object after the concurrent requests.
+enum BatchStep {
+    Done(CliResult<Applied>),
+    /// A task or group that does not exist yet.
+    Deferred(PreparedObject),
+}
+
+async fn apply_or_defer(
+    cluster: &ClusterConnection,
+    ready: CliResult<PreparedObject>,
+    options: Options,
+) -> BatchStep {
+    let ready = match ready {
+        Ok(ready) => ready,
+        Err(failure) => return BatchStep::Done(Err(failure)),
+    };
+    let is_queued = ready.kind.api_version() == API_VERSION
+        && matches!(ready.kind.kind.as_str(), "Task" | "TaskGroup");
+    match single::read_live(cluster, &ready).await {
+        Ok(None) if is_queued && !options.dry_run => BatchStep::Deferred(ready),
+        live => BatchStep::Done(single::apply(cluster, &ready, live, options).await),
+    }
+}
+
+/// Creates the objects in order. If the transaction fails, they are created one at a time, so that
+/// each gets its own result. A transaction has no verb for server-side apply.
+async fn create(
+    cluster: &ClusterConnection,
+    new: &[PreparedObject],
+    options: Options,
+) -> Vec<CliResult<Applied>> {
+    if new.len() > 1
+        && !options.server_side
+        && let Some(created) = atomic::try_create(cluster, new, options).await
+    {
+        return created.into_iter().map(Ok).collect();
+    }
+    let mut results = Vec::new();
+    for ready in new {
+        results.push(single::apply(cluster, ready, Ok(None), options).await);
+    }
+    results
+}
