@@ -39,7 +39,7 @@ pub use ability::{Ability, AbilitySet};
 pub use agent::{
     Afterwards, Agent, AgentPhase, AgentSpec, AgentStatus, Drain, Maintenance, Reserved,
 };
-pub use constraint::{Constraint, ConstraintOperator};
+pub use constraint::{Constraint, ConstraintOperator, HOST_TOPOLOGY_KEYS};
 pub use container::{Network, Security, Volume};
 pub use framework::{
     Demand, Framework, FrameworkSpec, FrameworkStatus, OfferConstraints, Scheduler,

@@ -11,6 +11,8 @@ mod revocation;
 
 mod task;
 
+mod placement;
+
 mod container;
 
 mod port;
@@ -28,6 +30,7 @@ use crate::duration::Span;
 use crate::resources::{PORTS, ResourceList, Resources, canonical};
 use crate::schema::{self, FieldError};
 
+pub use placement::attribute_topology_keys;
 pub use warnings::warnings;
 
 /// Returns all schema errors followed by all semantic errors. If a field has both, only the

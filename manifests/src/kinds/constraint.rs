@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::pattern;
 
+/// Topology keys whose domain is the agent itself instead of an attribute.
+pub const HOST_TOPOLOGY_KEYS: [&str; 2] = ["agent", "kubernetes.io/hostname"];
+
 /// A requirement on an agent's attribute.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

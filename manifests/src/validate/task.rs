@@ -15,6 +15,7 @@ impl SemanticValidator {
         for constraint in spec.field("constraints").items() {
             self.constraint(&constraint);
         }
+        self.placement(spec);
         self.duration(&spec.field("killPolicy").field("gracePeriod"));
         self.unreachable(&spec.field("unreachable"));
         let longest = spec.field("maxRunTime");
