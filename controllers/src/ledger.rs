@@ -5,6 +5,7 @@
 
 mod account;
 mod affinity_index;
+mod affinity_violation;
 mod journal;
 mod load_index;
 mod reserved;
@@ -18,8 +19,8 @@ use std::sync::Arc;
 use manifests::resources::{Ratio, Resources};
 
 pub(crate) use account::{AgentAccount, ChargeOwner};
+pub(crate) use affinity_violation::AffinityViolation;
 pub(crate) use load_index::LoadBucket;
-pub(crate) use topology_counts::AffinityViolation;
 pub(crate) use topology_counts::TopologyCounts;
 
 pub(crate) use crate::model::is_within;

@@ -31,9 +31,7 @@ impl ObjectCache {
                 self.index.observe(delta);
                 self.ranks.observe(delta);
             }
-            if let CacheChange::Agent(delta) = change {
-                self.index.observe_agent(delta);
-            }
+            self.index.observe_topology(change);
             if let CacheChange::Reservation(delta) = change {
                 self.index.observe_reservation(delta);
             }

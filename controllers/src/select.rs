@@ -7,14 +7,15 @@ use k8s_openapi::api::core::v1::{
     TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use manifests::kinds::HOST_TOPOLOGY_KEYS;
 
 use crate::model::{CachedAgent, ObjectName, PlacementRules, TaskShape};
 
 /// Labels of a task.
 pub(crate) type TaskLabels = BTreeMap<String, String>;
 
-/// Topology keys whose domain is the agent itself instead of an attribute.
-const HOST_TOPOLOGY_KEYS: [&str; 2] = ["agent", "kubernetes.io/hostname"];
+/// The labels of every namespace, by name.
+pub(crate) type NamespaceLabels = BTreeMap<ObjectName, TaskLabels>;
 
 /// Whether the selector matches these labels. `None` matches nothing, and an empty selector matches
 /// everything.
@@ -110,7 +111,7 @@ pub(crate) fn required_node_terms(rules: &PlacementRules) -> Option<&[NodeSelect
 
 /// Whether the shape's constraints and node affinity allow the agent.
 #[must_use]
-pub(crate) fn shape_allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
+fn shape_allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
     let constraints = shape.constraints.iter();
     let mut broken = constraints.filter(|one| !one.is_satisfied_by(&agent.name, &agent.attributes));
     let terms = shape.rules.as_deref().and_then(required_node_terms);
@@ -131,11 +132,50 @@ pub(crate) fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
     })
 }
 
+/// Selects the agents that a spread constraint counts: its `nodeAffinityPolicy` and
+/// `nodeTaintsPolicy`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SpreadPolicies {
+    honors_affinity: bool,
+    honors_taints: bool,
+}
+
+impl SpreadPolicies {
+    /// Reads the policies, with the defaults of Kubernetes.
+    #[must_use]
+    pub(crate) fn new(spread: &TopologySpreadConstraint) -> Self {
+        Self {
+            honors_affinity: spread.node_affinity_policy.as_deref() != Some("Ignore"),
+            honors_taints: spread.node_taints_policy.as_deref() == Some("Honor"),
+        }
+    }
+
+    /// Whether every agent counts for this shape.
+    #[must_use]
+    pub(crate) fn includes_all(self, shape: &TaskShape) -> bool {
+        let terms = shape.rules.as_deref().and_then(required_node_terms);
+        let is_constrained = !shape.constraints.is_empty() || terms.is_some();
+        !(self.honors_taints || self.honors_affinity && is_constrained)
+    }
+
+    /// Whether the agent and its tasks count for this shape.
+    #[must_use]
+    pub(crate) fn includes(self, shape: &TaskShape, agent: &CachedAgent) -> bool {
+        let tolerations = shape.rules.as_ref().map_or(&[][..], |r| &r.tolerations[..]);
+        let admits =
+            |taint: &Taint| taint.effect == "PreferNoSchedule" || tolerates(tolerations, taint);
+        (!self.honors_affinity || shape_allows(shape, agent))
+            && (!self.honors_taints || agent.taints.iter().all(admits))
+    }
+}
+
 /// Selects the tasks that an affinity term or spread constraint applies to.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct TaskSelector {
-    /// The namespaces to match in. `None` means all.
-    namespaces: Option<Vec<String>>,
+    /// The namespaces to match in.
+    namespaces: Vec<String>,
+    /// Selects more namespaces to match in.
+    namespace_selector: Option<LabelSelector>,
     selector: Option<LabelSelector>,
     /// Label values that must match (`matchLabelKeys`).
     match_labels: Vec<(String, String)>,
@@ -145,22 +185,21 @@ pub(crate) struct TaskSelector {
 }
 
 impl TaskSelector {
-    /// Builds the selector for an affinity term of a task with this namespace and labels. If the
-    /// term has a `namespaceSelector`, it matches in all namespaces, whatever that selector says.
+    /// Builds the selector for an affinity term of a task with this namespace and labels. A term
+    /// without `namespaces` and `namespaceSelector` matches in the task's own namespace.
     #[must_use]
     pub(crate) fn from_term(
         term: &PodAffinityTerm,
         namespace: &ObjectName,
         labels: &TaskLabels,
     ) -> Self {
-        let listed = term.namespaces.clone().unwrap_or_default();
-        let namespaces = match (&term.namespace_selector, listed.is_empty()) {
-            (Some(_), _) => None,
-            (None, true) => Some(vec![namespace.to_string()]),
-            (None, false) => Some(listed),
-        };
+        let mut namespaces = term.namespaces.clone().unwrap_or_default();
+        if namespaces.is_empty() && term.namespace_selector.is_none() {
+            namespaces.push(namespace.to_string());
+        }
         Self {
             namespaces,
+            namespace_selector: term.namespace_selector.clone(),
             selector: term.label_selector.clone(),
             match_labels: labels_for_keys(term.match_label_keys.as_deref(), labels),
             mismatch_labels: labels_for_keys(term.mismatch_label_keys.as_deref(), labels),
@@ -175,7 +214,8 @@ impl TaskSelector {
         labels: &TaskLabels,
     ) -> Self {
         Self {
-            namespaces: Some(vec![namespace.to_string()]),
+            namespaces: vec![namespace.to_string()],
+            namespace_selector: None,
             selector: spread.label_selector.clone(),
             match_labels: labels_for_keys(spread.match_label_keys.as_deref(), labels),
             mismatch_labels: Vec::new(),
@@ -184,10 +224,20 @@ impl TaskSelector {
 
     /// Whether a task with this namespace and labels is selected.
     #[must_use]
-    pub(crate) fn matches(&self, namespace: &str, labels: &TaskLabels) -> bool {
-        let namespaces = self.namespaces.as_ref();
+    pub(crate) fn matches(
+        &self,
+        all: &NamespaceLabels,
+        namespace: &str,
+        labels: &TaskLabels,
+    ) -> bool {
+        let is_selected = |selector: &LabelSelector| {
+            let unlabelled = TaskLabels::new();
+            matches_labels(Some(selector), all.get(namespace).unwrap_or(&unlabelled))
+        };
+        let in_namespace = self.namespaces.iter().any(|one| one == namespace)
+            || self.namespace_selector.as_ref().is_some_and(is_selected);
         let has = |(key, value): &(String, String)| labels.get(key) == Some(value);
-        namespaces.is_none_or(|some| some.iter().any(|one| one == namespace))
+        in_namespace
             && matches_labels(self.selector.as_ref(), labels)
             && self.match_labels.iter().all(has)
             && !self.mismatch_labels.iter().any(has)
@@ -258,7 +308,8 @@ mod tests {
                 (json!({}), none),
             ] {
                 let reported = format!("{keys} {tenant}");
-                assert_eq!(whom.matches("n", &labels(tenant)), expected, "{reported}");
+                let found = whom.matches(&NamespaceLabels::new(), "n", &labels(tenant));
+                assert_eq!(found, expected, "{reported}");
             }
         }
     }

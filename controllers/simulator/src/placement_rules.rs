@@ -5,12 +5,11 @@ use serde_json::{Value, json};
 use super::fields::{CommandFields, invalid_value, parse_number};
 use super::problem::ScenarioProblem;
 
-/// Parses `app:db` as labels.
-fn labels(text: &str) -> Result<Value, ScenarioProblem> {
-    let pair = text.split_once(':');
-    let (key, label) =
-        pair.ok_or_else(|| invalid_value(text, "a label and its value, as in `app:db`"))?;
-    Ok(json!({ key: label }))
+/// Parses `app:db,tier:1` as labels.
+pub(super) fn labels(text: &str) -> Result<Value, ScenarioProblem> {
+    let invalid = || invalid_value(text, "a label and its value, as in `app:db`");
+    let pairs = text.split(',').map(|pair| pair.split_once(':'));
+    pairs.map(|pair| pair.ok_or_else(invalid)).collect()
 }
 
 /// Parses an affinity term. `app:db@rack` selects tasks with this label in the same rack; without
@@ -21,6 +20,26 @@ fn affinity_term(text: &str) -> Result<Value, ScenarioProblem> {
     Ok(json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] }))
 }
 
+/// Reads `everywhere`, `within=`, `namespaces=`, `match=` and `mismatch=` into an affinity term.
+fn term_options(from: &mut CommandFields<'_>, term: &mut Value) -> Result<(), ScenarioProblem> {
+    if from.flag("everywhere") {
+        term["namespaceSelector"] = json!({});
+    }
+    if let Some(text) = from.text("within") {
+        term["namespaceSelector"] = json!({ "matchLabels": labels(text)? });
+    }
+    for (word, field) in [
+        ("namespaces", "namespaces"),
+        ("match", "matchLabelKeys"),
+        ("mismatch", "mismatchLabelKeys"),
+    ] {
+        if let Some(list) = from.text(word) {
+            term[field] = list.split(',').collect();
+        }
+    }
+    Ok(())
+}
+
 /// Reads `label=`, `near=`, `apart=`, `spread=` and `tolerates=` into the spec; returns the task's labels.
 pub(super) fn placement_rules(
     from: &mut CommandFields<'_>,
@@ -28,10 +47,13 @@ pub(super) fn placement_rules(
 ) -> Result<Value, ScenarioProblem> {
     let own = from.text("label").map(labels).transpose()?;
     let own = own.unwrap_or_else(|| json!({}));
-    let near = from.text("near").map(affinity_term).transpose()?;
+    let mut near = from.text("near").map(affinity_term).transpose()?;
     let mut apart = from.text("apart").map(affinity_term).transpose()?;
-    if let Some(apart) = apart.as_mut().filter(|_| from.flag("everywhere")) {
-        apart["requiredDuringSchedulingIgnoredDuringExecution"][0]["namespaceSelector"] = json!({});
+    if let Some(rule) = apart.as_mut().or(near.as_mut()) {
+        term_options(
+            from,
+            &mut rule["requiredDuringSchedulingIgnoredDuringExecution"][0],
+        )?;
     }
     if near.is_some() || apart.is_some() {
         spec["affinity"] = json!({ "podAffinity": near, "podAntiAffinity": apart });
@@ -48,6 +70,9 @@ pub(super) fn placement_rules(
         spec["topologySpreadConstraints"] = json!([{
             "topologyKey": key, "maxSkew": skew, "whenUnsatisfiable": "DoNotSchedule",
             "labelSelector": { "matchLabels": own },
+            "nodeTaintsPolicy": from.text("taints"),
+            "nodeAffinityPolicy": from.text("affinity"),
+            "minDomains": from.text("domains").map(parse_number::<i32>).transpose()?,
         }]);
     }
     if let Some(key) = from.text("tolerates") {

@@ -4,19 +4,26 @@ use manifests::kinds::pool::POOLS_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::fields::{CommandFields, parse_number};
+use super::placement_rules::labels;
 use super::problem::ScenarioProblem;
 use super::script::ScenarioCommand;
 
 /// Builds a Namespace. The server model supports only `metadata.finalizers`.
-pub(super) fn namespace(name: &str, from: &mut CommandFields<'_>) -> ScenarioCommand {
+pub(super) fn namespace(
+    name: &str,
+    from: &mut CommandFields<'_>,
+) -> Result<ScenarioCommand, ScenarioProblem> {
     let mut metadata = json!({ "name": name, "finalizers": ["kubernetes"] });
     if let Some(pools) = from.text("pools") {
         metadata["annotations"] = json!({ POOLS_ANNOTATION: pools });
     }
-    ScenarioCommand::Write {
+    if let Some(text) = from.text("label") {
+        metadata["labels"] = labels(text)?;
+    }
+    Ok(ScenarioCommand::Write {
         resource: "namespaces",
         objects: vec![json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata })],
-    }
+    })
 }
 
 pub(super) fn pool(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {

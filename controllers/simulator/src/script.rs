@@ -12,12 +12,14 @@
 //! | `renew SERVER` | a server renews the Lease for its streams |
 //! | `task NAME framework= cpus= count= priority= bid= lasts=30s constraint=rack:r1 restart= replace=30s` | writes tasks; `replace` is how long they wait for an unreachable agent, or `never` |
 //! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | placement rules: affinity, anti-affinity, spread and tolerations; without `@`, the topology key is the agent; `everywhere` applies `apart` to all namespaces |
+//! | `task NAME near=app:db within=team:a namespaces=a,b match=tier mismatch=tier` | the `namespaceSelector`, `namespaces`, `matchLabelKeys` and `mismatchLabelKeys` of `near` or `apart` |
+//! | `task NAME spread=rack:1 taints=Honor affinity=Ignore domains=3` | the `nodeTaintsPolicy`, `nodeAffinityPolicy` and `minDomains` of `spread` |
 //! | `group NAME framework= size= same cpus=` | writes a task group; `same` puts all members on one agent |
 //! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | writes a reservation |
 //! | `pool NAME preempts lend defrag` | enables preemption by priority, lending of the guarantee, or defragmentation |
 //! | `task NAME revocable` | a task that uses revocable resources |
 //! | `budget NAME min=1 max=50% select=app:web` | writes a disruption budget |
-//! | `namespace NAME pools=a,b` | writes a namespace that is confined to these pools. Objects are in `default` unless named `NAMESPACE/NAME` |
+//! | `namespace NAME pools=a,b label=team:a` | writes a namespace that is confined to these pools. Objects are in `default` unless named `NAMESPACE/NAME` |
 //! | `pool NAME namespaces=a,b` | only these namespaces may use the pool |
 //! | `delete NAME kind=agents` | deletes an object, by default a task |
 //! | `run NAME`, `finish NAME`, `fail NAME`, `killed NAME` | the agent reports the task's state |
@@ -137,7 +139,7 @@ fn command(
             resource: "poddisruptionbudgets",
             objects: vec![budget(NAMESPACE, name, from)?],
         },
-        "namespace" => namespace(name, from),
+        "namespace" => namespace(name, from)?,
         "delete" => {
             let resource = from.text("kind").unwrap_or("tasks");
             ScenarioCommand::Delete(resource.to_owned(), key(resource, name))

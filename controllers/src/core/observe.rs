@@ -12,6 +12,8 @@ impl ControllerCore {
     pub(super) fn observe(&mut self, change: &CacheChange, now_ms: u64) {
         let writes = self.update_scheduler(change, now_ms);
         self.push(writes);
+        // A task that an affinity or spread rule blocks may fit now, although nothing was freed.
+        self.allocator.freed |= change.alters_topology();
         if change.alters_pool_access() {
             let writes = self.allocator.observe_pool_access(&self.cache);
             self.push(writes);

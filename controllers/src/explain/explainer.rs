@@ -130,7 +130,8 @@ impl Explainer {
         let CacheChange::Task(delta) = change else {
             // Leases and namespaces are written constantly and do not affect placement.
             let is_idle = matches!(change, CacheChange::Lease(_) | CacheChange::Namespace(_));
-            self.changes += u64::from(!is_idle || change.alters_pool_access());
+            self.changes +=
+                u64::from(!is_idle || change.alters_pool_access() || change.alters_topology());
             return;
         };
         let task = delta.latest();

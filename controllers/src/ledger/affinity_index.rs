@@ -10,7 +10,7 @@ use super::TopologyCounts;
 use super::topology_counts::{AffinityProfile, anti_affinity_terms};
 use crate::model::{CachedAgent, CachedTask, ObjectName, TaskShape};
 use crate::object_cache::ObjectCache;
-use crate::select::{TaskLabels, domain, required_node_terms, shape_allows};
+use crate::select::{NamespaceLabels, TaskLabels, domain};
 
 /// Maximum number of changes queued for one shape's cached topology counts. Beyond this limit, the
 /// counts are rebuilt on their next use.
@@ -38,10 +38,12 @@ struct AffinityIndexState {
     profiles: BTreeMap<ProfileKey, ProfileEntry>,
     /// Cached topology counts, by shape id.
     counts_by_shape: BTreeMap<u64, CachedCounts>,
-    /// Incremented when a shape's counts are added or evicted.
+    /// Incremented when a shape's counts are built or evicted.
     generation: u64,
     /// The domains of each topology key, as of `topology_version`.
     domains: BTreeMap<String, BTreeSet<String>>,
+    /// The labels of all namespaces, as of `topology_version`.
+    namespaces: Arc<NamespaceLabels>,
     topology_version: u64,
     /// Number of lookups, used as the LRU clock.
     lookups: u64,
@@ -191,8 +193,9 @@ impl AffinityIndexState {
                 topology_version,
                 last_used: self.lookups,
             };
+            // Rebuilt counts may include other profiles, because namespace labels may have changed.
+            self.generation += 1;
             if self.counts_by_shape.insert(shape.id, cached).is_none() {
-                self.generation += 1;
                 self.evict_lru();
             }
         }
@@ -200,7 +203,7 @@ impl AffinityIndexState {
         cached.last_used = self.lookups;
         for (profile, agent, by) in cached.changes.drain(..) {
             if let Some(agent) = cache.agents.get(&agent) {
-                cached.counts.adjust(&profile, agent, by);
+                cached.counts.adjust(shape, &profile, agent, by);
             }
         }
         Some(&cached.counts)
@@ -212,12 +215,12 @@ impl AffinityIndexState {
         if self.topology_version != cache.topology_version() {
             self.topology_version = cache.topology_version();
             self.domains.clear();
+            self.namespaces = Arc::new(namespace_labels(cache));
         }
-        let is_constrained = !shape.constraints.is_empty() || required_node_terms(rules).is_some();
         let domain_names = &mut self.domains;
-        let mut counts = TopologyCounts::new(rules, |key| {
-            if is_constrained {
-                return eligible_domains(cache, key, |agent| shape_allows(shape, agent));
+        let mut counts = TopologyCounts::new(cache, rules, &self.namespaces, |key, policies| {
+            if !policies.includes_all(shape) {
+                return eligible_domains(cache, key, |agent| policies.includes(shape, agent));
             }
             let known = domain_names.entry(key.to_owned());
             known
@@ -230,7 +233,7 @@ impl AffinityIndexState {
             }
             for (agent, count) in &entry.by_agent {
                 if let Some(agent) = cache.agents.get(agent) {
-                    counts.adjust(&entry.profile, agent, *count);
+                    counts.adjust(shape, &entry.profile, agent, *count);
                 }
             }
         }
@@ -260,6 +263,14 @@ impl AffinityIndexState {
             self.generation += 1;
         }
     }
+}
+
+fn namespace_labels(cache: &ObjectCache) -> NamespaceLabels {
+    let labelled = cache.namespaces.iter().filter_map(|namespace| {
+        let labels = namespace.object.metadata.labels.clone()?;
+        Some((namespace.key.name.clone(), labels))
+    });
+    labelled.collect()
 }
 
 /// Returns the domains of a topology key that contain at least one schedulable agent for which

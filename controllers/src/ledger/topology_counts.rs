@@ -2,13 +2,14 @@
 //! counts the matching tasks in each topology domain (rack, zone or agent).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Affinity, PodAffinityTerm};
 
+use super::AffinityViolation;
 use crate::model::{CachedAgent, ObjectName, PlacementRules, TaskShape};
-use crate::select::{TaskLabels, TaskSelector, domain};
+use crate::object_cache::ObjectCache;
+use crate::select::{NamespaceLabels, SpreadPolicies, TaskLabels, TaskSelector, domain};
 
 /// Penalty per task of skew for a `ScheduleAnyway` spread constraint, on the scale of affinity
 /// weights (1 to 100).
@@ -23,32 +24,6 @@ pub(super) struct AffinityProfile {
     pub(super) anti_affinity_terms: Vec<(String, TaskSelector)>,
 }
 
-/// Why an affinity or spread rule forbids an agent.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AffinityViolation {
-    /// The agent lacks the topology key.
-    MissingKey(String),
-    /// No task in this domain matches the required affinity.
-    AffinityUnmet(String, String),
-    /// The anti-affinity of the task being placed matches a task in this domain.
-    AntiAffinity(String, String),
-    /// The anti-affinity of a task in this domain matches the task being placed.
-    ExistingAntiAffinity(String, String),
-    /// Placing the task in this domain would exceed `maxSkew`.
-    MaxSkewExceeded {
-        /// The topology key, e.g. `rack`.
-        key: String,
-        /// The domain, e.g. `r1`.
-        value: String,
-        /// Number of matching tasks in this domain.
-        count: u32,
-        /// Number of matching tasks in the emptiest domain.
-        min_count: u32,
-        /// The constraint's `maxSkew`.
-        skew: u32,
-    },
-}
-
 /// The kind of rule that a counter serves.
 #[derive(Clone, Copy, Debug)]
 enum TopologyRule {
@@ -60,9 +35,23 @@ enum TopologyRule {
     /// one is a penalty per matching task.
     Preferred(i64),
     /// Hard spread: a domain may have at most `skew` more matching tasks than the emptiest domain.
-    HardSpread { skew: u32, domains: usize },
+    HardSpread {
+        skew: u32,
+        domains: usize,
+        policies: SpreadPolicies,
+    },
     /// Soft spread: prefer domains with fewer matching tasks.
-    SoftSpread,
+    SoftSpread(SpreadPolicies),
+}
+
+impl TopologyRule {
+    /// Returns the policies of a spread constraint. Other rules count tasks on all agents.
+    fn policies(self) -> Option<SpreadPolicies> {
+        match self {
+            Self::HardSpread { policies, .. } | Self::SoftSpread(policies) => Some(policies),
+            Self::Affinity | Self::AntiAffinity | Self::Preferred(_) => None,
+        }
+    }
 }
 
 /// The per-domain counts of matching tasks for one rule.
@@ -70,6 +59,8 @@ enum TopologyRule {
 struct DomainCounts {
     rule: TopologyRule,
     key: String,
+    /// Whether any agent has the key.
+    is_key_known: bool,
     selector: TaskSelector,
     /// Count by domain. For a spread constraint, it includes every eligible domain.
     counts: BTreeMap<String, u32>,
@@ -88,6 +79,8 @@ pub(crate) struct TopologyCounts {
     anti_affinity_counts: BTreeMap<String, BTreeMap<String, u32>>,
     namespace: ObjectName,
     labels: TaskLabels,
+    /// The labels of all namespaces when the counts were built.
+    namespaces: Arc<NamespaceLabels>,
 }
 
 /// Returns the required anti-affinity terms as (topology key, selector) pairs.
@@ -139,8 +132,9 @@ fn topology_rules(rules: &PlacementRules) -> Vec<(TopologyRule, String, TaskSele
         }));
     }
     aims.extend(rules.spread.iter().map(|spread| {
+        let policies = SpreadPolicies::new(spread);
         let rule = if spread.when_unsatisfiable == "ScheduleAnyway" {
-            TopologyRule::SoftSpread
+            TopologyRule::SoftSpread(policies)
         } else {
             TopologyRule::HardSpread {
                 skew: u32::try_from(spread.max_skew).unwrap_or(1).max(1),
@@ -148,6 +142,7 @@ fn topology_rules(rules: &PlacementRules) -> Vec<(TopologyRule, String, TaskSele
                     .min_domains
                     .and_then(|min| usize::try_from(min).ok())
                     .unwrap_or(1),
+                policies,
             }
         };
         let selector = TaskSelector::from_spread(spread, namespace, labels);
@@ -160,28 +155,28 @@ impl TopologyCounts {
     /// Creates empty counts. `domains_of` returns the eligible domains of a topology key, for
     /// spread constraints.
     pub(super) fn new(
+        cache: &ObjectCache,
         rules: &PlacementRules,
-        mut domains_of: impl FnMut(&str) -> BTreeSet<String>,
+        namespaces: &Arc<NamespaceLabels>,
+        mut domains_of: impl FnMut(&str, SpreadPolicies) -> BTreeSet<String>,
     ) -> Self {
         let counters = topology_rules(rules)
             .into_iter()
             .map(|(rule, key, selector)| {
-                let counts: BTreeMap<String, u32> = match rule {
-                    TopologyRule::Affinity
-                    | TopologyRule::AntiAffinity
-                    | TopologyRule::Preferred(_) => BTreeMap::new(),
-                    TopologyRule::HardSpread { .. } | TopologyRule::SoftSpread => domains_of(&key)
-                        .into_iter()
-                        .map(|domain_name| (domain_name, 0))
-                        .collect(),
-                };
+                let eligible = rule.policies().map(|policies| domains_of(&key, policies));
+                let counts: BTreeMap<String, u32> = eligible
+                    .into_iter()
+                    .flatten()
+                    .map(|name| (name, 0))
+                    .collect();
                 let histogram = match counts.len() {
                     0 => BTreeMap::new(),
                     many => BTreeMap::from([(0, many)]),
                 };
                 DomainCounts {
                     rule,
-                    matches_self: selector.matches(&rules.namespace, &rules.labels),
+                    matches_self: selector.matches(namespaces, &rules.namespace, &rules.labels),
+                    is_key_known: cache.agents.iter().any(|one| domain(one, &key).is_some()),
                     key,
                     selector,
                     counts,
@@ -194,6 +189,7 @@ impl TopologyCounts {
             anti_affinity_counts: BTreeMap::new(),
             namespace: rules.namespace.clone(),
             labels: rules.labels.clone(),
+            namespaces: Arc::clone(namespaces),
         }
     }
 
@@ -222,17 +218,32 @@ impl TopologyCounts {
     pub(super) fn is_affected_by(&self, profile: &AffinityProfile) -> bool {
         let mut counters = self.rules.iter();
         let mut anti_affinity_terms = profile.anti_affinity_terms.iter();
-        counters.any(|counts| counts.selector.matches(&profile.namespace, &profile.labels))
-            || profile.namespace == self.namespace
-                && anti_affinity_terms
-                    .any(|(_, selector)| selector.matches(&self.namespace, &self.labels))
+        let all = &self.namespaces;
+        counters.any(|counts| {
+            counts
+                .selector
+                .matches(all, &profile.namespace, &profile.labels)
+        }) || profile.namespace == self.namespace
+            && anti_affinity_terms
+                .any(|(_, selector)| selector.matches(all, &self.namespace, &self.labels))
     }
 
     /// Updates the counts after `by` tasks with this profile were added to the agent. A negative
-    /// `by` means that tasks were removed.
-    pub(super) fn adjust(&mut self, profile: &AffinityProfile, agent: &CachedAgent, by: i32) {
+    /// `by` means that tasks were removed. `shape` is the shape that the counts were built for.
+    pub(super) fn adjust(
+        &mut self,
+        shape: &TaskShape,
+        profile: &AffinityProfile,
+        agent: &CachedAgent,
+        by: i32,
+    ) {
+        let all = &self.namespaces;
         for counts in &mut self.rules {
-            if counts.selector.matches(&profile.namespace, &profile.labels)
+            let policies = counts.rule.policies();
+            if counts
+                .selector
+                .matches(all, &profile.namespace, &profile.labels)
+                && policies.is_none_or(|policies| policies.includes(shape, agent))
                 && let Some(domain_name) = domain(agent, &counts.key)
             {
                 counts.adjust(domain_name, by);
@@ -244,7 +255,7 @@ impl TopologyCounts {
             return;
         }
         for (key, selector) in &profile.anti_affinity_terms {
-            if selector.matches(&self.namespace, &self.labels)
+            if selector.matches(all, &self.namespace, &self.labels)
                 && let Some(domain_name) = domain(agent, key)
             {
                 let counts = self.anti_affinity_counts.entry(key.clone()).or_default();
@@ -288,7 +299,7 @@ impl TopologyCounts {
             TopologyRule::Affinity
             | TopologyRule::AntiAffinity
             | TopologyRule::HardSpread { .. }
-            | TopologyRule::SoftSpread => 0,
+            | TopologyRule::SoftSpread(_) => 0,
         };
         self.rules.iter().map(min).sum()
     }
@@ -304,7 +315,7 @@ impl DomainCounts {
                     self.counts.remove(domain_name);
                 }
             }
-            TopologyRule::HardSpread { .. } | TopologyRule::SoftSpread => {
+            TopologyRule::HardSpread { .. } | TopologyRule::SoftSpread(_) => {
                 // Domains that are not eligible for the task are ignored.
                 let Some(count) = self.counts.get_mut(domain_name) else {
                     return;
@@ -336,7 +347,13 @@ impl DomainCounts {
 
     fn admits(&self, agent: &CachedAgent) -> Result<(), AffinityViolation> {
         let domain_name = domain(agent, &self.key);
-        let nowhere = || AffinityViolation::MissingKey(self.key.clone());
+        let nowhere = || {
+            if self.is_key_known {
+                AffinityViolation::MissingKey(self.key.clone())
+            } else {
+                AffinityViolation::UnknownKey(self.key.clone())
+            }
+        };
         match self.rule {
             TopologyRule::Affinity => {
                 let domain_name = domain_name.ok_or_else(nowhere)?;
@@ -359,7 +376,7 @@ impl DomainCounts {
                     None => Ok(()),
                 }
             }
-            TopologyRule::HardSpread { skew, domains } => {
+            TopologyRule::HardSpread { skew, domains, .. } => {
                 let domain_name = domain_name.ok_or_else(nowhere)?;
                 let few = self.counts.len() < domains;
                 let (count, min_count) = (
@@ -377,7 +394,7 @@ impl DomainCounts {
                     skew,
                 })
             }
-            TopologyRule::Preferred(_) | TopologyRule::SoftSpread => Ok(()),
+            TopologyRule::Preferred(_) | TopologyRule::SoftSpread(_) => Ok(()),
         }
     }
 
@@ -386,46 +403,12 @@ impl DomainCounts {
         match self.rule {
             TopologyRule::Preferred(weight) if weight > 0 => -weight * i64::from(count > 0),
             TopologyRule::Preferred(weight) => -weight * i64::from(count),
-            TopologyRule::SoftSpread => {
+            TopologyRule::SoftSpread(_) => {
                 SKEW_WEIGHT * i64::from(count.saturating_sub(self.min_count()))
             }
             TopologyRule::Affinity
             | TopologyRule::AntiAffinity
             | TopologyRule::HardSpread { .. } => 0,
-        }
-    }
-}
-
-/// Formats the violation for `stoa why`.
-impl fmt::Display for AffinityViolation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::MissingKey(key) => {
-                write!(f, "has no attribute {key}, which is used as a topology key")
-            }
-            Self::AffinityUnmet(key, value) => {
-                write!(f, "{key} {value} has no task that matches its affinity")
-            }
-            Self::AntiAffinity(key, value) => {
-                write!(f, "{key} {value} has a task that matches its anti-affinity")
-            }
-            Self::ExistingAntiAffinity(key, value) => {
-                write!(
-                    f,
-                    "{key} {value} has a task whose anti-affinity excludes it"
-                )
-            }
-            Self::MaxSkewExceeded {
-                key,
-                value,
-                count,
-                min_count,
-                skew,
-            } => write!(
-                f,
-                "{key} {value} has {count} matching tasks; maxSkew allows {skew} more than the \
-                 minimum ({min_count})"
-            ),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Affinity, Toleration, TopologySpreadConstraint};
+use k8s_openapi::api::core::v1::{Affinity, PodAffinityTerm, Toleration, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::kinds::{AbilitySet, Constraint};
 use manifests::ports::HostPortRequest;
@@ -86,12 +86,7 @@ impl PlacementRules {
         let preferred = preferred.into_iter().flatten().flatten();
         let terms = required.into_iter().flatten().flatten();
         let terms = terms.chain(preferred.map(|one| &one.pod_affinity_term));
-        let mut all = BTreeSet::new();
-        for term in terms {
-            all.extend(term.label_selector.iter().flat_map(selector_keys).cloned());
-            all.extend(term.match_label_keys.iter().flatten().cloned());
-            all.extend(term.mismatch_label_keys.iter().flatten().cloned());
-        }
+        let mut all: BTreeSet<String> = terms.flat_map(term_keys).cloned().collect();
         for spread in &self.spread {
             all.extend(
                 spread
@@ -104,6 +99,16 @@ impl PlacementRules {
         }
         all
     }
+}
+
+/// Returns the label keys by which the term selects tasks.
+fn term_keys(term: &PodAffinityTerm) -> impl Iterator<Item = &String> {
+    let selected = term.label_selector.iter().flat_map(selector_keys);
+    let compared = term
+        .match_label_keys
+        .iter()
+        .chain(&term.mismatch_label_keys);
+    selected.chain(compared.flatten())
 }
 
 /// Returns the label keys that the selector uses.
@@ -152,9 +157,8 @@ impl ShapeInterner {
             terms.as_deref()
         });
         let required = required.into_iter().flatten();
-        let selectors = required.filter_map(|term| term.label_selector.as_ref());
         let capacity = ANTI_AFFINITY_KEYS_MAX.saturating_sub(self.anti_affinity_keys.len());
-        let anti_affinity_keys = selectors.flat_map(selector_keys).cloned();
+        let anti_affinity_keys = required.flat_map(term_keys).cloned();
         self.anti_affinity_keys
             .extend(anti_affinity_keys.take(capacity));
         let chooses = rules.is_some_and(|w| w.affinity.is_some() || !w.spread.is_empty());

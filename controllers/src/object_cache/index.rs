@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{ObjectCache, ObjectDelta};
-use crate::model::{
-    CachedAgent, CachedGroup, CachedReservation, CachedTask, ObjectKey, ObjectName,
-};
+use super::{CacheChange, ObjectCache, ObjectDelta};
+use crate::model::{CachedGroup, CachedReservation, CachedTask, ObjectKey, ObjectName};
 
 /// Indexes active tasks by agent, tasks by group and reservations by parent. Also holds the
 /// topology version.
@@ -37,8 +35,7 @@ impl ObjectCache {
         task.meta.is_owned_by(&group.meta.uid).then_some(group)
     }
 
-    /// Returns a counter that increases when an agent is added or removed, or its attributes or
-    /// schedulability change.
+    /// Returns a counter that increases with every change that alters the topology.
     #[must_use]
     pub(crate) fn topology_version(&self) -> u64 {
         self.index.topology
@@ -53,15 +50,30 @@ impl ObjectCache {
     }
 }
 
-impl CacheIndex {
-    pub(super) fn observe_agent(&mut self, delta: &ObjectDelta<CachedAgent>) {
-        let topology_of = |agent: &Option<Arc<CachedAgent>>| {
-            let agent = agent.as_ref()?;
-            Some((agent.attributes.clone(), agent.is_schedulable()))
-        };
-        if topology_of(&delta.old) != topology_of(&delta.new) {
-            self.topology += 1;
+impl CacheChange {
+    /// Whether the change may alter which agents and tasks an affinity or spread rule counts: an
+    /// agent's attributes, taints or schedulability, or a namespace's labels.
+    #[must_use]
+    pub(crate) fn alters_topology(&self) -> bool {
+        if let Self::Agent(delta) = self {
+            let [old, new] = [&delta.old, &delta.new].map(|agent| {
+                let agent = agent.as_ref()?;
+                Some((&agent.attributes, &agent.taints, agent.is_schedulable()))
+            });
+            return old != new;
         }
+        let Self::Namespace(delta) = self else {
+            return false;
+        };
+        let [old, new] = [&delta.old, &delta.new]
+            .map(|namespace| namespace.as_ref()?.object.metadata.labels.as_ref());
+        old != new
+    }
+}
+
+impl CacheIndex {
+    pub(super) fn observe_topology(&mut self, change: &CacheChange) {
+        self.topology += u64::from(change.alters_topology());
     }
 
     pub(super) fn observe_reservation(&mut self, delta: &ObjectDelta<CachedReservation>) {

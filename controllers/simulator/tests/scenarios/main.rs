@@ -23,6 +23,7 @@ mod reservations;
 mod rules;
 mod stories;
 mod tenants;
+mod topology;
 mod why;
 
 /// Runs a scenario and compares its output, ignoring blank lines and indentation.
