@@ -20,7 +20,7 @@ use manifests::resources::{Ratio, Resources};
 
 pub(crate) use account::{AgentAccount, ChargeOwner};
 pub(crate) use affinity_violation::AffinityViolation;
-pub(crate) use load_index::LoadBucket;
+pub(crate) use load_index::{AgentTier, LoadBucket, has_gpus};
 pub(crate) use topology_counts::TopologyCounts;
 
 pub(crate) use crate::model::is_within;
@@ -186,8 +186,9 @@ impl Ledger {
         self.free.replace(old, new);
         if account.is_open() {
             let (free_bound, pools) = (account.free_upper_bound(), account.reserved_pools());
+            let tier = AgentTier::of(account.total());
             self.load_index
-                .insert(agent, account.load, &free_bound, &pools);
+                .insert(agent, account.load, tier, &free_bound, &pools);
         }
         if may_free && account.is_open() {
             account.journal_stamp = self.journal.record(agent, account.journal_stamp);
@@ -217,7 +218,7 @@ impl Ledger {
     /// Returns the open agents, least loaded first, then by name. Load is the largest fraction of
     /// any resource that is charged or reserved.
     pub(crate) fn by_load(&self) -> impl DoubleEndedIterator<Item = (Ratio, &ObjectName)> {
-        let ranks = self.load_index.buckets().flat_map(LoadBucket::ascending);
+        let ranks = self.load_index.buckets().flat_map(LoadBucket::all);
         ranks.map(|(load, agent)| (*load, agent))
     }
 

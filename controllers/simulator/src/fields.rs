@@ -10,7 +10,15 @@ use serde_json::{Value, json};
 use super::problem::ScenarioProblem;
 
 /// Resources that a line may name.
-const RESOURCES: [&str; 6] = ["cpus", "mem", "disk", "gpus", "network", "ports"];
+const RESOURCES: [&str; 7] = [
+    "cpus",
+    "mem",
+    "disk",
+    "gpus",
+    "nvidia.com/gpu",
+    "network",
+    "ports",
+];
 
 #[derive(Debug)]
 pub(super) struct CommandFields<'a> {

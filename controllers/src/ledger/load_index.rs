@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::resources::{Ratio, Resources};
+use manifests::resources::{GPUS, Ratio, Resources};
 
 use super::AgentAccount;
 use crate::model::ObjectName;
@@ -24,10 +24,36 @@ pub(super) type LoadRank = (Ratio, ObjectName);
 /// agents in the bucket plus this constant.
 const CEILING_SLACK: usize = 16;
 
+/// Whether an agent has GPUs. Tasks that need none try the tiers in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum AgentTier {
+    WithoutGpus,
+    WithGpus,
+}
+
+impl AgentTier {
+    /// Returns the tier of an agent with this capacity.
+    pub(crate) fn of(total: &Resources) -> Self {
+        if has_gpus(total) {
+            Self::WithGpus
+        } else {
+            Self::WithoutGpus
+        }
+    }
+}
+
+/// Whether the resources include `gpus`, or an extended resource such as `nvidia.com/gpu`.
+pub(crate) fn has_gpus(resources: &Resources) -> bool {
+    let mut scalars = resources.scalars();
+    scalars.any(|(name, amount)| (name == GPUS || name.ends_with("/gpu")) && !amount.is_zero())
+}
+
 /// The open agents whose load rounds down to the same percentage.
 #[derive(Debug, Default)]
 pub(crate) struct LoadBucket {
     ranks: BTreeSet<LoadRank>,
+    /// `ranks` split by `AgentTier`. `None` until an agent with GPUs enters the bucket.
+    tiers: Option<[BTreeSet<LoadRank>; 2]>,
     /// Upper bound on the free scalars of any agent in the bucket.
     ceiling: Resources,
     /// Number of agents removed or changed since the ceiling was computed.
@@ -73,17 +99,44 @@ impl LoadBucket {
         scalars.all(|(name, amount)| amount <= self.ceiling.get(name))
     }
 
-    /// Iterates by ascending load, then by name.
-    pub(crate) fn ascending(&self) -> impl DoubleEndedIterator<Item = &LoadRank> {
+    /// Iterates over all agents by ascending load, then by name.
+    pub(super) fn all(&self) -> impl DoubleEndedIterator<Item = &LoadRank> {
         self.ranks.iter()
     }
 
-    /// Iterates by descending load, then by ascending name.
-    pub(crate) fn descending(&self) -> impl Iterator<Item = &LoadRank> {
-        descending(&self.ranks)
+    /// Iterates over a tier, or all agents, by ascending load, then by name.
+    pub(crate) fn ascending(&self, tier: Option<AgentTier>) -> impl Iterator<Item = &LoadRank> {
+        self.ranks_in(tier).iter()
+    }
+
+    /// Iterates over a tier, or all agents, by descending load, then by ascending name.
+    pub(crate) fn descending(&self, tier: Option<AgentTier>) -> impl Iterator<Item = &LoadRank> {
+        descending(self.ranks_in(tier))
+    }
+
+    fn ranks_in(&self, tier: Option<AgentTier>) -> &BTreeSet<LoadRank> {
+        static EMPTY: BTreeSet<LoadRank> = BTreeSet::new();
+        match (tier, &self.tiers) {
+            (None, _) | (Some(AgentTier::WithoutGpus), None) => &self.ranks,
+            (Some(AgentTier::WithGpus), None) => &EMPTY,
+            (Some(tier), Some(tiers)) => &tiers[tier as usize],
+        }
+    }
+
+    fn insert(&mut self, rank: LoadRank, tier: AgentTier) {
+        if tier == AgentTier::WithGpus && self.tiers.is_none() {
+            self.tiers = Some([self.ranks.clone(), BTreeSet::new()]);
+        }
+        if let Some(tiers) = &mut self.tiers {
+            tiers[tier as usize].insert(rank.clone());
+        }
+        self.ranks.insert(rank);
     }
 
     fn remove(&mut self, rank: &LoadRank) {
+        for tier in self.tiers.iter_mut().flatten() {
+            tier.remove(rank);
+        }
         self.ranks.remove(rank);
         self.removals += 1;
     }
@@ -128,11 +181,12 @@ impl LoadIndex {
         &mut self,
         agent: &ObjectName,
         load: AgentLoad,
+        tier: AgentTier,
         free_bound: &Resources,
         pools: &[ObjectName],
     ) {
         let level = self.buckets.entry(load.percent).or_default();
-        level.ranks.insert((load.share, agent.clone()));
+        level.insert((load.share, agent.clone()), tier);
         raise_ceiling(&mut level.ceiling, free_bound);
         for pool in pools {
             let agents = self.reserved_agents.entry(pool.clone()).or_default();

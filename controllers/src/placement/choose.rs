@@ -1,6 +1,6 @@
 //! Chooses the best agent for a request. The ledger keeps the open agents ordered by load, so the
 //! first agent on which the request fits is the best, unless a soft preference favours a later
-//! agent.
+//! agent. A request without GPUs searches the agents without GPUs first.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use manifests::resources::Ratio;
 
 use super::scoring::{min_penalty, penalty};
 use super::{PlacementRequest, check_fit};
-use crate::ledger::{Ledger, ResourceSource, self_and_ancestors};
+use crate::ledger::{AgentTier, Ledger, ResourceSource, has_gpus, self_and_ancestors};
 use crate::model::ObjectName;
 use crate::object_cache::ObjectCache;
 use crate::select::required_node_terms;
@@ -30,6 +30,8 @@ struct ScoredAgent {
     agent: ObjectName,
     source: ResourceSource,
     penalty: i64,
+    /// The agent's tier, if the search avoids GPUs.
+    tier: Option<AgentTier>,
     /// The agent's load after the request is placed on it.
     load: Ratio,
 }
@@ -46,6 +48,10 @@ struct AgentSearch<'a> {
     /// Whether to accept only placements inside the pool's reservations. The search tries those
     /// placements first.
     reserved_only: bool,
+    /// Whether the cluster has GPUs and the request needs none.
+    avoids_gpus: bool,
+    /// The tier being searched. `None` means all agents.
+    tier: Option<AgentTier>,
     compared: usize,
     /// Number of compared agents that have the minimum penalty.
     best_scored: usize,
@@ -53,8 +59,8 @@ struct AgentSearch<'a> {
 }
 
 /// Returns the best agent and resource source for the request. Agents are compared by these
-/// criteria, in order: an unused reservation of the pool, lowest penalty, lowest resulting load
-/// (highest under the `Pack` strategy), name.
+/// criteria, in order: an unused reservation of the pool, lowest penalty, no GPUs (if the request
+/// needs none), lowest resulting load (highest under the `Pack` strategy), name.
 ///
 /// `among` restricts the search to agents that have freed capacity. It is ignored for tasks with
 /// inter-task affinity, because a task that ends on one agent may make another agent eligible.
@@ -73,6 +79,8 @@ pub(crate) fn choose(
         now_ms,
         min_penalty: min_penalty(cache, ledger, request),
         reserved_only: false,
+        avoids_gpus: has_gpus(ledger.total()) && !has_gpus(request.resources),
+        tier: None,
         compared: 0,
         best_scored: 0,
         best: None,
@@ -125,29 +133,52 @@ fn agents_by_name(request: &PlacementRequest<'_>) -> Option<BTreeSet<ObjectName>
 impl AgentSearch<'_> {
     /// Visits agents in order of preference until no later one can be better.
     fn scan_by_load(&mut self) {
+        self.reserved_only = true;
+        self.scan_tiers(Self::scan_reserved);
+        if self.best.is_none() {
+            self.reserved_only = false;
+            self.scan_tiers(Self::scan_unreserved);
+        }
+    }
+
+    /// Scans each tier with its own limits, so that many agents of one cannot hide the other.
+    fn scan_tiers(&mut self, scan: fn(&mut Self)) {
+        self.tier = self.avoids_gpus.then_some(AgentTier::WithoutGpus);
+        scan(self);
+        let best = self.best.as_ref();
+        if self.avoids_gpus && best.is_none_or(|best| best.penalty > self.min_penalty) {
+            (self.tier, self.compared) = (Some(AgentTier::WithGpus), 0);
+            scan(self);
+        }
+    }
+
+    fn scan_reserved(&mut self) {
         let (ledger, request) = (self.ledger, self.request);
         let spread = request.strategy == Strategy::Spread;
-        self.reserved_only = true;
         for pool in self_and_ancestors(request.pool) {
             _ = ledger
                 .reserved_agents(pool, spread)
                 .any(|agent| self.consider(agent));
         }
-        if self.best.is_some() {
-            return;
-        }
-        self.reserved_only = false;
-        if spread {
+    }
+
+    fn scan_unreserved(&mut self) {
+        let (ledger, request, tier) = (self.ledger, self.request, self.tier);
+        if request.strategy == Strategy::Spread {
             let levels = ledger.load_buckets();
             let mut levels = levels.filter(|level| level.may_fit(request.resources));
             _ = levels.any(|level| {
-                let mut agents = level.ascending();
+                let mut agents = level.ascending(tier);
                 agents.any(|(load, agent)| self.cannot_improve(*load) || self.consider(agent))
             });
         } else {
             let levels = ledger.load_buckets().rev();
             let mut levels = levels.filter(|level| level.may_fit(request.resources));
-            _ = levels.any(|level| level.descending().any(|(_, agent)| self.consider(agent)));
+            _ = levels.any(|level| {
+                level
+                    .descending(tier)
+                    .any(|(_, agent)| self.consider(agent))
+            });
         }
     }
 
@@ -163,6 +194,10 @@ impl AgentSearch<'_> {
         let Some((agent, account)) = agent.zip(account) else {
             return false;
         };
+        let tier = self.avoids_gpus.then(|| AgentTier::of(account.total()));
+        if self.tier.is_some() && self.tier != tier {
+            return false;
+        }
         let Ok(source) = check_fit(self.cache, agent, account, self.request, self.now_ms) else {
             return false;
         };
@@ -177,6 +212,7 @@ impl AgentSearch<'_> {
             agent: name.clone(),
             source,
             penalty: penalty(self.cache, agent, account, self.request),
+            tier,
             load,
         };
         self.compared += 1;
@@ -194,7 +230,7 @@ impl AgentSearch<'_> {
 impl ScoredAgent {
     /// Orders the better agent first.
     fn compare(&self, other: &Self, strategy: Strategy) -> Ordering {
-        let rank = |found: &Self| (found.source.is_none(), found.penalty);
+        let rank = |found: &Self| (found.source.is_none(), found.penalty, found.tier);
         let load = match strategy {
             Strategy::Spread => self.load.cmp(&other.load),
             Strategy::Pack => other.load.cmp(&self.load),

@@ -162,3 +162,62 @@ fn a_task_with_an_image_waits_for_an_agent_that_can_run_it() {
          plain Staging n1",
     );
 }
+
+#[test]
+fn tasks_without_gpus_use_agents_with_gpus_last() {
+    for (placement, gpus) in [
+        ("Spread", "gpus"),
+        ("Pack", "gpus"),
+        ("Spread", "nvidia.com/gpu"),
+    ] {
+        check(
+            &format!(
+                "pool p placement={placement}
+                 agent g1 cpus=8 {gpus}=2
+                 agent n1 cpus=2
+                 framework f pool=p
+                 task a framework=f cpus=1 {gpus}=1
+                 task b count=3 framework=f cpus=1
+                 show tasks"
+            ),
+            "a Staging g1
+             b-1 Staging n1
+             b-2 Staging n1
+             b-3 Staging g1",
+        );
+    }
+}
+
+#[test]
+fn many_agents_with_gpus_do_not_hide_one_without() {
+    let with_gpus = (0..300).map(|n| format!("agent g{n} cpus=8 gpus=1\n"));
+    let with_gpus: String = with_gpus.collect();
+    for placement in ["Spread", "Pack"] {
+        check(
+            &format!(
+                "pool p placement={placement}
+                 {with_gpus}
+                 agent n1 cpus=8
+                 framework f pool=p
+                 pass 1
+                 task a count=2 framework=f cpus=1
+                 show tasks"
+            ),
+            "a-1 Staging n1
+             a-2 Staging n1",
+        );
+    }
+}
+
+#[test]
+fn a_stated_preference_outweighs_avoiding_gpus() {
+    check(
+        "pool p
+         agent g1 cpus=8 gpus=1
+         agent n1 cpus=8 taint=old:PreferNoSchedule
+         framework f pool=p
+         task a framework=f cpus=1
+         show tasks",
+        "a Staging g1",
+    );
+}
