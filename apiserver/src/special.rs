@@ -12,6 +12,8 @@ pub(crate) mod config;
 
 pub(crate) mod csr;
 
+pub(crate) mod dangling;
+
 pub(crate) mod definition;
 
 pub(crate) mod event;

@@ -1,6 +1,7 @@
 //! One write as the verbs see it: the request, and its context apart from the stored objects.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -134,6 +135,8 @@ pub struct WriteContext<'a> {
     pub ids: IdSequence,
     /// Number of tasks and groups that this request has queued so far.
     pub queued_count: i64,
+    /// The attribute names of all agents, read at most once. `None` if there are too many agents.
+    pub agent_attributes: OnceLock<Option<BTreeSet<String>>>,
     /// The served resources.
     pub registry: &'a ResourceRegistry,
     /// The definition of a kind changed after the request arrived, so each write looks its resource up again.

@@ -145,6 +145,7 @@ impl ApiEngine {
             now: request.now,
             ids: IdSequence::new(request.seed),
             queued_count: 0,
+            agent_attributes: OnceLock::new(),
             registry: &registry,
             is_redefined: job.replans.contains(&ReplanReason::Redefined),
             field_manager: request.field_manager,

@@ -21,7 +21,7 @@ use crate::admission::webhooks::{self, AdmissionWebhook, WebhookDispatch};
 use crate::admission::{limits, policy, quota, type_checking};
 use crate::special::author::{self, is_rewritten_member};
 use crate::special::task::security;
-use crate::special::{agent, naming, pool_access};
+use crate::special::{agent, dangling, naming, pool_access};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -72,7 +72,7 @@ pub(crate) fn validate(
     let before = before_rewrite(staged, write, context, old);
     let old = before.as_ref().or(old);
     agent::check(write, context.user, object, old)?;
-    let mut warnings = spec_warnings(write, object, old);
+    let mut warnings = spec_warnings(staged, write, context, object, old);
     if sets_processes(write, context, old) {
         warnings.extend(security::check(staged, write, context, object, old)?);
     }
@@ -128,13 +128,23 @@ pub(crate) fn delete(
 }
 
 /// Returns warnings about values in this write that are valid but probably unintended.
-fn spec_warnings(write: &ObjectWrite, object: &Value, old: Option<&Value>) -> Vec<String> {
+fn spec_warnings(
+    staged: &StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<String> {
     let resource = &write.resource;
     let is_new = old.is_none_or(|old| old["spec"] != object["spec"]);
     if resource.group != manifests::kinds::GROUP || !write.subresource.is_empty() || !is_new {
         return Vec::new();
     }
-    manifests::validate::warnings(&resource.kind, object)
+    let mut warnings = manifests::validate::warnings(&resource.kind, object);
+    if !context.user.is_system() {
+        warnings.extend(dangling::warnings(staged, context, &resource.kind, object));
+    }
+    warnings
 }
 
 type AdmissionSources<'a> = (&'a AdmissionSnapshot, &'a WebhookCalls);

@@ -84,3 +84,25 @@ fn a_pending_reservation_counts_agents_by_reason() {
          agent n4 is cordoned\"",
     );
 }
+
+#[test]
+fn a_reservation_warns_while_its_pool_does_not_exist() {
+    check(
+        "pool a
+         agent n1 cpus=4
+         reservation r pool=a cpus=1
+         pass 100
+         delete a kind=resourcepools
+         show status kind=reservations name=r fields=phase,message
+         pass 2000
+         leader 2
+         pass 2000
+         show events
+         pool a.b
+         show status kind=reservations name=r fields=phase,message",
+        "\"Bound\" \"pool a does not exist, so no task can use the reserved resources\"
+         r ReservationBound x1: holds on n1
+         r ReservationPoolMissing x1: pool a does not exist, so no task can use the reserved resources
+         \"Bound\" null",
+    );
+}

@@ -6,7 +6,7 @@ use super::agent_fit::{self, ReservationObstacle, ReservationShortfall};
 use super::headroom::ReservationHeadroom;
 use super::nested::ReservationOrigin;
 use super::report::build_status;
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, is_within};
 use crate::model::{CachedReservation, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileContext;
@@ -24,6 +24,8 @@ pub(super) struct ReservationChoice {
     pub(super) rejected: Vec<(ObjectName, ReservationObstacle)>,
     /// An error that prevents the reservation from holding any agent.
     pub(super) error: Option<String>,
+    /// Whether neither the reservation's pool nor any of its descendants exists.
+    pub(super) is_pool_missing: bool,
 }
 
 /// Computes the reservation's status. Previously chosen agents are kept while they satisfy the
@@ -35,17 +37,20 @@ pub(super) fn compute_status(
     now_ms: u64,
 ) -> ReservationStatus {
     let (cache, ledger) = (cluster.cache, &*cluster.ledger);
+    let is_pool_missing = is_pool_missing(cache, reservation);
     let origin = match ReservationOrigin::resolve(cache, reservation) {
         Ok(origin) => origin,
         Err(obstacle) => {
             let choice = ReservationChoice {
                 error: Some(obstacle),
+                is_pool_missing,
                 ..ReservationChoice::default()
             };
             return build_status(reservation, &choice, now_ms);
         }
     };
     let (mut choice, spare) = split_chosen(cache, ledger, reservation, &origin);
+    choice.is_pool_missing = is_pool_missing;
     choice.shrink(reservation.count, |agent| {
         is_used(ledger, reservation, agent)
     });
@@ -79,6 +84,16 @@ pub(super) fn compute_status(
         choice.choose_by_eviction(cache, ledger, reservation, &mut headroom);
     }
     build_status(reservation, &choice, now_ms)
+}
+
+/// Returns false for a pool that the namespace may not use, whose existence is not its concern.
+fn is_pool_missing(cache: &ObjectCache, reservation: &CachedReservation) -> bool {
+    let pool = &reservation.pool;
+    cache.pools.get(pool).is_none()
+        && !cache.pools.iter().any(|one| is_within(&one.name, pool))
+        && cache
+            .pool_denied(&reservation.key.namespace, pool)
+            .is_none()
 }
 
 /// Whether the reservation holds agents although it may not use its pool, or holds more than a

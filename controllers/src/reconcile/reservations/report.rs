@@ -18,6 +18,9 @@ use crate::reconcile::ReconcileWrite;
 /// grouped by reason.
 const NAMED_MAX: usize = 3;
 
+/// The condition that is present while the reservation's pool does not exist.
+const POOL_MISSING: &str = "PoolMissing";
+
 /// Builds the status for a choice of agents.
 pub(super) fn build_status(
     reservation: &CachedReservation,
@@ -53,13 +56,35 @@ pub(super) fn build_status(
     };
     condition::set(&mut conditions, wanted);
     update_expiring_condition(reservation, &mut conditions, now_ms);
+    let warning = choice.is_pool_missing.then(|| {
+        let pool = &reservation.pool;
+        format!("pool {pool} does not exist, so no task can use the reserved resources")
+    });
+    update_pool_condition(&mut conditions, warning.clone(), now_ms);
+    let message = message.into_iter().chain(warning);
     ReservationStatus {
         phase: Some(phase.to_owned()),
         bound,
         agents: choice.agents.clone(),
-        message,
+        message: message.reduce(|first, second| format!("{first}; {second}")),
         conditions,
     }
+}
+
+/// Sets the `PoolMissing` condition, or removes it if there is no warning.
+fn update_pool_condition(conditions: &mut Vec<Condition>, warning: Option<String>, now_ms: u64) {
+    if warning.is_none() {
+        conditions.retain(|known| known.kind != POOL_MISSING);
+        return;
+    }
+    let wanted = Condition {
+        kind: POOL_MISSING.to_owned(),
+        status: "True".to_owned(),
+        reason: Some("PoolNotFound".to_owned()),
+        message: warning,
+        last_transition_time: Some(ops::condition_time(now_ms)),
+    };
+    condition::set(conditions, wanted);
 }
 
 fn explain(choice: &ReservationChoice, namespace: &str) -> String {
@@ -103,18 +128,18 @@ pub(super) fn events(
     reservation: &CachedReservation,
     status: &ReservationStatus,
 ) -> Vec<EventRecord> {
-    let expiring = |status: &ReservationStatus| {
-        let mut conditions = status.conditions.iter();
-        let found = conditions.find(|known| known.kind == EXPIRING);
-        found.and_then(|known| known.message.clone())
+    let on_new_condition = |kind: &str, warning: bool, reason: &'static str| {
+        let [before, now] = [&reservation.status, status]
+            .map(|status| status.conditions.iter().find(|known| known.kind == kind));
+        let message = now.filter(|_| before.is_none())?.message.clone()?;
+        Some(reservation_event(reservation, warning, reason, message))
     };
-    let soon = expiring(status).filter(|_| expiring(&reservation.status).is_none());
-    let soon =
-        soon.map(|message| reservation_event(reservation, false, "ReservationExpires", message));
-    phase_event(reservation, status)
-        .into_iter()
-        .chain(soon)
-        .collect()
+    let events = [
+        phase_event(reservation, status),
+        on_new_condition(EXPIRING, false, "ReservationExpires"),
+        on_new_condition(POOL_MISSING, true, "ReservationPoolMissing"),
+    ];
+    events.into_iter().flatten().collect()
 }
 
 fn phase_event(reservation: &CachedReservation, status: &ReservationStatus) -> Option<EventRecord> {
@@ -127,7 +152,7 @@ fn phase_event(reservation: &CachedReservation, status: &ReservationStatus) -> O
         "Degraded" => (true, "ReservationDegraded"),
         _pending => (false, "ReservationPending"),
     };
-    let message = status.message.clone();
+    let message = status.message.clone().filter(|_| phase != "Bound");
     let message = message.unwrap_or_else(|| format!("holds on {}", status.agents.join(", ")));
     Some(reservation_event(reservation, warning, reason, message))
 }

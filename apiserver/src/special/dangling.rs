@@ -1,0 +1,86 @@
+//! Warnings about references that lead nowhere: a topology key that no agent has, and a
+//! reservation's pool that does not exist. They are not errors, because both may appear later.
+//!
+//! Agents and pools are read without guarding the write.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use manifests::kinds::GROUP;
+use manifests::validate::attribute_topology_keys;
+use objects::keys;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::Value;
+
+use crate::staged_txn::StagedTxn;
+use crate::write::WriteContext;
+
+/// Maximum number of agents that one request reads, which takes a few milliseconds. A larger
+/// cluster gives no warning about topology keys; `stoa why` still reports them.
+const AGENTS_MAX: usize = 1_000;
+
+#[derive(Deserialize)]
+struct AgentAttributesJson {
+    spec: AgentAttributesSpecJson,
+}
+
+#[derive(Deserialize)]
+struct AgentAttributesSpecJson {
+    #[serde(default)]
+    attributes: BTreeMap<String, IgnoredAny>,
+}
+
+/// Returns the warnings for a `stoa.dev` object, each prefixed with its field path.
+pub(crate) fn warnings(
+    staged: &StagedTxn,
+    context: &WriteContext<'_>,
+    kind: &str,
+    object: &Value,
+) -> Vec<String> {
+    if kind == "Reservation" {
+        return missing_pool(staged, object).into_iter().collect();
+    }
+    let mut seen = BTreeSet::new();
+    let topology_keys = attribute_topology_keys(kind, object).into_iter();
+    topology_keys
+        .filter(|(_, key)| seen.insert(*key) && no_agent_has(staged, context, key))
+        .map(|(path, key)| format!("{path}: no agent has the attribute {key:?}"))
+        .collect()
+}
+
+/// A reservation also serves the descendants of its pool, so one of those is enough.
+fn missing_pool(staged: &StagedTxn, reservation: &Value) -> Option<String> {
+    let pool = reservation["spec"]["pool"].as_str()?;
+    let stored = staged.keys(&keys::resource_prefix(GROUP, "resourcepools"));
+    let mut suffixes = stored
+        .iter()
+        .filter_map(|key| keys::parse(key)?.name.strip_prefix(pool));
+    let exists = suffixes.any(|rest| rest.is_empty() || rest.starts_with('.'));
+    (!exists).then(|| {
+        format!("spec.pool: pool {pool} does not exist, so no task can use the reserved resources")
+    })
+}
+
+fn no_agent_has(staged: &StagedTxn, context: &WriteContext<'_>, attribute: &str) -> bool {
+    let prefix = keys::resource_prefix(GROUP, "agents");
+    let agents = || staged.view().keys(&prefix);
+    let names = |count: usize| -> BTreeSet<String> {
+        let agents = agents().take(count);
+        let agents = agents.filter_map(|(key, _)| staged.peek::<AgentAttributesJson>(&key));
+        agents
+            .flat_map(|agent| agent.spec.attributes.into_keys())
+            .collect()
+    };
+    // Usually every agent has the attribute, so reading one is enough.
+    if names(1).contains(attribute) {
+        return false;
+    }
+    let all = || {
+        agents()
+            .nth(AGENTS_MAX)
+            .is_none()
+            .then(|| names(AGENTS_MAX))
+    };
+    let all = context.agent_attributes.get_or_init(all).as_ref();
+    all.is_some_and(|all| !all.contains(attribute))
+}
