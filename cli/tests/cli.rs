@@ -5,6 +5,8 @@
     reason = "the test starts the program it is about"
 )]
 
+#[path = "cli/apply.rs"]
+mod apply;
 #[path = "cli/ends.rs"]
 mod ends;
 #[path = "cli/ways.rs"]
