@@ -17,6 +17,7 @@ mod duration_range;
 mod fair_share;
 mod google;
 mod job;
+mod job_waits;
 mod meter;
 mod plan;
 mod report;

@@ -1,4 +1,4 @@
-//! Formats a simulation report as text tables.
+//! Formats a simulation report as text tables, with the worst cases first.
 
 use simulator::replay::{ReplayReport, WaitStats};
 
@@ -14,6 +14,17 @@ pub(super) fn render(report: &ReplayReport) -> String {
         "{}: {} tasks arrived, {} finished, {} running and {} pending at the end",
         report.lasted, tasks.arrived, tasks.finished, tasks.running, tasks.waiting
     )];
+    if !report.worst.is_empty() {
+        parts.push(worst_jobs(report));
+    }
+    let large = &report.large_jobs;
+    parts.push(format!(
+        "longest wait among the largest tenth: {} (jobs: {}, of size {} or more; never started: {})",
+        large.longest,
+        large.count,
+        percent(large.size_min),
+        large.never_started
+    ));
     let mut resources = Grid::new(&["RESOURCE", "MEAN", "PEAK"]);
     for usage in &report.resources {
         let name = usage.name.clone();
@@ -44,11 +55,33 @@ pub(super) fn render(report: &ReplayReport) -> String {
             "{pools} more pools and {classes} more classes are not shown; use -o json to see them all"
         ));
     }
-    parts.push(format!(
-        "fairness: {}, at worst {}",
+    parts.extend(summary(report));
+    parts.join("\n\n")
+}
+
+fn worst_jobs(report: &ReplayReport) -> String {
+    let mut jobs = Grid::new(&["JOB", "POOL", "SIZE", "ARRIVED", "STARTED", "WAITED"]);
+    for job in &report.worst {
+        jobs.add_row(vec![
+            job.name.clone(),
+            job.pool.clone(),
+            percent(job.size),
+            job.arrived.to_string(),
+            if job.started { "yes" } else { "never" }.to_owned(),
+            job.waited.to_string(),
+        ]);
+    }
+    jobs.render()
+}
+
+/// Returns the lines on fairness, evictions and timeouts.
+fn summary(report: &ReplayReport) -> Vec<String> {
+    let mut parts = vec![format!(
+        "fairness: {}, at worst {}; Jain's index: {:.3}",
         percent(report.fairness.mean),
-        percent(report.fairness.lowest)
-    ));
+        percent(report.fairness.lowest),
+        report.fairness.jain
+    )];
     let evictions = report.evictions.iter();
     let evictions: Vec<String> = evictions
         .map(|(reason, count)| format!("{count} {reason}"))
@@ -59,7 +92,13 @@ pub(super) fn render(report: &ReplayReport) -> String {
         let (which, lost) = (evictions.join(", "), report.lost);
         format!("evictions: {which}; {lost} of work was lost")
     });
-    parts.join("\n\n")
+    if report.tasks.timed_out > 0 {
+        parts.push(format!(
+            "runs stopped at maxRunTime: {}",
+            report.tasks.timed_out
+        ));
+    }
+    parts
 }
 
 fn row(name: &str, waits: &WaitStats) -> Vec<String> {

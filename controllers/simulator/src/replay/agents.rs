@@ -1,7 +1,7 @@
 //! `ReplayAgents`: models what agents do with their tasks. A task starts instantly, runs for its
-//! planned duration, and stops instantly on request.
+//! planned duration or until its `maxRunTime`, and stops instantly on request.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use controllers::evict::is_stopping;
 use controllers::model::{CachedTask, ObjectKey, ObjectName};
@@ -14,11 +14,26 @@ use serde_json::{Value, json};
 use super::job::ReplayJob;
 use super::meter::{MeteredState, ReplayMeter};
 
+/// Without an end time, a task is not retried after this many attempts that reach its `maxRunTime`.
+/// Otherwise the simulation would never end.
+const ATTEMPTS_MAX: u32 = 10;
+
+/// How a run ends if nothing stops it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PlannedRunEnd {
+    Finished,
+    DeadlineExceeded,
+}
+
 /// A pending or running task.
 #[derive(Debug)]
 struct SimulatedTask {
     state: MeteredState,
     since_ms: u64,
+    /// When the current run ends.
+    end_ms: Option<u64>,
+    /// The task's group, or else the task itself.
+    job: ObjectKey,
     pool: ObjectName,
     amount: Resources,
 }
@@ -36,8 +51,10 @@ pub(super) struct ReplayAgents {
     pub(super) meter: ReplayMeter,
     profiles: BTreeMap<ObjectKey, TaskProfile>,
     tracked: BTreeMap<ObjectKey, SimulatedTask>,
-    /// The end time, task key and attempt number of each run, earliest first.
-    run_ends: BTreeSet<(u64, ObjectKey, u32)>,
+    /// The end of each run, by time and task.
+    run_ends: BTreeMap<(u64, ObjectKey), PlannedRunEnd>,
+    /// Whether the simulation stops at a set time.
+    pub(super) has_end_time: bool,
 }
 
 impl ReplayAgents {
@@ -52,15 +69,16 @@ impl ReplayAgents {
 
     /// Returns the time at which the next run ends.
     pub(super) fn next_end_ms(&self) -> Option<u64> {
-        self.run_ends.first().map(|(at_ms, ..)| *at_ms)
+        self.run_ends.keys().next().map(|(at_ms, _)| *at_ms)
     }
 
     /// Handles a change to a task. Returns the status patch that the task's agent reports in
-    /// response, if any.
+    /// response, if any. `run_max_ms` is the task's `maxRunTime`.
     pub(super) fn on_task_change(
         &mut self,
         cache: &ObjectCache,
         key: &ObjectKey,
+        run_max_ms: Option<u64>,
         now_ms: u64,
     ) -> Option<Value> {
         let Some(task) = cache.tasks.get(key) else {
@@ -85,14 +103,15 @@ impl ReplayAgents {
         if task.state != TaskState::Staging {
             return None;
         }
-        let duration_ms = self.profile(task).duration_ms;
-        if let Some(duration_ms) = duration_ms {
-            let end = (
-                now_ms.saturating_add(duration_ms),
-                key.clone(),
-                task.attempt,
-            );
-            self.run_ends.insert(end);
+        let finish = self
+            .profile(task)
+            .duration_ms
+            .map(|ms| (ms, PlannedRunEnd::Finished));
+        let deadline = run_max_ms.map(|ms| (ms, PlannedRunEnd::DeadlineExceeded));
+        let first = finish.into_iter().chain(deadline).min_by_key(|(ms, _)| *ms);
+        if let Some(((ms, end), entry)) = first.zip(self.tracked.get_mut(key)) {
+            let end_ms = *entry.end_ms.get_or_insert(now_ms.saturating_add(ms));
+            self.run_ends.insert((end_ms, key.clone()), end);
         }
         let started = ops::format_micro_time(now_ms);
         Some(json!({ "status": { "state": TaskState::Running, "startedAt": started } }))
@@ -118,38 +137,45 @@ impl ReplayAgents {
         json!({ "status": { "state": TaskState::Killed, "reason": reason, "finishedAt": at } })
     }
 
-    /// Returns the status patches for the runs that finish now.
-    pub(super) fn finish_due_runs(
+    /// Returns the runs that end now, each with its status patch.
+    pub(super) fn end_due_runs(
         &mut self,
         cache: &ObjectCache,
         now_ms: u64,
-    ) -> Vec<(ObjectKey, Value)> {
-        let mut ended = Vec::new();
-        while self
+    ) -> BTreeMap<ObjectKey, (PlannedRunEnd, Value)> {
+        let mut ended = BTreeMap::new();
+        while let Some(due) = self
             .run_ends
-            .first()
-            .is_some_and(|(at_ms, ..)| *at_ms <= now_ms)
+            .first_entry()
+            .filter(|it| it.key().0 <= now_ms)
         {
-            let Some((_, key, attempt)) = self.run_ends.pop_first() else {
-                break;
-            };
-            let Some(task) = cache.tasks.get(&key) else {
-                continue;
-            };
-            // The task may have been evicted and restarted since this end time was recorded.
-            if !task.is_active() || task.attempt != attempt || is_stopping(task) {
-                continue;
+            let ((_, key), end) = due.remove_entry();
+            let task = cache.tasks.get(&key);
+            if let Some(task) = task.filter(|task| task.is_active() && !is_stopping(task)) {
+                ended.insert(key, (end, self.end_run(task, end, now_ms)));
             }
-            self.meter.tasks.finished += 1;
-            let at = ops::format_micro_time(now_ms);
-            let report = json!({
-                // Prevent a restart, regardless of the restart policy.
-                "spec": { "killed": true },
-                "status": { "state": TaskState::Finished, "exitCode": 0, "finishedAt": at },
-            });
-            ended.push((key, report));
         }
         ended
+    }
+
+    fn end_run(&mut self, task: &CachedTask, end: PlannedRunEnd, now_ms: u64) -> Value {
+        let (mut status, is_last) = match end {
+            PlannedRunEnd::Finished => {
+                self.meter.tasks.finished += 1;
+                (json!({ "state": TaskState::Finished, "exitCode": 0 }), true)
+            }
+            PlannedRunEnd::DeadlineExceeded => {
+                self.meter.tasks.timed_out += 1;
+                let status = json!({ "state": TaskState::Failed, "reason": "DeadlineExceeded" });
+                (
+                    status,
+                    !self.has_end_time && task.attempt + 1 >= ATTEMPTS_MAX,
+                )
+            }
+        };
+        status["finishedAt"] = json!(ops::format_micro_time(now_ms));
+        // `killed` prevents a restart, regardless of the restart policy.
+        json!({ "spec": { "killed": is_last }, "status": status })
     }
 
     /// Ends the replay, and records the waits of tasks that are still pending.
@@ -160,7 +186,8 @@ impl ReplayAgents {
                 let class = self.profiles.get(&key).map(|profile| profile.class.clone());
                 let class = class.unwrap_or_default();
                 let waited_ms = now_ms.saturating_sub(entry.since_ms);
-                self.meter.waits.record(&entry.pool, &class, waited_ms);
+                self.meter
+                    .record_wait(&entry.job, &entry.pool, &class, waited_ms);
             }
         }
         self.meter
@@ -181,25 +208,35 @@ impl ReplayAgents {
         let entry = self.tracked.remove(key);
         if let Some(entry) = &entry {
             self.meter.leave(&entry.pool, &entry.amount, entry.state);
+            if let Some(end_ms) = entry.end_ms {
+                self.run_ends.remove(&(end_ms, key.clone()));
+            }
         }
         let Some((task, state)) = now else { return };
+        let (profile, pool) = (self.profile(task), charged_pool(cache, task));
+        let job = task.group.as_ref().unwrap_or(key).clone();
+        let amount = task.charged_resources().without_ports();
         if entry.is_none() && task.attempt == 0 {
             self.meter.tasks.arrived += 1;
+            self.meter
+                .jobs
+                .arrive(&job, &pool, &amount, self.meter.elapsed_ms);
         }
-        let profile = self.profile(task);
-        let pool = charged_pool(cache, task);
         let waited = entry.filter(|entry| entry.state == MeteredState::Pending);
         if state == MeteredState::Running {
             let waited_ms = waited.map_or(0, |entry| now_ms.saturating_sub(entry.since_ms));
-            self.meter.waits.record(&pool, &profile.class, waited_ms);
+            self.meter
+                .record_wait(&job, &pool, &profile.class, waited_ms);
+            self.meter.jobs.start(&job);
         }
         // A task created by its group has no profile of its own yet.
         self.profiles.entry(key.clone()).or_insert(profile);
-        let amount = task.charged_resources().without_ports();
         self.meter.enter(&pool, &amount, state);
         let entry = SimulatedTask {
             state,
             since_ms: now_ms,
+            end_ms: None,
+            job,
             pool,
             amount,
         };

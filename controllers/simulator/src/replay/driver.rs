@@ -1,7 +1,7 @@
 //! `ReplayDriver`: executes a plan as a discrete-event simulation. Time jumps to the next event: a
 //! task arrives or ends, a host changes, or a controller timer fires.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use controllers::core::{ControllerCore, CoreSettings};
 use controllers::effect::{BatchResponse, Effect};
@@ -10,9 +10,11 @@ use controllers::model::{NamespaceContents, ObjectKey, OwnerRef};
 use controllers::object_cache::{ListWatchEvent, WatchedEvent};
 use manifests::bundle::TransactionOperation;
 use manifests::duration::Span;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::agents::ReplayAgents;
+use super::agents::{PlannedRunEnd, ReplayAgents};
+use super::job::ReplayJob;
 use super::plan::ReplayPlan;
 use super::{ReplayError, ReplayReport};
 use crate::server::{ServerModel, key_of};
@@ -40,6 +42,7 @@ const ROUNDS_MAX: usize = 100_000;
 pub fn run(mut plan: ReplayPlan) -> Result<ReplayReport, ReplayError> {
     plan.complete()?;
     let mut driver = ReplayDriver::new();
+    driver.agents.has_end_time = plan.until_ms.is_some();
     for (resource, object) in std::mem::take(&mut plan.objects) {
         driver.write(resource, object)?;
     }
@@ -115,14 +118,27 @@ impl ReplayDriver {
                 self.apply_host_event(key, agent.as_ref())?;
             }
             while let Some(job) = jobs.next_if(|job| job.at_ms <= past_ms) {
-                self.agents.register(job);
-                let (resource, object) = job.object();
-                self.write(resource, object)?;
+                self.submit(job)?;
             }
             self.finish_due_tasks();
             self.core.handle(Event::Tick, self.now_ms);
             self.run_until_idle()?;
+            if next_ms == Some(due_ms) && self.agents.meter.tasks.waiting > 0 {
+                quiet_ms = self.now_ms;
+            }
         }
+    }
+
+    /// Creates a job's task or group.
+    fn submit(&mut self, job: &ReplayJob) -> Result<(), ReplayError> {
+        let (resource, object) = job.object();
+        // The server model would replace a group.
+        if self.server.get(resource, &job.key).is_some() {
+            let (what, why) = (job.key.to_string(), "its name is in use".to_owned());
+            return Err(ReplayError::Rejected { what, why });
+        }
+        self.agents.register(job);
+        self.write(resource, object)
     }
 
     /// Advances the clock to `at_ms`. It never goes backwards.
@@ -166,18 +182,38 @@ impl ReplayDriver {
         }
     }
 
-    /// Finishes the runs that are due and deletes their tasks. Group members are kept, because
-    /// their group counts them.
+    /// Ends the runs that are due, and deletes the tasks that finished. A group counts its members,
+    /// so they are deleted only if all finish together, and the group with them.
     fn finish_due_tasks(&mut self) {
-        for (key, mut report) in self.agents.finish_due_runs(&self.core.cache, self.now_ms) {
-            let task = self.core.cache.tasks.get(&key);
-            let grouped = task.is_some_and(|task| task.group.is_some());
-            if !grouped {
+        let cache = &self.core.cache;
+        let ended = self.agents.end_due_runs(cache, self.now_ms);
+        let finishes =
+            |key: &ObjectKey| matches!(ended.get(key), Some((PlannedRunEnd::Finished, _)));
+        let group_of = |key: &ObjectKey| cache.tasks.get(key)?.group.as_ref();
+        let finished = ended.keys().filter(|key| finishes(key));
+        let mut groups: BTreeMap<&ObjectKey, usize> = BTreeMap::new();
+        for group in finished.filter_map(group_of) {
+            *groups.entry(group).or_default() += 1;
+        }
+        groups.retain(|key, count| {
+            cache
+                .groups
+                .get(*key)
+                .is_some_and(|it| it.spec.tasks.len() == *count)
+        });
+        for group in groups.keys() {
+            self.server.delete("taskgroups", group).ok();
+        }
+        for (key, (_, report)) in &ended {
+            let is_deleted =
+                finishes(key) && group_of(key).is_none_or(|it| groups.contains_key(it));
+            let mut report = report.clone();
+            if is_deleted {
                 report["metadata"] = json!({ "finalizers": [] });
             }
-            self.report(&key, &report);
-            if !grouped {
-                self.server.delete("tasks", &key).ok();
+            self.server.patch("tasks", key, &report).ok();
+            if is_deleted {
+                self.server.delete("tasks", key).ok();
             }
         }
     }
@@ -224,9 +260,14 @@ impl ReplayDriver {
             }
         }
         for key in touched {
-            let report = self
-                .agents
-                .on_task_change(&self.core.cache, &key, self.now_ms);
+            let task = self.server.get("tasks", &key);
+            let run_max = task.and_then(|task| task["spec"].get("maxRunTime"));
+            let run_max_ms = run_max
+                .and_then(|it| Span::deserialize(it).ok())
+                .map(Span::ms);
+            let report =
+                self.agents
+                    .on_task_change(&self.core.cache, &key, run_max_ms, self.now_ms);
             if let Some(report) = report {
                 self.report(&key, &report);
             }

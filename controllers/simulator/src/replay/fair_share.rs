@@ -118,6 +118,18 @@ pub(super) fn fair_shares(
     )
 }
 
+/// Returns Jain's index of actual share divided by fair share, among the pools that are due
+/// anything. It ranges from 1/n to 1. Returns `None` for fewer than two such pools.
+pub(super) fn jain_index<'a>(pools: impl Iterator<Item = &'a PoolFairShare>) -> Option<f64> {
+    let ratios = pools
+        .filter(|pool| pool.fair > 0.0)
+        .map(|pool| pool.actual / pool.fair);
+    let (count, sum, squares) = ratios.fold((0.0, 0.0, 0.0), |(count, sum, squares), ratio| {
+        (count + 1.0, sum + ratio, squares + ratio * ratio)
+    });
+    (count > 1.0 && squares > 0.0).then(|| sum * sum / (count * squares))
+}
+
 /// Water-filling: divides `amount` in proportion to the weights, capped by each demand.
 fn water_fill<T>(mut amount: f64, mut claimants: Vec<(T, f64, f64)>) -> Vec<(T, f64)> {
     claimants.sort_by(|(_, weight, wants), (_, other_weight, other_wants)| {

@@ -1,13 +1,15 @@
 //! `ReplayMeter`: integrates each pool's allocation and demand over time.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use controllers::model::{ObjectName, saturating_add};
+use controllers::model::{ObjectKey, ObjectName, saturating_add};
 use controllers::object_cache::ObjectCache;
 use manifests::duration::Span;
 use manifests::resources::{Ratio, Resources};
 
-use super::fair_share::{PoolShareSettings, PoolUsage, fair_shares};
+use super::fair_share::{PoolShareSettings, PoolUsage, fair_shares, jain_index};
+use super::job_waits::JobWaits;
 use super::report::{
     FairnessIndex, PoolReport, ReplayReport, ReportSample, ReportTaskCounts, ResourceUtilisation,
     TaskClassReport,
@@ -35,15 +37,21 @@ struct PoolTotals {
 /// Collects the measurements of a simulation.
 #[derive(Debug, Default)]
 pub(super) struct ReplayMeter {
-    pub(super) waits: WaitTimes,
+    waits: WaitTimes,
+    pub(super) jobs: JobWaits,
     pub(super) tasks: ReportTaskCounts,
     evictions: BTreeMap<String, u64>,
     lost_ms: u64,
     totals: BTreeMap<ObjectName, PoolTotals>,
     series: TimeSeries,
-    /// The cached current sample. `None` if it must be recomputed.
-    snapshot: Option<ReportSample>,
-    elapsed_ms: u64,
+    /// The cached current sample and Jain's index. `None` if they must be recomputed.
+    snapshot: Option<(ReportSample, Option<f64>)>,
+    /// For how long Jain's index was defined, and its integral over that time.
+    jain_ms: u64,
+    jain_sum: f64,
+    /// The most that the cluster has had of each resource.
+    capacity: Resources,
+    pub(super) elapsed_ms: u64,
 }
 
 impl ReplayMeter {
@@ -70,6 +78,19 @@ impl ReplayMeter {
         }
     }
 
+    /// Records that a task of the job has waited for `ms` until now.
+    pub(super) fn record_wait(
+        &mut self,
+        job: &ObjectKey,
+        pool: &ObjectName,
+        class: &ObjectName,
+        ms: u64,
+    ) {
+        self.waits.record(pool, class, ms);
+        self.jobs
+            .record(job, self.elapsed_ms.saturating_sub(ms)..self.elapsed_ms);
+    }
+
     /// Records an eviction, with its reason and the run time lost.
     pub(super) fn record_eviction(&mut self, reason: &str, ran_ms: u64) {
         *self.evictions.entry(reason.to_owned()).or_default() += 1;
@@ -83,17 +104,22 @@ impl ReplayMeter {
 
     /// Records that the current state lasted for `ms`.
     pub(super) fn advance(&mut self, ms: u64, cache: &ObjectCache, total: &Resources) {
+        self.capacity = Resources::max(&self.capacity, total);
         if ms == 0 {
             return;
         }
         self.elapsed_ms += ms;
         let snapshot = self.snapshot.take();
         let snapshot = snapshot.unwrap_or_else(|| self.recompute(cache, total));
-        self.series.add(&snapshot, ms);
+        self.series.add(&snapshot.0, ms);
+        if let Some(jain) = snapshot.1 {
+            self.jain_ms += ms;
+            self.jain_sum += jain * to_f64(ms);
+        }
         self.snapshot = Some(snapshot);
     }
 
-    fn recompute(&self, cache: &ObjectCache, total: &Resources) -> ReportSample {
+    fn recompute(&self, cache: &ObjectCache, total: &Resources) -> (ReportSample, Option<f64>) {
         let totals = self.totals.values();
         let used = totals.fold(Resources::default(), |sum, book| {
             saturating_add(&sum, &book.running)
@@ -111,8 +137,7 @@ impl ReplayMeter {
         let used = total
             .scalars()
             .map(|(name, _)| (name.to_owned(), part(name)));
-        ReportSample {
-            at: Span::default(),
+        let sample = ReportSample {
             used: used.collect(),
             shares: pools
                 .iter()
@@ -125,12 +150,18 @@ impl ReplayMeter {
             fairness,
             running: to_f64(self.tasks.running),
             waiting: to_f64(self.tasks.waiting),
-        }
+            ..ReportSample::default()
+        };
+        (
+            sample,
+            jain_index(self.totals.keys().filter_map(|pool| pools.get(pool))),
+        )
     }
 
     /// Builds the report.
     pub(super) fn report(self, cache: &ObjectCache, notes: Vec<String>) -> ReplayReport {
-        let (course, mean) = (self.series.samples(), self.series.mean());
+        let (mut course, mean) = (self.series.samples(), self.series.mean());
+        self.jobs.fill(&mut course, self.elapsed_ms, &self.capacity);
         let resources = mean.used.iter().map(|(name, mean)| {
             let samples = course.iter().filter_map(|sample| sample.used.get(name));
             ResourceUtilisation {
@@ -154,18 +185,27 @@ impl ReplayMeter {
                 name: name.to_string(),
                 waits,
             });
+        let (mut pools, mut classes): (Vec<_>, Vec<_>) = (pools.collect(), classes.collect());
+        pools.sort_by_key(|pool| Reverse(pool.waits.longest));
+        classes.sort_by_key(|class| Reverse(class.waits.longest));
         let fairness = course.iter().map(|sample| sample.fairness);
         ReplayReport {
             lasted: Span::from_ms(self.elapsed_ms),
             tasks: self.tasks,
+            worst: self.jobs.worst(&self.capacity),
+            large_jobs: self.jobs.large_jobs(&self.capacity),
             resources: resources.collect(),
             fairness: FairnessIndex {
                 mean: mean.fairness,
                 lowest: fairness.fold(1.0, f64::min),
+                jain: match self.jain_ms {
+                    0 => 1.0,
+                    ms => self.jain_sum / to_f64(ms),
+                },
             },
             waits: self.waits.all(),
-            pools: pools.collect(),
-            classes: classes.collect(),
+            pools,
+            classes,
             evictions: self.evictions,
             lost: Span::from_ms(self.lost_ms),
             course,
@@ -174,7 +214,8 @@ impl ReplayMeter {
     }
 }
 
-fn share(amount: &Resources, total: &Resources) -> f64 {
+/// Returns the dominant share of an amount.
+pub(super) fn share(amount: &Resources, total: &Resources) -> f64 {
     let share = amount.dominant_share(total);
     share.map_or(0.0, |(_, share)| share.to_f64())
 }

@@ -14,15 +14,19 @@ pub struct ReplayReport {
     pub lasted: Span,
     /// Task counts.
     pub tasks: ReportTaskCounts,
+    /// The jobs that never started or waited longest, worst first.
+    pub worst: Vec<JobWaitReport>,
+    /// The waits of the largest tenth of the jobs.
+    pub large_jobs: LargeJobsReport,
     /// Utilisation of each resource.
     pub resources: Vec<ResourceUtilisation>,
     /// How close the pools were to their fair shares.
     pub fairness: FairnessIndex,
     /// Wait times of all tasks.
     pub waits: WaitStats,
-    /// Shares and wait times by pool.
+    /// Shares and wait times by pool, longest wait first.
     pub pools: Vec<PoolReport>,
-    /// Wait times by task class.
+    /// Wait times by task class, longest wait first.
     pub classes: Vec<TaskClassReport>,
     /// Number of evictions by reason.
     pub evictions: BTreeMap<String, u64>,
@@ -43,10 +47,45 @@ pub struct ReportTaskCounts {
     pub arrived: u64,
     /// Tasks that finished.
     pub finished: u64,
+    /// Runs that were stopped at their `maxRunTime`.
+    pub timed_out: u64,
     /// Tasks still running at the end.
     pub running: u64,
     /// Tasks still pending at the end.
     pub waiting: u64,
+}
+
+/// The wait of one job: a task or a gang.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct JobWaitReport {
+    /// Namespace and name.
+    pub name: String,
+    /// The pool that is charged.
+    pub pool: String,
+    /// The dominant share of the job's request.
+    pub size: f64,
+    /// When the job arrived.
+    pub arrived: Span,
+    /// Whether the job ever started.
+    pub started: bool,
+    /// The longest wait of any of its tasks, including a wait that had not ended.
+    pub waited: Span,
+}
+
+/// The waits of the largest tenth of the jobs by dominant share. Jobs as large as the smallest of
+/// them are included.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LargeJobsReport {
+    /// Number of jobs.
+    pub count: usize,
+    /// The dominant share of the smallest.
+    pub size_min: f64,
+    /// How many never started.
+    pub never_started: usize,
+    /// The longest wait, including waits that had not ended.
+    pub longest: Span,
 }
 
 /// The utilisation of one resource.
@@ -70,6 +109,9 @@ pub struct FairnessIndex {
     pub mean: f64,
     /// Lowest value in the time series.
     pub lowest: f64,
+    /// Jain's index (Jain, Chiu and Hawe, 1984) of the pools' shares divided by their fair shares.
+    /// It is the mean over the time in which two or more pools had demand, or else 1.
+    pub jain: f64,
 }
 
 /// Statistics of the time from when a task became runnable until it started. A task that is still
@@ -111,7 +153,7 @@ pub struct PoolReport {
 #[serde(rename_all = "camelCase")]
 pub struct TaskClassReport {
     /// The class name: the name of the plan entry or framework that the tasks belong to, or their
-    /// priority in a trace.
+    /// priority, pool or size in a trace.
     pub name: String,
     /// Wait times.
     pub waits: WaitStats,
@@ -135,4 +177,8 @@ pub struct ReportSample {
     pub running: f64,
     /// Number of pending tasks.
     pub waiting: f64,
+    /// The longest wait that was under way in the interval.
+    pub longest_wait: Span,
+    /// The same among the largest tenth of the jobs.
+    pub longest_large_wait: Span,
 }

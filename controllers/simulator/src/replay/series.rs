@@ -122,13 +122,13 @@ fn mean(sums: &ReportSample, ms: u64) -> ReportSample {
         sums.map(|(name, sum)| (name.clone(), sum / ms)).collect()
     };
     ReportSample {
-        at: Span::default(),
         used: each(&sums.used),
         shares: each(&sums.shares),
         dues: each(&sums.dues),
         fairness: sums.fairness / ms,
         running: sums.running / ms,
         waiting: sums.waiting / ms,
+        ..ReportSample::default()
     }
 }
 

@@ -32,6 +32,7 @@ fn tasks_that_do_not_fit_wait_for_earlier_ones() {
         finished,
         running,
         waiting,
+        ..
     } = report.tasks;
     assert_eq!((arrived, finished, running, waiting), (8, 8, 0, 0));
     assert_eq!(report.waits.count, 8);
