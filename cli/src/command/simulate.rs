@@ -68,7 +68,7 @@ pub(crate) fn run(args: &Args) -> CliResult {
     }
     if let Some(file) = &args.svg {
         let unwritten = || CliError::new(format!("{} cannot be written", file.display()));
-        std::fs::write(file, report.svg()).map_err(|e| unwritten().with_cause(e))?;
+        std::fs::write(file, report.svg("Simulation")).map_err(|e| unwritten().with_cause(e))?;
     }
     match &args.output {
         Some(form) => form.print(&json!(report), "simulation"),

@@ -58,7 +58,7 @@ fn a_plan_is_deterministic_and_stops_at_its_end_time() {
     assert_eq!(report, run(plan(&text)).unwrap());
     assert_eq!(report.lasted.ms(), 7_200_000);
     assert_eq!(report.tasks.running, 3, "those without an end");
-    let svg = report.svg();
+    let svg = report.svg("day");
     assert!(svg.starts_with("<svg ") && svg.ends_with("</svg>\n"));
 }
 
