@@ -2,24 +2,25 @@
 
 mod table;
 
+use std::borrow::Cow;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
 use manifests::decode;
 use manifests::duration::Span;
 use serde_json::json;
-use simulator::replay::{self, HostTrace, ReplayPlan, TaskTrace};
+use simulator::replay::{self, ReplayPlan, TraceError, TraceFormat, TraceReader};
 
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, OutputFormat};
 
-/// Maximum length of a trace line. Real ones have a few hundred bytes.
-const LINE_BYTES_MAX: u64 = 64 << 10;
+/// How much of a file's start determines its encoding, and whether it is a trace.
+const START_BYTES: u64 = 64 << 10;
 
-/// Maximum size of a manifest file.
-const MANIFEST_BYTES_MAX: u64 = 256 << 20;
+/// Maximum size of a file that is read at once: manifests, or a trace that is not in UTF-8.
+const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// The gzip magic number.
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
@@ -27,14 +28,18 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// Flags of `simulate`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Manifests, Simulation documents, or `task_events` tables of Google's cluster traces,
+    /// Manifests, Simulation documents, or traces (Google, Alibaba, Standard Workload Format),
     /// optionally gzipped; - reads standard input
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// The `machine_events` table of a Google cluster trace
+    /// A trace's table of hosts, such as Google's `machine_events`
     #[arg(long, value_name = "FILE")]
     machines: Vec<PathBuf>,
-    /// Maximum number of tasks to read from a trace
+    /// The format of the trace: google-2011, google-2019, alibaba-2017, alibaba-2018, alibaba-gpu
+    /// or swf [default: detected from the content]
+    #[arg(long, value_name = "NAME")]
+    format: Option<TraceFormat>,
+    /// Maximum number of tasks, or of SWF jobs, to read from a trace
     #[arg(long, default_value_t = 100_000, value_name = "COUNT")]
     tasks: usize,
     /// Stop after this much simulated time [default: when no events remain]
@@ -50,25 +55,16 @@ pub(crate) struct Args {
 
 /// Runs `simulate`.
 pub(crate) fn run(args: &Args) -> CliResult {
-    let mut plan = ReplayPlan::default();
-    for file in &args.files {
-        load_file(&mut plan, file, args.tasks)?;
-    }
-    for file in &args.machines {
-        let mut hosts = HostTrace::default();
-        for_each_line(open(file)?, file, |line| hosts.parse_line(line))?;
-        hosts.add_to(&mut plan);
-    }
-    if let Some(until) = args.until {
-        plan.stop_at(until);
-    }
-    let report = replay::run(plan).map_err(|error| CliError::new(error.to_string()))?;
-    for note in &report.notes {
+    let plan = load(args)?;
+    // The notes may explain why a run fails, and a run may take long.
+    for note in &plan.notes {
         eprintln!("note: {note}");
     }
+    let report = replay::run(plan).map_err(|error| CliError::new(error.to_string()))?;
     if let Some(file) = &args.svg {
         let unwritten = || CliError::new(format!("{} cannot be written", file.display()));
-        std::fs::write(file, report.svg("Simulation")).map_err(|e| unwritten().with_cause(e))?;
+        std::fs::write(file, report.svg(&title(&args.files)))
+            .map_err(|e| unwritten().with_cause(e))?;
     }
     match &args.output {
         Some(form) => form.print(&json!(report), "simulation"),
@@ -76,26 +72,35 @@ pub(crate) fn run(args: &Args) -> CliResult {
     }
 }
 
-/// Reads a manifest file or a trace, detected from the first line.
-fn load_file(plan: &mut ReplayPlan, file: &Path, tasks: usize) -> CliResult {
-    let mut text = open(file)?;
-    let start = text
-        .fill_buf()
-        .map_err(|e| unreadable(file).with_cause(e))?;
-    let first = start
-        .split(|byte| *byte == b'\n')
-        .next()
-        .unwrap_or_default();
-    if TaskTrace::is_task_row(&String::from_utf8_lossy(first)) {
-        let mut trace = TaskTrace::new(tasks);
-        for_each_line(text, file, |line| trace.parse_line(line))?;
-        trace.add_to(plan);
-        return Ok(());
+/// Reads all files into a plan.
+fn load(args: &Args) -> CliResult<ReplayPlan> {
+    let mut plan = ReplayPlan::default();
+    let mut trace = TraceReader::new(args.format, args.tasks);
+    for file in &args.files {
+        let (start, text) = open(file)?;
+        if TraceReader::is_trace(&start) {
+            trace
+                .read_tasks(text)
+                .map_err(|error| trace_error(file, error))?;
+        } else {
+            load_manifests(&mut plan, file, text)?;
+        }
     }
-    let mut manifests = Vec::new();
-    let read = text.take(MANIFEST_BYTES_MAX).read_to_end(&mut manifests);
-    read.map_err(|e| unreadable(file).with_cause(e))?;
-    let decoded = decode::decode(&manifests);
+    for file in &args.machines {
+        let (_, text) = open(file)?;
+        trace
+            .read_hosts(text)
+            .map_err(|error| trace_error(file, error))?;
+    }
+    trace.add_to(&mut plan);
+    if let Some(until) = args.until {
+        plan.stop_at(until);
+    }
+    Ok(plan)
+}
+
+fn load_manifests(plan: &mut ReplayPlan, file: &Path, text: impl Read) -> CliResult {
+    let decoded = decode::decode(&read_all(file, text)?);
     let (bad, _remarks): (Vec<_>, Vec<_>) =
         decoded.problems.into_iter().partition(|one| !one.warning);
     let mut problems = bad;
@@ -110,47 +115,55 @@ fn load_file(plan: &mut ReplayPlan, file: &Path, tasks: usize) -> CliResult {
         .hint(problems.collect::<Vec<_>>().join("\n")))
 }
 
-/// Opens a file, decompressing it if it is gzipped.
-fn open(file: &Path) -> CliResult<Box<dyn BufRead>> {
-    let bytes: Box<dyn Read> = if file.as_os_str() == "-" {
+/// Opens a file, decompresses it if it is gzipped, and converts it to UTF-8. Returns the start of
+/// the text, and the whole text.
+fn open(file: &Path) -> CliResult<(String, Box<dyn BufRead>)> {
+    let mut bytes: Box<dyn Read> = if file.as_os_str() == "-" {
         Box::new(std::io::stdin())
     } else {
         Box::new(File::open(file).map_err(|e| unreadable(file).with_cause(e))?)
     };
-    let mut text = BufReader::new(bytes);
-    let start = text
-        .fill_buf()
-        .map_err(|e| unreadable(file).with_cause(e))?;
-    Ok(if start.starts_with(&GZIP_MAGIC) {
-        Box::new(BufReader::new(MultiGzDecoder::new(text)))
-    } else {
-        Box::new(text)
-    })
+    let mut start = read_all(file, bytes.by_ref().take(START_BYTES))?;
+    if start.starts_with(&GZIP_MAGIC) {
+        bytes = Box::new(MultiGzDecoder::new(Cursor::new(start).chain(bytes)));
+        start = read_all(file, bytes.by_ref().take(START_BYTES))?;
+    }
+    let converted = decode::to_utf8(&start);
+    let is_utf8 = matches!(converted, Cow::Borrowed(_));
+    let start_text = String::from_utf8_lossy(&converted).into_owned();
+    let whole = Cursor::new(start).chain(bytes);
+    if is_utf8 {
+        return Ok((start_text, Box::new(BufReader::new(whole))));
+    }
+    let text = decode::to_utf8(&read_all(file, whole)?).into_owned();
+    Ok((start_text, Box::new(Cursor::new(text))))
 }
 
-/// Calls `on_line` for each non-empty line.
-fn for_each_line(
-    mut text: Box<dyn BufRead>,
-    file: &Path,
-    mut on_line: impl FnMut(&str) -> Result<(), String>,
-) -> CliResult {
-    let mut line = Vec::new();
-    for number in 1_u64.. {
-        line.clear();
-        let read = text
-            .by_ref()
-            .take(LINE_BYTES_MAX)
-            .read_until(b'\n', &mut line);
-        if read.map_err(|e| unreadable(file).with_cause(e))? == 0 {
-            break;
-        }
-        let line = String::from_utf8_lossy(&line);
-        if !line.trim().is_empty() {
-            let location = format!("{}, line {number}", file.display());
-            on_line(&line).map_err(|error| CliError::new(format!("{location}: {error}")))?;
-        }
+fn read_all(file: &Path, source: impl Read) -> CliResult<Vec<u8>> {
+    let (mut bytes, mut source) = (Vec::new(), source.take(FILE_BYTES_MAX + 1));
+    source
+        .read_to_end(&mut bytes)
+        .map_err(|e| unreadable(file).with_cause(e))?;
+    if source.limit() == 0 {
+        let limit = FILE_BYTES_MAX >> 20;
+        return Err(unreadable(file).hint(format!("only a trace in UTF-8 may exceed {limit} MiB")));
     }
-    Ok(())
+    Ok(bytes)
+}
+
+/// Returns the chart's title.
+fn title(files: &[PathBuf]) -> String {
+    let names = files.iter().filter_map(|file| file.file_name());
+    let names: Vec<_> = names.map(|name| name.to_string_lossy()).collect();
+    format!("Simulation of {}", names.join(", "))
+}
+
+fn trace_error(file: &Path, error: TraceError) -> CliError {
+    match error {
+        TraceError::Read(cause) => unreadable(file).with_cause(cause),
+        TraceError::Row { .. } => CliError::new(format!("{}, {error}", file.display())),
+        TraceError::NoRows => CliError::new(format!("{} cannot be used: {error}", file.display())),
+    }
 }
 
 fn unreadable(file: &Path) -> CliError {
@@ -173,6 +186,7 @@ mod tests {
         Args {
             files: files.iter().map(|file| file.to_path_buf()).collect(),
             machines: Vec::new(),
+            format: None,
             tasks: 10,
             until: None,
             output: None,
@@ -197,6 +211,17 @@ mod tests {
         };
         run(&args).unwrap();
         assert!(std::fs::read_to_string(svg).unwrap().contains("free"));
+    }
+
+    #[test]
+    fn trace_in_utf16_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("log.swf");
+        let text = "\u{feff}; MaxProcs: 4\r\n1 0 0 60 4 -1 -1 4 90 -1 1 1 1 -1 -1 -1 -1 -1\r\n";
+        let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(&file, bytes).unwrap();
+        let report = replay::run(load(&args(&[&file])).unwrap()).unwrap();
+        assert_eq!(report.tasks.finished, 1);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! cluster trace.
 //!
 //! A [`ReplayPlan`] lists the hosts, and which tasks arrive when. It is read from manifests and a
-//! `Simulation` document (`plan.rs`), or from Google's cluster traces (`google.rs`).
+//! `Simulation` document (`plan.rs`), or from a cluster trace (`trace.rs`).
 //! [`run`] executes and measures it (`meter.rs`), and the [`ReplayReport`] can be rendered as a
 //! chart (`chart.rs`).
 //!
@@ -15,7 +15,6 @@ mod chart;
 mod driver;
 mod duration_range;
 mod fair_share;
-mod google;
 mod job;
 mod job_waits;
 mod meter;
@@ -24,23 +23,26 @@ mod report;
 mod series;
 #[cfg(test)]
 mod tests;
+mod trace;
 mod waits;
 
 pub use driver::run;
-pub use google::{HostTrace, TaskTrace};
 pub use plan::ReplayPlan;
 pub use report::{ReplayReport, WaitStats};
+pub use trace::{TraceError, TraceFormat, TraceReader};
 
 /// Why a plan cannot be replayed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// The plan has no agents at any time.
     #[error(
-        "there are no agents; add `agents` to a Simulation document, or pass a trace's host table"
+        "there are no agents; pass a trace's host table with --machines, or a further FILE such as\n\
+         {{apiVersion: stoa.dev/v1, kind: Simulation, metadata: {{name: cluster}}, \
+         spec: {{agents: [{{name: node, count: 20, resources: {{cpus: 64, mem: 256Gi}}}}]}}}}"
     )]
     NoAgents,
     /// The plan has no tasks.
-    #[error("there are no tasks; add `tasks` to a Simulation document")]
+    #[error("there are no tasks; add `tasks` to a Simulation document, or pass a trace")]
     NoTasks,
     /// The server model rejected an object of the plan.
     #[error("{what} cannot be used: {why}")]

@@ -94,6 +94,7 @@ const RELEASED: &[&str] = &[
     "MachineOutOfMemory",
     "StoaAuthorityExpires",
     "gathered.json",
+    "machine_meta",
     "stoa-e2e machines",
 ];
 

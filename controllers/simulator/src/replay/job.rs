@@ -7,6 +7,9 @@ use manifests::duration::Span;
 use manifests::kinds::API_VERSION;
 use serde_json::{Value, json};
 
+/// Maximum number of tasks in a TaskGroup, as in its schema.
+pub(super) const GANG_SIZE_MAX: u32 = 256;
+
 /// A planned task or task group. A plan may have a million jobs, so identical jobs share a
 /// template.
 #[derive(Clone, Debug)]
@@ -33,6 +36,8 @@ pub(super) struct JobTemplate {
     pub(super) declares_duration: bool,
     /// Gang size, or 0 for single tasks.
     pub(super) gang_size: u32,
+    /// The resources of the gang's last task, if they differ from those in `spec`.
+    pub(super) last_member_resources: Option<Value>,
 }
 
 impl ReplayJob {
@@ -48,7 +53,13 @@ impl ReplayJob {
             0 => ("tasks", "Task", spec),
             size => {
                 let members = (1..=size).map(|n| json!({ "name": n.to_string(), "spec": spec }));
-                let members: Vec<Value> = members.collect();
+                let mut members: Vec<Value> = members.collect();
+                if let Some((last, resources)) = members
+                    .last_mut()
+                    .zip(self.template.last_member_resources.as_ref())
+                {
+                    last["spec"]["resources"] = resources.clone();
+                }
                 let framework = &spec["framework"];
                 let group =
                     json!({ "framework": framework, "placement": "Spread", "tasks": members });

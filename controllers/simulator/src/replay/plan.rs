@@ -96,7 +96,7 @@ impl ReplayPlan {
         let spec = Option::<SimulationSpec>::deserialize(spec);
         let spec = spec.map_err(|error| vec![problem(document, "spec", error.to_string())])?;
         let spec = spec.unwrap_or_default();
-        let mut problems = Vec::new();
+        let mut problems = envelope_problems(document);
         for (index, value) in spec.agents.iter().enumerate() {
             let path = format!("spec.agents[{index}]");
             match AgentSetSpec::parse(value) {
@@ -173,8 +173,7 @@ impl ReplayPlan {
             class: framework.unwrap_or_default().into(),
             metadata: object["metadata"].clone(),
             spec: object["spec"].clone(),
-            declares_duration: false,
-            gang_size: 0,
+            ..JobTemplate::default()
         };
         self.jobs.push(ReplayJob {
             at_ms: 0,
@@ -186,12 +185,10 @@ impl ReplayPlan {
 
     /// Creates the frameworks and pools that are referenced but not defined, and sorts the jobs.
     pub(super) fn complete(&mut self) -> Result<(), ReplayError> {
-        let has_hosts = self.host_events.iter().any(|(_, _, agent)| agent.is_some());
-        let has = |plan: &Self, plural: &str| plan.objects.iter().any(|(of, _)| *of == plural);
-        if !has_hosts && !has(self, "agents") {
+        if self.agents().next().is_none() {
             return Err(ReplayError::NoAgents);
         }
-        if self.jobs.is_empty() && !has(self, "taskgroups") {
+        if self.jobs.is_empty() && self.keys("taskgroups").is_empty() {
             return Err(ReplayError::NoTasks);
         }
         self.jobs.sort_by_key(|job| job.at_ms);
@@ -219,7 +216,17 @@ impl ReplayPlan {
         Ok(())
     }
 
-    fn keys(&self, plural: &str) -> BTreeSet<ObjectKey> {
+    /// Returns the initial agents, and each later version of an agent.
+    pub(super) fn agents(&self) -> impl Iterator<Item = &Value> {
+        let initial = self.objects.iter().filter(|(of, _)| *of == "agents");
+        let later = self
+            .host_events
+            .iter()
+            .filter_map(|(_, _, agent)| agent.as_ref());
+        initial.map(|(_, agent)| agent).chain(later)
+    }
+
+    pub(super) fn keys(&self, plural: &str) -> BTreeSet<ObjectKey> {
         let objects = self.objects.iter().filter(|(of, _)| *of == plural);
         let text = |object: &Value, field: &str| {
             let text = object["metadata"][field].as_str();
@@ -241,6 +248,20 @@ pub(super) fn object(kind: &str, key: &ObjectKey, spec: &Value) -> Value {
         object["metadata"]["namespace"] = Value::from(&*key.namespace);
     }
     object
+}
+
+/// Checks the fields of a Simulation outside its spec.
+fn envelope_problems(document: &ManifestDocument) -> Vec<ManifestProblem> {
+    let fields = document.object.as_object().into_iter().flatten();
+    let problems = fields.filter_map(|(field, value)| {
+        let message = match field.as_str() {
+            "apiVersion" if value != API_VERSION => format!("must be {API_VERSION}"),
+            "apiVersion" | "kind" | "metadata" | "spec" => return None,
+            _other => "unknown field; `until`, `agents` and `tasks` belong in `spec`".to_owned(),
+        };
+        Some(problem(document, field, message))
+    });
+    problems.collect()
 }
 
 fn problem(document: &ManifestDocument, path: &str, message: String) -> ManifestProblem {

@@ -117,33 +117,3 @@ fn plan_errors_name_their_location() {
     let empty = run(ReplayPlan::default());
     assert_eq!(empty, Err(ReplayError::NoAgents));
 }
-
-#[test]
-fn google_traces_are_parsed_as_csv_and_json() {
-    let mut plan = ReplayPlan::default();
-    let (mut agents, mut trace) = (HostTrace::default(), TaskTrace::new(2));
-    agents.parse_line("0,5,0,x,0.5,0.25").unwrap();
-    agents.parse_line("9000000000,5,1,x,,").unwrap();
-    let rows = [
-        "0,,1,0,,0,u,2,0,0.25,0.1,0,0",
-        "1000000,,1,0,5,1,u,2,0,0.25,0.1,0,0",
-        "61000000,,1,0,5,4,u,2,0,0.25,0.1,0,0",
-        r#"{"time":"2000000","type":"0","collection_id":"7","instance_index":"1","priority":"200","resource_request":{"cpus":0.01,"memory":0.01}}"#,
-        r#"{"time":"3000000","type":"3","collection_id":"7","instance_index":"1"}"#,
-        r#"{"time":"4000000","type":"6","collection_id":"7","instance_index":"1"}"#,
-        "5000000,,9,0,,0,u,2,0,0.25,0.1,0,0",
-    ];
-    assert!(rows.iter().all(|row| TaskTrace::is_task_row(row)));
-    for row in rows {
-        trace.parse_line(row).unwrap();
-    }
-    assert!(!TaskTrace::is_task_row("apiVersion: stoa.dev/v1"));
-    assert!(trace.parse_line("1,2,3").unwrap_err().contains("3 columns"));
-    agents.add_to(&mut plan);
-    trace.add_to(&mut plan);
-    assert_eq!(plan.notes.len(), 1, "the third task is one too many");
-    let report = run(plan).unwrap();
-    assert_eq!(report.tasks.finished, 2);
-    let pools: Vec<&str> = report.pools.iter().map(|pool| &*pool.name).collect();
-    assert_eq!(pools, ["free", "production"]);
-}

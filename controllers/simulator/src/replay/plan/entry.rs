@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use controllers::model::{ObjectKey, ObjectName};
-use manifests::decode::{ManifestDocument, check};
+use manifests::decode::{ManifestDocument, ManifestProblem, check};
 use manifests::duration::Span;
 use manifests::lifecycle::TaskState;
 use manifests::resources::ResourceList;
@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::super::duration_range::DurationRange;
-use super::super::job::{JobTemplate, ReplayJob};
+use super::super::job::{GANG_SIZE_MAX, JobTemplate, ReplayJob};
 use super::{object, plural};
 
 /// Default namespace for tasks.
@@ -37,10 +37,22 @@ impl AgentSetSpec {
     pub(super) fn parse(value: &Value) -> Result<Self, String> {
         let nodes = Self::deserialize(value).map_err(|error| error.to_string())?;
         let errors = nodes.resources.exact().err().unwrap_or_default();
-        match errors.first() {
-            None => Ok(nodes),
-            Some(error) => Err(format!("resources.{}: {}", error.key, error.message)),
+        if let Some(error) = errors.first() {
+            return Err(format!("resources.{}: {}", error.key, error.message));
         }
+        let agent = object("Agent", &ObjectKey::new("", &nodes.name), &nodes.spec());
+        let problem = admission_problems(agent).next();
+        problem.map_or(Ok(nodes), |one| {
+            let field = one
+                .path
+                .split_once('.')
+                .map_or(&*one.path, |(_, field)| field);
+            Err(format!("{field}: {}", one.message))
+        })
+    }
+
+    fn spec(&self) -> Value {
+        json!({ "attributes": self.attributes, "taints": self.taints })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -48,10 +60,19 @@ impl AgentSetSpec {
     }
 
     pub(super) fn objects(self) -> impl Iterator<Item = (&'static str, Value)> {
-        let spec = json!({ "attributes": self.attributes, "taints": self.taints });
+        let spec = self.spec();
         let names = names(&self.name, self.count);
         names.map(move |name| ("agents", agent(&name, &spec, &json!(self.resources))))
     }
+}
+
+/// Returns the problems for which a real server would reject the object. The model does not.
+fn admission_problems(object: Value) -> impl Iterator<Item = ManifestProblem> {
+    let document = ManifestDocument {
+        object,
+        ..ManifestDocument::default()
+    };
+    check(&document).into_iter().filter(|one| !one.warning)
 }
 
 /// Builds a Ready agent.
@@ -119,14 +140,23 @@ impl TaskSetSpec {
         if runs.iter().all(|field| batch.spec[*field].is_null()) {
             batch.spec["command"] = json!(["true"]);
         }
-        let document = ManifestDocument {
-            object: object("Task", &ObjectKey::new(NAMESPACE, &batch.name), &batch.spec),
-            ..ManifestDocument::default()
-        };
-        let problems = check(&document).into_iter().filter(|one| !one.warning);
-        let errors: Vec<(String, String)> = problems
-            .map(|one| (format!(".{}", one.path), one.message))
+        let namespace = batch.namespace.as_deref().unwrap_or(NAMESPACE);
+        let mut task = object("Task", &ObjectKey::new(namespace, &batch.name), &batch.spec);
+        task["metadata"]["labels"] = json!(batch.labels);
+        let mut errors: Vec<(String, String)> = admission_problems(task)
+            .map(|one| {
+                (
+                    format!(".{}", one.path.trim_start_matches("metadata.")),
+                    one.message,
+                )
+            })
             .collect();
+        if batch.gang > GANG_SIZE_MAX {
+            errors.push((
+                ".gang".to_owned(),
+                format!("must be at most {GANG_SIZE_MAX}"),
+            ));
+        }
         if errors.is_empty() {
             Ok(batch)
         } else {
@@ -147,6 +177,7 @@ impl TaskSetSpec {
             spec: self.spec,
             declares_duration: self.declares_duration,
             gang_size: self.gang,
+            last_member_resources: None,
         });
         let (every, lasts) = (self.every.unwrap_or_default(), self.lasts);
         let mut at_ms = self.at.map_or(0, Span::ms);
