@@ -190,7 +190,7 @@ fn schema_errors(
     let found = if old.is_some_and(|old| !differs_beyond_status(resource, old, object)) {
         status_errors(resource, schema, object)
     } else if is_stoa_kind(resource) {
-        validate::validate_with_schema(schema, &resource.kind, object)
+        new_errors(schema, &resource.kind, object, old)
     } else {
         schema::validate(schema, object)
     };
@@ -203,6 +203,23 @@ fn schema_errors(
     }
     let unchecked = (resource.rules.is_some() && !is_stoa_kind(resource)).then(rules_not_checked);
     found.into_iter().map(cause).chain(unchecked).collect()
+}
+
+/// Returns the errors of one of our objects that its stored version does not have (ratcheting).
+/// Releases up to 856a2da accepted placement rules that are now rejected, and such a task must still
+/// be bound, retried and killed.
+fn new_errors(
+    schema: &Value,
+    kind: &str,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<schema::FieldError> {
+    let mut errors = validate::validate_with_schema(schema, kind, object);
+    if let Some(old) = old.filter(|_| !errors.is_empty()) {
+        let known = validate::validate(kind, old);
+        errors.retain(|error| !known.contains(error));
+    }
+    errors
 }
 
 /// The message that rules were not evaluated. It has no field, and Go prints `<nil>`.
@@ -267,4 +284,24 @@ pub(crate) fn differs_beyond_status(
     let same = |(key, value): (&String, &Value)| !counts(key) || old.get(key) == Some(value);
     let unchanged = new.as_object().is_some_and(|map| map.iter().all(same));
     !unchanged || fields(old) != fields(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_invalid_stored_rule_does_not_block_other_changes() {
+        let task = |max_skew: i32, killed: bool| {
+            let spread = json!([{ "maxSkew": max_skew, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule" }]);
+            json!({ "spec": { "framework": "f", "command": ["true"], "killed": killed, "topologySpreadConstraints": spread } })
+        };
+        let count = |new: &Value, old| new_errors(&json!({}), "Task", new, old).len();
+        let (valid, invalid) = (task(1, false), task(0, false));
+        assert_eq!(count(&invalid, None), 1);
+        assert_eq!(count(&invalid, Some(&valid)), 1);
+        assert_eq!(count(&task(0, true), Some(&invalid)), 0);
+    }
 }
