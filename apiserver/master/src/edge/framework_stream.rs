@@ -301,8 +301,8 @@ async fn watch_objects(
     let mut exists = false;
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut heartbeat =
-        tokio::time::interval(Duration::from_secs(u64::from(events::HEARTBEAT_INTERVAL_S)));
+    let period = Duration::from_secs(u64::from(events::HEARTBEAT_INTERVAL_S));
+    let mut heartbeat = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
     let mut hold_timer = std::pin::pin!(tokio::time::sleep(FIRST_OFFER_TIMEOUT));
     let mut holds_updates = true;
     loop {

@@ -338,6 +338,8 @@ fn open_stream(
     let stream = params.stream.clone();
     let (framework_stream, writes) = FrameworkStream::new(params, sender);
     framework_stream.send_event(&events::subscribed(&id, master));
+    // Some clients handle an event only when the next one starts.
+    framework_stream.send_event(&events::heartbeat());
     if let Some(earlier) = state.register(Arc::clone(&framework_stream)) {
         earlier.end_with_error("Framework failed over");
     }
