@@ -526,7 +526,9 @@ async fn get_agent(State(cluster): State<Arc<FakeCluster>>, Path(_): Path<String
 
 async fn patch_agent(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> Response {
     let mut store = cluster.store.lock().unwrap();
-    let agent = store.agent.as_mut().unwrap();
+    let Some(agent) = store.agent.as_mut() else {
+        return status(404, "no such agent");
+    };
     merge(agent, &serde_json::from_slice(&body).unwrap());
     axum::Json(agent.clone()).into_response()
 }
