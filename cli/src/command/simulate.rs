@@ -79,24 +79,32 @@ fn load(args: &Args) -> CliResult<ReplayPlan> {
     for file in &args.files {
         let (start, text) = open(file)?;
         if TraceReader::is_trace(&start) {
-            trace
-                .read_tasks(text)
-                .map_err(|error| trace_error(file, error))?;
+            note_table(&mut plan, file, trace.read_tasks(text))?;
         } else {
             load_manifests(&mut plan, file, text)?;
         }
     }
     for file in &args.machines {
         let (_, text) = open(file)?;
-        trace
-            .read_hosts(text)
-            .map_err(|error| trace_error(file, error))?;
+        note_table(&mut plan, file, trace.read_hosts(text))?;
     }
     trace.add_to(&mut plan);
     if let Some(until) = args.until {
         plan.stop_at(until);
     }
     Ok(plan)
+}
+
+/// Notes which table a file was taken for, since the format is usually detected.
+fn note_table(
+    plan: &mut ReplayPlan,
+    file: &Path,
+    read: Result<Option<&str>, TraceError>,
+) -> CliResult {
+    let table = read.map_err(|error| trace_error(file, error))?;
+    plan.notes
+        .extend(table.map(|table| format!("{} is read as {table}", file.display())));
+    Ok(())
 }
 
 fn load_manifests(plan: &mut ReplayPlan, file: &Path, text: impl Read) -> CliResult {

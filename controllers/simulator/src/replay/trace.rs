@@ -122,19 +122,19 @@ impl TraceReader {
         lines.clone().any(|line| line != "---") && !lines.any(is_manifest)
     }
 
-    /// Reads a table of tasks or jobs, in UTF-8.
+    /// Reads a table of tasks or jobs, in UTF-8. Returns the name of the table that it was taken for.
     ///
     /// # Errors
     /// Fails if the table is not recognised, and at the first cell that cannot be read.
-    pub fn read_tasks(&mut self, text: impl BufRead) -> Result<(), TraceError> {
+    pub fn read_tasks(&mut self, text: impl BufRead) -> Result<Option<&'static str>, TraceError> {
         self.read(text, TASK_LAYOUTS)
     }
 
-    /// Reads a table of hosts, in UTF-8.
+    /// Reads a table of hosts, in UTF-8. Returns the name of the table that it was taken for.
     ///
     /// # Errors
     /// Fails if the table is not recognised, and at the first cell that cannot be read.
-    pub fn read_hosts(&mut self, text: impl BufRead) -> Result<(), TraceError> {
+    pub fn read_hosts(&mut self, text: impl BufRead) -> Result<Option<&'static str>, TraceError> {
         self.read(text, HOST_LAYOUTS)
     }
 
@@ -148,7 +148,7 @@ impl TraceReader {
         &mut self,
         mut text: impl BufRead,
         layouts: &'static [TraceLayout],
-    ) -> Result<(), TraceError> {
+    ) -> Result<Option<&'static str>, TraceError> {
         let mut table = TraceTable::new(layouts, self.format);
         let (mut bytes, mut line) = (Vec::new(), 0);
         while read_line(&mut text, &mut bytes)? {
@@ -159,6 +159,6 @@ impl TraceReader {
         if table.lacks_rows() {
             return Err(TraceError::NoRows);
         }
-        Ok(())
+        Ok(table.layout_name())
     }
 }

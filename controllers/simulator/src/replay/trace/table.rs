@@ -89,6 +89,11 @@ impl TraceTable {
         has_text && self.reading.is_none() && !self.has_json_rows
     }
 
+    /// Returns the name of the table that the file was recognised as.
+    pub(super) fn layout_name(&self) -> Option<&'static str> {
+        self.reading.as_ref().map(|reading| reading.layout.name)
+    }
+
     /// Parses the next line into `records`.
     pub(super) fn parse_line(
         &mut self,
